@@ -9,7 +9,7 @@
 //! calls `io_ring_ctx_free`. This holds since Linux 6.1, the oldest supported version. The next process waits
 //! for that lock.
 //!
-//! See `docs/decisions/0017-writes-outlive-their-process.md`.
+//! See `docs/decisions/0019-in-flight-writes-after-a-crash.md`.
 
 use std::io::{self, ErrorKind};
 use std::os::fd::{AsRawFd as _, RawFd};

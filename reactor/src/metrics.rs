@@ -1,8 +1,8 @@
 //! Per-shard metrics, each declared once next to the code that it measures.
 //!
 //! One entry in [`metrics!`](crate::metrics!) generates the cell, its field in the snapshot that other
-//! threads receive, its series on `/metrics`, and its row in `docs/operations.md` (regenerate with
-//! `UPDATE_DOCS=1 cargo test -p broker --lib open_metrics`). Cells belong to one thread, so an update is a
+//! threads receive, its series on `/metrics`, and its row in `docs/reference/metrics.md` (regenerate with
+//! `UPDATE_DOCS=1 cargo test --workspace --lib open_metrics`). Cells belong to one thread, so an update is a
 //! plain addition.
 
 use std::cell::Cell;
@@ -60,7 +60,7 @@ impl Drop for GaugeGuard<'_> {
     }
 }
 
-/// The table of `docs/operations.md` that lists a metric.
+/// The table of `docs/reference/metrics.md` that lists a metric.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 #[allow(missing_docs, reason = "the variants are section headings")]
 pub enum Section {
@@ -74,7 +74,7 @@ pub enum Section {
     Process,
 }
 
-/// The description of a metric, as shown on `/metrics` and in `docs/operations.md`.
+/// The description of a metric, as shown on `/metrics` and in `docs/reference/metrics.md`.
 #[derive(Clone, Copy, Debug)]
 pub struct Metric {
     /// The documentation section that lists the metric.

@@ -34,7 +34,7 @@ Examples:
   corelane status
 
 The web console is at http://127.0.0.1:9644. Any Kafka client can connect to the broker.
-For all settings, see docs/configuration.md or run `corelane config-docs`.";
+For all settings, see docs/reference/configuration.md or run `corelane config-docs`.";
 
 /// A Kafka-compatible message broker that syncs every record to disk before acknowledging it.
 #[derive(Debug, Parser)]
@@ -103,7 +103,7 @@ pub enum Command {
         #[arg(value_name = "DIR")]
         folder: PathBuf,
     },
-    /// Print the configuration reference (docs/configuration.md)
+    /// Print the configuration reference (docs/reference/configuration.md)
     #[command(hide = true)]
     ConfigDocs,
     /// Run a web console command read from standard input
@@ -321,7 +321,7 @@ Steps:
   3. Run it with --yes and --others on the node with the highest position.
   4. Start the surviving nodes, and start empty nodes to replace the lost ones.
 
-Records and recent changes to topics and settings may be lost. See docs/cluster.md.")]
+Records and recent changes to topics and settings may be lost. See docs/operations/disaster-recovery.md.")]
     Recover {
         /// Data directory of the surviving node
         #[arg(long, value_name = "DIR", default_value = "./data")]

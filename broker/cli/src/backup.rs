@@ -159,7 +159,7 @@ fn create(data: &Path, backup: &Path) -> Result<Copier, CliError> {
                 CliError::Failed(format!(
                     "no running broker found for {}; run this command on the broker's host (in its \
                  container, if it has one) as the broker's user or root. For a stopped broker or an \
-                 older version, see docs/backup.md",
+                 older version, see docs/operations/backup.md",
                     data.display()
                 ))
             })?;
@@ -336,7 +336,7 @@ fn restore(backup: &Path, data: Option<&Path>) -> Result<Copier, CliError> {
     })?;
     let corrupt = |path: &Path| {
         CliError::Failed(format!(
-            "{} is corrupt; see docs/backup.md for what can be recovered",
+            "{} is corrupt; see docs/operations/backup.md for what can be recovered",
             path.display()
         ))
     };

@@ -164,13 +164,13 @@ fn problems(id: i32, dirs: &[DescribeLogDirsResult], settings: &BrokerSettings) 
         [] => {}
         [entry] => problems.push(format!(
             "partition {} on broker {id} is rejecting writes or has unreadable records: {} is corrupt \
-             or missing; see docs/durability.md",
+             or missing; see docs/reference/durability.md",
             partition_of(entry).unwrap_or_default(),
             &*entry.log_dir
         )),
         _ => problems.push(format!(
             "{} partitions on broker {id} are rejecting writes or have unreadable records: the files \
-             listed above are corrupt or missing; see docs/durability.md",
+             listed above are corrupt or missing; see docs/reference/durability.md",
             partitions.len()
         )),
     }

@@ -125,7 +125,7 @@ reactor::metrics! {
             "calls that a `shard` sent to other shards on behalf of its clients, for partitions, \
              groups or counters that they own"
             "stays constant with `listen=direct`, unless connection limits are set ([two ways to \
-             listen](#two-ways-to-listen))";
+             listen](../operations/hardware-and-sizing.md#choose-a-listen-mode))";
         metadata_stale: Gauge => Node Summed "corelane_shards_stale"
             "shards that have no controller, stale metadata or a clock that is far ahead; retention \
              and compaction are paused on them"
@@ -164,7 +164,7 @@ reactor::metrics! {
         transactions_open: Gauge => Requests Summed "corelane_transactions_open"
             "open transactions that this node coordinates"
             "stays above the number of producers: transaction markers are not being delivered \
-             ([transactions.md](transactions.md))";
+             ([transactions.md](../guides/transactions.md))";
         transactions_committed: Counter => Requests Summed "corelane_transactions_committed_total"
             "transactions committed, with all their markers written"
             "";
@@ -189,7 +189,7 @@ reactor::metrics! {
             "";
         open_listeners: Gauge => Connections Summed "corelane_listeners_open"
             "non-loopback listeners that require neither SASL nor a client certificate"
-            "above 0 on an untrusted network: see [security.md](security.md)";
+            "above 0 on an untrusted network: see [security.md](../operations/security.md)";
         certificate_us: Gauge => Connections Summed "corelane_certificate_expiry_seconds"
             "time until the first listener certificate expires; 1 if it has expired, 0 without TLS"
             "below 14 days with TLS: replace the certificate file";

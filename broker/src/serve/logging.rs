@@ -122,7 +122,7 @@ pub(super) fn filter(level: &str) -> Result<EnvFilter, String> {
     if let Some(word) = level.split(',').find(|word| !is_level(word)) {
         return Err(format!(
             "log.level={level}: {word} is not one of error, warn, info, debug, trace or off; to set \
-             the level of a module, use the form broker::net=debug"
+             the level of a module, use the form broker_server::net=debug"
         ));
     }
     EnvFilter::try_new(level).map_err(|error| format!("log.level={level}: {error}"))
@@ -237,7 +237,7 @@ mod tests {
 
     #[test]
     fn misspelled_level_is_rejected() {
-        for valid in ["info", "WARN", "info,broker::net=debug", "off"] {
+        for valid in ["info", "WARN", "info,broker_server::net=debug", "off"] {
             assert!(filter(valid).is_ok(), "{valid}");
         }
         for invalid in ["oops", "info,debgu", "a=b=c"] {

@@ -50,7 +50,8 @@ pub(super) fn listen(dir: &Path, reserve_bytes: u64, shards: Option<Vec<Sender<B
                     _ if !is_authorized => {
                         Err("only the broker's user or root may create a backup".to_owned())
                     }
-                    None => Err("backups are not supported on cluster nodes; see docs/backup.md".to_owned()),
+                    None => Err("backups are not supported on cluster nodes; see docs/operations/backup.md"
+                        .to_owned()),
                     Some(shards) => serve(&client, reserve_bytes, shards).map_err(|error| error.to_string()),
                 };
                 let _ = outcome.map_err(|reason| writeln!(&client, "{}", json!({ "refused": reason })));

@@ -91,7 +91,7 @@ fn request_budget(shard: &Shard) -> BudgetSnapshot {
 }
 
 /// Returns the usage of each kind of memory that clients can make the shard hold. The kinds are described in
-/// docs/operations.md.
+/// docs/reference/metrics.md.
 fn memory_usage(context: &Context) -> Vec<MemoryUse> {
     let BudgetSnapshot { used_bytes, limit_bytes, .. } = context.shard.request_budget.snapshot();
     let mut usage = vec![MemoryUse { kind: "requests", used_bytes, limit_bytes }];

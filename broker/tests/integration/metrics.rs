@@ -191,7 +191,7 @@ fn exported_metrics_match_documentation() {
             _ => name.to_owned(),
         })
         .collect();
-    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/operations.md");
+    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/metrics.md");
     let page = std::fs::read_to_string(page).unwrap();
     let rows = page.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next());
     let is_metric = |name: &&str| name.starts_with("corelane_") || name.starts_with("process_");

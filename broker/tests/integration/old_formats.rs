@@ -4,8 +4,8 @@
 //! and active segments, commits to replay, and groups. `v1` was written by the first version that used format
 //! 1, and `v1-last` by the last.
 //!
-//! To create a fixture, run `FIXTURE=v3 cargo test -p broker --test fixture -- --ignored`. An existing one is
-//! never overwritten.
+//! To create a fixture, run `FIXTURE=v3 cargo test --workspace --test integration current_format`. An existing
+//! one is never overwritten.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -71,10 +71,7 @@ fn offset_list(partition: i32, offset: i64) -> TopicPartitionList {
 }
 
 #[test]
-#[ignore = "run manually, once per format version, to create its fixture"]
-fn generate() {
-    let archive = archive(&std::env::var("FIXTURE").expect("FIXTURE must be set to the fixture's name"));
-    assert!(!archive.exists(), "{} already exists and must not be overwritten", archive.display());
+fn current_format_data_dir_opens_with_all_data() {
     let mut broker = Broker::spawn(&SETTINGS);
     let admin = Admin::new(&broker);
     let topic = NewTopic::new(TOPIC, PARTITIONS, TopicReplication::Fixed(1))
@@ -103,6 +100,15 @@ fn generate() {
     }
     std::thread::sleep(Duration::from_millis(2500));
     broker.kill();
+    if let Ok(name) = std::env::var("FIXTURE") {
+        save_fixture(&broker, &archive(&name));
+    }
+    broker.restart();
+    check(&broker);
+}
+
+fn save_fixture(broker: &Broker, archive: &Path) {
+    assert!(!archive.exists(), "{} already exists and must not be overwritten", archive.display());
     let data = broker.data_dir();
     let parent = data.parent().unwrap();
     std::fs::create_dir_all(archive.parent().unwrap()).unwrap();

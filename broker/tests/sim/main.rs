@@ -11,17 +11,17 @@
 //!   Add `RUST_LOG=info` to see the broker's log.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests should panic on unexpected errors")]
 
-mod checkers;
-mod client;
-mod cluster;
-mod history;
-mod nodes;
-mod plan;
-mod regression_seeds;
-mod replicated;
-mod run;
-mod scenarios;
-mod workload;
+pub(crate) mod checkers;
+pub(crate) mod client;
+pub(crate) mod cluster;
+pub(crate) mod history;
+pub(crate) mod nodes;
+pub(crate) mod plan;
+pub(crate) mod regression_seeds;
+pub(crate) mod replicated;
+pub(crate) mod run;
+pub(crate) mod scenarios;
+pub(crate) mod workload;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::SystemTime;
@@ -69,19 +69,19 @@ const REQUIRED_EVENTS: [&str; 29] = [
     "skewed clocks",
 ];
 
-fn env_number(name: &str) -> Option<u64> {
+pub(crate) fn env_number(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name}={text}")))
 }
 
 /// Returns the first seed and the number of seeds. If `variable` is set, it gives the count, and seeds start
 /// at `SIM_FROM` or are derived from the clock. Otherwise the seeds are 1 to `default_count`.
-fn seed_range(variable: &str, default_count: u64) -> (u64, u64) {
+pub(crate) fn seed_range(variable: &str, default_count: u64) -> (u64, u64) {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap();
     env_number(variable)
         .map_or((1, default_count), |count| (env_number("SIM_FROM").unwrap_or(now.as_secs() * 1000), count))
 }
 
-fn init_logging() {
+pub(crate) fn init_logging() {
     if let Ok(filter) = EnvFilter::try_from_default_env() {
         // This fails harmlessly if logging is already initialized.
         let _ = tracing_subscriber::fmt().with_env_filter(filter).without_time().with_ansi(false).try_init();
@@ -148,77 +148,4 @@ fn trace_is_identical_across_processes() {
     };
     let [first, second] = [0, 1].map(hash);
     assert_eq!(first, second);
-}
-
-/// Number of seeds within which an injected bug must be detected.
-const MAX_SEEDS_PER_BUG: u64 = 200;
-/// Number of seeds within which an injected bug that rarely triggers must be detected.
-const MAX_SEEDS_PER_RARE_BUG: u64 = 2_000;
-
-fn detects(seed: u64, bug: InjectedBug) -> bool {
-    catch_unwind(AssertUnwindSafe(|| run(seed, Some(bug)))).is_err()
-}
-
-/// Returns the first seed that detects the injected `bug`.
-fn first_detecting_seed(bug: InjectedBug) -> Option<u64> {
-    first_detecting_seed_within(MAX_SEEDS_PER_BUG, bug)
-}
-
-fn first_detecting_seed_within(seeds: u64, bug: InjectedBug) -> Option<u64> {
-    let found = (1..=seeds).find(|seed| detects(*seed, bug));
-    println!("{bug:?} found with seed {found:?}");
-    found
-}
-
-#[test]
-#[ignore = "takes minutes"]
-fn detects_injected_connection_bugs() {
-    for bug in InjectedBug::CONNECTIONS {
-        assert!(
-            first_detecting_seed(bug).is_some(),
-            "{bug:?} was not detected within {MAX_SEEDS_PER_BUG} seeds"
-        );
-    }
-}
-
-#[test]
-#[ignore = "takes minutes"]
-fn detects_injected_client_visible_bugs() {
-    for bug in [InjectedBug::EarlyDuplicate].into_iter().chain(InjectedBug::CLIENT_VISIBLE) {
-        assert!(
-            first_detecting_seed(bug).is_some(),
-            "{bug:?} was not detected within {MAX_SEEDS_PER_BUG} seeds"
-        );
-    }
-}
-
-/// This bug needs a kill between the deletion of a topic and the deletion of its committed offsets.
-#[test]
-#[ignore = "takes minutes"]
-fn detects_committed_offsets_outliving_their_topic() {
-    assert!(first_detecting_seed_within(MAX_SEEDS_PER_RARE_BUG, InjectedBug::OffsetsKeyedByName).is_some());
-}
-
-/// The storage simulator detects these bugs sooner. This test shows that they are also visible to clients.
-#[test]
-#[ignore = "takes minutes"]
-fn detects_injected_compaction_bugs() {
-    for bug in
-        InjectedBug::COMPACTION.into_iter().filter(|bug| *bug != InjectedBug::ReplicaDropsTombstonesLocally)
-    {
-        assert!(
-            first_detecting_seed_within(MAX_SEEDS_PER_RARE_BUG, bug).is_some(),
-            "{bug:?} was not detected"
-        );
-    }
-}
-
-#[test]
-fn detects_injected_internal_topic_bugs() {
-    for bug in InjectedBug::INTERNAL_TOPICS {
-        assert!(
-            first_detecting_seed(bug).is_some(),
-            "{bug:?} was not detected within {MAX_SEEDS_PER_BUG} seeds"
-        );
-    }
 }

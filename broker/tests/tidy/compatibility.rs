@@ -1,4 +1,4 @@
-//! Checks that the API table in `docs/compatibility.md` matches the handler table and the versions captured
+//! Checks that the API table in `docs/reference/compatibility.md` matches the handler table and the versions captured
 //! from a real Kafka broker.
 
 use std::fmt::Write as _;
@@ -42,9 +42,9 @@ fn compatibility_doc_matches_handler_table() {
         let theirs = range(kafka.min_version, kafka.max_version);
         writeln!(expected, "| {} | {key} | {theirs} | {ours} |", kafka.api_key).unwrap();
     }
-    let page = fs::read_to_string(root().join("docs/compatibility.md")).unwrap();
+    let page = fs::read_to_string(root().join("docs/reference/compatibility.md")).unwrap();
     assert!(
         page.contains(&format!("\n{expected}\n")),
-        "docs/compatibility.md must contain this table:\n{expected}"
+        "docs/reference/compatibility.md must contain this table:\n{expected}"
     );
 }

@@ -132,7 +132,8 @@ pub(super) fn conditions(
     }
     if nodes > 1 {
         conditions.push(
-            "Multiple machines form a cluster; see docs/cluster.md for setup and limitations.".to_owned(),
+            "Multiple machines form a cluster; see docs/operations/cluster.md for setup and limitations."
+                .to_owned(),
         );
     }
     conditions

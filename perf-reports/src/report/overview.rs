@@ -1,5 +1,5 @@
-//! A report's overview chart: selected metrics of all sides, drawn as dots on logarithmic scales, where bar
-//! lengths would be meaningless.
+//! A report's overview chart: selected metrics of all sides on logarithmic scales. A dot marks the median of
+//! the runs, and whiskers mark their minimum and maximum.
 //!
 //! The chart has its own background, light or dark according to the system theme, so that it is legible on
 //! any page.
@@ -79,7 +79,12 @@ impl Panel {
         let median = |side: &str| {
             arithmetic_median(report.values(&self.row, side, &self.figure)).filter(|value| *value > 0.0)
         };
-        let powers = || report.sides.iter().filter_map(|side| median(&side.name)).map(f64::log10);
+        // The logarithms of a side's positive values, since the axis is logarithmic.
+        let powers_of = |side: &str| {
+            let values = report.values(&self.row, side, &self.figure);
+            values.into_iter().filter(|value| *value > 0.0).map(f64::log10)
+        };
+        let powers = || report.sides.iter().flat_map(|side| powers_of(&side.name));
         let (Some(min), Some(max)) = (powers().reduce(f64::min), powers().reduce(f64::max)) else {
             parts.push(text((left, TOP + 16.0), "not measured", "soft", "start"));
             return;
@@ -98,9 +103,15 @@ impl Panel {
             match median(&side.name) {
                 Some(value) => {
                     let x = x_position(value.log10());
+                    let from = powers_of(&side.name).map(x_position).fold(x, f64::min);
+                    let to = powers_of(&side.name).map(x_position).fold(x, f64::max);
                     parts.extend([
+                        format!(
+                            "<path d=\"M{from:.1} {}v10m0 -5H{to:.1}m0 -5v10\" class=\"range\"/>",
+                            y - 5.0
+                        ),
                         dot((x, y), side.group),
-                        text((x + 10.0, y + 4.0), &significant(value), "text", "start"),
+                        text((to + 10.0, y + 4.0), &significant(value), "text", "start"),
                     ]);
                 }
                 None => parts.push(text((left + 4.0, y + 4.0), "not given", "soft", "start")),

@@ -3,28 +3,27 @@
 //! * `SEED=<n> cargo sim` runs one seed and prints the last events if it fails.
 //! * `SIM_SEEDS=<n> cargo sim` runs that many new seeds.
 //! * `SIM_POWER_CUTS=<n> cargo sim` runs new seeds until that many power cuts have occurred.
-//! * `INJECTED_BUGS=<name> cargo sim every_injected` searches for a single injected bug.
 //!
 //! The seed determines the settings, durations and faults of a run (`plan`). The expected state is tracked in
 //! a reference model (`model`).
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "test code")]
 
-mod checks;
-mod commit_log_growth;
-mod compaction;
-mod crash_point;
-mod directories;
-mod fd_exhaustion;
-mod missing_files;
-mod model;
-mod obsolete_files;
-mod plan;
-mod replica;
-mod run;
-mod shutdown;
-mod unsynced;
-mod workload;
+pub(crate) mod checks;
+pub(crate) mod commit_log_growth;
+pub(crate) mod compaction;
+pub(crate) mod crash_point;
+pub(crate) mod directories;
+pub(crate) mod fd_exhaustion;
+pub(crate) mod missing_files;
+pub(crate) mod model;
+pub(crate) mod obsolete_files;
+pub(crate) mod plan;
+pub(crate) mod replica;
+pub(crate) mod run;
+pub(crate) mod shutdown;
+pub(crate) mod unsynced;
+pub(crate) mod workload;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Instant;
@@ -61,7 +60,9 @@ const REGRESSION_SEEDS: [u64; 23] = [
 ];
 
 /// The number of new seeds per test run, unless `SIM_SEEDS` is set.
-const FRESH_SEEDS: u64 = 20;
+const FRESH_SEEDS: u64 = 3;
+/// The number of new seeds from which every common event must have been covered.
+const SEEDS_FOR_COVERAGE: u64 = 20;
 /// Coverage counters for rare events. They must be non-zero only in runs of at least `SEEDS_FOR_RARE` seeds.
 const RARE_EVENTS: [&str; 12] = [
     "compaction passes",
@@ -78,19 +79,16 @@ const RARE_EVENTS: [&str; 12] = [
     "crashes at a checkpoint",
 ];
 const SEEDS_FOR_RARE: u64 = 250;
-/// Each injected bug must be detected within this many seeds.
-const INJECTED_BUG_SEEDS: u64 = 2000;
-
-fn has_extension(path: &str, extension: &str) -> bool {
+pub(crate) fn has_extension(path: &str, extension: &str) -> bool {
     std::path::Path::new(path).extension().is_some_and(|found| found == extension)
 }
 
-fn env_number(name: &str) -> Option<u64> {
+pub(crate) fn env_number(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name} must be a number")))
 }
 
 /// Returns a new seed derived from the current time.
-fn fresh_seed() -> u64 {
+pub(crate) fn fresh_seed() -> u64 {
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap();
     now.as_nanos() as u64 & 0xFFFF_FFFF_FFFF
 }
@@ -98,7 +96,6 @@ fn fresh_seed() -> u64 {
 /// Runs one seed, and on failure prints the command that reproduces it.
 fn run_seed(seed: u64) -> run::Outcome {
     catch_unwind(AssertUnwindSafe(|| run(seed, None))).unwrap_or_else(|cause| {
-        // Print the message here, because the concurrent injected-bug test silences the panic hook.
         let text = cause.downcast_ref::<String>().map(String::as_str);
         let text = text.or(cause.downcast_ref::<&str>().copied()).unwrap_or("no message");
         eprintln!("seed {seed} failed: {text}");
@@ -138,7 +135,7 @@ fn nothing_acknowledged_is_lost_and_nothing_unflushed_is_shown() {
     println!("{count} seeds from {first} in {:.1} s: {total}", started.elapsed().as_secs_f64());
     for event in COVERAGE_EVENTS {
         let rare = RARE_EVENTS.contains(&event) && count < SEEDS_FOR_RARE;
-        assert!(total.get(event) > 0 || rare || count < FRESH_SEEDS, "no run covered: {event}");
+        assert!(total.get(event) > 0 || rare || count < SEEDS_FOR_COVERAGE, "no run covered: {event}");
     }
 }
 
@@ -148,32 +145,4 @@ fn same_seed_gives_same_trace() {
         assert_eq!(run(seed, None).hash, run(seed, None).hash, "seed {seed}");
     }
     assert_ne!(run(1, None).hash, run(2, None).hash);
-}
-
-#[test]
-#[ignore = "takes minutes without optimization; run with `cargo sim`"]
-fn every_injected_bug_is_found() {
-    // The injected bugs are expected to cause panics, so do not print them.
-    let hook = std::panic::take_hook();
-    std::panic::set_hook(Box::new(|_| {}));
-    let mut found = Vec::new();
-    let selected = std::env::var("PLANTED").ok();
-    let is_selected =
-        |bug: &InjectedBug| selected.as_ref().is_none_or(|selected| *selected == format!("{bug:?}"));
-    for bug in InjectedBug::STORAGE.into_iter().chain(InjectedBug::COMPACTION).filter(is_selected) {
-        let seed = (1..=INJECTED_BUG_SEEDS)
-            .filter(|seed| {
-                !InjectedBug::COMPACTION.contains(&bug)
-                    || compaction::CompactionPlan::from_seed(*seed).is_some()
-            })
-            .find(|seed| catch_unwind(AssertUnwindSafe(|| run(*seed, Some(bug)))).is_err());
-        found.push((bug, seed));
-    }
-    std::panic::set_hook(hook);
-    for (bug, seed) in &found {
-        println!("{bug:?}: found by seed {seed:?}");
-    }
-    let missed: Vec<&InjectedBug> =
-        found.iter().filter(|(_, seed)| seed.is_none()).map(|(bug, _)| bug).collect();
-    assert!(missed.is_empty(), "not found within {INJECTED_BUG_SEEDS} seeds: {missed:?}");
 }

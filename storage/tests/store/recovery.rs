@@ -264,13 +264,11 @@ fn fixture_options(dir: &Path) -> StoreOptions {
     StoreOptions { commit_log_bytes: 256 << 10, ..options(dir) }
 }
 
-/// Generates `fixtures/v1`. Run it manually into an empty directory for a new format version. Never overwrite
-/// version 1.
+/// Writes the same data as `fixtures/v1` holds, in the current format.
 #[test]
-#[ignore = "writes the fixture"]
-fn write_format_v1_fixture() {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures/v1");
-    assert!(!dir.exists());
+fn opens_current_format_data_directory() {
+    let temp = temp_dir();
+    let dir = temp.path().to_path_buf();
     let options = fixture_options(&dir);
     run(move || async move {
         let data = DataDir::open(&dir).await.unwrap();
@@ -286,6 +284,7 @@ fn write_format_v1_fixture() {
         }
         log.delete_records(Offset(2)).await.unwrap();
     });
+    assert_has_fixture_data(temp.path());
 }
 
 #[test]
@@ -299,8 +298,12 @@ fn opens_format_v1_data_directory() {
         std::fs::create_dir_all(copy.parent().unwrap()).unwrap();
         std::fs::copy(&file, copy).unwrap();
     }
-    let options = fixture_options(dir.path());
-    let path = dir.path().to_path_buf();
+    assert_has_fixture_data(dir.path());
+}
+
+fn assert_has_fixture_data(dir: &Path) {
+    let options = fixture_options(dir);
+    let path = dir.to_path_buf();
     run(move || async move {
         let data = DataDir::open(path).await.unwrap();
         assert_eq!(data.shards().await.unwrap(), Some(1));

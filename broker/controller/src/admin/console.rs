@@ -197,7 +197,7 @@ async fn guard(
         ConsoleAccess::Off => "The console is disabled (console=off).",
         ConsoleAccess::Loopback if !is_local_request(from, headers) => {
             "The console is available only to browsers on this machine, at localhost: use ssh -L \
-             9644:localhost:9644, or see console=open in docs/console.md."
+             9644:localhost:9644, or see console=open in docs/guides/console.md."
         }
         ConsoleAccess::Open if console.mechanisms.is_empty() && host_ip(headers).is_none() => {
             "Without authentication, the console accepts only localhost or an IP address as the host, \

@@ -93,7 +93,7 @@ pub(super) const FAMILIES: &[Family] = &[
             name: "corelane_partitions",
             help: "number of partitions",
             alert_hint: "near `shard.partitions.max` per shard, or 1000000: further partitions are rejected with \
-             POLICY_VIOLATION; see [too many topics](#too-many-topics)",
+             POLICY_VIOLATION; see [too many topics](../operations/troubleshooting.md#the-partition-limit-is-reached)",
         },
         read: Reader::Integer(|scrape| unlabeled(scrape.published.image.partition_count() as u64)),
     },
@@ -142,7 +142,7 @@ pub(super) const FAMILIES: &[Family] = &[
             help: "memory charged for topic names, topic and group configuration, and quotas: four times \
              each string, plus 1,200 bytes per topic with overrides",
             alert_hint: "near 268435456 (256 MiB): further changes are rejected with POLICY_VIOLATION. A client \
-             is creating topics with large configurations; see [too many topics](#too-many-topics)",
+             is creating topics with large configurations; see [too many topics](../operations/troubleshooting.md#the-partition-limit-is-reached)",
         },
         read: Reader::Integer(|scrape| unlabeled(scrape.published.image.accounted_bytes())),
     },
@@ -287,7 +287,7 @@ pub(super) const FAMILIES: &[Family] = &[
             section: Section::Connections,
             name: "corelane_memory_used_bytes",
             help: "memory that a `shard` holds for clients, by `kind`",
-            alert_hint: "at the limit for several seconds: see [memory by kind](#memory-by-kind)",
+            alert_hint: "at the limit for several seconds: see [memory by kind](memory.md)",
         },
         read: Reader::Integer(|scrape| memory(scrape, |usage| usage.used_bytes)),
     },
@@ -380,7 +380,7 @@ pub(super) const FAMILIES: &[Family] = &[
             name: "corelane_disk_free_bytes",
             help: "free space on the data directory's file system",
             alert_hint: "near `free.bytes.min`: the disk is almost full; see [A disk that is \
-             full](#a-disk-that-is-full)",
+             full](../operations/troubleshooting.md#free-space-on-a-full-disk)",
         },
         read: Reader::Integer(disk_free),
     },
@@ -447,7 +447,7 @@ pub(super) const FAMILIES: &[Family] = &[
             section: Section::Process,
             name: "process_resident_memory_bytes",
             help: "resident memory",
-            alert_hint: "above [the limit that follows from the configuration](#how-much-memory)",
+            alert_hint: "above [the limit that follows from the configuration](memory.md)",
         },
         read: Reader::Integer(|scrape| unlabeled(scrape.process.resident_bytes)),
     },

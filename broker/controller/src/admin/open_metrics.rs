@@ -1,5 +1,5 @@
 //! Renders the metric declarations in the `OpenMetrics` text format. A metric's type and unit are derived
-//! from its name. A test keeps the tables in `docs/operations.md` in sync with the declarations.
+//! from its name. A test keeps the tables in `docs/reference/metrics.md` in sync with the declarations.
 
 use std::fmt;
 
@@ -209,7 +209,7 @@ mod tests {
             let table = tables.entry(section).or_insert_with(|| TABLE_HEAD.to_owned());
             writeln!(table, "| `{name}` | {meaning} | {}|", format!("{worry} ").trim_start()).unwrap();
         }
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/operations.md");
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/metrics.md");
         let found = std::fs::read_to_string(path).unwrap();
         let mut page = found.clone();
         for (section, table) in tables {
@@ -222,6 +222,6 @@ mod tests {
         if std::env::var_os("UPDATE_DOCS").is_some() {
             return std::fs::write(path, page).unwrap();
         }
-        assert!(page == found, "run: UPDATE_DOCS=1 cargo test -p broker --lib open_metrics");
+        assert!(page == found, "run: UPDATE_DOCS=1 cargo test --workspace --lib open_metrics");
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Each setting is declared once, as an entry in a `settings!` table. That entry generates the typed field,
 //! the validation at startup and in alter requests, the `DescribeConfigs` entry, and the row in
-//! docs/configuration.md. Validation errors use Kafka's wording (`ConfigDef`, `ConfigException`) because
+//! docs/reference/configuration.md. Validation errors use Kafka's wording (`ConfigDef`, `ConfigException`) because
 //! tools display them.
 
 use std::collections::HashSet;

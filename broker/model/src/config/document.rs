@@ -1,4 +1,4 @@
-//! Generates docs/configuration.md from the setting tables, so that the page always matches the code.
+//! Generates docs/reference/configuration.md from the setting tables, so that the page always matches the code.
 
 use std::fmt::Write as _;
 
@@ -30,7 +30,7 @@ Settings are validated at startup:
 - Kafka settings that do not apply to Corelane, such as `num.io.threads`, are accepted and listed in a single warning.
 - Unimplemented features are rejected: tiered storage, and the modes `durability=replicated` and `durability=memory`,
   which would acknowledge records before they are synced to disk. Replication itself is supported; see
-  [cluster.md](cluster.md).
+  [the cluster guide](../operations/cluster.md).
 
 The *update mode* column shows how a setting can be changed:
 
@@ -73,11 +73,11 @@ Each partition belongs to a shard, and each core runs one shard. The `listen` se
 With `direct`, clients send each request to the shard that owns the partition, so no request is forwarded between cores.
 `bootstrap.servers` still uses the listener's port. The ports after it must be free and reachable by clients. Behind NAT
 or in a container, map them in the same order after the port in `advertised.listeners`. For help choosing a mode and
-switching between them, see [operations.md](operations.md).
+switching between them, see [Choose a listen mode](../operations/hardware-and-sizing.md#choose-a-listen-mode).
 ";
 
 const GROUPS_FOOTER: &str = "
-The `consumer.*` settings apply to groups that use the [consumer protocol](groups.md). Share groups and streams groups are not
+The `consumer.*` settings apply to groups that use the [consumer protocol](../guides/consumer-groups.md). Share groups and streams groups are not
 implemented; their settings are only validated, stored and reported. As in Kafka, none of these settings affects a classic group.
 ";
 
@@ -136,8 +136,8 @@ fn format_update_mode(definition: &Definition) -> String {
 mod tests {
     #[test]
     fn configuration_page_is_up_to_date() {
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/configuration.md");
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/configuration.md");
         let page = std::fs::read_to_string(path).unwrap_or_default();
-        assert!(page == super::markdown(), "run: cargo run -- config-docs > docs/configuration.md");
+        assert!(page == super::markdown(), "run: cargo run -- config-docs > docs/reference/configuration.md");
     }
 }

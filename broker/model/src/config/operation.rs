@@ -48,7 +48,7 @@ settings! {
         /// The log format: text for human-readable lines, or json for one JSON object per line.
         "log.format" => log_format: LogFormat = Some("text"), check: Check::OneOf(LogFormat::WORDS);
         /// The log level: error, warn, info, debug or trace. Levels can be set per module, as in
-        /// info,broker::net=debug. The RUST_LOG environment variable takes precedence.
+        /// info,broker_server::net=debug. The RUST_LOG environment variable takes precedence.
         "log.level" => log_level: String = Some("info"), check: Check::NotEmpty;
     }
 }

@@ -27,7 +27,7 @@ settings! {
     pub struct SecuritySettings in SECURITY {
         /// A PEM file with the listener's certificate chain and private key. Like the other TLS files, it is
         /// reloaded every two seconds. Any setting in this table can be overridden for one listener with the
-        /// prefix listener.name.NAME.; see security.md.
+        /// prefix listener.name.NAME.; see docs/operations/security.md.
         "ssl.keystore.location" => keystore_file: Option<String> = None;
         /// A PEM file with the private key, if the key is not in ssl.keystore.location.
         "ssl.key.location" => key_file: Option<String> = None;

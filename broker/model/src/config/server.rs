@@ -32,7 +32,7 @@ settings! {
         /// All nodes of the cluster, including this one, as a comma-separated list of host or host:port. When
         /// the cluster is bootstrapped, every node must have the same list, in any order. The port defaults
         /// to that of this node's inter-broker listener. If not set, the node runs standalone. See
-        /// cluster.md.
+        /// docs/operations/cluster.md.
         "cluster" => cluster: Vec<String> = None;
         /// A file with the shared secret that cluster nodes use to authenticate each other. It must be at
         /// least 16 bytes long and identical on all nodes. If not set, any connection from an address in the

@@ -13,7 +13,7 @@
 //! 3. Read the setting where it takes effect. On a shard, use `Partition::config`. Record validation rules go
 //!    through `shard/validate.rs` into the `Rules` of `wire`. Storage settings go through `log_config` in
 //!    `start/layout.rs` into `LogConfig`.
-//! 4. Run `corelane config-docs > docs/configuration.md`.
+//! 4. Run `corelane config-docs > docs/reference/configuration.md`.
 //!
 //! Tests fail if the page is out of date or if no code reads the setting.
 

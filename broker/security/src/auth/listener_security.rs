@@ -111,7 +111,7 @@ impl ListenerSecurity {
                 "read, write and delete everything"
             };
             warnings.push(format!(
-                "anyone who can reach {address} can {exposure}; see docs/security.md to enable \
+                "anyone who can reach {address} can {exposure}; see docs/operations/security.md to enable \
                  authentication"
             ));
         }

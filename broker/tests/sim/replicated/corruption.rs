@@ -14,13 +14,13 @@ use reactor::injected_bugs::InjectedBug;
 use reactor::sim::Random;
 use reactor::sleep;
 
+use super::inspect;
 use super::test_cluster::{SECOND, TestCluster};
-use super::{assert_detected, inspect};
 use crate::workload::pause;
 use crate::{init_logging, seed_range};
 use target::{Kind, TargetPartition, VICTIM};
 
-fn run(seed: u64, injected: Option<InjectedBug>) {
+pub(crate) fn run(seed: u64, injected: Option<InjectedBug>) {
     let random = Random::new(seed, "damage");
     let nodes = *random.pick(&[2, 2, 3, 3, 4]);
     TestCluster::run((seed, nodes), injected, 1_000 * SECOND, async move |cluster| {
@@ -76,7 +76,7 @@ async fn inject_next_fault(
             cluster.apply(move |sim, machines| sim.resume(machines[node])).await;
         }
         // Producers do not wait for a replica check when the other replica is down. See "Limits" in
-        // `docs/cluster.md`.
+        // `docs/limitations.md`.
         4..7 => {
             let min_count = 1 + usize::from(target.kind == Kind::Records && !no_crashes);
             target.reassign(&random_nodes(random, cluster.nodes, min_count)).await;
@@ -103,17 +103,4 @@ fn damage_of_many_seeds_loses_no_data() {
     init_logging();
     (first..first + count).for_each(|seed| run(seed, None));
     println!("{count} seeds from {first}");
-}
-
-#[test]
-#[ignore = "takes minutes"]
-fn detects_injected_corruption_handling_bugs() {
-    assert_detected(
-        [
-            InjectedBug::CheckReadsNothing,
-            InjectedBug::ReassignmentDropsHealthyReplica,
-            InjectedBug::SoleReplicaBeforeLoad,
-        ],
-        run,
-    );
 }

@@ -13,14 +13,14 @@
 mod cases;
 mod clients;
 mod committed;
-mod corruption;
+pub(crate) mod corruption;
 mod faults;
 mod inspect;
 mod ledger;
 mod operator;
 mod stale;
 mod test_cluster;
-mod transactions;
+pub(crate) mod transactions;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
@@ -33,8 +33,6 @@ use faults::World;
 
 /// Number of seeds in a default test run.
 const SEEDS: u64 = 4;
-/// Number of seeds within which an injected bug must be detected.
-const MAX_SEEDS_PER_BUG: u64 = 2_000;
 /// Time allowed, after all faults are healed, until every client is served.
 const AVAILABILITY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time allowed, after all faults are healed, until every replica is in sync and the preferred replicas lead.
@@ -53,7 +51,7 @@ const REQUIRED_EVENTS: [&str; 9] = [
 ];
 
 /// Runs one seed. Returns its trace hash and event counters.
-fn run(seed: u64, injected: Option<InjectedBug>) -> (u64, Counts) {
+pub(crate) fn run(seed: u64, injected: Option<InjectedBug>) -> (u64, Counts) {
     let mut world = World::new(seed, injected);
     world
         .run_until(AVAILABILITY_TIMEOUT, "the topic to be created", |world| world.ledger.borrow().is_created);
@@ -109,67 +107,4 @@ fn one_cluster() {
 #[test]
 fn cluster_trace_is_determined_by_seed() {
     assert_eq!(run(2, None).0, run(2, None).0);
-}
-
-const INJECTED_BUGS: [InjectedBug; 35] = [
-    InjectedBug::TruncatedMarkerEndsTransaction,
-    InjectedBug::CompleteBeforeMarkers,
-    InjectedBug::AnyFirstSequenceAccepted,
-    InjectedBug::AnyMemberLeads,
-    InjectedBug::AcceptsAfterElectionResponse,
-    InjectedBug::ResponseBeforeEpochBump,
-    InjectedBug::SameEpochAfterRestart,
-    InjectedBug::TransferWithoutEpochBump,
-    InjectedBug::CountsWithoutEpochMarker,
-    InjectedBug::LostDiskDropped,
-    InjectedBug::EmptyDiskInSync,
-    InjectedBug::ReassignedInSync,
-    InjectedBug::IsrShrinkUnchecked,
-    InjectedBug::PendingIsrChangeAbandoned,
-    InjectedBug::OnlyProposedIsrCounts,
-    InjectedBug::IsrChangeBelowEpochMarker,
-    InjectedBug::EpochMarkerFirst,
-    InjectedBug::TruncatesTooFar,
-    InjectedBug::EpochMarkerTruncated,
-    InjectedBug::UnknownEpochStays,
-    InjectedBug::VoteForgotten,
-    InjectedBug::VoteBeforeSync,
-    InjectedBug::PublishedBeforeCommit,
-    InjectedBug::SyncedBeforeSync,
-    InjectedBug::StaleSessionCounts,
-    InjectedBug::FollowerRetention,
-    InjectedBug::LogStartOnLeaderOnly,
-    InjectedBug::AckAfterTruncation,
-    InjectedBug::RebuiltWithoutProducerState,
-    InjectedBug::EpochBumpForgotten,
-    InjectedBug::RejectedBatchReportedSynced,
-    InjectedBug::ServesBeforeCommit,
-    InjectedBug::ObserverKeepsLeader,
-    InjectedBug::ReplicaDropsTombstonesLocally,
-    InjectedBug::StreamOutlivesNode,
-];
-
-/// Set `INJECTED_BUGS` to a comma-separated list of bug names to test only those, and `INJECTED_BUG_SEEDS` to limit the
-/// number of seeds per bug.
-#[test]
-#[ignore = "takes minutes"]
-fn detects_injected_cluster_bugs() {
-    let selected = std::env::var("PLANTED").ok();
-    let is_selected = |bug: &InjectedBug| {
-        selected.as_ref().is_none_or(|all| all.split(',').any(|name| name == format!("{bug:?}")))
-    };
-    assert_detected(INJECTED_BUGS.into_iter().filter(is_selected), run);
-}
-
-/// Asserts that each of `bugs` makes `run` fail for some seed that passes without the bug.
-fn assert_detected<T>(bugs: impl IntoIterator<Item = InjectedBug>, run: fn(u64, Option<InjectedBug>) -> T) {
-    let is_missed = |bug: &InjectedBug| {
-        let found = (1..=env_number("PLANTED_SEEDS").unwrap_or(MAX_SEEDS_PER_BUG))
-            .find(|seed| catch_unwind(AssertUnwindSafe(|| run(*seed, Some(*bug)))).is_err());
-        println!("{bug:?} found with seed {found:?}");
-        // The same seed must pass without the bug, or the failure had another cause.
-        found.inspect(|seed| drop(run(*seed, None))).is_none()
-    };
-    let missed: Vec<InjectedBug> = bugs.into_iter().filter(is_missed).collect();
-    assert!(missed.is_empty(), "{missed:?} were not detected");
 }

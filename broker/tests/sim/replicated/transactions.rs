@@ -13,14 +13,14 @@ use broker_coordinator::limits::SNAPSHOT_APPENDED_MIN;
 use reactor::injected_bugs::InjectedBug;
 use reactor::sim::{Options, Random, Simulation};
 
+use super::CONVERGENCE_TIMEOUT;
 use super::clients::{Shared, copiers};
 use super::faults::{NodeOptions, address, config};
 use super::ledger::Ledger;
-use super::{CONVERGENCE_TIMEOUT, assert_detected};
 use crate::history::Counts;
 use crate::{init_logging, seed_range};
 
-fn run(seed: u64, injected: Option<InjectedBug>) -> Counts {
+pub(crate) fn run(seed: u64, injected: Option<InjectedBug>) -> Counts {
     let (sim, random) = (Simulation::new(Options::new(seed)), Random::new(seed, "lone"));
     injected.inspect(|bug| sim.inject_bug(*bug));
     // For these seeds, the offsets log is snapshotted and trimmed several times within one transaction.
@@ -74,17 +74,4 @@ fn transactions_of_many_seeds_are_atomic_and_exactly_once() {
     }
     println!("{count} seeds from {first}: {:?}", all.0);
     assert!(all.0["transactions committed"] > 0 && all.0["aborted records skipped"] > 0);
-}
-
-#[test]
-#[ignore = "takes minutes"]
-fn detects_injected_transaction_bugs() {
-    let bugs = [
-        InjectedBug::MarkersBeforePrepare,
-        InjectedBug::TransactionUnverified,
-        InjectedBug::TrimDropsTransactionalOffsets,
-        InjectedBug::EpochWraps,
-        InjectedBug::AbortedKeyCounts,
-    ];
-    assert_detected(bugs, run);
 }

@@ -1,0 +1,171 @@
+//! Checks that the simulator can fail: each injected bug must be detected within a bounded number of seeds.
+//!
+//! Run it with `cargo test --profile sim -p broker --test injected_bugs -- --skip sim::`.
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests should panic on unexpected errors")]
+
+// The simulator itself. Its modules refer to each other through the crate root.
+#[path = "main.rs"]
+mod sim;
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use reactor::injected_bugs::InjectedBug;
+
+#[allow(clippy::wildcard_imports, reason = "makes the simulator's root items available as `crate::*`")]
+use sim::*;
+
+/// Number of seeds within which an injected bug must be detected.
+const MAX_SEEDS_PER_BUG: u64 = 200;
+
+/// Number of seeds within which an injected bug that rarely triggers must be detected.
+const MAX_SEEDS_PER_RARE_BUG: u64 = 2_000;
+
+fn detects(seed: u64, bug: InjectedBug) -> bool {
+    catch_unwind(AssertUnwindSafe(|| run::run(seed, Some(bug)))).is_err()
+}
+
+/// Returns the first seed that detects the injected `bug`.
+fn first_detecting_seed(bug: InjectedBug) -> Option<u64> {
+    first_detecting_seed_within(MAX_SEEDS_PER_BUG, bug)
+}
+
+fn first_detecting_seed_within(seeds: u64, bug: InjectedBug) -> Option<u64> {
+    let found = (1..=seeds).find(|seed| detects(*seed, bug));
+    println!("{bug:?} found with seed {found:?}");
+    found
+}
+
+#[test]
+fn detects_injected_connection_bugs() {
+    for bug in InjectedBug::CONNECTIONS {
+        assert!(
+            first_detecting_seed(bug).is_some(),
+            "{bug:?} was not detected within {MAX_SEEDS_PER_BUG} seeds"
+        );
+    }
+}
+
+#[test]
+fn detects_injected_client_visible_bugs() {
+    for bug in [InjectedBug::EarlyDuplicate].into_iter().chain(InjectedBug::CLIENT_VISIBLE) {
+        assert!(
+            first_detecting_seed(bug).is_some(),
+            "{bug:?} was not detected within {MAX_SEEDS_PER_BUG} seeds"
+        );
+    }
+}
+
+/// This bug needs a kill between the deletion of a topic and the deletion of its committed offsets.
+#[test]
+fn detects_committed_offsets_outliving_their_topic() {
+    assert!(first_detecting_seed_within(MAX_SEEDS_PER_RARE_BUG, InjectedBug::OffsetsKeyedByName).is_some());
+}
+
+/// The storage simulator detects these bugs sooner. This test shows that they are also visible to clients.
+#[test]
+fn detects_injected_compaction_bugs() {
+    for bug in
+        InjectedBug::COMPACTION.into_iter().filter(|bug| *bug != InjectedBug::ReplicaDropsTombstonesLocally)
+    {
+        assert!(
+            first_detecting_seed_within(MAX_SEEDS_PER_RARE_BUG, bug).is_some(),
+            "{bug:?} was not detected"
+        );
+    }
+}
+
+#[test]
+fn detects_injected_internal_topic_bugs() {
+    for bug in InjectedBug::INTERNAL_TOPICS {
+        assert!(
+            first_detecting_seed(bug).is_some(),
+            "{bug:?} was not detected within {MAX_SEEDS_PER_BUG} seeds"
+        );
+    }
+}
+
+const CLUSTER_BUGS: [InjectedBug; 35] = [
+    InjectedBug::TruncatedMarkerEndsTransaction,
+    InjectedBug::CompleteBeforeMarkers,
+    InjectedBug::AnyFirstSequenceAccepted,
+    InjectedBug::AnyMemberLeads,
+    InjectedBug::AcceptsAfterElectionResponse,
+    InjectedBug::ResponseBeforeEpochBump,
+    InjectedBug::SameEpochAfterRestart,
+    InjectedBug::TransferWithoutEpochBump,
+    InjectedBug::CountsWithoutEpochMarker,
+    InjectedBug::LostDiskDropped,
+    InjectedBug::EmptyDiskInSync,
+    InjectedBug::ReassignedInSync,
+    InjectedBug::IsrShrinkUnchecked,
+    InjectedBug::PendingIsrChangeAbandoned,
+    InjectedBug::OnlyProposedIsrCounts,
+    InjectedBug::IsrChangeBelowEpochMarker,
+    InjectedBug::EpochMarkerFirst,
+    InjectedBug::TruncatesTooFar,
+    InjectedBug::EpochMarkerTruncated,
+    InjectedBug::UnknownEpochStays,
+    InjectedBug::VoteForgotten,
+    InjectedBug::VoteBeforeSync,
+    InjectedBug::PublishedBeforeCommit,
+    InjectedBug::SyncedBeforeSync,
+    InjectedBug::StaleSessionCounts,
+    InjectedBug::FollowerRetention,
+    InjectedBug::LogStartOnLeaderOnly,
+    InjectedBug::AckAfterTruncation,
+    InjectedBug::RebuiltWithoutProducerState,
+    InjectedBug::EpochBumpForgotten,
+    InjectedBug::RejectedBatchReportedSynced,
+    InjectedBug::ServesBeforeCommit,
+    InjectedBug::ObserverKeepsLeader,
+    InjectedBug::ReplicaDropsTombstonesLocally,
+    InjectedBug::StreamOutlivesNode,
+];
+
+/// Set `INJECTED_BUGS` to a comma-separated list of bug names to test only those, and `INJECTED_BUG_SEEDS` to limit the
+/// number of seeds per bug.
+#[test]
+fn detects_injected_cluster_bugs() {
+    let selected = std::env::var("INJECTED_BUGS").ok();
+    let is_selected = |bug: &InjectedBug| {
+        selected.as_ref().is_none_or(|all| all.split(',').any(|name| name == format!("{bug:?}")))
+    };
+    assert_detected(CLUSTER_BUGS.into_iter().filter(is_selected), replicated::run);
+}
+
+/// Asserts that each of `bugs` makes `run` fail for some seed that passes without the bug.
+fn assert_detected<T>(bugs: impl IntoIterator<Item = InjectedBug>, run: fn(u64, Option<InjectedBug>) -> T) {
+    let is_missed = |bug: &InjectedBug| {
+        let found = (1..=env_number("INJECTED_BUG_SEEDS").unwrap_or(MAX_SEEDS_PER_RARE_BUG))
+            .find(|seed| catch_unwind(AssertUnwindSafe(|| run(*seed, Some(*bug)))).is_err());
+        println!("{bug:?} found with seed {found:?}");
+        // The same seed must pass without the bug, or the failure had another cause.
+        found.inspect(|seed| drop(run(*seed, None))).is_none()
+    };
+    let missed: Vec<InjectedBug> = bugs.into_iter().filter(is_missed).collect();
+    assert!(missed.is_empty(), "{missed:?} were not detected");
+}
+
+#[test]
+fn detects_injected_corruption_handling_bugs() {
+    assert_detected(
+        [
+            InjectedBug::CheckReadsNothing,
+            InjectedBug::ReassignmentDropsHealthyReplica,
+            InjectedBug::SoleReplicaBeforeLoad,
+        ],
+        replicated::corruption::run,
+    );
+}
+
+#[test]
+fn detects_injected_transaction_bugs() {
+    let bugs = [
+        InjectedBug::MarkersBeforePrepare,
+        InjectedBug::TransactionUnverified,
+        InjectedBug::TrimDropsTransactionalOffsets,
+        InjectedBug::EpochWraps,
+        InjectedBug::AbortedKeyCounts,
+    ];
+    assert_detected(bugs, replicated::transactions::run);
+}
