@@ -1,32 +1,33 @@
 #!/usr/bin/env bash
-# Prepares a Linux host for Corelane: CPU governor, network interrupts, limits, memory.
+# Tunes a Linux host for Corelane: CPU governor, IRQ affinity, sysctls, disk queues and resource limits.
 #
-#   deploy/tune.sh            says what it would change, and changes nothing
-#   deploy/tune.sh --apply    changes it, as root, until the next boot; says each change before it is made
-#   deploy/tune.sh --persist  the same, now and at each boot: a copy of this script becomes a service, corelane-tune
-#   deploy/tune.sh --forget   removes that service; what it changed stays until the next boot, limits.d/corelane.conf for good
-#   deploy/tune.sh --check    changes nothing, and ends with 1 if anything is to be changed
+#   deploy/tune.sh            print the recommended changes without making them
+#   deploy/tune.sh --apply    apply the changes until the next boot (requires root)
+#   deploy/tune.sh --persist  apply them now, and install the corelane-tune service to apply them at every boot
+#   deploy/tune.sh --forget   remove that service; settings last until reboot, and limits.d/corelane.conf is kept
+#   deploy/tune.sh --check    change nothing, and exit with code 1 if any setting differs
 #
-# --user NAME      the user that the broker runs as [corelane]; for the limits of its logins
-# --irq-cpus LIST  CPUs for the interrupts of network cards, such as 0-1 [the CPUs that shards do not use, else all]
-# --cores N        how many shards run, on CPUs 0 to N-1 [all CPUs]
+# --user NAME      user whose resource limits are raised [default: corelane]
+# --irq-cpus LIST  CPUs that handle network interrupts, such as 0-1 [default: the CPUs without a shard]
+# --cores N        number of shards, which run on CPUs 0 to N-1 [default: all CPUs]
 #
 set -euo pipefail
 
 APPLY=no CHECK=no PERSIST=no FORGET=no USER_NAME=corelane IRQ_CPUS='' CORES=$(nproc)
-# What --persist gives its service.
+# Arguments for the service that --persist installs.
 OPTIONS=--apply
 CHANGES=0
 SYS=${TUNE_ROOT:-}/sys
 PROC=${TUNE_ROOT:-}/proc
 ETC=${TUNE_ROOT:-}/etc
-COPY=/usr/local/sbin/corelane-tune
+INSTALLED_SCRIPT=/usr/local/sbin/corelane-tune
 SERVICE=corelane-tune.service
 
 usage() { sed -n '2,14s/^# \{0,1\}//p' "$0"; }
 
-value() { # flag, what follows it
-    [ $# -ge 2 ] || { echo "tune.sh: $1 needs a value" >&2; exit 2; }
+# Prints the value of a command-line option. Usage: option_value OPTION [VALUE...]
+option_value() {
+    [ $# -ge 2 ] || { echo "tune.sh: $1 requires a value" >&2; exit 2; }
     printf '%s' "$2"
 }
 
@@ -36,66 +37,67 @@ while [ $# -gt 0 ]; do
     --persist) APPLY=yes PERSIST=yes ;;
     --forget) FORGET=yes ;;
     --check) CHECK=yes ;;
-    --user) USER_NAME=$(value "$@"); OPTIONS+=" --user $USER_NAME"; shift ;;
-    --irq-cpus) IRQ_CPUS=$(value "$@"); OPTIONS+=" --irq-cpus $IRQ_CPUS"; shift ;;
+    --user) USER_NAME=$(option_value "$@"); OPTIONS+=" --user $USER_NAME"; shift ;;
+    --irq-cpus) IRQ_CPUS=$(option_value "$@"); OPTIONS+=" --irq-cpus $IRQ_CPUS"; shift ;;
     --cores)
-        CORES=$(value "$@"); OPTIONS+=" --cores $CORES"; shift
-        [[ $CORES =~ ^[1-9][0-9]*$ ]] || { echo "tune.sh: --cores needs a number from 1, not $CORES" >&2; exit 2; } ;;
+        CORES=$(option_value "$@"); OPTIONS+=" --cores $CORES"; shift
+        [[ $CORES =~ ^[1-9][0-9]*$ ]] || { echo "tune.sh: --cores must be a positive integer, got $CORES" >&2; exit 2; } ;;
     --help | -h) usage; exit 0 ;;
     *) echo "tune.sh: unknown option $1" >&2; usage >&2; exit 2 ;;
     esac
     shift
 done
 if [ $APPLY$FORGET != nono ] && [ -z "${TUNE_ROOT:-}" ] && [ "$(id -u)" -ne 0 ]; then
-    echo "tune.sh: changes need root: sudo $0 ..." >&2
+    echo "tune.sh: changing settings requires root; run: sudo $0 ..." >&2
     exit 2
 fi
 
-say() { printf '%-9s %s\n' "$1" "$2"; }
+report() { printf '%-9s %s\n' "$1" "$2"; }
 
-# Says that a file should hold a value, and writes it when asked to.
-want() { # file, value, why
-    local file=$1 value=$2 why=$3 now
+# Reports whether a kernel setting has the recommended value, and writes the value if --apply was given.
+# Usage: ensure FILE VALUE REASON
+ensure() {
+    local file=$1 value=$2 reason=$3 current
     [ -e "$file" ] || return 0
-    now=$(tr -s '[:space:]' ' ' <"$file" | sed 's/ $//')
-    # A choice shows the chosen one in brackets.
-    [[ $now =~ \[([^]]*)\] ]] && now=${BASH_REMATCH[1]}
-    if [ "$now" = "$value" ]; then
-        say fine "$file is $value"
+    current=$(tr -s '[:space:]' ' ' <"$file" | sed 's/ $//')
+    # Files that list several choices show the active one in brackets.
+    [[ $current =~ \[([^]]*)\] ]] && current=${BASH_REMATCH[1]}
+    if [ "$current" = "$value" ]; then
+        report ok "$file is $value"
         return
     fi
     CHANGES=$((CHANGES + 1))
-    say "$([ $APPLY = yes ] && echo change || echo would)" "$file: $now -> $value ($why)"
+    report "$([ $APPLY = yes ] && echo set || echo "would set")" "$file: $current -> $value ($reason)"
     [ $APPLY = yes ] || return 0
-    printf '%s\n' "$value" >"$file" || say FAILED "$file refuses $value"
+    printf '%s\n' "$value" >"$file" || report FAILED "could not write $value to $file"
 }
 
-# The same for a number that may also be larger.
-want_at_least() { # file, value, why
-    local now
+# Like `ensure`, but also accepts a larger value.
+ensure_at_least() {
+    local current
     [ -e "$1" ] || return 0
-    now=$(cat "$1")
-    if [ "$now" -ge "$2" ]; then say fine "$1 is $now"; else want "$@"; fi
+    current=$(cat "$1")
+    if [ "$current" -ge "$2" ]; then report ok "$1 is $current"; else ensure "$@"; fi
 }
 
-# The same for a number that may also be smaller.
-want_at_most() { # file, value, why
-    local now
-    now=$(cat "$1")
-    if [ "$now" -le "$2" ]; then say fine "$1 is $now"; else want "$@"; fi
+# Like `ensure`, but also accepts a smaller value.
+ensure_at_most() {
+    local current
+    current=$(cat "$1")
+    if [ "$current" -le "$2" ]; then report ok "$1 is $current"; else ensure "$@"; fi
 }
 
-governor() {
+tune_governor() {
     local file found=no
     for file in "$SYS"/devices/system/cpu/cpu[0-9]*/cpufreq/scaling_governor; do
         [ -e "$file" ] || continue
         found=yes
-        want "$file" performance "a core that slows down while it waits for the disk answers late"
+        ensure "$file" performance "frequency scaling adds latency after disk waits"
     done
-    [ $found = yes ] || say skip "no CPU frequency control here (a virtual machine?)"
+    [ $found = yes ] || report skip "CPU frequency scaling is not available, which is normal in a virtual machine"
 }
 
-# CPUs that no shard runs on, as a list; nothing when shards run on all.
+# Prints the list of CPUs without a shard, or nothing if every CPU has one.
 spare_cpus() {
     local last
     last=$(($(nproc) - 1))
@@ -103,12 +105,12 @@ spare_cpus() {
     if [ "$CORES" -eq "$last" ]; then echo "$last"; else echo "$CORES-$last"; fi
 }
 
-# Interrupts of network cards go where no shard is, so that a shard is not interrupted in the middle of a turn. When
-# every CPU has a shard they are spread over all, and irqbalance does that well.
-interrupts() {
+# Moves network interrupts to CPUs without a shard, so that they do not preempt an event loop. If every CPU
+# has a shard, spreading the interrupts is left to irqbalance.
+tune_interrupts() {
     local cpus=${IRQ_CPUS:-$(spare_cpus)} device irq found=no
     if [ -z "$cpus" ]; then
-        say skip "every CPU has a shard: interrupts stay where irqbalance puts them (--irq-cpus or --cores to change)"
+        report skip "every CPU has a shard, so IRQ affinity is left to irqbalance (override with --irq-cpus or --cores)"
         return
     fi
     for device in "$SYS"/class/net/*/device/msi_irqs; do
@@ -117,90 +119,90 @@ interrupts() {
             irq=$PROC/irq/$(basename "$irq")/smp_affinity_list
             [ -e "$irq" ] || continue
             found=yes
-            want "$irq" "$cpus" "interrupts of network cards away from shards"
+            ensure "$irq" "$cpus" "keeps network interrupts off shard CPUs"
         done
     done
-    [ $found = yes ] || say skip "no network card with interrupts of its own"
+    [ $found = yes ] || report skip "no network device with MSI interrupts was found"
     if [ $found = yes ] && pgrep -x irqbalance >/dev/null 2>&1; then
-        say note "irqbalance runs and will move interrupts again: stop it, or set IRQBALANCE_BANNED_CPULIST"
+        report note "irqbalance is running and will override the IRQ affinity; stop it or set IRQBALANCE_BANNED_CPULIST"
     fi
 }
 
-kernel() {
-    want_at_least "$PROC/sys/fs/nr_open" 1000000 "a descriptor per connection"
-    want_at_least "$PROC/sys/net/core/somaxconn" 4096 "bursts of connections wait in the kernel, not at the client"
-    want_at_least "$PROC/sys/net/ipv4/tcp_max_syn_backlog" 4096 "a crowd of clients that connect at once is not turned away"
-    want "$PROC/sys/kernel/io_uring_disabled" 0 "the broker does not start without io_uring"
-    want "$PROC/sys/vm/swappiness" 1 "memory of a broker that is swapped out stops a core"
-    want "$SYS/kernel/mm/transparent_hugepage/enabled" madvise "huge pages that nobody asked for are made while a core waits"
+tune_kernel() {
+    ensure_at_least "$PROC/sys/fs/nr_open" 1000000 "each connection needs a file descriptor"
+    ensure_at_least "$PROC/sys/net/core/somaxconn" 4096 "lets the accept queue absorb connection bursts"
+    ensure_at_least "$PROC/sys/net/ipv4/tcp_max_syn_backlog" 4096 "avoids dropping SYNs when many clients connect at once"
+    ensure "$PROC/sys/kernel/io_uring_disabled" 0 "the broker requires io_uring"
+    ensure "$PROC/sys/vm/swappiness" 1 "a page fault on swapped memory stalls a whole shard"
+    ensure "$SYS/kernel/mm/transparent_hugepage/enabled" madvise "allocating unrequested huge pages stalls a shard"
 }
 
-disks() {
+tune_disks() {
     local queue
     for queue in "$SYS"/block/nvme*/queue; do
         [ -d "$queue" ] || continue
-        want "$queue/scheduler" none "NVMe orders requests by itself"
+        ensure "$queue/scheduler" none "NVMe devices need no I/O scheduler"
     done
     for queue in "$SYS"/block/*/queue; do
         case $queue in
         */ram* | */zram*) continue ;;
-        # One that nothing is mounted from is of no interest.
+        # Skip unused loop devices.
         */loop*) [ -e "${queue%/queue}/loop/backing_file" ] || continue ;;
         esac
         [ -e "$queue/read_ahead_kb" ] || continue
-        want_at_most "$queue/read_ahead_kb" 512 "commits wait behind what is read ahead of consumers of old data"
+        ensure_at_most "$queue/read_ahead_kb" 512 "large read-ahead for lagging consumers delays commits"
     done
 }
 
-limits() {
+tune_limits() {
     local file=$ETC/security/limits.d/corelane.conf text
-    text="# Written by Corelane's deploy/tune.sh; systemd units have limits of their own.
+    text="# Written by Corelane's deploy/tune.sh. Applies to PAM sessions; the systemd unit sets its own limits.
 $USER_NAME soft nofile 1000000
 $USER_NAME hard nofile 1000000
 $USER_NAME soft memlock unlimited
 $USER_NAME hard memlock unlimited"
     if [ -e "$file" ] && [ "$(cat "$file")" = "$text" ]; then
-        say fine "$file"
+        report ok "$file"
         return
     fi
     CHANGES=$((CHANGES + 1))
-    say "$([ $APPLY = yes ] && echo change || echo would)" "$file: nofile 1000000, memlock unlimited for $USER_NAME (logins; the unit has its own)"
+    report "$([ $APPLY = yes ] && echo set || echo "would set")" "$file: nofile 1000000, memlock unlimited for $USER_NAME (for a broker started outside systemd)"
     [ $APPLY = yes ] || return 0
     mkdir -p "$(dirname "$file")"
     printf '%s\n' "$text" >"$file"
 }
 
-# A service that runs a copy of this script at each boot, with what was asked for now.
+# Installs a systemd service that runs a copy of this script at every boot with the current options.
 persist() {
-    local copy=${TUNE_ROOT:-}$COPY unit=$ETC/systemd/system/$SERVICE wants=$ETC/systemd/system/multi-user.target.wants
-    say change "$unit: runs $COPY $OPTIONS at each boot (--forget removes it)"
+    local copy=${TUNE_ROOT:-}$INSTALLED_SCRIPT unit=$ETC/systemd/system/$SERVICE wants=$ETC/systemd/system/multi-user.target.wants
+    report install "$unit: runs $INSTALLED_SCRIPT $OPTIONS at each boot (--forget removes it)"
     mkdir -p "$(dirname "$copy")" "$wants"
     [ "$0" -ef "$copy" ] || install -m 755 "$0" "$copy"
     printf '%s\n' "# Written by Corelane's deploy/tune.sh --persist." \
-        '[Unit]' 'Description=Prepares the host for Corelane' 'After=network.target systemd-sysctl.service' 'Before=corelane.service' '' \
-        '[Service]' 'Type=oneshot' 'RemainAfterExit=yes' "ExecStart=$COPY $OPTIONS" '' \
+        '[Unit]' 'Description=Host tuning for Corelane' 'After=network.target systemd-sysctl.service' 'Before=corelane.service' '' \
+        '[Service]' 'Type=oneshot' 'RemainAfterExit=yes' "ExecStart=$INSTALLED_SCRIPT $OPTIONS" '' \
         '[Install]' 'WantedBy=multi-user.target' >"$unit"
     ln -sf "../$SERVICE" "$wants/$SERVICE"
 }
 
 if [ $FORGET = yes ]; then
-    rm -f "${TUNE_ROOT:-}$COPY" "$ETC/systemd/system/$SERVICE" "$ETC/systemd/system/multi-user.target.wants/$SERVICE"
-    say "done" "$SERVICE is removed; what it changed stays until the next boot, limits.d/corelane.conf for good"
+    rm -f "${TUNE_ROOT:-}$INSTALLED_SCRIPT" "$ETC/systemd/system/$SERVICE" "$ETC/systemd/system/multi-user.target.wants/$SERVICE"
+    report "done" "removed $SERVICE; its settings last until the next boot, and limits.d/corelane.conf is kept"
     exit 0
 fi
-governor
-interrupts
-kernel
-disks
-limits
+tune_governor
+tune_interrupts
+tune_kernel
+tune_disks
+tune_limits
 [ $PERSIST = no ] || persist
 if [ $PERSIST = yes ]; then
-    say "done" "$CHANGES changed now; the same is done at each boot"
+    report "done" "changed $CHANGES setting(s); they will be reapplied at every boot"
 elif [ $CHANGES -eq 0 ]; then
-    say "done" "nothing to change"
+    report "done" "nothing to change"
 elif [ $APPLY = yes ]; then
-    say "done" "$CHANGES changed; what is in /proc and /sys only until the next boot (--persist for ever)"
+    report "done" "changed $CHANGES setting(s); those in /proc and /sys last until the next boot (--persist reapplies them)"
 else
-    say "done" "$CHANGES to change; --apply does it until the next boot, --persist for ever"
+    report "done" "$CHANGES setting(s) to change; use --apply (until the next boot) or --persist (at every boot)"
     [ $CHECK = no ] || exit 1
 fi

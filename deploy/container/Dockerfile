@@ -1,10 +1,11 @@
-# Corelane in a container: docker build -f deploy/container/Dockerfile -t corelane .
+# Builds the Corelane image: docker build -f deploy/container/Dockerfile -t corelane .
 #
-# To run it see deploy/README.md: the engine's seccomp profile must allow io_uring, and the data must lie on a volume
-# whose file system supports O_DIRECT.
+# The container needs a seccomp profile that allows io_uring, and a data volume whose file system supports
+# O_DIRECT. See deploy/README.md.
 
-# Or "given": the file `corelane` of the context, as deploy/container/build arranges it.
-ARG PROGRAM=compiled
+# Selects the stage that provides the binary. "compiled" builds it from source. "prebuilt" takes the file
+# `corelane` from the build context, where deploy/container/build puts it.
+ARG BINARY=compiled
 
 FROM rust:1.95-slim-bookworm AS compiled
 RUN apt-get update \
@@ -12,27 +13,28 @@ RUN apt-get update \
     && rm -rf /var/lib/apt/lists/*
 WORKDIR /source
 COPY . .
-RUN cargo build --release --locked --package broker --bin corelane \
-    && strip -o /corelane target/release/corelane
+RUN cargo build --profile dist --locked --package broker --bin corelane \
+    && strip -o /corelane target/dist/corelane
 
-FROM scratch AS given
-# A pattern, and a file that is always there: without BuildKit a stage is built even if it is not used.
+FROM scratch AS prebuilt
+# The legacy builder also builds unused stages. The wildcard and the second file let this COPY succeed when
+# the context has no binary.
 COPY corelane* deploy/container/Dockerfile /
 
-FROM ${PROGRAM} AS program
+FROM ${BINARY} AS binary
 
 FROM debian:bookworm-slim
-# The authorities are for the keys of a provider of tokens, and for `--tls`.
+# CA certificates are needed to fetch an OIDC provider's signing keys and for the CLI's `--tls` option.
 RUN apt-get update \
     && apt-get install --yes --no-install-recommends ca-certificates \
     && rm -rf /var/lib/apt/lists/* \
     && useradd --uid 9092 --home-dir /var/lib/corelane --create-home corelane
-COPY --from=program /corelane /usr/local/bin/corelane
-# The chart takes it from here to the machine.
+COPY --from=binary /corelane /usr/local/bin/corelane
+# The Helm chart's init container copies this profile to the Kubernetes node.
 COPY deploy/container/seccomp.json /usr/share/corelane/seccomp.json
 USER 9092:9092
 WORKDIR /var/lib/corelane
-# A new volume belongs to whom its folder in the image does, and without one to root.
+# A new volume inherits the owner of its mount point in the image. Without this directory, root would own it.
 RUN mkdir --mode 700 data
 VOLUME /var/lib/corelane/data
 ENV CORELANE_LOG_DIRS=/var/lib/corelane/data \
@@ -40,7 +42,7 @@ ENV CORELANE_LOG_DIRS=/var/lib/corelane/data \
     CORELANE_ADMIN_LISTENER=0.0.0.0:9644 \
     CORELANE_LOG_FORMAT=json
 EXPOSE 9092 9644
-# SIGTERM answers what is in flight, writes back and checkpoints; give it `--stop-timeout 60`.
+# SIGTERM starts a graceful shutdown. Allow time for it with `--stop-timeout 60`.
 STOPSIGNAL SIGTERM
 HEALTHCHECK --interval=10s --timeout=5s --start-period=60s CMD ["corelane", "health"]
 ENTRYPOINT ["corelane"]

@@ -1,4 +1,5 @@
-# Three nodes on one machine, to try failover: see deploy/README.md. Clients of the host use localhost:19091, containers node-1:9092.
+# A three-node development cluster on one host: `docker compose -f cluster.yaml up --wait`.
+# Clients on the host connect to localhost:19091, and other containers to node-1:9092. See deploy/README.md.
 name: corelane-cluster
 
 x-node: &node

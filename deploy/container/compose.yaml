@@ -1,10 +1,11 @@
-# One broker: `docker compose up --wait`. Clients of the host use localhost:9092, other containers corelane:19092.
+# A single development broker: `docker compose up --wait`.
+# Clients on the host connect to localhost:9092, and other containers to corelane:19092.
 name: corelane
 
 services:
   corelane:
     image: corelane
-    # None is published: what a registry has under this name is a stranger's.
+    # No official image is published, so an image of this name in a registry would come from a third party.
     pull_policy: never
     build: {context: ../.., dockerfile: deploy/container/Dockerfile}
     restart: unless-stopped

@@ -1,39 +1,43 @@
-# Required, with its tag: none is published. See deploy/README.md.
+# Image name and tag. Required, because no official image is published. See deploy/README.md.
 image: ""
 imagePullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# 1, or 3 and more. Before lowering it: `corelane cluster remove N`.
+# Number of nodes: 1, or at least 3. Decommission a node with `corelane cluster remove N` before scaling down.
 nodes: 3
-# Shards of each node. Ask for as many CPUs.
+# Number of shards per node. Request the same number of CPUs below.
 cores: 2
 resources:
   requests: {cpu: "2", memory: 4Gi}
 storage:
   size: 100Gi
-  # Empty: the default class. Its file system must have O_DIRECT.
+  # Storage class, or empty for the default class. The file system must support O_DIRECT.
   className: ""
 
-# Any of docs/configuration.md, stronger than the chart's own; $(POD) is the name of the pod. Once the cluster is there,
-# add cluster.id.
+# Broker settings (see docs/reference/configuration.md), which override those that the chart sets.
+# $(POD) expands to the pod name. Add cluster.id here once the cluster has formed.
 settings: {}
-# For passwords, and for the login of `corelane` within a pod: [{secretRef: {name: ...}}] with variables CORELANE_...
+# Sources of CORELANE_* environment variables, for example [{secretRef: {name: ...}}]. Use them for settings
+# that contain passwords, and for the credentials of the `corelane` CLI inside the pod.
 envFrom: []
-# Names of Secrets, such as certificates; each appears in /etc/corelane/NAME/.
+# Names of Secrets to mount at /etc/corelane/NAME/, for example TLS certificates.
 mountSecrets: []
-# A Secret with the key "secret", by which nodes know each other. Empty: one is made, and kept by `helm upgrade`.
-# Name one if you use `helm template` or Argo CD, which would make another each time.
+# Name of a Secret whose "secret" key holds the shared secret that authenticates nodes to each other.
+# If empty, the chart generates one and keeps it across `helm upgrade`. Set this when you use `helm template`
+# or Argo CD, which would generate a new secret on every run.
 clusterSecret: ""
 
 seccomp:
-  # An init container puts the profile on the machine, as root and by a hostPath. With false you do: seccomp.json as
-  # corelane/seccomp.json in this folder. Then the pods meet the standard "restricted".
+  # If true, an init container that runs as root installs the seccomp profile through a hostPath volume.
+  # If false, install deploy/container/seccomp.json yourself as corelane/seccomp.json in the directory below.
+  # The pods then meet the "restricted" Pod Security Standard.
   install: true
+  # The kubelet's seccomp profile directory.
   folder: /var/lib/kubelet/seccomp
 
-# No two nodes on one machine. false is for trying out.
+# Schedules each pod on a different Kubernetes node. Disable this only for testing.
 spread: true
-# For so long a pod that is to stop waits until the others can do without it.
+# Maximum time that a terminating pod waits until `corelane cluster may-stop` reports that it is safe to stop.
 terminationGracePeriodSeconds: 900
 podAnnotations: {}
 nodeSelector: {}

@@ -1,4 +1,7 @@
-# critical: clients are not served, wake somebody. warning: look at it today.
+# Prometheus alert rules for Corelane.
+#
+# Severity "critical" means that clients are affected: page the on-call engineer.
+# Severity "warning" means that the problem needs attention within a day.
 groups:
   - name: corelane
     rules:
@@ -7,101 +10,101 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: '{{ $labels.instance }} does not answer'
-          description: 'Look at its log, and start it. If it runs, admin.listener must be where Prometheus can reach it.'
+          summary: 'Corelane node {{ $labels.instance }} is down'
+          description: 'Prometheus cannot scrape the node. Check its log and start it. If it is running, check that admin.listener is reachable from Prometheus.'
 
       - alert: CorelaneNotReady
         expr: corelane_ready == 0
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: '{{ $labels.instance }} does not serve all clients'
-          description: '`corelane health --ready` says why: a failed or full disk, a shard that is stuck, a node that is cut off.'
+          summary: 'Corelane node {{ $labels.instance }} is not ready'
+          description: 'Run `corelane health --ready` for the reason: a failed or full disk, an unresponsive shard, or no metadata quorum. See docs/operations/monitoring.md.'
 
       - alert: CorelaneDiskFull
         expr: max by (job, instance) (corelane_no_space) == 1
         for: 30s
         labels: { severity: critical }
         annotations:
-          summary: '{{ $labels.instance }} refuses records for want of space'
-          description: '`corelane topic list`, then trim or delete. See "A disk that is full" in docs/operations.md.'
+          summary: 'The disk of {{ $labels.instance }} is full'
+          description: 'The node is rejecting produce requests. Delete records or topics, or add space. See "Free space on a full disk" in docs/operations/troubleshooting.md.'
 
       - alert: CorelanePartitionsOffline
         expr: sum by (job, instance) (corelane_logs_offline) > 0
         for: 30s
         labels: { severity: critical }
         annotations:
-          summary: 'files of partitions have failed on {{ $labels.instance }}'
-          description: '`corelane status` names them. See docs/durability.md.'
+          summary: '{{ $labels.instance }} has offline partitions'
+          description: 'Segment files are missing or have had I/O errors. `corelane status` lists the partitions. See docs/operations/disaster-recovery.md.'
 
       - alert: CorelanePartitionsLeaderless
         expr: max by (job) (corelane_partitions_leaderless) > 0
         for: 30s
         labels: { severity: critical }
         annotations:
-          summary: 'nobody serves {{ $value }} partitions of {{ $labels.job }}'
-          description: '`corelane cluster status`; start the nodes that are down.'
+          summary: '{{ $value }} partitions in {{ $labels.job }} have no leader'
+          description: 'These partitions are unavailable. Run `corelane cluster status` and start the nodes that are down. See docs/operations/disaster-recovery.md.'
 
       - alert: CorelaneNodeFenced
         expr: max by (job) (corelane_nodes_fenced) > 0
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: 'a node of {{ $labels.job }} counts as down'
-          description: '`corelane cluster status`; start it, or replace it. Stop no other.'
+          summary: 'A node in {{ $labels.job }} is fenced'
+          description: 'The controller considers a node down. Find it with `corelane cluster status`, then start or replace it. Do not stop another node in the meantime.'
 
       - alert: CorelaneUnderReplicated
         expr: max by (job) (corelane_partitions_under_replicated) > 0
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: '{{ $value }} partitions of {{ $labels.job }} lack a copy'
-          description: '`corelane cluster status`. If all nodes are up, a disk or the network is too slow.'
+          summary: '{{ $value }} partitions in {{ $labels.job }} are under-replicated'
+          description: 'Run `corelane cluster status`. If all nodes are up, look for a slow disk or network link.'
 
       - alert: CorelaneDiskFilling
         expr: corelane_disk_free_bytes / corelane_disk_size_bytes < 0.15
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: '{{ $value | humanizePercentage }} of the disk of {{ $labels.instance }} are free'
-          description: '`corelane topic list` shows what takes it; shorten retention.ms, or add space.'
+          summary: 'Only {{ $value | humanizePercentage }} of the disk of {{ $labels.instance }} is free'
+          description: 'Find the largest topics with `corelane topic list --long` and lower their retention, or add space.'
 
       - alert: CorelaneDiskSlow
         expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(corelane_commit_latency_seconds_bucket[5m]))) > 0.25
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: 'syncs on {{ $labels.instance }} take {{ $value | humanizeDuration }}'
-          description: 'Every producer waits for so long. Look at dmesg, and at who else uses the disk.'
+          summary: 'p99 fsync latency on {{ $labels.instance }} is {{ $value | humanizeDuration }}'
+          description: 'Every produce request waits for an fsync. Check dmesg, and check for other processes that use the disk.'
 
       - alert: CorelaneGroupFallsBehind
         expr: max by (job, group, topic) (corelane_group_lag_records > 1000 and deriv(corelane_group_lag_records[15m]) > 0)
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: 'group {{ $labels.group }} falls behind in {{ $labels.topic }}'
-          description: '`corelane group describe` shows in which partitions, and whose they are.'
+          summary: 'Consumer lag of group {{ $labels.group }} on topic {{ $labels.topic }} is growing'
+          description: '`corelane group describe` shows the lag and the assigned consumer of each partition.'
 
       - alert: CorelaneTransactionsTimeOut
         expr: sum by (job) (increase(corelane_transactions_timed_out_total[30m])) > 0
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: 'transactions of {{ $labels.job }} are left open until their time is over'
-          description: 'Consumers with read_committed wait meanwhile. The log names their ids, and so does `corelane transactions list --open`.'
+          summary: 'Transactions in {{ $labels.job }} are timing out'
+          description: 'An open transaction blocks read_committed consumers until it times out. The broker log and `corelane transactions list --open` show the transactional ids.'
 
       - alert: CorelaneRestarts
         expr: resets(corelane_uptime_seconds[30m]) >= 3
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: '{{ $labels.instance }} starts again and again'
-          description: 'Look at the end of its log before each start, and at dmesg for want of memory.'
+          summary: 'Corelane node {{ $labels.instance }} is restarting repeatedly'
+          description: 'Check the last log lines before each restart, and check dmesg for OOM kills.'
 
       - alert: CorelaneCertificateExpires
         expr: corelane_certificate_left_seconds > 0 < 14 * 86400
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: 'a certificate of {{ $labels.instance }} holds for {{ $value | humanizeDuration }}'
-          description: 'Replace its file; no restart is needed. See docs/security.md.'
+          summary: 'A TLS certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}'
+          description: 'Replace the certificate file. The broker reloads it without a restart. See docs/operations/security.md.'

@@ -5,7 +5,8 @@ global:
 rule_files:
   - alerts.yml
 scrape_configs:
-  # One job for each cluster, whose name begins with corelane, with the admin.listener of each node.
+  # Define one job per cluster and list the admin.listener address of every node as a target.
+  # The alert rules expect the job name to start with "corelane".
   - job_name: corelane
     static_configs:
       - targets: ["127.0.0.1:9644"]

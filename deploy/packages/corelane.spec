@@ -1,19 +1,20 @@
-# Packs the tree that deploy/packages/build has laid out.
+# Packages the files that deploy/packages/build has staged.
 %global debug_package %{nil}
 %global __os_install_post %{nil}
 %global _build_id_links none
 %global _binary_payload w6.gzdio
 
 Name: corelane
-Version: %{our_version}
-Release: %{our_release}
-Summary: Message broker for Kafka clients
+Version: %{package_version}
+Release: %{package_release}
+Summary: Kafka-compatible message broker
 License: Apache-2.0
 Requires(pre): /usr/sbin/useradd
 Provides: user(corelane) group(corelane)
 
 %description
-Every record that is acknowledged is on disk. Needs Linux 6.1 with io_uring.
+Corelane syncs every record to disk before acknowledging it.
+It requires Linux 6.1 or later with io_uring.
 
 %install
 cp -a "%{tree}/." "%{buildroot}"
@@ -24,11 +25,11 @@ add_user
 
 %post
 %include %{steps}
-installed
+post_install
 
 %preun
 %include %{steps}
-if [ "$1" = 0 ]; then stop_for_good; fi
+if [ "$1" = 0 ]; then stop_and_disable; fi
 
 %postun
 %include %{steps}

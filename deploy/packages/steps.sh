@@ -1,5 +1,8 @@
-# What both packages do when they come and go. They never start the broker: a cluster is named before the first start, a new
-# version may change the format of the data for good, and nodes restart one after the other. They never delete records.
+# Install and removal hooks that the .deb and .rpm packages share.
+#
+# The hooks never start or restart the broker: a cluster must be configured before its first start, a new
+# version may upgrade the data format irreversibly, and cluster nodes must restart one at a time.
+# The hooks also never delete data.
 # shellcheck shell=sh
 
 add_user() {
@@ -8,34 +11,34 @@ add_user() {
         useradd --system --gid corelane --home-dir /var/lib/corelane --shell /usr/sbin/nologin corelane
 }
 
-booted() { [ -d /run/systemd/system ]; }
+systemd_is_running() { [ -d /run/systemd/system ]; }
 
-reload_units() { if booted; then systemctl daemon-reload; fi; }
+reload_units() { if systemd_is_running; then systemctl daemon-reload; fi; }
 
-installed() {
+post_install() {
     [ -d /var/lib/corelane ] || install -d -o corelane -g corelane -m 750 /var/lib/corelane
     reload_units
-    if booted && systemctl --quiet is-active corelane; then
-        echo "The program before still runs. Make a backup (in a cluster: corelane cluster may-stop), then: systemctl restart corelane"
+    if systemd_is_running && systemctl --quiet is-active corelane; then
+        echo "The previous version is still running. Take a backup (in a cluster, run corelane cluster may-stop), then run: systemctl restart corelane"
     else
-        echo "Settings are in /etc/corelane/server.properties. To start: systemctl enable --now corelane"
+        echo "The configuration is in /etc/corelane/server.properties. To start the broker, run: systemctl enable --now corelane"
     fi
 }
 
-stop_for_good() {
-    if booted; then systemctl stop corelane; fi
+stop_and_disable() {
+    if systemd_is_running; then systemctl stop corelane; fi
     if command -v systemctl >/dev/null; then systemctl --quiet disable corelane || true; fi
-    echo "Records stay in /var/lib/corelane."
+    echo "The data in /var/lib/corelane has been kept."
 }
 
 deb_postinst() {
     [ "$1" = configure ] || return 0
     add_user
-    # Settings may hold passwords.
+    # The configuration may contain passwords, so restrict access to it on the first install.
     [ -n "$2" ] || install -d -g corelane -m 750 /etc/corelane
-    installed
+    post_install
 }
 
-deb_prerm() { if [ "$1" = remove ]; then stop_for_good; fi; }
+deb_prerm() { if [ "$1" = remove ]; then stop_and_disable; fi; }
 
 deb_postrm() { reload_units; }

@@ -1,27 +1,27 @@
-# A Kubernetes of one machine within the sandbox, with the image "corelane" and five volumes. dnsmasq tells the names of
-# headless services; there is no kube-proxy, so no address of another service answers.
+# Starts a single-node Kubernetes cluster in the sandbox, with the "corelane" image and five volumes.
+# dnsmasq resolves headless services. There is no kube-proxy, so ClusterIP services are unreachable.
 # shellcheck shell=bash
 need etcd kube-apiserver kube-controller-manager kube-scheduler kubelet kubectl containerd dnsmasq jq openssl
 export KUBECONFIG=$PWD/kubeconfig
-MACHINE=10.19.0.1
+NODE_IP=10.19.0.1
 
 start_kubernetes() {
     hostname machine
     ip link add cni0 type bridge
-    ip address add $MACHINE/24 dev cni0
+    ip address add $NODE_IP/24 dev cni0
     ip link set cni0 up
     ip route add default dev cni0
-    start_control
+    start_control_plane
     start_runtime
     start_kubelet
     touch /run/names
     daemon dnsmasq --no-daemon --no-resolv --no-hosts --local=/#/ --addn-hosts=/run/names
-    daemon tell_names $!
-    patiently kubectl wait --for condition=Ready node/machine
-    patiently kubectl get serviceaccount default
+    daemon sync_dns_records $!
+    retry kubectl wait --for condition=Ready node/machine
+    retry kubectl get serviceaccount default
     local number
     for number in 1 2 3 4 5; do
-        # As a fresh ext4 has it.
+        # Mimic a new ext4 file system, which contains lost+found.
         mkdir -p "volumes/$number/lost+found"
         kubectl create -f - <<END
 apiVersion: v1
@@ -36,7 +36,7 @@ END
     done
 }
 
-start_control() {
+start_control_plane() {
     openssl genrsa -out accounts.key 2048
     echo test,test,test,system:masters >tokens
     kubectl config set-cluster test --server https://127.0.0.1:6443 --insecure-skip-tls-verify
@@ -45,9 +45,9 @@ start_control() {
     kubectl config use-context test
     daemon etcd --data-dir /run/etcd
     daemon kube-apiserver --etcd-servers http://127.0.0.1:2379 --cert-dir certificates --token-auth-file tokens \
-        --service-account-{key,signing-key}-file=accounts.key --service-account-issuer test --advertise-address $MACHINE \
+        --service-account-{key,signing-key}-file=accounts.key --service-account-issuer test --advertise-address $NODE_IP \
         --service-cluster-ip-range 10.20.0.0/24 --kubelet-preferred-address-types InternalIP
-    patiently kubectl get --raw /readyz
+    retry kubectl get --raw /readyz
     daemon kube-controller-manager --kubeconfig "$KUBECONFIG" --leader-elect=false --secure-port 0
     daemon kube-scheduler --kubeconfig "$KUBECONFIG" --leader-elect=false --secure-port 0
 }
@@ -57,7 +57,7 @@ start_runtime() {
     docker commit --change 'ENTRYPOINT ["sleep"]' --change 'CMD ["infinity"]' "$(docker create debian:bookworm-slim true)" pause
     mkdir network
     cat >network/pods.conf <<END
-{"cniVersion": "0.4.0", "name": "pods", "type": "bridge", "ipam": {"type": "host-local", "subnet": "${MACHINE%.*}.0/24"}}
+{"cniVersion": "0.4.0", "name": "pods", "type": "bridge", "ipam": {"type": "host-local", "subnet": "${NODE_IP%.*}.0/24"}}
 END
     cat >containerd.toml <<END
 version = 2
@@ -67,23 +67,23 @@ restrict_oom_score_adj = true
 cni = {bin_dir = "/usr/lib/cni", conf_dir = "$PWD/network"}
 END
     daemon containerd --config containerd.toml
-    patiently ctr version
+    retry ctr version
     docker save corelane pause | ctr --namespace k8s.io images import -
 }
 
 start_kubelet() {
-    local wanted
-    # It would set these for the whole host: it is shown files that have them already.
-    for wanted in vm/{overcommit_memory=1,panic_on_oom=0} kernel/{panic=10,panic_on_oops=1,keys/root_max{keys=1000000,bytes=25000000}}; do
-        echo "${wanted#*=}" >"/run/${wanted##*/}"
-        mount --bind "/run/${wanted##*/}" "/proc/sys/${wanted%=*}"
+    local sysctl
+    # The kubelet would change these sysctls for the whole host. Mount files with the expected values over them.
+    for sysctl in vm/{overcommit_memory=1,panic_on_oom=0} kernel/{panic=10,panic_on_oops=1,keys/root_max{keys=1000000,bytes=25000000}}; do
+        echo "${sysctl#*=}" >"/run/${sysctl##*/}"
+        mount --bind "/run/${sysctl##*/}" "/proc/sys/${sysctl%=*}"
     done
     cat >kubelet.yaml <<END
 apiVersion: kubelet.config.k8s.io/v1beta1
 kind: KubeletConfiguration
 authentication: {anonymous: {enabled: true}, webhook: {enabled: false}}
 authorization: {mode: AlwaysAllow}
-clusterDNS: [$MACHINE]
+clusterDNS: [$NODE_IP]
 clusterDomain: cluster.local
 resolvConf: ""
 protectKernelDefaults: true
@@ -96,10 +96,11 @@ evictionHard: {memory.available: 1Mi}
 imageGCHighThresholdPercent: 100
 volumePluginDir: /run/volume-plugins
 END
-    daemon kubelet --config kubelet.yaml --kubeconfig "$KUBECONFIG" --node-ip $MACHINE
+    daemon kubelet --config kubelet.yaml --kubeconfig "$KUBECONFIG" --node-ip $NODE_IP
 }
 
-tell_names() { # pid of dnsmasq
+# Keeps the hosts file of dnsmasq in sync with the service endpoints. Usage: sync_dns_records DNSMASQ_PID
+sync_dns_records() {
     while sleep 2; do
         kubectl get --raw /apis/discovery.k8s.io/v1/endpointslices | jq -r '.items[]
             | "\(.metadata.labels["kubernetes.io/service-name"]).\(.metadata.namespace).svc.cluster.local" as $service

@@ -1,11 +1,14 @@
-# Sourced by the tests of this folder, which need root. It runs the test again with processes, mounts, network and cgroups of its
-# own, so that all of it goes when it ends. With WITH_DEBIAN=1, $DEBIAN is an archive of a small Debian, made once.
+# Sandbox and helpers for the deployment tests, which source this file. Requires root.
+#
+# Sourcing it re-executes the test in new PID, mount, network and cgroup namespaces, so that everything the
+# test creates disappears when it exits. With WITH_DEBIAN=1 it also builds $DEBIAN, a cached tar archive of
+# a minimal Debian root file system.
 # shellcheck shell=bash
 . "$(dirname "${BASH_SOURCE[0]}")/../program.sh"
 DEBIAN=$TARGET/deploy/bookworm-gcc.tar
 
-# Type, mount point and options of each hierarchy of cgroups, and where this process is in it.
-hierarchies() {
+# Prints one line per cgroup hierarchy: its type, mount point, mount options and this process's cgroup.
+list_cgroup_hierarchies() {
     local type point options name
     findmnt -rn -t cgroup,cgroup2 -o FSTYPE,TARGET,FS-OPTIONS | while read -r type point options; do
         [ "$type" = cgroup2 ] && name= || name="[^:]*\b${point##*/}"
@@ -13,7 +16,7 @@ hierarchies() {
     done
 }
 
-enter() {
+enter_sandbox() {
     local group
     for group in "${groups[@]}"; do
         mkdir "$group"
@@ -23,7 +26,7 @@ enter() {
     CORELANE_BIN=$PROGRAM exec unshare --mount --net --uts --ipc --cgroup --pid --kill-child --mount-proc "$0" "$@"
 }
 
-leave() {
+remove_sandbox() {
     local _
     kill -KILL "$(jobs -p)" 2>/dev/null || true
     for _ in $(seq 100); do
@@ -35,7 +38,7 @@ leave() {
 }
 
 if [ $$ != 1 ] || [ -z "${SANDBOX:-}" ]; then
-    [ "$(id -u)" = 0 ] || { echo "$0 needs root" >&2; exit 1; }
+    [ "$(id -u)" = 0 ] || { echo "$0 must run as root" >&2; exit 1; }
     need ip unshare
     if [ -n "${WITH_DEBIAN:-}" ] && [ ! -e "$DEBIAN" ]; then
         need mmdebstrap
@@ -43,13 +46,13 @@ if [ $$ != 1 ] || [ -z "${SANDBOX:-}" ]; then
         unshare --mount mmdebstrap --quiet --variant=apt --include=systemd,passwd,rpm,ca-certificates,gcc,libc6-dev,make bookworm "$DEBIAN.new.tar"
         mv "$DEBIAN.new.tar" "$DEBIAN"
     fi
-    # /tmp may lie in memory, where a broker keeps no records.
+    # /tmp may be a tmpfs, which the broker rejects as a data directory.
     SANDBOX=$(mktemp -d -p /var/tmp corelane-XXXXXX)
     export SANDBOX
-    hierarchies >"$SANDBOX/hierarchies"
+    list_cgroup_hierarchies >"$SANDBOX/hierarchies"
     mapfile -t groups < <(awk -v name="${SANDBOX##*/}" '{ print $4 "/" name }' "$SANDBOX/hierarchies")
-    trap leave EXIT
-    enter "$@" &
+    trap remove_sandbox EXIT
+    enter_sandbox "$@" &
     wait $!
     exit
 fi
@@ -60,28 +63,30 @@ while read -r type point options _; do
     mount -t "$type" -o "$options" none "$point"
 done <hierarchies
 mount -t tmpfs none /run
-mkdir -p own/{etc,work,opt,var/{lib,log,cache}}
-mount -t overlay -o lowerdir=/etc,upperdir=own/etc,workdir=own/work none /etc
-for folder in /var/{lib,log,cache}; do mount --bind "own$folder" "$folder"; done
-# containerd makes a folder there.
-mkdir own/opt-work
-mount -t overlay -o lowerdir=/opt,upperdir=own/opt,workdir=own/opt-work none /opt
+mkdir -p private/{etc,work,opt,var/{lib,log,cache}}
+mount -t overlay -o lowerdir=/etc,upperdir=private/etc,workdir=private/work none /etc
+for dir in /var/{lib,log,cache}; do mount --bind "private$dir" "$dir"; done
+# containerd creates a directory in /opt.
+mkdir private/opt-work
+mount -t overlay -o lowerdir=/opt,upperdir=private/opt,workdir=private/opt-work none /opt
 mount --make-rshared /
 ip link set lo up
 unset ENGINE "${!DOCKER_@}" "${!COMPOSE_@}" "${!HELM_@}"
 export HOME=$SANDBOX TMPDIR=$SANDBOX
 . "$ROOT/broker/tests/clients/checks.sh"
 
-# `! command` never ends a script.
-refused() { if "$@"; then echo "did not fail: $*"; return 1; fi; }
+# Asserts that a command fails. `! command` cannot do this, because `set -e` ignores its status.
+must_fail() { if "$@"; then echo "expected a failure: $*"; return 1; fi; }
 
-# Both take the topic "kept", and a command that runs `corelane` with the arguments that follow.
-write_records() { seq 1000 | "$@" produce kept; }
-has_records() { "$@" consume kept --exit | sort -n >got && seq 1000 | cmp - got; }
+# These helpers produce and verify 1,000 records in the topic "durable". Their arguments are a command prefix
+# that runs the corelane CLI.
+write_records() { seq 1000 | "$@" produce durable; }
+has_records() { "$@" consume durable --exit | sort -n >received && seq 1000 | cmp - received; }
 
 daemon() { "$@" >"/var/log/$1.log" 2>&1 & }
 
-patiently() {
+# Retries a command for up to 240 seconds, and prints the end of the daemon logs on timeout.
+retry() {
     local end=$((SECONDS + 240))
     until "$@"; do
         [ $SECONDS -lt $end ] || { tail -n 4 /var/log/*.log; return 1; }
@@ -89,14 +94,15 @@ patiently() {
     done
 }
 
-# Starts Docker, and builds the image "corelane" by our Dockerfile. $DEBIAN stands for its base, so that no registry is needed.
-build_image() { # option of dockerd...
+# Starts dockerd with the given options and builds the "corelane" image from the project's Dockerfile.
+# $DEBIAN replaces the base image, so the test needs no registry.
+build_image() {
     need docker dockerd
-    # The client that came with this engine.
+    # Prefer the Docker client that was installed with this daemon.
     PATH=$(dirname "$(command -v dockerd)")/../bin:$PATH
     echo '{}' >docker.json
     daemon dockerd --config-file docker.json "$@"
-    patiently docker version
+    retry docker version
     docker import --change "ENV PATH=/usr/local/bin:/usr/sbin:/usr/bin" "$DEBIAN" debian:bookworm-slim
     CORELANE_BIN=$PROGRAM "$ROOT/deploy/container/build"
 }

@@ -14,7 +14,7 @@ metadata:
   labels: {{ include "corelane.labels" . }}
 spec:
   clusterIP: None
-  # No node is ready before it has found the others by these names.
+  # Nodes must resolve each other before they can become ready.
   publishNotReadyAddresses: true
   selector: {{ include "corelane.labels" . }}
   ports: [{name: kafka, port: 9092}, {name: admin, port: 9644}]

@@ -1,7 +1,7 @@
 {{- $name := .Release.Name }}
 {{- $nodes := int .Values.nodes }}
-{{- if eq $nodes 2 }}{{ fail "nodes: two have no failover; take 1, or 3 and more" }}{{ end }}
-{{- $image := required "image: name the one that you have built, see deploy/README.md" .Values.image }}
+{{- if eq $nodes 2 }}{{ fail "nodes: a two-node cluster cannot fail over; use 1 node, or at least 3" }}{{ end }}
+{{- $image := required "image is required: build one as described in deploy/README.md" .Values.image }}
 {{- $domain := printf "%s-nodes.%s.svc" $name .Release.Namespace }}
 {{- $settings := dict "cores" .Values.cores "cores.pin" false "advertised.listeners" (printf "PLAINTEXT://$(POD).%s:9092" $domain) }}
 {{- if gt $nodes 1 }}
@@ -12,7 +12,7 @@
   {{- $_ := set $settings "min.insync.replicas" 2 }}
 {{- end }}
 {{- range $key, $value := .Values.settings }}
-  {{- if kindIs "map" $value }}{{ fail (printf "settings.%s: with --set the dots of a setting are written as \\." $key) }}{{ end }}
+  {{- if kindIs "map" $value }}{{ fail (printf "settings.%s: when using --set, escape each dot in a setting name as \\." $key) }}{{ end }}
   {{- $_ := set $settings $key (kindIs "slice" $value | ternary (join "," $value) $value) }}
 {{- end }}
 apiVersion: apps/v1
@@ -23,7 +23,7 @@ metadata:
 spec:
   serviceName: {{ $name }}-nodes
   replicas: {{ $nodes }}
-  # By default the second is started when the first is ready, and that waits for all.
+  # OrderedReady would deadlock: the first pod is not ready until the other pods have started.
   podManagementPolicy: Parallel
   selector:
     matchLabels: {{ include "corelane.labels" . }}
@@ -32,7 +32,7 @@ spec:
       labels: {{ include "corelane.labels" . }}
       annotations: {{ merge (dict "kubectl.kubernetes.io/default-container" "corelane") .Values.podAnnotations | toJson }}
     spec:
-      # Else the services would set variables that begin with CORELANE_, and these are settings.
+      # Service links would inject CORELANE_* variables, which the broker would read as settings.
       enableServiceLinks: false
       automountServiceAccountToken: false
       terminationGracePeriodSeconds: {{ int .Values.terminationGracePeriodSeconds }}
@@ -53,7 +53,7 @@ spec:
         - name: seccomp
           image: {{ quote $image }}
           imagePullPolicy: {{ .Values.imagePullPolicy }}
-          # By a rename: another pod of this machine may be starting.
+          # Replace the file atomically, because another pod on the same host may be reading it.
           command: [sh, -ec, 'new=`mktemp -p /host`; cp /usr/share/corelane/seccomp.json "$new"; mv "$new" /host/seccomp.json']
           resources: {{ toJson .Values.resources }}
           securityContext: {runAsUser: 0, allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
@@ -66,7 +66,7 @@ spec:
           args:
             - serve
             {{- range $key, $value := $settings }}
-            {{- /* Printed plainly, 604800000 would be 6.048e+08. */}}
+            {{- /* Without toJson, Helm would render 604800000 as 6.048e+08. */}}
             - {{ printf "--set=%s=%s" $key (kindIs "string" $value | ternary $value (toJson $value)) | quote }}
             {{- end }}
           env:
@@ -93,17 +93,20 @@ spec:
           readinessProbe: {httpGet: {path: /health/ready, port: admin}, periodSeconds: 2, timeoutSeconds: 5}
           {{- if gt $nodes 1 }}
           lifecycle:
-            # Ready is not in sync. 1 is "not now"; with any other code this node serves nobody. Without a controller it waits too:
-            # it may still lead. When the name of the service is gone, all are being uninstalled.
+            # A restarted pod is ready before its replicas are back in the ISR, so readiness alone does not make
+            # it safe to stop the next one. The hook waits while `may-stop` exits with 1 (not safe yet). That
+            # includes a cluster without a controller, in which this node may still lead partitions. Any other
+            # failure means that this node is not serving. The hook also stops waiting once the headless
+            # service no longer resolves, which means that the release is being uninstalled.
             preStop:
               exec:
                 command:
                   - sh
                   - -c
                   - |
-                    nameless=0
-                    while corelane cluster may-stop "$CORELANE_NODE_ID"; [ $? = 1 ] && [ $nameless -lt 5 ]; do
-                      if getent hosts {{ $domain }}; then nameless=0; else nameless=`expr $nameless + 1`; fi
+                    dns_failures=0
+                    while corelane cluster may-stop "$CORELANE_NODE_ID"; [ $? = 1 ] && [ $dns_failures -lt 5 ]; do
+                      if getent hosts {{ $domain }}; then dns_failures=0; else dns_failures=`expr $dns_failures + 1`; fi
                       sleep 2
                     done
           {{- end }}
