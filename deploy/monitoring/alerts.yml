@@ -102,7 +102,7 @@ groups:
           description: 'Check the last log lines before each restart, and check dmesg for OOM kills.'
 
       - alert: CorelaneCertificateExpires
-        expr: corelane_certificate_left_seconds > 0 < 14 * 86400
+        expr: corelane_certificate_expiry_seconds > 0 < 14 * 86400
         for: 10m
         labels: { severity: warning }
         annotations:
