@@ -14,7 +14,7 @@ storage:
   # Storage class, or empty for the default class. The file system must support O_DIRECT.
   className: ""
 
-# Broker settings (see docs/reference/configuration.md), which override those that the chart sets.
+# Broker settings (see docs/reference/configuration.md), which override the chart's defaults.
 # $(POD) expands to the pod name. Add cluster.id here once the cluster has formed.
 settings: {}
 # Sources of CORELANE_* environment variables, for example [{secretRef: {name: ...}}]. Use them for settings
