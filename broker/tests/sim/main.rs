@@ -4,10 +4,10 @@
 //! clients on a second machine. The seed determines when power failures, kills, full disks and disk errors
 //! occur, and checkers verify everything that the clients observe.
 //!
-//! * `cargo test -p broker --test sim` runs a few seeds and checks their coverage.
-//! * `SIM_SEEDS=2000 cargo test -p broker --test sim many` runs that many seeds, starting at `SIM_FROM` or at
+//! * `cargo test --profile sim -p broker --test sim` runs a few seeds and checks their coverage.
+//! * `SIM_SEEDS=2000 cargo test --profile sim -p broker --test sim many` runs that many seeds, starting at `SIM_FROM` or at
 //!   a seed derived from the clock.
-//! * `SEED=7 cargo test -p broker --test sim one_seed` runs one seed and prints the last events if it fails.
+//! * `SEED=7 cargo test --profile sim -p broker --test sim one_seed` runs one seed and prints the last events if it fails.
 //!   Add `RUST_LOG=info` to see the broker's log.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests should panic on unexpected errors")]
 
@@ -17,7 +17,6 @@ pub(crate) mod cluster;
 pub(crate) mod history;
 pub(crate) mod nodes;
 pub(crate) mod plan;
-pub(crate) mod regression_seeds;
 pub(crate) mod replicated;
 pub(crate) mod run;
 pub(crate) mod scenarios;
@@ -114,14 +113,6 @@ fn one_seed() {
         init_logging();
         let outcome = run(seed, None);
         println!("seed {seed}: trace {:016x}, {:#?}", outcome.trace_hash, outcome.counts.0);
-    }
-}
-
-#[test]
-fn regression_seeds_pass() {
-    for (seed, description) in regression_seeds::SEEDS {
-        println!("seed {seed}: {description}");
-        run(seed, None);
     }
 }
 

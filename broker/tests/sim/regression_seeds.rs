@@ -2,8 +2,20 @@
 //!
 //! What a seed does changes with the plan and the workload, so these may no longer reproduce their bugs.
 //! [`scenarios`](crate::scenarios) recreates the same situations deliberately.
+//!
+//! This is the part of the simulator that `cargo test` runs by default. It is built without the test harness,
+//! which leaves out the simulator's other tests.
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests should panic on unexpected errors")]
 
-pub(crate) const SEEDS: [(u64, &str); 5] = [
+// The simulator itself. Its modules refer to each other through the crate root.
+#[allow(dead_code, unused_imports, reason = "its tests are not part of this binary")]
+#[path = "main.rs"]
+mod sim;
+
+#[allow(clippy::wildcard_imports, reason = "makes the simulator's root items available as `crate::*`")]
+use sim::*;
+
+const SEEDS: [(u64, &str); 5] = [
     (
         6,
         "a startup with a new shard count, interrupted before the handover, assigned partitions to \
@@ -28,3 +40,19 @@ pub(crate) const SEEDS: [(u64, &str); 5] = [
         "the checker ignored that the network may deliver an offset commit after its successor",
     ),
 ];
+
+fn main() {
+    // Follow the harness in running nothing if the command line filters for other tests.
+    let mut filters = std::env::args().skip(1).filter(|argument| !argument.starts_with('-')).peekable();
+    if filters.peek().is_some() && !filters.any(|filter| "regression_seeds".contains(&filter)) {
+        return;
+    }
+    std::thread::scope(|scope| {
+        for (seed, description) in SEEDS {
+            scope.spawn(move || {
+                run::run(seed, None);
+                println!("seed {seed} passes: {description}");
+            });
+        }
+    });
+}

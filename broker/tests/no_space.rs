@@ -4,6 +4,9 @@
 //! Some tests inject faults into the reactor's file layer, which any user can run. The others fill a
 //! loop-mounted ext4 image to the last block, which needs root. If the image cannot be mounted, they print a
 //! notice, or fail if `REQUIRE_LOOP` is set, as it is in CI.
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests should panic on unexpected errors")]
+
+mod support;
 
 use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
@@ -15,12 +18,12 @@ use rdkafka::admin::{AlterConfig, NewTopic, ResourceSpecifier, TopicReplication}
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer as _};
 use rdkafka::error::RDKafkaErrorCode::{self, KafkaStorageError};
 
-use crate::support::Broker;
-use crate::support::admin::{Admin, eventually};
-use crate::support::faults::Faults;
-use crate::support::metrics::sum;
-use crate::support::mounts::{make_ext4, mount, run, unmount};
-use crate::support::records::{DeliveryOutcome, Random, Record, assert_topic_contains, client_config, send};
+use support::Broker;
+use support::admin::{Admin, eventually};
+use support::faults::Faults;
+use support::metrics::sum;
+use support::mounts::{make_ext4, mount, run, unmount};
+use support::records::{DeliveryOutcome, Random, Record, assert_topic_contains, client_config, send};
 
 /// Producer settings without retries, which would hide a rejection.
 const NO_RETRIES: [(&str, &str); 3] = [("acks", "all"), ("retries", "0"), ("batch.num.messages", "50")];

@@ -1,0 +1,115 @@
+# shellcheck shell=bash
+# The stage runner and the helpers that .ci/run and .ci/long share. A stage is a function named stage_NAME.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+ROOT=$PWD
+export CARGO_TERM_COLOR=never
+export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$ROOT/target}
+WORK=$(mktemp -d)
+trap 'rm -rf "$WORK"' EXIT
+
+# Installs the Debian packages of the commands that are missing. Each argument is COMMAND:PACKAGE.
+install_missing() {
+    local entry wanted=() sudo=()
+    for entry in "$@"; do
+        command -v "${entry%%:*}" >/dev/null || wanted+=("${entry#*:}")
+    done
+    python3 -c 'import ensurepip, venv' 2>/dev/null || wanted+=(python3-venv)
+    [ ${#wanted[@]} -gt 0 ] || return 0
+    echo "installing ${wanted[*]}"
+    [ "$(id -u)" -eq 0 ] || sudo=(sudo -n)
+    "${sudo[@]}" apt-get update -q >/dev/null
+    "${sudo[@]}" env DEBIAN_FRONTEND=noninteractive apt-get install -q -y --no-install-recommends "${wanted[@]}" >/dev/null
+}
+
+# require_version MINIMUM COMMAND...: fails unless COMMAND prints a version of at least MINIMUM.
+require_version() {
+    local minimum=$1 found
+    shift
+    command -v "$1" >/dev/null || { echo "$1 is not installed"; return 1; }
+    found=$("$@" 2>&1 | grep -oE '[0-9]+\.[0-9]+(\.[0-9]+)?' | sed -n 1p)
+    echo "$1 $found"
+    printf '%s\n' "$minimum" "$found" | sort -CV || { echo "$1 is too old: $minimum is required"; return 1; }
+}
+
+install_base_tools() {
+    install_missing cc:gcc c++:g++ make:make kcat:kcat mkfs.ext4:e2fsprogs openssl:openssl mvn:maven \
+        shellcheck:shellcheck jq:jq ip:iproute2
+    require_version 1.89 cargo --version
+    require_version 1.8 rustfmt --version
+    require_version 0.1 cargo-clippy --version
+    require_version 9.0 cc -dumpfullversion
+    require_version 1.7 kcat -V
+    require_version 17.0 javac -version
+    require_version 3.6 mvn --version
+    require_version 3.0 openssl version
+    require_version 1.21 go version
+    require_version 18.0 node --version
+    require_version 8.0 npm --version
+    require_version 3.10 python3 --version
+    uname -sr
+}
+
+# Builds the release binary, and makes the suites that follow use it.
+use_release() {
+    cargo build --locked --quiet --release
+    export CORELANE_BIN=$CARGO_TARGET_DIR/release/corelane
+}
+
+# suite TARGET ARGUMENT...: runs a test target, and fails if its filter selects no test. With `--workspace`, the
+# features are those of the default test build, so nothing is compiled twice.
+suite() {
+    cargo test --locked --workspace --profile "${PROFILE:-test}" --test "$1" -- "${@:2}" 2>&1 | tee "$WORK/suite" || return
+    grep -qE '^test result: ok\. [1-9]' "$WORK/suite" || { echo "no test of $1 matches: ${*:2}"; return 1; }
+}
+
+is_listening() { (exec 3<>"/dev/tcp/127.0.0.1/$1") 2>/dev/null; }
+
+# await_port PORT PID: waits until PORT accepts connections, and fails if the process exits first.
+await_port() {
+    until is_listening "$1"; do
+        kill -0 "$2" 2>/dev/null || return 1
+        sleep 0.25
+    done
+}
+
+# run_stages STAGE...: runs every stage, even after a failure, each in its own process group and for at most
+# STAGE_SECONDS. Ends with the output of the failed stages, the time of each stage and a summary line.
+run_stages() {
+    if [ "$1" = --one ]; then
+        ("stage_$2")
+        return
+    fi
+    local stage started log group printer code failed=() times=()
+    for stage in "$@"; do
+        declare -F "stage_$stage" >/dev/null || { echo "unknown stage: $stage"; return 2; }
+    done
+    for stage in "$@"; do
+        printf '\n=== %s\n' "$stage"
+        started=$SECONDS log=$WORK/log-$stage code=0
+        touch "$log"
+        timeout --kill-after 20 "$STAGE_SECONDS" ".ci/${0##*/}" --one "$stage" >"$log" 2>&1 &
+        group=$!
+        # Unlike a pipe, this ends with the stage even if a leftover process still has the file open.
+        tail --bytes +1 --follow --sleep-interval 0.2 --pid "$group" "$log" &
+        printer=$!
+        trap 'kill "$group" 2>/dev/null; exit 130' HUP INT TERM
+        wait "$group" || code=$?
+        kill -KILL -- "-$group" 2>/dev/null || true
+        wait "$printer" || true
+        [ "$code" -ne 124 ] || echo "$stage timed out after $STAGE_SECONDS s"
+        [ "$code" -eq 0 ] || failed+=("$stage")
+        times+=("$(printf '%-14s %5d s' "$stage" $((SECONDS - started)))")
+        echo "=== $stage exited with code $code after $((SECONDS - started)) s"
+    done
+    for stage in "${failed[@]}"; do
+        printf '\n=== output of failed stage %s\n' "$stage"
+        grep -E "panicked at|FAILED|^error|over 60 seconds" "$WORK/log-$stage" | cut -c 1-300 | tail -n 20 || true
+        echo ...
+        tail -n 30 "$WORK/log-$stage" | cut -c 1-300
+    done
+    printf '%s\n' "" "${times[@]}" "$(printf '%-14s %5d s' total $SECONDS)"
+    [ ${#failed[@]} -eq 0 ] || echo "failed: ${failed[*]}"
+    echo "$(($# - ${#failed[@]})) passed, ${#failed[@]} failed"
+    [ ${#failed[@]} -eq 0 ]
+}
