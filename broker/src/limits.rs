@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 pub(crate) use broker_controller::limits::{METADATA_CHANGE_TIMEOUT, PEER_ERROR_LOG_INTERVAL};
-pub(crate) use broker_kafka::limits::BIND_RETRY_INTERVAL;
+pub(crate) use broker_server::limits::BIND_RETRY_INTERVAL;
 pub(crate) use broker_server::limits::SHUTDOWN_POLL_INTERVAL;
 pub(crate) use broker_shard::limits::PARTITIONS_PER_YIELD;
 use reactor::Knob;
@@ -57,8 +57,8 @@ const _: () = assert!(INDEX_INTERVAL_BYTES_MIN <= INDEX_INTERVAL_BYTES_MAX);
 #[cfg(test)]
 mod tests {
 
-    use broker_kafka::limits::{CONNECTION_BYTES, CONNECTION_SHARD_BYTES};
     use broker_model::config::BrokerConfig;
+    use broker_server::limits::{CONNECTION_BYTES, CONNECTION_SHARD_BYTES};
     use broker_shard::limits::Budgets;
 
     const MIB: u64 = 1 << 20;

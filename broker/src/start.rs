@@ -26,12 +26,13 @@ use std::time::Duration;
 
 use broker_controller::admin::{AdminPort, Console, Phase};
 use broker_controller::{ControlPlane, ControlThread};
-use broker_kafka::net::listener;
+use broker_kafka::net::port_probe;
 use broker_model::config::BrokerConfig;
 use broker_model::config::broker_ids::IDS_PER_NODE;
 use broker_model::config::listener::{Addresses, Listener, ListenerId, find_conflict};
 use broker_model::config::server::ListenMode;
 use broker_security::auth::listener_security::ListenerSecurity;
+use broker_server::net::listener;
 use reactor::{Builder, JoinHandle};
 
 use crate::limits;
@@ -66,7 +67,7 @@ impl Broker {
         let shards = shard_count(&config);
         let addresses = all_addresses(&config, shards)?;
         check::check_directories(&config)?;
-        let addresses = listener::reserve(&addresses, timeout)
+        let addresses = listener::reserve(&addresses, timeout, port_probe::is_responsive)
             .map_err(|(address, error)| StartError::Listen { address, error })?;
         let admin =
             config.admin_address.map(|address| check::wait_for_admin(address, timeout)).transpose()?;
@@ -240,7 +241,7 @@ impl SystemThreads {
 
 impl Spawner for SystemThreads {
     fn check_free(&self, addresses: &[Addresses]) -> Result<(), StartError> {
-        let free = listener::reserve(addresses, Duration::ZERO);
+        let free = listener::reserve(addresses, Duration::ZERO, port_probe::is_responsive);
         free.map(drop).map_err(|(address, error)| StartError::Listen { address, error })
     }
 

@@ -467,7 +467,7 @@ fn parked_connections_use_little_memory_and_release_it_on_close() {
     let per_connection = used / COUNT as f64;
     println!("{per_connection:.0} bytes per connection");
     assert!(
-        per_connection < broker_kafka::limits::CONNECTION_BYTES as f64,
+        per_connection < broker_server::limits::CONNECTION_BYTES as f64,
         "each connection uses {per_connection:.0} bytes"
     );
     drop(waiting);
@@ -566,7 +566,7 @@ fn many_fetches_of_tiny_batches_stay_within_memory_budgets() {
         }
         let used = peak_bytes(&broker) - before;
         let per_connection =
-            broker_kafka::limits::CONNECTION_BYTES + broker_kafka::limits::CONNECTION_SHARD_BYTES;
+            broker_server::limits::CONNECTION_BYTES + broker_server::limits::CONNECTION_SHARD_BYTES;
         println!("{partitions} partitions: {used} bytes");
         assert!(used < COUNT * per_connection + BUDGETS_BYTES, "{partitions} partitions: {used} bytes");
     }

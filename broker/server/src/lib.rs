@@ -1,5 +1,22 @@
-//! Protocol-independent broker services and partition replication.
+//! The broker services that every client protocol shares, and partition replication.
+//!
+//! A protocol implements [`net::protocol::Protocol`] and is handed each connection once [`net`] has admitted
+//! it. It identifies its client through [`auth`], writes records through [`append`] and consumes them through
+//! [`read`]. [`route`] reports where a partition is led. All of these run on a shard's [`context::Context`].
+//!
+//! Record batches and Kafka error codes are the internal format for all protocols (decision 0036).
 #![forbid(unsafe_code)]
 
+pub mod append;
+pub mod auth;
+pub mod client_keys;
+pub mod context;
 pub mod limits;
+pub mod net;
+pub mod peer;
+pub mod read;
 pub mod replication;
+pub mod route;
+pub mod throttle;
+pub mod transactions;
+pub mod yielding;

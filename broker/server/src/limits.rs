@@ -3,11 +3,17 @@
 use std::time::Duration;
 
 pub(crate) use broker_controller::limits::{
-    DIAL_BACKOFF, ELECTION_REPORT_INTERVAL, FAILOVER_WAIT_TIMEOUT, PARTITIONS_PER_CHANGE,
+    DIAL_BACKOFF, ELECTION_REPORT_INTERVAL, FAILOVER_WAIT_TIMEOUT, LISTEN_BACKLOG, PARTITIONS_PER_CHANGE,
     PEER_FRAME_BYTES_MAX, REBUILD_SOURCE_REPLICAS_MIN, UNCLEAN_ELECTION_DELAY,
 };
 pub(crate) use broker_coordinator::limits::{CORRUPT_GROUPS_FAILOVER_TIMEOUT, ISR_CHECK_INTERVAL};
-pub(crate) use broker_shard::limits::{APPEND_PAUSE_MAX, PARTITIONS_PER_YIELD};
+pub(crate) use broker_security::limits::SEND_CHUNK_BYTES;
+pub(crate) use broker_shard::limits::{
+    APPEND_PAUSE_MAX, BULK_BYTES, BULK_RECEIVES_IN_FLIGHT_MAX, BULK_STARTS_PER_ITERATION,
+    FETCH_PARTS_UNCHARGED, FRAME_BUFFER_BYTES, FRAME_LARGE_BYTES, FRAME_RECEIVE_BYTES, FRAME_SMALL_BYTES,
+    PARTITIONS_PER_YIELD, PINNED_RECORDS_BYTES_MAX, RECORD_PIN_TIMEOUT, SEND_CHUNK_BYTES_UNCONTENDED,
+    SEND_PART_BYTES,
+};
 use reactor::Knob;
 
 /// How often a shard polls for progress during shutdown.
@@ -59,3 +65,103 @@ pub const HANDOVER_RETRY_DELAY: Duration = Duration::from_secs(10);
 pub const ELECTION_ABSTAIN_DURATION: Duration = Duration::from_secs(2);
 /// The maximum backoff before an unhealthy leader steps down again. The other replicas may be no healthier.
 pub const STEP_DOWN_BACKOFF_MAX: Duration = Duration::from_secs(300);
+/// The size at which the queued remote batches of a produce request are sent to their owners without waiting
+/// for the rest of the request, whose local batches may block.
+pub const PRODUCE_CALL_BYTES: usize = 256 << 10;
+/// The maximum number of batches in a cross-shard produce call that is staged inline, because it does not
+/// delay later calls noticeably.
+pub const INLINE_APPENDS_MAX: usize = 4;
+/// How long a fetch keeps reading after its client has closed its sending side.
+pub const HALF_CLOSED_READ_TIMEOUT: Duration = Duration::from_millis(100);
+/// The bytes that a parked request may retain without a charge. A connection has at most one such request.
+pub const PARKED_UNCHARGED_BYTES: usize = 2 << 10;
+/// How long a connection is muted after a request failed to park, so that the client does not retry
+/// immediately.
+pub const PARK_FAILED_THROTTLE: Duration = Duration::from_millis(100);
+/// How long a request that failed to park may spend on cold reads or on starting deletions, while it holds
+/// contended memory. Work that it completes need not be repeated by the retry.
+pub const PARK_FAILED_READ_TIMEOUT: Duration = Duration::from_millis(100);
+/// How long the response to a fetch that failed to park stays charged to working memory while it is sent.
+/// After that it counts as unread.
+pub const PARK_FAILED_SEND_TIMEOUT: Duration = Duration::from_millis(100);
+/// How long a response may wait after its socket first fills up before its records are released. They are
+/// then read again chunk by chunk.
+pub const SLOW_READER_TIMEOUT: Duration = Duration::from_millis(200);
+/// A response counts toward [`PINNED_RECORDS_BYTES_MAX`] only if it pins at least 1/N of that limit. Smaller
+/// ones are sent immediately.
+pub const PINNED_RECORDS_MIN_DIVISOR: u64 = 256;
+/// How often the requests queued behind an unread response are checked for memory to release.
+pub const UNREAD_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The time in seconds within which a partial frame must deliver at least [`FRAME_RECEIVE_BYTES`] more, even
+/// without memory pressure.
+pub const FRAME_PROGRESS_SECONDS: u64 = 60;
+/// How long startup waits for an address that is in use before it probes whether a live process owns it.
+pub const PORT_PROBE_DELAY: Duration = Duration::from_secs(1);
+/// The delay between attempts to bind an address that is in use.
+pub const BIND_RETRY_INTERVAL: Duration = Duration::from_millis(5);
+/// How long such a restart waits for an address that is not assigned to the machine yet, as happens during
+/// boot.
+pub const ADDRESS_ASSIGNMENT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The maximum number of error messages, and separately of invalid records, in one produce response.
+pub const PRODUCE_ERROR_DETAILS_MAX: usize = 100;
+/// The maximum interval between sweeps for idle connections.
+pub const IDLE_SWEEP_MAX: Duration = Duration::from_secs(5);
+/// The minimum interval between sweeps for idle connections, which applies with a short idle timeout.
+pub const IDLE_SWEEP_MIN: Duration = Duration::from_millis(100);
+/// The drop in a shard's connection count that triggers returning free memory to the kernel.
+pub const MEMORY_TRIM_DISCONNECTS: usize = 1000;
+/// The delay before a memory trim is first repeated. It triples with each repetition.
+pub const MEMORY_TRIM_RETRY_DELAY: Duration = Duration::from_secs(60);
+/// The maximum delay between repeated memory trims, which equals the longest session timeout of a group
+/// member.
+pub const MEMORY_TRIM_RETRY_DELAY_MAX: Duration = Duration::from_secs(1800);
+/// The per-connection allowance: the most memory that a long-polling connection uses, excluding its requests
+/// and responses.
+pub const CONNECTION_BYTES: usize = 20_000;
+/// The additional memory that a long-polling connection uses for each shard on which it waits.
+pub const CONNECTION_SHARD_BYTES: usize = 5_000;
+/// The number of connections that are scanned or closed between yield checks.
+pub const CONNECTIONS_PER_YIELD: u32 = 16;
+/// When file descriptors are scarce, an address is subject to eviction if it holds 1/N of a shard's part of
+/// them.
+pub const EVICTION_THRESHOLD_DIVISOR: u64 = 8;
+/// If a shard's total connections reach this multiple of the eviction threshold, its largest address is
+/// subject to eviction even below the threshold.
+pub const EVICTION_SHARD_FACTOR: usize = 4;
+/// The maximum number of connections that one eviction closes. Each eviction scans all connections.
+pub const EVICTION_BATCH_MAX: usize = 128;
+/// The minimum interval at which a shard asks other shards to evict connections, when it has none to evict
+/// itself.
+pub const REMOTE_EVICTION_INTERVAL: Duration = Duration::from_millis(100);
+/// Shutdown stops waiting for a client that has read nothing for this long. A lost packet would have been
+/// retransmitted by then.
+pub const SHUTDOWN_UNREAD_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long shutdown waits for authentications in progress. TLS and SCRAM take six round trips.
+pub const SHUTDOWN_AUTH_TIMEOUT: Duration = Duration::from_secs(1);
+/// The number of entries in a fetch's per-partition lists that are created or dropped between yields.
+pub const FETCH_ENTRIES_PER_YIELD: usize = 512;
+/// The longest that a connection to the inter-node listener waits because of `max.connection.creation.rate`.
+pub const INTER_NODE_ACCEPT_DELAY_MAX: Duration = Duration::from_millis(500);
+/// The maximum number of leadership checks that one request may trigger for sequence gaps or unknown epochs.
+/// Further ones get a retriable error.
+pub const LEADERSHIP_CHECKS_PER_REQUEST: usize = 4;
+/// The maximum number of rejected batches in one request that may each trigger a sequential call to the
+/// owning shard.
+pub const REJECTION_LOOKUPS_MAX: usize = 16;
+/// How long a produce request that failed to park may hold contended memory before its connection is closed.
+pub const PARK_FAILED_PRODUCE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The timeout for the TLS handshake and authentication together, and for a re-authentication.
+pub const AUTH_TIMEOUT: Duration = Duration::from_secs(10);
+/// A connection that has not authenticated after this long can be evicted when `max.connections` is reached.
+pub const UNAUTHENTICATED_GRACE_PERIOD: Duration = Duration::from_secs(1);
+/// The maximum number of addresses for which a shard tracks recent authentication failures.
+pub const FAILED_ADDRESSES_MAX: usize = 4096;
+/// An address with more unauthenticated connections than this on one shard is evicted before others.
+pub const UNAUTHENTICATED_PER_ADDRESS_MAX: usize = 16;
+/// The maximum size of an authentication frame.
+pub const AUTH_FRAME_BYTES_MAX: usize = 4 << 10;
+/// The maximum size of an authentication frame that carries an OAuth token.
+pub const TOKEN_FRAME_BYTES_MAX: usize = 16 << 10;
+/// How long after its SASL session expires a request may still be arriving or long-polling.
+pub const SESSION_EXPIRY_GRACE_PERIOD: Duration = Duration::from_secs(10);
+const _: () = assert!(IDLE_SWEEP_MIN.as_nanos() <= IDLE_SWEEP_MAX.as_nanos());

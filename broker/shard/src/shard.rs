@@ -23,7 +23,6 @@ use wire::kafka::error_code::ErrorCode;
 use wire::kafka::types::Uuid;
 
 use super::PartitionId;
-use super::budgets::bulk::BulkLimiter;
 use super::budgets::fetch_backoff::FetchBackoff;
 use super::budgets::large_mutations::LargeMutationLimiter;
 use super::budgets::large_responses::LargeResponseLimiter;
@@ -59,12 +58,8 @@ pub struct Shard {
     /// Bounds the memory of large responses from when they are built until they are sent or counted as
     /// unread.
     pub response_budget: ResponseBudget,
-    /// Limits large socket writes per event loop iteration.
-    pub bulk_sends: Rc<BulkLimiter>,
     /// Bounds the in-memory record bytes that are pinned by responses being sent.
     pub pinned_records: Semaphore,
-    /// Limits large socket reads per event loop iteration.
-    pub bulk_receives: Rc<BulkLimiter>,
     /// Computes the backoff of parked fetches that were woken but still have too few records.
     pub fetch_backoff: FetchBackoff,
     /// Rate-limits log messages that clients can trigger.
@@ -114,9 +109,7 @@ impl Shard {
             large_responses: LargeResponseLimiter::default(),
             large_mutations: LargeMutationLimiter::default(),
             response_budget: ResponseBudget::default(),
-            bulk_sends: Rc::default(),
             pinned_records: Semaphore::new(limits::PINNED_RECORDS_BYTES_MAX.get()),
-            bulk_receives: Rc::default(),
             fetch_backoff: FetchBackoff::default(),
             log_limiter: LogRateLimiter::default(),
             rejected_batches: RejectedBatches::default(),

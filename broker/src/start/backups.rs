@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use async_channel::{Receiver, Sender, bounded};
 use broker_cli::backup::{create_socket_address, current_uid};
-use broker_kafka::handlers::Context;
+use broker_server::context::Context;
 use futures_util::future::{join, select};
 use serde_json::{Value, json};
 use storage::RingFileExtent;

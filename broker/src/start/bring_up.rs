@@ -8,14 +8,14 @@ use async_channel::{Receiver, Sender, bounded};
 use broker_controller::cluster::{self, messages::ClusterRequest};
 use broker_controller::{ControlClient, ControlError, ControlOptions, ControlPlane};
 use broker_kafka::handlers::brokers::Brokers;
-use broker_kafka::handlers::client_keys::ClientKeyHasher;
-use broker_kafka::handlers::context::MeshCall;
-use broker_kafka::handlers::records::produce::ProduceCall;
 use broker_model::config::BrokerConfig;
 use broker_model::config::broker_ids::BrokerIds;
 use broker_model::config::listener::{Addresses, ListenerId};
 use broker_model::ids::ShardId;
 use broker_security::auth::listener_security::ListenerSecurity;
+use broker_server::append::call::ProduceCall;
+use broker_server::client_keys::ClientKeyHasher;
+use broker_server::context::MeshCall;
 use broker_shard::mesh::mesh;
 use storage::DataDir;
 

@@ -13,11 +13,11 @@ use std::time::Duration;
 use broker_controller::ControlError;
 use broker_controller::admin::AdminPort;
 use broker_controller::metadata_log::MetadataLog;
-use broker_kafka::net::listener;
 use broker_model::config::BrokerConfig;
 use broker_model::config::listener::Addresses;
 use broker_model::ids::NodeId;
 use broker_model::metadata::records::Record;
+use broker_server::net::listener;
 use reactor::fs;
 use storage::StorageError;
 

@@ -5,22 +5,17 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use async_channel::Receiver;
-use broker_kafka::handlers::Context;
-use broker_kafka::handlers::groups::lag;
-use broker_kafka::net::connections::Connections;
 use broker_model::metrics::{
     BudgetSnapshot, ConsumerLags, MemoryUse, Metrics, ShardSnapshot, SnapshotRequest,
 };
+use broker_server::context::Context;
+use broker_server::transactions::lag;
 use broker_shard::shard::Shard;
 
 use crate::limits::{STALL_LOG_INTERVAL, STALL_LOG_THRESHOLD};
 
 /// Serves snapshot requests until the request channel closes.
-pub(super) async fn serve_snapshots(
-    context: Rc<Context>,
-    connections: Rc<Connections>,
-    requests: Receiver<SnapshotRequest>,
-) {
+pub(super) async fn serve_snapshots(context: Rc<Context>, requests: Receiver<SnapshotRequest>) {
     let lags = Rc::<RefCell<Arc<ConsumerLags>>>::default();
     if context.config.admin_address.is_some() && context.config.operation.lag_series_max > 0 {
         reactor::spawn(
@@ -32,7 +27,7 @@ pub(super) async fn serve_snapshots(
     }
     while let Ok(reply) = requests.recv().await {
         // The requester may have timed out.
-        let _ = reply.try_send(Box::new(snapshot(&context, &connections, lags.borrow().clone())));
+        let _ = reply.try_send(Box::new(snapshot(&context, lags.borrow().clone())));
     }
 }
 
@@ -49,7 +44,7 @@ pub(super) async fn log_stalls(context: Rc<Context>) {
     }
 }
 
-fn snapshot(context: &Context, connections: &Connections, lags: Arc<ConsumerLags>) -> ShardSnapshot {
+fn snapshot(context: &Context, lags: Arc<ConsumerLags>) -> ShardSnapshot {
     let shard = &context.shard;
     // Node-wide metrics are summed across shards like all others, so only shard 0 reports them.
     if shard.index.index() == 0 {
@@ -73,7 +68,7 @@ fn snapshot(context: &Context, connections: &Connections, lags: Arc<ConsumerLags
         store: shard.store.stats(),
         poisoned: shard.store.poisoned(),
         is_isolated: context.is_isolated(),
-        connections: connections.count() as u64,
+        connections: context.connections.count() as u64,
         mesh_queued: calls + appends,
         requests: request_budget(shard),
         memory: memory_usage(context),

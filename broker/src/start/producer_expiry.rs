@@ -3,7 +3,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use broker_kafka::handlers::context::Context;
+use broker_server::context::Context;
 use reactor::Instant;
 use storage::AgeClock;
 use storage::types::Timestamp;

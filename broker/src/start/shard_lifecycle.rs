@@ -1,6 +1,5 @@
 //! The lifecycle of one shard: recover, listen, serve and shut down.
 
-use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -14,15 +13,8 @@ use broker_controller::{ControlClient, ImageUpdate};
 use broker_coordinator::runtimes::{self, GroupRuntimes};
 use broker_coordinator::transaction::runtimes::TransactionRuntimes;
 use broker_coordinator::{GroupPolicy, Record, partition_for};
+use broker_kafka::handlers::KafkaProtocol;
 use broker_kafka::handlers::brokers::Brokers;
-use broker_kafka::handlers::client_keys::ClientKeyHasher;
-use broker_kafka::handlers::context::{self, Context, MeshCall, ShutdownSignal};
-use broker_kafka::handlers::records::fetch_sessions::FetchSessions;
-use broker_kafka::handlers::records::produce::{self, ProduceCall};
-use broker_kafka::handlers::transactions::{calls, markers};
-use broker_kafka::net::admission::AcceptRateLimiter;
-use broker_kafka::net::connections::{self, Connections};
-use broker_kafka::net::listener;
 use broker_model::config::BrokerConfig;
 use broker_model::config::listener::ListenerId;
 use broker_model::ids::ShardId;
@@ -32,7 +24,13 @@ use broker_model::metadata::topic_name::OFFSETS_TOPIC;
 use broker_model::metrics::SnapshotRequest;
 use broker_security::auth::crypto_pool::CryptoPool;
 use broker_security::auth::listener_security::ListenerSecurity;
+use broker_server::append::{self, call::ProduceCall};
+use broker_server::client_keys::ClientKeyHasher;
+use broker_server::context::{self, Context, MeshCall, ShutdownSignal};
+use broker_server::net::admission::AcceptRateLimiter;
+use broker_server::net::{listener, sweep};
 use broker_server::replication::ReplicaManager;
+use broker_server::transactions::{calls, markers};
 use broker_shard::budgets::connection_counts::ConnectionCounts;
 use broker_shard::mesh::{Mesh, MeshEnd};
 use broker_shard::partition::Role;
@@ -110,12 +108,11 @@ pub(super) async fn run(setup: ShardSetup) {
     .detach();
     spawn_mesh_servers(&context);
     reactor::spawn(Priority::Latency, "groups-settle", relocate_misplaced_groups(context.clone())).detach();
-    let connections = Rc::new(Connections::default());
-    let observing = observe::serve_snapshots(context.clone(), connections.clone(), snapshot_requests.clone());
+    let observing = observe::serve_snapshots(context.clone(), snapshot_requests.clone());
     reactor::spawn(Priority::Latency, "observe", observing).detach();
     reactor::spawn(Priority::Background, "stalls", observe::log_stalls(context.clone())).detach();
     let idle = Duration::from_millis(context.config.network.connections_max_idle_ms.max(1) as u64);
-    let sweeping = connections::sweep(context.clone(), connections.clone(), idle);
+    let sweeping = sweep::run(context.clone(), idle);
     reactor::spawn(Priority::Background, "idle-sweep", sweeping).detach();
     reactor::spawn(Priority::Background, "retention", run_retention(context.clone())).detach();
     reactor::spawn(Priority::Background, "producer-expiry", producer_expiry::run(context.clone())).detach();
@@ -138,26 +135,24 @@ pub(super) async fn run(setup: ShardSetup) {
             return;
         }
     };
-    connections.install_listing(&context);
     if let Some(backups) = setup.backups.clone() {
         reactor::spawn(Priority::Latency, "backup", super::backups::run_on_shard(context.clone(), backups))
             .detach();
     }
-    listener::install_evictor(&context, &connections);
     let _ = listening.send(Ok(())).await;
     let rate = context.config.network.max_connection_creation_rate;
     let rate_limiter = Rc::new(AcceptRateLimiter::for_shard(rate, context.mesh.shards()));
+    let kafka = Rc::new(KafkaProtocol::new(&context, setup.brokers.clone()));
     for (id, listener) in &listeners {
         let listener = (*id, listener.clone());
-        let accepting =
-            listener::accept(context.clone(), listener, rate_limiter.clone(), connections.clone());
+        let accepting = listener::accept(context.clone(), listener, rate_limiter.clone(), kafka.clone());
         reactor::spawn(Priority::Latency, "accept", accepting).detach();
     }
     let _ = stop.recv().await;
     if let Some(streams) = &context.replica_manager {
         streams.hand_over().await;
     }
-    shut_down(&context, &listeners, &connections).await;
+    shut_down(&context, &listeners).await;
     audit::flush_period(reactor::yield_if_needed).await;
 }
 
@@ -193,8 +188,6 @@ async fn recover(setup: &ShardSetup) -> Result<(Rc<Context>, ShardRecovery), Sta
     let frame_bytes_max = config.network.socket_request_max_bytes.unsigned_abs().into();
     let shard = Rc::new(Shard::new(setup.index, store, Arc::clone(image), frame_bytes_max));
     let lane = Mesh::new(&setup.lane);
-    let slots = config.network.fetch_session_slots as usize / lane.shards() as usize;
-    let sessions = FetchSessions::new(slots, shard.memory.sessions.clone());
     let streams = setup
         .cluster
         .clone()
@@ -212,12 +205,11 @@ async fn recover(setup: &ShardSetup) -> Result<(Rc<Context>, ShardRecovery), Sta
         produce_mesh: Mesh::new(&setup.produce_lane),
         mesh: lane,
         control: setup.control.clone(),
-        fetch_sessions: RefCell::new(sessions),
         config: Arc::clone(config),
         connection_counts: ConnectionCounts::default(),
-        evict_connections: OnceCell::new(),
-        next_connection: OnceCell::new(),
-        advertised_brokers: setup.brokers.clone(),
+        connections: Rc::default(),
+        bulk_sends: Rc::default(),
+        bulk_receives: Rc::default(),
         quota_buckets: QuotaBuckets::default(),
         client_keys: setup.origins,
         listener_security: setup.gates.clone(),
@@ -314,7 +306,7 @@ fn spawn_mesh_servers(context: &Rc<Context>) {
         reactor::spawn(
             Priority::Latency,
             "mesh-produce",
-            produce::serve_produce_calls(context.clone(), calls.clone()),
+            append::serve_produce_calls(context.clone(), calls.clone()),
         )
         .detach();
     }
@@ -341,7 +333,8 @@ async fn wait_for_other_shards(context: &Rc<Context>, deadline: Instant) {
 }
 
 /// Stops accepting connections, finishes in-flight requests, and then completes writeback and a checkpoint.
-async fn shut_down(context: &Rc<Context>, listeners: &Listeners, connections: &Connections) {
+async fn shut_down(context: &Rc<Context>, listeners: &Listeners) {
+    let connections = &context.connections;
     for (_, listener) in listeners {
         listener.close();
     }

@@ -12,8 +12,8 @@ use super::bring_up::{Spawner, Started, bring_up};
 use super::error::StartError;
 use super::shard_lifecycle::{self, ShardRecovery, ShardSetup};
 pub use broker_controller::cluster::vote_checker::{reset_votes, take_voter};
-use broker_kafka::handlers::Context;
 use broker_model::config::BrokerConfig;
+use broker_server::context::Context;
 use broker_shard::shard::Shard;
 
 thread_local! {

@@ -11,7 +11,8 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use broker_kafka::limits::{CONNECTION_BYTES, CONNECTION_SHARD_BYTES, WORK_THRESHOLD_BYTES};
+use broker_kafka::limits::WORK_THRESHOLD_BYTES;
+use broker_server::limits::{CONNECTION_BYTES, CONNECTION_SHARD_BYTES};
 use broker_shard::limits::{FRAME_SMALL_BYTES, FRAME_TINY_BYTES};
 use wire::kafka::ApiKey;
 use wire::kafka::sample::{LongArray, SampleRng};

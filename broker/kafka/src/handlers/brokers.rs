@@ -3,18 +3,18 @@
 //! A node appears as one broker, or as one broker per shard with `listen=direct`.
 
 use broker_model::config::broker_ids::BrokerIds;
-use broker_model::config::listener::{Addresses, Listener, ListenerId};
+use broker_model::config::listener::{Addresses, Listener};
+use broker_model::config::server::ListenMode;
 use broker_model::ids::{NodeId, ShardId};
 use broker_model::metadata::image::{MetadataImage, Node, Owner};
 use broker_model::metadata::partition::{Partition, Replica};
 use broker_model::metadata::view::PartitionAccess;
 use broker_model::session::Session;
+use broker_server::route::{self, Leader, Reach, RoutingError};
 use broker_shard::shard::ResolvedPartition;
 use wire::kafka::Str;
-use wire::kafka::error_code::ErrorCode;
 
-use super::context::Peer;
-use super::{Context, RequestError};
+use super::{Context, Peer, RequestError};
 use crate::limits::ISOLATED_CONNECTION_AGE_MAX;
 
 /// A broker as it is advertised to clients.
@@ -39,30 +39,6 @@ pub struct Brokers {
     host: Str,
     /// The advertised ports, indexed by shard. Has a single entry with `listen=shared`.
     ports: Vec<u16>,
-}
-
-/// The reason why a partition cannot be served here, with its current leader if known (KIP-951).
-#[derive(Debug, Clone)]
-pub struct RoutingError {
-    /// The error code for the client.
-    pub code: ErrorCode,
-    /// The leader to which the client should send the request.
-    pub leader: Option<Box<Leader>>,
-}
-
-/// The current leader of a partition.
-#[derive(Debug, Clone)]
-pub struct Leader {
-    /// The leader's broker.
-    pub broker: Broker,
-    /// The leader epoch.
-    pub epoch: i32,
-}
-
-impl From<ErrorCode> for RoutingError {
-    fn from(code: ErrorCode) -> Self {
-        RoutingError { code, leader: None }
-    }
 }
 
 impl Brokers {
@@ -131,6 +107,16 @@ impl Brokers {
         }
     }
 
+    /// Returns the broker to which a client is redirected for `leader`, or `None` if the leader's node does
+    /// not have this listener.
+    pub fn redirect_to(&self, image: &MetadataImage, leader: &Leader) -> Option<Broker> {
+        if leader.node == image.local_node() {
+            Some(self.local_broker(image, leader.shard))
+        } else {
+            self.remote_broker(image, leader.node, leader.shard)
+        }
+    }
+
     /// Returns the broker that represents a shard of this node.
     pub fn local_broker(&self, image: &MetadataImage, shard: ShardId) -> Broker {
         let node = image.local_node();
@@ -178,27 +164,11 @@ fn rack(image: &MetadataImage, node: NodeId, ids: BrokerIds) -> Option<Str> {
     image.node(node).and_then(|node| node.rack.clone()).or_else(default_rack)
 }
 
-impl Context {
-    /// Returns the brokers that are advertised on `listener`.
-    pub fn brokers(&self, listener: ListenerId) -> &Brokers {
-        &self.advertised_brokers[listener.0]
-    }
-
-    /// Returns the broker ID scheme of this node, which is the same for all listeners.
-    pub fn broker_ids(&self) -> BrokerIds {
-        self.brokers(ListenerId::FIRST).ids()
-    }
-
+/// Presents a shard as a Kafka broker, or as a part of one.
+pub trait AsBroker {
     /// Returns the broker ID to advertise as the controller. Any broker can serve controller requests, so
     /// this node is advertised while no controller is known.
-    pub fn controller_id(&self, image: &MetadataImage) -> i32 {
-        let known = self
-            .replica_manager
-            .as_ref()
-            .and_then(|replica_manager| replica_manager.controller())
-            .filter(|node| image.is_live(*node));
-        image.first_broker(known.unwrap_or(image.local_node()))
-    }
+    fn controller_id(&self, image: &MetadataImage) -> i32;
 
     /// Checks whether this node may serve a routing request from `peer`.
     ///
@@ -208,7 +178,41 @@ impl Context {
     ///
     /// # Errors
     /// Fails if the connection should be closed.
-    pub fn check_not_isolated(&self, peer: &Peer) -> Result<(), RequestError> {
+    fn check_not_isolated(&self, peer: &Peer) -> Result<(), RequestError>;
+
+    /// Returns the extent of the broker that the client is connected to: the whole node, or only this shard
+    /// with `listen=direct`. The client is redirected for any partition beyond it (KIP-951).
+    fn reach(&self) -> Reach;
+
+    /// Returns whether this shard may serve requests for resources that `owner` owns.
+    fn can_serve(&self, owner: ShardId) -> bool;
+
+    /// Returns the shards that make up the broker that the client is connected to.
+    fn shards_of_broker(&self) -> impl Iterator<Item = ShardId>;
+
+    /// Looks up a partition for a client and authorizes the requested operation.
+    ///
+    /// # Errors
+    /// Fails if the partition does not exist, the client is not authorized, or another broker leads the
+    /// partition.
+    fn resolve(
+        &self,
+        session: &Session,
+        requested: PartitionAccess<'_>,
+    ) -> Result<ResolvedPartition, RoutingError>;
+}
+
+impl AsBroker for Context {
+    fn controller_id(&self, image: &MetadataImage) -> i32 {
+        let known = self
+            .replica_manager
+            .as_ref()
+            .and_then(|replica_manager| replica_manager.controller())
+            .filter(|node| image.is_live(*node));
+        image.first_broker(known.unwrap_or(image.local_node()))
+    }
+
+    fn check_not_isolated(&self, peer: &Peer) -> Result<(), RequestError> {
         if self.is_isolated() && peer.opened.elapsed() >= ISOLATED_CONNECTION_AGE_MAX {
             Err(RequestError::Isolated)
         } else {
@@ -216,74 +220,33 @@ impl Context {
         }
     }
 
-    /// Returns whether other nodes may have newer metadata that this node is not receiving.
-    pub fn is_isolated(&self) -> bool {
-        self.replica_manager.as_ref().is_some_and(|replica_manager| replica_manager.is_isolated())
+    fn reach(&self) -> Reach {
+        match self.config.server.listen {
+            ListenMode::Shared => Reach::Node,
+            ListenMode::Direct => Reach::Shard,
+        }
     }
 
-    /// Returns whether this node has lost contact with replicas that may have elected another leader for
-    /// `partition`.
-    pub fn may_be_replaced(&self, partition: &Partition) -> bool {
-        self.replica_manager
-            .as_ref()
-            .is_some_and(|replica_manager| replica_manager.may_be_replaced(partition))
+    fn can_serve(&self, owner: ShardId) -> bool {
+        owner == self.shard.index || self.reach() == Reach::Node
     }
 
-    /// Returns whether this shard may serve requests for resources that `owner` owns.
-    pub fn can_serve(&self, owner: ShardId) -> bool {
-        owner == self.shard.index || !self.broker_ids().is_per_shard()
+    fn shards_of_broker(&self) -> impl Iterator<Item = ShardId> {
+        (0..self.mesh.shards()).map(ShardId).filter(|shard| self.can_serve(*shard))
     }
 
-    /// Returns the shards that make up the broker that the client is connected to: all shards, or only this
-    /// one with `listen=direct`.
-    pub fn shards_of_broker(&self) -> impl Iterator<Item = ShardId> + use<> {
-        let (own, direct) = (self.shard.index, self.broker_ids().is_per_shard());
-        (0..self.mesh.shards()).map(ShardId).filter(move |shard| !direct || *shard == own)
-    }
-
-    /// Looks up a partition for a client and authorizes the requested operation.
-    ///
-    /// # Errors
-    /// Fails if the partition does not exist, the client is not authorized, or another broker leads the
-    /// partition.
-    pub fn resolve(
+    fn resolve(
         &self,
         session: &Session,
         requested: PartitionAccess<'_>,
     ) -> Result<ResolvedPartition, RoutingError> {
-        let target = self
-            .shard
-            .resolve(session, requested)
-            .map_err(|code| self.routing_error(session, requested, code))?;
-        if self.can_serve(target.shard) {
-            return Ok(target);
-        }
-        let broker = self.brokers(session.listener).local_broker(&self.shard.image(), target.shard);
-        let leader = Some(Box::new(Leader { broker, epoch: target.leader_epoch.0 }));
-        Err(RoutingError { code: ErrorCode::NotLeaderOrFollower, leader })
-    }
-
-    /// Builds the routing error for `code`, including the leader if it is on another node.
-    fn routing_error(
-        &self,
-        session: &Session,
-        requested: PartitionAccess<'_>,
-        code: ErrorCode,
-    ) -> RoutingError {
-        let leader = || {
-            let image = self.shard.image();
-            let (_, partition) = image.view_for(session).find_partition(requested).ok()?;
-            let broker = self.brokers(session.listener).leader_broker(&image, partition)?;
-            Some(Box::new(Leader { broker, epoch: partition.leader_epoch.0 }))
-        };
-        RoutingError { code, leader: (code == ErrorCode::NotLeaderOrFollower).then(leader).flatten() }
+        route::resolve(self, session, requested, self.reach())
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use broker_model::config::server::ListenMode;
 
     #[test]
     fn shard_ports_follow_advertised_port() {

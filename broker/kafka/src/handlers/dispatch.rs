@@ -8,16 +8,16 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use broker_model::metrics::Metrics;
+use broker_server::client_keys::scheduling_group_for;
 use broker_shard::budgets::requests::FrameCharge;
 use bytes::Bytes;
 use wire::kafka::DecodeError;
 use wire::kafka::api_key::ApiKey;
 
-use super::client_keys::scheduling_group_for;
+use super::brokers::Brokers;
 use super::records::produce::{self, PendingProduce};
 use super::response::Response;
-use super::{Context, IncomingRequest, Peer, RequestError, table};
+use super::{Context, IncomingRequest, KafkaProtocol, Peer, RequestError, table};
 
 /// A request that has passed its ordered phase and has yet to produce a response.
 pub enum PendingResponse {
@@ -39,7 +39,6 @@ pub struct StartedRequest {
 
 /// A request that runs after all earlier requests on its connection have completed.
 pub struct SerialRequest {
-    context: Rc<Context>,
     request: IncomingRequest,
     /// The bytes that the request holds without a charge, after releasing it because the client is not
     /// reading earlier responses.
@@ -49,6 +48,7 @@ pub struct SerialRequest {
 /// Runs the phase of a request that must execute in arrival order.
 pub async fn start_request(
     context: &Rc<Context>,
+    protocol: &Rc<KafkaProtocol>,
     peer: Rc<Peer>,
     frame: Bytes,
     charge: FrameCharge,
@@ -67,7 +67,7 @@ pub async fn start_request(
             RequestError::UnknownApi(key as i16)
         });
     }
-    let mut request = IncomingRequest::from_frame(key, peer, frame, charge)?;
+    let mut request = IncomingRequest::from_frame(key, protocol.clone(), peer, frame, charge)?;
     if let Some(id) = &request.header.client_id {
         request
             .peer
@@ -84,8 +84,7 @@ pub async fn start_request(
         }
         return Ok(StartedRequest { reply: reply.map(PendingResponse::Produce), throttle });
     }
-    let reply =
-        PendingResponse::Serial(SerialRequest { context: context.clone(), request, uncharged_bytes: 0 });
+    let reply = PendingResponse::Serial(SerialRequest { request, uncharged_bytes: 0 });
     Ok(StartedRequest { reply: Some(reply), throttle: Duration::ZERO })
 }
 
@@ -98,7 +97,7 @@ impl PendingResponse {
     /// Returns whether the response can be built without waiting.
     pub fn is_ready(&mut self) -> bool {
         match self {
-            PendingResponse::Produce(reply) => reply.is_ready(),
+            PendingResponse::Produce(reply) => reply.batches.is_ready(),
             PendingResponse::Serial(_) | PendingResponse::Ready(_) => false,
         }
     }
@@ -107,7 +106,7 @@ impl PendingResponse {
     /// responses. Returns the bytes that the request still holds without a charge.
     pub fn release_memory(&mut self) -> usize {
         match self {
-            PendingResponse::Produce(reply) => reply.release_memory(),
+            PendingResponse::Produce(reply) => reply.batches.release_memory(),
             PendingResponse::Ready(_) => 0,
             PendingResponse::Serial(SerialRequest { request, uncharged_bytes, .. }) => {
                 if !std::mem::take(&mut request.permit.charge).is_empty() {
@@ -120,10 +119,16 @@ impl PendingResponse {
 
     /// Completes the request and returns its response, or `None` for a produce request with `acks=0`. Must be
     /// called only once, because it consumes the request's state.
-    pub async fn finish(&mut self, metrics: &Metrics) -> Result<Option<Response>, RequestError> {
+    pub async fn finish(
+        &mut self,
+        context: &Rc<Context>,
+        brokers: &Brokers,
+    ) -> Result<Option<Response>, RequestError> {
         let (key, arrived, response) = match self {
-            PendingResponse::Produce(reply) => (ApiKey::Produce, reply.arrived(), reply.finish().await?),
-            PendingResponse::Serial(SerialRequest { context, request, .. }) => {
+            PendingResponse::Produce(reply) => {
+                (ApiKey::Produce, reply.batches.arrived(), reply.finish(context, brokers).await?)
+            }
+            PendingResponse::Serial(SerialRequest { request, .. }) => {
                 // Check the session again: the client controls when the request runs by delaying its reads of
                 // earlier responses.
                 if request.peer.is_session_expired() {
@@ -133,7 +138,11 @@ impl PendingResponse {
             }
             PendingResponse::Ready(response) => return Ok(Some(std::mem::take(response))),
         };
-        metrics.record_request(key, arrived.elapsed(), response.as_ref().map(|response| &response.errors));
+        context.shard.metrics.record_request(
+            key,
+            arrived.elapsed(),
+            response.as_ref().map(|response| &response.errors),
+        );
         Ok(response)
     }
 }

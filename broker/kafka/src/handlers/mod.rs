@@ -5,23 +5,23 @@
 
 pub mod api_versions;
 pub mod brokers;
-pub mod client_keys;
 pub mod cluster;
-pub mod context;
 pub mod dispatch;
 pub mod error_messages;
 pub mod groups;
+pub mod protocol;
 pub mod records;
 pub mod request;
 pub mod response;
 pub mod security;
 pub mod table;
-pub mod throttle;
 pub mod topics;
 pub mod transactions;
 pub mod unsupported;
-pub mod yielding;
 
-pub use context::{Context, Peer};
+pub use broker_server::context::Context;
+pub use broker_server::peer::Peer;
+pub(crate) use broker_server::yielding;
 pub use dispatch::{PendingResponse, StartedRequest, start_request};
+pub use protocol::KafkaProtocol;
 pub use request::{IncomingRequest, ParkResult, RequestError};

@@ -7,6 +7,7 @@ use std::rc::Rc;
 use broker_controller::ControlClient;
 use broker_model::metadata::view::Access;
 use broker_model::session::Session;
+use broker_server::peer::Caller;
 use broker_shard::budgets::memory::MemoryCharge;
 use broker_shard::budgets::permit::RequestPermit;
 use broker_shard::budgets::requests::{FrameCharge, RequestClass};
@@ -22,7 +23,8 @@ use wire::kafka::api_key::ApiKey;
 use wire::kafka::header::RequestHeader;
 use wire::kafka::{DecodeError, ErrorCode, Message, Reader, Str};
 
-use super::context::{Context, Peer};
+use super::brokers::Brokers;
+use super::{Context, KafkaProtocol, Peer};
 use crate::limits;
 
 /// A request whose header is decoded and whose body is still in its frame.
@@ -35,6 +37,8 @@ pub struct IncomingRequest {
     pub body: Reader,
     /// The size of the header and body in bytes.
     pub frame_bytes: usize,
+    /// The Kafka state of the connection's shard.
+    pub protocol: Rc<KafkaProtocol>,
     /// The client of the connection on which the request arrived.
     pub peer: Rc<Peer>,
     /// The client's session as of the request's arrival.
@@ -54,6 +58,7 @@ impl IncomingRequest {
     /// Decodes the header of a frame that has just arrived.
     pub fn from_frame(
         key: ApiKey,
+        protocol: Rc<KafkaProtocol>,
         peer: Rc<Peer>,
         frame: Bytes,
         charge: FrameCharge,
@@ -70,6 +75,7 @@ impl IncomingRequest {
             key,
             body,
             frame_bytes,
+            protocol,
             peer,
             session,
             arrived,
@@ -84,6 +90,24 @@ impl IncomingRequest {
     pub fn client_key(&self, context: &Context) -> ClientKey {
         let client_id = || self.header.client_id.as_deref().unwrap_or("");
         *self.client_key.get_or_init(|| context.client_keys.key_for(self.session.address, client_id()))
+    }
+
+    /// Returns the client on whose behalf the request runs.
+    pub fn caller(&self, context: &Context) -> Caller<'_> {
+        let client_id = self.header.client_id.as_deref().unwrap_or_default();
+        Caller { peer: &self.peer, session: &self.session, client_id, key: self.client_key(context) }
+    }
+
+    /// Like [`Self::caller`], but also lends out the request's permit.
+    pub fn caller_and_permit(&mut self, context: &Context) -> (Caller<'_>, &mut RequestPermit) {
+        let (key, client_id) =
+            (self.client_key(context), self.header.client_id.as_deref().unwrap_or_default());
+        (Caller { peer: &self.peer, session: &self.session, client_id, key }, &mut self.permit)
+    }
+
+    /// Returns the brokers that are advertised on the client's listener.
+    pub fn brokers(&self) -> &Brokers {
+        self.protocol.brokers(self.session.listener)
     }
 
     /// Checks that the current ACLs allow the client `access` to the group `id`.

@@ -20,24 +20,27 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use broker_controller::cluster;
-use broker_model::config::listener::ListenerId;
 use broker_model::metrics::CloseReason;
 use broker_security::transport::Transport;
+use broker_server::append::Backlog;
+use broker_server::auth::SaslSession;
+use broker_server::net::connection::Connection;
+use broker_server::net::frame_reader::{FrameError, FrameHead, FrameReader};
+use broker_server::net::handshake;
+use broker_server::net::outgoing::OutgoingFrame;
+use broker_server::net::protocol::Protocol;
+use broker_server::peer::ClientLiveness;
 use futures_util::future::{Either, select};
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::sync::Notify;
-use reactor::{Instant, Priority, SchedulingGroup, Shutdown, TcpStream, YieldBudget};
+use reactor::{Instant, Priority, SchedulingGroup, YieldBudget};
 use tracing::{debug, info};
 
-use crate::handlers::context::ClientLiveness;
-use crate::handlers::response::Response;
-use crate::handlers::security::sasl::SaslSession;
-use crate::handlers::{self, Context, Peer, PendingResponse, RequestError, StartedRequest};
+use crate::handlers::{self, Context, KafkaProtocol, Peer, PendingResponse, RequestError, StartedRequest};
 use crate::limits;
-use crate::net::connections::{Activity, Connections};
-use crate::net::frame_reader::{FrameError, FrameHead, FrameReader};
+use crate::net::authentication;
+use crate::net::framing::{self, FrameApi};
 use crate::net::wrong_protocol::WrongProtocol;
-use crate::net::{handshake, send};
 
 /// The state that the reader and writer tasks of a connection share.
 struct ResponseQueue {
@@ -62,90 +65,71 @@ struct ResponseQueue {
     parked_at: Cell<Instant>,
 }
 
-/// Serves `socket` until either side closes it. `peer` is the client's address and the listener that accepted
-/// the connection.
-pub async fn serve(
-    context: Rc<Context>,
-    socket: Rc<TcpStream>,
-    peer: (SocketAddr, ListenerId),
-    connections: Rc<Connections>,
-) {
-    // The connection was accepted before shutdown began, but shutdown would not wait for it to authenticate.
-    if connections.is_stopping() {
-        let _ = socket.reset();
-        return;
+impl Protocol for KafkaProtocol {
+    type FrameKind = FrameApi;
+
+    fn frame_head(
+        buffered: &[u8],
+        frame_bytes_max: usize,
+    ) -> Result<Option<FrameHead<FrameApi>>, FrameError> {
+        framing::frame_head(buffered, frame_bytes_max)
     }
-    let _open = context.shard.request_budget.track_connection();
-    let registered = connections.register(socket.clone(), peer);
-    connections.mark_unauthenticated(registered.activity.peer());
-    // The handshake is boxed, like authentication, to keep the future of every connection small.
-    let handshake = Box::pin(handshake::open_transport(&context, registered.activity.peer(), socket));
-    let Some(stream) = registered.activity.unless_closed(handshake).await.flatten().map(Rc::new) else {
-        return;
-    };
-    let queue = Rc::new(ResponseQueue::new());
-    let writer = reactor::spawn(
-        Priority::Latency,
-        "connection-writer",
-        write_responses(context.clone(), stream.clone(), queue.clone(), registered.activity.clone()),
-    );
-    let reader = ReaderTask {
-        context: &context,
-        queue: &queue,
-        activity: &registered.activity,
-        connections: &connections,
-    };
-    read_requests(reader, &stream).await;
-    if !is_injected(InjectedBug::WaitsAfterDisconnect) {
-        registered.activity.peer().liveness.mark_closed();
+
+    async fn serve(self: &Rc<Self>, connection: &Connection) {
+        let queue = Rc::new(ResponseQueue::new());
+        let writer = reactor::spawn(
+            Priority::Latency,
+            "connection-writer",
+            write_responses(self.clone(), connection.clone(), queue.clone()),
+        );
+        read_requests(ReaderTask { protocol: self, connection, queue: &queue }).await;
+        if !is_injected(InjectedBug::WaitsAfterDisconnect) {
+            connection.peer().liveness.mark_closed();
+        }
+        queue.reader_done.set(true);
+        queue.changed.notify_all();
+        writer.await;
+        self.fetch_sessions.borrow_mut().remove_for_connection(connection.peer().connection);
     }
-    queue.reader_done.set(true);
-    queue.changed.notify_all();
-    writer.await;
-    let _ = stream.socket().shutdown(Shutdown::Both);
-    context.fetch_sessions.borrow_mut().remove_for_connection(registered.activity.peer().connection);
 }
 
 /// The references that the reader task works with.
 #[derive(Clone, Copy)]
 struct ReaderTask<'a> {
-    context: &'a Rc<Context>,
+    protocol: &'a Rc<KafkaProtocol>,
+    connection: &'a Connection,
     queue: &'a ResponseQueue,
-    activity: &'a Activity,
-    connections: &'a Connections,
 }
 
-async fn read_requests(task: ReaderTask<'_>, stream: &Rc<Transport>) {
-    let ReaderTask { context, queue, activity, connections } = task;
+async fn read_requests(task: ReaderTask<'_>) {
+    let (queue, Connection { context, stream, activity }) = (task.queue, task.connection);
     let peer = activity.peer();
-    let budget = context.shard.request_budget.register(stream.socket().clone(), peer.address());
-    let frame_bytes_max = context.config.network.socket_request_max_bytes as usize;
-    let mut reader = FrameReader::new(stream.clone(), budget, frame_bytes_max, context.shard.clone());
+    let mut reader = FrameReader::new(task.connection);
     // One receive can deliver many small requests that never block, so yield periodically.
     let mut pace = YieldBudget::every(limits::FRAMES_PER_YIELD);
-    let mut auth = match task.initial_auth(&mut reader, stream).await {
+    let mut auth = match task.initial_auth(&mut reader).await {
         Ok(auth) => auth,
-        Err(error) => return task.handle_read_error(stream, &error).await,
+        Err(error) => return task.handle_read_error(&error).await,
     };
     loop {
         pace.step().await;
         queue.wait_unmuted_or_hangup(context, stream, &peer.liveness).await;
         let head = match reader.read_head(|| activity.frame_started()).await {
             Ok(head) => head,
-            Err(error) => return task.handle_read_error(stream, &error).await,
+            Err(error) => return task.handle_read_error(&error).await,
         };
         // From here on, the frame waits for earlier requests or for memory, not for the client.
         activity.frame_blocked();
-        if !queue.may_read_next(head.is_pipelined()) {
-            queue.wait_until_may_read(stream, &peer.liveness, head).await;
+        if !queue.may_read_next(head.kind.is_pipelined()) {
+            queue.wait_until_may_read(stream, &peer.liveness, head.kind).await;
         }
         // The previous response may have muted the connection. Wait now, while the frame holds no memory.
         queue.wait_unmuted_or_hangup(context, stream, &peer.liveness).await;
         if queue.writer_done.get() {
             return;
         }
-        if auth.is_some() && head.is_sasl_handshake() {
-            match Box::pin(task.authenticate(auth, &mut reader, stream)).await {
+        if auth.is_some() && head.kind.is_sasl_handshake() {
+            match Box::pin(task.authenticate(auth, &mut reader)).await {
                 Ok(renewed) => auth = Some(renewed),
                 Err(error) => return report_frame_error(context, peer, &error),
             }
@@ -159,7 +143,7 @@ async fn read_requests(task: ReaderTask<'_>, stream: &Rc<Transport>) {
                 "session expired without re-authentication",
             );
         }
-        let frame = match reader.read_frame(head, activity).await {
+        let frame = match reader.read_frame(&head, activity).await {
             Ok(frame) => frame,
             Err(error) => return report_frame_error(context, peer, &error),
         };
@@ -173,12 +157,12 @@ async fn read_requests(task: ReaderTask<'_>, stream: &Rc<Transport>) {
             );
         }
         queue.has_read_frame.set(true);
-        if connections.is_stopping() {
+        if task.connection.is_stopping() {
             return;
         }
-        activity.frame_read(head.is_api_versions());
+        activity.frame_read(head.kind.is_api_versions());
         context.shard.metrics.received_bytes.add(frame.bytes.len() as u64 + 4);
-        match handlers::start_request(context, peer.clone(), frame.bytes, frame.charge).await {
+        match handlers::start_request(context, task.protocol, peer.clone(), frame.bytes, frame.charge).await {
             Ok(StartedRequest { reply, throttle }) => {
                 queue.mute(throttle);
                 queue.scheduling_group.set(reactor::scheduling_group());
@@ -199,26 +183,25 @@ impl<'a> ReaderTask<'a> {
     /// Authenticates a new connection. Returns `None` if the listener does not use SASL.
     async fn initial_auth(
         self,
-        reader: &mut FrameReader,
-        stream: &Transport,
+        reader: &mut FrameReader<KafkaProtocol>,
     ) -> Result<Option<SaslSession<'a>>, FrameError> {
-        if self.context.security_for(self.activity.peer()).mechanisms.is_empty() {
-            self.connections.mark_authenticated(self.activity);
+        if self.connection.context.security_for(self.connection.peer()).mechanisms.is_empty() {
+            self.connection.mark_authenticated();
             return Ok(None);
         }
-        Box::pin(self.authenticate(None, reader, stream)).await.map(Some)
+        Box::pin(self.authenticate(None, reader)).await.map(Some)
     }
 
     async fn authenticate(
         self,
         previous: Option<SaslSession<'a>>,
-        reader: &mut FrameReader,
-        stream: &Transport,
+        reader: &mut FrameReader<KafkaProtocol>,
     ) -> Result<SaslSession<'a>, FrameError> {
-        let Self { context, queue, activity, connections } = self;
+        let Self { protocol, connection, queue } = self;
+        let activity = &connection.activity;
         if previous.is_some() {
             // Shutdown does not wait for a re-authentication that starts now.
-            if connections.is_stopping() {
+            if connection.is_stopping() {
                 return Err(FrameError::Closed);
             }
             activity.reauth_started();
@@ -229,20 +212,16 @@ impl<'a> ReaderTask<'a> {
             queue.push(PendingResponse::Ready(Box::new(response)));
             queue.wait_until(|| queue.may_read_next(false)).await;
         };
-        let auth = Box::pin(handshake::authenticate(
-            (context, activity.peer()),
-            previous,
-            (reader, stream.socket()),
-            send_response,
-        ));
+        let auth =
+            Box::pin(authentication::authenticate(protocol, connection, previous, reader, send_response));
         let authenticated = activity.unless_closed(auth).await.unwrap_or(Err(FrameError::Closed))?;
-        connections.mark_authenticated(activity);
+        connection.mark_authenticated();
         Ok(authenticated)
     }
 
     /// Handles a read error. If the first frame is invalid, the peer may be speaking another protocol.
-    async fn handle_read_error(self, stream: &Transport, error: &FrameError) {
-        let (context, peer) = (self.context, self.activity.peer());
+    async fn handle_read_error(self, error: &FrameError) {
+        let (Connection { context, stream, .. }, peer) = (self.connection, self.connection.peer());
         let (&FrameError::Length(length), false) = (error, self.queue.has_read_frame.get()) else {
             return report_frame_error(context, peer, error);
         };
@@ -285,15 +264,11 @@ fn report_request_error(context: &Context, peer: SocketAddr, error: &RequestErro
     }
 }
 
-async fn write_responses(
-    context: Rc<Context>,
-    stream: Rc<Transport>,
-    queue: Rc<ResponseQueue>,
-    activity: Rc<Activity>,
-) {
-    let metrics = &context.shard.metrics;
+async fn write_responses(protocol: Rc<KafkaProtocol>, connection: Connection, queue: Rc<ResponseQueue>) {
+    let Connection { context, activity, .. } = &connection;
     let (peer, presence) = (activity.peer().address(), &activity.peer().liveness);
-    let mut responses: Vec<Response> = Vec::new();
+    let brokers = protocol.brokers(activity.peer().session.borrow().listener);
+    let mut responses: Vec<OutgoingFrame> = Vec::new();
     let mut open = true;
     while open {
         queue.wait_until(|| !queue.is_empty() || queue.reader_done.get()).await;
@@ -303,10 +278,10 @@ async fn write_responses(
         loop {
             let is_produce = !next.is_serial();
             if !is_produce {
-                queue.wait_unmuted(&context, presence).await;
+                queue.wait_unmuted(context, presence).await;
             }
-            let result = match queue.wait_for_replicas(&context, &mut next).await {
-                Ok(()) => next.finish(metrics).await,
+            let result = match queue.wait_for_replicas(context, &mut next).await {
+                Ok(()) => next.finish(context, brokers).await,
                 Err(error) => Err(error),
             };
             drop(next); // Release its memory charge, which can be large.
@@ -315,10 +290,10 @@ async fn write_responses(
                 Ok(Some(response)) => {
                     bytes += response.bytes();
                     queue.mute(response.throttle);
-                    responses.push(response);
+                    responses.push(response.frame);
                 }
                 Err(error) => {
-                    report_request_error(&context, peer, &error);
+                    report_request_error(context, peer, &error);
                     open = false;
                 }
             }
@@ -332,28 +307,18 @@ async fn write_responses(
                 None => break,
             }
         }
-        activity.set_sending(true);
-        let sent = send::send_all(&context, (&stream, peer), &mut responses, || queue.release_memory()).await;
-        activity.set_sending(false);
+        let sent = connection.send(&mut responses, || queue.release_memory()).await;
         if is_serial {
             queue.serial_count.set(queue.serial_count.get() - 1);
             queue.changed.notify_all();
         }
-        match sent {
-            Ok(sent) => metrics.sent_bytes.add(sent),
-            Err(error) => {
-                debug!(%peer, %error, "failed to send response");
-                open = false;
-            }
+        if let Err(error) = sent {
+            debug!(%peer, %error, "failed to send response");
+            open = false;
         }
     }
     queue.close();
-    stream.send_close_notify().await;
-    if open && context.stopping.has_begun() {
-        activity.wait_delivered().await;
-    }
-    // Wake the reader if it is blocked in a receive.
-    let _ = stream.socket().shutdown(Shutdown::Both);
+    connection.close(open).await;
 }
 
 impl ResponseQueue {
@@ -385,9 +350,9 @@ impl ResponseQueue {
     /// The socket is not read in the meantime, so it is polled for a hangup instead. If the client is gone
     /// but its FIN is stuck behind unread data, only a send can detect that. A long poll therefore completes
     /// early once other requests have been queued behind it for [`limits::PIPELINED_WAIT_MAX`].
-    async fn wait_until_may_read(&self, stream: &Transport, presence: &ClientLiveness, head: FrameHead) {
-        let mut ready = pin!(self.wait_until(|| self.may_read_next(head.is_pipelined())));
-        if !head.may_be_outdated()
+    async fn wait_until_may_read(&self, stream: &Transport, presence: &ClientLiveness, api: FrameApi) {
+        let mut ready = pin!(self.wait_until(|| self.may_read_next(api.is_pipelined())));
+        if !api.may_be_outdated()
             && reactor::timeout(limits::HANGUP_CHECK_DELAY, ready.as_mut()).await.is_ok()
         {
             return;
@@ -490,16 +455,17 @@ impl ResponseQueue {
         let (PendingResponse::Produce(head), Some(_)) = (head, &context.replica_manager) else {
             return Ok(());
         };
+        let head = &mut head.batches;
         loop {
             let park_at = self.parked_at.get().max(head.arrived()) + limits::PRODUCE_PARK_DELAY;
             if let Either::Left(_) = select(pin!(head.wait()), pin!(reactor::sleep_until(park_at))).await {
                 return Ok(());
             }
             self.parked_at.set(reactor::now());
-            head.park(context)?;
+            head.park(context).map_err(|Backlog| RequestError::Backlog)?;
             for reply in self.pending.borrow_mut().iter_mut() {
                 if let PendingResponse::Produce(queued) = reply {
-                    queued.park(context)?;
+                    queued.batches.park(context).map_err(|Backlog| RequestError::Backlog)?;
                 }
             }
         }

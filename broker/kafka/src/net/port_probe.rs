@@ -12,7 +12,7 @@ use wire::kafka::frame;
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Returns whether a process responds at `address`, in any protocol. Blocks the calling thread.
-pub(super) fn is_responsive(address: SocketAddr) -> bool {
+pub fn is_responsive(address: SocketAddr) -> bool {
     let probe = || -> io::Result<usize> {
         let mut stream = TcpStream::connect_timeout(&address, PROBE_TIMEOUT)?;
         stream.set_read_timeout(Some(PROBE_TIMEOUT))?;

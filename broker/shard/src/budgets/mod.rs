@@ -1,7 +1,6 @@
 //! Per-shard limits on the memory and CPU time that clients can consume, so that no client starves the others
 //! (decision 0012).
 
-pub mod bulk;
 pub mod connection_counts;
 pub mod fetch_backoff;
 pub mod frame_pool;

@@ -11,6 +11,7 @@ use wire::kafka::alter_replica_log_dirs::{
     AlterReplicaLogDirsResponse,
 };
 
+use crate::handlers::brokers::AsBroker as _;
 use crate::handlers::response::{Response, respond_large};
 use crate::handlers::{Context, IncomingRequest, RequestError, yielding};
 use crate::limits;

@@ -5,12 +5,14 @@ use std::rc::Rc;
 use broker_model::config::server::ListenMode;
 use broker_model::ids::ShardId;
 use broker_model::metadata::view::Access;
+use broker_server::net::connections::ConnectionInfo;
 use wire::kafka::Str;
 use wire::kafka::describe_cluster::{
     DescribeClusterBroker, DescribeClusterRequest, DescribeClusterResponse, DescribedConnection,
 };
 use wire::kafka::error_code::ErrorCode;
 
+use crate::handlers::brokers::AsBroker as _;
 use crate::handlers::response::{Response, respond};
 use crate::handlers::{Context, IncomingRequest, RequestError};
 
@@ -38,7 +40,7 @@ pub async fn handle(
         return respond(request, &rejected);
     }
     let image = context.shard.image();
-    let advertised = context.brokers(request.session.listener);
+    let advertised = request.brokers();
     let brokers = advertised.all(&image).into_iter().map(|broker| DescribeClusterBroker {
         broker_id: broker.id,
         host: broker.host,
@@ -80,16 +82,28 @@ async fn list_connections(context: &Rc<Context>, cursor: u64) -> (Vec<DescribedC
     let Some(shard) = shards.nth(shard_position as usize) else { return (Vec::new(), -1) };
     let page = context.on_shard(ShardId(shard), move |owner| async move {
         let mut page = Vec::new();
-        while let Some((id, connection)) =
-            owner.next_connection.get().and_then(|find_next| find_next(next_id))
-        {
+        while let Some(connection) = owner.connections.describe_from(next_id) {
+            let id = connection.peer.connection;
             if page.len() == CONNECTIONS_PER_PAGE {
                 return (page, (shard_position << CONNECTION_ID_BITS | id) as i64);
             }
             next_id = id + 1;
-            page.push(connection);
+            page.push(describe_connection(&owner, &connection));
         }
         (page, ((shard_position + 1) << CONNECTION_ID_BITS) as i64)
     });
     page.await.unwrap_or((Vec::new(), -1))
+}
+
+fn describe_connection(context: &Context, connection: &ConnectionInfo) -> DescribedConnection {
+    let (peer, session) = (&connection.peer, connection.peer.session.borrow());
+    DescribedConnection {
+        address: session.address.to_string().into(),
+        listener: context.config.listeners[session.listener.0].name.as_str().into(),
+        user: session.principal.user().filter(|_| connection.is_authenticated).unwrap_or_default().into(),
+        client_id: peer.client_id.get().map_or("", |id| id).into(),
+        age_ms: peer.opened.elapsed().as_millis() as i64,
+        idle_ms: connection.idle_for.as_millis() as i64,
+        transferred_bytes: connection.transferred_bytes as i64,
+    }
 }

@@ -40,7 +40,7 @@ pub async fn handle(
     let _permit = request.acquire_response_permit(context, body.resources.len()).await?;
     let image = context.shard.image();
     // Broker IDs are the same on every listener.
-    let brokers = context.brokers(ListenerId::FIRST);
+    let brokers = request.protocol.brokers(ListenerId::FIRST);
     let describer = ConfigDescriber {
         session: request.session.clone(),
         version: request.header.api_version,
@@ -74,7 +74,7 @@ pub async fn handle(
         request.frame_bytes + request.body.heap_bytes() + limits::STREAMED_RESPONSE_CHUNK_BYTES;
     let streamed = StreamedConfigs::new((describer, image), (resources, lengths), suffix, retained_bytes);
     let mut response = Response::from_parts(parts, bytes, errors, Some(Box::new(streamed)));
-    response.budget_permit = Some(context.shard.response_budget.reserve(retained_bytes).await);
+    response.frame.budget_permit = Some(context.shard.response_budget.reserve(retained_bytes).await);
     Ok(response)
 }
 

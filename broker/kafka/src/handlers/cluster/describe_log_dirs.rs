@@ -23,6 +23,7 @@ use wire::kafka::describe_log_dirs::{
 };
 use wire::kafka::{ErrorCode, Str};
 
+use crate::handlers::brokers::AsBroker as _;
 use crate::handlers::response::{Response, respond_large};
 use crate::handlers::{Context, IncomingRequest, RequestError};
 use crate::limits;

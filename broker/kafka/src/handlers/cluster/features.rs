@@ -17,6 +17,7 @@ use wire::kafka::update_features::{
 };
 use wire::kafka::{ErrorCode, Str};
 
+use crate::handlers::brokers::AsBroker as _;
 use crate::handlers::error_messages::ErrorMessages;
 use crate::handlers::groups::consumers;
 use crate::handlers::response::{Response, respond, respond_yielding};

@@ -44,7 +44,7 @@ pub async fn handle(
     for kind in
         [ResourceType::BrokerLogger, ResourceType::Broker].into_iter().filter(|kind| is_requested(*kind))
     {
-        for broker in context.brokers(request.session.listener).all(&image) {
+        for broker in request.brokers().all(&image) {
             add(kind, Str::from(broker.id.to_string()));
         }
     }

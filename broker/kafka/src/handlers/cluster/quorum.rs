@@ -122,8 +122,8 @@ fn quorum_response(
         ..Default::default()
     };
     let name = Str::from(context.config.listeners[listener.0].name.as_str());
-    let voters = context
-        .brokers(listener)
+    let voters = request
+        .brokers()
         .all(&image)
         .into_iter()
         .filter(|broker| log.current_voters.iter().any(|voter| voter.replica_id == broker.id));

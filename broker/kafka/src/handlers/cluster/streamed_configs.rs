@@ -10,7 +10,10 @@ use std::sync::Arc;
 use std::vec::IntoIter;
 
 use broker_model::metadata::image::MetadataImage;
+use broker_server::net::outgoing::StreamedBody;
+use broker_shard::shard::Shard;
 use bytes::Bytes;
+use futures_util::future::LocalBoxFuture;
 use wire::kafka::describe_configs::DescribeConfigsResource;
 
 use super::describe_configs::ConfigDescriber;
@@ -46,19 +49,9 @@ impl StreamedConfigs {
         }
     }
 
-    /// Returns the bytes of memory that the stream holds until it is fully sent.
-    pub fn retained_bytes(&self) -> usize {
-        self.retained_bytes
-    }
-
-    /// Drops the metadata image, so that a slow client does not keep an outdated one alive.
-    pub fn release_image(&mut self) {
-        self.image = None;
-    }
-
     /// Generates the next chunk, or returns `None` at the end. A chunk covers only a few resources, because
     /// filtering their settings is slow even if the output is small.
-    pub async fn next_chunk(
+    async fn generate(
         &mut self,
         current_image: impl FnOnce() -> Arc<MetadataImage>,
     ) -> io::Result<Option<Vec<Bytes>>> {
@@ -79,6 +72,21 @@ impl StreamedConfigs {
             return Ok(self.suffix.take().map(|suffix| vec![suffix]));
         }
         Ok(Some(chunk))
+    }
+}
+
+impl StreamedBody for StreamedConfigs {
+    fn next_chunk<'a>(&'a mut self, shard: &'a Shard) -> LocalBoxFuture<'a, io::Result<Option<Vec<Bytes>>>> {
+        Box::pin(self.generate(|| shard.image()))
+    }
+
+    fn retained_bytes(&self) -> usize {
+        self.retained_bytes
+    }
+
+    /// Drops the metadata image, so that a slow client does not keep an outdated one alive.
+    fn release_shared(&mut self) {
+        self.image = None;
     }
 }
 
@@ -112,7 +120,7 @@ mod tests {
         current_image: &Arc<MetadataImage>,
     ) -> io::Result<(Vec<u8>, usize)> {
         let (mut bytes, mut max_chunk_bytes) = (Vec::new(), 0);
-        while let Some(chunk) = stream.next_chunk(|| current_image.clone()).now_or_never().unwrap()? {
+        while let Some(chunk) = stream.generate(|| current_image.clone()).now_or_never().unwrap()? {
             max_chunk_bytes = max_chunk_bytes.max(chunk.iter().map(Bytes::len).sum());
             bytes.extend(chunk.concat());
         }
@@ -129,7 +137,7 @@ mod tests {
         );
         assert!(max_chunk_bytes < limits::STREAMED_RESPONSE_CHUNK_BYTES * 3 / 2, "{max_chunk_bytes}");
         let mut slow = new_stream();
-        slow.release_image();
+        slow.release_shared();
         assert_eq!(drain(slow, &Arc::new(image("6"))).unwrap().0.len(), bytes.len());
     }
 
@@ -141,7 +149,7 @@ mod tests {
         }
         let (mut stream, current_image) = (stream_for(topics), Arc::new(image("5")));
         let mut part_count = 0;
-        while let Some(chunk) = stream.next_chunk(|| current_image.clone()).now_or_never().unwrap().unwrap() {
+        while let Some(chunk) = stream.generate(|| current_image.clone()).now_or_never().unwrap().unwrap() {
             assert!(chunk.len() <= limits::PARTITIONS_PER_YIELD as usize, "{}", chunk.len());
             part_count += chunk.len();
         }
@@ -151,7 +159,7 @@ mod tests {
     #[test]
     fn stream_fails_if_result_length_changes() {
         let mut slow = new_stream();
-        slow.release_image();
+        slow.release_shared();
         assert_eq!(drain(slow, &Arc::new(image("500"))).unwrap_err().kind(), io::ErrorKind::NotFound);
     }
 }

@@ -13,6 +13,7 @@ use wire::kafka::Str;
 use wire::kafka::error_code::ErrorCode;
 use wire::kafka::find_coordinator::{Coordinator, FindCoordinatorRequest, FindCoordinatorResponse};
 
+use crate::handlers::brokers::AsBroker as _;
 use crate::handlers::brokers::Broker;
 use crate::handlers::response::{Response, respond, respond_yielding};
 use crate::handlers::topics::auto_create;
@@ -132,7 +133,7 @@ fn find(context: &Context, request: &IncomingRequest, key_type: i8, key: &str) -
     let topic = if key_type == KEY_TYPE_GROUP { image.offsets_topic() } else { image.transactions_topic() };
     let home =
         topic.and_then(|topic| topic.partition(partition_for(key, topic.partitions.len() as u32) as i32));
-    let brokers = context.brokers(request.session.listener);
+    let brokers = request.brokers();
     // When committing transactional offsets, librdkafka tries three times and then waits for a connection
     // event. If it is instead sent to a broker that returns `NOT_COORDINATOR`, it keeps retrying on a timer.
     // Closing its connections would make it hang in a different way.

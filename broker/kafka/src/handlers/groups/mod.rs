@@ -5,7 +5,6 @@
 
 pub mod consumers;
 pub mod find_coordinator;
-pub mod lag;
 pub mod offset_commit;
 pub mod offset_delete;
 pub mod offset_fetch;
@@ -38,6 +37,7 @@ use wire::kafka::{ErrorCode, Message, Str};
 use super::records::fan_out;
 use super::response::{Response, respond, respond_large, respond_yielding};
 use super::{Context, IncomingRequest, RequestError, yielding};
+use crate::handlers::brokers::AsBroker as _;
 use crate::limits;
 
 /// Returns the owning shard and the index of the `__consumer_offsets` partition that stores a group.

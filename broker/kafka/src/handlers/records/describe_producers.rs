@@ -21,6 +21,7 @@ use wire::kafka::describe_producers::{
     TopicResponse,
 };
 
+use crate::handlers::brokers::AsBroker as _;
 use crate::handlers::error_messages::ErrorMessages;
 use crate::handlers::response::{Response, respond_large};
 use crate::handlers::{Context, IncomingRequest, RequestError, yielding};

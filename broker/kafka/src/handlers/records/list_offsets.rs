@@ -21,6 +21,7 @@ use wire::kafka::{Str, Uuid};
 
 use super::fan_out;
 use super::partitions::{SeenPartitions, on_partition, query_partitions};
+use crate::handlers::brokers::AsBroker as _;
 use crate::handlers::response::{Response, respond_yielding};
 use crate::handlers::{Context, IncomingRequest, ParkResult, RequestError, yielding};
 use crate::limits;

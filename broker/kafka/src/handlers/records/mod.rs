@@ -9,4 +9,3 @@ pub mod list_offsets;
 pub mod offset_for_leader_epoch;
 pub mod partitions;
 pub mod produce;
-mod racks;

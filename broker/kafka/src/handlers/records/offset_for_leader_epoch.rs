@@ -15,6 +15,7 @@ use wire::kafka::offset_for_leader_epoch::{
 };
 
 use super::partitions::{on_partition, query_partitions};
+use crate::handlers::brokers::AsBroker as _;
 use crate::handlers::response::{Response, respond_yielding};
 use crate::handlers::{Context, IncomingRequest, RequestError};
 use crate::limits::{LEADERSHIP_CHECKS_PER_REQUEST, PARTITIONS_PER_YIELD};

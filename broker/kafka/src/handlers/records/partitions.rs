@@ -18,6 +18,7 @@ use wire::kafka::Uuid;
 use wire::kafka::error_code::ErrorCode;
 
 use crate::handlers::Context;
+use crate::handlers::brokers::AsBroker as _;
 use crate::limits;
 
 /// Authorizes the operation and runs `work` on the shard that owns the partition.

@@ -2,6 +2,5 @@
 
 pub mod acls;
 pub mod cluster_authorization;
-mod exchange;
 pub mod sasl;
 pub mod scram_credentials;

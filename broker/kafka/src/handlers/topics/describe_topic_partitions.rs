@@ -65,8 +65,7 @@ pub async fn handle(
                 continue;
             }
         };
-        let mut described =
-            describe(context.brokers(request.session.listener), &image, topic, first_partition, remaining);
+        let mut described = describe(request.brokers(), &image, topic, first_partition, remaining);
         described.topic_authorized_operations = view.authorized_operations(Resource::Topic, &name);
         remaining -= described.partitions.len();
         let next_partition = first_partition + described.partitions.len() as i32;

@@ -21,6 +21,7 @@ use wire::kafka::metadata::{
 };
 
 use super::auto_create;
+use crate::handlers::brokers::AsBroker as _;
 use crate::handlers::brokers::{Broker, Brokers};
 use crate::handlers::response::{Response, respond_large, respond_yielding};
 use crate::handlers::{Context, IncomingRequest, RequestError, yielding};
@@ -53,7 +54,7 @@ pub async fn handle(
         None => {
             let partitions = context.shard.image().partition_count();
             permit = request.acquire_response_permit(context, partitions).await?;
-            (all_topics(context, &request.session).await, None)
+            (all_topics(context, request).await, None)
         }
         Some(requested) => {
             let parked = if body.allow_auto_topic_creation {
@@ -79,7 +80,7 @@ pub async fn handle(
             (
                 describe_requested(
                     context,
-                    &request.session,
+                    request,
                     requested,
                     auto_creates.then_some(Operation::AutoCreate),
                 )
@@ -182,11 +183,11 @@ async fn invalid_request(requested: impl Iterator<Item = MetadataRequestTopic>) 
 /// come with any name.
 async fn describe_requested(
     context: &Context,
-    session: &Session,
+    request: &IncomingRequest,
     requested: &[MetadataRequestTopic],
     if_missing: Option<Operation>,
 ) -> Vec<MetadataResponseTopic> {
-    let (image, brokers) = (context.shard.image(), context.brokers(session.listener));
+    let (image, session, brokers) = (context.shard.image(), &request.session, request.brokers());
     let mut seen = HashSet::with_capacity(requested.len());
     let mut topics = Vec::with_capacity(requested.len());
     for requested in requested {
@@ -204,8 +205,8 @@ async fn describe_requested(
 }
 
 /// Describes all topics that the client may see, yielding periodically.
-async fn all_topics(context: &Context, session: &Session) -> Vec<MetadataResponseTopic> {
-    let (image, brokers) = (context.shard.image(), context.brokers(session.listener));
+async fn all_topics(context: &Context, request: &IncomingRequest) -> Vec<MetadataResponseTopic> {
+    let (image, session, brokers) = (context.shard.image(), &request.session, request.brokers());
     let mut topics = Vec::with_capacity(image.topic_count());
     for topic in image.view_for(session).iter_from("") {
         if let Some(topic) = topic {
@@ -223,7 +224,7 @@ fn advertised_brokers(context: &Context, request: &IncomingRequest, names_topics
     let keeps_fenced = session.software == ClientSoftware::Librdkafka
         && names_topics
         && image.transactions_topic().is_some();
-    context.brokers(session.listener).all_matching(&image, |node| keeps_fenced || !node.is_fenced)
+    request.brokers().all_matching(&image, |node| keeps_fenced || !node.is_fenced)
 }
 
 fn to_response_broker(Broker { id, host, port, rack }: Broker) -> MetadataResponseBroker {

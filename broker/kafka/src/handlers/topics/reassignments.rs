@@ -34,7 +34,7 @@ pub async fn alter(
     request: &IncomingRequest,
     body: AlterPartitionReassignmentsRequest,
 ) -> Result<Response, RequestError> {
-    let (image, brokers) = (context.shard.image(), context.brokers(request.session.listener));
+    let (image, brokers) = (context.shard.image(), request.brokers());
     let (mut responses, mut messages) = (Vec::with_capacity(body.topics.len()), ErrorMessages::default());
     let (mut changes, allow_replication_factor_change) = (Vec::new(), body.allow_replication_factor_change);
     for (topic_position, requested) in body.topics.into_iter().enumerate() {

@@ -9,6 +9,7 @@ use broker_coordinator::transaction::state::{Status, Transaction};
 use broker_model::ids::ShardId;
 use broker_model::metadata::image::Owner;
 use broker_model::metadata::view::{Access, Operation};
+use broker_server::transactions::coordinator_partition;
 use futures_util::future::join_all;
 use indexmap::IndexSet;
 use wire::kafka::describe_transactions::{
@@ -17,7 +18,8 @@ use wire::kafka::describe_transactions::{
 use wire::kafka::list_transactions::{self as listed, ListTransactionsRequest, ListTransactionsResponse};
 use wire::kafka::{ErrorCode, Str};
 
-use super::{check_transactional_id, coordinator_partition, with_coordinator};
+use super::{check_transactional_id, with_coordinator};
+use crate::handlers::brokers::AsBroker as _;
 use crate::handlers::groups::query_coordinators;
 use crate::handlers::response::{Response, respond, respond_large};
 use crate::handlers::{Context, IncomingRequest, RequestError, yielding};

@@ -1,29 +1,24 @@
 //! Handlers for the transaction APIs.
 //!
 //! [`producer`] forwards a producer's requests to the shard that leads its `__transaction_state` partition.
-//! Partition leaders check with that coordinator before a transaction's first batch ([`verification`]) and
-//! receive [`markers`] from it, both through [`calls`]. [`describe`] and [`write_markers`] serve admin
-//! clients.
+//! [`describe`] and [`write_markers`] serve admin clients. Verification and markers are in
+//! [`broker_server::transactions`].
 
-pub mod calls;
 pub mod describe;
-pub mod markers;
 pub mod offsets;
 pub mod producer;
-pub mod verification;
 pub mod write_markers;
 
 use std::rc::Rc;
 
-use broker_coordinator::partition_for;
-use broker_coordinator::transaction::limits::ID_BYTES_MAX;
 use broker_coordinator::transaction::runtime::TransactionRuntime;
-use broker_model::metadata::image::{MetadataImage, Owner};
-use broker_model::metadata::partition::Partition;
+use broker_model::metadata::image::Owner;
 use broker_model::metadata::view::Access;
+use broker_server::transactions::coordinator_partition;
 use wire::kafka::ErrorCode;
 
 use super::{Context, IncomingRequest};
+use crate::handlers::brokers::AsBroker as _;
 use crate::limits::OFFSET_COMMIT_TIMEOUT;
 
 /// Checks that the client has `access` to the transactional ID and that its length is valid.
@@ -33,17 +28,7 @@ pub fn check_transactional_id(
     id: &str,
     access: Access,
 ) -> Result<(), ErrorCode> {
-    context
-        .shard
-        .with_view(&request.session, |view| view.authorize_transactional_id(id, access))
-        .map_err(|denied| denied.code)?;
-    if (1..=ID_BYTES_MAX).contains(&id.len()) { Ok(()) } else { Err(ErrorCode::InvalidRequest) }
-}
-
-/// Returns the `__transaction_state` partition that stores a transactional ID.
-fn coordinator_partition<'a>(image: &'a MetadataImage, id: &str) -> Option<&'a Partition> {
-    let topic = image.transactions_topic()?;
-    topic.partition(partition_for(id, topic.partitions.len() as u32) as i32)
+    broker_server::transactions::check_transactional_id(context, &request.session, id, access)
 }
 
 /// Runs `work` with the coordinator of a transactional ID, once its shard's metadata is at least as new as

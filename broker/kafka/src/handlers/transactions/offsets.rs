@@ -7,6 +7,7 @@ use std::rc::Rc;
 use broker_coordinator::runtime::{GroupRuntime, OffsetCommitTask};
 use broker_coordinator::{Caller, Reply};
 use broker_model::metadata::view::Access;
+use broker_server::transactions::verification;
 use broker_shard::transactions::{TxnContext, TxnProducer, TxnProtocol};
 use wire::kafka::ErrorCode;
 use wire::kafka::offset_commit::{
@@ -17,7 +18,7 @@ use wire::kafka::txn_offset_commit::{
     TxnOffsetCommitResponseTopic,
 };
 
-use super::{check_transactional_id, verification};
+use super::check_transactional_id;
 use crate::handlers::groups::offset_commit;
 use crate::handlers::response::{Response, respond_yielding};
 use crate::handlers::{Context, IncomingRequest, RequestError, yielding};

@@ -8,6 +8,7 @@ use std::rc::Rc;
 
 use broker_model::metadata::view::{Access, Operation, PartitionAccess, TopicRef};
 use broker_model::session::Session;
+use broker_server::transactions::markers;
 use broker_shard::PartitionId;
 use broker_shard::transactions::{Marker, MarkerRequest, MarkerResult, Stamp, TxnProducer};
 use tracing::warn;
@@ -17,7 +18,7 @@ use wire::kafka::write_txn_markers::{
     WriteTxnMarkersRequest, WriteTxnMarkersResponse,
 };
 
-use super::markers;
+use crate::handlers::brokers::AsBroker as _;
 use crate::handlers::response::{Response, respond_yielding};
 use crate::handlers::{Context, IncomingRequest, RequestError};
 use crate::limits::OFFSET_COMMIT_TIMEOUT;

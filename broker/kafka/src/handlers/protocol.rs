@@ -1,0 +1,31 @@
+//! The per-shard state that only the Kafka protocol needs.
+
+use std::cell::RefCell;
+
+use broker_model::config::listener::ListenerId;
+
+use super::Context;
+use super::brokers::Brokers;
+use super::records::fetch_sessions::FetchSessions;
+
+/// The Kafka [protocol](broker_server::net::protocol::Protocol) on one shard.
+pub struct KafkaProtocol {
+    /// The incremental fetch sessions of this shard's connections (KIP-227).
+    pub fetch_sessions: RefCell<FetchSessions>,
+    /// The brokers to advertise, indexed by listener.
+    advertised_brokers: Vec<Brokers>,
+}
+
+impl KafkaProtocol {
+    /// Creates the state for the shard of `context`. `advertised_brokers` has one entry per listener.
+    pub fn new(context: &Context, advertised_brokers: Vec<Brokers>) -> KafkaProtocol {
+        let slots = context.config.network.fetch_session_slots as usize / context.mesh.shards() as usize;
+        let sessions = FetchSessions::new(slots, context.shard.memory.sessions.clone());
+        KafkaProtocol { fetch_sessions: RefCell::new(sessions), advertised_brokers }
+    }
+
+    /// Returns the brokers that are advertised on `listener`.
+    pub fn brokers(&self, listener: ListenerId) -> &Brokers {
+        &self.advertised_brokers[listener.0]
+    }
+}

@@ -1,0 +1,36 @@
+//! The message with which one shard sends batches to another.
+
+use broker_model::ids::ShardId;
+use broker_shard::rejected_batches::OversizePolicy;
+use broker_shard::validate::PreparedBatch;
+use broker_shard::{Acks, PartitionId};
+use futures_channel::oneshot;
+use reactor::resource::ClientKey;
+use storage::Weight;
+
+use super::result::AppendResult;
+
+/// A mesh call that carries batches for the partitions of one other shard.
+pub struct ProduceCall {
+    /// The shard that sent the call.
+    pub(super) source_shard: ShardId,
+    /// The ID of the connection on that shard.
+    pub(super) connection: u64,
+    /// Whether the sending shard has evicted some of this client's rejected batches.
+    pub(super) has_evicted: bool,
+    /// What the client does with a batch that is rejected as too large.
+    pub(super) oversize_policy: OversizePolicy,
+    pub(super) origin: ClientKey,
+    pub(super) weight: Weight,
+    /// Whether the request holds working memory or a large frame, for which others may be waiting.
+    pub(super) is_awaited: bool,
+    pub(super) appends: Vec<(PartitionId, PreparedBatch)>,
+    pub(super) acks: Acks,
+    /// Receives the results once all batches are acknowledged, or once they are staged with [`Acks::None`].
+    pub(super) result_tx: oneshot::Sender<Vec<AppendResult>>,
+    /// Dropped once the batches are staged, which releases the growth budget of recompressed batches.
+    pub(super) growth: Option<oneshot::Sender<()>>,
+    /// Dropped once all batches are durable locally. Set only in a cluster, where the results may also wait
+    /// for followers.
+    pub(super) durable_tx: Option<oneshot::Sender<()>>,
+}

@@ -1,0 +1,131 @@
+//! Appends the batches of idempotent producers so that none overtakes a rejected one
+//! ([`broker_shard::rejected_batches`]).
+
+use std::rc::Rc;
+
+use broker_shard::Acks;
+use broker_shard::error_codes::AppendError;
+use broker_shard::partition::{AppendHandle, AppendOptions, Partition};
+use broker_shard::rejected_batches::{BatchSequence, OversizePolicy, ProduceStream};
+use broker_shard::shard::ResolvedPartition;
+use broker_shard::validate::PreparedBatch;
+use reactor::injected_bugs::{InjectedBug, is_injected};
+use reactor::resource::ClientKey;
+use storage::types::{ProducerId, Sequence};
+use storage::{Purpose, StageError, Weight};
+use wire::kafka::error_code::ErrorCode;
+use wire::kafka::record_batch::BatchHeader;
+
+use crate::context::Context;
+
+/// The connection and client from which a batch came, with the request's append options.
+#[derive(Clone, Copy)]
+pub(super) struct BatchSource {
+    pub(super) stream: ProduceStream,
+    /// Whether the connection's shard has evicted some of this client's rejected batches.
+    pub(super) has_evicted: bool,
+    pub(super) oversize_policy: OversizePolicy,
+    pub(super) origin: ClientKey,
+    pub(super) weight: Weight,
+    pub(super) acks: Acks,
+}
+
+/// Appends a batch, unless an earlier batch from its producer was rejected.
+pub(super) async fn append(
+    context: &Context,
+    partition: &Partition,
+    batch: &PreparedBatch,
+    source: BatchSource,
+) -> Result<AppendHandle, AppendError> {
+    if ProducerId(batch.header.producer_id).is_internal() {
+        return Err(AppendError::UnknownProducer);
+    }
+    let options = AppendOptions {
+        origin: source.origin,
+        weight: source.weight,
+        acks: source.acks,
+        purpose: Purpose::Data,
+    };
+    let Some(sequence) = BatchSequence::from_header(&batch.original_header) else {
+        return partition.append(batch, options).await;
+    };
+    let rejected_batches = &context.shard.rejected_batches;
+    let stream_key = (source.origin, source.stream);
+    // In a cluster, even with a single replica left, earlier batches may have been accepted and then
+    // truncated, or may still be pending on another leader. No local rejection records those cases.
+    let may_have_gap = source.has_evicted
+        || (context.replica_manager.is_some() && !is_injected(InjectedBug::AnyFirstSequenceAccepted));
+    if (may_have_gap || !rejected_batches.is_empty()) && !partition.log.has_producer(sequence.producer) {
+        if rejected_batches.blocks(stream_key, &sequence) {
+            return Err(predecessor_rejected(context));
+        }
+        let is_first = sequence.sequence == Sequence::ZERO;
+        if !is_first && (may_have_gap || rejected_batches.has_evicted(source.origin)) {
+            if context.replica_manager.is_none() {
+                return Err(AppendError::UnknownProducer);
+            }
+            // `UNKNOWN_PRODUCER_ID` would also make librdkafka assign new sequence numbers. Instead, reject
+            // the batch once per leader epoch, so that the client resends from its first missing batch.
+            if !rejected_batches.contains(stream_key, &sequence, partition.leadership_changed()) {
+                rejected_batches.record(
+                    stream_key,
+                    sequence,
+                    (ErrorCode::NotLeaderOrFollower, source.oversize_policy),
+                );
+                return Err(AppendError::NotLeader);
+            }
+        }
+    }
+    let appended = partition.append(batch, options).await;
+    if matches!(
+        appended,
+        Err(AppendError::UnconfirmedGap { .. } | AppendError::Stage(StageError::OutOfOrderSequence { .. }))
+    ) && context.replica_manager.is_some()
+        && rejected_batches.blocks(stream_key, &sequence)
+    {
+        return Err(predecessor_rejected(context));
+    }
+    match &appended {
+        Ok(_) if rejected_batches.is_empty() => {}
+        Ok(_) => rejected_batches.resolve(stream_key, &sequence),
+        Err(error) if error.is_sequence_error() => {}
+        Err(error) => rejected_batches.record(stream_key, sequence, (error.code(), source.oversize_policy)),
+    }
+    appended
+}
+
+/// Returns the error for a batch that follows a rejected one.
+///
+/// In a cluster, a batch can be stored even though its response is an error. On an out-of-order error,
+/// librdkafka assigns new sequence numbers to all failed batches of all partitions, which would store those
+/// twice. A cluster node therefore returns a leadership error.
+pub(super) fn predecessor_rejected(context: &Context) -> AppendError {
+    if context.replica_manager.is_some() { AppendError::NotLeader } else { AppendError::PredecessorRejected }
+}
+
+/// Returns whether a batch that follows a rejected one can be passed to its partition anyway.
+///
+/// That is safe if the partition knows the producer, because it then detects gaps itself. In a cluster, where
+/// it must not report a gap, the batch must also be in sequence. Returns `None` if the owning shard no longer
+/// has the partition.
+pub(super) async fn may_append_after_rejection(
+    context: &Rc<Context>,
+    target: &ResolvedPartition,
+    records: Option<&[u8]>,
+) -> Option<bool> {
+    let (id, header) = (target.id, BatchHeader::peek(records?).ok()?);
+    let check = move |owner: Rc<Context>| async move {
+        let log = &owner.shard.partition(id)?.log;
+        let is_known = log.has_producer(ProducerId(header.producer_id));
+        Some(is_known && !(owner.replica_manager.is_some() && log.is_out_of_order(&header)))
+    };
+    context.on_shard(target.shard, check).await.ok().flatten()
+}
+
+/// Records the rejection of a batch whose partition is not on this shard.
+pub(super) fn record_missing_partition(context: &Context, source: BatchSource, batch: &PreparedBatch) {
+    if let Some(sequence) = BatchSequence::from_header(&batch.original_header) {
+        let cause = (ErrorCode::NotLeaderOrFollower, source.oversize_policy);
+        context.shard.rejected_batches.record((source.origin, source.stream), sequence, cause);
+    }
+}

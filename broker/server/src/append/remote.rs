@@ -1,0 +1,168 @@
+//! Stages the batches that connections on other shards send to this shard's partitions.
+//!
+//! The calls of one connection are staged in order. Calls from heavy producers may wait for the commit
+//! backlog to shrink, and calls with many partitions are slow. A short call overtakes both kinds, unless its
+//! own connection has such a call pending or one of its partitions would block it.
+
+use std::cell::RefCell;
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, VecDeque};
+use std::pin::pin;
+use std::rc::Rc;
+
+use async_channel::Receiver;
+use broker_shard::error_codes::AppendError;
+use broker_shard::partition::{AppendHandle, Partition};
+use broker_shard::rejected_batches::ProduceStream;
+use broker_shard::validate::PreparedBatch;
+use broker_shard::{Acks, PartitionId};
+use futures_util::future::{Either, select};
+use reactor::{Priority, YieldBudget};
+use storage::Weight;
+
+use super::call::ProduceCall;
+use super::in_order::{self, BatchSource};
+use super::{AppendFailure, AppendResult, AppendSuccess, record_append_metrics};
+use crate::client_keys::scheduling_group_for;
+use crate::context::Context;
+use crate::limits;
+
+/// The result of staging one batch. `None` if the partition is not on this shard.
+pub(super) type StageResult = Option<(Rc<Partition>, Result<AppendHandle, AppendError>)>;
+
+/// Calls that are served off the main loop so that they do not block others. Each connection's calls run in
+/// order, on a task in its client's scheduling group. The queues are bounded because the requests stay
+/// charged on their source shard.
+#[derive(Default)]
+struct SlowCalls {
+    /// The queued calls per connection. A queue stays in the map while its last call is being staged.
+    by_connection: RefCell<BTreeMap<u64, VecDeque<ProduceCall>>>,
+}
+
+impl SlowCalls {
+    fn has(&self, connection: u64) -> bool {
+        self.by_connection.borrow().contains_key(&connection)
+    }
+
+    fn push(self: &Rc<Self>, context: &Rc<Context>, call: ProduceCall) {
+        let (connection, group) = (call.connection, scheduling_group_for(call.origin));
+        match self.by_connection.borrow_mut().entry(connection) {
+            Entry::Occupied(calls) => return calls.into_mut().push_back(call),
+            Entry::Vacant(entry) => entry.insert(VecDeque::from([call])),
+        };
+        let serving = self.clone().serve(context.clone(), connection);
+        reactor::spawn_in_group(group, Priority::Latency, "mesh-produce-slow", serving).detach();
+    }
+
+    async fn serve(self: Rc<Self>, context: Rc<Context>, connection: u64) {
+        let mut pace = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
+        while let Some(call) = self.next(connection) {
+            stage(&context, call, &mut pace).await;
+        }
+    }
+
+    fn next(&self, connection: u64) -> Option<ProduceCall> {
+        let mut queues = self.by_connection.borrow_mut();
+        let next = queues.get_mut(&connection)?.pop_front();
+        if next.is_none() {
+            queues.remove(&connection);
+        }
+        next
+    }
+}
+
+/// Serves the produce calls from one other shard until the mesh is closed.
+pub async fn serve_produce_calls(context: Rc<Context>, calls: Receiver<ProduceCall>) {
+    let slow_calls = Rc::new(SlowCalls::default());
+    // Yield across calls too, because the channel may hold many small ones.
+    let mut pace = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
+    while let Ok(mut call) = calls.recv().await {
+        call.weight = context.shard.store.effective_weight(call.origin, call.weight);
+        let has_large_append = |(id, _): &(PartitionId, PreparedBatch)| {
+            context.shard.partition(*id).is_some_and(|partition| partition.log.is_staging_large_batch())
+        };
+        let is_paused = |(id, _): &(PartitionId, PreparedBatch)| {
+            context.shard.partition(*id).is_some_and(|partition| partition.appends_paused())
+        };
+        let is_short = call.weight == Weight::Light
+            && call.appends.len() <= limits::INLINE_APPENDS_MAX
+            && !(context.shard.store.is_staging_large_batch() && call.appends.iter().any(has_large_append))
+            && !(context.replica_manager.is_some() && call.appends.iter().any(is_paused));
+        if is_short && !slow_calls.has(call.connection) {
+            stage(&context, call, &mut pace).await;
+        } else {
+            slow_calls.push(&context, call);
+            pace.step().await;
+        }
+    }
+}
+
+/// Stages a call's batches. A separate task sends the results once they are acknowledged.
+async fn stage(context: &Rc<Context>, call: ProduceCall, pace: &mut YieldBudget) {
+    let _awaited = call.is_awaited.then(reactor::boost_priority);
+    let ProduceCall { source_shard, connection, has_evicted, oversize_policy, origin, weight, .. } = call;
+    let ProduceCall { appends, acks, mut result_tx, growth, durable_tx, .. } = call;
+    let mut staged = Vec::with_capacity(appends.len());
+    for (id, batch) in appends {
+        pace.step().await;
+        let stream = ProduceStream::by_id(id, (source_shard, connection));
+        let source = BatchSource { stream, has_evicted, oversize_policy, origin, weight, acks };
+        let Some(partition) = context.shard.partition(id) else {
+            in_order::record_missing_partition(context, source, &batch);
+            staged.push(None);
+            continue;
+        };
+        let appended = in_order::append(context, &partition, &batch, source).await;
+        staged.push(Some((
+            partition,
+            appended.inspect(|appended| record_append_metrics(context, &batch, *appended)),
+        )));
+    }
+    drop(growth);
+    if acks == Acks::None {
+        let outcome = |result: StageResult| {
+            let (partition, appended) = result.ok_or(AppendFailure::NOT_LEADER)?;
+            appended
+                .map(|append| AppendSuccess::new(&partition, append))
+                .map_err(|error| AppendFailure::new(&partition, error))
+        };
+        // The client may have disconnected.
+        let _ = result_tx.send(staged.into_iter().map(outcome).collect());
+        return;
+    }
+    reactor::spawn_in_group(scheduling_group_for(origin), Priority::Latency, "produce-wait", async move {
+        let Some(durable_tx) = durable_tx else {
+            return drop(result_tx.send(wait_for_results(staged).await));
+        };
+        if let Some((partition, Ok(last))) = staged.iter().flatten().rfind(|(_, result)| result.is_ok()) {
+            // Any error is reported below.
+            let _ = partition.wait_for_acks(last.with_leader_acks()).await;
+        }
+        // From here on nothing is charged for this task if the client disconnects, so it must be canceled
+        // with the caller.
+        drop(durable_tx);
+        if let Either::Left((outcomes, _)) =
+            select(pin!(wait_for_results(staged)), result_tx.cancellation()).await
+        {
+            let _ = result_tx.send(outcomes);
+        }
+    })
+    .detach();
+}
+
+async fn wait_for_results(staged: Vec<StageResult>) -> Vec<AppendResult> {
+    let (mut outcomes, mut checks_left) =
+        (Vec::with_capacity(staged.len()), limits::LEADERSHIP_CHECKS_PER_REQUEST);
+    let mut pace = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
+    for append in staged {
+        pace.step().await;
+        outcomes.push(match append {
+            Some((partition, Ok(appended))) => AppendSuccess::wait(&partition, appended).await,
+            Some((partition, Err(error))) => {
+                Err(AppendFailure::new(&partition, partition.resolve_error(error, &mut checks_left).await))
+            }
+            None => Err(AppendFailure::NOT_LEADER),
+        });
+    }
+    outcomes
+}

@@ -1,0 +1,213 @@
+//! The state that all client protocols share on one shard, and calls from there to other shards.
+
+use std::cell::Cell;
+use std::future::Future;
+use std::pin::{Pin, pin};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use async_channel::Receiver;
+use broker_controller::ControlClient;
+use broker_coordinator::runtimes::GroupRuntimes;
+use broker_coordinator::transaction::runtimes::TransactionRuntimes;
+use broker_model::config::BrokerConfig;
+use broker_model::ids::ShardId;
+use broker_model::metadata::partition::Partition;
+use broker_security::auth::crypto_pool::CryptoPool;
+use broker_security::auth::listener_security::ListenerSecurity;
+use broker_shard::budgets::connection_counts::ConnectionCounts;
+use broker_shard::mesh::{Mesh, ShardGone};
+use broker_shard::quota::QuotaBuckets;
+use broker_shard::shard::Shard;
+use futures_channel::oneshot;
+use futures_util::future::{Either, select};
+use reactor::sync::Notify;
+use reactor::{Priority, SchedulingContext, YieldBudget};
+
+use crate::append::call::ProduceCall;
+use crate::client_keys::ClientKeyHasher;
+use crate::limits;
+use crate::net::bulk::BulkLimiter;
+use crate::net::connections::Connections;
+use crate::peer::Peer;
+use crate::replication::ReplicaManager;
+
+/// The per-shard state that all connections and handlers of the shard share.
+pub struct Context {
+    /// The shard's partitions and resource limits.
+    pub shard: Rc<Shard>,
+    /// The mesh for appends. Calls from one connection are served in order.
+    pub produce_mesh: Mesh<ProduceCall>,
+    /// The mesh for all other calls. Each call runs as its own task.
+    pub mesh: Mesh<MeshCall>,
+    /// The client for the control thread.
+    pub control: ControlClient,
+    /// The shard's replica manager, which also gives access to other nodes. `None` on a standalone node.
+    pub replica_manager: Option<Rc<ReplicaManager>>,
+    /// The group coordinators for the `__consumer_offsets` partitions that this shard owns.
+    pub groups: GroupRuntimes,
+    /// The transaction coordinators for the `__transaction_state` partitions that this shard owns.
+    pub transactions: TransactionRuntimes,
+    /// The shutdown signal. Once it is set, requests no longer wait for timeouts.
+    pub stopping: ShutdownSignal,
+    /// The static configuration, as read at startup.
+    pub config: Arc<BrokerConfig>,
+    /// The node-wide connection counters that live on this shard.
+    pub connection_counts: ConnectionCounts,
+    /// The open connections of this shard, for all protocols.
+    pub connections: Rc<Connections>,
+    /// Limits large socket writes per event loop iteration.
+    pub bulk_sends: Rc<BulkLimiter>,
+    /// Limits large socket reads per event loop iteration.
+    pub bulk_receives: Rc<BulkLimiter>,
+    /// The node-wide quota buckets that live on this shard.
+    pub quota_buckets: QuotaBuckets,
+    /// Derives the keys by which resources are accounted to clients.
+    pub client_keys: ClientKeyHasher,
+    /// The security settings, indexed by listener.
+    pub listener_security: Vec<Arc<ListenerSecurity>>,
+    /// Runs signature checks and password hashing off the reactor thread.
+    pub crypto_pool: CryptoPool,
+}
+
+/// A shard's graceful shutdown state, which tasks can wait on.
+#[derive(Default)]
+pub struct ShutdownSignal {
+    started: Cell<bool>,
+    /// The number of other shards that have finished serving their clients.
+    drained_shards: Cell<u32>,
+    wake: Notify,
+}
+
+impl ShutdownSignal {
+    /// Records that another shard has finished serving its clients and no longer needs this shard's
+    /// partitions.
+    pub fn shard_drained(&self) {
+        self.drained_shards.set(self.drained_shards.get() + 1);
+        self.wake.notify_all();
+    }
+
+    /// Waits until `count` other shards have finished serving their clients.
+    pub async fn wait_for_drained(&self, count: u32) {
+        while self.drained_shards.get() < count {
+            self.wake.notified().await;
+        }
+    }
+
+    /// Starts the shutdown and wakes all waiters.
+    pub fn begin(&self) {
+        self.started.set(true);
+        self.wake.notify_all();
+    }
+
+    /// Returns whether the shutdown has started.
+    pub fn has_begun(&self) -> bool {
+        self.started.get()
+    }
+
+    /// Waits until the shutdown starts.
+    pub async fn wait(&self) {
+        while !self.started.get() {
+            self.wake.notified().await;
+        }
+    }
+}
+
+/// A closure that is sent to another shard and runs there as a task.
+pub struct MeshCall {
+    /// The scheduling state of the calling task, which the new task inherits.
+    scheduling: SchedulingContext,
+    work: MeshTask,
+}
+
+type MeshTask = Box<dyn FnOnce(Rc<Context>) -> Pin<Box<dyn Future<Output = ()>>> + Send>;
+
+impl Context {
+    /// Returns the security settings of the listener that `peer` connected to.
+    pub fn security_for(&self, peer: &Peer) -> &ListenerSecurity {
+        &self.listener_security[peer.session.borrow().listener.0]
+    }
+
+    /// Returns whether other nodes may have newer metadata that this node is not receiving.
+    pub fn is_isolated(&self) -> bool {
+        self.replica_manager.as_ref().is_some_and(|replica_manager| replica_manager.is_isolated())
+    }
+
+    /// Returns whether this node has lost contact with replicas that may have elected another leader for
+    /// `partition`.
+    pub fn may_be_replaced(&self, partition: &Partition) -> bool {
+        self.replica_manager
+            .as_ref()
+            .is_some_and(|replica_manager| replica_manager.may_be_replaced(partition))
+    }
+
+    /// Runs `work` on shard `target`: inline if that is this shard, otherwise over the mesh.
+    pub async fn on_shard<T, F, Fut>(self: &Rc<Self>, target: ShardId, work: F) -> Result<T, ShardGone>
+    where
+        T: Send + 'static,
+        F: FnOnce(Rc<Context>) -> Fut + Send + 'static,
+        Fut: Future<Output = T> + 'static,
+    {
+        if target != self.mesh.local_shard() {
+            self.shard.metrics.hops.add(1);
+        }
+        self.on_shard_uncounted(target, work).await
+    }
+
+    /// Like [`Self::on_shard`], but cancels `work` if the returned future is dropped.
+    pub async fn on_shard_cancelable<T, F, Fut>(
+        self: &Rc<Self>,
+        target: ShardId,
+        work: F,
+    ) -> Result<T, ShardGone>
+    where
+        T: Send + 'static,
+        F: FnOnce(Rc<Context>) -> Fut + Send + 'static,
+        Fut: Future<Output = T> + 'static,
+    {
+        let (_interest, canceled) = oneshot::channel::<()>();
+        let work = move |owner: Rc<Context>| async move {
+            match select(pin!(work(owner)), canceled).await {
+                Either::Left((output, _)) => Some(output),
+                Either::Right(_) => None,
+            }
+        };
+        self.on_shard(target, work).await?.ok_or(ShardGone)
+    }
+
+    /// Like [`Self::on_shard`], for internal work that is not counted in the mesh call metric.
+    pub async fn on_shard_uncounted<T, F, Fut>(
+        self: &Rc<Self>,
+        target: ShardId,
+        work: F,
+    ) -> Result<T, ShardGone>
+    where
+        T: Send + 'static,
+        F: FnOnce(Rc<Context>) -> Fut + Send + 'static,
+        Fut: Future<Output = T> + 'static,
+    {
+        if target == self.mesh.local_shard() {
+            return Ok(work(self.clone()).await);
+        }
+        let (sender, receiver) = oneshot::channel();
+        let work: MeshTask = Box::new(move |context| {
+            Box::pin(async move {
+                // The caller may have been canceled.
+                let _ = sender.send(work(context).await);
+            })
+        });
+        self.mesh.send(target, MeshCall { scheduling: reactor::scheduling_context(), work }).await?;
+        receiver.await.map_err(|_| ShardGone)
+    }
+}
+
+/// Serves the calls from one other shard until the mesh is closed.
+pub async fn serve_mesh_calls(context: Rc<Context>, calls: Receiver<MeshCall>) {
+    // Calls can arrive as fast as they are consumed, so yield periodically.
+    let mut pace = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
+    while let Ok(MeshCall { scheduling, work }) = calls.recv().await {
+        reactor::spawn_with_context(scheduling, Priority::Latency, "mesh-call", work(context.clone()))
+            .detach();
+        pace.step().await;
+    }
+}

@@ -1,0 +1,276 @@
+//! Reads request frames from a connection. The protocol determines where each frame ends.
+//!
+//! Frames are charged to the shard's [request budget](broker_shard::budgets::requests) chunk by chunk, before
+//! each chunk is read. Small frames are copied out of the reactor's provided buffers, so an idle connection
+//! owns no buffer. They are charged only when complete, so that a few initial bytes cannot tie up shared
+//! memory.
+//!
+//! The remainder of a larger frame is received directly into a pooled buffer, from which its records are
+//! later staged. Data that follows the frame lands in the same buffer, so consecutive large frames are
+//! received without a copy.
+
+use std::marker::PhantomData;
+use std::rc::Rc;
+
+use broker_security::transport::Transport;
+use broker_shard::budgets::requests::{ConnectionBudget, FrameCharge, RequestClass};
+use bytes::Bytes;
+use reactor::PoolBuffer;
+
+use crate::context::Context;
+use crate::limits;
+use crate::net::connection::Connection;
+use crate::net::connections::Activity;
+use crate::net::pending::PendingBytes;
+use crate::net::protocol::Protocol;
+
+/// A request frame and its memory charge.
+pub struct Frame {
+    /// The frame's bytes, without its prefix.
+    pub bytes: Bytes,
+    /// The charge against the shard's request budget, which is released on drop.
+    pub charge: FrameCharge,
+}
+
+/// The start of a frame, as parsed by [`Protocol::frame_head`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct FrameHead<K> {
+    /// The number of leading bytes that are dropped from the frame, such as a length prefix.
+    pub prefix_len: u8,
+    /// The frame's length, excluding the prefix.
+    pub len: usize,
+    /// The class of the memory to which the frame is charged.
+    pub class: RequestClass,
+    /// Whether the frame may share its allocation with other frames that arrived in the same receive. This
+    /// saves a copy, but suits only requests that release their frame promptly.
+    pub may_share_buffer: bool,
+    /// The protocol's own description of the frame.
+    pub kind: K,
+}
+
+impl<K> FrameHead<K> {
+    /// Returns the length of the frame including its prefix.
+    fn end(&self) -> usize {
+        usize::from(self.prefix_len) + self.len
+    }
+}
+
+/// The reason why no further frame can be read.
+#[derive(Debug)]
+pub enum FrameError {
+    /// The peer closed the connection between two frames.
+    Closed,
+    /// The connection failed, or the peer closed it in the middle of a frame.
+    Io(std::io::Error),
+    /// The frame declares this length, which is invalid or too large.
+    Length(i32),
+}
+
+/// Reads the frames of one connection.
+pub struct FrameReader<P> {
+    stream: Rc<Transport>,
+    /// Bytes that were received after the last frame.
+    pending: PendingBytes,
+    /// Bytes that were received after a large frame, in that frame's buffer. If set, it is not empty and
+    /// `pending` is.
+    block: Option<PoolBuffer>,
+    frame_bytes_max: usize,
+    budget: ConnectionBudget,
+    context: Rc<Context>,
+    protocol: PhantomData<P>,
+}
+
+impl<P: Protocol> FrameReader<P> {
+    /// Creates the reader for a connection, which must have only one.
+    pub fn new(connection: &Connection) -> Self {
+        let Connection { context, stream, .. } = connection.clone();
+        FrameReader {
+            budget: context
+                .shard
+                .request_budget
+                .register(stream.socket().clone(), connection.peer().address()),
+            frame_bytes_max: context.config.network.socket_request_max_bytes as usize,
+            stream,
+            pending: PendingBytes::default(),
+            block: None,
+            context,
+            protocol: PhantomData,
+        }
+    }
+
+    /// Reads the head of the next frame, calling `progress` whenever data has arrived. Nothing is charged,
+    /// because the buffered bytes fit in the per-connection allowance. The head of a small frame is returned
+    /// only once the whole frame has arrived.
+    pub async fn read_head(&mut self, progress: impl Fn()) -> Result<FrameHead<P::FrameKind>, FrameError> {
+        loop {
+            let buffered = self.block.as_deref().unwrap_or(&self.pending);
+            if !buffered.is_empty() {
+                progress();
+            }
+            if let Some(head) = P::frame_head(buffered, self.frame_bytes_max)?
+                && (head.len > limits::FRAME_SMALL_BYTES || buffered.len() >= head.end())
+            {
+                return Ok(head);
+            }
+            if let Some(block) = self.block.take() {
+                self.pending.extend_from_slice(&block);
+            }
+            self.receive_some().await?;
+        }
+    }
+
+    /// Reads a small frame of up to `bytes_max` bytes without charging it. Used during authentication.
+    pub async fn read_uncharged(&mut self, bytes_max: usize) -> Result<Bytes, FrameError> {
+        assert!(bytes_max <= limits::FRAME_SMALL_BYTES);
+        if let Some(block) = self.block.take() {
+            self.pending.extend_from_slice(&block);
+        }
+        let before = self.stream.socket().transferred_bytes();
+        loop {
+            if let Some(frame) =
+                P::frame_head(&self.pending, bytes_max)?.and_then(|head| self.take_buffered(&head))
+            {
+                return Ok(frame);
+            }
+            // Bound the raw bytes too: a TLS peer could interleave endless records that carry no data.
+            if self.stream.socket().transferred_bytes() - before > 2 * limits::FRAME_SMALL_BYTES as u64 {
+                return Err(FrameError::Io(std::io::ErrorKind::InvalidData.into()));
+            }
+            self.receive_some().await?;
+        }
+    }
+
+    /// Charges and reads the frame that starts with `head`. Updates `activity` to show whether the frame is
+    /// waiting for the client or for the broker.
+    pub async fn read_frame(
+        &mut self,
+        head: &FrameHead<P::FrameKind>,
+        activity: &Activity,
+    ) -> Result<Frame, FrameError> {
+        let len = head.len;
+        let mut charge = self.budget.begin_frame(len, head.class).await;
+        let bytes = match self.take_buffered(head) {
+            Some(bytes) => {
+                self.budget.reserve_chunk(&mut charge, len, len).await;
+                Ok(bytes)
+            }
+            None => self.receive_rest(head, &mut charge, activity).await,
+        };
+        self.budget.end_frame();
+        Ok(Frame { bytes: bytes?, charge })
+    }
+
+    /// Returns the frame if it is fully buffered. A large frame in a pooled buffer is not returned here,
+    /// because it can stay in place.
+    fn take_buffered(&mut self, head: &FrameHead<P::FrameKind>) -> Option<Bytes> {
+        if let Some(mut block) = self.block.take_if(|_| head.len <= limits::FRAME_SMALL_BYTES) {
+            // Copy the frame. The request may wait for a long time and must not pin the pooled buffer.
+            let frame = Bytes::copy_from_slice(&block[head.prefix_len.into()..head.end()]);
+            block.skip(head.end());
+            self.keep_leftover(block);
+            return Some(frame);
+        }
+        self.pending.take_frame(head)
+    }
+
+    /// Returns a buffer for a partial frame, filled with the bytes received so far. An existing pooled buffer
+    /// may hold more than has been charged, which is acceptable because the pool is bounded.
+    fn start_body(&mut self, head: &FrameHead<P::FrameKind>, charge: &FrameCharge) -> PoolBuffer {
+        let (prefix_len, len) = (usize::from(head.prefix_len), head.len);
+        // If the declared frames exceed the free memory, grow the buffer only as data arrives.
+        let preallocate = len <= limits::FRAME_BUFFER_BYTES || self.budget.covers_partial_frames(charge);
+        let len = if preallocate { len } else { limits::FRAME_BUFFER_BYTES };
+        let Some(mut block) = self.block.take() else {
+            let mut body = self.allocate(len);
+            body.extend_from_slice(&self.pending[prefix_len..]);
+            self.pending = PendingBytes::default();
+            return body;
+        };
+        block.skip(prefix_len);
+        if block.capacity() < len {
+            let mut larger = self.allocate(len);
+            larger.extend_from_slice(&block);
+            block = larger;
+        }
+        block
+    }
+
+    /// Allocates a buffer for a frame. A pooled buffer also has space for the data that follows the frame.
+    fn allocate(&self, len: usize) -> PoolBuffer {
+        let pooled = if len <= limits::FRAME_BUFFER_BYTES {
+            self.context.shard.frame_buffers.take(limits::FRAME_BUFFER_BYTES)
+        } else {
+            None
+        };
+        pooled.unwrap_or_else(|| PoolBuffer::plain(len))
+    }
+
+    /// Keeps the bytes that were received after a frame, if there are any.
+    fn keep_leftover(&mut self, block: PoolBuffer) {
+        self.block = (!block.is_empty()).then_some(block);
+    }
+
+    /// Ensures that `body`, part of a frame of `len` bytes, has space for `additional` more. The buffer at
+    /// most doubles beyond what is needed, because the frame may never complete.
+    async fn grow_buffer(body: PoolBuffer, additional: usize, len: usize) -> PoolBuffer {
+        if body.capacity() - body.len() >= additional {
+            return body;
+        }
+        let mut larger = PoolBuffer::plain(len.min((body.len() + additional).max(2 * body.len())));
+        for part in body.chunks(limits::FRAME_RECEIVE_BYTES) {
+            larger.extend_from_slice(part);
+            reactor::yield_if_needed().await;
+        }
+        larger
+    }
+
+    async fn receive_rest(
+        &mut self,
+        head: &FrameHead<P::FrameKind>,
+        charge: &mut FrameCharge,
+        activity: &Activity,
+    ) -> Result<Bytes, FrameError> {
+        let (mut body, len) = (self.start_body(head, charge), head.len);
+        loop {
+            let received = body.len().min(len);
+            activity.frame_blocked();
+            let chunk = self.budget.reserve_chunk(charge, received, len).await;
+            if chunk == 0 {
+                break;
+            }
+            activity.frame_started();
+            body = Self::grow_buffer(body, chunk, len).await;
+            // Also bound how much data beyond the end of the frame this receive may copy.
+            let receive_max =
+                if chunk < limits::BULK_BYTES { limits::BULK_BYTES } else { limits::FRAME_RECEIVE_BYTES };
+            body.set_spare_capacity(receive_max.max(charge.bytes() - received));
+            let source = (&*self.stream, &self.budget);
+            let (result, filled) = self.context.bulk_receives.receive(source, body, chunk).await;
+            body = filled;
+            body.set_spare_capacity(usize::MAX);
+            if result.map_err(FrameError::Io)? < chunk {
+                return Err(FrameError::Io(std::io::ErrorKind::UnexpectedEof.into()));
+            }
+        }
+        let frame = body.split_to(len);
+        self.keep_leftover(body);
+        Ok(frame)
+    }
+
+    async fn receive_some(&mut self) -> Result<(), FrameError> {
+        if self
+            .stream
+            .recv(|received| self.pending.extend_from_slice(received))
+            .await
+            .map_err(FrameError::Io)?
+            > 0
+        {
+            return Ok(());
+        }
+        if self.pending.is_empty() {
+            Err(FrameError::Closed)
+        } else {
+            Err(FrameError::Io(std::io::ErrorKind::UnexpectedEof.into()))
+        }
+    }
+}

@@ -1,0 +1,302 @@
+//! Binds listeners and accepts a shard's connections. A connection stays on the shard that accepted it.
+
+use std::io::ErrorKind;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::rc::Rc;
+use std::time::Duration;
+
+use broker_model::config::listener::{Addresses, ListenerId};
+use broker_model::ids::ShardId;
+use broker_model::metrics::CloseReason;
+use broker_security::transport::Transport;
+use broker_shard::budgets::connection_counts::ConnectionPriority;
+use futures_util::future::join_all;
+use reactor::{ListenOptions, Priority, TcpListener, TcpStream};
+use tracing::{info, warn};
+
+use crate::client_keys::scheduling_group_for;
+use crate::context::Context;
+use crate::limits;
+use crate::net::admission::{self, AcceptRateLimiter, ConnectionPermit};
+use crate::net::connection;
+use crate::net::connections::{Activity, Shortage};
+use crate::net::protocol::Protocol;
+
+/// Checks that the addresses are free, and resolves port 0 to an actual port. The shards bind with
+/// `SO_REUSEPORT`, so without this check a second broker would silently take half of the first one's
+/// connections.
+///
+/// Waits up to `timeout` for each address. The kernel tears down the `io_uring` instances of a killed
+/// process, and their sockets, only after the process has exited. A broker that restarts immediately
+/// therefore finds its port in use for milliseconds, or for seconds on a busy machine. A machine that is
+/// still booting may also lack some of its addresses. The wait ends early if `is_responsive` finds a live process
+/// at the address.
+///
+/// # Errors
+/// Returns the address that could not be bound, with the cause.
+pub fn reserve(
+    requested: &[Addresses],
+    timeout: Duration,
+    is_responsive: fn(SocketAddr) -> bool,
+) -> Result<Vec<Addresses>, (SocketAddr, std::io::Error)> {
+    // Keep all sockets bound until the end, or the kernel might assign the same port twice.
+    let mut held = Vec::new();
+    let mut bind_port = |address: SocketAddr| {
+        let socket = bind_with_retry(address, timeout, is_responsive).map_err(|error| (address, error))?;
+        let local_address = socket.local_addr().map_err(|error| (address, error))?;
+        held.push(socket);
+        Ok(local_address)
+    };
+    let mut resolved = Vec::with_capacity(requested.len());
+    for Addresses { shared, per_shard } in requested {
+        let shared = bind_port(*shared)?;
+        let per_shard = per_shard.iter().map(|address| bind_port(*address)).collect::<Result<_, _>>()?;
+        resolved.push(Addresses { shared, per_shard });
+    }
+    Ok(resolved)
+}
+
+fn bind_with_retry(
+    address: SocketAddr,
+    timeout: Duration,
+    is_responsive: fn(SocketAddr) -> bool,
+) -> std::io::Result<std::net::TcpListener> {
+    let (mut logged, mut probed) = (false, false);
+    let started = reactor::now();
+    loop {
+        let waited = reactor::now().since(started);
+        match bind_exclusive(address) {
+            Err(error)
+                if error.kind() == ErrorKind::AddrNotAvailable
+                    && waited < timeout.min(limits::ADDRESS_ASSIGNMENT_TIMEOUT) =>
+            {
+                if !std::mem::replace(&mut logged, true) {
+                    warn!(%address, "listener address is not assigned to this machine; waiting for it");
+                }
+                std::thread::sleep(Duration::from_millis(50));
+            }
+            Err(error) if error.kind() == ErrorKind::AddrInUse && waited < timeout => {
+                if !std::mem::replace(&mut logged, true) {
+                    warn!(%address, "listener address is in use; waiting for it");
+                }
+                if waited >= limits::PORT_PROBE_DELAY
+                    && !std::mem::replace(&mut probed, true)
+                    && is_responsive(address)
+                {
+                    return Err(error);
+                }
+                std::thread::sleep(limits::BIND_RETRY_INTERVAL);
+            }
+            bound => return bound,
+        }
+    }
+}
+
+/// Binds an address exclusively, without `SO_REUSEPORT`.
+pub fn bind_exclusive(address: SocketAddr) -> std::io::Result<std::net::TcpListener> {
+    std::net::TcpListener::bind(address).or_else(|error| match ipv4_fallback(address, &error) {
+        Some(address) => std::net::TcpListener::bind(address).map_err(|_| error),
+        None => Err(error),
+    })
+}
+
+/// Returns the IPv4 wildcard address to fall back to if binding the IPv6 wildcard failed because IPv6 is
+/// unavailable.
+pub fn ipv4_fallback(address: SocketAddr, error: &std::io::Error) -> Option<SocketAddr> {
+    let lacks_ipv6 = address.ip() == Ipv6Addr::UNSPECIFIED && error.kind() != ErrorKind::AddrInUse;
+    lacks_ipv6.then(|| SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), address.port()))
+}
+
+/// Binds this shard's listener with `SO_REUSEPORT`. The kernel distributes connections among the shards that
+/// share a port.
+pub fn bind(address: SocketAddr) -> std::io::Result<TcpListener> {
+    TcpListener::bind(address, &ListenOptions { reuse_port: true, backlog: limits::LISTEN_BACKLOG })
+}
+
+async fn serve<P: Protocol>(
+    context: Rc<Context>,
+    stream: Rc<TcpStream>,
+    (peer, listener): (SocketAddr, ListenerId),
+    protocol: Rc<P>,
+    (permit, wait): (ConnectionPermit, Duration),
+) {
+    if !wait.is_zero() {
+        context.shard.metrics.accept_throttle_us.add(wait.as_micros() as u64);
+        reactor::sleep(wait).await;
+    }
+    if let Some(_permit) = permit.with_address(peer.ip()).await {
+        connection::serve(&context, stream, (peer, listener), &protocol).await;
+    } else {
+        pass_to_cluster(&context, listener, stream);
+        context.shard.metrics.record_close(CloseReason::ConnectionsPerIpMax);
+        if context.shard.log_limiter.allows() {
+            info!(%peer, "closed connection: max.connections.per.ip reached");
+        }
+    }
+}
+
+/// The Linux error number for "too many open files" in a process.
+const EMFILE: i32 = 24;
+
+/// Returns the number of connections on one shard from which an address is subject to eviction.
+fn eviction_threshold(context: &Context) -> usize {
+    let shards = u64::from(context.mesh.shards());
+    (reactor::process::descriptors_max() / limits::EVICTION_THRESHOLD_DIVISOR / shards) as usize
+}
+
+fn report_eviction(context: &Context, activity: &Activity) {
+    context.shard.metrics.record_close(CloseReason::Evicted);
+    if context.shard.log_limiter.allows() {
+        let peer = activity.peer().address();
+        info!(%peer, "evicted connection to free capacity: it is unauthenticated or its address has the most connections");
+    }
+}
+
+/// Evicts connections on this shard for the benefit of another, and returns how many were closed.
+async fn evict(context: Rc<Context>, shortage: Shortage) -> usize {
+    let on_closed = |activity: &Activity| report_eviction(&context, activity);
+    match shortage {
+        Shortage::Descriptor => {
+            context.connections.evict_for_descriptors(eviction_threshold(&context), on_closed).await
+        }
+        Shortage::ConnectionSlot => context.connections.evict_unauthenticated(shortage, on_closed).await,
+    }
+}
+
+/// Evicts connections if necessary, and returns whether a new connection may keep one of the last file
+/// descriptors.
+async fn free_descriptor(context: &Rc<Context>) -> bool {
+    let connections = &context.connections;
+    let on_closed = |activity: &Activity| report_eviction(context, activity);
+    if connections.try_free_descriptor(eviction_threshold(context), on_closed).await {
+        return true;
+    }
+    // The descriptors may be held by connections to another shard's port (`listen=direct`).
+    if !connections.may_request_remote_eviction() {
+        return false;
+    }
+    let freed = evict_on_other_shards(context, Shortage::Descriptor).await;
+    connections.add_freed_descriptors(freed);
+    freed > 0
+}
+
+/// Asks the other shards to evict connections, and returns how many they closed.
+async fn evict_on_other_shards(context: &Rc<Context>, shortage: Shortage) -> usize {
+    let others = (0..context.mesh.shards()).map(ShardId).filter(|shard| *shard != context.shard.index);
+    let calls = others.map(|shard| context.on_shard_uncounted(shard, move |other| evict(other, shortage)));
+    join_all(calls).await.into_iter().map(|freed| freed.unwrap_or(0)).sum()
+}
+
+/// Applies the accept rate and `max.connections` to a new connection. Returns its permit and how long it must
+/// still wait, or `None` if it is rejected.
+async fn admit(
+    context: &Rc<Context>,
+    (peer, listener): (SocketAddr, ListenerId),
+    rate_limiter: Option<&AcceptRateLimiter>,
+) -> Option<(ConnectionPermit, Duration)> {
+    let connections = &context.connections;
+    // Never block the accept loop of the inter-node listener, because another node may be next in the
+    // backlog.
+    let is_inter_node = context.config.cluster.as_ref().is_some_and(|cluster| cluster.listener == listener);
+    let mut wait = Duration::ZERO;
+    match rate_limiter {
+        Some(rate_limiter) if is_inter_node => wait = rate_limiter.reserve(reactor::now())?,
+        Some(rate_limiter) => rate_limiter.acquire(context).await,
+        None => {}
+    }
+    let may_wait = async || {
+        let on_closed = |activity: &Activity| report_eviction(context, activity);
+        // Otherwise one address could fill the backlog with unauthenticated connections, each of which would
+        // use up its grace period before the next is accepted.
+        if connections.is_suspect(peer) {
+            return false;
+        }
+        // The limit is node-wide, so unauthenticated connections on other shards may hold all the slots.
+        connections.evict_unauthenticated(Shortage::ConnectionSlot, on_closed).await > 0
+            || evict_on_other_shards(context, Shortage::ConnectionSlot).await > 0
+            || !is_inter_node
+    };
+    let priority =
+        if connections.is_suspect(peer) { ConnectionPriority::Low } else { ConnectionPriority::Normal };
+    Some((admission::acquire(context, priority, may_wait).await?, wait))
+}
+
+/// Hands a rejected connection to the cluster layer, because connection limits apply only to clients. The
+/// cluster layer closes it unless the peer is a node.
+fn pass_to_cluster(context: &Context, listener: ListenerId, stream: Rc<TcpStream>) {
+    if let Some(replica_manager) = &context.replica_manager
+        && context.config.accepts_peers_on(listener)
+        && let Ok(transport) = Transport::plain(stream).detach()
+    {
+        replica_manager.cluster().admit_peer(transport, false);
+    }
+}
+
+/// Accepts connections until the listener is closed, and serves each with `protocol` on its own task.
+pub async fn accept<P: Protocol>(
+    context: Rc<Context>,
+    (id, listener): (ListenerId, Rc<TcpListener>),
+    rate_limiter: Rc<Option<AcceptRateLimiter>>,
+    protocol: Rc<P>,
+) {
+    let connections = &context.connections;
+    loop {
+        match listener.accept().await {
+            // Keep the last descriptors for segment files, which connected clients need in order to write.
+            Ok((stream, peer))
+                if stream.uses_reserved_descriptor()
+                    && (connections.has_many_unauthenticated(peer) || !free_descriptor(&context).await) =>
+            {
+                drop(stream);
+                if context.shard.log_limiter.allows() {
+                    warn!(
+                        error = "the remaining file descriptors are reserved for log files",
+                        "accept failed"
+                    );
+                }
+                reactor::yield_if_needed().await;
+            }
+            Ok((stream, peer)) => {
+                // An IPv4 client on a dual-stack listener has an IPv4-mapped address.
+                let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
+                connections.consume_freed_descriptor();
+                let metrics = &context.shard.metrics;
+                metrics.connections_accepted.add(1);
+                let Some(permit) = admit(&context, (peer, id), rate_limiter.as_ref().as_ref()).await else {
+                    if context.shard.log_limiter.allows() {
+                        info!(%peer, "max.connections or max.connection.creation.rate reached; closing the connection unless it is from a node");
+                    }
+                    pass_to_cluster(&context, id, stream.into());
+                    reactor::yield_if_needed().await;
+                    continue;
+                };
+                // Responses are written whole, so Nagle's algorithm would only add latency.
+                if let Err(error) = stream.set_nodelay(true)
+                    && context.shard.log_limiter.allows()
+                {
+                    info!(%peer, %error, "failed to set TCP_NODELAY");
+                }
+                let serve = serve(context.clone(), Rc::new(stream), (peer, id), protocol.clone(), permit);
+                // The client ID is unknown until the first request.
+                let group = scheduling_group_for(context.client_keys.key_for(peer, ""));
+                reactor::spawn_in_group(group, Priority::Latency, "connection-reader", serve).detach();
+                // Do not let a burst of new connections starve existing ones.
+                if reactor::should_yield() {
+                    reactor::yield_now().await;
+                }
+            }
+            Err(error) if error.kind() == ErrorKind::NotConnected => return,
+            Err(error) => {
+                // Descriptors or memory are exhausted. New connections wait in the backlog until some are
+                // freed.
+                warn!(%error, "accept failed");
+                connections.reset_freed_descriptors();
+                // Evict only for the per-process limit, not for a system-wide shortage.
+                if error.raw_os_error() == Some(EMFILE) {
+                    free_descriptor(&context).await;
+                }
+                reactor::sleep(Duration::from_millis(100)).await;
+            }
+        }
+    }
+}

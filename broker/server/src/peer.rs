@@ -1,0 +1,220 @@
+//! The client at the other end of a connection: its identity, and whether it is still there.
+
+use std::cell::{Cell, OnceCell, RefCell};
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::time::Duration;
+
+use broker_model::session::Session;
+use futures_channel::oneshot;
+use futures_util::future::{Either, select};
+use reactor::Instant;
+use reactor::resource::ClientKey;
+use reactor::sync::Notify;
+
+/// How long a client's requests may wait.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum WaitPolicy {
+    /// Requests wait for as long as they specify.
+    #[default]
+    Full,
+    /// The current request should complete early, because the client has queued more requests behind it.
+    Short,
+    /// Requests must not wait, because the client has closed its side or the broker is shutting down.
+    None,
+}
+
+/// Tracks whether a client is still connected and whether its requests should complete early. Tasks can wait
+/// for either to change.
+#[derive(Default)]
+pub struct ClientLiveness {
+    wait_policy: Cell<WaitPolicy>,
+    /// When the last request was read while the client was still connected.
+    last_seen: Cell<Option<Instant>>,
+    wake: Notify,
+}
+
+impl ClientLiveness {
+    /// Records that a request was read at `now`.
+    pub fn record_request(&self, now: Instant) {
+        if !self.is_closed() {
+            self.last_seen.set(Some(now));
+        }
+    }
+
+    /// Estimates when a request that was read at `read_at` was sent. A request that was queued behind others
+    /// can be read long after its client has disconnected.
+    pub fn estimate_sent_at(&self, read_at: Instant) -> Instant {
+        self.last_seen.get().map_or(read_at, |seen| seen.min(read_at))
+    }
+
+    /// Records that the client has closed its side or the broker is shutting down. Requests stop waiting for
+    /// timeouts but still get responses, because a half-closed client may keep reading.
+    pub fn mark_closed(&self) {
+        self.wait_policy.set(WaitPolicy::None);
+        self.wake.notify_all();
+    }
+
+    /// Asks the current request to complete early, because more requests have been queued behind it for a
+    /// while.
+    pub fn expedite(&self) {
+        self.wait_policy.set(self.wait_policy.get().max(WaitPolicy::Short));
+        self.wake.notify_all();
+    }
+
+    /// Reverts [`Self::expedite`] after the request has completed.
+    pub fn clear_expedite(&self) {
+        if self.wait_policy.get() == WaitPolicy::Short {
+            self.wait_policy.set(WaitPolicy::Full);
+        }
+    }
+
+    /// Returns whether the current request should complete with whatever is available.
+    pub fn is_expedited(&self) -> bool {
+        self.wait_policy.get() > WaitPolicy::Full
+    }
+
+    /// Waits until the current request should complete with whatever is available.
+    pub async fn expedited(&self) {
+        while !self.is_expedited() {
+            self.wake.notified().await;
+        }
+    }
+
+    /// Returns whether the client has closed its side or the broker is shutting down.
+    pub fn is_closed(&self) -> bool {
+        self.wait_policy.get() == WaitPolicy::None
+    }
+
+    /// Waits until the client closes its side or the broker starts shutting down.
+    pub async fn closed(&self) {
+        while !self.is_closed() {
+            self.wake.notified().await;
+        }
+    }
+
+    /// Awaits `future`. Drops `interest` if the client closes its side or the broker shuts down first, which
+    /// signals to the serving task that it may give up.
+    pub async fn cancel_on_close<T>(
+        &self,
+        interest: oneshot::Sender<()>,
+        future: impl Future<Output = T>,
+    ) -> T {
+        // Poll for the close first, so that it is detected before any work is done for the client.
+        match select(pin!(self.closed()), pin!(future)).await {
+            Either::Right((output, _)) => output,
+            Either::Left(((), future)) => {
+                drop(interest);
+                future.await
+            }
+        }
+    }
+
+    /// Awaits `future`, but for no longer than `grace` after the client closes its side or the broker shuts
+    /// down. Returns `None` on timeout.
+    pub async fn timeout_after_close<T>(
+        &self,
+        grace: Duration,
+        future: impl Future<Output = T>,
+    ) -> Option<T> {
+        let expired = async {
+            self.closed().await;
+            reactor::sleep(grace).await;
+        };
+        match select(pin!(future), pin!(expired)).await {
+            Either::Left((output, _)) => Some(output),
+            Either::Right(_) => None,
+        }
+    }
+}
+
+/// The client of one connection. All requests on the connection share it.
+pub struct Peer {
+    /// The connection's ID within the shard.
+    pub connection: u64,
+    /// The first client ID sent on the connection, truncated for display.
+    pub client_id: OnceCell<Box<str>>,
+    /// When the connection was accepted.
+    pub opened: reactor::Instant,
+    /// Whether the client is still connected, and how long its requests may wait.
+    pub liveness: ClientLiveness,
+    /// The time after which requests are no longer served because the SASL session has expired. `None` if it
+    /// never expires.
+    pub served_until: Cell<Option<Instant>>,
+    /// Whether the client appears to be a producer, judging by its requests so far.
+    pub is_producer: Cell<bool>,
+    /// The current session. Each request takes a copy when it arrives.
+    pub session: RefCell<Session>,
+}
+
+impl Peer {
+    /// Returns the deadline for a wait of `wait`, capped by the expiry of the SASL session.
+    pub fn deadline(&self, wait: Duration) -> Instant {
+        let deadline = reactor::now() + wait;
+        self.served_until.get().map_or(deadline, |until| until.min(deadline))
+    }
+
+    /// Returns whether the SASL session has expired, so that no request may start.
+    pub fn is_session_expired(&self) -> bool {
+        self.served_until.get().is_some_and(|until| reactor::now() >= until)
+    }
+
+    /// Returns the client's socket address.
+    pub fn address(&self) -> SocketAddr {
+        self.session.borrow().address
+    }
+}
+
+/// The client on whose behalf one request runs.
+pub struct Caller<'a> {
+    /// The connection on which the request arrived.
+    pub peer: &'a Peer,
+    /// The session against which the request is authorized.
+    pub session: &'a Session,
+    /// The name that the client gave itself, which selects its quotas. It may be empty.
+    pub client_id: &'a str,
+    /// The key to which the request's memory and CPU time are charged.
+    pub key: ClientKey,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn closing_client_cancels_serving_task() {
+        let run = || async {
+            let liveness = ClientLiveness::default();
+            let (interest, canceled) = oneshot::channel();
+            assert_eq!(liveness.cancel_on_close(interest, async { 7 }).await, 7);
+            assert!(canceled.await.is_err());
+            let (interest, canceled) = oneshot::channel();
+            let served = async {
+                liveness.mark_closed();
+                canceled.await.is_err()
+            };
+            assert!(liveness.cancel_on_close(interest, served).await);
+        };
+        reactor::Builder::new("test").run(run).unwrap();
+    }
+
+    #[test]
+    fn wait_is_bounded_after_client_closes() {
+        let run = || async {
+            let liveness = ClientLiveness::default();
+            let soon = liveness.timeout_after_close(Duration::ZERO, reactor::sleep(Duration::from_millis(1)));
+            assert_eq!(soon.await, Some(()), "the client is still connected");
+            liveness.mark_closed();
+            assert_eq!(
+                liveness.timeout_after_close(Duration::ZERO, std::future::pending::<()>()).await,
+                None
+            );
+            assert_eq!(
+                liveness.timeout_after_close(Duration::ZERO, async { 7 }).await,
+                Some(7),
+                "a ready result must be returned"
+            );
+        };
+        reactor::Builder::new("test").run(run).unwrap();
+    }
+}

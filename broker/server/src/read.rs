@@ -1,0 +1,421 @@
+//! Reads and long-polls partitions on behalf of a client of any protocol, without copying their records.
+//!
+//! Each owning shard reads its partitions in request order, within the remaining byte limit. If there is too
+//! little data, the owners wait until there is enough or the timeout has passed, and reread only the
+//! partitions that changed. This takes one mesh call if a single shard owns all partitions, and otherwise two
+//! per shard.
+//!
+//! A client that has closed its side still gets a response, because it may be reading. It gets only what can
+//! be read quickly, because most such clients are gone.
+
+mod racks;
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::rc::Rc;
+use std::time::Duration;
+
+use broker_model::ids::ShardId;
+use broker_model::metadata::client_quotas::Quota;
+use broker_model::metadata::view::{AccessError, Operation, PartitionAccess, TopicRef};
+use broker_model::session::Session;
+use broker_shard::budgets::permit::RequestPermit;
+use broker_shard::fetching::{FetchLimits, FetchProgress, ReadAllowance};
+use broker_shard::partition::{Isolation, RackReplica, ReadOutcome, ReadSpec};
+use futures_channel::oneshot;
+use futures_util::future::{Either, join_all, select};
+use reactor::YieldBudget;
+use wire::kafka::ErrorCode;
+
+use crate::context::Context;
+use crate::net::outgoing::RecordSource;
+use crate::peer::{Caller, ClientLiveness};
+use crate::route::{self, Leader, Reach, RoutingError};
+use crate::{limits, throttle, yielding};
+pub use racks::Rack;
+
+/// One partition to read.
+pub struct PartitionRead<'a> {
+    /// The partition's topic.
+    pub topic: TopicRef<'a>,
+    /// The partition index.
+    pub index: i32,
+    /// The first offset to read.
+    pub offset: i64,
+    /// The maximum number of bytes to return for this partition, unless a single batch is larger.
+    pub bytes_max: usize,
+    /// The leader epoch known to the client, or -1.
+    pub current_leader_epoch: i32,
+    /// The leader epoch of the last record that the client read, or -1.
+    pub last_fetched_epoch: i32,
+}
+
+/// The parameters that all partitions of one [`read`] share.
+pub struct ReadRequest {
+    /// The partitions that may be read.
+    pub reach: Reach,
+    /// Whether records of open transactions are returned.
+    pub isolation: Isolation,
+    /// The client's rack, if a follower there should serve it.
+    pub rack: Option<Rack>,
+    /// The read waits until this many bytes are available.
+    pub bytes_min: usize,
+    /// The maximum number of bytes to return in total, unless a single batch is larger.
+    pub bytes_max: usize,
+    /// The longest that the read waits for `bytes_min`.
+    pub timeout: Duration,
+}
+
+/// The result of a [`read`]. Both lists are in request order.
+pub struct ReadResult {
+    /// Where each partition was routed.
+    pub items: Vec<ReadItem>,
+    /// The records and offsets of each partition, or its error.
+    pub outcomes: Vec<ReadOutcome>,
+    /// How long the client must pause before its next request.
+    pub throttle: Duration,
+}
+
+/// One requested partition, resolved to its owning shard or to an error.
+pub struct ReadItem {
+    /// The shard that was asked, and what it was asked for.
+    pub target: Result<(ShardId, ReadSpec), RoutingError>,
+}
+
+/// Authorizes and reads `partitions`, waiting for records as `request` allows, and charges the result to the
+/// client's `consumer_byte_rate` quota.
+///
+/// The request should be parked first. If `permit` still holds working memory, for which other requests may
+/// be waiting, the read completes promptly with whatever is available.
+pub async fn read<'a>(
+    context: &Rc<Context>,
+    caller: &Caller<'_>,
+    permit: &RequestPermit,
+    partitions: impl ExactSizeIterator<Item = PartitionRead<'a>>,
+    request: &ReadRequest,
+) -> ReadResult {
+    let (mut items, acl_edition) = (Vec::with_capacity(partitions.len()), context.shard.acl_edition());
+    let mut pace = YieldBudget::every(32);
+    for partition in partitions {
+        items.push(resolve(context, caller, &partition, request));
+        pace.step().await;
+    }
+    let mut bytes_max = request.bytes_max.min(context.config.network.fetch_max_bytes as usize);
+    if let Some(quota) = throttle::client_quota(context, Quota::ConsumerByteRate, caller) {
+        // Limit the response to one second of quota, unless a single batch is larger.
+        bytes_max = bytes_max.min(quota.rate as usize);
+    }
+    let mut fetch_limits = FetchLimits {
+        bytes_min: request.bytes_min.min(bytes_max),
+        bytes_max,
+        deadline: caller.peer.deadline(request.timeout),
+        cold_read_deadline: None,
+    };
+    let park_failed = permit.work.is_some();
+    if park_failed {
+        fetch_limits.deadline = reactor::now();
+        fetch_limits.cold_read_deadline = Some(fetch_limits.deadline + limits::PARK_FAILED_READ_TIMEOUT);
+    }
+    let liveness = &caller.peer.liveness;
+    let read = {
+        // Pin the future here. Passing it by value would store it twice in every connection's future.
+        let reading = pin!(read_or_wait(context, liveness, &items, fetch_limits));
+        liveness.timeout_after_close(limits::HALF_CLOSED_READ_TIMEOUT, reading).await
+    };
+    let mut outcomes = if let Some(read) = read { read } else { error_outcomes(&items).await };
+    if acl_edition != context.shard.acl_edition() {
+        Box::pin(reauthorize(context, caller.session, &items, &mut outcomes)).await;
+    }
+    let bytes = outcomes.iter().map(|outcome| outcome.bytes).sum();
+    let throttle = throttle::charge(context, Quota::ConsumerByteRate, caller, bytes).await;
+    let throttle =
+        if park_failed && bytes == 0 { throttle.max(limits::PARK_FAILED_THROTTLE) } else { throttle };
+    ReadResult { items, outcomes, throttle }
+}
+
+impl ReadItem {
+    /// Returns the partition's leader if it is out of the request's reach.
+    pub fn leader(&self) -> Option<&Leader> {
+        self.target.as_ref().err()?.leader.as_deref()
+    }
+
+    /// Returns where the records of this item's `outcome` can be read again if the client is slow.
+    pub fn source(&self, outcome: &ReadOutcome) -> Option<RecordSource> {
+        let (shard, spec) = self.target.as_ref().ok()?;
+        Some(RecordSource {
+            shard: *shard,
+            partition: spec.id,
+            position: outcome.position?,
+            reader: spec.reader,
+        })
+    }
+
+    fn error_outcome(&self) -> ReadOutcome {
+        ReadOutcome::failed(
+            self.target.as_ref().map_or_else(|error| error.code, |_| ErrorCode::NotLeaderOrFollower),
+        )
+    }
+}
+
+fn resolve(
+    context: &Context,
+    caller: &Caller<'_>,
+    partition: &PartitionRead<'_>,
+    request: &ReadRequest,
+) -> ReadItem {
+    let requested =
+        PartitionAccess { topic: partition.topic, index: partition.index, operation: Operation::Read };
+    let rack_replica =
+        request.rack.as_ref().and_then(|rack| rack.select_replica(context, caller.session, requested));
+    let target = rack_replica.map_or_else(
+        || {
+            route::resolve(context, caller.session, requested, request.reach)
+                .map(|target| (target.id, target.shard, RackReplica::None))
+        },
+        Ok,
+    );
+    let target = target.map(|(id, shard, rack_replica)| {
+        let read = ReadSpec {
+            isolation: request.isolation,
+            id,
+            rack_replica,
+            fetch_offset: partition.offset,
+            current_leader_epoch: partition.current_leader_epoch,
+            last_fetched_epoch: partition.last_fetched_epoch,
+            bytes_max: partition.bytes_max,
+            reader: caller.key,
+        };
+        (shard, read)
+    });
+    ReadItem { target }
+}
+
+/// Reauthorizes the results after ACLs changed during the wait, so that a client gets no records that arrived
+/// after its permission was revoked.
+async fn reauthorize(context: &Context, session: &Session, items: &[ReadItem], outcomes: &mut [ReadOutcome]) {
+    let image = context.shard.image();
+    let view = image.view_for(session);
+    yielding::for_each(items.iter().zip(outcomes), |(item, outcome)| {
+        if let Ok((_, spec)) = &item.target
+            && let Err(denied) = view.find(TopicRef::Id(spec.id.topic), Operation::Read)
+        {
+            // If the topic was deleted in the meantime, return a retriable error instead.
+            *outcome = if denied == AccessError::TOPIC {
+                ReadOutcome::failed(denied.code)
+            } else {
+                item.error_outcome()
+            };
+        }
+    })
+    .await;
+}
+
+/// Reads until the fetch is satisfied. If one shard owns all partitions, a single call reads and waits there.
+/// Otherwise every owner reads first, and then each waits and streams the results of partitions that change.
+async fn read_or_wait(
+    context: &Rc<Context>,
+    liveness: &ClientLiveness,
+    items: &[ReadItem],
+    fetch_limits: FetchLimits,
+) -> Vec<ReadOutcome> {
+    let mut shard_reads = group_by_shard(items).await;
+    if let Some((shard, specs)) = sole_owner(items, &mut shard_reads) {
+        drop(shard_reads);
+        let _parked = context.shard.metrics.fetches_parked.enter();
+        let (interrupt_tx, interrupt_rx) = oneshot::channel();
+        let read = pin!(context.on_shard_cancelable(shard, move |owner| async move {
+            owner.shard.long_poll(specs, fetch_limits, interrupt_rx).await
+        }));
+        let outcomes = match select(read, pin!(liveness.expedited())).await {
+            Either::Left((outcomes, _)) => outcomes,
+            Either::Right(((), read)) => {
+                drop(interrupt_tx);
+                read.await
+            }
+        };
+        return if let Ok(outcomes) = outcomes { outcomes } else { error_outcomes(items).await };
+    }
+    let mut progress = read_all(context, items, &shard_reads, fetch_limits).await;
+    if items.is_empty() || progress.is_satisfied(&fetch_limits) || reactor::now() >= fetch_limits.deadline {
+        return progress.outcomes;
+    }
+    if !liveness.is_expedited() {
+        wait_for_more(context, (liveness, shard_reads), &mut progress, fetch_limits).await;
+        if progress.needs_reread() {
+            let shard_reads = self::group_by_shard(items).await;
+            return read_all(context, items, &shard_reads, fetch_limits).await.outcomes;
+        }
+        trim(&mut progress.outcomes, fetch_limits.bytes_max).await;
+    }
+    progress.outcomes
+}
+
+/// The part of a fetch that one shard serves: the indexes of its items and their read parameters.
+#[derive(Default)]
+struct ShardRead {
+    indexes: Vec<usize>,
+    specs: Vec<ReadSpec>,
+}
+
+type ShardReads = BTreeMap<ShardId, ShardRead>;
+
+async fn group_by_shard(items: &[ReadItem]) -> ShardReads {
+    let mut shard_reads = ShardReads::new();
+    let mut pace = YieldBudget::every(64);
+    for (index, item) in items.iter().enumerate() {
+        if let Ok((shard, spec)) = &item.target {
+            let shard_read = shard_reads.entry(*shard).or_default();
+            shard_read.indexes.push(index);
+            shard_read.specs.push(*spec);
+        }
+        pace.step().await;
+    }
+    shard_reads
+}
+
+/// Returns the shard that owns all items, if there is one, and takes its read parameters.
+fn sole_owner(items: &[ReadItem], shard_reads: &mut ShardReads) -> Option<(ShardId, Vec<ReadSpec>)> {
+    let mut owners = shard_reads.iter_mut().filter(|(_, shard_read)| shard_read.indexes.len() == items.len());
+    owners.next().map(|(shard, shard_read)| (*shard, std::mem::take(&mut shard_read.specs)))
+}
+
+/// Returns the error outcomes for items that were not read.
+async fn error_outcomes(items: &[ReadItem]) -> Vec<ReadOutcome> {
+    let mut outcomes = Vec::with_capacity(items.len());
+    for chunk in items.chunks(limits::FETCH_ENTRIES_PER_YIELD) {
+        if !outcomes.is_empty() {
+            reactor::yield_if_needed().await;
+        }
+        outcomes.extend(chunk.iter().map(ReadItem::error_outcome));
+    }
+    outcomes
+}
+
+/// Reads every item on its owning shard. The owners cannot see each other's results, so the combined result
+/// is trimmed here in request order.
+async fn read_all(
+    context: &Rc<Context>,
+    items: &[ReadItem],
+    shard_reads: &ShardReads,
+    fetch_limits: FetchLimits,
+) -> FetchProgress {
+    let outcomes = RefCell::new(error_outcomes(items).await);
+    let allowance = fetch_limits.allowance();
+    let reads = shard_reads.iter().map(|(shard, shard_read)| {
+        let outcomes = &outcomes;
+        async move {
+            let specs = shard_read.specs.clone();
+            let read = context.on_shard_cancelable(*shard, move |owner| async move {
+                owner.shard.read_many(&specs, allowance).await
+            });
+            store_outcomes(outcomes, &shard_read.indexes, read.await.unwrap_or_default()).await;
+        }
+    });
+    let mut all_reads = pin!(join_all(reads));
+    while reactor::timeout(limits::RECORD_PIN_TIMEOUT, all_reads.as_mut()).await.is_err() {
+        let mut pace = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
+        for index in 0..items.len() {
+            outcomes.borrow_mut()[index].release_records();
+            pace.step().await;
+        }
+    }
+    if outcomes.borrow().iter().any(ReadOutcome::needs_reread) {
+        Box::pin(reread_released(context, shard_reads, &outcomes)).await;
+    }
+    let mut outcomes = outcomes.take();
+    if shard_reads.len() > 1 {
+        trim(&mut outcomes, fetch_limits.bytes_max).await;
+    }
+    FetchProgress::new(outcomes)
+}
+
+/// Stores one shard's results at their request indexes. Items of a stopped shard keep their error outcomes.
+async fn store_outcomes(outcomes: &RefCell<Vec<ReadOutcome>>, indexes: &[usize], read: Vec<ReadOutcome>) {
+    let mut pace = YieldBudget::every(64);
+    for (index, outcome) in indexes.iter().zip(read) {
+        outcomes.borrow_mut()[*index] = outcome;
+        pace.step().await;
+    }
+}
+
+/// Rereads records that were released while other shards were slow, omitting those that cannot be read
+/// quickly.
+async fn reread_released(
+    context: &Rc<Context>,
+    shard_reads: &ShardReads,
+    outcomes: &RefCell<Vec<ReadOutcome>>,
+) {
+    let cold_read_deadline = Some(reactor::now() + limits::RECORD_PIN_TIMEOUT);
+    let reads = shard_reads.iter().map(|(shard, shard_read)| async move {
+        let needs_reread = |index: &usize| outcomes.borrow()[*index].needs_reread();
+        let (indexes, specs): (Vec<usize>, Vec<ReadSpec>) = shard_read
+            .indexes
+            .iter()
+            .copied()
+            .zip(&shard_read.specs)
+            .filter(|(index, _)| needs_reread(index))
+            .unzip();
+        let bytes = indexes.iter().map(|index| outcomes.borrow()[*index].bytes).sum();
+        let allowance = ReadAllowance { bytes, has_records: false, cold_read_deadline };
+        let read = context.on_shard_cancelable(*shard, move |owner| async move {
+            owner.shard.read_many(&specs, allowance).await
+        });
+        let failed = |_| vec![ReadOutcome::failed(ErrorCode::NotLeaderOrFollower); indexes.len()];
+        store_outcomes(outcomes, &indexes, read.await.unwrap_or_else(failed)).await;
+    });
+    join_all(reads).await;
+}
+
+/// Waits for updates from the owning shards until the fetch is satisfied or its deadline passes.
+async fn wait_for_more(
+    context: &Rc<Context>,
+    (liveness, shard_reads): (&ClientLiveness, ShardReads),
+    progress: &mut FetchProgress,
+    fetch_limits: FetchLimits,
+) {
+    // A small channel suffices: an owner that finds it full reports all accumulated changes in its next
+    // update.
+    let (updates_tx, updates_rx) = async_channel::bounded(shard_reads.len().max(1));
+    let allowance = progress.allowance_for(std::iter::empty(), &fetch_limits);
+    let mut indexes_by_shard: BTreeMap<ShardId, Vec<usize>> = BTreeMap::new();
+    let mut reporting = Vec::with_capacity(shard_reads.len());
+    for (shard, ShardRead { indexes, specs }) in shard_reads {
+        let known_watermarks = indexes.iter().map(|index| progress.outcomes[*index].high_watermark).collect();
+        let updates_tx = updates_tx.clone();
+        reporting.push(context.on_shard(shard, move |owner| async move {
+            owner.shard.stream_updates(specs, known_watermarks, allowance, updates_tx).await;
+        }));
+        indexes_by_shard.insert(shard, indexes);
+    }
+    drop(updates_tx);
+    let mut reporting = pin!(join_all(reporting));
+    let mut expedited = pin!(liveness.expedited());
+    let _parked = context.shard.metrics.fetches_parked.enter();
+    // Check the deadline explicitly. The timeout does not fire while updates keep arriving.
+    while !progress.is_satisfied(&fetch_limits) && reactor::now() < fetch_limits.deadline {
+        progress.release_records().await;
+        let next = pin!(updates_rx.recv());
+        let reported = select(select(next, reporting.as_mut()), expedited.as_mut());
+        // Returning drops the receiver, which stops the owners' tasks.
+        let reported = reactor::timeout(fetch_limits.deadline.since(reactor::now()), reported).await;
+        let Ok(Either::Left((Either::Left((Ok((shard, read)), _)), _))) = reported else { return };
+        let Some(indexes) = indexes_by_shard.get(&shard) else { return };
+        for (position, outcome) in read {
+            progress.update(indexes[position as usize], outcome);
+        }
+    }
+}
+
+/// Omits records so that the total stays within `bytes_max`. The first partition with records is always kept.
+async fn trim(outcomes: &mut [ReadOutcome], bytes_max: usize) {
+    let (mut total, mut pace) = (0, YieldBudget::every(limits::PARTITIONS_PER_YIELD));
+    for outcome in outcomes {
+        if total > 0 && total + outcome.bytes > bytes_max {
+            // Dropping the records may close a file.
+            outcome.omit_records();
+            pace.step().await;
+        }
+        total += outcome.bytes;
+    }
+}
