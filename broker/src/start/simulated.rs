@@ -37,6 +37,11 @@ pub fn shards() -> Vec<Rc<Shard>> {
     })
 }
 
+/// Returns the contexts of the live shards on this thread, so that a test can start its own tasks on them.
+pub fn contexts() -> Vec<Rc<Context>> {
+    SHARDS.with_borrow(|shards| shards.iter().filter_map(Weak::upgrade).collect())
+}
+
 /// Returns each shard of a cluster node, with whether it considers its metadata fresh and whether it
 /// considers itself partitioned.
 pub fn connectivity_states() -> Vec<(Rc<Shard>, bool, bool)> {

@@ -16,6 +16,7 @@ pub(crate) mod client;
 pub(crate) mod cluster;
 pub(crate) mod history;
 pub(crate) mod nodes;
+mod other_protocol;
 pub(crate) mod plan;
 pub(crate) mod replicated;
 pub(crate) mod run;
