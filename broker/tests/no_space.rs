@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use fastrand::Rng;
 use rdkafka::admin::{AlterConfig, NewTopic, ResourceSpecifier, TopicReplication};
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer as _};
 use rdkafka::error::RDKafkaErrorCode::{self, KafkaStorageError};
@@ -23,7 +24,7 @@ use support::admin::{Admin, eventually};
 use support::faults::Faults;
 use support::metrics::sum;
 use support::mounts::{make_ext4, mount, run, unmount};
-use support::records::{DeliveryOutcome, Random, Record, assert_topic_contains, client_config, send};
+use support::records::{DeliveryOutcome, Record, assert_topic_contains, client_config, random_bytes, send};
 
 /// Producer settings without retries, which would hide a rejection.
 const NO_RETRIES: [(&str, &str); 3] = [("acks", "all"), ("retries", "0"), ("batch.num.messages", "50")];
@@ -31,8 +32,8 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// Time allowed for a remedy to free space.
 const MAX_RECOVERY_TIME: Duration = Duration::from_secs(15);
 
-fn records(random: &mut Random, count: i32, bytes: usize) -> Vec<Record> {
-    (0..count).map(|_| Record::new(0, random.bytes(bytes))).collect()
+fn records(random: &mut Rng, count: i32, bytes: usize) -> Vec<Record> {
+    (0..count).map(|_| Record::new(0, random_bytes(random, bytes))).collect()
 }
 
 /// The acknowledged records of one topic.
@@ -57,7 +58,7 @@ impl Acknowledged {
 }
 
 /// Produces until a write is rejected.
-fn fill(broker: &Broker, topic: &str, acknowledged: &mut Acknowledged, random: &mut Random) {
+fn fill(broker: &Broker, topic: &str, acknowledged: &mut Acknowledged, random: &mut Rng) {
     let deadline = Instant::now() + Duration::from_secs(120);
     loop {
         assert!(Instant::now() < deadline, "the disk never filled up\n{}", broker.log_tail());
@@ -69,7 +70,7 @@ fn fill(broker: &Broker, topic: &str, acknowledged: &mut Acknowledged, random: &
     }
 }
 
-fn assert_rejected(broker: &Broker, topic: &str, acknowledged: &mut Acknowledged, random: &mut Random) {
+fn assert_rejected(broker: &Broker, topic: &str, acknowledged: &mut Acknowledged, random: &mut Rng) {
     let rejected = acknowledged.produce(broker, topic, records(random, 3, 100));
     assert_eq!(rejected, [KafkaStorageError; 3], "{}", broker.log_tail());
 }
@@ -90,7 +91,7 @@ fn assert_group_can_commit(broker: &Broker, topic: &str, group: &str) {
 }
 
 /// Waits until writes succeed again, without a restart.
-fn await_resumed(broker: &Broker, topic: &str, acknowledged: &mut Acknowledged, random: &mut Random) {
+fn await_resumed(broker: &Broker, topic: &str, acknowledged: &mut Acknowledged, random: &mut Rng) {
     let deadline = Instant::now() + TIMEOUT;
     while !acknowledged.produce(broker, topic, records(random, 1, 100)).is_empty() {
         assert!(Instant::now() < deadline, "writes did not resume\n{}", broker.log_tail());
@@ -106,7 +107,7 @@ fn produce_fails_on_enospc_or_edquot_and_then_resumes() {
     broker.await_log("fault rules of");
     let admin = Admin::new(&broker);
     let topic = admin.create("quota", 1);
-    let mut random = Random::new(11);
+    let mut random = Rng::with_seed(11);
     let mut acknowledged = Acknowledged::default();
     acknowledged.produce(&broker, &topic, records(&mut random, 20, 10_000));
 
@@ -204,7 +205,7 @@ fn each_documented_remedy_frees_space_without_restart() {
     let settings = ["free.bytes.min=16777216", "dirty.bytes=4194304", "commit.log.bytes=16777216"];
     let broker = Broker::spawn_in(Some(&disk.path().join("data")), &[], &settings);
     let admin = Admin::new(&broker);
-    let mut random = Random::new(7);
+    let mut random = Rng::with_seed(7);
     // Use one topic per shard, because each shard checks free space independently.
     let (other, another) = (admin.create("other", 1), admin.create("another", 1));
     for remedy in Remedy::ALL {
@@ -239,7 +240,7 @@ fn free_space_reserve_applies_to_separate_topics_disk() {
     std::os::unix::fs::symlink(disk.path(), &topics).unwrap();
     broker.restart();
     let topic = Admin::new(&broker).create("full", 1);
-    fill(&broker, &topic, &mut Acknowledged::default(), &mut Random::new(3));
+    fill(&broker, &topic, &mut Acknowledged::default(), &mut Rng::with_seed(3));
     assert!(reactor::fs::free_space(&disk.path()).unwrap() >= 16 << 20);
     assert_group_can_commit(&broker, &topic, "readers");
 
@@ -256,7 +257,7 @@ fn ext4_inline_data_files_survive_remount() {
     let Some(disk) = LoopDisk::mount_with(256 << 20, &["-O", "inline_data", "-I", "1024"]) else { return };
     let mut broker = Broker::spawn_in(Some(&disk.path().join("data")), &[], &["commit.log.bytes=16777216"]);
     let topic = Admin::new(&broker).create("kept", 1);
-    let (mut acknowledged, mut random) = (Acknowledged::default(), Random::new(5));
+    let (mut acknowledged, mut random) = (Acknowledged::default(), Rng::with_seed(5));
     for _ in 0..2 {
         assert_eq!(acknowledged.produce(&broker, &topic, records(&mut random, 5, 10)), []);
         broker.stop();
@@ -276,7 +277,7 @@ fn shard_on_dedicated_disk_can_be_removed_and_added() {
     let shard = broker.data_dir().join("shard-1");
     fs::create_dir(&shard).unwrap();
     run("mount", &["--bind"], &[&disk.path(), &shard]).unwrap();
-    let (mut acknowledged, mut random) = (Acknowledged::default(), Random::new(5));
+    let (mut acknowledged, mut random) = (Acknowledged::default(), Rng::with_seed(5));
     for (incarnation, cores) in [2, 1, 2, 1, 2].into_iter().enumerate() {
         if incarnation == 3 {
             fs::remove_dir(shard.join("lost+found")).unwrap();
@@ -297,7 +298,7 @@ fn commit_log_growth_does_not_consume_freed_space() {
     let settings = ["cores=1", "free.bytes.min=16777216", "dirty.bytes=4194304"];
     let broker = Broker::spawn_in(Some(&disk.path().join("data")), &[], &settings);
     let admin = Admin::new(&broker);
-    let mut random = Random::new(9);
+    let mut random = Rng::with_seed(9);
     for round in 0..6 {
         let topic = admin.create("full", 1);
         let mut acknowledged = Acknowledged::default();
@@ -323,7 +324,7 @@ fn disabled_retention_deletes_nothing_even_on_full_disk() {
     let topic = admin.create("old", 1);
     alter(&admin, &topic, "retention.ms", "1");
     let mut acknowledged = Acknowledged::default();
-    fill(&broker, &topic, &mut acknowledged, &mut Random::new(4));
+    fill(&broker, &topic, &mut acknowledged, &mut Rng::with_seed(4));
     acknowledged.assert_stored(&broker, &topic);
     broker.stop();
     broker.set("storage.retention=true");
@@ -340,7 +341,7 @@ fn incremental_segment_freeing_spares_linked_and_open_files() {
     let settings = ["free.bytes.min=8388608", "commit.log.bytes=16777216", "log.segment.bytes=7000000"];
     let mut broker = Broker::spawn_in(Some(&disk.path().join("data")), &[], &settings);
     let topic = Admin::new(&broker).create("old", 1);
-    Acknowledged::default().produce(&broker, &topic, records(&mut Random::new(1), 600, 40_000));
+    Acknowledged::default().produce(&broker, &topic, records(&mut Rng::with_seed(1), 600, 40_000));
     broker.stop();
     broker.restart();
     let paths = |dir: PathBuf| fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
@@ -456,7 +457,7 @@ fn completely_full_disk_loses_nothing_and_recovers() {
     let mut broker = Broker::spawn_in(Some(&data), &[], &settings);
     let admin = Admin::new(&broker);
     let (kept, victim) = (admin.create("kept", 1), admin.create("victim", 1));
-    let mut random = Random::new(5);
+    let mut random = Rng::with_seed(5);
     let (mut kept_records, mut victim_records) = (Acknowledged::default(), Acknowledged::default());
     kept_records.produce(&broker, &kept, records(&mut random, 400, 40_000));
 
@@ -513,7 +514,7 @@ fn broker_without_reserve_starts_on_completely_full_disk() {
     let mut broker = Broker::spawn_in(Some(&disk.path().join("data")), &[], &settings);
     let admin = Admin::new(&broker);
     let topic = admin.create("full", 1);
-    let mut random = Random::new(3);
+    let mut random = Rng::with_seed(3);
     let mut acknowledged = Acknowledged::default();
     // The space that the broker leaves free may only just cover its dirty data. Writes can then resume only
     // if other files are deleted.

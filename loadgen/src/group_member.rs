@@ -8,9 +8,10 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use reactor::Instant;
 use reactor::sync::Notify;
+use wire::kafka::consumer_protocol::{self, Assignment, NamedPartitions, Subscription};
 use wire::kafka::find_coordinator::FindCoordinatorRequest;
 use wire::kafka::heartbeat::HeartbeatRequest;
 use wire::kafka::join_group::{
@@ -257,7 +258,7 @@ impl Member {
         let members: &[JoinGroupResponseMember] = if is_leader { &joined.members } else { &[] };
         let assignment = |(index, member): (usize, &JoinGroupResponseMember)| SyncGroupRequestAssignment {
             member_id: member.member_id.clone(),
-            assignment: assignment(&self.settings.topic, self.settings.partitions, (index, members.len())),
+            assignment: assignment(&self.settings.topic, self.settings.partitions, index, members.len()),
         };
         let request = SyncGroupRequest {
             group_id: Str::from(self.group.name.as_str()),
@@ -335,33 +336,15 @@ impl Member {
 
 /// Encodes a subscription to `topic` (`ConsumerProtocolSubscription`, version 0).
 fn subscription(topic: &str) -> Bytes {
-    let mut bytes = BytesMut::new();
-    bytes.put_i16(0);
-    bytes.put_i32(1);
-    put_string(&mut bytes, topic);
-    bytes.put_i32(-1);
-    bytes.freeze()
+    let subscription = Subscription { topics: vec![topic.into()], user_data: None, ..Default::default() };
+    consumer_protocol::encode(&subscription, 0)
 }
 
-/// Encodes a round-robin assignment (`ConsumerProtocolAssignment`, version 0). `member` is `(member index,
-/// member count)`.
-fn assignment(topic: &str, partitions: usize, member: (usize, usize)) -> Bytes {
-    let assigned: Vec<usize> = (member.0..partitions).step_by(member.1.max(1)).collect();
-    let mut bytes = BytesMut::new();
-    bytes.put_i16(0);
-    bytes.put_i32(1);
-    put_string(&mut bytes, topic);
-    bytes.put_i32(assigned.len() as i32);
-    for partition in assigned {
-        bytes.put_i32(partition as i32);
-    }
-    bytes.put_i32(-1);
-    bytes.freeze()
-}
-
-fn put_string(bytes: &mut BytesMut, text: &str) {
-    bytes.put_i16(text.len() as i16);
-    bytes.put_slice(text.as_bytes());
+/// Encodes the round-robin assignment of one of `members` members (`ConsumerProtocolAssignment`, version 0).
+fn assignment(topic: &str, partitions: usize, member_index: usize, members: usize) -> Bytes {
+    let partitions = (member_index as i32..partitions as i32).step_by(members.max(1)).collect();
+    let topics = vec![NamedPartitions { topic: topic.into(), partitions }];
+    consumer_protocol::encode(&Assignment { topics, user_data: None }, 0)
 }
 
 #[cfg(test)]
@@ -372,7 +355,7 @@ mod tests {
     fn assignments_cover_all_partitions() {
         assert_eq!(subscription("ab"), Bytes::from_static(b"\0\0\0\0\0\x01\0\x02ab\xff\xff\xff\xff"));
         let count = |member| {
-            let bytes = assignment("ab", 7, (member, 3));
+            let bytes = assignment("ab", 7, member, 3);
             i32::from_be_bytes(bytes[10..14].try_into().unwrap())
         };
         assert_eq!((0..3).map(count).collect::<Vec<_>>(), [3, 2, 2]);

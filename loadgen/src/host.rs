@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use serde::{Deserialize, Serialize};
+use serde_derive::{Deserialize, Serialize};
 
 const UNKNOWN: &str = "unknown";
 

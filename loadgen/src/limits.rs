@@ -81,7 +81,7 @@ pub(crate) const METRICS_BYTES_MAX: u64 = 32 << 20;
 /// Maximum samples kept from one metrics scrape.
 pub(crate) const METRICS_SAMPLES_MAX: usize = 5000;
 
-/// Timeout for each socket operation of a metrics scrape.
+/// Timeout for each phase of a metrics scrape: connecting, receiving the headers and receiving the body.
 pub(crate) const METRICS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Maximum segments in a rate curve.

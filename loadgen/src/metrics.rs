@@ -2,8 +2,6 @@
 //! format.
 
 use std::collections::BTreeMap;
-use std::io::{self, Read as _, Write as _};
-use std::net::{TcpStream, ToSocketAddrs as _};
 use std::str::FromStr;
 
 use crate::client::ClientError;
@@ -49,32 +47,24 @@ pub(crate) struct Scrape(pub(crate) BTreeMap<String, f64>);
 impl MetricsUrl {
     /// Fetches and parses the metrics.
     pub(crate) fn scrape(&self) -> Result<Scrape, ClientError> {
-        let scrape_error =
-            |cause| ClientError::Local { context: format!("cannot read metrics at {self}"), cause };
-        let text = self.get().map_err(scrape_error)?;
-        Ok(Scrape::parse(&text))
+        let body = self.get().map_err(|error| ClientError::Local {
+            context: format!("cannot read metrics at {self}"),
+            cause: error.into_io(),
+        })?;
+        Ok(Scrape::parse(&body))
     }
 
-    fn get(&self) -> io::Result<String> {
-        let address = self.host.to_socket_addrs()?.next().ok_or(io::ErrorKind::NotFound)?;
-        let mut stream = TcpStream::connect_timeout(&address, METRICS_TIMEOUT)?;
-        stream.set_read_timeout(Some(METRICS_TIMEOUT))?;
-        stream.set_write_timeout(Some(METRICS_TIMEOUT))?;
-        // HTTP/1.0 rules out chunked responses.
-        let request =
-            format!("GET {} HTTP/1.0\r\nHost: {}\r\nAccept: text/plain\r\n\r\n", self.path, self.host);
-        // Send the request in one write, because the server may close the connection after its first read.
-        stream.write_all(request.as_bytes())?;
-        let mut response = Vec::new();
-        stream.take(METRICS_BYTES_MAX).read_to_end(&mut response)?;
-        let response = String::from_utf8(response).map_err(io::Error::other)?;
-        let (head, body) =
-            response.split_once("\r\n\r\n").ok_or_else(|| io::Error::other("invalid HTTP response"))?;
-        let status = head.split_ascii_whitespace().nth(1).unwrap_or_default();
-        if status != "200" {
-            return Err(io::Error::other(format!("HTTP status {status}")));
-        }
-        Ok(body.to_owned())
+    fn get(&self) -> Result<String, ureq::Error> {
+        let mut response = ureq::get(self.to_string())
+            .header("Accept", "text/plain")
+            .config()
+            .proxy(None)
+            .timeout_connect(Some(METRICS_TIMEOUT))
+            .timeout_recv_response(Some(METRICS_TIMEOUT))
+            .timeout_recv_body(Some(METRICS_TIMEOUT))
+            .build()
+            .call()?;
+        response.body_mut().with_config().limit(METRICS_BYTES_MAX).read_to_string()
     }
 }
 
@@ -146,6 +136,7 @@ fn is_bucket(name: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::io::{Read as _, Write as _};
     use std::net::TcpListener;
 
     use super::*;
@@ -187,7 +178,7 @@ mod tests {
                 let (mut stream, _) = listener.accept().unwrap();
                 let mut request = [0; 256];
                 let count = stream.read(&mut request).unwrap();
-                assert!(request[..count].starts_with(b"GET /metrics HTTP/1.0\r\n"));
+                assert!(request[..count].starts_with(b"GET /metrics HTTP/1.1\r\n"));
                 write!(stream, "HTTP/1.0 {status}\r\nContent-Type: text/plain\r\n\r\n{PAGE}").unwrap();
             });
             let scraped = url.scrape();

@@ -11,7 +11,7 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use reactor::Instant;
-use serde::Serialize;
+use serde_derive::Serialize;
 
 use crate::client::ClientError;
 use crate::hdr_log::HdrLog;

@@ -1,7 +1,7 @@
 //! Samples the resource usage of a process once per interval.
 
 use reactor::Instant;
-use serde::Serialize;
+use serde_derive::Serialize;
 
 use crate::process::Usage;
 use crate::usage_source::UsageSource;

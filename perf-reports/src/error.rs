@@ -1,20 +1,28 @@
 //! The error type of all commands.
 
 use std::path::{Path, PathBuf};
-use std::{fmt, io};
+use std::io;
 
 /// An error that prevents a command from completing.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(crate) enum ReportError {
     /// A file cannot be read or written.
-    File { operation: &'static str, path: PathBuf, cause: io::Error },
+    #[error("cannot {operation} {path}: {cause}")]
+    File { operation: &'static str, path: PathBuf, #[source] cause: io::Error },
     /// A file is not valid JSON or does not match its schema.
-    Parse { path: PathBuf, expected: &'static str, cause: serde_json::Error },
+    #[error("{path} is not a valid {expected}: {cause}")]
+    Parse { path: PathBuf, expected: &'static str, #[source] cause: serde_json::Error },
     /// A file is of a different kind than expected.
+    #[error("{path} is not a {expected}: {found}")]
     Kind { path: PathBuf, expected: &'static str, found: String },
     /// A file has an unsupported format version.
+    #[error(
+        "{path} has format {found}, but only a {expected} of format {known} is supported; use the \
+         perf-reports version that matches the loadgen that wrote it"
+    )]
     Format { path: PathBuf, expected: &'static str, found: String, known: u64 },
     /// The request cannot be carried out with the given input.
+    #[error("{0}")]
     InvalidInput(String),
 }
 
@@ -32,35 +40,3 @@ impl ReportError {
     }
 }
 
-impl fmt::Display for ReportError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::File { operation, path, cause } => {
-                write!(f, "cannot {operation} {}: {cause}", path.display())
-            }
-            Self::Parse { path, expected, cause } => {
-                write!(f, "{} is not a valid {expected}: {cause}", path.display())
-            }
-            Self::Kind { path, expected, found } => {
-                write!(f, "{} is not a {expected}: {found}", path.display())
-            }
-            Self::Format { path, expected, found, known } => write!(
-                f,
-                "{} has format {found}, but only a {expected} of format {known} is supported; use the \
-                 perf-reports version that matches the loadgen that wrote it",
-                path.display()
-            ),
-            Self::InvalidInput(message) => f.write_str(message),
-        }
-    }
-}
-
-impl std::error::Error for ReportError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            Self::File { cause, .. } => Some(cause),
-            Self::Parse { cause, .. } => Some(cause),
-            Self::Kind { .. } | Self::Format { .. } | Self::InvalidInput(_) => None,
-        }
-    }
-}

@@ -63,7 +63,7 @@ impl FileKind {
 
 #[cfg(test)]
 mod tests {
-    use serde::Deserialize;
+    use serde_derive::Deserialize;
 
     use super::*;
 

@@ -10,7 +10,7 @@ mod page;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use serde::Deserialize;
+use serde_derive::Deserialize;
 use serde_json::{Map, Value, json};
 
 use crate::error::ReportError;

@@ -41,7 +41,7 @@ fn ping_pong(depth: u64, duration: Duration, spin: Duration) {
     let (response_tx, response_rx) = bounded(1024);
     let cpu = cpu_seconds(libc::CLOCK_PROCESS_CPUTIME_ID);
     let start = Instant::now();
-    let server = Builder::new("answer").cpu(Some(1)).spin(spin).spawn(move || async move {
+    let server = Builder::new("responder").cpu(Some(1)).spin(spin).spawn(move || async move {
         while let Ok(number) = request_rx.recv().await {
             if response_tx.send(number).await.is_err() {
                 return;

@@ -12,7 +12,7 @@ use crate::faults::{FileOp, check};
 use crate::limits::{DIR_SCAN_QUEUE_MAX, SMALL_DIR_FILES_MAX, SMALL_DIRS_MAX};
 use crate::pinned_dir::system_path;
 
-static THREAD: BlockingThread = BlockingThread::new("folders", DIR_SCAN_QUEUE_MAX);
+static THREAD: BlockingThread = BlockingThread::new("directories", DIR_SCAN_QUEUE_MAX);
 
 /// Returns the names of up to `limit` entries of `dir` that `predicate` accepts, in no particular order. The
 /// predicate receives the name and whether the entry is a directory.
@@ -68,7 +68,7 @@ pub async fn remove_small_dirs(dirs: Vec<(PathBuf, PathBuf)>) -> io::Result<Vec<
     let remove = |(from, to): (PathBuf, PathBuf)| {
         check(FileOp::Rename, &from)?;
         check(FileOp::Unlink, &to)?;
-        dir_syscalls::remove_small_dir((&from, &to), SMALL_DIR_FILES_MAX)
+        dir_syscalls::remove_small_dir(&from, &to, SMALL_DIR_FILES_MAX)
     };
     THREAD.call(move || Ok(dirs.into_iter().map(remove).collect())).await
 }
@@ -85,7 +85,7 @@ mod tests {
             std::fs::create_dir(path.join(name)).unwrap();
             (0..files).for_each(|file| std::fs::write(path.join(name).join(file.to_string()), b"x").unwrap());
         }
-        std::fs::create_dir_all(path.join("deep/folder")).unwrap();
+        std::fs::create_dir_all(path.join("deep/dir")).unwrap();
         let main = || async move {
             let names = ["small", "empty", "missing", "large", "deep"];
             let dirs = names.map(|name| (path.join(name), path.join(format!("gone-{name}")))).to_vec();
@@ -107,11 +107,11 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().to_path_buf();
         (0..20).for_each(|name| std::fs::write(path.join(name.to_string()), b"").unwrap());
-        std::fs::create_dir(path.join("folder")).unwrap();
+        std::fs::create_dir(path.join("dir")).unwrap();
         let main = || async move {
             assert_eq!(find_entries(&path, 5, |_, _| true).await.unwrap().len(), 5);
             assert_eq!(find_entries(&path, 100, |_, is_dir| !is_dir).await.unwrap().len(), 20);
-            assert_eq!(find_entries(&path, 100, |_, is_dir| is_dir).await.unwrap(), ["folder"]);
+            assert_eq!(find_entries(&path, 100, |_, is_dir| is_dir).await.unwrap(), ["dir"]);
             let missing = find_entries(&path.join("missing"), 1, |_, _| true).await;
             assert_eq!(missing.unwrap_err().kind(), io::ErrorKind::NotFound);
         };

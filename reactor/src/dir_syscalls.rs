@@ -63,11 +63,11 @@ fn file_from_result(result: io::Result<i64>) -> io::Result<std::fs::File> {
 ///
 /// Returns `false` if it contains subdirectories or more than `max_files` files, in which case it remains
 /// under its new name. A missing directory counts as removed.
-pub(crate) fn remove_small_dir((from, to): (&Path, &Path), max_files: usize) -> io::Result<bool> {
+pub(crate) fn remove_small_dir(from: &Path, to: &Path, max_files: usize) -> io::Result<bool> {
     let (old, new) = (AtPath::new(from)?, AtPath::new(to)?);
-    let ((old_dir, old_path), (folder, path)) = (old.as_raw(), new.as_raw());
+    let ((old_dir, old_path), (new_dir, new_path)) = (old.as_raw(), new.as_raw());
     // SAFETY: Same as in `make_dir`, for both paths.
-    let renamed = check(unsafe { libc::renameat(old_dir, old_path, folder, path) }.into());
+    let renamed = check(unsafe { libc::renameat(old_dir, old_path, new_dir, new_path) }.into());
     match renamed {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(true),
         renamed => renamed.map(drop)?,
@@ -79,12 +79,12 @@ pub(crate) fn remove_small_dir((from, to): (&Path, &Path), max_files: usize) -> 
     }
     let directory = libc::O_DIRECTORY | libc::O_CLOEXEC;
     // SAFETY: Same as in `make_dir`.
-    let dir = file_from_result(check(unsafe { libc::openat(folder, path, directory, 0) }.into()))?;
+    let dir = file_from_result(check(unsafe { libc::openat(new_dir, new_path, directory, 0) }.into()))?;
     for name in names {
         let name = crate::ring::path::c_string(Path::new(&name.file_name()))?;
         // SAFETY: `name` is NUL-terminated and `dir` is open.
         check(unsafe { libc::unlinkat(dir.as_raw_fd(), name.as_ptr(), 0) }.into())?;
     }
     // SAFETY: Same as in `make_dir`.
-    check(unsafe { libc::unlinkat(folder, path, libc::AT_REMOVEDIR) }.into()).map(|_| true)
+    check(unsafe { libc::unlinkat(new_dir, new_path, libc::AT_REMOVEDIR) }.into()).map(|_| true)
 }

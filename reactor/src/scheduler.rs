@@ -298,8 +298,9 @@ mod tests {
     use std::collections::{BTreeMap, BTreeSet, VecDeque};
     use std::time::Duration;
 
+    use fastrand::Rng;
+
     use super::*;
-    use crate::task::tests::TestRng;
 
     /// Checks round-robin fairness: while one ID is waiting, no other ID is served twice.
     #[derive(Default)]
@@ -331,7 +332,7 @@ mod tests {
     #[test]
     fn addresses_and_names_are_round_robin_and_tasks_are_fifo() {
         for seed in 1..200 {
-            let mut rng = TestRng(seed);
+            let mut rng = Rng::with_seed(seed);
             let mut scheduler = Scheduler::new();
             let mut tasks: Vec<u32> = Vec::new();
             let mut queue_keys = [SchedulingGroup::SYSTEM; 40];
@@ -342,14 +343,14 @@ mod tests {
             let mut sides = BTreeMap::<u16, FairnessChecker>::new();
             let mut woken: BTreeMap<SchedulingGroup, VecDeque<u32>> = BTreeMap::new();
             for _ in 0..40 {
-                let group = SchedulingGroup::for_client(rng.below(4) as u16, rng.below(3) as u16);
+                let group = SchedulingGroup::for_client(rng.u16(..4), rng.u16(..3));
                 tasks.push(scheduler.add_member(group));
             }
             let mut now = Instant::from_ns(0);
             for _ in 0..2000 {
-                if rng.below(2) == 0 && !free.is_empty() {
-                    let task = free.swap_remove(rng.below(free.len()));
-                    let class = if rng.below(3) == 0 { QueueClass::Boosted } else { QueueClass::Normal };
+                if rng.usize(..2) == 0 && !free.is_empty() {
+                    let task = free.swap_remove(rng.usize(..free.len()));
+                    let class = if rng.usize(..3) == 0 { QueueClass::Boosted } else { QueueClass::Normal };
                     scheduler.push(tasks[task as usize], class, task);
                     let queue_key = queue_key_of(scheduler.group(tasks[task as usize]), class);
                     queue_keys[task as usize] = queue_key;
@@ -364,7 +365,7 @@ mod tests {
                     }
                     continue;
                 }
-                now = now + Duration::from_micros(rng.below(30) as u64);
+                now = now + Duration::from_micros(rng.u64(..30));
                 let Some(task) = scheduler.dequeue(now) else {
                     assert!(scheduler.is_empty() && free.len() == tasks.len());
                     continue;

@@ -84,13 +84,7 @@ impl Tasks {
     ///
     /// Without an explicit `group`, the task inherits that of the running task. If `is_boosted` is set, it is
     /// boosted for its whole lifetime.
-    pub(crate) fn insert(
-        &mut self,
-        (group, is_boosted): (Option<SchedulingGroup>, bool),
-        priority: Priority,
-        name: &'static str,
-        body: Body,
-    ) -> TaskId {
+    pub(crate) fn insert(&mut self, group: Option<SchedulingGroup>, is_boosted: bool, priority: Priority, name: &'static str, body: Body) -> TaskId {
         let group_index = if let Some(group_index) = group {
             self.latency.add_member(group_index)
         } else {
@@ -482,7 +476,8 @@ impl Drop for PriorityBoost {
 }
 
 fn spawn_inner<F>(
-    group_and_boost: (Option<SchedulingGroup>, bool),
+    group: Option<SchedulingGroup>,
+    is_boosted: bool,
     priority: Priority,
     name: &'static str,
     future: F,
@@ -497,13 +492,15 @@ where
     });
     let body = Box::pin(TaskFuture { future, finish_guard: FinishGuard(join.clone()) });
     let id =
-        executor::with(|reactor| reactor.tasks().borrow_mut().insert(group_and_boost, priority, name, body));
+        executor::with(|reactor| reactor.tasks().borrow_mut().insert(group, is_boosted, priority, name, body));
     Task { id, join }
 }
 
 #[cfg(test)]
 pub(crate) mod tests {
     use std::collections::BTreeMap;
+
+    use fastrand::Rng;
 
     use super::*;
 
@@ -530,18 +527,6 @@ pub(crate) mod tests {
         crate::Builder::new("test").run(test).unwrap();
     }
 
-    /// An xorshift64 generator. The seed must not be 0.
-    pub(crate) struct TestRng(pub(crate) u64);
-
-    impl TestRng {
-        pub(crate) fn below(&mut self, end: usize) -> usize {
-            self.0 ^= self.0 << 13;
-            self.0 ^= self.0 >> 7;
-            self.0 ^= self.0 << 17;
-            (self.0 >> 20) as usize % end
-        }
-    }
-
     /// A task table and a model of which tasks have a pending wake-up.
     struct ModelTest {
         tasks: Tasks,
@@ -550,7 +535,7 @@ pub(crate) mod tests {
         all: Vec<TaskId>,
         /// One entry per active boost.
         boosted: Vec<TaskId>,
-        rng: TestRng,
+        rng: Rng,
     }
 
     fn key(id: TaskId) -> (u32, u32) {
@@ -559,18 +544,18 @@ pub(crate) mod tests {
 
     impl ModelTest {
         fn spawn(&mut self) {
-            let client = SchedulingGroup::for_client(self.rng.below(3) as u16, self.rng.below(3) as u16);
-            let group = (self.rng.below(2) == 0).then_some(client);
-            let priority = if self.rng.below(5) == 0 { Priority::Background } else { Priority::Latency };
-            let id = self.tasks.insert((group, false), priority, "trial", Box::pin(std::future::pending()));
+            let client = SchedulingGroup::for_client(self.rng.u16(..3), self.rng.u16(..3));
+            let group = (self.rng.usize(..2) == 0).then_some(client);
+            let priority = if self.rng.usize(..5) == 0 { Priority::Background } else { Priority::Latency };
+            let id = self.tasks.insert(group, false, priority, "trial", Box::pin(std::future::pending()));
             assert!(self.woken.insert(key(id), true).is_none(), "task IDs must be unique");
             self.all.push(id);
         }
 
         fn apply_random_action(&mut self, running: Option<TaskId>) {
-            let target = self.rng.below(self.all.len());
+            let target = self.rng.usize(..self.all.len());
             let target = self.all[target];
-            match self.rng.below(12) {
+            match self.rng.usize(..12) {
                 0 | 1 => self.spawn(),
                 2 => {
                     let body = self.tasks.cancel(target);
@@ -580,10 +565,10 @@ pub(crate) mod tests {
                         self.woken.remove(&key(target));
                     }
                 }
-                3 => self.tasks.set_group(SchedulingGroup::for_client(self.rng.below(3) as u16, 1)),
+                3 => self.tasks.set_group(SchedulingGroup::for_client(self.rng.u16(..3), 1)),
                 4 => self.boosted.extend(self.tasks.add_boost()),
                 5 if !self.boosted.is_empty() => {
-                    let target = self.rng.below(self.boosted.len());
+                    let target = self.rng.usize(..self.boosted.len());
                     self.tasks.remove_boost(self.boosted.swap_remove(target));
                 }
                 _ => {
@@ -601,10 +586,10 @@ pub(crate) mod tests {
             let id = running.id;
             let woken = self.woken.insert(key(id), false);
             assert_eq!(woken, Some(true), "task was polled without a wake-up or after it finished");
-            for _ in 0..self.rng.below(4) {
+            for _ in 0..self.rng.usize(..4) {
                 self.apply_random_action(Some(id));
             }
-            let is_finished = if self.rng.below(4) == 0 {
+            let is_finished = if self.rng.usize(..4) == 0 {
                 assert!(self.tasks.remove(id).is_none());
                 true
             } else {
@@ -621,12 +606,12 @@ pub(crate) mod tests {
         let shared = WakeState::acquire().unwrap();
         for seed in 1..100 {
             let (woken, all, boosted) = (BTreeMap::new(), Vec::new(), Vec::new());
-            let mut model = ModelTest { tasks: Tasks::new(shared), woken, all, boosted, rng: TestRng(seed) };
+            let mut model = ModelTest { tasks: Tasks::new(shared), woken, all, boosted, rng: Rng::with_seed(seed) };
             model.spawn();
             let mut now = Instant::from_ns(0);
             for _ in 0..3000 {
-                now = now + std::time::Duration::from_micros(model.rng.below(30) as u64);
-                match model.rng.below(5) {
+                now = now + std::time::Duration::from_micros(model.rng.u64(..30));
+                match model.rng.usize(..5) {
                     0 => model.apply_random_action(None),
                     1 => model.poll(Priority::Background, now),
                     _ => model.poll(Priority::Latency, now),

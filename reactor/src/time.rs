@@ -131,16 +131,9 @@ impl Drop for Sleep {
 }
 
 /// The error returned when a [`timeout`] expires.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("timed out")]
 pub struct Elapsed;
-
-impl std::fmt::Display for Elapsed {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("timed out")
-    }
-}
-
-impl std::error::Error for Elapsed {}
 
 /// Awaits `future` for at most `duration`. On timeout, drops it and returns [`Elapsed`].
 pub async fn timeout<F: Future>(duration: Duration, future: F) -> Result<F::Output, Elapsed> {

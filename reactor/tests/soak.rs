@@ -18,6 +18,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use fastrand::Rng;
 use async_channel::{Receiver, Sender, bounded};
 use bytes::{Bytes, BytesMut};
 use reactor::{Builder, File, JoinHandle, OpenOptions, Priority, SyncMethod, TcpStream};
@@ -88,17 +89,6 @@ fn reactor(cpu: usize) -> Builder {
     Builder::new(format!("soak-{cpu}")).cpu(Some(cpu % cores))
 }
 
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, bound: u64) -> u64 {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        self.0 % bound
-    }
-}
-
 /// Starts a thread that signals a reactor's task and waits until it has run. The pauses are chosen to race
 /// with the reactor falling asleep.
 fn spawn_signaler(
@@ -109,11 +99,11 @@ fn spawn_signaler(
 ) -> thread::JoinHandle<()> {
     let (soak, step) = (soak.clone(), soak.counter("signals", cpu));
     thread::spawn(move || {
-        let mut random = Random(88_172_645_463_325_252 + cpu as u64);
+        let mut random = Rng::with_seed(88_172_645_463_325_252 + cpu as u64);
         let mut number = 0;
         while soak.running() {
-            let pause = Duration::from_micros(random.below(200));
-            if random.below(2) == 0 {
+            let pause = Duration::from_micros(random.u64(..200));
+            if random.u64(..2) == 0 {
                 thread::sleep(pause);
             } else {
                 let start = Instant::now();
@@ -219,7 +209,7 @@ fn messages_between_reactors_are_not_lost() {
         let soak = soak.clone();
         let main = move || async move {
             let echo_task =
-                reactor::spawn(Priority::Latency, "answer", echo(channels.from_other, channels.to_other));
+                reactor::spawn(Priority::Latency, "echo", echo(channels.from_other, channels.to_other));
             messages(soak, cpu, channels.out, channels.back, 1).await;
             echo_task.await; // the other reactor may still be sending
         };
@@ -333,7 +323,7 @@ fn mixed_workload_makes_progress() {
             });
             let all = [
                 reactor::spawn(Priority::Latency, "signals", receive_signals(signal_rx, seen)),
-                reactor::spawn(Priority::Latency, "answer", echo(channels.from_other, channels.to_other)),
+                reactor::spawn(Priority::Latency, "echo", echo(channels.from_other, channels.to_other)),
                 reactor::spawn(
                     Priority::Latency,
                     "messages",

@@ -3,10 +3,10 @@
 //! Indexes, leader epoch histories and producer snapshots share this error. It names the structure, the entry
 //! and the violated rule, for use in log messages. It holds no data and does not allocate.
 
-use std::fmt;
 
 /// A small on-disk structure is corrupt.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("corrupt {structure} at entry {entry}: {reason}")]
 pub struct Corrupt {
     /// The name of the structure, such as `offset index` or `producer state`.
     pub structure: &'static str,
@@ -16,14 +16,6 @@ pub struct Corrupt {
     /// A description of the violated rule.
     pub reason: &'static str,
 }
-
-impl fmt::Display for Corrupt {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "corrupt {} at entry {}: {}", self.structure, self.entry, self.reason)
-    }
-}
-
-impl std::error::Error for Corrupt {}
 
 /// Splits off the first `N` bytes. Returns `None` if there are fewer.
 pub(crate) fn split_array<const N: usize>(bytes: &[u8]) -> Option<([u8; N], &[u8])> {

@@ -108,18 +108,19 @@ fn carryless_product(a: u32, b: u32) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use fastrand::Rng;
+
     use super::*;
-    use crate::seeded::Random;
 
     #[test]
     fn combine_matches_crc32c_crate() {
-        let mut rng = Random::new(2);
+        let mut rng = Rng::with_seed(2);
         let places = (0..DIGITS).flat_map(|place| (0..RADIX).map(move |digit| digit << (place * DIGIT_BITS)));
         let mut lengths: Vec<usize> = places.chain([COMMIT_BYTES_MAX - 1]).collect();
-        lengths.extend((0..3_000).map(|_| rng.below(COMMIT_BYTES_MAX as u64) as usize));
-        lengths.extend((0..300).map(|_| rng.below(1 << 31) as usize));
+        lengths.extend((0..3_000).map(|_| rng.usize(..COMMIT_BYTES_MAX)));
+        lengths.extend((0..300).map(|_| rng.usize(..1 << 31)));
         for length in lengths {
-            let (first, second) = (rng.next() as u32, rng.next() as u32);
+            let (first, second) = (rng.u32(..), rng.u32(..));
             // For an empty second string, the crate returns the first CRC regardless of the second.
             let second = if length == 0 { 0 } else { second };
             let expected = crc32c::crc32c_combine(first, second, length);
@@ -130,8 +131,8 @@ mod tests {
     #[test]
     fn product_matches_bitwise_product() {
         let single = (0..32).flat_map(|i| (0..32).map(move |j| (1 << i, 1 << j)));
-        let mut rng = Random::new(3);
-        let any = (0..100_000).map(|_| (rng.next() as u32, rng.next() as u32));
+        let mut rng = Rng::with_seed(3);
+        let any = (0..100_000).map(|_| (rng.u32(..), rng.u32(..)));
         for (a, b) in single.chain(any).chain([(0, !0), (!0, !0), (!0, ONE)]) {
             assert_eq!(product(a, b), product_by_bits(a, b), "{a:#x} {b:#x}");
         }

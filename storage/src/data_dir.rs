@@ -409,11 +409,11 @@ fn make_private(parent: &Path, names: &[&str]) {
     for dir in ours.map(|entry| parent.join(&entry.name)) {
         match fs::make_private(&dir) {
             Ok(true) => {
-                tracing::info!(folder = %dir.display(), "restricted directory permissions to the owner");
+                tracing::info!(dir = %dir.display(), "restricted directory permissions to the owner");
             }
             Ok(false) => {}
             Err(error) => {
-                tracing::warn!(%error, folder = %dir.display(), "failed to restrict permissions; other users may be able to read this data directory");
+                tracing::warn!(%error, dir = %dir.display(), "failed to restrict permissions; other users may be able to read this data directory");
             }
         }
     }

@@ -4,7 +4,6 @@
 //! [`StageError`] is for produce requests and [`ReadError`] is for fetch requests; the broker maps both to
 //! Kafka error codes in one place.
 
-use std::fmt;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -17,21 +16,25 @@ const EMFILE: i32 = 24;
 const ENFILE: i32 = 23;
 
 /// An error during startup, shutdown, a checkpoint, or an operation on a partition.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, thiserror::Error)]
 pub enum StorageError {
     /// A file operation failed.
+    #[error("cannot {operation} {path}: {cause}")]
     Io {
         /// The operation, as a verb such as `open` or `sync`.
         operation: &'static str,
         /// The file or directory.
         path: PathBuf,
         /// The underlying I/O error.
+        #[source]
         cause: Arc<io::Error>,
     },
     /// A write or sync of the commit log failed, and nothing is accepted until restart. Holds the original
     /// cause.
+    #[error("the commit log has failed and rejects writes until restart: {0}")]
     Poisoned(Arc<str>),
     /// The data directory has a missing or unsupported format version.
+    #[error("{path} {}", explain_unknown_format(.found))]
     UnknownFormat {
         /// The path of the `format` file.
         path: PathBuf,
@@ -39,13 +42,16 @@ pub enum StorageError {
         found: String,
     },
     /// Another process has locked the directory.
+    #[error("{path} cannot be locked: {cause}")]
     Locked {
         /// The directory.
         path: PathBuf,
         /// The lock error, which describes the holder.
+        #[source]
         cause: Arc<io::Error>,
     },
     /// A directory belongs to another broker, or contains files that this broker did not create.
+    #[error("{path} cannot be used: {reason}")]
     ForeignDirectory {
         /// The directory.
         path: PathBuf,
@@ -53,6 +59,10 @@ pub enum StorageError {
         reason: String,
     },
     /// The directory is on an in-memory file system, and the configuration does not allow that.
+    #[error(
+        "{path} is on {kind}, which loses its data on reboot; use a disk, or set storage.volatile=true for \
+         testing"
+    )]
     Volatile {
         /// The directory.
         path: PathBuf,
@@ -60,8 +70,13 @@ pub enum StorageError {
         kind: &'static str,
     },
     /// The directory's file system does not support direct I/O, and the configuration requires it.
+    #[error(
+        "{0} is on a file system without O_DIRECT; use another file system, or set storage.o_direct=false \
+         for testing"
+    )]
     NoDirectIo(PathBuf),
     /// Acknowledged data is missing or corrupt. At startup, this prevents the store from opening.
+    #[error("{path} is corrupt: {reason}")]
     Corrupt {
         /// The file or directory.
         path: PathBuf,
@@ -69,6 +84,10 @@ pub enum StorageError {
         reason: String,
     },
     /// The disk holds a log whose id the metadata log never issued, so the two belong to different brokers.
+    #[error(
+        "partition {name} (log {id}) exists on disk but is unknown to the metadata log; check whether the \
+         directory belongs to another broker"
+    )]
     UnknownLog {
         /// The id of the log.
         id: LogId,
@@ -76,14 +95,19 @@ pub enum StorageError {
         name: String,
     },
     /// Free disk space is below the reserve. This condition clears once space is available again.
+    #[error("free disk space is below the reserve")]
     NoSpace,
     /// The partition was deleted, or the store was closed.
+    #[error("the partition was deleted or the store was closed")]
     Gone,
     /// The operation was requested under a leader epoch that has been fenced.
+    #[error("the partition has a newer leader epoch")]
     Fenced,
     /// The partition is offline because its files have failed. Other partitions of the shard are unaffected.
+    #[error("log {0} is offline because its files have failed")]
     Offline(LogId),
     /// The requested offset is outside the log.
+    #[error("offset is out of range ({start} to {end})")]
     OffsetOutOfRange {
         /// The log start offset.
         start: Offset,
@@ -156,154 +180,78 @@ pub fn is_data_loss(error: &io::Error) -> bool {
         || error.raw_os_error() == Some(EIO)
 }
 
-impl fmt::Display for StorageError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Io { operation, path, cause } => {
-                write!(f, "cannot {operation} {}: {cause}", path.display())
-            }
-            Self::Poisoned(cause) => {
-                write!(f, "the commit log has failed and rejects writes until restart: {cause}")
-            }
-            Self::UnknownFormat { path, found } if found.is_empty() => write!(
-                f,
-                "{} is missing or empty: the directory is a backup (restore it with `corelane backup \
-                 restore`), an incomplete restore or copy, or was written by another version of \
-                 corelane",
-                path.display()
-            ),
-            Self::UnknownFormat { path, found } => write!(
-                f,
-                "{} contains {found:?}: the data was written by another version of corelane and \
-                 cannot be read; run that version, or restore a backup taken before it ran",
-                path.display()
-            ),
-            Self::Locked { path, cause } => write!(f, "{} cannot be locked: {cause}", path.display()),
-            Self::ForeignDirectory { path, reason } => {
-                write!(f, "{} cannot be used: {reason}", path.display())
-            }
-            Self::Volatile { path, kind } => write!(
-                f,
-                "{} is on {kind}, which loses its data on reboot; use a disk, or set \
-                 storage.volatile=true for testing",
-                path.display()
-            ),
-            Self::NoDirectIo(path) => write!(
-                f,
-                "{} is on a file system without O_DIRECT; use another file system, or set \
-                 storage.o_direct=false for testing",
-                path.display()
-            ),
-            Self::Corrupt { path, reason } => write!(f, "{} is corrupt: {reason}", path.display()),
-            Self::UnknownLog { id, name } => write!(
-                f,
-                "partition {name} (log {id}) exists on disk but is unknown to the metadata log; check \
-                 whether the directory belongs to another broker"
-            ),
-            Self::NoSpace => f.write_str("free disk space is below the reserve"),
-            Self::Fenced => f.write_str("the partition has a newer leader epoch"),
-            Self::Gone => f.write_str("the partition was deleted or the store was closed"),
-            Self::Offline(id) => write!(f, "log {id} is offline because its files have failed"),
-            Self::OffsetOutOfRange { start, end } => {
-                write!(f, "offset is out of range ({start} to {end})")
-            }
-        }
-    }
-}
-
-impl std::error::Error for StorageError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            Self::Io { cause, .. } | Self::Locked { cause, .. } => Some(&**cause),
-            _ => None,
-        }
-    }
-}
-
 /// The reason why a batch was rejected. The log is unchanged.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StageError {
     /// The commit log or the dirty budget is full. Only returned by calls that do not wait, such as
     /// `Log::try_append`.
+    #[error("the commit log is temporarily full")]
     Full,
     /// Free disk space is below the reserve (`KAFKA_STORAGE_ERROR`, retriable).
+    #[error("free disk space is below the reserve")]
     NoSpace,
     /// The commit log has failed (`KAFKA_STORAGE_ERROR`).
+    #[error("the commit log has failed")]
     Poisoned,
     /// The partition's files have failed (`KAFKA_STORAGE_ERROR`).
+    #[error("the partition is offline because its files have failed")]
     Offline,
     /// The partition was deleted or the store was closed (`NOT_LEADER_OR_FOLLOWER`).
+    #[error("the partition was deleted or the store was closed")]
     Gone,
     /// The batch is larger than the commit log can ever accept (`MESSAGE_TOO_LARGE`).
+    #[error("the batch is larger than {max} bytes")]
     TooLarge {
         /// The maximum batch size, in bytes.
         max: usize,
     },
     /// The header is invalid or does not match the batch, or offsets would overflow (`INVALID_RECORD`).
+    #[error("the batch is malformed")]
     Invalid,
     /// The leader epoch has been fenced, or the log is being truncated (`NOT_LEADER_OR_FOLLOWER`).
+    #[error("the leader epoch has been fenced")]
     Fenced,
     /// A follower's batch does not start at the log end offset.
+    #[error("the batch does not start at the log end offset {end}")]
     NotAtEnd {
         /// The log end offset.
         end: Offset,
     },
     /// Too many idempotent batches are above the high watermark (`NOT_ENOUGH_REPLICAS`).
+    #[error("too many batches are waiting for replication")]
     TooManyUncommitted,
     /// The batch leaves a sequence gap, or is older than its producer's last five batches
     /// (`OUT_OF_ORDER_SEQUENCE_NUMBER`).
+    #[error("out-of-order sequence; expected {expected}")]
     OutOfOrderSequence {
         /// The next expected sequence.
         expected: Sequence,
     },
     /// The producer has been fenced by a newer epoch (`INVALID_PRODUCER_EPOCH`).
+    #[error("the producer was fenced; its current epoch is {current}")]
     InvalidProducerEpoch {
         /// The producer's current epoch.
         current: ProducerEpoch,
     },
     /// The log already has different records with the same producer id and sequences.
+    #[error("different records were already written with these sequence numbers")]
     ConflictingRecords,
     /// The producer is new to the log, and its client has exhausted its share of the producer state memory.
+    #[error("the client has too many producers")]
     TooManyProducers,
     /// The producer has an open transaction that the batch does not belong to (`INVALID_TXN_STATE`).
+    #[error("the producer has another transaction open")]
     ConflictingTransaction,
     /// The transaction that the batch was verified for has ended, or was never seen to start.
+    #[error("the partition is not known to be in the transaction")]
     TransactionMismatch,
 }
 
-impl fmt::Display for StageError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Full => f.write_str("the commit log is temporarily full"),
-            Self::NoSpace => f.write_str("free disk space is below the reserve"),
-            Self::Poisoned => f.write_str("the commit log has failed"),
-            Self::Offline => f.write_str("the partition is offline because its files have failed"),
-            Self::Gone => f.write_str("the partition was deleted or the store was closed"),
-            Self::TooLarge { max } => write!(f, "the batch is larger than {max} bytes"),
-            Self::Invalid => f.write_str("the batch is malformed"),
-            Self::Fenced => f.write_str("the leader epoch has been fenced"),
-            Self::NotAtEnd { end } => write!(f, "the batch does not start at the log end offset {end}"),
-            Self::TooManyUncommitted => f.write_str("too many batches are waiting for replication"),
-            Self::OutOfOrderSequence { expected } => write!(f, "out-of-order sequence; expected {expected}"),
-            Self::InvalidProducerEpoch { current } => {
-                write!(f, "the producer was fenced; its current epoch is {current}")
-            }
-            Self::ConflictingRecords => {
-                f.write_str("different records were already written with these sequence numbers")
-            }
-            Self::ConflictingTransaction => f.write_str("the producer has another transaction open"),
-            Self::TransactionMismatch => f.write_str("the partition is not known to be in the transaction"),
-            Self::TooManyProducers => f.write_str("the client has too many producers"),
-        }
-    }
-}
-
-impl std::error::Error for StageError {}
-
 /// The reason why a read failed.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, thiserror::Error)]
 pub enum ReadError {
     /// The offset is below the log start offset or above the log end offset (`OFFSET_OUT_OF_RANGE`).
+    #[error("offset is out of range ({start} to {end})")]
     OffsetOutOfRange {
         /// The log start offset.
         start: Offset,
@@ -311,24 +259,12 @@ pub enum ReadError {
         end: Offset,
     },
     /// The partition was deleted (`NOT_LEADER_OR_FOLLOWER`).
+    #[error("the partition was deleted or the store was closed")]
     Gone,
     /// The data could not be read (`KAFKA_STORAGE_ERROR`).
+    #[error("{0}")]
     Storage(StorageError),
 }
-
-impl fmt::Display for ReadError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::OffsetOutOfRange { start, end } => {
-                write!(f, "offset is out of range ({start} to {end})")
-            }
-            Self::Gone => f.write_str("the partition was deleted or the store was closed"),
-            Self::Storage(error) => error.fmt(f),
-        }
-    }
-}
-
-impl std::error::Error for ReadError {}
 
 impl From<StorageError> for ReadError {
     fn from(error: StorageError) -> Self {
@@ -337,4 +273,17 @@ impl From<StorageError> for ReadError {
             other => Self::Storage(other),
         }
     }
+}
+
+/// Explains the contents of a format file that this version cannot read.
+fn explain_unknown_format(found: &str) -> String {
+    if found.is_empty() {
+        return "is missing or empty: the directory is a backup (restore it with `corelane backup restore`), \
+                an incomplete restore or copy, or was written by another version of corelane"
+            .to_owned();
+    }
+    format!(
+        "contains {found:?}: the data was written by another version of corelane and cannot be read; run \
+         that version, or restore a backup taken before it ran"
+    )
 }

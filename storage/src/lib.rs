@@ -51,8 +51,6 @@ pub mod types;
 mod verify;
 mod writeback;
 
-#[cfg(test)]
-mod seeded;
 
 pub use append::{Append, AppendSource, DurabilityTicket, StagedAppend};
 pub use commit_log::CommitStats;
@@ -85,3 +83,7 @@ pub use skip_corrupt::first_readable;
 pub use store::Store;
 pub use types::Weight;
 pub use verify::VerifyOutcome;
+
+/// The seeds that property tests iterate over. Their assertions include the seed, to reproduce a failure.
+#[cfg(test)]
+const SEEDS: std::ops::Range<u64> = 0..200;

@@ -601,7 +601,8 @@ impl LogCore {
             assert!(segment.id == at.segment);
             let removed_bytes = segment.bytes - at.position;
             segment.truncate(to, at.position, || {
-                OpenIndexes::from_files(loaded_indexes.unwrap_or_default(), memory)
+                let (offsets, times) = loaded_indexes.unwrap_or_default();
+OpenIndexes::from_files(offsets, times, memory)
             });
             self.bytes.remove(removed_bytes);
         }

@@ -72,7 +72,7 @@ async fn run(inner: Rc<StoreInner>) {
             inner.preallocate_checkpoint_files().await;
         }
         let before = (inner.commit.with_ring(ring::Ring::free), inner.commit.dirty());
-        // Unlinking can go on for minutes, so alternate it with writeback.
+        // Unlinking can take minutes, so alternate it with writeback.
         let prefer_writeback =
             std::mem::take(&mut has_unlinked) && !inner.no_space() && needs_writeback(&inner);
         let result = if inner.disk_is_full() {

@@ -86,16 +86,9 @@ pub struct ProducerBatch {
 /// (`INVALID_RECORD`).
 ///
 /// Kafka accepts a negative epoch and then skips all checks, but no client sends one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the batch has a producer id but no valid epoch and sequence")]
 pub struct InvalidProducerBatch;
-
-impl fmt::Display for InvalidProducerBatch {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("the batch has a producer id but no valid epoch and sequence")
-    }
-}
-
-impl std::error::Error for InvalidProducerBatch {}
 
 impl ProducerBatch {
     /// Extracts the producer fields from `header`, leaving the content unknown. Returns `None` if the batch

@@ -262,7 +262,7 @@ impl Store {
     /// # Errors
     /// As for [`Log::try_append`], except for [`StageError::Full`].
     pub async fn admit(&self, bytes: usize, weight: Weight) -> Result<(), StageError> {
-        self.inner().commit.admit(bytes, Purpose::Data, (ClientKey::UNKNOWN, weight), None).await
+        self.inner().commit.admit(bytes, Purpose::Data, ClientKey::UNKNOWN, weight, None).await
     }
 
     /// Like [`Self::admit`], for an append to `log` from a known client, which is queued fairly with other
@@ -276,7 +276,7 @@ impl Store {
         bytes: usize,
         sender: (ClientKey, Weight),
     ) -> Result<(), StageError> {
-        self.inner().commit.admit(bytes, Purpose::Data, sender, Some(&log.cell)).await
+        self.inner().commit.admit(bytes, Purpose::Data, sender.0, sender.1, Some(&log.cell)).await
     }
 
     /// Returns the weight for a client's next appends, given the `weight` implied by its send rate. A light

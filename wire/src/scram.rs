@@ -78,7 +78,7 @@ impl Hash {
     }
 
     /// Computes `SaltedPassword`. This takes milliseconds.
-    pub fn salt_password(self, password: &str, (salt, iterations): (&[u8], NonZeroU32)) -> Vec<u8> {
+    pub fn salt_password(self, password: &str, salt: &[u8], iterations: NonZeroU32) -> Vec<u8> {
         let mut salted = vec![0; self.output_len()];
         pbkdf2::derive(self.algorithms().1, iterations, salt, password.as_bytes(), &mut salted);
         salted
@@ -106,7 +106,7 @@ impl Hash {
 
 impl Credential {
     /// Derives a credential from a [salted password](Hash::salt_password).
-    pub fn new(hash: Hash, (salt, iterations): (&[u8], NonZeroU32), salted: &[u8]) -> Self {
+    pub fn new(hash: Hash, salt: &[u8], iterations: NonZeroU32, salted: &[u8]) -> Self {
         let (stored_key, server_key) =
             (hash.digest(&hash.client_key(salted)), hash.sign(salted, "Server Key"));
         Self { hash, salt: salt.to_vec(), iterations, stored_key, server_key }
@@ -116,7 +116,7 @@ impl Credential {
     ///
     /// It is deterministic for a given secret and user, and its salt and iteration count resemble those of
     /// `template`.
-    pub fn decoy(hash: Hash, (secret, user): (&[u8], &str), template: Option<&Self>) -> Self {
+    pub fn decoy(hash: Hash, secret: &[u8], user: &str, template: Option<&Self>) -> Self {
         let mut salt =
             [0, 1].map(|half| Hash::Sha512.sign(secret, &format!("{half}{}{user}", hash.name()))).concat();
         salt.truncate(template.map_or(SALT_BYTES, |template| template.salt.len()));
@@ -131,7 +131,7 @@ impl Credential {
     /// Returns `true` if the credential was derived from `password`. This takes milliseconds.
     pub fn verify_password(&self, password: &str) -> bool {
         self.matches_client_key(
-            &self.hash.client_key(&self.hash.salt_password(password, (&self.salt, self.iterations))),
+            &self.hash.client_key(&self.hash.salt_password(password, &self.salt, self.iterations)),
         )
     }
 

@@ -2,60 +2,41 @@
 //! and implements the range assignor for one topic.
 
 use bytes::Bytes;
-use wire::kafka::{DecodeError, Reader, Writer};
+use wire::kafka::consumer_protocol::{self, Assignment, NamedPartitions, Subscription};
+use wire::kafka::{DecodeError, Str};
+
+/// The most memory that a decoded subscription or assignment may use.
+const DECODED_BYTES_MAX: usize = 16 << 20;
 
 /// Encodes a subscription to one topic.
 pub(super) fn encode_subscription(topic: &str) -> Bytes {
-    let mut writer = Writer::new();
-    writer.put_i16(0);
-    writer.put_i32(1);
-    put_string(&mut writer, topic);
-    writer.put_i32(-1);
-    writer.finish().into_contiguous()
+    consumer_protocol::encode(&Subscription { topics: vec![topic.into()], user_data: None, ..Default::default() }, 0)
 }
 
-/// Decodes the topics of a subscription. Works for any version, because later versions only append fields.
-pub(super) fn decode_topics(bytes: Bytes) -> Result<Vec<String>, DecodeError> {
-    let mut reader = Reader::new(bytes);
-    reader.i16()?;
-    let count = reader.i32()?;
-    (0..count).map(|_| read_string(&mut reader)).collect()
+/// Decodes the topics of a subscription.
+pub(super) fn decode_topics(bytes: Bytes) -> Result<Vec<Str>, DecodeError> {
+    Ok(consumer_protocol::decode::<Subscription>(bytes, DECODED_BYTES_MAX)?.topics)
 }
 
 /// Encodes an assignment of partitions of one topic.
 pub(super) fn encode_assignment(topic: &str, partitions: &[i32]) -> Bytes {
-    let mut writer = Writer::new();
-    writer.put_i16(0);
-    writer.put_i32(i32::from(!partitions.is_empty()));
-    if !partitions.is_empty() {
-        put_string(&mut writer, topic);
-        writer.put_i32(partitions.len() as i32);
-        for partition in partitions {
-            writer.put_i32(*partition);
-        }
+    let assigned = NamedPartitions { topic: topic.into(), partitions: partitions.to_vec() };
+    let topics = if partitions.is_empty() { Vec::new() } else { vec![assigned] };
+    consumer_protocol::encode(&Assignment { topics, user_data: None }, 0)
+}
+
+/// Decodes an assignment. A member that the leader left out gets no bytes, which is an empty assignment.
+pub(super) fn decode_assignment(bytes: Bytes) -> Result<Assignment, DecodeError> {
+    if bytes.is_empty() {
+        return Ok(Assignment::default());
     }
-    writer.put_i32(-1);
-    writer.finish().into_contiguous()
+    consumer_protocol::decode(bytes, DECODED_BYTES_MAX)
 }
 
 /// Decodes the partitions of `topic` from an assignment.
 pub(super) fn decode_partitions(bytes: Bytes, topic: &str) -> Result<Vec<i32>, DecodeError> {
-    let mut assigned = Vec::new();
-    if bytes.is_empty() {
-        return Ok(assigned);
-    }
-    let mut reader = Reader::new(bytes);
-    reader.i16()?;
-    for _ in 0..reader.i32()? {
-        let name = read_string(&mut reader)?;
-        for _ in 0..reader.i32()? {
-            let partition = reader.i32()?;
-            if name == topic {
-                assigned.push(partition);
-            }
-        }
-    }
-    Ok(assigned)
+    let topics = decode_assignment(bytes)?.topics.into_iter();
+    Ok(topics.filter(|assigned| assigned.topic == topic).flat_map(|assigned| assigned.partitions).collect())
 }
 
 /// Assigns partitions `0..count` to the members in contiguous ranges, as evenly as possible, in member ID
@@ -74,23 +55,13 @@ pub(super) fn assign_ranges(count: i32, mut members: Vec<String>) -> Vec<(String
     members.into_iter().enumerate().map(assign).collect()
 }
 
-fn put_string(writer: &mut Writer, text: &str) {
-    writer.put_i16(text.len() as i16);
-    writer.put_slice(text.as_bytes());
-}
-
-fn read_string(reader: &mut Reader) -> Result<String, DecodeError> {
-    let length = usize::try_from(reader.i16()?).map_err(|_| DecodeError::Length)?;
-    Ok(String::from_utf8_lossy(&reader.slice(length)?).into_owned())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn subscriptions_and_assignments_round_trip() {
-        assert_eq!(decode_topics(encode_subscription("orders")).unwrap(), ["orders"]);
+        assert_eq!(decode_topics(encode_subscription("orders")).unwrap(), [Str::from("orders")]);
         assert_eq!(decode_partitions(encode_assignment("orders", &[1, 4]), "orders").unwrap(), [1, 4]);
         assert_eq!(
             decode_partitions(encode_assignment("orders", &[1, 4]), "other").unwrap(),

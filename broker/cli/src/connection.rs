@@ -2,20 +2,18 @@
 //! both sides support.
 
 use std::collections::BTreeMap;
-use std::io::{self, Read as _};
+use std::io;
 use std::net::{TcpStream, ToSocketAddrs as _};
 use std::time::{Duration, Instant};
 
 use broker_security::auth::pem;
-use bytes::Bytes;
 use wire::kafka::api_versions::ApiVersionsRequest;
-use wire::kafka::frame;
-use wire::kafka::header::ResponseHeader;
 use wire::kafka::sasl_authenticate::SaslAuthenticateRequest;
 use wire::kafka::sasl_handshake::SaslHandshakeRequest;
-use wire::kafka::{ErrorCode, Message as _, Reader, Request, Str};
+use wire::kafka::{ErrorCode, Request, Str};
 use wire::scram::client::ScramClient;
 use wire::scram::{Hash, to_alphanumeric};
+use wire_client::Client;
 
 use super::client_settings::{self, Credentials, Stream};
 use super::error::CliError;
@@ -28,20 +26,14 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 const INTERRUPT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long to wait for a response before printing the reason for the delay, if one was given.
 const SLOW_NOTICE_DELAY: Duration = Duration::from_millis(500);
-/// Maximum response size. It covers the largest fetch that the commands request plus one more batch.
-const RESPONSE_BYTES_MAX: usize = 256 << 20;
-/// Responses are read in steps of this size, so that memory grows with the bytes received rather than with
-/// the declared length.
-const READ_STEP: u64 = 1 << 20;
 
 /// An open connection to a broker.
 #[derive(Debug)]
 pub(super) struct Connection {
     address: String,
-    stream: Stream,
+    client: Client<Stream>,
     /// When to re-authenticate, if the SASL session has a limited lifetime.
     reauthenticate_at: Option<Instant>,
-    correlation_id: i32,
     /// Whether a request other than `ApiVersions` has succeeded, which shows that the broker does not require
     /// further authentication.
     is_admitted: bool,
@@ -93,9 +85,8 @@ impl Connection {
         let (stream, address) = (Stream::new(stream, address).map_err(unreachable)?, address.to_owned());
         let mut connection = Self {
             address,
-            stream,
+            client: Client::new(stream, "corelane-cli"),
             reauthenticate_at: None,
-            correlation_id: 0,
             is_admitted: false,
             versions: BTreeMap::new(),
             slow_notice: None,
@@ -218,54 +209,37 @@ impl Connection {
     }
 
     fn exchange<R: Request>(&mut self, request: &R, version: i16) -> Result<R::Response, CliError> {
-        self.send(request, version)?;
-        let mut reader = Reader::new(self.receive()?);
-        let header = ResponseHeader::decode(&mut reader, R::API_KEY, version)?;
-        if header.correlation_id != self.correlation_id {
-            return Err(CliError::Protocol("correlation ID mismatch".to_owned()));
-        }
+        let correlation_id = self.send(request, version)?;
+        self.wait_for_response()?;
+        let response = self.client.receive::<R>(version, correlation_id).map_err(|error| match error {
+            wire_client::Error::Io(error) => self.connection_error(error),
+            wire_client::Error::NotKafka(prefix) => {
+                CliError::NotKafka { address: self.address.clone(), http: &prefix == b"HTTP" }
+            }
+            malformed => CliError::Protocol(malformed.to_string()),
+        })?;
         self.is_admitted |= R::API_KEY != ApiVersionsRequest::API_KEY;
-        Ok(R::Response::decode(&mut reader, version)?)
+        Ok(response)
     }
 
-    /// Sends a request without waiting for a response. Re-authenticates first if the session is due for
-    /// renewal.
-    pub(super) fn send<R: Request>(&mut self, request: &R, version: i16) -> Result<(), CliError> {
+    /// Sends a request without waiting for a response, and returns its correlation ID. Re-authenticates first
+    /// if the session is due for renewal.
+    pub(super) fn send<R: Request>(&mut self, request: &R, version: i16) -> Result<i32, CliError> {
         if self.reauthenticate_at.take_if(|deadline| *deadline <= Instant::now()).is_some() {
             self.authenticate()?;
         }
-        self.correlation_id = self.correlation_id.wrapping_add(1);
-        let client_id = Str::from_static("corelane-cli");
-        let frame = frame::request(version, self.correlation_id, Some(&client_id), request).into_contiguous();
-        self.stream.write_all(&frame).map_err(|error| self.connection_error(error))
-    }
-
-    fn receive(&mut self) -> Result<Bytes, CliError> {
-        self.wait_for_response()?;
-        let mut prefix = [0; frame::LENGTH_BYTES];
-        self.stream.read_exact(&mut prefix).map_err(|error| self.connection_error(error))?;
-        let length = frame::body_len(prefix, RESPONSE_BYTES_MAX)
-            .map_err(|_| CliError::NotKafka { address: self.address.clone(), http: &prefix == b"HTTP" })?;
-        let mut body = Vec::new();
-        while body.len() < length {
-            let step = READ_STEP.min((length - body.len()) as u64);
-            let read = (&mut self.stream).take(step).read_to_end(&mut body);
-            if read.map_err(|error| self.connection_error(error))? == 0 {
-                return Err(self.connection_error(io::ErrorKind::UnexpectedEof.into()));
-            }
-        }
-        Ok(Bytes::from(body))
+        self.client.send(version, request).map_err(|error| self.connection_error(error))
     }
 
     /// Blocks until response data or end of stream is available, checking for interrupts meanwhile.
     fn wait_for_response(&mut self) -> Result<(), CliError> {
         let start = Instant::now();
         let mut notice = self.slow_notice.as_deref();
-        self.stream
+        self.client.stream()
             .socket()
             .set_read_timeout(Some(INTERRUPT_POLL_INTERVAL))
             .map_err(|error| self.connection_error(error))?;
-        while let Err(error) = self.stream.peek() {
+        while let Err(error) = self.client.stream_mut().peek() {
             let waited = start.elapsed();
             match error.kind() {
                 io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut if waited < self.timeout => {}
@@ -281,7 +255,7 @@ impl Connection {
                 note(notice);
             }
         }
-        self.stream
+        self.client.stream()
             .socket()
             .set_read_timeout(Some(RESPONSE_TIMEOUT))
             .map_err(|error| self.connection_error(error))
@@ -296,7 +270,7 @@ impl Connection {
                     pem::explain_io_error(error)
                 ));
             }
-            io::ErrorKind::UnexpectedEof if self.stream.is_handshaking() => io::Error::new(
+            io::ErrorKind::UnexpectedEof if self.client.stream().is_handshaking() => io::Error::new(
                 error.kind(),
                 "connection closed during the TLS handshake; does this listener use TLS?",
             ),

@@ -72,8 +72,7 @@ pub(super) fn run(args: &DebugArgs) -> Result<(), CliError> {
     });
     for (name, page) in [("metrics.txt", "/metrics"), ("health.txt", "/health/ready")] {
         bundle.add(name, || {
-            health::http_get(&args.admin, page)
-                .map(|response| response.split_once("\r\n\r\n").map_or("", |parts| parts.1).into())
+            health::http_get(&args.admin, page).map(|(_, body)| body.into()).map_err(ureq::Error::into_io)
         });
     }
     for name in PROC_FILES {

@@ -1,6 +1,5 @@
 //! The error type of the client commands, with its messages and exit codes.
 
-use std::fmt;
 use std::io;
 
 use wire::kafka::{DecodeError, ErrorCode};
@@ -8,9 +7,10 @@ use wire::kafka::{DecodeError, ErrorCode};
 use super::interrupt;
 
 /// The reason why a command failed.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum CliError {
     /// The connection could not be established, or it broke.
+    #[error("{}; check that the broker is running and that --server is correct", self.cause())]
     Unreachable {
         /// The broker's address.
         address: String,
@@ -18,6 +18,10 @@ pub enum CliError {
         error: io::Error,
     },
     /// A broker cannot be reached at its advertised address.
+    #[error(
+        "the broker at {server} advertises {address}, which is not reachable from this host ({error}); \
+         check its advertised.listeners setting"
+    )]
     Advertised {
         /// The bootstrap server that advertised the address.
         server: String,
@@ -27,6 +31,7 @@ pub enum CliError {
         error: io::Error,
     },
     /// The server does not speak the Kafka protocol.
+    #[error("{address} {}", explain_not_kafka(*.http))]
     NotKafka {
         /// The server's address.
         address: String,
@@ -34,8 +39,10 @@ pub enum CliError {
         http: bool,
     },
     /// TLS, authentication or authorization failed.
+    #[error("{0}")]
     AccessDenied(String),
     /// The broker returned an error code.
+    #[error("{context}: {}", explain_rejection(*.code, .message.as_deref()))]
     Rejected {
         /// The failed operation or its subject, used as the prefix of the message.
         context: String,
@@ -45,16 +52,22 @@ pub enum CliError {
         message: Option<String>,
     },
     /// The broker's response violates the protocol.
+    #[error("unexpected response from the broker: {0}")]
     Protocol(String),
     /// The operation failed, or a check found a problem.
+    #[error("{0}")]
     Failed(String),
     /// The command was interrupted by Ctrl-C or SIGTERM.
+    #[error("interrupted")]
     Interrupted,
     /// A command-line argument is invalid.
+    #[error("{0}")]
     Usage(String),
     /// Local I/O failed.
+    #[error("{0}")]
     Io(io::Error),
     /// The reader of standard output closed the pipe.
+    #[error("standard output is closed")]
     OutputClosed,
 }
 
@@ -118,50 +131,6 @@ pub(super) fn is_retriable(code: i16) -> bool {
     ErrorCode::from_code(code).is_some_and(ErrorCode::is_retriable)
 }
 
-impl fmt::Display for CliError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Unreachable { .. } => {
-                write!(f, "{}; check that the broker is running and that --server is correct", self.cause())
-            }
-            Self::Advertised { server, address, error } => write!(
-                f,
-                "the broker at {server} advertises {address}, which is not reachable from this host \
-                 ({error}); check its advertised.listeners setting"
-            ),
-            Self::NotKafka { address, http: true } => write!(
-                f,
-                "{address} responded with HTTP instead of the Kafka protocol and may be the admin \
-                 port; set --server to an address from listeners (default: 127.0.0.1:9092)"
-            ),
-            Self::NotKafka { address, http: false } => {
-                write!(
-                    f,
-                    "{address} did not respond with the plaintext Kafka protocol; if it uses TLS, \
-                     pass --tls-ca"
-                )
-            }
-            Self::Rejected { context, code, message } => {
-                let known = ErrorCode::from_code(*code);
-                let text = known.map_or_else(|| format!("error {code}"), |known| known.text().to_owned());
-                match message.as_deref().filter(|message| !message.is_empty()) {
-                    Some(message) => write!(f, "{context}: {message}"),
-                    None => write!(f, "{context}: {text}"),
-                }
-            }
-            Self::Protocol(detail) => write!(f, "unexpected response from the broker: {detail}"),
-            Self::Failed(message) | Self::AccessDenied(message) | Self::Usage(message) => {
-                f.write_str(message)
-            }
-            Self::Interrupted => f.write_str("interrupted"),
-            Self::Io(error) => error.fmt(f),
-            Self::OutputClosed => f.write_str("standard output is closed"),
-        }
-    }
-}
-
-impl std::error::Error for CliError {}
-
 /// Converts local I/O errors. Connection errors are converted separately, so that they include the address.
 impl From<io::Error> for CliError {
     fn from(error: io::Error) -> Self {
@@ -173,4 +142,20 @@ impl From<DecodeError> for CliError {
     fn from(error: DecodeError) -> Self {
         Self::Protocol(error.to_string())
     }
+}
+
+fn explain_not_kafka(is_http: bool) -> &'static str {
+    if is_http {
+        "responded with HTTP instead of the Kafka protocol and may be the admin port; set --server to an \
+         address from listeners (default: 127.0.0.1:9092)"
+    } else {
+        "did not respond with the plaintext Kafka protocol; if it uses TLS, pass --tls-ca"
+    }
+}
+
+/// Returns the broker's error message, or else the standard text of the error code.
+fn explain_rejection(code: i16, message: Option<&str>) -> String {
+    let message = message.filter(|message| !message.is_empty());
+    let text = message.or_else(|| ErrorCode::from_code(code).map(ErrorCode::text));
+    text.map_or_else(|| format!("error {code}"), str::to_owned)
 }

@@ -9,7 +9,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use broker_model::metadata::topic_name;
 use serde_json::{Value, json};
 use wire::kafka::consumer_group_describe::{ConsumerGroupDescribeRequest, DescribedConsumerGroup};
-use wire::kafka::consumer_protocol::{self, Assignment};
 use wire::kafka::delete_groups::DeleteGroupsRequest;
 use wire::kafka::describe_groups::{DescribeGroupsRequest, DescribedGroup};
 use wire::kafka::list_groups::ListGroupsRequest;
@@ -31,7 +30,6 @@ use crate::args::groups::{GroupCommand, ResetArgs};
 
 const GROUPS_PER_REQUEST: usize = 50;
 const OFFSETS_PER_REQUEST: usize = 1_000;
-const ASSIGNMENT_BYTES_MAX: usize = 16 << 20;
 /// The last `OffsetCommit` and `OffsetFetch` version that identifies topics by name.
 const VERSION_WITH_NAMES: i16 = 9;
 /// The first `OffsetFetch` version that accepts multiple groups (KIP-709).
@@ -324,7 +322,7 @@ impl Group {
         let members = described.members.into_iter().map(|member| {
             // The group leader writes these bytes, so they cannot be trusted.
             let assignment =
-                consumer_protocol::decode::<Assignment>(member.member_assignment, ASSIGNMENT_BYTES_MAX).ok();
+                super::assignment::decode_assignment(member.member_assignment).ok();
             let mut topics =
                 assignment.filter(|_| *described.protocol_type == *"consumer").unwrap_or_default().topics;
             topics.retain(|entry| topic_name::check(&entry.topic).is_ok());

@@ -203,7 +203,7 @@ impl Member {
         if joined.leader == joined.member_id {
             let mut members = Vec::new();
             for member in &joined.members {
-                if assignment::decode_topics(member.metadata.clone())?.contains(&self.topic) {
+                if assignment::decode_topics(member.metadata.clone())?.iter().any(|topic| **topic == *self.topic) {
                     members.push(member.member_id.to_string());
                 }
             }

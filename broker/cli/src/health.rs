@@ -1,14 +1,13 @@
 //! `corelane health`: queries the admin port over HTTP, for containers and supervisors that only check an
 //! exit code.
 
-use std::io::{self, IsTerminal as _, Read as _, Write as _};
-use std::net::{TcpStream, ToSocketAddrs as _};
+use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
 use super::error::CliError;
 use crate::args::HealthArgs;
 
-/// Timeout for connecting, for sending, and for each read.
+/// Timeout for connecting, and for receiving each of the response headers and the body.
 const IO_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of response bytes that are read.
 const RESPONSE_BYTES_MAX: u64 = 16 << 20;
@@ -28,68 +27,85 @@ pub(super) fn run(args: &HealthArgs) -> Result<(), CliError> {
     }
     let (path, success_message) =
         if args.ready { ("/health/ready", "ready: serving clients") } else { ("/health/live", "alive") };
-    let response = http_get(address, path).map_err(|error| {
-        CliError::Failed(format!(
-            "cannot reach the admin port at {address} ({error}); check that the broker is running and \
-             that --admin is correct"
-        ))
-    });
-    match response.map(|response| parse_response(&response))? {
-        Some((200, body)) => {
+    match http_get(address, path) {
+        Ok((200, body)) => {
+            let body = join_lines(&body);
             let detail = body.strip_prefix("ok; ").map_or_else(String::new, |detail| format!("; {detail}"));
             super::output::print_message(&format!("{success_message}{detail}"))
         }
-        Some((503, problems)) => Err(CliError::Failed(problems)),
+        Ok((503, problems)) => Err(CliError::Failed(join_lines(&problems))),
+        Err(error) if !is_other_protocol(&error) => Err(CliError::Failed(format!(
+            "cannot reach the admin port at {address} ({}); check that the broker is running and that \
+             --admin is correct",
+            error.into_io()
+        ))),
         _ => Err(CliError::Failed(format!(
             "{address} is not a Corelane admin port; set --admin to the address in admin.listener"
         ))),
     }
 }
 
-/// Sends a GET request and returns the raw response, including headers. An empty host (all interfaces) is
-/// reached through `localhost`.
-pub(super) fn http_get(address: &str, path: &str) -> io::Result<String> {
-    let address = if address.starts_with(':') { format!("localhost{address}") } else { address.to_owned() };
-    let mut failure = io::Error::new(io::ErrorKind::NotFound, "the host name did not resolve to any address");
-    for socket_address in address.to_socket_addrs()? {
-        let mut stream = match TcpStream::connect_timeout(&socket_address, IO_TIMEOUT) {
-            Ok(stream) => stream,
-            Err(error) => {
-                failure = error;
-                continue;
-            }
-        };
-        stream.set_read_timeout(Some(IO_TIMEOUT))?;
-        stream.set_write_timeout(Some(IO_TIMEOUT))?;
-        // Send the request in one write: a server that speaks another protocol may respond and close after
-        // the first bytes.
-        let request = format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
-        stream.write_all(request.as_bytes())?;
-        let mut response = Vec::new();
-        stream.take(RESPONSE_BYTES_MAX).read_to_end(&mut response)?;
-        return Ok(String::from_utf8_lossy(&response).into_owned());
-    }
-    Err(failure)
+/// Sends a GET request and returns the status code and body. An empty host (all interfaces) is reached
+/// through `localhost`. Proxy settings in the environment are ignored.
+pub(super) fn http_get(address: &str, path: &str) -> Result<(u16, String), ureq::Error> {
+    let default_host = if address.starts_with(':') { "localhost" } else { "" };
+    let mut response = ureq::get(format!("http://{default_host}{address}{path}"))
+        .config()
+        .proxy(None)
+        .max_redirects(0)
+        .http_status_as_error(false)
+        .timeout_connect(Some(IO_TIMEOUT))
+        .timeout_recv_response(Some(IO_TIMEOUT))
+        .timeout_recv_body(Some(IO_TIMEOUT))
+        .build()
+        .call()?;
+    let body = response.body_mut().with_config().limit(RESPONSE_BYTES_MAX).read_to_vec()?;
+    Ok((response.status().as_u16(), String::from_utf8_lossy(&body).into_owned()))
 }
 
-/// Parses the status and body of an HTTP response, joining the body's lines with semicolons. Returns `None`
-/// if the response is not HTTP.
-fn parse_response(response: &str) -> Option<(u16, String)> {
-    let (head, body) = response.split_once("\r\n\r\n")?;
-    let status = head.strip_prefix("HTTP/1.")?.split(' ').nth(1)?.parse().ok()?;
-    Some((status, body.trim().replace('\n', "; ")))
+/// Returns whether the server accepted the connection, but closed it or responded with something other than
+/// HTTP.
+fn is_other_protocol(error: &ureq::Error) -> bool {
+    match error {
+        ureq::Error::Io(error) => error.kind() == io::ErrorKind::UnexpectedEof,
+        error => matches!(error, ureq::Error::Protocol(_)),
+    }
+}
+
+fn join_lines(body: &str) -> String {
+    body.trim().replace('\n', "; ")
 }
 
 #[cfg(test)]
 mod tests {
+    use std::io::{BufRead as _, BufReader, Write as _};
+    use std::net::TcpListener;
+
     use super::*;
 
+    fn get_from_server_that_sends(response: &'static str) -> Result<(u16, String), ureq::Error> {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = format!(":{}", listener.local_addr().unwrap().port());
+        std::thread::spawn(move || {
+            let (mut stream, _) = listener.accept().unwrap();
+            BufReader::new(&stream).lines().find(|line| line.as_ref().unwrap().is_empty());
+            stream.write_all(response.as_bytes()).unwrap();
+        });
+        http_get(&address, "/health/live")
+    }
+
     #[test]
-    fn parses_status_and_joins_body_lines() {
+    fn error_status_is_returned_with_its_body() {
         let response = "HTTP/1.1 503 Service Unavailable\r\ncontent-length: 8\r\n\r\none\ntwo\n";
-        assert_eq!(parse_response(response), Some((503, "one; two".to_owned())));
-        assert_eq!(parse_response("HTTP/1.1 200 OK\r\n\r\nok\n"), Some((200, "ok".to_owned())));
-        assert_eq!(parse_response(""), None);
-        assert_eq!(parse_response("SSH-2.0-x\r\n\r\n"), None);
+        let (status, body) = get_from_server_that_sends(response).unwrap();
+        assert_eq!((status, join_lines(&body).as_str()), (503, "one; two"));
+    }
+
+    #[test]
+    fn other_protocols_are_recognized() {
+        for response in ["", "SSH-2.0-x\r\n\r\n"] {
+            let error = get_from_server_that_sends(response).unwrap_err();
+            assert!(is_other_protocol(&error), "{response:?}: {error}");
+        }
     }
 }

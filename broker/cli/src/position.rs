@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use jiff::civil::DateTime;
 use wire::kafka::metadata::MetadataResponseTopic;
 
 use super::cluster::Cluster;
@@ -212,28 +213,11 @@ fn parse_relative_time(text: &str, now: Duration) -> Option<i64> {
 fn parse_datetime(text: &str) -> Option<i64> {
     let text = text.strip_suffix('Z').unwrap_or(text);
     let (date, time) = text.split_once('T').unwrap_or((text, "00:00"));
-    let numbers = |text: &str, separator: char| {
-        text.split(separator).map(|part| part.parse::<u32>().ok().map(i64::from)).collect::<Option<Vec<_>>>()
-    };
-    let [year, month @ 1..=12, day @ 1..=31] = numbers(date, '-')?[..] else { return None };
-    let (hours, minutes, seconds) = match numbers(time, ':')?[..] {
-        [hours, minutes] => (hours, minutes, 0),
-        [hours, minutes, seconds] => (hours, minutes, seconds),
-        _ => return None,
-    };
-    let is_valid_date = days_since_1970(year, month, day) < days_since_1970(year, month + 1, 1);
-    if !(1970..=9999).contains(&year) || !is_valid_date || hours > 23 || minutes > 59 || seconds > 59 {
-        return None;
-    }
-    Some((days_since_1970(year, month, day) * DAY_SECONDS + hours * 3600 + minutes * 60 + seconds) * 1000)
-}
-
-/// Returns the number of days from the Unix epoch to a Gregorian date. The calculation starts years in March,
-/// so that the leap day comes last.
-fn days_since_1970(year: i64, month: i64, day: i64) -> i64 {
-    let (year, month) = if month > 2 { (year, month - 3) } else { (year - 1, month + 9) };
-    let days_before_month = (153 * month + 2) / 5;
-    year * 365 + year / 4 - year / 100 + year / 400 + days_before_month + day - 1 - 719_468
+    let time = if time.matches(':').count() == 1 { format!("{time}:00") } else { time.to_owned() };
+    // Unlike `DateTime::from_str`, `strptime` accepts fields without a leading zero, as in `2026-1-5T8:30`.
+    let datetime = DateTime::strptime("%Y-%m-%dT%H:%M:%S", format!("{date}T{time}")).ok()?;
+    let since_epoch = datetime.duration_since(jiff::civil::datetime(1970, 1, 1, 0, 0, 0, 0));
+    i64::try_from(since_epoch.as_millis()).ok().filter(|ms| *ms >= 0)
 }
 
 #[cfg(test)]
@@ -261,6 +245,9 @@ mod tests {
         assert_eq!(parse_datetime("2024-02-29T23:59:59Z"), Some(1_709_251_199_000));
         assert_eq!(parse_datetime("2024-03-01"), Some(1_709_251_200_000));
         assert_eq!(parse_datetime("2026-01-31T08:30"), Some(1_769_848_200_000));
+        assert_eq!(parse_datetime("2026-1-31T8:30"), Some(1_769_848_200_000));
+        assert_eq!(parse_datetime("9999-12-31T23:59:59"), Some(253_402_300_799_000));
+        assert_eq!(parse_datetime("1969-12-31"), None);
     }
 
     #[test]

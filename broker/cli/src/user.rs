@@ -109,7 +109,7 @@ fn set_password(connection: &mut Connection, args: &PasswordArgs) -> Result<(), 
             name: args.name.as_str().into(),
             mechanism: hash.code(),
             iterations: ITERATIONS_MIN.get() as i32,
-            salted_password: hash.salt_password(&password, (salt.as_bytes(), ITERATIONS_MIN)).into(),
+            salted_password: hash.salt_password(&password, salt.as_bytes(), ITERATIONS_MIN).into(),
             salt: salt.into(),
         };
         alter(

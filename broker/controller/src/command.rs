@@ -8,7 +8,6 @@
 //! How a record changes the image is defined in `metadata/apply.rs`, because every reader of the log applies
 //! records, with or without a controller.
 
-use std::fmt;
 use std::hash::Hash;
 
 use broker_model::config::BrokerConfig;
@@ -108,7 +107,8 @@ pub enum Mode {
 }
 
 /// The error that a client receives for a rejected command.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
 pub struct CommandError {
     /// The protocol error code.
     pub code: ErrorCode,
@@ -122,14 +122,6 @@ impl CommandError {
         Self { code, message: message.into() }
     }
 }
-
-impl fmt::Display for CommandError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.message)
-    }
-}
-
-impl std::error::Error for CommandError {}
 
 impl From<AccessError> for CommandError {
     fn from(denied: AccessError) -> Self {

@@ -30,7 +30,6 @@ mod registrar;
 mod tests;
 
 use std::collections::BTreeSet;
-use std::fmt;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -94,13 +93,16 @@ impl ImageUpdate {
 }
 
 /// The reason why the control plane failed to start.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum ControlError {
     /// The metadata log cannot be read or written.
-    Log(MetadataLogError),
+    #[error("{0}")]
+    Log(#[source] MetadataLogError),
     /// The records in the metadata log are inconsistent.
-    Inconsistent(InconsistentMetadata),
+    #[error("{0}")]
+    Inconsistent(#[source] InconsistentMetadata),
     /// The data directory belongs to a different node.
+    #[error("the data directory belongs to node {found}, not to node.id={started}")]
     OtherNode {
         /// The node that owns the directory.
         found: NodeId,
@@ -108,34 +110,11 @@ pub enum ControlError {
         started: NodeId,
     },
     /// The node's cluster or standalone configuration does not match its data.
+    #[error("{0}")]
     Cluster(String),
     /// Spawning a thread or reading random bytes failed.
-    Io(io::Error),
-}
-
-impl fmt::Display for ControlError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Log(error) => error.fmt(f),
-            Self::Inconsistent(error) => error.fmt(f),
-            Self::OtherNode { found, started } => {
-                write!(f, "the data directory belongs to node {found}, not to node.id={started}")
-            }
-            Self::Cluster(reason) => f.write_str(reason),
-            Self::Io(error) => write!(f, "failed to start the control thread: {error}"),
-        }
-    }
-}
-
-impl std::error::Error for ControlError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            Self::Log(error) => Some(error),
-            Self::Inconsistent(error) => Some(error),
-            Self::Io(error) => Some(error),
-            Self::OtherNode { .. } | Self::Cluster(_) => None,
-        }
-    }
+    #[error("failed to start the control thread: {0}")]
+    Io(#[source] io::Error),
 }
 
 /// The metadata from the previous run, plus the records that this startup adds. Nothing has been written yet.

@@ -34,7 +34,6 @@ pub mod frame;
 mod read_only;
 mod rewrite;
 
-use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -88,45 +87,24 @@ pub struct LogContents {
 }
 
 /// An error from opening or writing the metadata log.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum MetadataLogError {
     /// An I/O error occurred, and nothing was changed.
-    Io(PathBuf, io::Error),
+    #[error("{0}: {1}")]
+    Io(PathBuf, #[source] io::Error),
     /// An I/O error occurred, and it is unknown what the next startup will find. The log must not be used
     /// further, and the write must be reported as neither successful nor failed.
-    Indeterminate(PathBuf, io::Error),
+    #[error("{0}: {1}")]
+    Indeterminate(PathBuf, #[source] io::Error),
     /// A file is corrupt in a way that a crash cannot explain.
+    #[error(
+        "{0} is corrupt: {1}. Nothing was changed. On a standalone node, restore it from a backup; in a \
+         cluster, never restore it, but replace this node's disk"
+    )]
     Corrupt(PathBuf, String),
     /// The records, of this size in bytes, do not fit in one frame.
+    #[error("{0} bytes of records do not fit in one frame")]
     TooLarge(usize),
-}
-
-impl fmt::Display for MetadataLogError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Io(path, error) | Self::Indeterminate(path, error) => {
-                write!(f, "{}: {error}", path.display())
-            }
-            Self::Corrupt(path, reason) => {
-                write!(
-                    f,
-                    "{} is corrupt: {reason}. Nothing was changed. On a standalone node, restore it \
-                     from a backup; in a cluster, never restore it, but replace this node's disk",
-                    path.display()
-                )
-            }
-            Self::TooLarge(bytes) => write!(f, "{bytes} bytes of records do not fit in one frame"),
-        }
-    }
-}
-
-impl std::error::Error for MetadataLogError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            Self::Io(_, error) | Self::Indeterminate(_, error) => Some(error),
-            Self::Corrupt(..) | Self::TooLarge(_) => None,
-        }
-    }
 }
 
 impl MetadataLog {

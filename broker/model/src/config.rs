@@ -152,16 +152,9 @@ impl Settings {
 
 /// A configuration error that prevents startup. The message names the key, the value, its source and the
 /// allowed values.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
 pub struct ConfigError(pub String);
-
-impl fmt::Display for ConfigError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for ConfigError {}
 
 /// The validated, typed broker configuration.
 #[derive(Debug, Clone, PartialEq)]

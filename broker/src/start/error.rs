@@ -1,6 +1,5 @@
 //! Errors that prevent the broker from starting.
 
-use std::fmt;
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -10,16 +9,23 @@ use broker_controller::metadata_log::MetadataLogError;
 use storage::StorageError;
 
 /// A startup error. Its message is written for the operator.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// A listener address is in use or is not an address of this machine.
+    #[error("cannot listen on {address}: {}", explain_listen_error(*.address, .error))]
     Listen {
         /// The configured address.
         address: SocketAddr,
         /// The error from the operating system.
+        #[source]
         error: io::Error,
     },
     /// With `listen=direct`, there are not enough ports or broker IDs for all shards.
+    #[error(
+        "listen=direct needs {shards} consecutive ports after port {} and after the advertised port, none \
+         above 65535, and supports at most 1000 shards; use a lower port, fewer cores, or listen=shared",
+        .shared.port()
+    )]
     NoPorts {
         /// The listener's shared address.
         shared: SocketAddr,
@@ -27,6 +33,7 @@ pub enum StartError {
         shards: u32,
     },
     /// Files cannot be created in a configured directory.
+    #[error("{setting}={path}: {reason}")]
     Directory {
         /// The setting that names the directory.
         setting: &'static str,
@@ -36,6 +43,12 @@ pub enum StartError {
         reason: String,
     },
     /// Two listeners, or a listener and the admin port, need the same address.
+    #[error(
+        "listeners {} and {} both need {address}; give them different ports. With listen=direct, each \
+         listener also uses one port per shard after its own",
+        .listeners[0],
+        .listeners[1]
+    )]
     AddressConflict {
         /// The names of the conflicting listeners.
         listeners: [String; 2],
@@ -43,32 +56,55 @@ pub enum StartError {
         address: SocketAddr,
     },
     /// The admin port's address is in use or is not an address of this machine.
+    #[error(
+        "cannot open the admin port on {address}: {error}; choose another address with \
+         admin.listener=host:port, or disable it with admin.listener=none"
+    )]
     Admin {
         /// The configured address.
         address: SocketAddr,
         /// The error from the operating system.
+        #[source]
         error: io::Error,
     },
     /// A certificate, key or SASL setting is unusable.
+    #[error("{0}")]
     Security(broker_model::config::ConfigError),
     /// A thread or its `io_uring` instance could not be created.
-    Reactor(io::Error),
+    #[error("cannot start a shard: {0}")]
+    Reactor(#[source] io::Error),
     /// The data directory, a commit log or a segment could not be opened or recovered.
-    Storage(StorageError),
+    #[error("{0}")]
+    Storage(#[from] StorageError),
     /// The data directory is empty although `storage.new=false`.
+    #[error(
+        "{0} contains no data, but storage.new=false requires existing data; check that the disk is \
+         mounted. For a new broker, start once with storage.new=true"
+    )]
     NoData(PathBuf),
     /// The directory contains Kafka's data.
+    #[error(
+        "{0} is a Kafka data directory, which Corelane cannot use; choose another directory with --data or \
+         log.dirs, and migrate topics with MirrorMaker"
+    )]
     KafkaDataDir(PathBuf),
     /// The partitions could not be redistributed for a different number of shards.
+    #[error(
+        "cannot redistribute partitions for a different number of cores: {error}; start with --cores \
+         {shards} as before"
+    )]
     Resharding {
         /// The underlying storage error.
+        #[source]
         error: StorageError,
         /// The number of shards that the data is currently laid out for.
         shards: u32,
     },
     /// The control plane or its metadata log failed to start.
-    Control(ControlError),
+    #[error("{0}")]
+    Control(#[from] ControlError),
     /// A shard exited during startup.
+    #[error("a shard exited during startup; see the preceding log messages")]
     ShardExited,
 }
 
@@ -119,97 +155,15 @@ pub(crate) fn is_permanent(error: &io::Error) -> bool {
     )
 }
 
-impl fmt::Display for StartError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            StartError::Listen { address, error } if error.kind() == ErrorKind::AddrInUse => write!(
-                f,
-                "cannot listen on {address}: the address is already in use; stop the other process \
-                 (possibly a broker that is still running), or choose another address with --listen \
-                 host:port"
-            ),
-            StartError::Listen { address, error } if error.kind() == ErrorKind::AddrNotAvailable => write!(
-                f,
-                "cannot listen on {address}: this machine does not have that address; use \
-                 PLAINTEXT://:{} to listen on all interfaces",
-                address.port()
-            ),
-            StartError::Listen { address, error } => write!(f, "cannot listen on {address}: {error}"),
-            StartError::Directory { setting, path, reason } => {
-                write!(f, "{setting}={}: {reason}", path.display())
-            }
-            StartError::NoPorts { shared, shards } => write!(
-                f,
-                "listen=direct needs {shards} consecutive ports after port {} and after the \
-                 advertised port, none above 65535, and supports at most 1000 shards; use a lower \
-                 port, fewer cores, or listen=shared",
-                shared.port()
-            ),
-            StartError::AddressConflict { listeners: [one, other], address } => write!(
-                f,
-                "listeners {one} and {other} both need {address}; give them different ports. With \
-                 listen=direct, each listener also uses one port per shard after its own"
-            ),
-            StartError::Admin { address, error } => write!(
-                f,
-                "cannot open the admin port on {address}: {error}; choose another address with \
-                 admin.listener=host:port, or disable it with admin.listener=none"
-            ),
-            StartError::Reactor(error) => write!(f, "cannot start a shard: {error}"),
-            StartError::Security(error) => error.fmt(f),
-            StartError::Storage(error) => write!(f, "{error}"),
-            StartError::NoData(path) => write!(
-                f,
-                "{} contains no data, but storage.new=false requires existing data; check that the \
-                 disk is mounted. For a new broker, start once with storage.new=true",
-                path.display()
-            ),
-            StartError::KafkaDataDir(path) => write!(
-                f,
-                "{} is a Kafka data directory, which Corelane cannot use; choose another directory \
-                 with --data or log.dirs, and migrate topics with MirrorMaker",
-                path.display()
-            ),
-            StartError::Resharding { error, shards } => write!(
-                f,
-                "cannot redistribute partitions for a different number of cores: {error}; start with \
-                 --cores {shards} as before"
-            ),
-            StartError::Control(error) => write!(f, "{error}"),
-            StartError::ShardExited => {
-                write!(f, "a shard exited during startup; see the preceding log messages")
-            }
-        }
-    }
-}
-
-impl std::error::Error for StartError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            StartError::Listen { error, .. }
-            | StartError::Admin { error, .. }
-            | StartError::Reactor(error) => Some(error),
-            StartError::Storage(error) | StartError::Resharding { error, .. } => Some(error),
-            StartError::Control(error) => Some(error),
-            StartError::NoPorts { .. }
-            | StartError::Directory { .. }
-            | StartError::AddressConflict { .. }
-            | StartError::NoData(_)
-            | StartError::KafkaDataDir(_)
-            | StartError::Security(_)
-            | StartError::ShardExited => None,
-        }
-    }
-}
-
-impl From<StorageError> for StartError {
-    fn from(error: StorageError) -> Self {
-        StartError::Storage(error)
-    }
-}
-
-impl From<ControlError> for StartError {
-    fn from(error: ControlError) -> Self {
-        StartError::Control(error)
+fn explain_listen_error(address: SocketAddr, error: &io::Error) -> String {
+    match error.kind() {
+        ErrorKind::AddrInUse => "the address is already in use; stop the other process (possibly a broker \
+                                 that is still running), or choose another address with --listen host:port"
+            .to_owned(),
+        ErrorKind::AddrNotAvailable => format!(
+            "this machine does not have that address; use PLAINTEXT://:{} to listen on all interfaces",
+            address.port()
+        ),
+        _ => error.to_string(),
     }
 }

@@ -14,6 +14,7 @@ use wire::kafka::compression::Codec;
 use wire::kafka::header::ResponseHeader;
 use wire::kafka::produce::{PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData};
 use wire::kafka::{ApiKey, Message as _, Reader, Str, frame};
+use wire_client::Client;
 
 use super::support::Broker;
 use super::support::admin::Admin;
@@ -35,7 +36,7 @@ pub struct LightClient {
 
 /// A connection that produces to one partition, and the records acknowledged on it.
 struct PartitionProducer {
-    stream: TcpStream,
+    client: Client,
     partition: i32,
     acknowledged: Vec<Record>,
 }
@@ -74,10 +75,8 @@ fn p99(times: &mut [Duration]) -> Duration {
 impl LightClient {
     pub fn new(broker: &Broker, admin: &Admin) -> Self {
         let producer = |partition| {
-            let stream = TcpStream::connect(broker.bootstrap()).unwrap();
-            stream.set_nodelay(true).unwrap();
-            stream.set_read_timeout(Some(READ_TIMEOUT)).unwrap();
-            PartitionProducer { stream, partition, acknowledged: Vec::new() }
+            let client = Client::connect(broker.bootstrap(), "light", READ_TIMEOUT).unwrap();
+            PartitionProducer { client, partition, acknowledged: Vec::new() }
         };
         let topic = Str::from(admin.create("light", PARTITIONS));
         Self { topic, producers: (0..PARTITIONS).map(producer).collect() }
@@ -143,22 +142,11 @@ impl PartitionProducer {
             TopicProduceData { name: topic.clone(), partition_data: vec![data], ..Default::default() };
         let body =
             ProduceRequest { acks: -1, timeout_ms: 30_000, topic_data: vec![topic], ..Default::default() };
-        let response = call(&mut self.stream, &body)
+        let response = self.client.call(VERSION, &body)
             .unwrap_or_else(|error| panic!("light client request {number} failed: {error}"));
         let response = &response.responses[0].partition_responses[0];
         assert_eq!(response.error_code, 0, "light client request {number} was rejected");
         record.offset = Some(response.base_offset);
         self.acknowledged.push(record);
     }
-}
-
-fn call(stream: &mut TcpStream, body: &ProduceRequest) -> std::io::Result<ProduceResponse> {
-    stream.write_all(&frame::request(VERSION, 1, Some(&Str::from("light")), body).into_contiguous())?;
-    let mut length = [0; 4];
-    stream.read_exact(&mut length)?;
-    let mut response = vec![0; u32::from_be_bytes(length) as usize];
-    stream.read_exact(&mut response)?;
-    let mut reader = Reader::new(Bytes::from(response));
-    ResponseHeader::decode(&mut reader, ApiKey::Produce, VERSION).unwrap();
-    Ok(ProduceResponse::decode(&mut reader, VERSION).unwrap())
 }

@@ -81,11 +81,7 @@ const RETAINED_KINDS: [&str; 3] = ["\"producers\"", "\"groups\"", "\"indexes\""]
 
 /// Returns the sum of a metric's samples, excluding those in `RETAINED_KINDS`.
 pub fn metric(broker: &Broker, name: &str) -> f64 {
-    let mut stream = TcpStream::connect(broker.admin_address()).unwrap();
-    stream.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
-    write!(stream, "GET /metrics HTTP/1.1\r\nhost: test\r\nconnection: close\r\n\r\n").unwrap();
-    let mut text = String::new();
-    stream.read_to_string(&mut text).unwrap();
+    let (_, text) = crate::support::metrics::get(broker, "/metrics");
     let samples = text.lines().filter_map(|line| line.rsplit_once(' '));
     let found: Vec<f64> = samples
         .filter(|(key, _)| key.split('{').next() == Some(name))

@@ -8,15 +8,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use fastrand::Rng;
 use rdkafka::admin::{NewTopic, TopicReplication};
 
 use crate::proxy::Network;
 use crate::support::admin::{Admin, eventually};
 use crate::support::faults::Faults;
 use crate::support::metrics::sum;
-use crate::support::records::{
-    Random, Record, assert_same, assert_topic_contains, now_ms, poll, producer, reader, send_all, send_with,
-};
+use crate::support::records::{Record, assert_same, assert_topic_contains, now_ms, poll, producer, reader, send_all, send_with, random_bytes};
 use crate::support::{Broker, SetOnDrop};
 use crate::{FAST_RETRY, PARTITIONS, TOPIC, cluster_command, consume_rounds, is_healthy, produce_rounds};
 
@@ -100,7 +99,7 @@ fn clients_progress_without_loss_under_any_single_node_fault() {
     let mut nodes: [Broker; 3] = Broker::launch_cluster_with(setup, &settings);
     network.set_pids(nodes.iter().map(Broker::pid).collect());
     nodes.iter().for_each(Broker::wait_ready);
-    let (bootstrap, mut random) = (nodes.each_ref().map(Broker::bootstrap).join(","), Random::new(seed));
+    let (bootstrap, mut random) = (nodes.each_ref().map(Broker::bootstrap).join(","), Rng::with_seed(seed));
     for (topic, partitions) in [(TOPIC, PARTITIONS), (PLAIN_TOPIC, 1)] {
         Admin::new(&nodes[1])
             .try_create(&NewTopic::new(topic, partitions, TopicReplication::Fixed(-1)))
@@ -132,7 +131,7 @@ fn clients_progress_without_loss_under_any_single_node_fault() {
             eventually("the cluster is healthy", || nodes.iter().all(is_healthy) && all_are_voters());
             await_progress("the cluster is healthy");
             let (index, fault, started) =
-                (random.below(3) as usize, FAULTS[round % FAULTS.len()], Instant::now());
+                (random.usize(..3), FAULTS[round % FAULTS.len()], Instant::now());
             inject_fault(fault, (index, &mut nodes[index]), (&network, &disks[index]));
             await_progress(&format!("seed {seed}, round {round}, node {}: {fault}", index + 1));
             println!("{fault}: all clients made progress after {} ms", started.elapsed().as_millis());
@@ -170,8 +169,8 @@ fn saturated_network_delays_replication_without_elections() {
     network.rate.store(2 << 20, Ordering::SeqCst);
     // The first record takes longer to transfer than the replication stream's idle timeout, and all of them
     // together take longer than a leader waits for its followers.
-    let (mut random, settings) = (Random::new(1), [("acks", "1")]);
-    let mut sent = [7, 1, 1, 1, 1, 1, 1, 1].map(|mib| Record::new(0, random.bytes(mib << 20)));
+    let (mut random, settings) = (Rng::with_seed(1), [("acks", "1")]);
+    let mut sent = [7, 1, 1, 1, 1, 1, 1, 1].map(|mib| Record::new(0, random_bytes(&mut random, mib << 20)));
     for record in sent.chunks_mut(1) {
         send_all(nodes[0].bootstrap(), TOPIC, &settings, record);
     }

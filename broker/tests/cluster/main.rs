@@ -24,14 +24,13 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use fastrand::Rng;
 use rdkafka::admin::{NewTopic, TopicReplication};
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
 use rdkafka::metadata::MetadataPartition;
 
 use support::admin::{Admin, eventually};
-use support::records::{
-    Random, Record, TIMEOUT, assert_same, assert_topic_contains, client_config, producer, send_with,
-};
+use support::records::{Record, TIMEOUT, assert_same, assert_topic_contains, client_config, producer, send_with, random_bytes};
 use support::{Broker, SetOnDrop};
 
 const TOPIC: &str = "orders";
@@ -92,11 +91,11 @@ fn produce_rounds(
         ],
     ]
     .concat();
-    let (producer, mut random) = (producer(bootstrap, &settings), Random::new(1));
+    let (producer, mut random) = (producer(bootstrap, &settings), Rng::with_seed(1));
     let (mut sent, mut times) = (Vec::new(), Vec::new());
     while !stop.load(Ordering::SeqCst) {
         let mut records: Vec<Record> =
-            (0..PARTITIONS).map(|partition| Record::new(partition, random.bytes(300))).collect();
+            (0..PARTITIONS).map(|partition| Record::new(partition, random_bytes(&mut random, 300))).collect();
         let results = send_with(&producer, TOPIC, &mut records);
         assert!(results.iter().all(Result::is_ok), "{results:?}");
         sent.extend(records);
@@ -250,7 +249,7 @@ fn paused_node_does_not_apply_stale_retention_setting() {
     Admin::new(second).try_create(&topic).unwrap();
     let stale_shards = || support::metrics::sum(first, "corelane_shards_stale") as u32;
     eventually("no shard is stale, so retention is active", || stale_shards() == 0);
-    let mut sent = vec![Record::new(0, Random::new(1).bytes(10))];
+    let mut sent = vec![Record::new(0, random_bytes(&mut Rng::with_seed(1), 10))];
     support::records::send_all(first.bootstrap(), TOPIC, &[], &mut sent);
     first.pause();
     eventually("the paused node is fenced", || support::metrics::sum(second, "corelane_nodes_fenced") > 0.0);

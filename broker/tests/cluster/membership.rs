@@ -7,23 +7,22 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use fastrand::Rng;
 use rdkafka::admin::{NewTopic, TopicReplication};
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer as _};
 use rdkafka::{Offset, TopicPartitionList};
 
 use crate::support::admin::{Admin, eventually};
 use crate::support::metrics::sum;
-use crate::support::records::{
-    Random, Record, assert_same, assert_topic_contains, client_config, poll, send_all,
-};
+use crate::support::records::{Record, assert_same, assert_topic_contains, client_config, poll, send_all, random_bytes};
 use crate::support::{Broker, run_to_exit};
 use crate::{FAST_RETRY, PARTITIONS, TOPIC, cluster_command, start_cluster};
 
 /// Produces `count` records of 1,000 bytes round-robin across `partitions` partitions, and appends them to
 /// `sent`.
 pub(crate) fn produce(node: &Broker, topic: &str, (partitions, count): (i32, usize), sent: &mut Vec<Record>) {
-    let (from, mut random) = (sent.len(), Random::new(sent.len() as u64));
-    sent.extend((0..count).map(|at| Record::new(at as i32 % partitions, random.bytes(1_000))));
+    let (from, mut random) = (sent.len(), Rng::with_seed(sent.len() as u64));
+    sent.extend((0..count).map(|at| Record::new(at as i32 % partitions, random_bytes(&mut random, 1_000))));
     send_all(
         node.bootstrap(),
         topic,

@@ -4,18 +4,16 @@
 //! commit, and both a synchronous commit and closing the consumer block while a commit is pending for a
 //! broker that is down.
 
-use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use wire::kafka::find_coordinator::FindCoordinatorRequest;
-use wire::kafka::header::ResponseHeader;
 use wire::kafka::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
 use wire::kafka::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestTopic};
-use wire::kafka::{Message as _, Reader, Request, frame};
+use wire::kafka::Request;
+use wire_client::Client;
 
 use crate::support::admin::eventually;
 use crate::support::records::TIMEOUT;
@@ -26,7 +24,7 @@ const GROUP: &str = "committer";
 pub struct Committer {
     bootstrap: String,
     topic: &'static str,
-    connection: Option<TcpStream>,
+    connection: Option<Client>,
     attempted: i64,
     acked: i64,
 }
@@ -38,17 +36,14 @@ impl Committer {
 
     /// Sends a request and returns the response, or `None` if the broker is down.
     fn call<R: Request>(&mut self, version: i16, request: &R) -> Option<R::Response> {
-        let mut stream = self.connection.take().or_else(|| TcpStream::connect(&self.bootstrap).ok())?;
-        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-        stream.write_all(&frame::request(version, 0, None, request).into_contiguous()).ok()?;
-        let mut length = [0; frame::LENGTH_BYTES];
-        stream.read_exact(&mut length).ok()?;
-        let mut response = vec![0; frame::body_len(length, 1 << 20).unwrap()];
-        stream.read_exact(&mut response).ok()?;
-        self.connection = Some(stream);
-        let mut reader = Reader::new(response.into());
-        ResponseHeader::decode(&mut reader, R::API_KEY, version).unwrap();
-        Some(R::Response::decode(&mut reader, version).unwrap())
+        let connect = || Client::connect(&self.bootstrap, "committer", TIMEOUT).ok();
+        let mut connection = self.connection.take().or_else(connect)?;
+        let response = match connection.call(version, request) {
+            Err(wire_client::Error::Io(_)) => return None,
+            response => response.unwrap(),
+        };
+        self.connection = Some(connection);
+        Some(response)
     }
 
     /// Commits the next offset and returns whether the commit was acknowledged.

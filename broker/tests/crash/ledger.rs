@@ -6,11 +6,12 @@
 use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
 
+use fastrand::Rng;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::message::Message;
 use rdkafka::{Offset, TopicPartitionList};
 
-use crate::support::records::{Random, client_config, is_transient};
+use crate::support::records::{client_config, is_transient, random_bytes};
 
 /// Time allowed for reading one topic.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
@@ -28,13 +29,13 @@ impl Stamp {
     /// Returns the record value: the stamp, followed by bytes derived from it. Most values are small, and a
     /// few are large.
     pub fn value(self) -> Vec<u8> {
-        let mut random = Random::new(
+        let mut random = Rng::with_seed(
             u64::from(self.writer) << 48 ^ (self.partition as u64) << 40 ^ self.sequence << 4 ^ 0x5bd1,
         );
-        let length = match random.below(1000) {
-            0..4 => 200_000 + random.below(300_000),
-            4..40 => 4_000 + random.below(30_000),
-            _ => random.below(300),
+        let length = match random.u64(..1000) {
+            0..4 => 200_000 + random.u64(..300_000),
+            4..40 => 4_000 + random.u64(..30_000),
+            _ => random.u64(..300),
         } as usize;
         let mut value = Vec::with_capacity(STAMP_BYTES + length);
         value.extend(self.writer.to_be_bytes());
@@ -42,7 +43,7 @@ impl Stamp {
         value.extend(self.sequence.to_be_bytes());
         // Make half of the payload compressible.
         value.resize(STAMP_BYTES + length / 2, self.sequence as u8);
-        value.extend(random.bytes(length - length / 2));
+        value.extend(random_bytes(&mut random, length - length / 2));
         value
     }
 

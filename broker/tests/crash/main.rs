@@ -28,12 +28,13 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use fastrand::Rng;
 use rdkafka::admin::{AdminClient, AdminOptions, NewTopic, TopicReplication};
 use rdkafka::client::DefaultClientContext;
 
 use committer::Committer;
 use ledger::Ledger;
-use support::records::{Random, client_config, now_ms};
+use support::records::{client_config, now_ms};
 use support::{Broker, SetOnDrop};
 use volatile_disk::VolatileDisk;
 use writer::{PROFILES, Writer};
@@ -119,7 +120,7 @@ struct CrashTest {
     cores: Cores,
     admin: AdminClient<DefaultClientContext>,
     runtime: tokio::runtime::Runtime,
-    random: Random,
+    random: Rng,
     seed: u64,
     writer_count: u32,
     permanent_topics: Vec<Topic>,
@@ -145,7 +146,7 @@ impl CrashTest {
             cores,
             admin,
             runtime: tokio::runtime::Builder::new_current_thread().build().unwrap(),
-            random: Random::new(seed),
+            random: Rng::with_seed(seed),
             seed,
             writer_count: 0,
             permanent_topics: Vec::new(),
@@ -220,22 +221,22 @@ impl CrashTest {
             // A live producer would request the topic's metadata and so auto-create it again.
             old.writers.clear();
             self.delete(&old);
-            if self.random.below(2) == 0 {
+            if self.random.u64(..2) == 0 {
                 // Recreate the topic immediately. None of the old data may reappear.
                 let recreated = self.create(&old.name, 2, &[0]);
                 self.temporary_topics.push(recreated);
             }
         }
-        let profile = self.random.below(PROFILES.len() as u64) as usize;
+        let profile = self.random.usize(..PROFILES.len());
         let fresh = self.create(&format!("passing-{round}"), 2, &[profile]);
         self.temporary_topics.push(fresh);
 
-        let load_ms = 30 + self.random.below(500);
-        let graceful = self.random.below(8) == 0;
+        let load_ms = 30 + self.random.u64(..500);
+        let graceful = self.random.u64(..8) == 0;
         // Partitions are handed over whenever the core count changes. A second kill sometimes interrupts the
         // handover.
-        let cores = (self.cores == Cores::Varying).then(|| 1 + self.random.below(4) as u32);
-        let killed_again_after_ms = (self.random.below(4) == 0).then(|| self.random.below(60));
+        let cores = (self.cores == Cores::Varying).then(|| 1 + self.random.u32(..4));
+        let killed_again_after_ms = (self.random.u64(..4) == 0).then(|| self.random.u64(..60));
         let stop = AtomicBool::new(false);
         let (seed, broker, committer) = (self.seed ^ round, &mut self.broker, &mut self.committer);
         let (mut disk, random) = (self.disk.as_mut(), &mut self.random);
@@ -317,7 +318,7 @@ impl CrashTest {
 
 /// Simulates a power failure of the broker and its disk. Clients first receive every acknowledgment that was
 /// already sent.
-fn cut_power(broker: &mut Broker, disk: &mut VolatileDisk, random: &mut Random) {
+fn cut_power(broker: &mut Broker, disk: &mut VolatileDisk, random: &mut Rng) {
     broker.pause();
     std::thread::sleep(RESPONSE_DRAIN_TIME);
     disk.cut_power(random);

@@ -13,6 +13,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, UNIX_EPOCH};
 
+use fastrand::Rng;
 use fuser::{
     BackgroundSession, Config, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation,
     INodeNo, LockOwner, OpenFlags, ReplyAttr, ReplyData, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyWrite,
@@ -20,7 +21,6 @@ use fuser::{
 };
 
 use crate::support::mounts::{make_ext4, mount, unmount};
-use crate::support::records::Random;
 
 const BLOCK_BYTES: usize = 4096;
 /// The unit that the disk writes atomically.
@@ -74,16 +74,16 @@ impl Image {
     }
 
     /// Returns an image that a power failure at this moment could leave behind.
-    fn after_power_loss(&self, random: &mut Random) -> Self {
+    fn after_power_loss(&self, random: &mut Rng) -> Self {
         let mut blocks = self.durable.clone();
         // The disk had persisted none, half, most or all of its cache.
-        let kept_eighths = [0, 4, 7, 8][random.below(4) as usize];
+        let kept_eighths = [0, 4, 7, 8][random.usize(..4)];
         for (position, bytes) in &self.cached {
-            if random.below(8) < kept_eighths {
+            if random.u64(..8) < kept_eighths {
                 write_blocks(&mut blocks, *position, bytes);
-            } else if random.below(4) == 0 {
+            } else if random.u64(..4) == 0 {
                 for (index, sector) in bytes.chunks(SECTOR_BYTES).enumerate() {
-                    if random.below(2) == 0 {
+                    if random.u64(..2) == 0 {
                         write_blocks(&mut blocks, position + (index * SECTOR_BYTES) as u64, sector);
                     }
                 }
@@ -264,7 +264,7 @@ impl VolatileDisk {
 
     /// Simulates a power failure now. Processes may keep using the disk until they are killed, but their
     /// later writes are lost.
-    pub fn cut_power(&self, random: &mut Random) {
+    pub fn cut_power(&self, random: &mut Rng) {
         let mut images = self.images.lock().unwrap();
         let surviving = images[&self.mounted].after_power_loss(random);
         images.insert(self.mounted + 1, surviving);
@@ -293,7 +293,7 @@ fn power_loss_keeps_flushed_writes_and_may_drop_others() {
     image.write(100, &[1; 5000]);
     image.flush();
     image.write(4096, &[2; 4096]);
-    let mut random = Random::new(1);
+    let mut random = Rng::with_seed(1);
     let outcomes: Vec<Vec<u8>> =
         (0..100).map(|_| image.after_power_loss(&mut random).read(4096, 4096)).collect();
     let flushed = [vec![1; 1004], vec![0; 3092]].concat();

@@ -4,12 +4,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use fastrand::Rng;
 use rdkafka::ClientContext;
 use rdkafka::message::Message;
 use rdkafka::producer::{BaseProducer, BaseRecord, DeliveryResult, Producer, ProducerContext};
 
 use crate::ledger::{Delivery, Ledger, Stamp};
-use crate::support::records::{Random, client_config};
+use crate::support::records::{client_config};
 
 /// Time allowed for all delivery reports to arrive after the broker has restarted.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -121,16 +122,16 @@ impl Writer {
 
     /// Sends bursts of records, with short pauses, until `stop` is set.
     pub fn run(&self, seed: u64, stop: &AtomicBool) {
-        let mut random = Random::new(seed ^ u64::from(self.id) << 32);
+        let mut random = Rng::with_seed(seed ^ u64::from(self.id) << 32);
         while !stop.load(Ordering::Relaxed) {
-            for _ in 0..=random.below(8) {
+            for _ in 0..=random.u64(..8) {
                 if self.producer.in_flight_count() < MAX_IN_FLIGHT {
-                    self.send_one(random.below(self.partitions as u64) as i32);
+                    self.send_one(random.u64(..self.partitions as u64) as i32);
                 }
             }
             // A poll returns after the first delivery report, so sleep separately.
             self.producer.poll(Duration::ZERO);
-            std::thread::sleep(Duration::from_millis(1 + random.below(4)));
+            std::thread::sleep(Duration::from_millis(1 + random.u64(..4)));
         }
     }
 

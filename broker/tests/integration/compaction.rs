@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use fastrand::Rng;
 use rdkafka::admin::{AlterConfig, NewTopic, ResourceSpecifier, TopicReplication};
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
@@ -12,7 +13,7 @@ use rdkafka::{Offset, TopicPartitionList};
 use crate::support::Broker;
 use crate::support::admin::{Admin, eventually};
 use crate::support::metrics::sum;
-use crate::support::records::{Random, Record, TIMEOUT, client_config, is_transient, send, send_all};
+use crate::support::records::{Record, TIMEOUT, client_config, is_transient, send, send_all, random_bytes};
 
 const TOPIC: &str = "table";
 const REMOVED_RECORDS_METRIC: &str = "corelane_compaction_removed_records_total";
@@ -31,10 +32,10 @@ fn create(broker: &Broker, settings: &[(&'static str, &'static str)]) -> Result<
 }
 
 /// Produces about 2 MB of records with 500 distinct keys. About one record in ten is a tombstone.
-fn write(broker: &Broker, random: &mut Random, codec: &str) -> Vec<Record> {
+fn write(broker: &Broker, random: &mut Rng, codec: &str) -> Vec<Record> {
     let record = |_| Record {
-        key: Some(random.below(500).to_string().into_bytes()),
-        value: (random.below(10) > 0).then(|| random.bytes(1_000)),
+        key: Some(random.u64(..500).to_string().into_bytes()),
+        value: (random.u64(..10) > 0).then(|| random_bytes(random, 1_000)),
         ..Record::new(0, Vec::new())
     };
     let mut records: Vec<Record> = (0..2_200).map(record).collect();
@@ -84,12 +85,12 @@ fn enabling_compaction_compacts_topic_and_rejects_null_keys() {
     create(&broker, &EAGER_COMPACTION[1..]).unwrap();
     let mut sent = vec![Record::new(0, b"no key".to_vec())];
     send_all(broker.bootstrap(), TOPIC, &[], &mut sent);
-    let mut random = Random::new(1);
+    let mut random = Rng::with_seed(1);
     for codec in ["none", "gzip", "snappy", "lz4", "zstd"] {
         sent.extend(write(&broker, &mut random, codec));
     }
     // The second of these large records ends up alone in the active segment.
-    let mut last = [Record { key: Some(b"last".to_vec()), ..Record::new(0, random.bytes(990_000)) }];
+    let mut last = [Record { key: Some(b"last".to_vec()), ..Record::new(0, random_bytes(&mut random, 990_000)) }];
     for _ in 0..2 {
         send_all(broker.bootstrap(), TOPIC, &[], &mut last);
         sent.extend(last.clone());
@@ -116,14 +117,14 @@ fn crash_during_compaction_neither_loses_nor_resurrects_keys() {
     let kills = std::env::var("COMPACTION_KILLS").map_or(4, |kills| kills.parse().unwrap());
     let mut broker = Broker::spawn(&["cores=1", "log.cleaner.backoff.ms=10"]);
     create(&broker, &EAGER_COMPACTION).unwrap();
-    let (mut random, mut sent) = (Random::new(2), Vec::new());
+    let (mut random, mut sent) = (Rng::with_seed(2), Vec::new());
     for kill in 0..kills {
         let before = sum(&broker, "corelane_compaction_read_bytes_total");
         sent.extend(write(&broker, &mut random, ["none", "lz4"][kill % 2]));
         eventually("compaction has started", || {
             sum(&broker, "corelane_compaction_read_bytes_total") > before
         });
-        std::thread::sleep(Duration::from_millis(random.below(60)));
+        std::thread::sleep(Duration::from_millis(random.u64(..60)));
         broker.kill();
         // Disable the cleaner while reading. With `delete.retention.ms=0`, a concurrent reader could miss a
         // tombstone.

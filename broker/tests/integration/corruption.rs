@@ -13,13 +13,14 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use fastrand::Rng;
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer as _};
 use rdkafka::{Offset, TopicPartitionList};
 
 use crate::support::Broker;
 use crate::support::admin::Admin;
 use crate::support::metrics::sum;
-use crate::support::records::{Random, Record, TIMEOUT, client_config, is_transient, now_ms, send, send_all};
+use crate::support::records::{Record, TIMEOUT, client_config, is_transient, now_ms, send, send_all, random_bytes};
 
 const SETTINGS: [&str; 6] = [
     "cores=1",
@@ -60,7 +61,7 @@ fn temp_dir() -> tempfile::TempDir {
 fn fill(broker: &Broker) -> AckedData {
     let admin = Admin::new(broker);
     admin.create_named(TOPIC, PARTITIONS);
-    let mut random = Random::new(7);
+    let mut random = Rng::with_seed(7);
     let mut records = BTreeMap::new();
     let start = now_ms() - 1_000_000;
     let mut number = 0;
@@ -69,10 +70,10 @@ fn fill(broker: &Broker) -> AckedData {
         let mut sent: Vec<Record> = (0..120)
             .map(|index| {
                 let mut record =
-                    Record::new(index % PARTITIONS, random.bytes(1000 + (index as usize % 7) * 1500));
+                    Record::new(index % PARTITIONS, random_bytes(&mut random, 1000 + (index as usize % 7) * 1500));
                 number += 1;
                 record.timestamp_ms = start + number * 100;
-                record.key = (index % 3 == 0).then(|| random.bytes(12));
+                record.key = (index % 3 == 0).then(|| random_bytes(&mut random, 12));
                 record
             })
             .collect();
@@ -294,7 +295,7 @@ fn bit_flip_in_any_file_is_reported_or_harmless() {
     let rounds = std::env::var("DAMAGE_ROUNDS").map_or(2, |text| text.parse().unwrap());
     let seed = std::env::var("DAMAGE_SEED").map_or(1, |text| text.parse().unwrap());
     eprintln!("DAMAGE_SEED={seed} DAMAGE_ROUNDS={rounds}");
-    let mut random = Random::new(seed);
+    let mut random = Rng::with_seed(seed);
     let mut snapshots = snapshots();
     let mut outcomes: BTreeMap<String, BTreeMap<String, u32>> = BTreeMap::new();
     for snapshot in 0..2 {
@@ -306,10 +307,10 @@ fn bit_flip_in_any_file_is_reported_or_harmless() {
                 // sensitive.
                 let at = match round % 2 {
                     _ if positions.is_empty() => continue,
-                    0 => positions[random.below(positions.len().min(200) as u64) as usize],
-                    _ => positions[random.below(positions.len() as u64) as usize],
+                    0 => positions[random.usize(..positions.len().min(200))],
+                    _ => positions[random.usize(..positions.len())],
                 };
-                let bit = random.below(8);
+                let bit = random.u64(..8);
                 let outcome =
                     snapshots.verify_corrupted(snapshot, &format!("bit {bit} of byte {at}"), &path, |path| {
                         let mut bytes = bytes.clone();

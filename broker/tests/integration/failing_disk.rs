@@ -11,12 +11,13 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use fastrand::Rng;
 use rdkafka::error::RDKafkaErrorCode::KafkaStorageError;
 
 use crate::support::Broker;
 use crate::support::admin::Admin;
 use crate::support::faults::Faults;
-use crate::support::records::{Random, Record, assert_topic_contains, poll, reader, send, send_all};
+use crate::support::records::{Record, assert_topic_contains, poll, reader, send, send_all, random_bytes};
 
 const NO_RETRIES: [(&str, &str); 3] = [("acks", "all"), ("retries", "0"), ("linger.ms", "0")];
 /// One shard, so that the partitions share a commit log, which is small enough to wrap around.
@@ -27,7 +28,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 struct Setup {
     faults: Faults,
     broker: Broker,
-    random: Random,
+    random: Rng,
 }
 
 impl Setup {
@@ -36,11 +37,11 @@ impl Setup {
         let settings: Vec<&str> = SETTINGS.iter().chain(settings).copied().collect();
         let broker = Broker::spawn_in(None, &faults.env(), &settings);
         broker.await_log("fault rules of");
-        Self { faults, broker, random: Random::new(seed) }
+        Self { faults, broker, random: Rng::with_seed(seed) }
     }
 
     fn records(&mut self, partition: i32, count: usize, bytes: usize) -> Vec<Record> {
-        (0..count).map(|_| Record::new(partition, self.random.bytes(bytes))).collect()
+        (0..count).map(|_| Record::new(partition, random_bytes(&mut self.random, bytes))).collect()
     }
 
     /// Produces `count` records of `bytes` bytes. Returns the acknowledged records and the number rejected.

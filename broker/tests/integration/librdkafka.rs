@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use fastrand::Rng;
 use rdkafka::admin::{NewPartitions, NewTopic, ResourceSpecifier, TopicReplication};
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
 use rdkafka::error::RDKafkaErrorCode;
@@ -14,14 +15,14 @@ use rdkafka::{Offset, TopicPartitionList};
 
 use crate::support::Broker;
 use crate::support::admin::{Admin, eventually, unique};
-use crate::support::records::{Random, Record, TIMEOUT, assert_same, assert_topic_contains, client_config};
+use crate::support::records::{Record, TIMEOUT, assert_same, assert_topic_contains, client_config, random_bytes};
 use crate::support::records::{now_ms, poll, producer, reader, send, send_all, send_with, varied_records};
 
 #[test]
 fn records_round_trip_in_order_with_every_codec_and_acks_level() {
     let broker = Broker::start();
     let admin = Admin::new(&broker);
-    let mut random = Random::new(1);
+    let mut random = Rng::with_seed(1);
     for codec in ["none", "gzip", "snappy", "lz4", "zstd"] {
         for acks in ["0", "1", "all"] {
             let topic = admin.create(&format!("{codec}-{acks}"), 3);
@@ -41,8 +42,8 @@ fn idempotent_producers_of_every_codec_share_partitions() {
     let topic = admin.create("idempotent", 2);
     let mut sent = Vec::new();
     for (seed, codec) in ["none", "gzip", "snappy", "lz4", "zstd"].into_iter().enumerate() {
-        let mut random = Random::new(seed as u64);
-        let mut records: Vec<Record> = (0..400).map(|i| Record::new(i % 2, random.bytes(60))).collect();
+        let mut random = Rng::with_seed(seed as u64);
+        let mut records: Vec<Record> = (0..400).map(|i| Record::new(i % 2, random_bytes(&mut random, 60))).collect();
         let settings =
             [("compression.type", codec), ("enable.idempotence", "true"), ("batch.num.messages", "20")];
         send_all(broker.bootstrap(), &topic, &settings, &mut records);
@@ -55,13 +56,13 @@ fn idempotent_producers_of_every_codec_share_partitions() {
 fn records_of_900_kb_are_accepted_and_2_mb_rejected() {
     let broker = Broker::start();
     let admin = Admin::new(&broker);
-    let mut random = Random::new(3);
+    let mut random = Rng::with_seed(3);
     for codec in ["none", "gzip", "snappy", "lz4", "zstd"] {
         let topic = admin.create(&format!("large-{codec}"), 1);
-        let mut sent: Vec<Record> = (0..3).map(|_| Record::new(0, random.bytes(900_000))).collect();
+        let mut sent: Vec<Record> = (0..3).map(|_| Record::new(0, random_bytes(&mut random, 900_000))).collect();
         send_all(broker.bootstrap(), &topic, &[("compression.type", codec)], &mut sent);
         assert_topic_contains(broker.bootstrap(), &topic, 1, &sent);
-        let mut oversized = [Record::new(0, random.bytes(2_000_000))];
+        let mut oversized = [Record::new(0, random_bytes(&mut random, 2_000_000))];
         let results = send(broker.bootstrap(), &topic, &[("compression.type", codec)], &mut oversized);
         assert_eq!(results, [Err(RDKafkaErrorCode::MessageSizeTooLarge)]);
     }
@@ -195,7 +196,7 @@ fn recreated_topic_contains_only_new_records() {
     admin.delete(&topic).unwrap();
     let new_topic = NewTopic::new(&topic, 2, TopicReplication::Fixed(1));
     eventually("the topic can be recreated", || admin.try_create(&new_topic).is_ok());
-    let mut sent = varied_records(2, &mut Random::new(9));
+    let mut sent = varied_records(2, &mut Rng::with_seed(9));
     send_all(broker.bootstrap(), &topic, &[], &mut sent);
     assert_eq!(sent[0].offset, Some(0));
     assert_topic_contains(broker.bootstrap(), &topic, 2, &sent);

@@ -9,6 +9,7 @@ use std::net::{TcpListener, TcpStream};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use fastrand::Rng;
 use rdkafka::admin::{NewTopic, ResourceSpecifier, TopicReplication};
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer as _};
 use rdkafka::error::RDKafkaErrorCode;
@@ -21,12 +22,11 @@ use wire::kafka::heartbeat::HeartbeatRequest;
 use wire::kafka::list_groups::ListGroupsRequest;
 use wire::kafka::metadata::{MetadataRequest, MetadataResponse};
 use wire::kafka::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
-use wire::kafka::{ErrorCode, Message as _, Reader, Request, Str, frame, header::ResponseHeader};
+use wire::kafka::{ErrorCode, Str};
 
 use crate::support::admin::{Admin, eventually, unique};
-use crate::support::records::{
-    Random, Record, TIMEOUT, assert_same, assert_topic_contains, client_config, poll, send_all,
-};
+use crate::support::client::Client;
+use crate::support::records::{Record, TIMEOUT, assert_same, assert_topic_contains, client_config, poll, send_all, random_bytes};
 use crate::support::{Broker, metrics, run_to_exit};
 
 const PARTITIONS: i32 = 4;
@@ -35,29 +35,6 @@ const RECORDS_PER_PARTITION: i64 = 150;
 /// Group IDs chosen so that they do not all map to the same shard.
 const GROUPS: [&str; 4] = ["worked-a", "worked-b", "worked-c", "worked-d"];
 const MESH_CALLS: &str = "corelane_mesh_calls_total";
-
-/// A blocking client with one connection.
-struct Client(TcpStream);
-
-impl Client {
-    fn connect(address: &str) -> Client {
-        let stream = TcpStream::connect(address).expect("failed to connect to the broker");
-        stream.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
-        Client(stream)
-    }
-
-    fn call<R: Request>(&mut self, version: i16, body: &R) -> R::Response {
-        let frame = frame::request(version, 1, Some(&Str::from("listen-test")), body).into_contiguous();
-        self.0.write_all(&frame).unwrap();
-        let mut length = [0; 4];
-        self.0.read_exact(&mut length).unwrap();
-        let mut response = vec![0; u32::from_be_bytes(length) as usize];
-        self.0.read_exact(&mut response).unwrap();
-        let mut reader = Reader::new(response.into());
-        ResponseHeader::decode(&mut reader, R::API_KEY, version).unwrap();
-        R::Response::decode(&mut reader, version).unwrap()
-    }
-}
 
 fn metadata(broker: &Broker) -> MetadataResponse {
     Client::connect(broker.bootstrap()).call(12, &MetadataRequest::default())
@@ -83,8 +60,8 @@ fn coordinator_of(broker: &Broker, group: &str) -> i32 {
 }
 
 fn random_records(seed: u64) -> Vec<Record> {
-    let mut random = Random::new(seed);
-    (0..200).map(|i| Record::new(i % PARTITIONS, random.bytes(300))).collect()
+    let mut random = Rng::with_seed(seed);
+    (0..200).map(|i| Record::new(i % PARTITIONS, random_bytes(&mut random, 300))).collect()
 }
 
 fn group_consumer(broker: &Broker, group: &str) -> BaseConsumer {

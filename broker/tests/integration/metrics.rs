@@ -8,24 +8,14 @@ use std::net::{TcpListener, TcpStream};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use fastrand::Rng;
 use rdkafka::admin::{AlterConfig, ResourceSpecifier};
 
 use crate::support::admin::Admin;
 use crate::support::faults::Faults;
-use crate::support::records::{Random, Record, assert_topic_contains, send};
+use crate::support::metrics::get;
+use crate::support::records::{Record, assert_topic_contains, send, random_bytes};
 use crate::support::{Broker, run_to_exit};
-
-/// Sends an HTTP GET to the admin endpoint and returns the status code and body.
-fn get(broker: &Broker, path: &str) -> (u16, String) {
-    let mut stream = TcpStream::connect(broker.admin_address()).unwrap();
-    stream.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
-    write!(stream, "GET {path} HTTP/1.1\r\nhost: test\r\naccept: application/openmetrics-text\r\nconnection: close\r\n\r\n").unwrap();
-    let mut text = String::new();
-    stream.read_to_string(&mut text).unwrap();
-    let (head, body) =
-        text.split_once("\r\n\r\n").unwrap_or_else(|| panic!("invalid HTTP response: {text:?}"));
-    (head.split(' ').nth(1).unwrap().parse().unwrap(), body.to_owned())
-}
 
 /// Scraped samples, keyed by name and labels as they appear in the output.
 struct Scrape(BTreeMap<String, f64>);
@@ -70,8 +60,8 @@ impl Scrape {
 const NO_RETRIES: [(&str, &str); 2] = [("acks", "all"), ("retries", "0")];
 
 fn produce(broker: &Broker, topic: &str, count: i32) -> (Vec<Record>, usize) {
-    let mut random = Random::new(5);
-    let mut records: Vec<_> = (0..count).map(|_| Record::new(0, random.bytes(1_000))).collect();
+    let mut random = Rng::with_seed(5);
+    let mut records: Vec<_> = (0..count).map(|_| Record::new(0, random_bytes(&mut random, 1_000))).collect();
     let rejected = send(broker.bootstrap(), topic, &NO_RETRIES, &mut records)
         .iter()
         .filter(|result| result.is_err())

@@ -4,8 +4,7 @@
 mod admin;
 mod settings;
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
+use std::io::Write as _;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
@@ -50,8 +49,7 @@ fn shared_broker() -> Arc<Broker> {
 
 struct Client {
     broker: Arc<Broker>,
-    stream: TcpStream,
-    next_correlation_id: i32,
+    connection: wire_client::Client,
     client_id: &'static str,
 }
 
@@ -78,25 +76,17 @@ impl Client {
     }
 
     fn connect(broker: Arc<Broker>, client_id: &'static str) -> Client {
-        let stream = TcpStream::connect(broker.bootstrap()).expect("failed to connect to the broker");
-        stream.set_read_timeout(Some(Duration::from_secs(10))).expect("failed to set the read timeout");
-        Client { broker, stream, next_correlation_id: 1, client_id }
+        let connection = wire_client::Client::connect(broker.bootstrap(), client_id, Duration::from_secs(10));
+        Client { broker, connection: connection.expect("failed to connect to the broker"), client_id }
     }
 
     fn send<R: Request>(&mut self, version: i16, body: &R) -> i32 {
-        let id = self.next_correlation_id;
-        self.next_correlation_id += 1;
-        let frame = frame::request(version, id, Some(&Str::from(self.client_id)), body).into_contiguous();
-        self.stream.write_all(&frame).expect("failed to send the request");
-        id
+        self.connection.send(version, body).expect("failed to send the request")
     }
 
     fn receive<R: Request>(&mut self, version: i16, id: i32) -> R::Response {
         let mut reader = Reader::new(self.read_frame().expect("the broker closed the connection"));
-        let header = ResponseHeader::decode(&mut reader, R::API_KEY, version)
-            .expect("failed to decode the response header");
-        assert_eq!(header.correlation_id, id, "responses must arrive in request order");
-        let body = R::Response::decode(&mut reader, version).expect("failed to decode the response body");
+        let body = wire_client::decode_response::<R>(&mut reader, version, id).expect("invalid response");
         assert_eq!(reader.remaining(), 0, "trailing bytes after the response");
         body
     }
@@ -107,22 +97,17 @@ impl Client {
     }
 
     fn send_raw(&mut self, bytes: &[u8]) {
-        self.stream.write_all(bytes).expect("failed to send");
+        self.connection.stream_mut().write_all(bytes).expect("failed to send");
     }
 
     /// Reads one frame. Returns `None` if the broker closed the connection.
     fn read_frame(&mut self) -> Option<Bytes> {
-        let mut length = [0; 4];
-        match self.stream.read_exact(&mut length) {
-            Ok(()) => {}
-            Err(error) => {
-                assert!(!would_block(&error), "timed out waiting for a response or a close");
-                return None;
-            }
+        // Peek first, so that a close in the middle of a frame is a failure.
+        match self.connection.stream().peek(&mut [0]) {
+            Err(error) if would_block(&error) => panic!("timed out waiting for a response or a close"),
+            Ok(0) | Err(_) => None,
+            Ok(_) => Some(wire_client::read_frame(self.connection.stream_mut()).expect("invalid frame")),
         }
-        let mut body = vec![0; u32::from_be_bytes(length) as usize];
-        self.stream.read_exact(&mut body).expect("truncated response frame");
-        Some(Bytes::from(body))
     }
 
     fn is_closed(&mut self) -> bool {
@@ -934,16 +919,13 @@ fn frames_of_many_sizes(topic: &str, random: &mut impl FnMut(usize) -> usize) ->
 #[test]
 fn pipelined_requests_of_any_size_get_ordered_responses() {
     for seed in 1..4u64 {
-        let mut state = seed;
-        let mut random = move |below: usize| {
-            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-            (state >> 33) as usize % below
-        };
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let mut random = move |below: usize| rng.usize(..below);
         let mut client = Client::new();
         let topic = format!("pipelined-{seed}");
         client.create_with(&topic, 1, &[("max.message.bytes", "2000000")]);
         let (bytes, records) = frames_of_many_sizes(&topic, &mut random);
-        let mut stream = client.stream.try_clone().expect("failed to clone the stream");
+        let mut stream = client.connection.stream().try_clone().expect("failed to clone the stream");
         let sending = std::thread::spawn(move || {
             let mut remaining = &bytes[..];
             while !remaining.is_empty() {

@@ -2,8 +2,6 @@
 //! throttling (KIP-219). A throttled client gets an immediate response with the throttle time, is muted for
 //! that long, and loses no data.
 
-use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -12,10 +10,9 @@ use wire::kafka::batch_builder::{BatchBuilder, NewRecord};
 use wire::kafka::compression::Codec;
 use wire::kafka::describe_client_quotas::{ComponentData, DescribeClientQuotasRequest};
 use wire::kafka::fetch::{FetchPartition, FetchRequest, FetchTopic};
-use wire::kafka::header::ResponseHeader;
 use wire::kafka::metadata::MetadataRequest;
 use wire::kafka::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
-use wire::kafka::{Float64, Message as _, Reader, Records, Request, Str, frame};
+use wire::kafka::{Float64, Records, Request, Str};
 
 use crate::support::Broker;
 use crate::support::admin::Admin;
@@ -28,36 +25,27 @@ const INVALID_REQUEST: i16 = 42;
 type QuotaEntry = (Option<String>, Vec<(String, f64)>);
 
 struct Client {
-    id: &'static str,
-    stream: TcpStream,
+    connection: wire_client::Client,
+    /// The correlation ID of the last request that `send` wrote.
+    pending: i32,
 }
 
 impl Client {
-    fn new(broker: &Broker, id: &'static str) -> Self {
-        let stream = TcpStream::connect(broker.bootstrap()).unwrap();
-        stream.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
-        stream.set_nodelay(true).unwrap();
-        Self { id, stream }
+    fn new(broker: &Broker, id: &str) -> Self {
+        let connection = wire_client::Client::connect(broker.bootstrap(), id, Duration::from_secs(30));
+        Self { connection: connection.unwrap(), pending: 0 }
     }
 
     fn call<R: Request>(&mut self, version: i16, body: &R) -> R::Response {
-        self.send(version, body);
-        self.receive::<R>(version)
+        self.connection.call(version, body).unwrap()
     }
 
     fn receive<R: Request>(&mut self, version: i16) -> R::Response {
-        let mut length = [0; 4];
-        self.stream.read_exact(&mut length).unwrap();
-        let mut response = vec![0; u32::from_be_bytes(length) as usize];
-        self.stream.read_exact(&mut response).unwrap();
-        let mut reader = Reader::new(Bytes::from(response));
-        ResponseHeader::decode(&mut reader, R::API_KEY, version).unwrap();
-        R::Response::decode(&mut reader, version).unwrap()
+        self.connection.receive::<R>(version, self.pending).unwrap()
     }
 
     fn send<R: Request>(&mut self, version: i16, body: &R) {
-        let frame = frame::request(version, 7, Some(&Str::from(self.id)), body).into_contiguous();
-        self.stream.write_all(&frame).unwrap();
+        self.pending = self.connection.send(version, body).unwrap();
     }
 
     /// Produces one record of `bytes` bytes and returns the response's throttle time.
@@ -286,7 +274,7 @@ fn acks_zero_producer_is_throttled() {
     let broker = Broker::spawn(&[]);
     let topic = Admin::new(&broker).create("quota", 1);
     Client::new(&broker, "admin").set(None, &[(PRODUCER_RATE, Some(100_000.0))]);
-    let mut client = Client::new(&broker, "whoever");
+    let mut client = Client::new(&broker, "any-client");
     let started = Instant::now();
     for _ in 0..4 {
         client.send(9, &produce_request(&topic, 100_000, 0));

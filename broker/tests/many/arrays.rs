@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use wire::kafka::sample::{LongArray, Sample, SampleRng};
 use wire::kafka::{ApiKey, Request, Str, frame};
 
-use crate::client::Client;
+use crate::support::client::Client;
 use crate::load::create;
 use crate::stats::MetricsSnapshot;
 use crate::support::Broker;
@@ -83,7 +83,7 @@ fn max_length_arrays_do_not_stall_reactor() {
     let acls = open.iter().flat_map(|open| ["authorizer.class.name=StandardAuthorizer", open]);
     let broker = Broker::spawn(&acls.chain(["cores=2"]).collect::<Vec<_>>());
     if is_open != Some(false) {
-        create(&mut Client::connect(&broker), &["t0".to_owned()], 100);
+        create(&mut Client::connect(broker.bootstrap()), &["t0".to_owned()], 100);
     }
     let mut before = MetricsSnapshot::take(&broker).stalls();
     let mut failed = Vec::new();

@@ -18,7 +18,7 @@ use wire::kafka::ApiKey;
 use wire::kafka::sample::{LongArray, SampleRng};
 
 use crate::arrays::{Generator, requests};
-use crate::client::Client;
+use crate::support::client::Client;
 use crate::load::create;
 use crate::stats::{MetricsSnapshot, process_stats, reset_peak_rss};
 use crate::support::Broker;
@@ -60,7 +60,7 @@ fn send_from_crowd(broker: &Broker, connections: usize, request: &[u8]) {
     for stream in &mut crowd {
         stream.write_all(request).unwrap();
     }
-    Client::connect(broker).ping();
+    Client::connect(broker.bootstrap()).ping();
     for stream in &mut crowd {
         stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
         if let Err(error) = stream.read(&mut [0]) {
@@ -93,7 +93,7 @@ fn concurrent_requests_of_every_api_stay_within_budgets() {
     let (connections, sizes) = if crate::scale().enforce_limits { FULL } else { SMALL };
     reactor::process::raise_descriptor_limit().unwrap();
     let broker = Broker::spawn(&["cores=1", "auto.create.topics.enable=false"]);
-    create(&mut Client::connect(&broker), &["t0".to_owned(), "t1".to_owned()], 2_000);
+    create(&mut Client::connect(broker.bootstrap()), &["t0".to_owned(), "t1".to_owned()], 2_000);
     let limit_mb = BUDGETS_MB + (connections * (CONNECTION_BYTES + CONNECTION_SHARD_BYTES)) as f64 / 1e6;
     let mut failed = Vec::new();
     // Skip `Produce`: with all numbers set to 0 it has `acks=0` and gets no response.

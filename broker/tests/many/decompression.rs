@@ -13,7 +13,7 @@ use wire::kafka::produce::{PartitionProduceData, ProduceRequest, TopicProduceDat
 use wire::kafka::record_batch::{HEADER_LEN, set_crc};
 use wire::kafka::{Str, frame};
 
-use crate::client::Client;
+use crate::support::client::Client;
 use crate::stats::process_stats;
 use crate::support::Broker;
 
@@ -68,7 +68,7 @@ fn produce_concurrently(broker: &Broker, connections: i32, topic: &str, records:
 fn zstd_window_memory_is_released() {
     const BYTES: usize = 60 << 20;
     let broker = Broker::spawn(&["cores=1"]);
-    let mut client = Client::connect(&broker);
+    let mut client = Client::connect(broker.bootstrap());
     create(&mut client, "wide", &[]);
     let mut records = batch(Codec::Zstd, BYTES).to_vec();
     // Set the zstd window descriptor, which follows the magic number and flags, to 128 MiB. The flags must
@@ -89,7 +89,7 @@ fn zstd_window_memory_is_released() {
 #[test]
 fn concurrent_decompression_uses_bounded_memory() {
     let broker = Broker::spawn(&["cores=2", "dirty.bytes=16777216", "tail.bytes=33554432"]);
-    let mut client = Client::connect(&broker);
+    let mut client = Client::connect(broker.bootstrap());
     create(&mut client, "highest", &[("compression.type", "zstd"), ("compression.zstd.level", "22")]);
     create(&mut client, "as-it-comes", &[]);
     create(&mut client, "unpacked", &[("compression.type", "uncompressed")]);

@@ -17,7 +17,7 @@ use wire::kafka::produce::{PartitionProduceData, ProduceRequest, TopicProduceDat
 use wire::kafka::{Str, Uuid};
 
 use crate::Scale;
-use crate::client::Client;
+use crate::support::client::Client;
 use crate::support::Broker;
 
 /// Maximum number of partitions created by one request.
@@ -133,7 +133,7 @@ impl Topics {
     /// Runs back-to-back long polls of `count` partitions in the background. The task returns the number of
     /// polls.
     pub(crate) fn spawn_long_polls(&self, broker: &Broker, count: usize) -> Background<usize> {
-        let (topics, mut client) = (self.clone(), Client::connect(broker));
+        let (topics, mut client) = (self.clone(), Client::connect(broker.bootstrap()));
         Background::spawn(move |stop| {
             let mut polls = 0;
             while !stop.load(Ordering::Relaxed) {
@@ -240,7 +240,7 @@ pub(crate) struct LightProducer;
 
 impl LightProducer {
     pub(crate) fn spawn(address: &str) -> Background<Latencies> {
-        let mut client = Client::connect_to(address);
+        let mut client = Client::connect(address);
         create(&mut client, &["light".to_owned()], 2);
         let records = batch(Codec::None, 1, 100);
         Background::spawn(move |stop| {

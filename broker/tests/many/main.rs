@@ -20,7 +20,6 @@
 #[path = "../../../wire/tests/apis/mod.rs"]
 mod apis;
 mod arrays;
-mod client;
 mod crowds;
 mod decompression;
 mod load;
@@ -31,7 +30,7 @@ mod support;
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use client::Client;
+use support::client::Client;
 use load::{LightProducer, Topics};
 use stats::{MetricsSnapshot, process_stats};
 use support::Broker;
@@ -105,7 +104,7 @@ fn no_task_stalls_reactor_with_many_partitions() {
     check_limit(scale, "memory after startup, MB", fresh.resident_mb(), 40.0);
     let mut before = MetricsSnapshot::take(&broker);
     let light = LightProducer::spawn(broker.bootstrap());
-    let topics = Topics::create(&mut Client::connect(&broker), "many", scale);
+    let topics = Topics::create(&mut Client::connect(broker.bootstrap()), "many", scale);
     before = before.report_phase(&broker, "topics created");
     let after_create = process_stats(&broker);
     let grown = after_create.resident_mb() - fresh.resident_mb();
@@ -113,9 +112,9 @@ fn no_task_stalls_reactor_with_many_partitions() {
     check_limit(scale, "memory for idle partitions, MB", grown, 200.0 * count / 1e5);
     before = read_all_partitions(&broker, &topics, scale, before);
     before = write_all_partitions(&broker, &topics, scale, before);
-    topics.delete_half(&mut Client::connect(&broker));
+    topics.delete_half(&mut Client::connect(broker.bootstrap()));
     before = before.report_phase(&broker, "half of the topics deleted");
-    topics.create_half(&mut Client::connect(&broker), scale);
+    topics.create_half(&mut Client::connect(broker.bootstrap()), scale);
     before.report_phase(&broker, "deleted topics recreated");
     light.join().print("light producer");
     let loaded = process_stats(&broker);
@@ -134,7 +133,7 @@ fn read_all_partitions(
     scale: Scale,
     before: MetricsSnapshot,
 ) -> MetricsSnapshot {
-    let mut client = Client::connect(broker);
+    let mut client = Client::connect(broker.bootstrap());
     for _ in 0..5 {
         topics.metadata(&mut client);
     }
@@ -158,7 +157,7 @@ fn write_all_partitions(
     scale: Scale,
     before: MetricsSnapshot,
 ) -> MetricsSnapshot {
-    let mut client = Client::connect(broker);
+    let mut client = Client::connect(broker.bootstrap());
     topics.touch(&mut client);
     let snapshot = before.report_phase(broker, "a record to every partition");
     let poll = topics.spawn_long_polls(broker, scale.fetch_partitions);
@@ -187,7 +186,7 @@ fn measure_idle_connections(broker: &Broker, scale: Scale) {
     let slab = stats::slab_mb();
     let mut open: Vec<Client> = Vec::new();
     for _ in 0..scale.connections {
-        let mut client = Client::connect(broker);
+        let mut client = Client::connect(broker.bootstrap());
         client.ping();
         open.push(client);
     }

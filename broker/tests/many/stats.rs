@@ -73,10 +73,7 @@ pub(crate) struct Stalls {
 
 impl MetricsSnapshot {
     pub(crate) fn take(broker: &Broker) -> MetricsSnapshot {
-        let mut stream = TcpStream::connect(broker.admin_address()).unwrap();
-        write!(stream, "GET /metrics HTTP/1.1\r\nhost: test\r\nconnection: close\r\n\r\n").unwrap();
-        let mut text = String::new();
-        stream.read_to_string(&mut text).unwrap();
+        let (_, text) = crate::support::metrics::get(broker, "/metrics");
         let samples = text.lines().filter(|line| !line.starts_with('#')).filter_map(|line| {
             let (name, value) = line.rsplit_once(' ')?;
             Some((name.to_owned(), value.parse().ok()?))

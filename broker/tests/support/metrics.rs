@@ -1,21 +1,23 @@
 //! Reads metrics from a broker's admin endpoint.
 
-use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use super::Broker;
 
-/// Time allowed for a metric to reach a value, even on a busy machine.
+/// Time allowed for a request, and for a metric to reach a value, even on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Sends a GET request to the admin endpoint and returns the status code and body.
+pub fn get(broker: &Broker, path: &str) -> (u16, String) {
+    let request = ureq::get(format!("http://{}{path}", broker.admin_address()));
+    let config = request.config().proxy(None).http_status_as_error(false).timeout_global(Some(TIMEOUT));
+    let mut response = config.build().call().unwrap();
+    (response.status().as_u16(), response.body_mut().with_config().read_to_string().unwrap())
+}
 
 /// Returns the samples of a metric, each with its label set as it appears in the output.
 pub fn samples(broker: &Broker, name: &str) -> Vec<(String, f64)> {
-    let mut stream = TcpStream::connect(broker.admin_address()).unwrap();
-    stream.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
-    write!(stream, "GET /metrics HTTP/1.1\r\nhost: test\r\nconnection: close\r\n\r\n").unwrap();
-    let mut page = String::new();
-    stream.read_to_string(&mut page).unwrap();
+    let (_, page) = get(broker, "/metrics");
     let sample = |line: &str| {
         let (labels, value) = line.strip_prefix(name)?.rsplit_once(' ')?;
         (labels.is_empty() || labels.starts_with('{')).then(|| (labels.to_owned(), value.parse().unwrap()))

@@ -9,6 +9,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests should panic on unexpected errors")]
 
 pub mod admin;
+pub mod client;
 pub mod faults;
 pub mod metrics;
 pub mod mounts;

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use fastrand::Rng;
+use fastrand::Rng;
 use rdkafka::config::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
@@ -62,12 +64,12 @@ impl Record {
 
 /// Returns records of every shape: with and without keys, with null and empty values, and with headers that
 /// have repeated keys and null values.
-pub fn varied_records(partitions: i32, random: &mut Random) -> Vec<Record> {
+pub fn varied_records(partitions: i32, random: &mut Rng) -> Vec<Record> {
     let mut records = Vec::new();
     // Keep the timestamps recent, because retention is based on them.
     let start = now_ms() - 3_600_000;
     for i in 0..24 {
-        let mut record = Record::new(i % partitions, random.bytes(10 + i as usize * 40));
+        let mut record = Record::new(i % partitions, random_bytes(&mut random, 10 + i as usize * 40));
         record.timestamp_ms = start + i64::from(i);
         record.key = (i % 3 != 0).then(|| format!("key-{i}").into_bytes());
         match i % 6 {
@@ -77,7 +79,7 @@ pub fn varied_records(partitions: i32, random: &mut Random) -> Vec<Record> {
         }
         if i % 4 == 0 {
             record.headers = vec![
-                ("trace".to_owned(), Some(random.bytes(16))),
+                ("trace".to_owned(), Some(random_bytes(&mut random, 16))),
                 ("twice".to_owned(), Some(vec![1])),
                 ("twice".to_owned(), Some(vec![2])),
                 ("none".to_owned(), None),
@@ -271,34 +273,10 @@ fn brief(record: &Record) -> String {
     text
 }
 
-/// A deterministic xorshift64* random number generator.
-pub struct Random(u64);
-
-impl Random {
-    pub fn new(seed: u64) -> Self {
-        Self(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1)
-    }
-
-    pub fn next(&mut self) -> u64 {
-        self.0 ^= self.0 >> 12;
-        self.0 ^= self.0 << 25;
-        self.0 ^= self.0 >> 27;
-        self.0.wrapping_mul(0x2545_F491_4F6C_DD1D)
-    }
-
-    /// Returns a number in `0..bound`.
-    pub fn below(&mut self, bound: u64) -> u64 {
-        (self.next() >> 11) % bound
-    }
-
-    pub fn bytes(&mut self, count: usize) -> Vec<u8> {
-        let mut bytes = Vec::with_capacity(count + 8);
-        while bytes.len() < count {
-            bytes.extend(self.next().to_le_bytes());
-        }
-        bytes.truncate(count);
-        bytes
-    }
+pub fn random_bytes(random: &mut Rng, count: usize) -> Vec<u8> {
+    let mut bytes = vec![0; count];
+    random.fill(&mut bytes);
+    bytes
 }
 
 pub fn now_ms() -> i64 {

@@ -1,38 +1,57 @@
 //! The client's error type.
 
-use std::{fmt, io};
+use std::io;
 
 use wire::kafka::frame::FrameError;
 use wire::kafka::{ApiKey, DecodeError, ErrorCode};
 
 /// An error that fails a request or the whole run.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(crate) enum ClientError {
     /// The TCP connection could not be established.
+    #[error("cannot connect to {address}: {cause}")]
     Connect { address: String, cause: io::Error },
     /// The TLS handshake failed.
+    #[error("TLS handshake with {address} failed: {reason}")]
     Tls { address: String, reason: String },
     /// SASL authentication failed.
+    #[error("authentication as {user} with {address} failed: {reason}")]
     Authentication { address: String, user: String, reason: String },
     /// The connection closed while a response was outstanding.
+    #[error("lost the connection to {address}: {reason}")]
     Disconnected { address: String, reason: String },
     /// The response did not arrive in time.
+    #[error("timed out waiting for {address}: {context}")]
     Timeout { address: String, context: String },
     /// The response is not a valid Kafka frame.
+    #[error(
+        "invalid Kafka response from {address}: {cause}; if the listener uses TLS, pass --tls or --tls-ca"
+    )]
     Frame { address: String, cause: FrameError },
     /// The response could not be decoded.
+    #[error("cannot decode {} response: {cause}", .api.name())]
     Decode { api: ApiKey, cause: DecodeError },
     /// The client and the broker have no version of the API in common.
+    #[error("{address} supports no compatible version of {}", .api.name())]
     Unsupported { address: String, api: ApiKey },
     /// The broker returned an error code.
+    #[error(
+        "{context}: {}{}",
+        describe_error_code(*.code),
+        .message.as_ref().map_or_else(String::new, |message| format!(" ({message})"))
+    )]
     Broker { context: String, code: i16, message: Option<String> },
     /// The broker returned invalid or incomplete data.
+    #[error("invalid data from broker: {0}")]
     Corrupt(String),
     /// The run cannot be performed with the given options.
+    #[error("{0}")]
     Usage(String),
     /// A local operation, such as file I/O, failed.
+    #[error("{context}: {cause}")]
     Local { context: String, cause: io::Error },
     /// An error in the named part of a scenario.
+    #[error("{name}: {cause}")]
     Part { name: String, cause: Box<ClientError> },
 }
 
@@ -78,35 +97,3 @@ pub(crate) fn describe_error_code(code: i16) -> String {
     }
 }
 
-impl fmt::Display for ClientError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Connect { address, cause } => write!(f, "cannot connect to {address}: {cause}"),
-            Self::Tls { address, reason } => write!(f, "TLS handshake with {address} failed: {reason}"),
-            Self::Authentication { address, user, reason } => {
-                write!(f, "authentication as {user} with {address} failed: {reason}")
-            }
-            Self::Disconnected { address, reason } => write!(f, "lost the connection to {address}: {reason}"),
-            Self::Timeout { address, context } => write!(f, "timed out waiting for {address}: {context}"),
-            Self::Frame { address, cause } => write!(
-                f,
-                "invalid Kafka response from {address}: {cause}; if the listener uses TLS, pass --tls \
-                 or --tls-ca"
-            ),
-            Self::Decode { api, cause } => write!(f, "cannot decode {} response: {cause}", api.name()),
-            Self::Unsupported { address, api } => {
-                write!(f, "{address} supports no compatible version of {}", api.name())
-            }
-            Self::Broker { context, code, message } => {
-                write!(f, "{context}: {}", describe_error_code(*code))?;
-                message.as_ref().map_or(Ok(()), |message| write!(f, " ({message})"))
-            }
-            Self::Corrupt(context) => write!(f, "invalid data from broker: {context}"),
-            Self::Usage(context) => f.write_str(context),
-            Self::Local { context, cause } => write!(f, "{context}: {cause}"),
-            Self::Part { name, cause } => write!(f, "{name}: {cause}"),
-        }
-    }
-}
-
-impl std::error::Error for ClientError {}

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use reactor::{File, Instant, ListenOptions, OpenOptions, Priority, SyncMethod, TcpListener, TcpStream};
-use serde::{Deserialize, Serialize};
+use serde_derive::{Deserialize, Serialize};
 
 use crate::client::ClientError;
 use crate::histogram::Histogram;

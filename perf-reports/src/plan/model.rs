@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use serde::Deserialize;
+use serde_derive::Deserialize;
 
 use super::curve::{Curves, Shape};
 use super::fit::non_negative;

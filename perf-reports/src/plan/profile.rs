@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use serde::Deserialize;
+use serde_derive::Deserialize;
 
 use super::model::{Traffic, Work};
 use crate::error::ReportError;

@@ -4,7 +4,7 @@
 //! The chart has its own background, light or dark according to the system theme, so that it is legible on
 //! any page.
 
-use serde::Deserialize;
+use serde_derive::Deserialize;
 
 use super::{Report, arithmetic_median};
 use crate::chart::escape;

@@ -97,7 +97,7 @@ impl FairSemaphore {
         expected: Duration,
         hold: HoldClass,
     ) -> FairPermit {
-        self.wait(client, (1, expected, hold), Some(crate::boost_priority())).await
+        self.wait(client, 1, expected, hold, Some(crate::boost_priority())).await
     }
 
     /// Waits for one permit after having held permits for `held_so_far` in total, which serves as a lower
@@ -138,7 +138,7 @@ impl FairSemaphore {
         count: usize,
         hold: HoldClass,
     ) -> FairPermit {
-        self.wait(client, (count.min(self.total), Duration::ZERO, hold), None).await
+        self.wait(client, count.min(self.total), Duration::ZERO, hold, None).await
     }
 
     /// Like [`Self::acquire_many`], but marks the task as [`PriorityBoost`]. Use this if requests are so large that
@@ -146,18 +146,13 @@ impl FairSemaphore {
     pub async fn acquire_many_awaited(self: &Rc<Self>, client: ClientKey, count: usize) -> FairPermit {
         self.wait(
             client,
-            (count.min(self.total), Duration::ZERO, HoldClass::default()),
+            count.min(self.total), Duration::ZERO, HoldClass::default(),
             Some(crate::boost_priority()),
         )
         .await
     }
 
-    async fn wait(
-        self: &Rc<Self>,
-        client: ClientKey,
-        (count, expected, hold): (usize, Duration, HoldClass),
-        awaited: Option<PriorityBoost>,
-    ) -> FairPermit {
+    async fn wait(self: &Rc<Self>, client: ClientKey, count: usize, expected: Duration, hold: HoldClass, awaited: Option<PriorityBoost>) -> FairPermit {
         let (granted, wake, state) = (Cell::new(None), Notify::new(), Cell::new(WaiterState::Queued));
         let waiter = Rc::new(Waiter { count, granted, wake, state });
         self.queue.borrow_mut().push_holding(client, expected.as_micros() as u64, hold, Rc::clone(&waiter));

@@ -223,7 +223,7 @@ impl Driver {
 
     pub(crate) fn connect(&self, socket: &Rc<Socket>, address: SocketAddr) -> Op {
         let op = self.begin(OpResources::Socket(socket.clone()));
-        self.world.connect((self.key, self.machine.id), op, endpoint(socket), address);
+        self.world.connect(self.key, self.machine.id, op, endpoint(socket), address);
         Op::new(op)
     }
 

@@ -211,7 +211,7 @@ impl World {
         socket.last_arrival_ns
     }
 
-    pub(super) fn connect(&self, (reactor, machine): (u32, u32), op: OpId, from: u64, to: SocketAddr) {
+    pub(super) fn connect(&self, reactor: u32, machine: u32, op: OpId, from: u64, to: SocketAddr) {
         let attempt = ConnectAttempt { reactor, op, from, to, route: Route { from: machine, to: machine } };
         if self.machine(machine).address.get().is_none() {
             return self

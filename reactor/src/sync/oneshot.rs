@@ -13,16 +13,9 @@ struct Channel<T> {
 }
 
 /// The error returned when the sender is dropped without sending a value.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("channel closed")]
 pub struct Closed;
-
-impl std::fmt::Display for Closed {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("channel closed")
-    }
-}
-
-impl std::error::Error for Closed {}
 
 /// The sending half of a [`oneshot`] channel.
 pub struct Sender<T>(Rc<RefCell<Channel<T>>>);

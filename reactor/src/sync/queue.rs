@@ -20,16 +20,9 @@ struct State<T> {
 }
 
 /// The error returned when pushing to a closed queue.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("queue is closed")]
 pub struct QueueClosed;
-
-impl std::fmt::Display for QueueClosed {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("queue is closed")
-    }
-}
-
-impl std::error::Error for QueueClosed {}
 
 impl<T> Clone for Queue<T> {
     fn clone(&self) -> Self {

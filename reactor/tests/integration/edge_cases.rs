@@ -136,7 +136,7 @@ fn reactors_can_exit_while_being_woken() {
 
 #[test]
 fn join_reports_reactor_panic() {
-    let reactor = Builder::new("doomed").spawn(|| async {
+    let reactor = Builder::new("panicking").spawn(|| async {
         reactor::sleep(Duration::from_millis(1)).await;
         panic!("deliberate panic");
     });
@@ -462,7 +462,7 @@ fn destructors_can_access_reactor_after_panic() {
         }
     }
     let (report, reports) = std::sync::mpsc::channel();
-    let panicking = Builder::new("doomed").spawn(move || async move {
+    let panicking = Builder::new("panicking").spawn(move || async move {
         let bad = reactor::spawn(Priority::Latency, "bad", async {
             reactor::yield_now().await;
             panic!("deliberate panic");

@@ -113,13 +113,7 @@ impl CommitLimits {
 impl CommitLog {
     /// Admits an append of `bytes` without waiting. Fails with [`StageError::Full`] if there is no capacity
     /// or other appends are queued ahead.
-    pub(crate) fn try_admit(
-        &self,
-        cell: &LogCell,
-        bytes: usize,
-        purpose: Purpose,
-        (client, weight): (ClientKey, Weight),
-    ) -> Result<(), StageError> {
+    pub(crate) fn try_admit(&self, cell: &LogCell, bytes: usize, purpose: Purpose, client: ClientKey, weight: Weight) -> Result<(), StageError> {
         let granted = self.inner.granted.replace(false);
         let must_queue = !granted && !self.inner.queues[weight as usize].borrow().is_empty();
         if must_queue || self.is_staging_large(cell) {
@@ -138,7 +132,7 @@ impl CommitLog {
         purpose: Purpose,
         client: ClientKey,
     ) -> Result<AppendReservation, StageError> {
-        self.admit(bytes, purpose, (client, Weight::Heavy), None).await?;
+        self.admit(bytes, purpose, client, Weight::Heavy, None).await?;
         self.inner.granted.set(false);
         self.inner.record_admitted(bytes, Weight::Heavy);
         self.inner.reserved.set(self.inner.reserved.get() + bytes as u64);
@@ -240,7 +234,8 @@ impl CommitLog {
         &self,
         bytes: usize,
         purpose: Purpose,
-        sender: (ClientKey, Weight),
+        client: ClientKey,
+        weight: Weight,
         log: Option<&LogCell>,
     ) -> Result<(), StageError> {
         loop {
@@ -248,12 +243,12 @@ impl CommitLog {
                 // Wait for this log's large append outside the queue, so as not to block other logs. A heavy
                 // append drops the guard, because it may queue behind a large append that the guard would
                 // block.
-                Some(log) if !self.inner.limits.is_large(bytes, sender.1) => {
-                    self.wait_large_append_guarded(log).await.filter(|_| sender.1 == Weight::Light)
+                Some(log) if !self.inner.limits.is_large(bytes, weight) => {
+                    self.wait_large_append_guarded(log).await.filter(|_| weight == Weight::Light)
                 }
                 _ => None,
             };
-            let result = self.admit_queued(bytes, purpose, sender, log).await;
+            let result = self.admit_queued(bytes, purpose, client, weight, log).await;
             drop(guard);
             if let Some(result) = result {
                 return result;
@@ -263,13 +258,7 @@ impl CommitLog {
 
     /// The queueing step of [`Self::admit`]. Returns `None` if a large append to `log` has started in the
     /// meantime.
-    async fn admit_queued(
-        &self,
-        bytes: usize,
-        purpose: Purpose,
-        (client, weight): (ClientKey, Weight),
-        log: Option<&LogCell>,
-    ) -> Option<Result<(), StageError>> {
+    async fn admit_queued(&self, bytes: usize, purpose: Purpose, client: ClientKey, weight: Weight, log: Option<&LogCell>) -> Option<Result<(), StageError>> {
         let queue = &self.inner.queues[weight as usize];
         if queue.borrow().is_empty() {
             match self.check(bytes, purpose, weight) {

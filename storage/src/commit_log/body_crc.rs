@@ -66,23 +66,25 @@ impl BodyCrc {
 
 #[cfg(test)]
 mod tests {
+    use fastrand::Rng;
+
     use super::*;
     use crate::crc::crc_with_header;
     use crate::limits::COMMIT_BYTES_MAX;
-    use crate::seeded::{Random, SEEDS};
+    use crate::SEEDS;
     use std::time::Instant;
     use wire::kafka::record_batch::{
         HEADER_LEN, MAGIC, TimestampType, set_base_offset, set_crc, set_leader_epoch, set_timestamps,
     };
 
-    fn random_bytes(rng: &mut Random, length: usize) -> Vec<u8> {
-        let mut bytes: Vec<u8> = (0..length.div_ceil(8)).flat_map(|_| rng.next().to_le_bytes()).collect();
+    fn random_bytes(rng: &mut Rng, length: usize) -> Vec<u8> {
+        let mut bytes: Vec<u8> = (0..length.div_ceil(8)).flat_map(|_| rng.u64(..).to_le_bytes()).collect();
         bytes.truncate(length);
         bytes
     }
 
     /// Returns a random batch, valid only in its length, magic and CRC, and its header.
-    fn batch(rng: &mut Random, length: usize) -> (Vec<u8>, BatchHeader) {
+    fn batch(rng: &mut Rng, length: usize) -> (Vec<u8>, BatchHeader) {
         let mut bytes = random_bytes(rng, length);
         bytes[8..12].copy_from_slice(&(length as i32 - 12).to_be_bytes());
         bytes[16] = MAGIC as u8;
@@ -91,17 +93,17 @@ mod tests {
         (bytes, header)
     }
 
-    fn random_length(rng: &mut Random) -> usize {
-        let max = if rng.one_in(20) { 300_000 } else { 4 * CRC_COMBINE_BYTES_MIN as u64 };
-        HEADER_LEN + rng.below(max) as usize
+    fn random_length(rng: &mut Rng) -> usize {
+        let max = if rng.u32(..20) == 0 { 300_000 } else { 4 * CRC_COMBINE_BYTES_MIN as u64 };
+        HEADER_LEN + rng.u64(..max) as usize
     }
 
     /// Appends a batch, sets its offset and epoch, and folds it into `body`.
-    fn put(body: &mut BodyCrc, buffer: &mut Vec<u8>, batch: &[u8], header: &BatchHeader, rng: &mut Random) {
+    fn put(body: &mut BodyCrc, buffer: &mut Vec<u8>, batch: &[u8], header: &BatchHeader, rng: &mut Rng) {
         let start = buffer.len();
         buffer.extend_from_slice(batch);
-        set_base_offset(&mut buffer[start..], rng.next() as i64);
-        set_leader_epoch(&mut buffer[start..], rng.next() as i32);
+        set_base_offset(&mut buffer[start..], rng.i64(..));
+        set_leader_epoch(&mut buffer[start..], rng.i32(..));
         body.add_batch(buffer, start..buffer.len(), header);
     }
 
@@ -109,15 +111,15 @@ mod tests {
     fn combined_crc_equals_full_crc() {
         let mut known = 0;
         for seed in SEEDS {
-            let mut rng = Random::new(seed);
+            let mut rng = Rng::with_seed(seed);
             let mut buffer = vec![0xAA; HEADER_BYTES];
             let mut body = BodyCrc::new();
-            for _ in 0..rng.below(30) {
-                let between = rng.below(200) as usize;
+            for _ in 0..rng.u64(..30) {
+                let between = rng.usize(..200);
                 buffer.extend(random_bytes(&mut rng, between));
                 let length = random_length(&mut rng);
                 let (batch, header) = batch(&mut rng, length);
-                if rng.one_in(4) {
+                if rng.u32(..4) == 0 {
                     buffer.extend(batch);
                 } else {
                     put(&mut body, &mut buffer, &batch, &header, &mut rng);
@@ -131,11 +133,11 @@ mod tests {
 
     #[test]
     fn log_append_time_header_gets_correct_crc() {
-        let mut rng = Random::new(7);
+        let mut rng = Rng::with_seed(7);
         for _ in 0..200 {
             let length = random_length(&mut rng);
             let (mut batch, original) = batch(&mut rng, length);
-            let max_timestamp = rng.next() as i64;
+            let max_timestamp = rng.i64(..);
             let attributes = original.attributes.with_timestamp_type(TimestampType::LogAppendTime);
             let stamped = BatchHeader { attributes, max_timestamp, ..original };
             let stamped = BatchHeader { crc: crc_with_header(&stamped, &original), ..stamped };
@@ -146,7 +148,7 @@ mod tests {
 
     #[test]
     fn crc_is_correct_for_any_batch_length() {
-        let mut rng = Random::new(1);
+        let mut rng = Rng::with_seed(1);
         let longest = COMMIT_BYTES_MAX - HEADER_BYTES - super::super::format::ENTRY_BYTES;
         let around = |length: usize| length - 40..length + 40;
         let lengths = around(CRC_COMBINE_BYTES_MIN)
@@ -164,7 +166,7 @@ mod tests {
 
     #[test]
     fn mismatched_header_is_ignored() {
-        let mut rng = Random::new(4);
+        let mut rng = Rng::with_seed(4);
         let (batch, mut header) = batch(&mut rng, 3 * CRC_COMBINE_BYTES_MIN);
         header.crc ^= 1;
         let (mut body, mut buffer) = (BodyCrc::new(), vec![0; HEADER_BYTES]);
@@ -174,11 +176,11 @@ mod tests {
 
     #[test]
     fn bit_flip_after_validation_causes_crc_mismatch() {
-        let mut rng = Random::new(5);
+        let mut rng = Rng::with_seed(5);
         let (mut batch, header) = batch(&mut rng, 3 * CRC_COMBINE_BYTES_MIN);
         header.verify_crc(&batch).unwrap();
-        let at = CRC_COVERS_FROM + rng.below((batch.len() - CRC_COVERS_FROM) as u64) as usize;
-        batch[at] ^= 1 << rng.below(8);
+        let at = CRC_COVERS_FROM + rng.usize(..batch.len() - CRC_COVERS_FROM);
+        batch[at] ^= 1 << rng.u64(..8);
         let (mut body, mut buffer) = (BodyCrc::new(), vec![0; HEADER_BYTES]);
         put(&mut body, &mut buffer, &batch, &header, &mut rng);
         assert_ne!(body.finish(&buffer), crc32c::crc32c(&buffer[HEADER_BYTES..]));

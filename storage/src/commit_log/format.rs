@@ -270,22 +270,24 @@ pub(crate) fn decode_entries(mut body: Bytes, count: u32) -> Option<Vec<(Entry, 
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::seeded::{Random, SEEDS};
+    use fastrand::Rng;
 
-    fn random_entry(rng: &mut Random, length: u32) -> Entry {
+    use super::*;
+    use crate::SEEDS;
+
+    fn random_entry(rng: &mut Rng, length: u32) -> Entry {
         Entry {
             kind: EntryKind::Append,
-            log: LogId(rng.next()),
+            log: LogId(rng.u64(..)),
             segment: SegmentId {
-                base: crate::types::SegmentBase(rng.below(1 << 40) as i64),
-                generation: crate::types::Generation(rng.next() as u32),
+                base: crate::types::SegmentBase(rng.i64(0..1 << 40)),
+                generation: crate::types::Generation(rng.u32(..)),
             },
-            position: Position(rng.below(1 << 31)),
-            offset: Offset(rng.below(1 << 40) as i64),
+            position: Position(rng.u64(..1 << 31)),
+            offset: Offset(rng.i64(0..1 << 40)),
             batch_bytes: length + 5,
             fragment_start: 5,
-            epoch: LeaderEpoch(rng.below(100) as i32),
+            epoch: LeaderEpoch(rng.i32(0..100)),
             length,
         }
     }
@@ -293,28 +295,28 @@ mod tests {
     #[test]
     fn headers_and_entries_round_trip() {
         for seed in SEEDS {
-            let mut rng = Random::new(seed);
+            let mut rng = Rng::with_seed(seed);
             let mut body = Vec::new();
             let mut written = Vec::new();
-            for _ in 0..rng.below(20) {
-                let payload: Vec<u8> = (0..rng.below(100)).map(|_| rng.next() as u8).collect();
+            for _ in 0..rng.u64(..20) {
+                let payload: Vec<u8> = (0..rng.u64(..100)).map(|_| rng.u8(..)).collect();
                 let entry = random_entry(&mut rng, payload.len() as u32);
-                let padding = rng.below(SECTOR as u64) as usize;
+                let padding = rng.usize(..SECTOR);
                 body.extend_from_slice(&entry.encode(padding));
                 body.resize(body.len() + padding, 0);
                 body.extend_from_slice(&payload);
                 written.push((entry, Bytes::from(payload)));
             }
             let header = CommitHeader {
-                ring_id: u128::from(rng.next()) << 64 | u128::from(rng.next()),
-                incarnation: rng.next(),
-                sequence: rng.next(),
+                ring_id: u128::from(rng.u64(..)) << 64 | u128::from(rng.u64(..)),
+                incarnation: rng.u64(..),
+                sequence: rng.u64(..),
                 length: (HEADER_BYTES + body.len()) as u32,
                 entries: written.len() as u32,
-                previous_crc: rng.next() as u32,
+                previous_crc: rng.u32(..),
                 body_crc: crc32c::crc32c(&body),
-                durable: rng.next(),
-                checkpoint: rng.next(),
+                durable: rng.u64(..),
+                checkpoint: rng.u64(..),
             };
             let (bytes, crc) = header.encode();
             assert_eq!(CommitHeader::decode(&bytes), Some((header, crc)), "seed {seed}");
@@ -346,10 +348,10 @@ mod tests {
     #[test]
     fn random_bytes_never_panic() {
         for seed in SEEDS {
-            let mut rng = Random::new(seed);
-            let bytes: Vec<u8> = (0..rng.below(400)).map(|_| rng.next() as u8).collect();
+            let mut rng = Rng::with_seed(seed);
+            let bytes: Vec<u8> = (0..rng.u64(..400)).map(|_| rng.u8(..)).collect();
             CommitHeader::decode(&bytes);
-            decode_entries(Bytes::from(bytes), rng.below(8) as u32);
+            decode_entries(Bytes::from(bytes), rng.u32(..8));
         }
     }
 }

@@ -54,7 +54,7 @@ pub(crate) async fn claim(data: &Path, dir: &Path) -> Result<(), StorageError> {
     match ownership(data, dir, &id, Some(id_file)).await? {
         Ownership::Unchanged => return Ok(()),
         Ownership::Moved => {
-            tracing::info!(folder = %dir.display(), "commit log directory was moved or copied; updating its owner");
+            tracing::info!(dir = %dir.display(), "commit log directory was moved or copied; updating its owner");
         }
         Ownership::Unclaimed if has_commit_logs(dir)? => return Ok(()),
         Ownership::Unclaimed => {}

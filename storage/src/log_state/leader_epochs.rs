@@ -178,8 +178,10 @@ impl LeaderEpochs {
 
 #[cfg(test)]
 mod tests {
+    use fastrand::Rng;
+
     use super::*;
-    use crate::seeded::{Random, SEEDS};
+    use crate::SEEDS;
 
     fn history(entries: &[(i32, i64)]) -> LeaderEpochs {
         let mut epochs = LeaderEpochs::new();
@@ -270,22 +272,22 @@ mod tests {
     #[test]
     fn every_offset_has_the_epoch_that_wrote_it() {
         for seed in SEEDS {
-            let mut rng = Random::new(seed);
+            let mut rng = Rng::with_seed(seed);
             let mut epochs = LeaderEpochs::new();
             // A reference model: the epoch of each offset.
             let mut written: Vec<i32> = Vec::new();
             let mut epoch = 0;
-            for _ in 0..rng.below(40) {
-                match rng.below(5) {
+            for _ in 0..rng.u64(..40) {
+                match rng.u64(..5) {
                     0 => {
-                        let end = rng.below(written.len() as u64 + 1) as usize;
+                        let end = rng.u64(..written.len() as u64 + 1) as usize;
                         written.truncate(end);
                         epochs.truncate_end(Offset(end as i64));
                     }
-                    _ => epoch += rng.below(3) as i32,
+                    _ => epoch += rng.i32(0..3),
                 }
                 epochs.assign(LeaderEpoch(epoch), Offset(written.len() as i64));
-                written.resize(written.len() + rng.below(4) as usize, epoch);
+                written.resize(written.len() + rng.usize(..4), epoch);
             }
             for (offset, epoch) in written.iter().enumerate() {
                 let found = epochs.epoch_at(Offset(offset as i64));

@@ -228,22 +228,24 @@ pub(crate) fn reserve_entry<T>(entries: &mut Vec<T>) {
 
 #[cfg(test)]
 mod tests {
+    use fastrand::Rng;
+
     use super::*;
-    use crate::seeded::{Random, SEEDS};
+    use crate::SEEDS;
 
     const INTERVAL: u32 = 4096;
 
     /// Returns the batches, index and bounds of a random segment.
-    fn random_segment(rng: &mut Random) -> (Vec<IndexedBatch>, OffsetIndex, IndexBounds) {
+    fn random_segment(rng: &mut Rng) -> (Vec<IndexedBatch>, OffsetIndex, IndexBounds) {
         let (mut batches, mut index) = (Vec::new(), OffsetIndex::new());
         let (mut offset, mut position) = (0u32, 0u32);
-        for _ in 0..rng.below(300) {
-            let len = 61 + rng.below(3000) as u32;
-            let last_relative_offset = offset + rng.below(50) as u32;
+        for _ in 0..rng.u64(..300) {
+            let len = 61 + rng.u32(..3000);
+            let last_relative_offset = offset + rng.u32(..50);
             let batch = IndexedBatch { last_relative_offset, position, len };
             index.append(batch, INTERVAL);
             batches.push(batch);
-            offset = last_relative_offset + 1 + rng.below(3) as u32;
+            offset = last_relative_offset + 1 + rng.u32(..3);
             position += len;
         }
         let bounds = IndexBounds { segment_bytes: u64::from(position), offset_span: u64::from(offset) };
@@ -270,7 +272,7 @@ mod tests {
     #[test]
     fn floor_is_shortly_before_target_batch() {
         for seed in SEEDS {
-            let (batches, index, _) = random_segment(&mut Random::new(seed));
+            let (batches, index, _) = random_segment(&mut Rng::with_seed(seed));
             for batch in &batches {
                 let floor = index.floor(batch.last_relative_offset).0;
                 assert!(floor <= u64::from(batch.position), "seed {seed}");
@@ -283,7 +285,7 @@ mod tests {
     #[test]
     fn thinned_index_finds_every_batch_and_keeps_new_interval() {
         for seed in SEEDS {
-            let (batches, mut index, _) = random_segment(&mut Random::new(seed));
+            let (batches, mut index, _) = random_segment(&mut Rng::with_seed(seed));
             let (before, thinned) = (index.len(), 4 * INTERVAL);
             assert_eq!(index.thin(thinned), index.len() < before, "seed {seed}");
             assert!(index.len() <= before / 3 + 1, "seed {seed}: {} of {before}", index.len());
@@ -307,7 +309,7 @@ mod tests {
     #[test]
     fn index_round_trips() {
         for seed in SEEDS {
-            let (_, index, bounds) = random_segment(&mut Random::new(seed));
+            let (_, index, bounds) = random_segment(&mut Rng::with_seed(seed));
             let mut bytes = Vec::new();
             index.encode(&mut bytes);
             assert_eq!(bytes.len(), index.len() * ENTRY_BYTES);
@@ -330,12 +332,12 @@ mod tests {
     #[test]
     fn truncated_index_equals_index_of_remaining_batches() {
         for seed in SEEDS {
-            let mut rng = Random::new(seed);
+            let mut rng = Rng::with_seed(seed);
             let (batches, mut index, _) = random_segment(&mut rng);
             if batches.is_empty() {
                 continue;
             }
-            let kept = rng.below(batches.len() as u64) as usize;
+            let kept = rng.usize(..batches.len());
             let cut = batches[kept];
             index.truncate(cut.last_relative_offset, u64::from(cut.position));
             let mut expected = OffsetIndex::new();
@@ -375,9 +377,9 @@ mod tests {
     #[test]
     fn random_bytes_never_panic() {
         for seed in SEEDS {
-            let mut rng = Random::new(seed);
-            let bytes: Vec<u8> = (0..rng.below(200)).map(|_| rng.next() as u8).collect();
-            let bounds = IndexBounds { segment_bytes: rng.next(), offset_span: rng.next() };
+            let mut rng = Rng::with_seed(seed);
+            let bytes: Vec<u8> = (0..rng.u64(..200)).map(|_| rng.u8(..)).collect();
+            let bounds = IndexBounds { segment_bytes: rng.u64(..), offset_span: rng.u64(..) };
             if let Ok(index) = OffsetIndex::decode(&bytes, bounds) {
                 assert_eq!(index.len(), bytes.len() / ENTRY_BYTES);
             }

@@ -29,7 +29,7 @@ impl OpenIndexes {
     }
 
     /// Wraps indexes loaded from the files of a finalized segment. No checkpoint contains their entries.
-    pub(crate) fn from_files((offsets, times): (OffsetIndex, TimeIndex), budget: Rc<IndexBudget>) -> Self {
+    pub(crate) fn from_files(offsets: OffsetIndex, times: TimeIndex, budget: Rc<IndexBudget>) -> Self {
         let mut indexes = Self::recovered(offsets, times, budget);
         indexes.checkpointed = (0, 0);
         indexes

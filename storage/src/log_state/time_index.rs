@@ -214,22 +214,24 @@ pub(crate) fn encode(entries: &[TimeEntry], out: &mut Vec<u8>) {
 
 #[cfg(test)]
 mod tests {
+    use fastrand::Rng;
+
     use super::*;
     use crate::log_state::offset_index::IndexedBatch;
-    use crate::seeded::{Random, SEEDS};
+    use crate::SEEDS;
 
     /// Returns batches with random timestamps, and an index with an entry for about every fourth.
-    fn random_segment(rng: &mut Random) -> (Vec<TimeEntry>, TimeIndex) {
+    fn random_segment(rng: &mut Rng) -> (Vec<TimeEntry>, TimeIndex) {
         let (mut batches, mut index) = (Vec::new(), TimeIndex::new());
         let mut relative_offset = 0;
-        for _ in 0..rng.below(200) {
-            let timestamp = Timestamp(rng.below(500) as i64 - 1);
+        for _ in 0..rng.u64(..200) {
+            let timestamp = Timestamp(rng.i64(0..500) - 1);
             index.observe(timestamp, relative_offset);
             batches.push(TimeEntry { timestamp, relative_offset });
-            if rng.one_in(4) {
+            if rng.u32(..4) == 0 {
                 index.append();
             }
-            relative_offset += 1 + rng.below(20) as u32;
+            relative_offset += 1 + rng.u32(..20);
         }
         index.append();
         (batches, index)
@@ -271,7 +273,7 @@ mod tests {
     #[test]
     fn floor_never_skips_a_matching_batch() {
         for seed in SEEDS {
-            let (batches, index) = random_segment(&mut Random::new(seed));
+            let (batches, index) = random_segment(&mut Rng::with_seed(seed));
             for target in (0..501).map(Timestamp) {
                 let start = index.floor(target).map_or(0, |entry| entry.relative_offset);
                 let first = batches.iter().find(|batch| batch.timestamp >= target);
@@ -289,11 +291,11 @@ mod tests {
     fn thinned_index_keeps_maximum_for_each_offset_entry() {
         const BATCH_BYTES: u32 = 100;
         for seed in SEEDS {
-            let mut rng = Random::new(seed);
+            let mut rng = Rng::with_seed(seed);
             let (mut offsets, mut times) = (OffsetIndex::new(), TimeIndex::new());
             let mut timestamps = Vec::new();
             for number in 0..300 {
-                let timestamp = Timestamp(number + rng.below(60) as i64);
+                let timestamp = Timestamp(number + rng.i64(0..60));
                 let batch = IndexedBatch {
                     last_relative_offset: number as u32,
                     position: number as u32 * BATCH_BYTES,
@@ -322,7 +324,7 @@ mod tests {
     #[test]
     fn index_round_trips() {
         for seed in SEEDS {
-            let (batches, index) = random_segment(&mut Random::new(seed));
+            let (batches, index) = random_segment(&mut Rng::with_seed(seed));
             let mut bytes = Vec::new();
             index.encode(&mut bytes);
             let span = batches.last().map_or(0, |b| u64::from(b.relative_offset) + 1);
@@ -343,10 +345,10 @@ mod tests {
     #[test]
     fn truncate_removes_later_entries() {
         for seed in SEEDS {
-            let mut rng = Random::new(seed);
+            let mut rng = Rng::with_seed(seed);
             let (batches, mut index) = random_segment(&mut rng);
             let Some(last) = batches.last() else { continue };
-            let cut = rng.below(u64::from(last.relative_offset) + 2) as u32;
+            let cut = rng.u64(..u64::from(last.relative_offset) + 2) as u32;
             let before = index.entries().to_vec();
             index.truncate(cut);
             let kept: Vec<_> = before.into_iter().filter(|entry| entry.relative_offset < cut).collect();
@@ -378,9 +380,9 @@ mod tests {
     #[test]
     fn random_bytes_never_panic() {
         for seed in SEEDS {
-            let mut rng = Random::new(seed);
-            let bytes: Vec<u8> = (0..rng.below(200)).map(|_| rng.next() as u8).collect();
-            if let Ok(index) = TimeIndex::decode(&bytes, rng.next()) {
+            let mut rng = Rng::with_seed(seed);
+            let bytes: Vec<u8> = (0..rng.u64(..200)).map(|_| rng.u8(..)).collect();
+            if let Ok(index) = TimeIndex::decode(&bytes, rng.u64(..)) {
                 assert_eq!(index.len(), bytes.len() / ENTRY_BYTES);
             }
         }

@@ -105,7 +105,7 @@ impl Transactions {
         self.open.range(from..).next().map(|(id, _)| ProducerId(*id))
     }
 
-    fn begin(&mut self, producer: i64, (first, epoch): (i64, i16)) {
+    fn begin(&mut self, producer: i64, first: i64, epoch: i16) {
         self.open.entry(producer).or_insert_with(|| {
             self.first_offsets.insert(first);
             (first, epoch)
@@ -138,7 +138,7 @@ impl Transactions {
         self.first_offsets.split_off(&to.0);
         for (ended, epoch) in self.completed.split_off(self.first_uncommitted(to)) {
             if ended.first_offset < to.0 && !is_injected(InjectedBug::TruncatedMarkerEndsTransaction) {
-                self.begin(ended.producer_id, (ended.first_offset, epoch));
+                self.begin(ended.producer_id, ended.first_offset, epoch);
             }
         }
         self.aborted.truncate(self.aborted.partition_point(|aborted| aborted.marker_offset < to.0));
@@ -187,7 +187,7 @@ impl LogCore {
     pub(super) fn apply_transactional(&mut self, batch: &ProducerBatch, role: TransactionRole) {
         let transactions = self.transactions.get_or_insert_default();
         match role {
-            TransactionRole::Records => transactions.begin(batch.id.0, (self.end.0, batch.epoch.0)),
+            TransactionRole::Records => transactions.begin(batch.id.0, self.end.0, batch.epoch.0),
             TransactionRole::Marker(outcome) => transactions.complete(batch.id.0, self.end.0, outcome),
         }
     }

@@ -189,10 +189,12 @@ fn unshare(chunk: &mut Chunk) -> &mut Vec<Slot> {
 mod tests {
     use std::collections::BTreeMap;
 
+    use fastrand::Rng;
+
     use super::super::ContentCrc;
     use super::super::producer::WrittenBatch;
     use super::*;
-    use crate::seeded::{Random, SEEDS};
+    use crate::SEEDS;
     use crate::types::{Offset, ProducerEpoch, Sequence, Timestamp};
 
     fn producer(number: i64) -> Producer {
@@ -214,18 +216,18 @@ mod tests {
     #[test]
     fn snapshot_is_unaffected_by_later_changes() {
         for seed in SEEDS {
-            let mut rng = Random::new(seed);
+            let mut rng = Rng::with_seed(seed);
             let mut table = ProducerTable::default();
             for step in 0..1000 {
                 table.insert(ProducerId(step * 2), producer(step));
             }
             let (snapshot, before) = (table.chunks(), contents(&table.chunks()));
             for step in 0..500 {
-                let odd = ProducerId(rng.below(1000) as i64 * 2 + 1);
+                let odd = ProducerId(rng.i64(0..1000) * 2 + 1);
                 if table.get(odd).is_none() {
                     table.insert(odd, producer(-1));
                 }
-                if let Some(known) = table.get_mut(ProducerId(rng.below(2000) as i64)) {
+                if let Some(known) = table.get_mut(ProducerId(rng.i64(0..2000))) {
                     *known = producer(-2);
                 }
                 if step == 250 {
@@ -240,18 +242,18 @@ mod tests {
     #[test]
     fn table_behaves_like_a_map() {
         for seed in SEEDS {
-            let mut rng = Random::new(seed);
+            let mut rng = Rng::with_seed(seed);
             let (mut table, mut map) = (ProducerTable::default(), BTreeMap::new());
-            let ascending = rng.one_in(2);
-            for step in 0..rng.below(2000) as i64 {
-                let id = if ascending { step } else { rng.below(5000) as i64 };
+            let ascending = rng.u32(..2) == 0;
+            for step in 0..rng.i64(0..2000) {
+                let id = if ascending { step } else { rng.i64(0..5000) };
                 if map.insert(id, step).is_none() {
                     table.insert(ProducerId(id), producer(step));
                 } else {
                     *table.get_mut(ProducerId(id)).unwrap() = producer(step);
                 }
-                if rng.one_in(500) {
-                    let kept = rng.below(4) as i64;
+                if rng.u32(..500) == 0 {
+                    let kept = rng.i64(0..4);
                     table.retain(|_, producer| producer.last_seen.0 % 4 < kept);
                     map.retain(|_, step| *step % 4 < kept);
                 }
@@ -259,7 +261,7 @@ mod tests {
             let found = contents(&table.chunks());
             assert_eq!(found, map.iter().map(|(id, step)| (*id, *step)).collect::<Vec<_>>(), "seed {seed}");
             assert_eq!(table.len(), map.len());
-            let from = rng.below(5000) as i64;
+            let from = rng.i64(0..5000);
             let after = table.iter_after(Some(ProducerId(from))).map(|(id, _)| id.0);
             assert!(after.eq(map.range(from + 1..).map(|(id, _)| *id)), "seed {seed}");
             assert_eq!(table.slots, table.chunks.iter().map(|chunk| chunk.capacity()).sum::<usize>());
@@ -270,9 +272,9 @@ mod tests {
     #[test]
     fn large_table_has_low_overhead() {
         let mut table = ProducerTable::default();
-        let mut rng = Random::new(1);
+        let mut rng = Rng::with_seed(1);
         for number in 0..100_000 {
-            table.insert(ProducerId((rng.next() >> 1) as i64), producer(number));
+            table.insert(ProducerId((rng.u64(..) >> 1) as i64), producer(number));
         }
         assert_eq!(SLOT_BYTES, 120);
         let bytes = table.heap_bytes();

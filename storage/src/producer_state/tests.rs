@@ -2,9 +2,11 @@
 
 use std::collections::HashMap;
 
+use fastrand::Rng;
+
 use super::*;
 use crate::limits::{PRODUCER_RETENTION_MS_MIN, PRODUCERS_PER_STEP};
-use crate::seeded::{Random, SEEDS};
+use crate::SEEDS;
 
 const NOW: Timestamp = Timestamp(1_000_000);
 const HOUR_MS: u64 = 3_600_000;
@@ -428,20 +430,20 @@ fn producer_fields_are_parsed_and_validated() {
 /// Simulates random writes from a few producers, calling `on_batch` with each batch and its offset. Returns
 /// the state and the log end offset.
 fn random_history(
-    rng: &mut Random,
+    rng: &mut Rng,
     mut on_batch: impl FnMut(&ProducerBatch, Offset),
 ) -> (ProducerState, Offset) {
     let mut state = state();
-    let mut log_end = rng.below(100) as i64;
+    let mut log_end = rng.i64(0..100);
     let mut epochs = [0i16; 4];
     let mut next = [0i32, 5, i32::MAX - 20, 0];
-    for step in 0..rng.below(120) {
-        let id = rng.below(4) as usize;
-        if rng.one_in(15) {
+    for step in 0..rng.u64(..120) {
+        let id = rng.usize(..4);
+        if rng.u32(..15) == 0 {
             epochs[id] += 1;
             next[id] = 0;
         }
-        let last_offset_delta = rng.below(9) as i32;
+        let last_offset_delta = rng.i32(0..9);
         let batch = ProducerBatch {
             id: ProducerId(id as i64),
             epoch: ProducerEpoch(epochs[id]),
@@ -449,7 +451,7 @@ fn random_history(
             last_offset_delta,
             max_timestamp: Timestamp(step as i64),
             client: ClientKey::UNKNOWN,
-            content: ContentCrc(rng.next() as u32),
+            content: ContentCrc(rng.u32(..)),
         };
         assert_eq!(state.check(&batch), ProducerCheck::Ok);
         state.record(&batch, Offset(log_end), NOW);
@@ -458,7 +460,7 @@ fn random_history(
         );
         on_batch(&batch, Offset(log_end));
         next[id] = batch.last_sequence().wrapping_add(1).0;
-        log_end += i64::from(last_offset_delta) + 1 + rng.below(3) as i64;
+        log_end += i64::from(last_offset_delta) + 1 + rng.i64(0..3);
     }
     (state, Offset(log_end))
 }
@@ -466,7 +468,7 @@ fn random_history(
 #[test]
 fn snapshot_round_trips_only_at_its_offset() {
     for seed in SEEDS {
-        let (state, end) = random_history(&mut Random::new(seed), |_, _| ());
+        let (state, end) = random_history(&mut Rng::with_seed(seed), |_, _| ());
         let Some(bytes) = state.snapshot(end) else { continue };
         let budget = Rc::new(ProducerBudget::default());
         let restored = ProducerState::restore(&bytes, end, budget.clone()).expect("snapshot must restore");
@@ -484,10 +486,10 @@ fn snapshot_round_trips_only_at_its_offset() {
 #[test]
 fn producers_continue_after_truncation() {
     for seed in SEEDS {
-        let mut rng = Random::new(seed);
+        let mut rng = Rng::with_seed(seed);
         let mut written = Vec::new();
         let (mut state, end) = random_history(&mut rng, |batch, offset| written.push((*batch, offset)));
-        let cut = Offset(rng.below(end.0 as u64 + 1) as i64);
+        let cut = Offset(rng.u64(..end.0 as u64 + 1) as i64);
         state.truncate(cut);
         let mut newest = HashMap::new();
         for (batch, offset) in &written {
@@ -505,19 +507,19 @@ fn producers_continue_after_truncation() {
 #[test]
 fn corrupt_snapshots_never_panic() {
     for seed in SEEDS {
-        let mut rng = Random::new(seed);
+        let mut rng = Rng::with_seed(seed);
         let (state, end) = random_history(&mut rng, |_, _| ());
         let Some(mut bytes) = state.snapshot(end) else { continue };
-        match rng.below(3) {
-            0 => bytes.truncate(rng.below(bytes.len() as u64) as usize),
+        match rng.u64(..3) {
+            0 => bytes.truncate(rng.usize(..bytes.len())),
             1 => {
-                let index = rng.below(bytes.len() as u64) as usize;
-                bytes[index] ^= 1 << rng.below(8);
+                let index = rng.usize(..bytes.len());
+                bytes[index] ^= 1 << rng.u64(..8);
             }
             _ => {
                 for _ in 0..8 {
-                    let index = rng.below(bytes.len() as u64) as usize;
-                    bytes[index] = rng.next() as u8;
+                    let index = rng.usize(..bytes.len());
+                    bytes[index] = rng.u8(..);
                 }
             }
         }

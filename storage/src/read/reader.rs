@@ -170,7 +170,7 @@ async fn read_segment(
     };
     let gathered = with_file_if_needed(log, segment_id, gather).await?;
     let has_more = gathered.has_more;
-    let read = validate(&mut permit, &mut reader, (position, &header), gathered).await?;
+    let read = validate(&mut permit, &mut reader, position, &header, gathered).await?;
     let at = Some(ReadPosition::new(segment_id, position));
     Ok(ControlFlow::Break(LogRead {
         at,
@@ -259,7 +259,7 @@ async fn read_range(log: &Log, mut at: ReadPosition, range: Range<u64>) -> Resul
     let end = Cell::new(0);
     let collect = |core: &LogCore, segment: &Segment, file: Option<&File>| {
         end.set(core.flushed_bytes(segment));
-        parts(core, segment, (range.clone(), range.end), file).map(LogRead::from_parts)
+        parts(core, segment, range.clone(), range.end, file).map(LogRead::from_parts)
     };
     let read = with_file_if_needed(log, at.segment, collect).await?;
     if read.parts.iter().any(|part| matches!(part, ReadPart::File { .. })) {
@@ -385,24 +385,20 @@ fn anchors(log: &Log, segment_id: SegmentId, floor: u64, cold: Option<&ColdIndex
 async fn validate(
     permit: &mut ColdReadPermit<'_>,
     reader: &mut SegmentReader<'_>,
-    at: (u64, &BatchHeader),
+    position: u64,
+    header: &BatchHeader,
     gathered: LogRead,
 ) -> Result<LogRead, StorageError> {
     let mut read = gathered;
-    read_first(permit, reader, at, &mut read).await?;
-    if let Some(valid_bytes) = validate_file_parts(permit, reader, at, &mut read).await? {
+    read_first(permit, reader, position, header, &mut read).await?;
+    if let Some(valid_bytes) = validate_file_parts(permit, reader, position, header, &mut read).await? {
         read.truncate(valid_bytes);
     }
     Ok(read)
 }
 
 /// Reads the leading file part into buffers if it has not been validated since startup. See [`first_read`].
-async fn read_first(
-    permit: &mut ColdReadPermit<'_>,
-    reader: &SegmentReader<'_>,
-    (position, header): (u64, &BatchHeader),
-    read: &mut LogRead,
-) -> Result<(), StorageError> {
+async fn read_first(permit: &mut ColdReadPermit<'_>, reader: &SegmentReader<'_>, position: u64, header: &BatchHeader, read: &mut LogRead) -> Result<(), StorageError> {
     let Some(ReadPart::File { file, len, .. }) = read.parts.first() else { return Ok(()) };
     let (file, end) = (file.clone(), position + *len as u64);
     // A short unvalidated remainder is validated through the page cache instead. A range rarely ends at a
@@ -445,12 +441,7 @@ async fn read_first(
 /// Clients may not verify CRCs, and cannot verify offsets. Validation also loads the data into the page cache
 /// before it is sent. If a batch after the first is corrupt, this returns the number of valid bytes before
 /// it, and the error is reported to the read that starts there.
-async fn validate_file_parts(
-    permit: &mut ColdReadPermit<'_>,
-    reader: &mut SegmentReader<'_>,
-    (position, header): (u64, &BatchHeader),
-    read: &mut LogRead,
-) -> Result<Option<usize>, StorageError> {
+async fn validate_file_parts(permit: &mut ColdReadPermit<'_>, reader: &mut SegmentReader<'_>, position: u64, header: &BatchHeader, read: &mut LogRead) -> Result<Option<usize>, StorageError> {
     let Some(length) = read.bytes_to_file_end() else { return Ok(None) };
     let end = position + length as u64;
     reader.set_read_size(length.min(VALIDATION_READ_BYTES));
@@ -569,19 +560,14 @@ fn gather(
             end = boundary;
         }
     }
-    let read = LogRead::from_parts(parts(core, segment, (found.position..end, first_end), file)?);
+    let read = LogRead::from_parts(parts(core, segment, found.position..end, first_end, file)?);
     let has_more = found.position + (read.bytes as u64) < limit_end || segment.next_offset < found.limit;
     Some(LogRead { has_more, ..read })
 }
 
 /// Returns a range of a segment, preferring memory to the file. It may stop after `min_end` if there are very
 /// many parts. Returns `None` if some bytes are neither in memory nor available from `file`.
-fn parts(
-    core: &LogCore,
-    segment: &Segment,
-    (range, min_end): (Range<u64>, u64),
-    file: Option<&File>,
-) -> Option<Vec<ReadPart>> {
+fn parts(core: &LogCore, segment: &Segment, range: Range<u64>, min_end: u64, file: Option<&File>) -> Option<Vec<ReadPart>> {
     let in_file = segment.written.max(segment.synced);
     let mut parts = Vec::new();
     let Range { start: mut at, end } = range;

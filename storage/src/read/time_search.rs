@@ -254,7 +254,7 @@ async fn first_in(
         let from =
             if is_injected(InjectedBug::TimeSearchSkipsBatch) { Offset::ZERO } else { segment_range.start };
         let query = RecordQuery { at_or_after: Some(timestamp), from };
-        let found = permit.search(&mut batches.reader, (position, &header), query).await?;
+        let found = permit.search(&mut batches.reader, position, &header, query).await?;
         if let Some(found) = found.filter(|found| found.offset >= segment_range.start.0) {
             return Ok((found.offset < segment_range.up_to.0).then(|| record(&header, found)));
         }
@@ -323,7 +323,7 @@ async fn newest_of_batch(
     permit: &mut SearchPermit<'_>,
 ) -> Result<Option<TimestampedRecord>, StorageError> {
     let query = RecordQuery { at_or_after: None, from: segment_range.start };
-    let found = permit.search(reader, (position, header), query).await?;
+    let found = permit.search(reader, position, header, query).await?;
     Ok(found.map(|found| record(header, found)))
 }
 
@@ -466,12 +466,7 @@ impl<'a> SearchPermit<'a> {
     }
 
     /// Searches the records of one batch.
-    async fn search(
-        &mut self,
-        reader: &mut SegmentReader<'_>,
-        (position, header): (u64, &BatchHeader),
-        query: RecordQuery,
-    ) -> Result<Option<TimestampedOffset>, StorageError> {
+    async fn search(&mut self, reader: &mut SegmentReader<'_>, position: u64, header: &BatchHeader, query: RecordQuery) -> Result<Option<TimestampedOffset>, StorageError> {
         let mut preempt_after_bytes = TIME_SEARCH_PREEMPT_BYTES;
         self.enter(self.stage_at(header.size));
         if !self.try_acquire() {

@@ -463,7 +463,7 @@ pub(crate) async fn with_reserves(
         if !is_rejected || !reactor::fs::exists(&path).await.unwrap_or(false) {
             continue;
         }
-        tracing::warn!(folder = %shard_dir.display(), "out of disk space; using a checkpoint reserve file");
+        tracing::warn!(dir = %shard_dir.display(), "out of disk space; using a checkpoint reserve file");
         written = write(Some(&path)).await;
         if written.as_ref().is_err_and(StorageError::is_no_space)
             && reactor::fs::remove_file(&path).await.is_ok()

@@ -111,8 +111,10 @@ impl Gather {
 
 #[cfg(test)]
 mod tests {
+    use fastrand::Rng;
+
     use super::*;
-    use crate::seeded::{Random, SEEDS};
+    use crate::SEEDS;
 
     fn is_sector_aligned(part: &Bytes) -> bool {
         part.as_ptr().addr().is_multiple_of(SECTOR) && part.len().is_multiple_of(SECTOR)
@@ -126,16 +128,16 @@ mod tests {
         memory.freeze().slice(remainder..)
     }
 
-    async fn check(rng: &mut Random, in_place: bool) -> bool {
-        let from = rng.below(4) * BLOCK;
+    async fn check(rng: &mut Rng, in_place: bool) -> bool {
+        let from = rng.u64(..4) * BLOCK;
         let mut gather = Gather::new(reactor::fixed_buffer().await, from, in_place);
         let mut expected = Vec::new();
-        for _ in 0..rng.below(6) {
-            let max = [600, 100_000, 5 * SECTOR as u64][rng.below(3) as usize];
-            let length = rng.below(max) as usize;
-            let bytes: Vec<u8> = (0..length).map(|_| rng.next() as u8).collect();
+        for _ in 0..rng.u64(..6) {
+            let max = [600, 100_000, 5 * SECTOR as u64][rng.usize(..3)];
+            let length = rng.u64(..max) as usize;
+            let bytes: Vec<u8> = (0..length).map(|_| rng.u8(..)).collect();
             let aligned = (gather.at() % SECTOR as u64) as usize;
-            let remainder = if rng.below(3) == 0 { rng.below(SECTOR as u64) as usize } else { aligned };
+            let remainder = if rng.u64(..3) == 0 { rng.usize(..SECTOR) } else { aligned };
             gather.add(&with_alignment(remainder, &bytes));
             expected.extend_from_slice(&bytes);
         }
@@ -161,7 +163,7 @@ mod tests {
     fn gathered_data_matches_input_and_is_sector_aligned() {
         reactor::Builder::new("gather")
             .run(|| async {
-                let (mut any, mut rng) = (false, Random::new(1));
+                let (mut any, mut rng) = (false, Rng::with_seed(1));
                 for _ in SEEDS.flat_map(|_| 0..20) {
                     any |= check(&mut rng, true).await;
                     assert!(!check(&mut rng, false).await);

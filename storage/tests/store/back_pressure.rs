@@ -424,7 +424,7 @@ fn low_disk_space_rejects_appends_but_reads_continue() {
 
 /// Allocates all free space of the simulated disk.
 async fn fill_disk(dir: &Path, number: u32) {
-    let path = dir.join(format!("somebody-elses-{number}"));
+    let path = dir.join(format!("unrelated-{number}"));
     let file = File::open(&path, &OpenOptions::new().write(true).create(true)).await.unwrap();
     let free = reactor::fs::free_space(dir).unwrap();
     if free > 0 {

@@ -6,6 +6,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use fastrand::Rng;
 use bytes::Bytes;
 use storage::types::{LogId, Offset};
 use storage::{Log, LogConfig, LogSpec, ReadError, ShardPresence, StorageError, StoreOptions};
@@ -19,19 +20,6 @@ const LOGS: u64 = 2;
 
 fn env_or(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |text| text.parse().unwrap())
-}
-
-/// The splitmix64 generator.
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, bound: usize) -> usize {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (z ^ (z >> 31)) as usize % bound
-    }
 }
 
 fn specs() -> Vec<LogSpec> {
@@ -145,7 +133,7 @@ fn any_flipped_bit_is_reported_or_harmless() {
     let contents = fill(dir.path());
     let good: Vec<(PathBuf, Vec<u8>)> =
         files(dir.path()).into_iter().map(|path| (path.clone(), std::fs::read(&path).unwrap())).collect();
-    let mut random = Random(seed);
+    let mut random = Rng::with_seed(seed);
     let (mut harmless, mut reported) = (0, 0);
     for _ in 0..rounds {
         std::fs::remove_dir_all(dir.path().join("topics")).unwrap();
@@ -154,14 +142,14 @@ fn any_flipped_bit_is_reported_or_harmless() {
             std::fs::create_dir_all(path.parent().unwrap()).unwrap();
             std::fs::write(path, bytes).unwrap();
         }
-        let (path, bytes) = &good[random.below(good.len())];
+        let (path, bytes) = &good[random.usize(..good.len())];
         let positions: Vec<usize> = (0..bytes.len()).filter(|byte_index| bytes[*byte_index] != 0).collect();
-        let Some(byte_index) = (!positions.is_empty()).then(|| positions[random.below(positions.len())])
+        let Some(byte_index) = (!positions.is_empty()).then(|| positions[random.usize(..positions.len())])
         else {
             continue;
         };
         let mut bad = bytes.clone();
-        bad[byte_index] ^= 1 << random.below(8);
+        bad[byte_index] ^= 1 << random.usize(..8);
         std::fs::write(path, bad).unwrap();
         let context = format!("byte {byte_index} of {}", path.display());
         match open_and_verify(dir.path(), &contents, &context) {

@@ -121,12 +121,12 @@ fn failed_startup_does_not_claim_foreign_commit_log_directory() {
 fn unknown_subdirectory_survives_shard_removal() {
     let (dir, commit_log_dir) = (temp_dir(), temp_dir());
     lay_out(dir.path(), commit_log_dir.path(), 2).unwrap();
-    let unknown = commit_log_dir.path().join("shard-1/somebody");
+    let unknown = commit_log_dir.path().join("shard-1/unrelated-entry");
     fs::create_dir(&unknown).unwrap();
     lay_out(dir.path(), commit_log_dir.path(), 1).unwrap();
     assert!(unknown.exists());
     let error = lay_out(dir.path(), commit_log_dir.path(), 2).unwrap_err();
-    assert!(error.to_string().contains("somebody"), "{error}");
+    assert!(error.to_string().contains("unrelated-entry"), "{error}");
 }
 
 #[test]

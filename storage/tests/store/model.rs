@@ -6,24 +6,12 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use fastrand::Rng;
 use bytes::Bytes;
 use storage::types::{LogId, Offset};
 use storage::{LogConfig, LogSpec, Store};
 
 use crate::support::*;
-
-/// The `SplitMix64` generator.
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, end: u64) -> u64 {
-        self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        (z ^ (z >> 31)) % end
-    }
-}
 
 /// The expected contents of a log.
 #[derive(Clone, Default)]
@@ -67,8 +55,8 @@ fn reconcile(store: &Store, model: &mut Model, seed: u64) {
 }
 
 /// Starts appends, and sometimes a checkpoint, without waiting for them.
-async fn leave_in_flight(store: &Store, model: &mut Model, random: &mut Random) {
-    if random.below(2) == 0 {
+async fn leave_in_flight(store: &Store, model: &mut Model, random: &mut Rng) {
+    if random.u64(..2) == 0 {
         let store = store.clone();
         reactor::spawn(reactor::Priority::Latency, "checkpoint", async move {
             let _ = store.checkpoint().await;
@@ -77,29 +65,29 @@ async fn leave_in_flight(store: &Store, model: &mut Model, random: &mut Random) 
     }
     for (id, expected) in &mut model.live {
         let log = store.create_log(spec_with(*id, config())).unwrap();
-        for _ in 0..random.below(6) {
-            let content = value(random.below(u64::MAX), 16 + random.below(80_000) as usize);
+        for _ in 0..random.u64(..6) {
+            let content = value(random.u64(..u64::MAX), 16 + random.usize(..80_000));
             if stage(&log, &batch(&content)).is_err() {
                 break;
             }
             expected.in_flight.push(content);
         }
-        for _ in 0..random.below(4) {
+        for _ in 0..random.u64(..4) {
             reactor::yield_now().await;
         }
     }
-    for _ in 0..random.below(30) {
+    for _ in 0..random.u64(..30) {
         reactor::yield_now().await;
     }
 }
 
-async fn check(store: &Store, model: &Model, seed: u64, random: &mut Random) {
+async fn check(store: &Store, model: &Model, seed: u64, random: &mut Rng) {
     for (id, expected) in &model.live {
         let log = store.create_log(spec_with(*id, config())).unwrap();
         let offsets = (log.start_offset().0, log.end_offset().0, log.flushed_offset().0);
         let end = expected.values.len() as i64;
         assert_eq!(offsets, (expected.start, end, end), "seed {seed} log {id}");
-        let read_bytes = 1 + random.below(100_000) as usize;
+        let read_bytes = 1 + random.usize(..100_000);
         for (offset, bytes) in read_all(&log, read_bytes).await {
             if offset >= expected.start {
                 let value = &expected.values[offset as usize];
@@ -109,22 +97,22 @@ async fn check(store: &Store, model: &Model, seed: u64, random: &mut Random) {
     }
 }
 
-async fn step(store: &Store, model: &mut Model, random: &mut Random) {
+async fn step(store: &Store, model: &mut Model, random: &mut Rng) {
     let ids: Vec<u64> = model.live.keys().copied().collect();
-    let id = ids[random.below(ids.len() as u64) as usize];
+    let id = ids[random.usize(..ids.len())];
     let log = store.create_log(spec_with(id, config())).unwrap();
     let expected = model.live.get_mut(&id).unwrap();
-    match random.below(40) {
+    match random.u64(..40) {
         0..28 => {
             // Stage several batches at once, so that they share commits.
             let mut last = None;
-            for _ in 0..=random.below(8) {
-                let length = match random.below(12) {
-                    0 => random.below(90_000),
-                    1..5 => random.below(9000),
-                    _ => random.below(500),
+            for _ in 0..=random.u64(..8) {
+                let length = match random.u64(..12) {
+                    0 => random.u64(..90_000),
+                    1..5 => random.u64(..9000),
+                    _ => random.u64(..500),
                 };
-                let content = value(random.below(u64::MAX), 16 + length as usize);
+                let content = value(random.u64(..u64::MAX), 16 + length as usize);
                 let bytes: Bytes = batch(&content);
                 last = Some(stage_admitted(store, &log, &bytes).await.ticket);
                 expected.values.push(content);
@@ -134,13 +122,13 @@ async fn step(store: &Store, model: &mut Model, random: &mut Random) {
         28..31 => store.checkpoint().await.unwrap(),
         31..34 => {
             let to = expected.start
-                + random.below((expected.values.len() as i64 - expected.start + 1) as u64) as i64;
+                + random.u64(..(expected.values.len() as i64 - expected.start + 1) as u64) as i64;
             expected.start = log.delete_records(Offset(to)).await.unwrap().0;
             assert!(expected.start >= to);
         }
         34..36 => {
             let to = expected.start
-                + random.below((expected.values.len() as i64 - expected.start + 1) as u64) as i64;
+                + random.u64(..(expected.values.len() as i64 - expected.start + 1) as u64) as i64;
             assert_eq!(log.truncate(Offset(to), storage::types::LeaderEpoch(1)).await.unwrap(), Offset(to));
             expected.values.truncate(to as usize);
         }
@@ -159,15 +147,15 @@ async fn step(store: &Store, model: &mut Model, random: &mut Random) {
 fn incarnation(dir: &Path, model: Model, seed: u64, incarnation: u64) -> Model {
     let options = options(dir);
     run(move || async move {
-        let (mut model, mut random) = (model, Random(seed * 1000 + incarnation));
+        let (mut model, mut random) = (model, Rng::with_seed(seed * 1000 + incarnation));
         let (store, _) = open(options, &specs(&model)).await;
         reconcile(&store, &mut model, seed);
         check(&store, &model, seed, &mut random).await;
-        for _ in 0..random.below(120) {
+        for _ in 0..random.u64(..120) {
             step(&store, &mut model, &mut random).await;
         }
         check(&store, &model, seed, &mut random).await;
-        match random.below(3) {
+        match random.u64(..3) {
             0 => store.close().await.unwrap(),
             1 => leave_in_flight(&store, &mut model, &mut random).await,
             _ => {}

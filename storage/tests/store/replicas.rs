@@ -67,11 +67,11 @@ fn truncation_blocks_appends_then_starts_new_segment() {
         let (end, concurrent_append) =
             join(log.truncate(Offset(1), LeaderEpoch(1)), async { stage(&log, &batch(b"early")) }).await;
         assert_eq!((end.unwrap(), concurrent_append.unwrap_err()), (Offset(1), StageError::Fenced));
-        assert_eq!(append(&store, &log, &batch(b"anew")).await.base_offset, Offset(1));
+        assert_eq!(append(&store, &log, &batch(b"redo")).await.base_offset, Offset(1));
         store.close().await.unwrap();
         let read = |name: &str| Bytes::from(std::fs::read(log.dir().join(name)).unwrap());
         let (first, second) = (read("00000000000000000000.log"), read("00000000000000000001-1.log"));
-        assert!(contains(&first, b"kept") && !contains(&first, b"anew") && contains(&second, b"anew"));
+        assert!(contains(&first, b"kept") && !contains(&first, b"redo") && contains(&second, b"redo"));
     });
 }
 

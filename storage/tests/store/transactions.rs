@@ -19,11 +19,11 @@ fn replica() -> LogSpec {
     spec_with(1, LogConfig { replicas: Replicas::Several, ..LogConfig::default() })
 }
 
-async fn write(log: &Log, (id, marker): (i64, Option<TransactionResult>)) {
+async fn write(log: &Log, id: i64, marker: Option<TransactionResult>) {
     let mut record =
         BatchBuilder::new(Codec::None).producer(Producer { id, epoch: 0, base_sequence: -1 }).transactional();
     record.push(&NewRecord::default());
-    let bytes = marker.map_or_else(|| record.build(), |outcome| outcome.to_marker((id, 0), 0, 0)).unwrap();
+    let bytes = marker.map_or_else(|| record.build(), |outcome| outcome.to_marker(id, 0, 0, 0)).unwrap();
     let header = BatchHeader::parse(&bytes).unwrap();
     let append = Append { purpose: Purpose::Coordination, ..Append::new(&bytes, &header) };
     log.append(append, AppendSource::Leader { epoch: LeaderEpoch(0) }).await.unwrap();
@@ -39,7 +39,7 @@ async fn grow(log: &Log, model: &mut Model, random: &Random) {
                 .one_in(if id == 0 { 400 } else { 2 })
                 .then(|| TransactionResult::from_wire(random.one_in(4)));
             model.push((id, outcome));
-            write(log, (id, outcome)).await;
+            write(log, id, outcome).await;
         }
         let end = log.end_offset().0;
         log.wait_flushed_above(Offset(end - 1)).await.unwrap();
@@ -149,11 +149,11 @@ fn truncated_marker_has_no_effect_when_replayed_as_only_replica() {
     run(move || async move {
         let (store, _) = open(first, &[replica()]).await;
         let log = store.create_log(replica()).unwrap();
-        for batch in [(1, None), (1, Some(TransactionResult::Abort)), (2, None)] {
-            write(&log, batch).await;
+        for (id, marker) in [(1, None), (1, Some(TransactionResult::Abort)), (2, None)] {
+            write(&log, id, marker).await;
         }
         log.truncate(Offset(1), LeaderEpoch(0)).await.unwrap();
-        write(&log, (1, Some(TransactionResult::Abort))).await;
+        write(&log, 1, Some(TransactionResult::Abort)).await;
         log.wait_flushed_above(Offset(1)).await.unwrap();
     });
     run(move || async move {

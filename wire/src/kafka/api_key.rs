@@ -135,16 +135,9 @@ api_keys! {
 }
 
 /// The error for an API key that Kafka 4.3.1 does not define.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("unknown API key {0}")]
 pub struct UnknownApiKey(pub i16);
-
-impl fmt::Display for UnknownApiKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "unknown API key {}", self.0)
-    }
-}
-
-impl std::error::Error for UnknownApiKey {}
 
 impl ApiKey {
     /// Returns the numeric key.

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use super::message::Message;
 use super::reader::{DecodeError, Reader};
 use super::types::Str;
+use super::writer::Writer;
 
 messages! {
     flexible never;
@@ -32,6 +33,14 @@ messages! {
         topic: Str [0+],
         partitions: Vec<i32> [0+],
     }
+}
+
+/// Encodes a [`Subscription`] or an [`Assignment`] in `version`.
+pub fn encode(message: &impl Message, version: i16) -> Bytes {
+    let mut w = Writer::new();
+    w.put_i16(version);
+    message.encode(&mut w, version);
+    w.finish().into_contiguous()
 }
 
 /// Decodes a [`Subscription`] or an [`Assignment`], whose arrays may use at most `heap_bytes_max` bytes.

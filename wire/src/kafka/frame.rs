@@ -1,6 +1,5 @@
 //! Framing. A frame is a four-byte length followed by a header and a message.
 
-use std::fmt;
 
 use bytes::Bytes;
 
@@ -17,11 +16,13 @@ pub const LENGTH_BYTES: usize = 4;
 const FRAME_CAPACITY: usize = 512;
 
 /// An invalid frame length. The connection must be closed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
     /// The length is zero or negative.
+    #[error("frame length {0} is not positive")]
     NotPositive(i32),
     /// The length exceeds the limit (`socket.request.max.bytes`).
+    #[error("frame of {len} bytes exceeds the limit of {limit}")]
     TooLong {
         /// The declared length in bytes.
         len: usize,
@@ -29,17 +30,6 @@ pub enum FrameError {
         limit: usize,
     },
 }
-
-impl fmt::Display for FrameError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NotPositive(len) => write!(f, "frame length {len} is not positive"),
-            Self::TooLong { len, limit } => write!(f, "frame of {len} bytes exceeds the limit of {limit}"),
-        }
-    }
-}
-
-impl std::error::Error for FrameError {}
 
 /// Parses a length prefix and checks that the length is between 1 and `limit`.
 pub fn body_len(prefix: [u8; LENGTH_BYTES], limit: usize) -> Result<usize, FrameError> {
@@ -97,12 +87,7 @@ pub async fn response_paced(
 /// generated while the frame is sent.
 ///
 /// `fields` writes the fields before the array. `bytes` is the total encoded size of its `count` elements.
-pub fn response_prefix_and_suffix(
-    (key, version): (ApiKey, i16),
-    correlation_id: i32,
-    fields: impl FnOnce(&mut Writer),
-    (count, bytes): (usize, usize),
-) -> (Bytes, Bytes) {
+pub fn response_prefix_and_suffix(key: ApiKey, version: i16, correlation_id: i32, fields: impl FnOnce(&mut Writer), count: usize, bytes: usize) -> (Bytes, Bytes) {
     let is_flexible = key.is_flexible(version);
     let mut w = start_frame();
     ResponseHeader { correlation_id }.encode(&mut w, key, version);
@@ -179,9 +164,8 @@ mod tests {
                 topic.encode(&mut elements, version);
             }
             let elements = elements.finish().into_contiguous();
-            let sizes = (topics.len(), elements.len());
             let (prefix, suffix) =
-                response_prefix_and_suffix((ApiKey::CreateTopics, version), 7, |w| w.put_i32(5), sizes);
+                response_prefix_and_suffix(ApiKey::CreateTopics, version, 7, |w| w.put_i32(5), topics.len(), elements.len());
             let body = CreateTopicsResponse { throttle_time_ms: 5, topics: topics.clone() };
             let whole = response(ApiKey::CreateTopics, version, 7, &body).into_contiguous();
             assert_eq!([prefix, elements, suffix].concat(), whole);

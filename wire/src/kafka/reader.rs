@@ -3,7 +3,6 @@
 //! Every length, count and varint is checked against the remaining bytes before anything is allocated or
 //! sliced. Slices share the frame's memory. A reader must not be used after it has returned an error.
 
-use std::fmt;
 
 use bytes::Bytes;
 
@@ -11,48 +10,39 @@ use super::types::Str;
 use crate::limits::{MESSAGE_HEAP_BYTES_MAX, STRING_BYTES_MAX, TAGGED_FIELD_BYTES};
 
 /// An error from decoding a message. It is kept small so that integer results fit in registers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     /// A field, length or count extends past the end of the frame.
+    #[error("a field extends past the end of the message")]
     Truncated,
     /// An unsigned varint has more than five bytes or more than 32 bits.
+    #[error("a varint has more than 32 bits")]
     Varint,
     /// A length or count is less than -1, the encoding of null.
+    #[error("a length is negative")]
     Length,
     /// A string is longer than [`STRING_BYTES_MAX`].
+    #[error("a string is longer than 32,767 bytes")]
     StringLength,
     /// A field is null but not nullable in this version.
+    #[error("a non-nullable field is null")]
     Null,
     /// A string is not valid UTF-8.
+    #[error("a string is not valid UTF-8")]
     Utf8,
     /// A known tagged field does not match its declared size.
+    #[error("a tagged field does not match its declared size")]
     TagLength,
     /// The message's arrays and tagged fields exceed the heap limit, by default [`MESSAGE_HEAP_BYTES_MAX`].
+    #[error("the message has too many elements")]
     Heap,
     /// A request header has an unknown API key.
+    #[error("the request header has an unknown API key")]
     Header,
     /// A version-prefixed value has an unknown version.
+    #[error("unknown version {0}")]
     Version(i16),
 }
-
-impl fmt::Display for DecodeError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Truncated => f.write_str("a field extends past the end of the message"),
-            Self::Varint => f.write_str("a varint has more than 32 bits"),
-            Self::Length => f.write_str("a length is negative"),
-            Self::StringLength => f.write_str("a string is longer than 32,767 bytes"),
-            Self::Null => f.write_str("a non-nullable field is null"),
-            Self::Utf8 => f.write_str("a string is not valid UTF-8"),
-            Self::TagLength => f.write_str("a tagged field does not match its declared size"),
-            Self::Heap => f.write_str("the message has too many elements"),
-            Self::Header => f.write_str("the request header has an unknown API key"),
-            Self::Version(version) => write!(f, "unknown version {version}"),
-        }
-    }
-}
-
-impl std::error::Error for DecodeError {}
 
 type Result<T> = std::result::Result<T, DecodeError>;
 

@@ -47,15 +47,17 @@ const MAX_TIMESTAMP_AT: usize = 35;
 
 /// An error from parsing or decompressing a record batch. Each variant names the error code that the broker
 /// responds with.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BatchError {
     /// The input is shorter than a batch header (`INVALID_RECORD` in a produce request).
+    #[error("{available} bytes are too few for a record batch header")]
     Short {
         /// The number of bytes available.
         available: usize,
     },
     /// The batch is longer than the input (`INVALID_RECORD` in a produce request). This is normal at the end
     /// of a fetch response.
+    #[error("record batch of {size} bytes is truncated to {available} bytes")]
     Truncated {
         /// The declared size of the batch, including its prefix.
         size: usize,
@@ -63,11 +65,14 @@ pub enum BatchError {
         available: usize,
     },
     /// The batch length is negative or too small for a header (`CORRUPT_MESSAGE`).
+    #[error("invalid record batch length {0}")]
     Length(i32),
     /// The message format is old or unknown. Magic 0 and 1 give `INVALID_RECORD` from Produce v3 and
     /// `UNSUPPORTED_FOR_MESSAGE_FORMAT` before that. Other values give `CORRUPT_MESSAGE`.
+    #[error("record batch has magic {0}, only {MAGIC} is accepted")]
     Magic(i8),
     /// The CRC does not match (`CORRUPT_MESSAGE`).
+    #[error("record batch is corrupt: stored crc {stored:#010x}, computed {computed:#010x}")]
     Crc {
         /// The CRC in the header.
         stored: u32,
@@ -75,10 +80,13 @@ pub enum BatchError {
         computed: u32,
     },
     /// More data follows the single batch that is allowed (`INVALID_RECORD`).
+    #[error("more than one record batch")]
     MultipleBatches,
     /// The codec ID is 5, 6 or 7, which are undefined (`UNSUPPORTED_COMPRESSION_TYPE`).
+    #[error("unknown compression codec {0}")]
     Codec(u8),
     /// The compressed stream is invalid (`CORRUPT_MESSAGE`).
+    #[error("invalid {codec} stream: {reason}")]
     Compressed {
         /// The codec that failed.
         codec: Codec,
@@ -86,11 +94,13 @@ pub enum BatchError {
         reason: &'static str,
     },
     /// The decompressed records exceed the limit (`MESSAGE_TOO_LARGE`).
+    #[error("records decompress to more than {limit} bytes")]
     TooLarge {
         /// The limit, in bytes.
         limit: usize,
     },
     /// A record is malformed (`INVALID_RECORD`).
+    #[error("record {index} is malformed: {fault}")]
     Record {
         /// The zero-based index of the record in the batch.
         index: u32,
@@ -98,6 +108,7 @@ pub enum BatchError {
         fault: RecordFault,
     },
     /// Data remains after the number of records that the header declares (`INVALID_RECORD`).
+    #[error("unexpected bytes after the last record")]
     TrailingBytes,
 }
 
@@ -133,30 +144,6 @@ impl fmt::Display for RecordFault {
         })
     }
 }
-
-impl fmt::Display for BatchError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Short { available } => write!(f, "{available} bytes are too few for a record batch header"),
-            Self::Truncated { size, available } => {
-                write!(f, "record batch of {size} bytes is truncated to {available} bytes")
-            }
-            Self::Length(length) => write!(f, "invalid record batch length {length}"),
-            Self::Magic(magic) => write!(f, "record batch has magic {magic}, only {MAGIC} is accepted"),
-            Self::Crc { stored, computed } => {
-                write!(f, "record batch is corrupt: stored crc {stored:#010x}, computed {computed:#010x}")
-            }
-            Self::MultipleBatches => f.write_str("more than one record batch"),
-            Self::Codec(id) => write!(f, "unknown compression codec {id}"),
-            Self::Compressed { codec, reason } => write!(f, "invalid {codec} stream: {reason}"),
-            Self::TooLarge { limit } => write!(f, "records decompress to more than {limit} bytes"),
-            Self::Record { index, fault } => write!(f, "record {index} is malformed: {fault}"),
-            Self::TrailingBytes => f.write_str("unexpected bytes after the last record"),
-        }
-    }
-}
-
-impl std::error::Error for BatchError {}
 
 /// The source of a batch's timestamps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -77,8 +77,8 @@ impl ScramClient {
         let iterations =
             iterations.ok_or("SCRAM server-first message has a missing or invalid number of iterations")?;
 
-        let salted = self.hash.salt_password(password, (&salt, iterations));
-        let credential = Credential::new(self.hash, (&salt, iterations), &salted);
+        let salted = self.hash.salt_password(password, &salt, iterations);
+        let credential = Credential::new(self.hash, &salt, iterations, &salted);
         let without_proof = format!("c={NO_BINDING},r={nonce}");
         let auth_message = format!("{},{message},{without_proof}", self.client_first_bare);
         let proof = credential.xor_client_signature(&self.hash.client_key(&salted), &auth_message);

@@ -105,13 +105,13 @@ mod tests {
 
     /// Returns the challenge of the RFC 7677 example and its salted password.
     fn example() -> (Challenge, Vec<u8>) {
-        let salt = (&BASE64.decode("W22ZaJ0SNY7soEsUEjb6gQ==").unwrap()[..], ITERATIONS_MIN);
+        let salt = BASE64.decode("W22ZaJ0SNY7soEsUEjb6gQ==").unwrap();
         let (first, salted) =
-            (format!("n,,n=user,r={CLIENT_NONCE}"), Hash::Sha256.salt_password("pencil", salt));
+            (format!("n,,n=user,r={CLIENT_NONCE}"), Hash::Sha256.salt_password("pencil", &salt, ITERATIONS_MIN));
         (
             ClientFirst::parse(first.as_bytes())
                 .unwrap()
-                .challenge(Credential::new(Hash::Sha256, salt, &salted), SERVER_NONCE)
+                .challenge(Credential::new(Hash::Sha256, &salt, ITERATIONS_MIN, &salted), SERVER_NONCE)
                 .0,
             salted,
         )

@@ -418,13 +418,8 @@ fn walk_pauses_inside_highly_compressed_record() {
 
 #[test]
 fn compressed_input_is_not_charged_twice() {
-    let mut random = 1_u64;
-    let value: Vec<u8> = std::iter::repeat_with(|| {
-        random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-        b"acgt"[(random >> 62) as usize]
-    })
-    .take(1 << 20)
-    .collect();
+    let mut rng = fastrand::Rng::with_seed(1);
+    let value: Vec<u8> = (0..1 << 20).map(|_| b"acgt"[rng.usize(..4)]).collect();
     for codec in [Codec::Gzip, Codec::Zstd] {
         let mut builder = BatchBuilder::new(codec);
         value

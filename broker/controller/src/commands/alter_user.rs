@@ -105,7 +105,7 @@ impl SaltedPassword {
                 hash.output_len()
             )));
         }
-        Ok(Credential::new(hash, (&self.salt, iterations), &self.salted))
+        Ok(Credential::new(hash, &self.salt, iterations, &self.salted))
     }
 }
 

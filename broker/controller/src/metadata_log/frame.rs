@@ -10,7 +10,6 @@
 //! frame   magic 4 | payload length 4 | sequence 8 | CRC-32C of id, length, sequence, payload 4 | payload
 //! ```
 
-use std::fmt;
 
 use crate::limits::FRAME_BYTES_MAX;
 
@@ -61,26 +60,17 @@ impl Frame<'_> {
 }
 
 /// An error from decoding a file header.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum HeaderError {
     /// The file is shorter than a header.
+    #[error("the file ends inside its header")]
     Truncated,
     /// The header is corrupt, or this is not a metadata file.
+    #[error("invalid file header")]
     Corrupt,
     /// The file has a format version that this program does not support.
+    #[error("unsupported file format version {0}; this program supports {VERSION}")]
     Version(u32),
-}
-
-impl fmt::Display for HeaderError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Truncated => f.write_str("the file ends inside its header"),
-            Self::Corrupt => f.write_str("invalid file header"),
-            Self::Version(version) => {
-                write!(f, "unsupported file format version {version}; this program supports {VERSION}")
-            }
-        }
-    }
 }
 
 impl FileHeader {

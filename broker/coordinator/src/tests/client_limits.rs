@@ -2,11 +2,11 @@
 //!
 //! It checks that an address's usage grows only while the address is within its limit or counts as small.
 
+use fastrand::Rng;
 use reactor::resource::ClientKey;
 use wire::kafka::Str;
 use wire::kafka::leave_group::{LeaveGroupRequest, MemberIdentity};
 
-use super::random::TestRng;
 use super::world::{Join, Token, World};
 use crate::{Caller, GroupPolicy, Reply};
 
@@ -25,7 +25,7 @@ struct Member {
 
 struct Run {
     world: World,
-    rng: TestRng,
+    rng: Rng,
     members: Vec<Member>,
     joining: Vec<(Token, Str)>,
 }
@@ -33,18 +33,18 @@ struct Run {
 impl Run {
     /// Returns a random size that is usually small and at most about 64 KiB.
     fn size(&mut self) -> usize {
-        let bound = 1 << self.rng.below(17);
-        self.rng.below(bound) as usize
+        let bound = 1 << self.rng.u64(..17);
+        self.rng.u64(..bound) as usize
     }
 
     fn join(&mut self, group: Str, id: &str) {
         let metadata = vec![0; self.size()];
         let mut join =
-            Join::new(id).with_protocols(&[("range", &metadata)]).version([3, 9][self.rng.below(2) as usize]);
+            Join::new(id).with_protocols(&[("range", &metadata)]).version([3, 9][self.rng.usize(..2)]);
         join.request.group_id = group.clone();
         (join.request.session_timeout_ms, join.request.rebalance_timeout_ms) = (1_800_000, 100);
-        if id.is_empty() && self.rng.below(2) == 0 {
-            join = join.instance(&self.rng.below(20).to_string());
+        if id.is_empty() && self.rng.u64(..2) == 0 {
+            join = join.instance(&self.rng.u64(..20).to_string());
         }
         self.joining.push((self.world.join(&join), group));
     }
@@ -66,12 +66,12 @@ impl Run {
     }
 
     fn step(&mut self) {
-        let address = self.rng.below(ADDRESSES);
+        let address = self.rng.u64(..ADDRESSES);
         self.world.client_key =
-            ClientKey::new([self.rng.below(500), address * 100 + self.rng.below(50), address]);
-        let picked = (!self.members.is_empty()).then(|| self.rng.below(self.members.len() as u64) as usize);
+            ClientKey::new([self.rng.u64(..500), address * 100 + self.rng.u64(..50), address]);
+        let picked = (!self.members.is_empty()).then(|| self.rng.usize(..self.members.len()));
         let leader = self.members.iter().position(|member| !member.assignees.is_empty());
-        match (self.rng.below(20), picked, leader) {
+        match (self.rng.u64(..20), picked, leader) {
             (0..12, _, Some(index)) => {
                 let mut leader = self.members.swap_remove(index);
                 self.assign(&leader);
@@ -88,7 +88,7 @@ impl Run {
             }
             (8, ..) => self.world.advance_time(101),
             _ => {
-                let group = format!("group-{}", self.rng.below(GROUPS)).into();
+                let group = format!("group-{}", self.rng.u64(..GROUPS)).into();
                 self.join(group, "");
             }
         }
@@ -116,7 +116,7 @@ fn address_cannot_exceed_limit_by_taking_over_charges() {
     for seed in 0..30_u64 {
         let policy = GroupPolicy { initial_rebalance_delay_ms: 0, ..GroupPolicy::default() };
         let (world, rng) =
-            (World::with_memory(policy, LIMIT), TestRng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1));
+            (World::with_memory(policy, LIMIT), Rng::with_seed(seed));
         let mut run = Run { world, rng, members: Vec::new(), joining: Vec::new() };
         let memory = run.world.memory.clone();
         // These keys use a connection and a client that hold no memory, so only the address matters.

@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use fastrand::Rng;
 use broker_model::metadata::image::MetadataImage;
 use broker_shard::Acks;
 use broker_shard::partition::{AppendOptions, Partition};
@@ -23,7 +24,6 @@ use wire::kafka::offset_fetch::OffsetFetchRequestGroup;
 use wire::kafka::record_batch::single_batch;
 use wire::kafka::{Str, Uuid};
 
-use super::random::TestRng;
 use super::runtime::{commit, topics};
 use super::world::fetch;
 use crate::group::records;
@@ -208,11 +208,11 @@ fn newest_offset_wins_after_repeated_partition_additions() {
     for seed in 1..=20 {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().to_path_buf();
-        Builder::new("test").run(move || check_legacy_data_dir(path, TestRng(seed))).unwrap();
+        Builder::new("test").run(move || check_legacy_data_dir(path, Rng::with_seed(seed))).unwrap();
     }
 }
 
-async fn check_legacy_data_dir(path: PathBuf, mut rng: TestRng) {
+async fn check_legacy_data_dir(path: PathBuf, mut rng: Rng) {
     let seed = rng.0;
     let all = partitions(&path, 6).await;
     let topics = image(&[("t", 1)]);
@@ -224,13 +224,13 @@ async fn check_legacy_data_dir(path: PathBuf, mut rng: TestRng) {
         let mut last = None;
         for _ in 0..commits {
             offset += 1;
-            count = (count + usize::from(rng.below(10) == 0)).min(all.len());
-            let group = Str::from(format!("group-{}", rng.below(12)));
+            count = (count + usize::from(rng.u64(..10) == 0)).min(all.len());
+            let group = Str::from(format!("group-{}", rng.u64(..12)));
             let key = OffsetKey { group: group.clone(), topic: "t".into(), partition: 0 };
             let value = OffsetCommitValue {
                 offset,
                 commit_timestamp: long_ago_ms + offset,
-                topic_id: Uuid([rng.below(2) as u8; 16]),
+                topic_id: Uuid([rng.u8(..2); 16]),
                 ..OffsetCommitValue::default()
             };
             let record = Record::Offset(key, Some(value));
@@ -242,8 +242,8 @@ async fn check_legacy_data_dir(path: PathBuf, mut rng: TestRng) {
         if let Some((home, last)) = last {
             all[home].wait_for_acks(last).await.unwrap();
         }
-        let shards = 1 + rng.below(3) as usize;
-        let ends_early = (commits > 0 && rng.below(2) == 0).then(|| rng.below(300));
+        let shards = 1 + rng.usize(..3);
+        let ends_early = (commits > 0 && rng.u64(..2) == 0).then(|| rng.u64(..300));
         let runtimes = start_shards(&all[..count], shards, &topics, ends_early).await;
         if ends_early.is_none() {
             for (group, newest) in &newest {

@@ -12,6 +12,7 @@
 
 use std::collections::BTreeMap;
 
+use fastrand::Rng;
 use wire::kafka::offset_fetch::{OffsetFetchRequestGroup, OffsetFetchRequestTopics};
 use wire::kafka::{ErrorCode, Str};
 
@@ -22,18 +23,6 @@ use crate::{GroupPolicy, Record, Reply};
 const CLIENTS: usize = 5;
 const STEPS: usize = 400;
 const PARTITIONS: i32 = 3;
-
-/// A small xorshift generator for seeded tests.
-pub(super) struct TestRng(pub(super) u64);
-
-impl TestRng {
-    pub(super) fn below(&mut self, bound: u64) -> u64 {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        self.0.wrapping_mul(0x2545_f491_4f6c_dd1d) % bound
-    }
-}
 
 #[derive(Clone, Debug, Default)]
 enum Phase {
@@ -68,7 +57,7 @@ impl Client {
 
 struct Run {
     world: World,
-    rng: TestRng,
+    rng: Rng,
     clients: Vec<Client>,
     /// Whether the run has static members, whose rejoin can change the leader ID within a generation.
     has_static_members: bool,
@@ -86,9 +75,9 @@ struct Run {
 
 impl Run {
     fn new(seed: u64) -> Self {
-        let mut rng = TestRng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1);
-        let has_static_members = rng.below(2) == 0;
-        let delay = if rng.below(2) == 0 { 0 } else { 3_000 };
+        let mut rng = Rng::with_seed(seed);
+        let has_static_members = rng.u64(..2) == 0;
+        let delay = if rng.u64(..2) == 0 { 0 } else { 3_000 };
         let policy = GroupPolicy { initial_rebalance_delay_ms: delay, ..GroupPolicy::default() };
         let clients = (0..CLIENTS).map(|index| Client {
             instance: (has_static_members && index % 2 == 0).then(|| format!("static-{index}")),
@@ -111,15 +100,15 @@ impl Run {
     }
 
     fn step(&mut self) {
-        match self.rng.below(100) {
+        match self.rng.u64(..100) {
             0..75 => {
-                let index = self.rng.below(CLIENTS as u64) as usize;
+                let index = self.rng.usize(..CLIENTS);
                 let mut client = std::mem::take(&mut self.clients[index]);
                 self.act(&mut client);
                 self.clients[index] = client;
             }
             75..85 => {
-                let ms = self.rng.below(4_000) as i64;
+                let ms = self.rng.i64(0..4_000);
                 self.world.advance_time(ms);
             }
             85..88 => self.world.mode = LogMode::Held,
@@ -150,7 +139,7 @@ impl Run {
             waiting @ (Phase::Joining(_) | Phase::Syncing(_)) => {
                 client.phase = waiting;
                 // Some clients disconnect and start over. A static member then reclaims its instance ID.
-                if self.rng.below(40) == 0 {
+                if self.rng.u64(..40) == 0 {
                     client.reset();
                 }
             }
@@ -164,7 +153,7 @@ impl Run {
     }
 
     fn sync(&mut self, client: &mut Client, members: &[(Str, Str)]) {
-        let nonce = self.rng.below(u64::MAX);
+        let nonce = self.rng.u64(..u64::MAX);
         let assignments: Vec<(String, String)> = members
             .iter()
             .map(|(id, name)| (id.to_string(), format!("{}/{nonce}/{name}", client.generation)))
@@ -177,7 +166,7 @@ impl Run {
 
     fn act_as_member(&mut self, client: &mut Client) {
         client.phase = Phase::Member;
-        match self.rng.below(20) {
+        match self.rng.u64(..20) {
             0 => {
                 let instance = client.instance.clone();
                 self.world.leave(5, &[(&client.id, instance.as_deref())]);
@@ -189,7 +178,7 @@ impl Run {
                 self.join(client);
             }
             3..9 => {
-                let partition = self.rng.below(PARTITIONS as u64) as i32;
+                let partition = self.rng.u64(..PARTITIONS as u64) as i32;
                 self.next_offset += 1;
                 let mut request = World::commit_request(client.generation, &client.id, self.next_offset);
                 request.topics[0].partitions[0].partition_index = partition;
@@ -303,7 +292,7 @@ impl Run {
 
     fn reload(&mut self) {
         self.reloads += 1;
-        if self.rng.below(2) == 0 && self.world.held.is_empty() {
+        if self.rng.u64(..2) == 0 && self.world.held.is_empty() {
             self.world.log = snapshot(&self.world, 2);
         }
         let charged = self.world.memory.used();

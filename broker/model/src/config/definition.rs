@@ -6,7 +6,6 @@
 //! tools display them.
 
 use std::collections::HashSet;
-use std::fmt;
 
 /// The type of a setting as reported to clients (`DescribeConfigs` v3, KIP-569).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -295,7 +294,8 @@ fn parse_bool(text: &str) -> Result<bool, String> {
 }
 
 /// An invalid setting value. It is displayed in the format of Kafka's `ConfigException`.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("Invalid value {value} for configuration {name}: {reason}")]
 pub struct InvalidValue {
     /// Name of the setting.
     pub name: &'static str,
@@ -306,14 +306,6 @@ pub struct InvalidValue {
     /// Description of the allowed values.
     pub allowed: String,
 }
-
-impl fmt::Display for InvalidValue {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Invalid value {} for configuration {}: {}", self.value, self.name, self.reason)
-    }
-}
-
-impl std::error::Error for InvalidValue {}
 
 /// A Rust type that a setting can be parsed into.
 pub trait Setting: Sized {

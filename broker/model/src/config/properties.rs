@@ -5,7 +5,6 @@
 //! first unescaped `=`, `:` or whitespace. `\t`, `\n`, `\r`, `\f` and `\uXXXX` have their Java meaning, and
 //! any other escaped character stands for itself. The input is UTF-8, as in Java 9 and later.
 
-use std::fmt;
 
 /// One key-value entry. If a key appears more than once, the last entry wins.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -19,23 +18,12 @@ pub struct Property {
 }
 
 /// A malformed `\uXXXX` escape.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("line {line}: \\u must be followed by four hexadecimal digits that form a valid character")]
 pub struct BadEscape {
     /// One-based number of the line on which the entry starts.
     pub line: usize,
 }
-
-impl fmt::Display for BadEscape {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "line {}: \\u must be followed by four hexadecimal digits that form a valid character",
-            self.line
-        )
-    }
-}
-
-impl std::error::Error for BadEscape {}
 
 /// Parses a properties file and returns its entries in file order.
 ///

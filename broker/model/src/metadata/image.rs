@@ -6,7 +6,6 @@
 //! control thread and read on every shard.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::Arc;
 
 use rpds::{HashTrieMapSync, RedBlackTreeMapSync};
@@ -170,16 +169,9 @@ pub struct MetadataImage {
 }
 
 /// Records that contradict the image, which indicates a bug or a corrupt file.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("inconsistent metadata records: {0}")]
 pub struct InconsistentMetadata(pub String);
-
-impl fmt::Display for InconsistentMetadata {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "inconsistent metadata records: {}", self.0)
-    }
-}
-
-impl std::error::Error for InconsistentMetadata {}
 
 impl MetadataImage {
     /// Returns the image that precedes all records.

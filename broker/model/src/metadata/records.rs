@@ -15,7 +15,6 @@ pub mod registration;
 pub mod user;
 mod v1;
 
-use std::fmt;
 
 use rkyv::rancor;
 use rkyv::util::AlignedVec;
@@ -347,30 +346,15 @@ pub struct EndpointRecord {
 }
 
 /// An error from encoding or decoding a batch of records.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum RecordCodecError {
     /// The batch has a format version that this program does not support.
+    #[error("unsupported metadata record format version {0}; this program supports up to {FORMAT_VERSION}")]
     Version(u8),
     /// The bytes are not valid for their format version.
+    #[error("malformed metadata records: {0}")]
     Malformed(String),
 }
-
-impl fmt::Display for RecordCodecError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Version(found) => {
-                write!(
-                    f,
-                    "unsupported metadata record format version {found}; this program supports up to \
-                 {FORMAT_VERSION}"
-                )
-            }
-            Self::Malformed(reason) => write!(f, "malformed metadata records: {reason}"),
-        }
-    }
-}
-
-impl std::error::Error for RecordCodecError {}
 
 /// Encodes a batch of records.
 ///
@@ -477,12 +461,10 @@ pub(crate) mod tests {
             // panic.
             let _ = decode(&good[..len]);
         }
-        let mut seed = 0x9e37_79b9_7f4a_7c15_u64;
+        let mut rng = fastrand::Rng::with_seed(1);
         for _ in 0..2000 {
-            seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
             let mut bad = good.clone();
-            let at = 1 + (seed >> 33) as usize % (bad.len() - 1);
-            bad[at] ^= (seed >> 24) as u8 | 1;
+            bad[rng.usize(1..good.len())] ^= rng.u8(1..);
             let _ = decode(&bad);
         }
     }

@@ -51,7 +51,7 @@ impl Users {
         };
         let template = self.names().next().and_then(|first| find(first));
         let hash = hash.or(template.map(|template| template.hash)).unwrap_or(Hash::Sha256);
-        let decoy = Credential::decoy(hash, (&self.secret.unwrap_or_default(), user), template);
+        let decoy = Credential::decoy(hash, &self.secret.unwrap_or_default(), user, template);
         find(user).cloned().unwrap_or(decoy)
     }
 

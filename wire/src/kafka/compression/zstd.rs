@@ -379,12 +379,8 @@ mod tests {
     #[test]
     fn large_window_frame_supports_long_matches_and_checksum() {
         use ::zstd::zstd_safe::CParameter;
-        let mut state = 1_u64;
-        let mut letter = || {
-            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-            (state >> 60) as u8
-        };
-        let plain = (0..3 * MIB).map(|_| letter()).collect::<Vec<u8>>().repeat(2);
+        let mut rng = fastrand::Rng::with_seed(1);
+        let plain = (0..3 * MIB).map(|_| rng.u8(..16)).collect::<Vec<u8>>().repeat(2);
         for has_content_size in [false, true] {
             let mut compressor = ::zstd::bulk::Compressor::new(1).unwrap();
             for parameter in [

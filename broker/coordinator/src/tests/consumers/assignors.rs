@@ -1,22 +1,22 @@
 //! Property tests of the assignors on seeded random groups.
 
+use fastrand::Rng;
 use futures_util::FutureExt as _;
 
 use super::harness::NoYield;
 use crate::group::assignor::{AssignmentSpec, Assignor, TopicSpec};
-use crate::tests::random::TestRng;
 
-fn random_spec(rng: &mut TestRng, classes: usize) -> AssignmentSpec {
-    let members = classes + rng.below(9) as usize;
+fn random_spec(rng: &mut Rng, classes: usize) -> AssignmentSpec {
+    let members = classes + rng.usize(..9);
     let class_of: Vec<_> = (0..members).map(|member| member % classes).collect();
     let topic = |_| {
-        let required = rng.below(classes as u64) as usize;
-        let classes: Vec<_> = (0..classes).filter(|class| *class == required || rng.below(2) == 0).collect();
-        let owner_range = 1 + rng.below(2 * members as u64);
+        let required = rng.usize(..classes);
+        let classes: Vec<_> = (0..classes).filter(|class| *class == required || rng.u64(..2) == 0).collect();
+        let owner_range = 1 + rng.u64(..2 * members as u64);
         let subscribes =
             |member: &u32| class_of.get(*member as usize).is_some_and(|class| classes.contains(class));
         let owners =
-            (0..=rng.below(20)).map(|_| Some(rng.below(owner_range) as u32).filter(subscribes)).collect();
+            (0..=rng.u64(..20)).map(|_| Some(rng.u64(..owner_range) as u32).filter(subscribes)).collect();
         TopicSpec { classes, owners }
     };
     let topics = (0..4).map(topic).collect();
@@ -47,7 +47,7 @@ fn subscribers(spec: &AssignmentSpec, topic: &TopicSpec) -> Vec<usize> {
 #[test]
 fn uniform_is_balanced_and_idempotent() {
     for seed in 1..500 {
-        let after = run_assignor(Assignor::Uniform, random_spec(&mut TestRng(seed), 1 + seed as usize % 4));
+        let after = run_assignor(Assignor::Uniform, random_spec(&mut Rng::with_seed(seed), 1 + seed as usize % 4));
         let counts = counts(&after);
         for topic in &after.topics {
             let subscribers = subscribers(&after, topic);
@@ -63,7 +63,7 @@ fn uniform_is_balanced_and_idempotent() {
 #[test]
 fn uniform_minimizes_movement_for_identical_subscriptions() {
     for seed in 1..500 {
-        let before = random_spec(&mut TestRng(seed), 1);
+        let before = random_spec(&mut Rng::with_seed(seed), 1);
         let (mut loads, total) = (counts(&before), owners(&before).count());
         loads.sort_unstable();
         let quota = |rank| total / loads.len() + usize::from(rank < total % loads.len());
@@ -78,7 +78,7 @@ fn uniform_minimizes_movement_for_identical_subscriptions() {
 #[test]
 fn range_assigns_contiguous_ranges_in_member_order() {
     for seed in 1..200 {
-        let after = run_assignor(Assignor::Range, random_spec(&mut TestRng(seed), 3));
+        let after = run_assignor(Assignor::Range, random_spec(&mut Rng::with_seed(seed), 3));
         for topic in &after.topics {
             let mut expected: Vec<_> = subscribers(&after, topic)
                 .into_iter()

@@ -12,6 +12,7 @@
 
 use std::collections::BTreeSet;
 
+use fastrand::Rng;
 use wire::kafka::consumer_group_heartbeat::{
     ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, OwnedPartitions,
 };
@@ -24,7 +25,6 @@ use wire::kafka::{ErrorCode, Str, Uuid};
 
 use super::harness::{Harness, TestCatalog, caller, join_heartbeat};
 use crate::group::consumer::Catalog as _;
-use crate::tests::random::TestRng;
 use crate::tests::world::Join;
 use crate::{GroupPolicy, Reply, ScanCursor};
 
@@ -67,11 +67,11 @@ impl Client {
         self.topics.contains(&topic) || (self.has_regex && topic.starts_with('c'))
     }
 
-    fn choose_subscription(&mut self, rng: &mut TestRng) {
+    fn choose_subscription(&mut self, rng: &mut Rng) {
         let topic_count = if self.kind == Kind::Consumer { 4 } else { 2 };
-        let first = rng.below(topic_count);
-        self.topics = &TOPICS[first as usize..=(first + rng.below(topic_count - first)) as usize];
-        (self.has_regex, self.is_synced) = (self.kind == Kind::Consumer && rng.below(3) == 0, false);
+        let first = rng.u64(..topic_count);
+        self.topics = &TOPICS[first as usize..=(first + rng.u64(..topic_count - first)) as usize];
+        (self.has_regex, self.is_synced) = (self.kind == Kind::Consumer && rng.u64(..3) == 0, false);
     }
 
     fn act(&mut self, harness: &mut Harness, is_slow: bool) {
@@ -244,7 +244,7 @@ fn leader_assignments(
 
 struct Run {
     harness: Harness,
-    rng: TestRng,
+    rng: Rng,
     clients: [Client; 5],
     kinds: &'static [Kind],
     /// The running snapshot's start position in the log, and its cursor.
@@ -255,12 +255,12 @@ struct Run {
 impl Run {
     fn step(&mut self) {
         let (harness, rng) = (&mut self.harness, &mut self.rng);
-        let slot = rng.below(5) as usize;
+        let slot = rng.usize(..5);
         let client = &mut self.clients[slot];
-        match rng.below(199) {
-            0..110 => client.act(harness, rng.below(3) == 0),
+        match rng.u64(..199) {
+            0..110 => client.act(harness, rng.u64(..3) == 0),
             110..150 => harness.finish_append(Ok(())),
-            150..165 => harness.advance_time(rng.below(500) as i64),
+            150..165 => harness.advance_time(rng.i64(0..500)),
             165..173 => harness.advance_job(),
             173..175 => harness.finish_append(Err(ErrorCode::NotEnoughReplicas)),
             175..178 => (client.pending_token, client.is_synced) = (None, false),
@@ -283,14 +283,14 @@ impl Run {
     /// Stops a client, gracefully or not, and possibly starts another in its place.
     fn replace(&mut self, slot: usize) {
         let mut stopped = std::mem::take(&mut self.clients[slot]);
-        if stopped.kind == Kind::Consumer && self.rng.below(5) > 0 {
+        if stopped.kind == Kind::Consumer && self.rng.u64(..5) > 0 {
             (stopped.epoch, stopped.is_synced) = (if stopped.instance.is_some() { -2 } else { -1 }, false);
             self.harness.send_heartbeat(&stopped.heartbeat());
         }
-        let kind = self.kinds[self.rng.below(self.kinds.len() as u64) as usize];
+        let kind = self.kinds[self.rng.usize(..self.kinds.len())];
         if kind != Kind::Absent {
             let id = if kind == Kind::Consumer {
-                self.rng.below(u64::MAX).to_string().into()
+                self.rng.u64(..u64::MAX).to_string().into()
             } else {
                 Str::default()
             };
@@ -308,10 +308,10 @@ impl Run {
     fn snapshot_step(&mut self) {
         let harness = &mut self.harness;
         let (start, after) = self.snapshot.take().unwrap_or((harness.log.len(), None));
-        let staged = self.rng.below(2) as usize;
+        let staged = self.rng.usize(..2);
         let part = harness.coordinator.snapshot(
             after.as_ref(),
-            1 + self.rng.below(9),
+            1 + self.rng.u64(..9),
             harness.appends.get(staged).map(|append| append.id),
         );
         if staged > 0 {
@@ -391,7 +391,7 @@ fn partitions_have_at_most_one_owner_and_converge() {
         harness.add_partitions("a", 7);
         // Use enough partitions that assignments run as jobs.
         harness.add_partitions("b", if seed % 15 == 0 { 900 } else { 2 });
-        let rng = TestRng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
+        let rng = Rng::with_seed(seed);
         let mut run = Run { harness, rng, clients: Default::default(), kinds: &[], snapshot: None, covered };
         for _ in 0..4 {
             let mixes: [&[Kind]; 3] = [
@@ -399,11 +399,11 @@ fn partitions_have_at_most_one_owner_and_converge() {
                 &[Eager, Cooperative, Absent],
                 &[Consumer, Eager, Cooperative],
             ];
-            run.kinds = mixes[run.rng.below(3) as usize];
+            run.kinds = mixes[run.rng.usize(..3)];
             for _ in 0..800 {
                 run.checked(Run::step);
             }
-            if run.rng.below(2) == 0 {
+            if run.rng.u64(..2) == 0 {
                 run.converge();
             }
         }

@@ -55,13 +55,12 @@ pub async fn handle(
     let Measured { lengths, bytes, buffered, errors } =
         describer.clone().measure_all(&image, &resources).await;
     let header = &request.header;
-    let sizes = (resources.len(), bytes);
     let throttle = |w: &mut Writer| w.put_i32(0);
     let (prefix, suffix) = frame::response_prefix_and_suffix(
-        (request.key, header.api_version),
+        request.key, header.api_version,
         header.correlation_id,
         throttle,
-        sizes,
+        resources.len(), bytes,
     );
     let bytes = prefix.len() + bytes + suffix.len();
     let mut parts = vec![prefix];

@@ -1,5 +1,7 @@
 //! Tests of ACL evaluation, caching and persistence.
 
+use fastrand::Rng;
+
 use super::*;
 use crate::config::Settings;
 use crate::config::listener::ListenerId;
@@ -32,13 +34,8 @@ fn enforced(all: &[Acl]) -> Acls {
     acls
 }
 
-struct TestRng(u64);
-
-impl TestRng {
-    fn choose<T: Clone>(&mut self, options: &[T]) -> T {
-        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-        options[(self.0 >> 33) as usize % options.len()].clone()
-    }
+fn choose<T: Clone>(rng: &mut Rng, options: &[T]) -> T {
+    options[rng.usize(..options.len())].clone()
 }
 
 /// A reference implementation of KIP-11 and KIP-290 without an index. Returns `None` if no ACL matches the
@@ -73,18 +70,18 @@ fn index_and_cache_match_reference_under_random_changes() {
     const NAMES: [&str; 11] = ["*", "a", "aa", "aab", "ab", "aba", "abb", "b", "aä", "aö", "aöb"];
     let mut verdicts = [0; 2];
     for seed in 0..60 {
-        let (mut rng, mut all, is_unnamed_open) = (TestRng(seed), Vec::<Acl>::new(), seed % 2 == 0);
+        let (mut rng, mut all, is_unnamed_open) = (Rng::with_seed(seed), Vec::<Acl>::new(), seed % 2 == 0);
         let mut acls =
             Acls::new(Some(Authorizer { allow_if_no_acl_found: is_unnamed_open, ..Authorizer::default() }));
         for _ in 0..100 {
             let new = Acl {
-                principal: rng.choose(&["User:ann", "User:bob", "User:*", "Group:ann", "ann"]).into(),
-                resource: rng.choose(&[Resource::Topic, Resource::Topic, Resource::Group]),
-                host: rng.choose(&["*", "*", "10.0.0.1", "localhost"]).into(),
-                access: rng.choose(Access::EACH),
-                ..write_acl(rng.choose(Permission::EACH), rng.choose(Pattern::EACH), rng.choose(&NAMES))
+                principal: choose(&mut rng, &["User:ann", "User:bob", "User:*", "Group:ann", "ann"]).into(),
+                resource: choose(&mut rng, &[Resource::Topic, Resource::Topic, Resource::Group]),
+                host: choose(&mut rng, &["*", "*", "10.0.0.1", "localhost"]).into(),
+                access: choose(&mut rng, Access::EACH),
+                ..write_acl(choose(&mut rng, Permission::EACH), choose(&mut rng, Pattern::EACH), choose(&mut rng, &NAMES))
             };
-            let acl = if all.is_empty() || rng.choose(&[true, true, false]) { new } else { rng.choose(&all) };
+            let acl = if all.is_empty() || choose(&mut rng, &[true, true, false]) { new } else { choose(&mut rng, &all) };
             if let Some(index) = all.iter().position(|existing| *existing == acl) {
                 acls.remove(&all.swap_remove(index)).unwrap();
             } else {
@@ -93,8 +90,8 @@ fn index_and_cache_match_reference_under_random_changes() {
             }
             for _ in 0..8 {
                 let (client, topic) = (
-                    (rng.choose(&["ann", "bob"]), rng.choose(&["10.0.0.1", "10.0.0.2"])),
-                    rng.choose(&NAMES),
+                    (choose(&mut rng, &["ann", "bob"]), choose(&mut rng, &["10.0.0.1", "10.0.0.2"])),
+                    choose(&mut rng, &NAMES),
                 );
                 // All of these ids map to the same cache slot.
                 let mut id = Uuid::ZERO;
