@@ -141,10 +141,10 @@ impl Broker {
     /// Returns warnings about settings that exceed this machine's resources or that secure listeners less
     /// than the operator may expect.
     pub fn warnings(config: &BrokerConfig) -> Vec<String> {
-        let gates = ListenerSecurity::for_all_listeners(config).unwrap_or_default();
+        let security = ListenerSecurity::for_all_listeners(config).unwrap_or_default();
         check::warnings(config, shard_count(config))
             .into_iter()
-            .chain(gates.iter().flat_map(|gate| gate.warnings.clone()))
+            .chain(security.iter().flat_map(|listener| listener.warnings.clone()))
             .collect()
     }
 

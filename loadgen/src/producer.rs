@@ -103,14 +103,14 @@ impl Producer {
         let routes = routes.into_iter().map(|(leader, slot)| (sender_index(leader), slot)).collect();
         let tally = metrics.tally.clone();
         let sender = |group| {
-            let shared = (backlog.clone(), metrics.clone());
             BrokerSender::new(
                 cluster.clone(),
                 assignment.topic.clone(),
                 group,
                 settings,
                 producer_state.clone(),
-                shared,
+                backlog.clone(),
+                metrics.clone(),
             )
         };
         let senders: Vec<Rc<BrokerSender>> = by_leader.into_values().map(sender).collect();

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::path::Path;
 
+use serde::ser::{Serialize, Serializer};
 use serde_derive::Serialize;
-use serde::{Serialize, Serializer};
 
 use crate::client::ClientError;
 use crate::host::Host;

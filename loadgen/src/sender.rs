@@ -128,7 +128,8 @@ impl BrokerSender {
         partitions: Vec<PartitionLeader>,
         settings: SendSettings,
         producer: ProducerState,
-        (backlog, metrics): (Rc<Backlog>, SenderMetrics),
+        backlog: Rc<Backlog>,
+        metrics: SenderMetrics,
     ) -> Rc<Self> {
         let accumulator = RefCell::new(Accumulator::new(partitions.len(), settings.batches));
         Rc::new(Self {

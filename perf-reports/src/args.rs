@@ -94,7 +94,7 @@ pub(crate) struct RenderArgs {
 #[derive(Debug, Args)]
 pub(crate) struct ReportArgs {
     /// Directory that contains report.json.
-    pub(crate) folder: PathBuf,
+    pub(crate) dir: PathBuf,
     /// Print JSON instead of text.
     #[arg(long)]
     pub(crate) json: bool,

@@ -53,9 +53,9 @@ fn render(args: &RenderArgs) -> Result<Outcome, ReportError> {
 }
 
 fn report(args: &ReportArgs) -> Result<Outcome, ReportError> {
-    let report = Report::read(&args.folder)?;
+    let report = Report::read(&args.dir)?;
     for (name, text) in report.files() {
-        write(&args.folder.join(name), &text)?;
+        write(&args.dir.join(name), &text)?;
     }
     emit(&report.text(), &report.json(), args.json.then_some(Path::new(STDOUT_PATH)))?;
     Ok(Outcome::Passed)

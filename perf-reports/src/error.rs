@@ -1,17 +1,27 @@
 //! The error type of all commands.
 
-use std::path::{Path, PathBuf};
 use std::io;
+use std::path::{Path, PathBuf};
 
 /// An error that prevents a command from completing.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ReportError {
     /// A file cannot be read or written.
     #[error("cannot {operation} {path}: {cause}")]
-    File { operation: &'static str, path: PathBuf, #[source] cause: io::Error },
+    File {
+        operation: &'static str,
+        path: PathBuf,
+        #[source]
+        cause: io::Error,
+    },
     /// A file is not valid JSON or does not match its schema.
     #[error("{path} is not a valid {expected}: {cause}")]
-    Parse { path: PathBuf, expected: &'static str, #[source] cause: serde_json::Error },
+    Parse {
+        path: PathBuf,
+        expected: &'static str,
+        #[source]
+        cause: serde_json::Error,
+    },
     /// A file is of a different kind than expected.
     #[error("{path} is not a {expected}: {found}")]
     Kind { path: PathBuf, expected: &'static str, found: String },
@@ -39,4 +49,3 @@ impl ReportError {
         Self::File { operation: "write", path: path.to_owned(), cause }
     }
 }
-

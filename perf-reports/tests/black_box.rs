@@ -119,7 +119,7 @@ fn bad_input_prints_one_line_and_exits_with_two() {
         ("render later.json --out x.html", "has format 2"),
         ("render other.json --out x.html", "no `format`"),
         ("render missing.json --out x.html", "cannot read missing.json"),
-        ("render run.json --out no/folder/x.html", "cannot write"),
+        ("render run.json --out no/dir/x.html", "cannot write"),
         ("compare run.json", "cannot be paired"),
         ("check --baseline empty run.json", "no run file"),
     ] {

@@ -84,7 +84,14 @@ impl Tasks {
     ///
     /// Without an explicit `group`, the task inherits that of the running task. If `is_boosted` is set, it is
     /// boosted for its whole lifetime.
-    pub(crate) fn insert(&mut self, group: Option<SchedulingGroup>, is_boosted: bool, priority: Priority, name: &'static str, body: Body) -> TaskId {
+    pub(crate) fn insert(
+        &mut self,
+        group: Option<SchedulingGroup>,
+        is_boosted: bool,
+        priority: Priority,
+        name: &'static str,
+        body: Body,
+    ) -> TaskId {
         let group_index = if let Some(group_index) = group {
             self.latency.add_member(group_index)
         } else {
@@ -371,7 +378,7 @@ pub fn spawn<F>(priority: Priority, name: &'static str, future: F) -> Task<F::Ou
 where
     F: Future + 'static,
 {
-    spawn_inner((None, false), priority, name, future)
+    spawn_inner(None, false, priority, name, future)
 }
 
 /// Like [`spawn`], but runs the task in the given [`SchedulingGroup`].
@@ -387,7 +394,7 @@ pub fn spawn_in_group<F>(
 where
     F: Future + 'static,
 {
-    spawn_inner((Some(group), false), priority, name, future)
+    spawn_inner(Some(group), false, priority, name, future)
 }
 
 /// A task's scheduling group and whether it holds a [`PriorityBoost`]. It can be sent to another reactor.
@@ -424,7 +431,7 @@ pub fn spawn_with_context<F>(
 where
     F: Future + 'static,
 {
-    spawn_inner((Some(context.group), context.is_boosted), priority, name, future)
+    spawn_inner(Some(context.group), context.is_boosted, priority, name, future)
 }
 
 /// Returns the scheduling group of the current task.
@@ -491,8 +498,9 @@ where
         ended: Cell::new(false),
     });
     let body = Box::pin(TaskFuture { future, finish_guard: FinishGuard(join.clone()) });
-    let id =
-        executor::with(|reactor| reactor.tasks().borrow_mut().insert(group, is_boosted, priority, name, body));
+    let id = executor::with(|reactor| {
+        reactor.tasks().borrow_mut().insert(group, is_boosted, priority, name, body)
+    });
     Task { id, join }
 }
 
@@ -606,7 +614,8 @@ pub(crate) mod tests {
         let shared = WakeState::acquire().unwrap();
         for seed in 1..100 {
             let (woken, all, boosted) = (BTreeMap::new(), Vec::new(), Vec::new());
-            let mut model = ModelTest { tasks: Tasks::new(shared), woken, all, boosted, rng: Rng::with_seed(seed) };
+            let mut model =
+                ModelTest { tasks: Tasks::new(shared), woken, all, boosted, rng: Rng::with_seed(seed) };
             model.spawn();
             let mut now = Instant::from_ns(0);
             for _ in 0..3000 {

@@ -18,9 +18,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use fastrand::Rng;
 use async_channel::{Receiver, Sender, bounded};
 use bytes::{Bytes, BytesMut};
+use fastrand::Rng;
 use reactor::{Builder, File, JoinHandle, OpenOptions, Priority, SyncMethod, TcpStream};
 
 use support::{listen, pattern};

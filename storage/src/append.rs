@@ -138,8 +138,15 @@ impl Log {
             }
             match self.try_append(append, source) {
                 Err(StageError::Full) => {
-                    let sender = (append.client, append.weight);
-                    commit.admit(append.bytes.len(), append.purpose, sender, Some(&self.cell)).await?;
+                    commit
+                        .admit(
+                            append.bytes.len(),
+                            append.purpose,
+                            append.client,
+                            append.weight,
+                            Some(&self.cell),
+                        )
+                        .await?;
                 }
                 result => break result?,
             }

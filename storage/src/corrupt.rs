@@ -3,7 +3,6 @@
 //! Indexes, leader epoch histories and producer snapshots share this error. It names the structure, the entry
 //! and the violated rule, for use in log messages. It holds no data and does not allocate.
 
-
 /// A small on-disk structure is corrupt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("corrupt {structure} at entry {entry}: {reason}")]

@@ -51,7 +51,6 @@ pub mod types;
 mod verify;
 mod writeback;
 
-
 pub use append::{Append, AppendSource, DurabilityTicket, StagedAppend};
 pub use commit_log::CommitStats;
 pub use commit_log::admission::AppendReservation;

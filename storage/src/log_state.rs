@@ -602,7 +602,7 @@ impl LogCore {
             let removed_bytes = segment.bytes - at.position;
             segment.truncate(to, at.position, || {
                 let (offsets, times) = loaded_indexes.unwrap_or_default();
-OpenIndexes::from_files(offsets, times, memory)
+                OpenIndexes::from_files(offsets, times, memory)
             });
             self.bytes.remove(removed_bytes);
         }

@@ -274,9 +274,10 @@ impl Store {
         &self,
         log: &Log,
         bytes: usize,
-        sender: (ClientKey, Weight),
+        client: ClientKey,
+        weight: Weight,
     ) -> Result<(), StageError> {
-        self.inner().commit.admit(bytes, Purpose::Data, sender.0, sender.1, Some(&log.cell)).await
+        self.inner().commit.admit(bytes, Purpose::Data, client, weight, Some(&log.cell)).await
     }
 
     /// Returns the weight for a client's next appends, given the `weight` implied by its send rate. A light

@@ -164,7 +164,7 @@ impl Truncation {
             inner.commit.notify([&cell]);
             Ok(())
         };
-        reactor::spawn(Priority::Latency, "cut", apply).await
+        reactor::spawn(Priority::Latency, "truncate-log", apply).await
     }
 }
 

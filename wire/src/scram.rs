@@ -130,9 +130,11 @@ impl Credential {
 
     /// Returns `true` if the credential was derived from `password`. This takes milliseconds.
     pub fn verify_password(&self, password: &str) -> bool {
-        self.matches_client_key(
-            &self.hash.client_key(&self.hash.salt_password(password, &self.salt, self.iterations)),
-        )
+        self.matches_client_key(&self.hash.client_key(&self.hash.salt_password(
+            password,
+            &self.salt,
+            self.iterations,
+        )))
     }
 
     fn matches_client_key(&self, client_key: &[u8]) -> bool {

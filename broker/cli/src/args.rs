@@ -101,7 +101,7 @@ pub enum Command {
     Man {
         /// Output directory, created if it does not exist
         #[arg(value_name = "DIR")]
-        folder: PathBuf,
+        dir: PathBuf,
     },
     /// Print the configuration reference (docs/reference/configuration.md)
     #[command(hide = true)]

@@ -10,7 +10,10 @@ const DECODED_BYTES_MAX: usize = 16 << 20;
 
 /// Encodes a subscription to one topic.
 pub(super) fn encode_subscription(topic: &str) -> Bytes {
-    consumer_protocol::encode(&Subscription { topics: vec![topic.into()], user_data: None, ..Default::default() }, 0)
+    consumer_protocol::encode(
+        &Subscription { topics: vec![topic.into()], user_data: None, ..Default::default() },
+        0,
+    )
 }
 
 /// Decodes the topics of a subscription.

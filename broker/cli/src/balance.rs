@@ -25,7 +25,7 @@ type Racks = BTreeMap<i32, Option<String>>;
 
 /// Prints the planned reassignments and, unless this is a dry run, submits them. Returns their count as text,
 /// such as "3 partitions".
-pub(super) fn start(server: &str, (min_replicas, is_dry_run): (usize, bool)) -> Result<String, CliError> {
+pub(super) fn start(server: &str, min_replicas: usize, is_dry_run: bool) -> Result<String, CliError> {
     let state = ClusterState::fetch(server)?;
     if let Some(reason) = state.operation_in_progress().or_else(|| state.worst_problem()) {
         return Err(CliError::Failed(format!(
@@ -234,7 +234,8 @@ mod tests {
     /// per node, and the number of new replicas.
     fn planned(
         racks: &[&str],
-        (replication_factor, min_replicas): (i32, usize),
+        replication_factor: i32,
+        min_replicas: usize,
     ) -> (Vec<usize>, Vec<usize>, usize) {
         let racks: Racks = (1..).zip(racks.iter().map(|rack| Some((*rack).to_owned()))).collect();
         let before: Vec<Vec<i32>> = (0..24)
@@ -261,9 +262,9 @@ mod tests {
 
     #[test]
     fn new_node_is_balanced_with_minimal_rack_aware_moves() {
-        assert_eq!(planned(&["a"; 3], (3, 1)), (vec![24; 3], vec![8; 3], 0));
-        assert_eq!(planned(&["a"; 4], (3, 1)), (vec![18; 4], vec![6; 4], 18));
-        assert_eq!(planned(&["a", "b", "c", "a"], (3, 1)), (vec![12, 24, 24, 12], vec![6; 4], 12));
-        assert_eq!(planned(&["a"; 3], (1, 3)), (vec![24; 3], vec![8; 3], 48));
+        assert_eq!(planned(&["a"; 3], 3, 1), (vec![24; 3], vec![8; 3], 0));
+        assert_eq!(planned(&["a"; 4], 3, 1), (vec![18; 4], vec![6; 4], 18));
+        assert_eq!(planned(&["a", "b", "c", "a"], 3, 1), (vec![12, 24, 24, 12], vec![6; 4], 12));
+        assert_eq!(planned(&["a"; 3], 1, 3), (vec![24; 3], vec![8; 3], 48));
     }
 }

@@ -477,7 +477,7 @@ mod tests {
     use super::*;
 
     /// Builds a cluster with one partition and five nodes, of which the first three are voters.
-    fn cluster_state(down: &[i32], (replicas, in_sync, min_isr): (usize, &[i32], usize)) -> ClusterState {
+    fn cluster_state(down: &[i32], replicas: usize, in_sync: &[i32], min_isr: usize) -> ClusterState {
         let node = |id| (id, Node { is_up: !down.contains(&id), is_voter: id <= 3, ..Node::default() });
         let in_sync = in_sync.iter().copied().collect();
         let partitions = vec![PartitionState {
@@ -499,8 +499,8 @@ mod tests {
 
     #[test]
     fn node_can_stop_only_if_quorum_and_partitions_stay_available() {
-        let stoppable = |down: &[i32], partition| {
-            let state = cluster_state(down, partition);
+        let stoppable = |down: &[i32], (replicas, in_sync, min_isr)| {
+            let state = cluster_state(down, replicas, in_sync, min_isr);
             (1..=5).filter(|id| state.stop_blocker(*id).is_none()).collect::<Vec<_>>()
         };
         assert_eq!(stoppable(&[], (3, &[3, 4, 5], 2)), [1, 2, 3, 4, 5]);
@@ -509,7 +509,7 @@ mod tests {
         assert_eq!(stoppable(&[], (3, &[3, 4, 5], 3)), [1, 2]);
         assert_eq!(stoppable(&[], (2, &[4, 5], 1)), [1, 2, 3, 4, 5]);
         assert_eq!(stoppable(&[], (1, &[4], 1)), [1, 2, 3, 5], "node 4 has the only replica");
-        let mut failed = cluster_state(&[], (3, &[3, 4, 5], 1));
+        let mut failed = cluster_state(&[], 3, &[3, 4, 5], 1);
         failed.nodes.get_mut(&5).unwrap().rejects_writes = true;
         assert_eq!([4, 5].map(|id| failed.stop_blocker(id).is_none()), [false, true]);
         assert!(failed.worst_problem().unwrap().starts_with("node 5 is rejecting writes"));

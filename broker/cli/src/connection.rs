@@ -235,7 +235,8 @@ impl Connection {
     fn wait_for_response(&mut self) -> Result<(), CliError> {
         let start = Instant::now();
         let mut notice = self.slow_notice.as_deref();
-        self.client.stream()
+        self.client
+            .stream()
             .socket()
             .set_read_timeout(Some(INTERRUPT_POLL_INTERVAL))
             .map_err(|error| self.connection_error(error))?;
@@ -255,7 +256,8 @@ impl Connection {
                 note(notice);
             }
         }
-        self.client.stream()
+        self.client
+            .stream()
             .socket()
             .set_read_timeout(Some(RESPONSE_TIMEOUT))
             .map_err(|error| self.connection_error(error))

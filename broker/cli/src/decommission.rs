@@ -17,13 +17,13 @@ use super::topic::pluralize;
 /// Starts removing a node. Returns the addresses of the other live nodes, which can be polled until the
 /// removal completes.
 pub(super) fn remove(server: &str, node: i32) -> Result<String, CliError> {
-    let state = unregister(server, (node, REMOVE), "cannot be removed")?;
+    let state = unregister(server, node, REMOVE, "cannot be removed")?;
     let others = state.nodes.into_iter().filter(|(id, other)| *id != node && other.is_up);
     Ok(others.filter_map(|(_, other)| other.address).chain([server.to_owned()]).collect::<Vec<_>>().join(","))
 }
 
 pub(super) fn cancel_removal(server: &str, node: i32) -> Result<String, CliError> {
-    unregister(server, (node, KEEP), "cannot be restored to the cluster")?;
+    unregister(server, node, KEEP, "cannot be restored to the cluster")?;
     Ok(format!(
         "canceled the removal of node {node}; reassignments that have already started will continue. \
          Run `corelane cluster balance` to give it replicas again"
@@ -31,18 +31,14 @@ pub(super) fn cancel_removal(server: &str, node: i32) -> Result<String, CliError
 }
 
 pub(super) fn replace(server: &str, node: i32, allow_data_loss: bool) -> Result<String, CliError> {
-    unregister(
-        server,
-        (node, if allow_data_loss { REPLACE_AND_LOSE } else { REPLACE }),
-        "cannot be replaced",
-    )?;
+    unregister(server, node, if allow_data_loss { REPLACE_AND_LOSE } else { REPLACE }, "cannot be replaced")?;
     Ok(format!(
         "marked the disk of node {node} as lost; start a node with an empty data directory at the \
          same address or with node.id={node}, then run `corelane cluster wait`"
     ))
 }
 
-fn unregister(server: &str, (node, retirement): (i32, i8), failure: &str) -> Result<ClusterState, CliError> {
+fn unregister(server: &str, node: i32, retirement: i8, failure: &str) -> Result<ClusterState, CliError> {
     let state = ClusterState::fetch(server)?;
     state.check_node(node)?;
     let broker_id = state.broker(node);
@@ -58,7 +54,9 @@ fn unregister(server: &str, (node, retirement): (i32, i8), failure: &str) -> Res
 
 pub(super) fn recover(
     data: &Path,
-    (lost, others, is_confirmed): (&[i32], &[String], bool),
+    lost: &[i32],
+    others: &[String],
+    is_confirmed: bool,
 ) -> Result<String, CliError> {
     if !data.join("metadata").is_dir() {
         return Err(CliError::Usage(format!(

@@ -321,8 +321,7 @@ impl Group {
     fn classic(described: DescribedGroup) -> Self {
         let members = described.members.into_iter().map(|member| {
             // The group leader writes these bytes, so they cannot be trusted.
-            let assignment =
-                super::assignment::decode_assignment(member.member_assignment).ok();
+            let assignment = super::assignment::decode_assignment(member.member_assignment).ok();
             let mut topics =
                 assignment.filter(|_| *described.protocol_type == *"consumer").unwrap_or_default().topics;
             topics.retain(|entry| topic_name::check(&entry.topic).is_ok());

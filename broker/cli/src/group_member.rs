@@ -203,7 +203,10 @@ impl Member {
         if joined.leader == joined.member_id {
             let mut members = Vec::new();
             for member in &joined.members {
-                if assignment::decode_topics(member.metadata.clone())?.iter().any(|topic| **topic == *self.topic) {
+                if assignment::decode_topics(member.metadata.clone())?
+                    .iter()
+                    .any(|topic| **topic == *self.topic)
+                {
                     members.push(member.member_id.to_string());
                 }
             }

@@ -103,7 +103,7 @@ fn execute(command: &Command) -> Result<(), CliError> {
             clap_complete::generate(*shell, &mut Args::command(), "corelane", &mut script);
             output::print_message(String::from_utf8_lossy(&script).trim_end())
         }
-        Command::Man { folder: dir } => {
+        Command::Man { dir } => {
             let written =
                 std::fs::create_dir_all(dir).and_then(|()| clap_mangen::generate_to(Args::command(), dir));
             written.map_err(CliError::for_file(dir))?;

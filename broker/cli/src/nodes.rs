@@ -46,7 +46,7 @@ pub(super) fn run(command: &ClusterCommand) -> Result<(), CliError> {
             HEALTHY_MESSAGE.to_owned()
         }
         ClusterCommand::Balance { dry_run, replicas } => {
-            let moves = balance::start(server, (*replicas, *dry_run))?;
+            let moves = balance::start(server, *replicas, *dry_run)?;
             if *dry_run {
                 return output::print_message(&format!("{moves} would be reassigned"));
             }
@@ -67,7 +67,7 @@ pub(super) fn run(command: &ClusterCommand) -> Result<(), CliError> {
         ClusterCommand::Upgrade => upgrade(server)?,
         ClusterCommand::Vote { node, stop } => change_voter(server, *node, *stop)?,
         ClusterCommand::Recover { data, lost, others, yes } => {
-            decommission::recover(data, (lost, others, *yes))?
+            decommission::recover(data, lost, others, *yes)?
         }
     };
     output::print_message(&message)

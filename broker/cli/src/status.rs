@@ -33,7 +33,7 @@ pub(super) fn run() -> Result<(), CliError> {
             "address": format!("{}:{}", broker.host, broker.port),
             "leads": user_topics().flat_map(|topic| &topic.partitions).filter(|partition| partition.leader_id == broker.node_id).count(),
         });
-        let found = print_broker(&mut cluster, broker, metadata.controller_id, (&mut out, &mut report));
+        let found = print_broker(&mut cluster, broker, metadata.controller_id, &mut out, &mut report);
         brokers.push(report);
         let found = found.and_then(|problems| {
             failures.extend(problems.into_iter().map(CliError::Failed));
@@ -99,7 +99,8 @@ fn print_broker(
     cluster: &mut Cluster,
     broker: &MetadataResponseBroker,
     controller: i32,
-    (out, report): (&mut impl Write, &mut Value),
+    out: &mut impl Write,
+    report: &mut Value,
 ) -> Result<Vec<String>, CliError> {
     let (id, host, port) = (broker.node_id, &*broker.host, broker.port);
     let settings = BrokerSettings::fetch(cluster, id)?;

@@ -30,7 +30,7 @@ pub(super) const SOURCE_TOPIC: i8 = 1;
 pub(super) fn run(command: &TopicCommand) -> Result<(), CliError> {
     match command {
         TopicCommand::Create { name, partitions, replicas, configs } => {
-            create(name, (*partitions, *replicas), configs)
+            create(name, *partitions, *replicas, configs)
         }
         TopicCommand::List { text, count, internal, long } => {
             let mut cluster = Cluster::connect_default()?;
@@ -59,7 +59,7 @@ pub(super) fn run(command: &TopicCommand) -> Result<(), CliError> {
     }
 }
 
-fn create(name: &str, (partitions, replicas): (i32, i16), configs: &[String]) -> Result<(), CliError> {
+fn create(name: &str, partitions: i32, replicas: i16, configs: &[String]) -> Result<(), CliError> {
     let config = |text: &String| {
         let (key, value) = config::parse_key_value(text)?;
         Ok(CreatableTopicConfig { name: Str::from(key), value: Some(Str::from(value)) })

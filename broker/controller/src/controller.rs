@@ -38,7 +38,7 @@ use crate::limits::{
 };
 use crate::metadata_log::{Capacity, MetadataBatch, MetadataLog, MetadataLogError, encode_batches};
 use crate::{ImageUpdate, audit_summary};
-pub(super) use in_cluster::ClusterState;
+pub(super) use in_cluster::{ClusterState, RecoveredState};
 
 /// A request in transit to the control thread.
 pub(super) struct Proposal(Box<Admit>);
@@ -51,7 +51,8 @@ impl Proposal {
     pub(super) fn new<C: Command>(
         commands: Vec<C>,
         mode: Mode,
-        (client_key, session): (ClientKey, Session),
+        client_key: ClientKey,
+        session: Session,
     ) -> (Self, Receiver<Outcomes<C::Response>>) {
         let (reply, receiver) = async_channel::bounded(1);
         let mut partitions_left = PARTITIONS_PER_REQUEST_MAX;
@@ -100,7 +101,7 @@ impl Proposal {
                     commands.into_iter().zip(duplicates)
                 };
                 // The send fails if the client has gone away, which is harmless.
-                jobs.add((client_key, work), begin, decide, move |outcomes| {
+                jobs.add(client_key, work, begin, decide, move |outcomes| {
                     drop(reply.try_send(
                         outcomes.into_iter().map(|outcome| outcome.map(&log_and_respond)).collect(),
                     ));

@@ -40,7 +40,8 @@ impl Jobs {
     /// finally `respond` with all outcomes.
     pub(super) fn add<E, T>(
         &mut self,
-        (client_key, work): (ClientKey, u64),
+        client_key: ClientKey,
+        work: u64,
         begin: impl FnOnce() -> E + Send + 'static,
         decide: impl FnMut(&mut Round, E::Item) -> Result<T, CommandError> + Send + 'static,
         respond: impl FnOnce(Outcomes<T>) + Send + 'static,
@@ -165,7 +166,8 @@ mod tests {
                 Ok(())
             };
             jobs.add(
-                (ClientKey::UNKNOWN, work),
+                ClientKey::UNKNOWN,
+                work,
                 move || elements.into_iter(),
                 decide,
                 move |_| {
@@ -201,7 +203,8 @@ mod tests {
         let (sender, outcomes) = std::sync::mpsc::channel();
         let mut jobs = Jobs::default();
         jobs.add(
-            (ClientKey::UNKNOWN, 0),
+            ClientKey::UNKNOWN,
+            0,
             || vec![1, 2, 3].into_iter(),
             |_, number| Ok(number),
             move |all| sender.send(all).unwrap(),

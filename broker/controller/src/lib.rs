@@ -391,7 +391,7 @@ impl ControlClient {
                 "The broker is shutting down and accepts no more changes.",
             )
         };
-        let (proposal, response) = Proposal::new(commands, mode, (self.client_key, self.session.clone()));
+        let (proposal, response) = Proposal::new(commands, mode, self.client_key, self.session.clone());
         self.requests.send(proposal).await.map_err(|_| stopping())?;
         response.recv().await.map_err(|_| stopping())
     }

@@ -20,7 +20,7 @@ use broker_model::quorum::{
     Entry, EntryBody, Index, LogPosition, Member, PersistentState, RaftWrite, SnapshotMeta, Vote, Voters,
 };
 
-use super::controller::ClusterState;
+use super::controller::{ClusterState, RecoveredState};
 use super::metadata_log::{LogContents, MetadataBatch, MetadataLog, decode_batches};
 use super::{ControlError, ControlPlane, open_log};
 use crate::cluster::messages::{ClusterEvent, ClusterRequest, QuorumInit};
@@ -162,7 +162,8 @@ impl Membership {
     /// Fails if the log cannot be written, or if the node is configured with a different id.
     pub fn join(
         &mut self,
-        (registrations, bootstrap): (Registrations, ClusterBootstrap),
+        registrations: Registrations,
+        bootstrap: ClusterBootstrap,
         configured_id: Option<NodeId>,
     ) -> Result<NodeId, ControlError> {
         let before = std::mem::replace(
@@ -177,11 +178,7 @@ impl Membership {
             DataDirOrigin::Member(..) => self.origin = before,
             DataDirOrigin::Standalone { .. } => {
                 let state = self.state.0.concat();
-                self.reset_as_sole_voter(
-                    &identity,
-                    (state, self.state.1),
-                    LogPosition { term: 1, index: 1 },
-                )?;
+                self.reset_as_sole_voter(&identity, state, self.state.1, LogPosition { term: 1, index: 1 })?;
             }
             DataDirOrigin::Empty => {
                 let records = [LocalRecord::Bootstrapped(bootstrap), LocalRecord::Registered(registrations)]
@@ -196,7 +193,8 @@ impl Membership {
     pub(super) fn reset_as_sole_voter(
         &mut self,
         identity: &MemberIdentity,
-        (state, version): (Vec<Record>, u64),
+        state: Vec<Record>,
+        version: u64,
         last: LogPosition,
     ) -> Result<(), ControlError> {
         let voters = Voters::new([identity.member]).ok_or_else(|| inconsistent("empty voter set"))?;
@@ -244,8 +242,11 @@ impl Membership {
     pub fn start(
         mut self,
         config: Arc<BrokerConfig>,
-        (cluster, events, incarnation): (ClusterClient, Receiver<ClusterEvent>, u64),
-        (node, shards): (Record, u32),
+        cluster: ClusterClient,
+        events: Receiver<ClusterEvent>,
+        incarnation: u64,
+        node: Record,
+        shards: u32,
     ) -> Result<(ControlPlane, Receiver<u64>), ControlError> {
         let (identity, (stored, base)) = (self.identity()?, self.recover_raft_state(local_context(&config))?);
         let batches = decode_entries(stored.committed()).map_err(ControlError::Inconsistent)?;
@@ -273,10 +274,12 @@ impl Membership {
         let (registered, version) = bounded(1);
         let registration = vec![node, Record::Shards { node: identity.member.node.0, count: shards }];
         let in_cluster = ClusterState::new(
-            (cluster, events),
-            (identity, incarnation),
-            (base, applied),
-            (registration, registered),
+            cluster,
+            events,
+            RecoveredState { identity, base, applied },
+            incarnation,
+            registration,
+            registered,
         );
         let control = ControlPlane {
             in_cluster: Some(Box::new(in_cluster)),

@@ -305,7 +305,7 @@ impl MetadataLog {
             let log = write_empty_log(&self.dir, base, ReservePolicy::Always)?;
             rename(&self.dir, base, "snapshot").map(|()| (dir_file, bytes, log))
         });
-        let (dir_file, bytes, log) = renamed.inspect_err(|_| {
+        let (dir_file, bytes, (header, log)) = renamed.inspect_err(|_| {
             for extension in ["snapshot.new", "log.new"] {
                 let _ = blocking::remove_file(&path_of(&self.dir, base, extension));
             }
@@ -314,7 +314,7 @@ impl MetadataLog {
         let next = dir_file
             .sync_all()
             .map_err(io_error_at(&self.dir))
-            .and_then(|()| Self::install((&self.dir, &dir_file), bytes, log));
+            .and_then(|()| Self::install(&self.dir, &dir_file, bytes, header, log));
         *self = next.map_err(|failure| match failure {
             MetadataLogError::Io(path, error) => MetadataLogError::Indeterminate(path, error),
             other => other,
@@ -326,18 +326,20 @@ impl MetadataLog {
 
     /// Creates an empty log atomically. If an interrupted snapshot has already prepared one, that is used.
     fn create(dir: &Path, base: u64, snapshot_bytes: u64) -> Result<Self, MetadataLogError> {
-        let log = match open_prepared_log(dir, base) {
+        let (header, log) = match open_prepared_log(dir, base) {
             Some(log) => log,
             None => write_empty_log(dir, base, ReservePolicy::IfSpaceIsPlentiful)?,
         };
-        Self::install((dir, &open_dir(dir)?), snapshot_bytes, log)
+        Self::install(dir, &open_dir(dir)?, snapshot_bytes, header, log)
     }
 
     /// Renames an empty log from [`write_empty_log`] into place and opens it.
     fn install(
-        (dir, dir_file): (&Path, &File),
+        dir: &Path,
+        dir_file: &File,
         snapshot_bytes: u64,
-        (header, file): (FileHeader, File),
+        header: FileHeader,
+        file: File,
     ) -> Result<Self, MetadataLogError> {
         rename(dir, header.base, "log")?;
         dir_file.sync_all().map_err(io_error_at(dir))?;

@@ -87,9 +87,8 @@ impl Reconciler {
         removable.retain(|node| !loads.contains_key(node) && !controller_state.voters.contains(node));
         let (before, mut moved, mut forced) = (std::mem::take(&mut self.leaderless_since), 0, Vec::new());
         for (topic, partition) in image.partitions() {
-            let mut after =
-                corrected_target((image, config, controller_state), (topic, partition), &mut loads)
-                    .map(|to| partition.reassigned_to(to));
+            let mut after = corrected_target(image, config, controller_state, topic, partition, &mut loads)
+                .map(|to| partition.reassigned_to(to));
             moved += usize::from(after.is_some());
             if partition.leader.is_none() && topic.config.unclean_leader_election {
                 let since = before.get(&partition.epoch_bump_version).copied().unwrap_or_else(reactor::now);
@@ -150,8 +149,11 @@ fn replica_counts(image: &MetadataImage) -> BTreeMap<NodeId, usize> {
 /// Returns new target nodes for a partition, or `None` if its current target is fine. New replicas prefer
 /// other racks, and then the least loaded nodes.
 fn corrected_target(
-    (image, config, controller_state): (&MetadataImage, &BrokerConfig, &ControllerState),
-    (topic, partition): (&Topic, &Partition),
+    image: &MetadataImage,
+    config: &BrokerConfig,
+    controller_state: &ControllerState,
+    topic: &Topic,
+    partition: &Partition,
     loads: &mut BTreeMap<NodeId, usize>,
 ) -> Option<Vec<NodeId>> {
     let rejects_replicas = |node: &NodeId| !image.node(*node).is_some_and(Node::accepts_replicas);

@@ -123,7 +123,7 @@ pub fn recover(
             u64::from(COUNTER_JUMP),
         );
         let last = LogPosition { term: term + jump, index: last.index + jump };
-        membership.reset_as_sole_voter(&identity, (image.snapshot_records(), image.version()), last)?;
+        membership.reset_as_sole_voter(&identity, image.snapshot_records(), image.version(), last)?;
     }
     Ok(recovery)
 }

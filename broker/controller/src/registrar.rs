@@ -151,7 +151,7 @@ fn admission_records(image: &MetadataImage, request: &NodeJoinRequest) -> Result
         registration.node = image.next_unreserved_id(registration.node);
     }
     if image.node(registration.node).is_none()
-        && let Some(conflict) = image.registration_error(registration.node, (NodeRoles::default(), NEWEST))
+        && let Some(conflict) = image.registration_error(registration.node, NodeRoles::default(), NEWEST)
     {
         return Err(conflict);
     }

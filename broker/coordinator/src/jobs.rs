@@ -88,7 +88,8 @@ impl JobScheduler {
     pub(super) async fn resolve_regex(
         &self,
         shard: &Shard,
-        (client_key, session): (ClientKey, Session),
+        client_key: ClientKey,
+        session: Session,
         pattern: Str,
         is_wanted: impl Fn() -> bool,
     ) -> Result<ResolvedRegex, ResolveError> {

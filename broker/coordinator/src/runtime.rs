@@ -374,7 +374,7 @@ impl GroupRuntime {
             reactor::spawn(Priority::Background, "group-job", self.clone().run_job(job)).detach();
         }
         for request in outputs.reservations {
-            reactor::spawn(Priority::Latency, "group-room", self.clone().fulfill_reservation(request))
+            reactor::spawn(Priority::Latency, "group-reserve", self.clone().fulfill_reservation(request))
                 .detach();
         }
         for value in outputs.garbage.into_iter().filter_map(Arc::into_inner) {

@@ -79,7 +79,8 @@ impl GroupRuntimes {
     pub fn start(
         &self,
         partition: &Rc<Partition>,
-        (count, added): (u32, PartitionsAdded),
+        count: u32,
+        added: PartitionsAdded,
         topics: Option<Arc<MetadataImage>>,
     ) {
         let location = OffsetsPartition { index: partition.id.index, count, added };

@@ -104,7 +104,7 @@ fn serve(mut client: &UnixStream, reserve_bytes: u64, shards: &[Sender<BackupBar
     client.write_all(format!("{reply}\n").as_bytes())?;
     client.read_exact(&mut [0]).map_err(|_| aborted())?;
     let _stayed_frozen = step()?;
-    info!(paused_ms, still_ms = frozen_at.elapsed().as_millis(), "froze storage for a backup");
+    info!(paused_ms, frozen_ms = frozen_at.elapsed().as_millis(), "froze storage for a backup");
     client.write_all(b"{}\n")
 }
 

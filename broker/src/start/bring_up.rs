@@ -87,8 +87,8 @@ pub(super) async fn bring_up(
     shards: u32,
     spawner: &mut impl Spawner,
 ) -> Result<Started, StartError> {
-    let gates = ListenerSecurity::for_all_listeners(&config).map_err(StartError::Security)?;
-    gates.iter().try_for_each(ListenerSecurity::spawn_reloader).map_err(StartError::Reactor)?;
+    let security = ListenerSecurity::for_all_listeners(&config).map_err(StartError::Security)?;
+    security.iter().try_for_each(ListenerSecurity::spawn_reloader).map_err(StartError::Reactor)?;
     let mut data_dir = open_directories(&mut config).await?;
     let dir = data_dir.path().join("metadata");
     let (config, mut control, joined) = if config.cluster.is_some() {
@@ -98,7 +98,7 @@ pub(super) async fn bring_up(
             return Err(ControlError::Cluster(text.to_owned()).into());
         }
         let (config, control, joined) =
-            joining::join(config, &dir, (&addresses, &gates, shards), |setup| spawner.start_cluster(setup))
+            joining::join(config, &dir, &addresses, &security, shards, |setup| spawner.start_cluster(setup))
                 .await?;
         (config, control, Some(joined))
     } else {
@@ -109,7 +109,7 @@ pub(super) async fn bring_up(
     };
     let (client, mut image, shards) = (control.client(), Arc::clone(control.image()), control.shards());
     let (mut setups, stops, channels) =
-        shard_setups(&config, &data_dir, &mut control, (&addresses, &gates), shards)?;
+        shard_setups(&config, &data_dir, &mut control, &addresses, &security, shards)?;
     spawner.start_control(control)?;
     if let Some(joined) = &joined {
         image = joined.wait_for_registration(&mut setups).await?;
@@ -147,7 +147,8 @@ fn shard_setups(
     config: &Arc<BrokerConfig>,
     data_dir: &DataDir,
     control: &mut ControlPlane,
-    (addresses, gates): (&[Addresses], &[Arc<ListenerSecurity>]),
+    addresses: &[Addresses],
+    security: &[Arc<ListenerSecurity>],
     count: u32,
 ) -> Result<ShardSetups, StartError> {
     let (recovered_tx, recovered) = bounded(count as usize);
@@ -178,7 +179,7 @@ fn shard_setups(
             lane,
             addresses: addresses_of(addresses, ShardId(index)),
             brokers: brokers.clone(),
-            gates: gates.to_vec(),
+            security: security.to_vec(),
             commit_marks: Arc::clone(&commit_marks),
             claims: Arc::clone(&claims),
             origins,

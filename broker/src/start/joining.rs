@@ -27,43 +27,49 @@ use crate::limits::{METADATA_CHANGE_TIMEOUT, PEER_ERROR_LOG_INTERVAL};
 /// A node that has joined its cluster and whose registration is in progress.
 pub(super) struct Joined {
     pub(super) cluster: cluster::ClusterClient,
-    followed: Vec<Receiver<InboundConnection>>,
+    inbound: Vec<Receiver<InboundConnection>>,
     /// Yields the version of the first image that contains the registration.
     registered: Receiver<u64>,
-    /// The node's roles and the highest metadata version that it supports.
-    started_with: (NodeRoles, u8),
+    roles: NodeRoles,
+    /// The highest metadata version that the node supports.
+    max_version: u8,
 }
 
 /// Joins the cluster, and returns once the node knows the cluster and its own node ID.
 pub(super) async fn join(
     mut config: BrokerConfig,
     dir: &Path,
-    (addresses, gates, shards): (&[Addresses], &[Arc<ListenerSecurity>], u32),
+    addresses: &[Addresses],
+    security: &[Arc<ListenerSecurity>],
+    shards: u32,
     start: impl FnOnce(cluster::ClusterSetup) -> Result<(), StartError>,
 ) -> Result<(Arc<BrokerConfig>, ControlPlane, Joined), StartError> {
     let Some(cluster_config) = config.cluster.clone() else {
         unreachable!("join is called only for cluster nodes")
     };
-    let started_with = (cluster_config.traits, cluster_config.version);
+    let (roles, max_version) = (cluster_config.traits, cluster_config.version);
     let mut membership = Membership::open(dir, shards)?;
     let configured_id = config.settings.explicit("node.id").map(|_| NodeId(config.server.node_id));
     let (address, incarnation) = (addresses[cluster_config.listener.0].shared, reactor::random_u64());
-    let gate = gates[cluster_config.listener.0].clone();
+    let listener_security = security[cluster_config.listener.0].clone();
     let dir = DataDirState {
         disk: membership.disk,
         origin: membership.origin.clone(),
         last_index: membership.last_index(),
     };
-    let (setup, ClusterHandles { client, events, inbound: followed, bootstrapped: founded }) =
-        cluster::ClusterSetup::new(
-            cluster_config,
-            (address, gate),
-            dir,
-            (configured_id, shards, incarnation),
-        );
+    let (setup, ClusterHandles { client, events, inbound, bootstrapped }) = cluster::ClusterSetup::new(
+        cluster_config,
+        address,
+        listener_security,
+        dir,
+        configured_id,
+        shards,
+        incarnation,
+    );
     start(setup)?;
-    let founded = founded.await.map_err(|_| StartError::ShardExited)?.map_err(ControlError::Cluster)?;
-    let node = membership.join(founded, configured_id)?.0;
+    let (registrations, bootstrap) =
+        bootstrapped.await.map_err(|_| StartError::ShardExited)?.map_err(ControlError::Cluster)?;
+    let node = membership.join(registrations, bootstrap, configured_id)?.0;
     (config.server.node_id, config.has_served) = (node, membership.has_served);
     // Store the ID so that `DescribeConfigs` reports it. This cannot fail, because the ID is valid.
     let _ = Arc::make_mut(&mut config.settings).set("node.id", &node.to_string(), None);
@@ -75,12 +81,9 @@ pub(super) async fn join(
     let registration =
         Record::Node { node, rack: config.server.rack.clone(), endpoints: endpoints.collect() };
     let config = Arc::new(config);
-    let (control, registered) = membership.start(
-        Arc::clone(&config),
-        (client.clone(), events, incarnation),
-        (registration, shards),
-    )?;
-    Ok((config, control, Joined { cluster: client, followed, registered, started_with }))
+    let (control, registered) =
+        membership.start(Arc::clone(&config), client.clone(), events, incarnation, registration, shards)?;
+    Ok((config, control, Joined { cluster: client, inbound, registered, roles, max_version }))
 }
 
 impl Joined {
@@ -103,15 +106,15 @@ impl Joined {
             }
             version = version.or(self.registered.try_recv().ok());
         }
-        for (shard, followed) in shards.iter_mut().zip(&self.followed) {
-            shard.cluster = Some((self.cluster.clone(), followed.clone()));
+        for (shard, inbound) in shards.iter_mut().zip(&self.inbound) {
+            shard.cluster = Some((self.cluster.clone(), inbound.clone()));
         }
         Ok(Arc::clone(&shards[0].image))
     }
 
     fn log_wait(&self, image: &MetadataImage) {
         let node = image.local_node();
-        if let Some(reason) = image.registration_error(node, self.started_with) {
+        if let Some(reason) = image.registration_error(node, self.roles, self.max_version) {
             warn!(%node, reason, "this node cannot serve in its cluster");
         } else {
             warn!(%node, "waiting for a majority of voters to register this node");

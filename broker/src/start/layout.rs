@@ -34,7 +34,7 @@ pub(super) async fn load(options: ControlOptions, data_dir: &DataDir) -> Result<
         storage::check_dirs(data_dir.path(), options.config.commit_log_dir()).await?;
     }
     if data_dir.upgrade().await? {
-        warn!(folder = %data_dir.path().display(), "upgraded the data directory format; earlier versions can no longer open it");
+        warn!(dir = %data_dir.path().display(), "upgraded the data directory format; earlier versions can no longer open it");
     }
     if !loaded.is_resharding() {
         return Ok(loaded);
@@ -95,7 +95,7 @@ pub(super) async fn catalog(image: &MetadataImage) -> Catalog {
     let mut live: HashMap<LogId, LogSpec> = HashMap::with_capacity(image.partition_count());
     for topic in image.topics() {
         for partition in &topic.partitions {
-            live.extend(partition.logs().map(|(kind, log)| (log, log_spec(topic, partition, (kind, log)))));
+            live.extend(partition.logs().map(|(kind, log)| (log, log_spec(topic, partition, kind, log))));
         }
         reactor::yield_if_needed().await;
     }
@@ -103,11 +103,7 @@ pub(super) async fn catalog(image: &MetadataImage) -> Catalog {
 }
 
 /// Builds the storage specification of a partition's main log or, if `kind` is set, of an auxiliary log.
-pub(super) fn log_spec(
-    topic: &Topic,
-    partition: &Partition,
-    (kind, id): (Option<LogKind>, LogId),
-) -> LogSpec {
+pub(super) fn log_spec(topic: &Topic, partition: &Partition, kind: Option<LogKind>, id: LogId) -> LogSpec {
     let kind = match kind {
         None => "",
         Some(LogKind::Cursors) => ".cursors",

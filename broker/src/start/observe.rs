@@ -51,12 +51,11 @@ fn snapshot(context: &Context, lags: Arc<ConsumerLags>) -> ShardSnapshot {
         let Metrics { open_listeners, certificate_us, .. } = &shard.metrics;
         open_listeners.change(
             open_listeners.get(),
-            context.listener_security.iter().filter(|gate| gate.is_open).count() as u64,
+            context.listener_security.iter().filter(|listener| listener.is_open).count() as u64,
         );
-        let expiries = context
-            .listener_security
-            .iter()
-            .filter_map(|gate| Some(gate.certificates.as_ref()?.seconds_until_expiry().max(1) * 1_000_000));
+        let expiries = context.listener_security.iter().filter_map(|listener| {
+            Some(listener.certificates.as_ref()?.seconds_until_expiry().max(1) * 1_000_000)
+        });
         certificate_us.change(certificate_us.get(), expiries.min().unwrap_or(0));
     }
     let queued = |lengths: &mut dyn Iterator<Item = usize>| lengths.sum::<usize>() as u64;

@@ -135,12 +135,12 @@ async fn reconcile_replicas(parts: ShardParts<'_>, image: &MetadataImage, topic:
             let forgets_epoch_bump =
                 is_injected(InjectedBug::EpochBumpForgotten) && partition.leader.is_none();
             let epoch = storage::types::LeaderEpoch(leadership.epoch.0 - i32::from(forgets_epoch_bump));
-            open_replica(shard, topic, (partition, replica), Leadership { epoch, ..leadership });
+            open_replica(shard, topic, partition, replica, Leadership { epoch, ..leadership });
         }
         if let Some(streams) = parts.streams
             && let Some(existing) = shard.partition(id)
         {
-            streams.update_replica(&existing, image, (topic, partition));
+            streams.update_replica(&existing, image, topic, partition);
         }
     }
 }
@@ -148,11 +148,12 @@ async fn reconcile_replicas(parts: ShardParts<'_>, image: &MetadataImage, topic:
 fn open_replica(
     shard: &Shard,
     topic: &Topic,
-    (partition, replica): (&described::Partition, &Replica),
+    partition: &described::Partition,
+    replica: &Replica,
     leadership: Leadership,
 ) {
     let id = PartitionId { topic: topic.id, index: partition.index };
-    match shard.store.create_log(layout::log_spec(topic, partition, (None, replica.log))) {
+    match shard.store.create_log(layout::log_spec(topic, partition, None, replica.log)) {
         Ok(log) => shard.insert(Rc::new(Partition::new(
             id,
             shard.store.clone(),
@@ -232,7 +233,7 @@ fn start_coordinators(
     } else {
         PartitionsAdded::detect(logs, configured_count)
     };
-    let layout_info = (topic.partitions.len() as u32, added);
+    let count = topic.partitions.len() as u32;
     let local =
         topic.partitions.iter().filter(|partition| image.replica_at(partition, parts.shard.index).is_some());
     let local = local.filter_map(|partition| {
@@ -240,7 +241,7 @@ fn start_coordinators(
     });
     for partition in local.filter(|partition| partition.leadership().role == Role::Leader) {
         if topic.name == OFFSETS_TOPIC {
-            parts.groups.start(&partition, layout_info, topics.cloned());
+            parts.groups.start(&partition, count, added, topics.cloned());
         } else {
             parts.transactions.start(&partition, image.version());
         }

@@ -64,7 +64,7 @@ pub(super) struct ShardSetup {
     pub(super) addresses: Vec<(ListenerId, SocketAddr)>,
     /// The brokers to advertise on each listener.
     pub(super) brokers: Vec<Brokers>,
-    pub(super) gates: Vec<Arc<ListenerSecurity>>,
+    pub(super) security: Vec<Arc<ListenerSecurity>>,
     pub(super) commit_marks: Arc<CommitActivity>,
     pub(super) claims: Arc<DiskClaims>,
     pub(super) origins: ClientKeyHasher,
@@ -107,7 +107,8 @@ pub(super) async fn run(setup: ShardSetup) {
     )
     .detach();
     spawn_mesh_servers(&context);
-    reactor::spawn(Priority::Latency, "groups-settle", relocate_misplaced_groups(context.clone())).detach();
+    reactor::spawn(Priority::Latency, "group-relocation", relocate_misplaced_groups(context.clone()))
+        .detach();
     let observing = observe::serve_snapshots(context.clone(), snapshot_requests.clone());
     reactor::spawn(Priority::Latency, "observe", observing).detach();
     reactor::spawn(Priority::Background, "stalls", observe::log_stalls(context.clone())).detach();
@@ -188,10 +189,9 @@ async fn recover(setup: &ShardSetup) -> Result<(Rc<Context>, ShardRecovery), Sta
     let frame_bytes_max = config.network.socket_request_max_bytes.unsigned_abs().into();
     let shard = Rc::new(Shard::new(setup.index, store, Arc::clone(image), frame_bytes_max));
     let lane = Mesh::new(&setup.lane);
-    let streams = setup
-        .cluster
-        .clone()
-        .map(|cluster| ReplicaManager::start(Rc::clone(&shard), config, setup.control.clone(), cluster));
+    let streams = setup.cluster.clone().map(|(cluster, inbound)| {
+        ReplicaManager::start(Rc::clone(&shard), config, setup.control.clone(), cluster, inbound)
+    });
     let context = Rc::new(Context {
         replica_manager: streams,
         transactions: TransactionRuntimes::new(Rc::clone(&shard), &config.transaction),
@@ -212,7 +212,7 @@ async fn recover(setup: &ShardSetup) -> Result<(Rc<Context>, ShardRecovery), Sta
         bulk_receives: Rc::default(),
         quota_buckets: QuotaBuckets::default(),
         client_keys: setup.origins,
-        listener_security: setup.gates.clone(),
+        listener_security: setup.security.clone(),
         crypto_pool: CryptoPool::for_shard(setup.index),
         stopping: ShutdownSignal::default(),
     });

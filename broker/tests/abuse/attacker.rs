@@ -207,9 +207,9 @@ pub fn run(target: Target) {
             });
         }
     });
-    let AttackStats { responded: answered, closed, waiting, held } = total.into_inner().unwrap();
-    assert!(answered + closed + waiting + held > 0, "the attack sent nothing");
-    println!("tally: {answered} responded, {closed} closed, {waiting} left waiting, {held} held");
+    let AttackStats { responded, closed, waiting, held } = total.into_inner().unwrap();
+    assert!(responded + closed + waiting + held > 0, "the attack sent nothing");
+    println!("tally: {responded} responded, {closed} closed, {waiting} left waiting, {held} held");
 }
 
 /// Produces records to the target topic, so that the slow-reader attacks have data to fetch.

@@ -142,7 +142,9 @@ impl PartitionProducer {
             TopicProduceData { name: topic.clone(), partition_data: vec![data], ..Default::default() };
         let body =
             ProduceRequest { acks: -1, timeout_ms: 30_000, topic_data: vec![topic], ..Default::default() };
-        let response = self.client.call(VERSION, &body)
+        let response = self
+            .client
+            .call(VERSION, &body)
             .unwrap_or_else(|error| panic!("light client request {number} failed: {error}"));
         let response = &response.responses[0].partition_responses[0];
         assert_eq!(response.error_code, 0, "light client request {number} was rejected");

@@ -15,7 +15,10 @@ use crate::proxy::Network;
 use crate::support::admin::{Admin, eventually};
 use crate::support::faults::Faults;
 use crate::support::metrics::sum;
-use crate::support::records::{Record, assert_same, assert_topic_contains, now_ms, poll, producer, reader, send_all, send_with, random_bytes};
+use crate::support::records::{
+    Record, assert_same, assert_topic_contains, now_ms, poll, producer, random_bytes, reader, send_all,
+    send_with,
+};
 use crate::support::{Broker, SetOnDrop};
 use crate::{FAST_RETRY, PARTITIONS, TOPIC, cluster_command, consume_rounds, is_healthy, produce_rounds};
 
@@ -37,7 +40,7 @@ const FAULTS: [&str; 10] = [
 
 /// Produces without idempotence and returns the records with their acknowledged offsets. The log may also
 /// contain duplicates.
-fn produce_plain(bootstrap: &str, (count, stop): (&AtomicUsize, &AtomicBool)) -> Vec<Record> {
+fn produce_plain(bootstrap: &str, count: &AtomicUsize, stop: &AtomicBool) -> Vec<Record> {
     let settings =
         [("acks", "all"), ("linger.ms", "0"), ("socket.timeout.ms", "1000"), ("request.timeout.ms", "1000")];
     let (producer, mut sent) = (producer(bootstrap, &[&FAST_RETRY[..], &settings].concat()), Vec::new());
@@ -52,7 +55,7 @@ fn produce_plain(bootstrap: &str, (count, stop): (&AtomicUsize, &AtomicBool)) ->
     sent
 }
 
-fn inject_fault(fault: &str, (index, node): (usize, &mut Broker), (network, disk): (&Network, &Faults)) {
+fn inject_fault(fault: &str, index: usize, node: &mut Broker, network: &Network, disk: &Faults) {
     let others = [(index + 1) % 3, (index + 2) % 3];
     match fault {
         "isolate" => others
@@ -70,7 +73,7 @@ fn inject_fault(fault: &str, (index, node): (usize, &mut Broker), (network, disk
     }
 }
 
-fn heal_fault(fault: &str, node: &mut Broker, (network, disk): (&Network, &Faults)) {
+fn heal_fault(fault: &str, node: &mut Broker, network: &Network, disk: &Faults) {
     network.heal();
     disk.set(&[]);
     match fault {
@@ -123,16 +126,15 @@ fn clients_progress_without_loss_under_any_single_node_fault() {
         let (stop_guard, _reader_guard) = (SetOnDrop(&stop), SetOnDrop(&producers_done));
         let writers = (
             scope.spawn(|| produce_rounds(&bootstrap, (&idempotent, &stop), PRODUCE_INTERVAL)),
-            scope.spawn(|| produce_plain(&bootstrap, (&plain, &stop))),
+            scope.spawn(|| produce_plain(&bootstrap, &plain, &stop)),
         );
         let reader = scope.spawn(|| consume_rounds(&bootstrap, (&idempotent, &producers_done), &consumed));
         for round in 0..rounds {
             let all_are_voters = || matches!(cluster_command(&nodes[0], &["status"]), (0, output) if !output.contains("observer"));
             eventually("the cluster is healthy", || nodes.iter().all(is_healthy) && all_are_voters());
             await_progress("the cluster is healthy");
-            let (index, fault, started) =
-                (random.usize(..3), FAULTS[round % FAULTS.len()], Instant::now());
-            inject_fault(fault, (index, &mut nodes[index]), (&network, &disks[index]));
+            let (index, fault, started) = (random.usize(..3), FAULTS[round % FAULTS.len()], Instant::now());
+            inject_fault(fault, index, &mut nodes[index], &network, &disks[index]);
             await_progress(&format!("seed {seed}, round {round}, node {}: {fault}", index + 1));
             println!("{fault}: all clients made progress after {} ms", started.elapsed().as_millis());
             if fault == "isolate" {
@@ -140,7 +142,7 @@ fn clients_progress_without_loss_under_any_single_node_fault() {
                     sum(&nodes[index], "corelane_ready") < 1.0
                 });
             }
-            heal_fault(fault, &mut nodes[index], (&network, &disks[index]));
+            heal_fault(fault, &mut nodes[index], &network, &disks[index]);
             network.set_pids(nodes.iter().map(Broker::pid).collect());
         }
         drop(stop_guard);

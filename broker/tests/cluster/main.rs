@@ -30,7 +30,9 @@ use rdkafka::consumer::{BaseConsumer, Consumer as _};
 use rdkafka::metadata::MetadataPartition;
 
 use support::admin::{Admin, eventually};
-use support::records::{Record, TIMEOUT, assert_same, assert_topic_contains, client_config, producer, send_with, random_bytes};
+use support::records::{
+    Record, TIMEOUT, assert_same, assert_topic_contains, client_config, producer, random_bytes, send_with,
+};
 use support::{Broker, SetOnDrop};
 
 const TOPIC: &str = "orders";
@@ -78,7 +80,8 @@ fn is_healthy(node: &Broker) -> bool {
 /// which each round was acknowledged.
 fn produce_rounds(
     bootstrap: &str,
-    (rounds, stop): (&AtomicUsize, &AtomicBool),
+    rounds: &AtomicUsize,
+    stop: &AtomicBool,
     pause: Duration,
 ) -> (Vec<Record>, Vec<Instant>) {
     let settings = [
@@ -110,7 +113,8 @@ fn produce_rounds(
 /// arrived. `count` tracks the number consumed so far.
 fn consume_rounds(
     bootstrap: &str,
-    (rounds, stop): (&AtomicUsize, &AtomicBool),
+    rounds: &AtomicUsize,
+    stop: &AtomicBool,
     count: &AtomicUsize,
 ) -> Vec<Record> {
     let settings = [
@@ -154,9 +158,9 @@ fn no_loss_or_duplicates_when_any_node_is_killed_paused_or_stopped() {
     let mut faults = Vec::new();
     let ((sent, times), consumed) = std::thread::scope(|scope| {
         let (stop_guard, _reader_guard) = (SetOnDrop(&stop), SetOnDrop(&producer_done));
-        let writer = scope.spawn(|| produce_rounds(&bootstrap, (&rounds, &stop), Duration::ZERO));
+        let writer = scope.spawn(|| produce_rounds(&bootstrap, &rounds, &stop, Duration::ZERO));
         let reader =
-            scope.spawn(|| consume_rounds(&bootstrap, (&rounds, &producer_done), &AtomicUsize::new(0)));
+            scope.spawn(|| consume_rounds(&bootstrap, &rounds, &producer_done, &AtomicUsize::new(0)));
         for round in 0..std::env::var("CLUSTER_ROUNDS").map_or(3, |rounds| rounds.parse().unwrap()) {
             eventually("all replicas are in sync", || nodes.iter().all(is_healthy));
             await_progress("records are acknowledged");
@@ -253,7 +257,7 @@ fn paused_node_does_not_apply_stale_retention_setting() {
     support::records::send_all(first.bootstrap(), TOPIC, &[], &mut sent);
     first.pause();
     eventually("the paused node is fenced", || support::metrics::sum(second, "corelane_nodes_fenced") > 0.0);
-    let set_retention = |ms| Admin::new(second).replace_configs(TOPIC, ("retention.ms", ms));
+    let set_retention = |ms| Admin::new(second).replace_configs(TOPIC, "retention.ms", ms);
     set_retention("-1");
     std::thread::sleep(Duration::from_secs(6));
     first.resume();

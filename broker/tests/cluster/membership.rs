@@ -14,13 +14,15 @@ use rdkafka::{Offset, TopicPartitionList};
 
 use crate::support::admin::{Admin, eventually};
 use crate::support::metrics::sum;
-use crate::support::records::{Record, assert_same, assert_topic_contains, client_config, poll, send_all, random_bytes};
+use crate::support::records::{
+    Record, assert_same, assert_topic_contains, client_config, poll, random_bytes, send_all,
+};
 use crate::support::{Broker, run_to_exit};
 use crate::{FAST_RETRY, PARTITIONS, TOPIC, cluster_command, start_cluster};
 
 /// Produces `count` records of 1,000 bytes round-robin across `partitions` partitions, and appends them to
 /// `sent`.
-pub(crate) fn produce(node: &Broker, topic: &str, (partitions, count): (i32, usize), sent: &mut Vec<Record>) {
+pub(crate) fn produce(node: &Broker, topic: &str, partitions: i32, count: usize, sent: &mut Vec<Record>) {
     let (from, mut random) = (sent.len(), Rng::with_seed(sent.len() as u64));
     sent.extend((0..count).map(|at| Record::new(at as i32 % partitions, random_bytes(&mut random, 1_000))));
     send_all(
@@ -35,7 +37,7 @@ pub(crate) fn produce(node: &Broker, topic: &str, (partitions, count): (i32, usi
 pub(crate) fn create_and_fill_topic(node: &Broker) -> Vec<Record> {
     Admin::new(node).try_create(&NewTopic::new(TOPIC, PARTITIONS, TopicReplication::Fixed(-1))).unwrap();
     let mut sent = Vec::new();
-    produce(node, TOPIC, (PARTITIONS, 300), &mut sent);
+    produce(node, TOPIC, PARTITIONS, 300, &mut sent);
     sent
 }
 
@@ -106,7 +108,7 @@ fn standalone_node_expands_to_four_nodes_and_is_decommissioned() {
         "{status}"
     );
     assert!(!status.contains("leads 0") && status.matches("observer").count() == 1, "{status}");
-    produce(&second, TOPIC, (PARTITIONS, 60), &mut sent);
+    produce(&second, TOPIC, PARTITIONS, 60, &mut sent);
 
     cluster_command_ok(&standalone, &["remove", "1"]);
     standalone.await_failure_exit();
@@ -118,7 +120,7 @@ fn standalone_node_expands_to_four_nodes_and_is_decommissioned() {
     );
     eventually("the remaining nodes are voters", || all_nodes_are_voters(&second));
     second.kill();
-    produce(&others[0], TOPIC, (PARTITIONS, 60), &mut sent);
+    produce(&others[0], TOPIC, PARTITIONS, 60, &mut sent);
     assert_topic_contains(others[1].bootstrap(), TOPIC, PARTITIONS, &sent);
 }
 
@@ -138,7 +140,7 @@ fn every_disk_can_be_replaced_and_replaced_disk_is_rejected() {
     cluster_command_ok(&second, &["replace", "1", "--lose-them"]);
     first.wait_ready();
     cluster_command_ok(&first, &["wait"]);
-    produce(&first, "single", (1, 1), &mut Vec::new());
+    produce(&first, "single", 1, 1, &mut Vec::new());
 
     first.stop();
     let new = data.with_extension("new");
@@ -150,7 +152,7 @@ fn every_disk_can_be_replaced_and_replaced_disk_is_rejected() {
     for node in [&mut second, &mut third] {
         eventually("all nodes are voters", || all_nodes_are_voters(&first));
         wipe(node);
-        produce(&first, TOPIC, (PARTITIONS, 60), &mut sent);
+        produce(&first, TOPIC, PARTITIONS, 60, &mut sent);
         node.set("cluster.replace.lost.disk=true");
         node.restart();
     }
@@ -172,7 +174,7 @@ fn stale_data_dir_is_rejected_and_last_node_recovers_cluster() {
     assert!(second.try_restart().unwrap_err().contains("the directory is a stale copy"));
 
     std::fs::remove_dir_all(second.data_dir()).unwrap();
-    produce(&first, TOPIC, (PARTITIONS, 60), &mut sent);
+    produce(&first, TOPIC, PARTITIONS, 60, &mut sent);
     wipe(&mut first);
     let data = third.data_dir();
     let recover = |args: &[&str]| recover(&data, args);
@@ -182,7 +184,7 @@ fn stale_data_dir_is_rejected_and_last_node_recovers_cluster() {
     assert!(recover(&["--lost", "1,2"]).1.contains("no changes were made"));
     assert!(recover(&["--lost", "1,2", "--yes"]).0);
     third.restart();
-    produce(&third, TOPIC, (PARTITIONS, 60), &mut sent);
+    produce(&third, TOPIC, PARTITIONS, 60, &mut sent);
     first.restart();
     second.restart();
     eventually("all nodes are voters", || all_nodes_are_voters(&first));
@@ -196,9 +198,9 @@ fn records_acked_after_unclean_election_survive_return_of_old_leader() {
     let admin = Admin::new(&first);
     admin.try_create(&NewTopic::new(TOPIC, 1, TopicReplication::Variable(&[&[3, 2]]))).unwrap();
     let mut sent = Vec::new();
-    produce(&first, TOPIC, (1, 10), &mut sent);
+    produce(&first, TOPIC, 1, 10, &mut sent);
     second.stop();
-    produce(&first, TOPIC, (1, 100), &mut Vec::new());
+    produce(&first, TOPIC, 1, 100, &mut Vec::new());
     admin.delete_records(TOPIC, 0, 100).unwrap();
     third.stop();
     second.restart();
@@ -209,7 +211,7 @@ fn records_acked_after_unclean_election_survive_return_of_old_leader() {
     let mut stream = TcpStream::connect(second.bootstrap()).unwrap();
     stream.write_all(b"\0\0\0\x13\0\x2b\0\x01\0\0\0\0\xff\xff\x01\xff\xff\xff\xff\0\0\x10\0").unwrap();
     stream.read_exact(&mut [0; 4]).unwrap();
-    produce(&first, TOPIC, (1, 50), &mut sent);
+    produce(&first, TOPIC, 1, 50, &mut sent);
     third.restart();
     eventually("node 3 is the leader again", || {
         cluster_command(&first, &["status"]).1.lines().nth(3).is_some_and(|line| line.contains("leads 1"))
@@ -223,7 +225,7 @@ fn recovery_requires_newest_surviving_metadata() {
     nodes[2].stop();
     Admin::new(&nodes[3]).try_create(&NewTopic::new(TOPIC, 1, TopicReplication::Variable(&[&[4]]))).unwrap();
     let mut sent = Vec::new();
-    produce(&nodes[3], TOPIC, (1, 10), &mut sent);
+    produce(&nodes[3], TOPIC, 1, 10, &mut sent);
     for node in [0, 1, 3] {
         nodes[node].kill();
     }
@@ -249,14 +251,14 @@ fn two_of_four_replicas_are_rebuilt_despite_min_isr_of_four() {
         .try_create(&NewTopic::new(TOPIC, 1, TopicReplication::Variable(&[&[1, 2, 4, 5]])))
         .unwrap();
     let mut sent = Vec::new();
-    produce(&nodes[0], TOPIC, (1, 10), &mut sent);
+    produce(&nodes[0], TOPIC, 1, 10, &mut sent);
     nodes[3..].iter_mut().for_each(wipe);
     for node in ["4", "5"] {
         eventually("the disk is declared lost", || cluster_command(&nodes[0], &["replace", node]).0 == 0);
     }
     nodes[3..].iter_mut().for_each(Broker::restart);
     cluster_command_ok(&nodes[0], &["wait", "--timeout", "60"]);
-    produce(&nodes[0], TOPIC, (1, 10), &mut sent);
+    produce(&nodes[0], TOPIC, 1, 10, &mut sent);
     assert_topic_contains(nodes[0].bootstrap(), TOPIC, 1, &sent);
 }
 
@@ -267,7 +269,7 @@ fn corrupt_replica_is_rebuilt() {
         .try_create(&NewTopic::new(TOPIC, 1, TopicReplication::Variable(&[&[1, 2, 3]])))
         .unwrap();
     let mut sent = Vec::new();
-    produce(&first, TOPIC, (1, 300), &mut sent);
+    produce(&first, TOPIC, 1, 300, &mut sent);
     first.stop();
     let segment = first_segment(&first);
     let mut bytes = std::fs::read(&segment).unwrap();

@@ -46,7 +46,7 @@ fn rolling_upgrade_can_be_rolled_back_until_finalized() {
         install(&mut nodes[node], is_old).unwrap();
         cluster_command_ok(&nodes[node], &["wait"]);
         if step >= 3 {
-            produce(&nodes[node], TOPIC, (PARTITIONS, 12), &mut sent);
+            produce(&nodes[node], TOPIC, PARTITIONS, 12, &mut sent);
         }
     }
     let status = cluster_command_ok(&nodes[0], &["status"]);
@@ -75,7 +75,7 @@ fn witness_node_enables_failover_between_two_data_nodes() {
     assert!(cluster_command(&second, &["vote", "3", "--stop"]).1.contains("bear no failure"));
     cluster_command_ok(&second, &["vote", "1"]);
     first.kill();
-    produce(&second, TOPIC, (PARTITIONS, 60), &mut sent);
+    produce(&second, TOPIC, PARTITIONS, 60, &mut sent);
     assert_topic_contains(witness.bootstrap(), TOPIC, PARTITIONS, &sent);
 }
 
@@ -99,7 +99,7 @@ fn direct_and_shared_listen_modes_can_be_mixed() {
     assert_eq!([brokers(&first), brokers(&second)], [[2, 1000, 1001, 3000, 3001]; 2]);
     assert_eq!(cluster_command_ok(&third, &["status"]).matches("leader of 2, in ISR of 6").count(), 3);
     first.kill();
-    produce(&second, TOPIC, (PARTITIONS, 60), &mut sent);
+    produce(&second, TOPIC, PARTITIONS, 60, &mut sent);
     first.unset("listen");
     first.restart();
     cluster_command_ok(&second, &["wait"]);
@@ -109,7 +109,7 @@ fn direct_and_shared_listen_modes_can_be_mixed() {
     cluster_command_ok(&second, &["wait"]);
     cluster_command_ok(&first, &["balance"]);
     assert_eq!(brokers(&third), [1, 2000, 3000, 3001]);
-    produce(&first, TOPIC, (PARTITIONS, 60), &mut sent);
+    produce(&first, TOPIC, PARTITIONS, 60, &mut sent);
     assert_topic_contains(third.bootstrap(), TOPIC, PARTITIONS, &sent);
 }
 
@@ -122,8 +122,8 @@ fn follower_ignores_its_own_retention_setting() {
         .unwrap();
     Admin::new(&first).try_create(&NewTopic::new("own", 1, TopicReplication::Variable(&[&[3]]))).unwrap();
     let mut sent = Vec::new();
-    produce(&first, TOPIC, (1, 10), &mut sent);
-    produce(&first, "own", (1, 1), &mut Vec::new());
+    produce(&first, TOPIC, 1, 10, &mut sent);
+    produce(&first, "own", 1, 1, &mut Vec::new());
     eventually("retention runs on the partition that node 3 leads", || {
         third.log().contains("retention deleted segments")
     });
@@ -165,6 +165,6 @@ fn node_that_cannot_serve_leads_no_partitions() {
         node.relaunch(std::time::Duration::ZERO);
     }
     nodes[..2].iter().for_each(Broker::wait_ready);
-    produce(&nodes[0], TOPIC, (PARTITIONS, 60), &mut sent);
+    produce(&nodes[0], TOPIC, PARTITIONS, 60, &mut sent);
     assert_topic_contains(nodes[0].bootstrap(), TOPIC, PARTITIONS, &sent);
 }

@@ -26,7 +26,7 @@ fn create_and_fill_on(broker: &Broker, nodes: &[i32], count: usize) -> Vec<Recor
     let topic =
         NewTopic::new(TOPIC, 1, TopicReplication::Variable(&replicas)).set("segment.bytes", "1048576");
     Admin::new(broker).try_create(&topic).unwrap();
-    produce(broker, TOPIC, (1, count), &mut sent);
+    produce(broker, TOPIC, 1, count, &mut sent);
     sent
 }
 
@@ -112,7 +112,7 @@ fn follower_corrupt_at_truncation_point_is_rebuilt() {
     std::fs::write(&segment, bytes).unwrap();
     nodes[3..].iter_mut().for_each(|node| node.relaunch(std::time::Duration::ZERO));
     nodes[3..].iter().for_each(Broker::wait_ready);
-    produce(&nodes[1], TOPIC, (1, 10), &mut sent);
+    produce(&nodes[1], TOPIC, 1, 10, &mut sent);
     nodes[0].restart();
     eventually("the replica is rebuilt", || !std::path::Path::new(&segment).exists());
     cluster_command_ok(&nodes[1], &["wait"]);
@@ -137,7 +137,7 @@ fn new_leader_does_not_commit_corrupt_unreplicated_batch() {
     // Give the leader enough time to commit on its own, which it must not do.
     std::thread::sleep(std::time::Duration::from_secs(4));
     nodes[1].restart();
-    produce(&nodes[1], TOPIC, (1, 10), &mut sent);
+    produce(&nodes[1], TOPIC, 1, 10, &mut sent);
     assert_topic_contains(nodes[1].bootstrap(), TOPIC, 1, &sent);
 }
 
@@ -149,7 +149,7 @@ fn delete_records_frees_space_on_follower_with_full_disk() {
     third.stop();
     third.set("free.bytes.min=1000000000000000");
     third.restart();
-    produce(&first, TOPIC, (1, 1), &mut sent);
+    produce(&first, TOPIC, 1, 1, &mut sent);
     third.await_log("replica failed to follow its leader");
     Admin::new(&first).delete_records(TOPIC, 0, 3_900).unwrap();
     eventually("the follower has deleted segments", || stored_bytes(&third) < 2.5e6);

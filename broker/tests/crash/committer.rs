@@ -7,12 +7,12 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use wire::kafka::Request;
 use wire::kafka::find_coordinator::FindCoordinatorRequest;
 use wire::kafka::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
 use wire::kafka::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestTopic};
-use wire::kafka::Request;
 use wire_client::Client;
 
 use crate::support::admin::eventually;

@@ -10,7 +10,7 @@ use rdkafka::message::Message;
 use rdkafka::producer::{BaseProducer, BaseRecord, DeliveryResult, Producer, ProducerContext};
 
 use crate::ledger::{Delivery, Ledger, Stamp};
-use crate::support::records::{client_config};
+use crate::support::records::client_config;
 
 /// Time allowed for all delivery reports to arrive after the broker has restarted.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(60);

@@ -13,7 +13,7 @@ use rdkafka::{Offset, TopicPartitionList};
 use crate::support::Broker;
 use crate::support::admin::{Admin, eventually};
 use crate::support::metrics::sum;
-use crate::support::records::{Record, TIMEOUT, client_config, is_transient, send, send_all, random_bytes};
+use crate::support::records::{Record, TIMEOUT, client_config, is_transient, random_bytes, send, send_all};
 
 const TOPIC: &str = "table";
 const REMOVED_RECORDS_METRIC: &str = "corelane_compaction_removed_records_total";
@@ -90,7 +90,8 @@ fn enabling_compaction_compacts_topic_and_rejects_null_keys() {
         sent.extend(write(&broker, &mut random, codec));
     }
     // The second of these large records ends up alone in the active segment.
-    let mut last = [Record { key: Some(b"last".to_vec()), ..Record::new(0, random_bytes(&mut random, 990_000)) }];
+    let mut last =
+        [Record { key: Some(b"last".to_vec()), ..Record::new(0, random_bytes(&mut random, 990_000)) }];
     for _ in 0..2 {
         send_all(broker.bootstrap(), TOPIC, &[], &mut last);
         sent.extend(last.clone());

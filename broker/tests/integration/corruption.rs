@@ -20,7 +20,9 @@ use rdkafka::{Offset, TopicPartitionList};
 use crate::support::Broker;
 use crate::support::admin::Admin;
 use crate::support::metrics::sum;
-use crate::support::records::{Record, TIMEOUT, client_config, is_transient, now_ms, send, send_all, random_bytes};
+use crate::support::records::{
+    Record, TIMEOUT, client_config, is_transient, now_ms, random_bytes, send, send_all,
+};
 
 const SETTINGS: [&str; 6] = [
     "cores=1",
@@ -69,8 +71,10 @@ fn fill(broker: &Broker) -> AckedData {
         let codec = ["none", "gzip", "snappy", "lz4", "zstd", "none"][round];
         let mut sent: Vec<Record> = (0..120)
             .map(|index| {
-                let mut record =
-                    Record::new(index % PARTITIONS, random_bytes(&mut random, 1000 + (index as usize % 7) * 1500));
+                let mut record = Record::new(
+                    index % PARTITIONS,
+                    random_bytes(&mut random, 1000 + (index as usize % 7) * 1500),
+                );
                 number += 1;
                 record.timestamp_ms = start + number * 100;
                 record.key = (index % 3 == 0).then(|| random_bytes(&mut random, 12));

@@ -4,7 +4,7 @@ use rdkafka::admin::{NewTopic, TopicReplication};
 
 use crate::support::Broker;
 use crate::support::admin::{Admin, eventually};
-use crate::support::records::{Random, Record, assert_topic_contains, send_all};
+use crate::support::records::{Record, assert_topic_contains, random_bytes, send_all};
 
 const TOPIC: &str = "orders";
 /// With one partition per node, the killed node is the leader of one.
@@ -18,10 +18,10 @@ fn acknowledged_records_survive_kill_of_a_leader() {
     admin.try_create(&NewTopic::new(TOPIC, PARTITIONS, TopicReplication::Fixed(3))).unwrap();
     eventually("all partitions have a leader", || admin.has_leaders(TOPIC, PARTITIONS));
     let bootstrap = nodes[1].bootstrap().to_owned();
-    let mut random = Random::new(1);
+    let mut random = fastrand::Rng::with_seed(1);
     let mut produce = || {
         let mut records: Vec<Record> =
-            (0..60).map(|number| Record::new(number % PARTITIONS, random.bytes(300))).collect();
+            (0..60).map(|number| Record::new(number % PARTITIONS, random_bytes(&mut random, 300))).collect();
         send_all(&bootstrap, TOPIC, &[("enable.idempotence", "true")], &mut records);
         records
     };

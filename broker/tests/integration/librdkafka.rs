@@ -15,7 +15,9 @@ use rdkafka::{Offset, TopicPartitionList};
 
 use crate::support::Broker;
 use crate::support::admin::{Admin, eventually, unique};
-use crate::support::records::{Record, TIMEOUT, assert_same, assert_topic_contains, client_config, random_bytes};
+use crate::support::records::{
+    Record, TIMEOUT, assert_same, assert_topic_contains, client_config, random_bytes,
+};
 use crate::support::records::{now_ms, poll, producer, reader, send, send_all, send_with, varied_records};
 
 #[test]
@@ -43,7 +45,8 @@ fn idempotent_producers_of_every_codec_share_partitions() {
     let mut sent = Vec::new();
     for (seed, codec) in ["none", "gzip", "snappy", "lz4", "zstd"].into_iter().enumerate() {
         let mut random = Rng::with_seed(seed as u64);
-        let mut records: Vec<Record> = (0..400).map(|i| Record::new(i % 2, random_bytes(&mut random, 60))).collect();
+        let mut records: Vec<Record> =
+            (0..400).map(|i| Record::new(i % 2, random_bytes(&mut random, 60))).collect();
         let settings =
             [("compression.type", codec), ("enable.idempotence", "true"), ("batch.num.messages", "20")];
         send_all(broker.bootstrap(), &topic, &settings, &mut records);
@@ -59,7 +62,8 @@ fn records_of_900_kb_are_accepted_and_2_mb_rejected() {
     let mut random = Rng::with_seed(3);
     for codec in ["none", "gzip", "snappy", "lz4", "zstd"] {
         let topic = admin.create(&format!("large-{codec}"), 1);
-        let mut sent: Vec<Record> = (0..3).map(|_| Record::new(0, random_bytes(&mut random, 900_000))).collect();
+        let mut sent: Vec<Record> =
+            (0..3).map(|_| Record::new(0, random_bytes(&mut random, 900_000))).collect();
         send_all(broker.bootstrap(), &topic, &[("compression.type", codec)], &mut sent);
         assert_topic_contains(broker.bootstrap(), &topic, 1, &sent);
         let mut oversized = [Record::new(0, random_bytes(&mut random, 2_000_000))];

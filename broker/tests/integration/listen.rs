@@ -4,8 +4,8 @@
 #![allow(clippy::float_cmp, reason = "the compared metrics are whole numbers")]
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{BufRead as _, BufReader, Read as _, Write as _};
-use std::net::{TcpListener, TcpStream};
+use std::io::{BufRead as _, BufReader};
+use std::net::TcpListener;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
@@ -26,7 +26,9 @@ use wire::kafka::{ErrorCode, Str};
 
 use crate::support::admin::{Admin, eventually, unique};
 use crate::support::client::Client;
-use crate::support::records::{Record, TIMEOUT, assert_same, assert_topic_contains, client_config, poll, send_all, random_bytes};
+use crate::support::records::{
+    Record, TIMEOUT, assert_same, assert_topic_contains, client_config, poll, random_bytes, send_all,
+};
 use crate::support::{Broker, metrics, run_to_exit};
 
 const PARTITIONS: i32 = 4;

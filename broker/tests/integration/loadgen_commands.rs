@@ -225,10 +225,14 @@ fn setup_errors_are_reported_in_one_line() {
     loadgen.assert_fails(broker.bootstrap(), "produce --topic nowhere", "pass --partitions to create it");
     // Request SASL and TLS, which this broker does not offer.
     loadgen.write("password", "secret\n");
-    loadgen.write("nobody.pem", UNUSED_CA_PEM);
+    loadgen.write("unused-ca.pem", UNUSED_CA_PEM);
     let args = "produce --sasl-user alice --sasl-password-file password";
     loadgen.assert_fails(broker.bootstrap(), args, "failed: SASL is not enabled on this listener");
-    loadgen.assert_fails(broker.bootstrap(), "produce --tls-ca nobody.pem", "TLS handshake with 127.0.0.1");
+    loadgen.assert_fails(
+        broker.bootstrap(),
+        "produce --tls-ca unused-ca.pem",
+        "TLS handshake with 127.0.0.1",
+    );
     loadgen.assert_fails(broker.bootstrap(), "produce --tls", "TLS handshake with 127.0.0.1");
     loadgen.assert_fails(broker.bootstrap(), "produce --tls-ca password", "cannot use password");
 }

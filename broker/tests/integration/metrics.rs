@@ -14,7 +14,7 @@ use rdkafka::admin::{AlterConfig, ResourceSpecifier};
 use crate::support::admin::Admin;
 use crate::support::faults::Faults;
 use crate::support::metrics::get;
-use crate::support::records::{Record, assert_topic_contains, send, random_bytes};
+use crate::support::records::{Record, assert_topic_contains, random_bytes, send};
 use crate::support::{Broker, run_to_exit};
 
 /// Scraped samples, keyed by name and labels as they appear in the output.

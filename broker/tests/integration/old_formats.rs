@@ -204,7 +204,7 @@ fn check(broker: &Broker) {
     assert_same(&expected, &poll(&reader(broker.bootstrap(), TOPIC, PARTITIONS), expected.len()));
 
     let consumer: BaseConsumer =
-        client_config(broker.bootstrap(), &[("group.id", "nobody")]).create().unwrap();
+        client_config(broker.bootstrap(), &[("group.id", "unused")]).create().unwrap();
     for (partition, start) in [(0, 0), (1, LOG_START_OFFSET)] {
         assert_eq!(consumer.fetch_watermarks(TOPIC, partition, TIMEOUT).unwrap(), (start, end));
         let by_time = consumer

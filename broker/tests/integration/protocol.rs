@@ -31,7 +31,7 @@ use wire::kafka::produce::{
     PartitionProduceData, PartitionProduceResponse, ProduceRequest, ProduceResponse, TopicProduceData,
 };
 use wire::kafka::record_batch::{BatchHeader, Batches, HEADER_LEN, set_crc};
-use wire::kafka::{Message, Reader, Records, Request, Str, Uuid, frame, header::ResponseHeader};
+use wire::kafka::{Reader, Records, Request, Str, Uuid, frame};
 
 use crate::support::Broker;
 

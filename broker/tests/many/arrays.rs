@@ -12,10 +12,10 @@ use std::time::{Duration, Instant};
 use wire::kafka::sample::{LongArray, Sample, SampleRng};
 use wire::kafka::{ApiKey, Request, Str, frame};
 
-use crate::support::client::Client;
 use crate::load::create;
 use crate::stats::MetricsSnapshot;
 use crate::support::Broker;
+use crate::support::client::Client;
 
 /// Limits for `MANY=full`, which needs a release build: the byte budget of the stretched array, which leaves
 /// a little for the other arrays, and the longest allowed task poll in milliseconds.

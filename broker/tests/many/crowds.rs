@@ -18,10 +18,10 @@ use wire::kafka::ApiKey;
 use wire::kafka::sample::{LongArray, SampleRng};
 
 use crate::arrays::{Generator, requests};
-use crate::support::client::Client;
 use crate::load::create;
 use crate::stats::{MetricsSnapshot, process_stats, reset_peak_rss};
 use crate::support::Broker;
+use crate::support::client::Client;
 
 /// The connection count and frame size limits for `MANY=full`, which needs a release build.
 const FULL: (usize, &[usize]) = (2_000, &[FRAME_TINY_BYTES, WORK_THRESHOLD_BYTES, FRAME_SMALL_BYTES]);
@@ -34,11 +34,7 @@ const BUDGETS_MB: f64 = 50.0;
 
 /// Returns the longest request smaller than `bytes` in which array number `array` is stretched, or `None` if
 /// there is no such request.
-fn largest_request_below(
-    bytes: usize,
-    (version, generate): (i16, Generator),
-    array: usize,
-) -> Option<Vec<u8>> {
+fn largest_request_below(bytes: usize, version: i16, generate: Generator, array: usize) -> Option<Vec<u8>> {
     let mut heap_bytes = 64 * bytes;
     loop {
         let mut rng = SampleRng::with_long_array(LongArray::new(array, heap_bytes, 1, 0));
@@ -100,7 +96,7 @@ fn concurrent_requests_of_every_api_stay_within_budgets() {
     for (key, version, generate) in requests().into_iter().filter(|(key, ..)| *key != ApiKey::Produce) {
         for bytes in sizes {
             for (array, request) in
-                (0..).map_while(|array| largest_request_below(*bytes, (version, generate), array)).enumerate()
+                (0..).map_while(|array| largest_request_below(*bytes, version, generate, array)).enumerate()
             {
                 let what = format!("{key:?} v{version}, array {array}, {} bytes", request.len());
                 reset_peak_rss(&broker);

@@ -13,9 +13,9 @@ use wire::kafka::produce::{PartitionProduceData, ProduceRequest, TopicProduceDat
 use wire::kafka::record_batch::{HEADER_LEN, set_crc};
 use wire::kafka::{Str, frame};
 
-use crate::support::client::Client;
 use crate::stats::process_stats;
 use crate::support::Broker;
+use crate::support::client::Client;
 
 /// Maximum growth of the broker's peak RSS in MB, including the tail cache.
 const MAX_GROWTH_MB: f64 = 300.0;

@@ -17,8 +17,8 @@ use wire::kafka::produce::{PartitionProduceData, ProduceRequest, TopicProduceDat
 use wire::kafka::{Str, Uuid};
 
 use crate::Scale;
-use crate::support::client::Client;
 use crate::support::Broker;
+use crate::support::client::Client;
 
 /// Maximum number of partitions created by one request.
 const PARTITIONS_PER_CREATE: usize = 10_000;

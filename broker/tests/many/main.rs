@@ -30,10 +30,10 @@ mod support;
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use support::client::Client;
 use load::{LightProducer, Topics};
 use stats::{MetricsSnapshot, process_stats};
 use support::Broker;
+use support::client::Client;
 
 /// The size of a test run.
 #[derive(Clone, Copy)]

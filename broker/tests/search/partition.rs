@@ -162,7 +162,7 @@ type CheckResult = Result<(), String>;
 
 impl Partition {
     /// Creates `count` replicas, of which the first `members` are in sync. The first one leads.
-    fn new((count, members): (usize, usize), bounds: Bounds) -> Self {
+    fn new(count: usize, members: usize, bounds: Bounds) -> Self {
         let (epoch, isr) = (LeaderEpoch(1), Isr::new(0, (0..members as u64).map(LogId)).unwrap());
         let replicas = (0..count).map(|id| Replica::new(id, epoch)).collect();
         let mut first =
@@ -224,7 +224,8 @@ impl Partition {
         replica.marker_epoch = self.epoch;
         replica.tracker = Some(IsrTracker::new(
             replica.id,
-            (self.epoch, replica.end()),
+            self.epoch,
+            replica.end(),
             self.isr.clone(),
             self.bounds.min_isr,
         ));
@@ -378,7 +379,8 @@ impl Partition {
         if let Some(epoch_start) = epoch_start.filter(|_| keeps_leading) {
             replica.tracker = Some(IsrTracker::new(
                 replica.id,
-                (self.epoch, epoch_start),
+                self.epoch,
+                epoch_start,
                 self.isr.clone(),
                 self.bounds.min_isr,
             ));
@@ -471,22 +473,21 @@ impl Model for Partition {
     }
 }
 
-const THREE: (usize, usize) = (3, 3);
-
 #[test]
 fn acknowledged_records_are_never_lost() {
     assert_safe(&Partition::new(
-        THREE,
+        3,
+        3,
         Bounds { epoch: 2, crashes: 1, separate_sync: true, stepwise_election: true, ..SMALL },
     ));
-    assert_safe(&Partition::new(THREE, Bounds { epoch: 2, changes: 2, ..SMALL }));
-    assert_safe(&Partition::new(THREE, Bounds { records: 2, ..SMALL }));
+    assert_safe(&Partition::new(3, 3, Bounds { epoch: 2, changes: 2, ..SMALL }));
+    assert_safe(&Partition::new(3, 3, Bounds { records: 2, ..SMALL }));
 }
 
 #[test]
 fn isr_grows_to_min_isr_and_pair_survives_dead_member() {
-    assert_safe(&Partition::new((3, 1), Bounds { epoch: 1, changes: 2, min_isr: 3, ..SMALL }));
-    let mut alone = Partition::new((2, 2), Bounds { epoch: 2, changes: 1, ..SMALL });
+    assert_safe(&Partition::new(3, 1, Bounds { epoch: 1, changes: 2, min_isr: 3, ..SMALL }));
+    let mut alone = Partition::new(2, 2, Bounds { epoch: 2, changes: 1, ..SMALL });
     alone.replicas.remove(0);
     assert_safe(&alone);
 }
@@ -504,7 +505,7 @@ fn each_injected_rule_bug_is_detected() {
         (InjectedBug::TruncatesTooFar, Bounds { epoch: 4, ..SMALL }),
         (InjectedBug::CountsWithoutEpochMarker, Bounds { epoch: 4, records: 2, ..SMALL }),
     ] {
-        assert_violated(Some(bug), &Partition::new(THREE, bounds));
+        assert_violated(Some(bug), &Partition::new(3, 3, bounds));
     }
 }
 
@@ -524,7 +525,7 @@ fn each_storage_or_controller_fault_is_detected() {
         (Fault::UnknownEpochStays, Bounds { epoch: 5, records: 2, ..SMALL }),
     ] {
         print!("{fault:?}, ");
-        assert_violated(None, &Partition::new(THREE, Bounds { fault: Some(fault), ..bounds }));
+        assert_violated(None, &Partition::new(3, 3, Bounds { fault: Some(fault), ..bounds }));
     }
 }
 
@@ -532,12 +533,13 @@ fn each_storage_or_controller_fault_is_detected() {
 #[ignore = "takes minutes; run with .ci/long search"]
 fn partition_is_safe_in_large_state_spaces() {
     assert_safe(&Partition::new(
-        THREE,
+        3,
+        3,
         Bounds { crashes: 1, separate_sync: true, stepwise_election: true, ..SMALL },
     ));
-    assert_safe(&Partition::new(THREE, Bounds { epoch: 5, records: 2, ..SMALL }));
-    assert_safe(&Partition::new(THREE, Bounds { changes: 3, ..SMALL }));
-    assert_safe(&Partition::new(THREE, Bounds { epoch: 2, wipes: 1, changes: 2, min_isr: 2, ..SMALL }));
+    assert_safe(&Partition::new(3, 3, Bounds { epoch: 5, records: 2, ..SMALL }));
+    assert_safe(&Partition::new(3, 3, Bounds { changes: 3, ..SMALL }));
+    assert_safe(&Partition::new(3, 3, Bounds { epoch: 2, wipes: 1, changes: 2, min_isr: 2, ..SMALL }));
     // A fourth member joins, as in a reassignment.
-    assert_safe(&Partition::new((4, 3), Bounds { epoch: 2, changes: 2, ..SMALL }));
+    assert_safe(&Partition::new(4, 3, Bounds { epoch: 2, changes: 2, ..SMALL }));
 }

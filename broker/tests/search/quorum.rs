@@ -142,7 +142,7 @@ impl Quorum {
     }
 
     /// Adds a step for each prefix of an exchange that `one` starts with `other`.
-    fn exchanges(&self, (one, other): (usize, usize), out: &mut Transitions<Self>) {
+    fn exchanges(&self, one: usize, other: usize, out: &mut Transitions<Self>) {
         let (mut state, mut from, mut to) = (self.clone(), one, other);
         state.members[one].0.retransmit();
         for count in 1..=6 {
@@ -221,7 +221,7 @@ impl Model for Quorum {
                     self.push_step(Step::ChangeVoters { by: index, toggled: other }, change, &mut out);
                 }
                 if other != index {
-                    self.exchanges((index, other), &mut out);
+                    self.exchanges(index, other, &mut out);
                 }
             }
         }

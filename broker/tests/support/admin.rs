@@ -66,7 +66,7 @@ impl Admin {
     }
 
     /// Sets one config of a topic, and resets all others to their defaults.
-    pub fn replace_configs(&self, topic: &str, (name, value): (&str, &str)) {
+    pub fn replace_configs(&self, topic: &str, name: &str, value: &str) {
         let change = rdkafka::admin::AlterConfig::new(rdkafka::admin::ResourceSpecifier::Topic(topic))
             .set(name, value);
         self.wait(self.client.alter_configs([&change], &self.options)).unwrap().remove(0).unwrap();

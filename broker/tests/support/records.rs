@@ -5,7 +5,6 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use fastrand::Rng;
-use fastrand::Rng;
 use rdkafka::config::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
@@ -69,7 +68,7 @@ pub fn varied_records(partitions: i32, random: &mut Rng) -> Vec<Record> {
     // Keep the timestamps recent, because retention is based on them.
     let start = now_ms() - 3_600_000;
     for i in 0..24 {
-        let mut record = Record::new(i % partitions, random_bytes(&mut random, 10 + i as usize * 40));
+        let mut record = Record::new(i % partitions, random_bytes(random, 10 + i as usize * 40));
         record.timestamp_ms = start + i64::from(i);
         record.key = (i % 3 != 0).then(|| format!("key-{i}").into_bytes());
         match i % 6 {
@@ -79,7 +78,7 @@ pub fn varied_records(partitions: i32, random: &mut Rng) -> Vec<Record> {
         }
         if i % 4 == 0 {
             record.headers = vec![
-                ("trace".to_owned(), Some(random_bytes(&mut random, 16))),
+                ("trace".to_owned(), Some(random_bytes(random, 16))),
                 ("twice".to_owned(), Some(vec![1])),
                 ("twice".to_owned(), Some(vec![2])),
                 ("none".to_owned(), None),

@@ -96,4 +96,3 @@ pub(crate) fn describe_error_code(code: i16) -> String {
         None => format!("unknown error code {code}"),
     }
 }
-

@@ -92,7 +92,7 @@ pub(super) fn run(args: &ConnectionsArgs, context: &Context) -> Result<Report, C
     report.put("opening_seconds", all.ramp_up_time.as_secs_f64());
     report.put("opened_per_s_at_first", per_second(all.opened - all.churned, all.ramp_up_time.as_secs_f64()));
     let histogram = totals.latencies.get(CONNECT);
-    let to = "the answer to the first request";
+    let to = "the response to the first request";
     let from = if args.churn > 0.0 || args.rate > 0.0 { "intended time" } else { "sending" };
     report.put_latency(Latency { name: CONNECT, from, to, histogram });
     meter.stop(&mut report, WorkTotals { requests: all.opened, ..WorkTotals::default() })?;

@@ -133,7 +133,7 @@ pub(super) fn put_transactions(report: &mut Report, stats: &SendStats, totals: &
     report.put("records_aborted", stats.aborted_records());
     for (name, histogram) in [(COMMIT, commits), (ABORT, aborts)] {
         if histogram.count() > 0 {
-            let to = "the coordinator's answer";
+            let to = "the coordinator's response";
             report.put_latency(Latency { name, from: "sending", to, histogram });
         }
     }

@@ -83,7 +83,7 @@ pub(super) fn run(args: &TopicsArgs, context: &Context) -> Result<Report, Client
     for name in [CREATE, DESCRIBE, DELETE] {
         let histogram = totals.latencies.get(name);
         if histogram.count() > 0 {
-            report.put_latency(Latency { name, from: "sending", to: "the answer to a request", histogram });
+            report.put_latency(Latency { name, from: "sending", to: "the response to a request", histogram });
         }
     }
     meter.stop(&mut report, WorkTotals { requests: totals.requests, ..WorkTotals::default() })?;

@@ -130,7 +130,7 @@ impl Broker {
             for stream in listener.incoming() {
                 let (stream, state, group) = (stream.unwrap(), shared.clone(), group.clone());
                 let logins = logins.clone();
-                thread::spawn(move || serve(stream, address, (&state, &group), fault, logins.as_deref()));
+                thread::spawn(move || serve(stream, address, &state, &group, fault, logins.as_deref()));
             }
         });
         Self { address, state }
@@ -145,7 +145,8 @@ impl Broker {
 fn serve(
     mut stream: TcpStream,
     address: SocketAddr,
-    (state, group): (&Mutex<State>, &Group),
+    state: &Mutex<State>,
+    group: &Group,
     fault: Fault,
     logins: Option<&SaslState>,
 ) {

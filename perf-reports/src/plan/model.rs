@@ -308,7 +308,7 @@ fn fit_costs(points: &[&Point], cores: f64) -> Option<(f64, [f64; TERMS])> {
     let targets: Vec<f64> = points.iter().map(|point| point.broker.cpu_s).collect();
     let tried = (0..COMMIT_S_STEPS).map(|step| COMMIT_S_MIN * COMMIT_S_STEP.powi(step));
     let found = tried.filter_map(|commit_s| {
-        let (rows, costs) = fit_relative(points, &targets, (commit_s, cores))?;
+        let (rows, costs) = fit_relative(points, &targets, commit_s, cores)?;
         let error = |(row, target): (&[f64; TERMS], &f64)| (cost(&costs, row) / target - 1.0).powi(2);
         Some((rows.iter().zip(&targets).map(error).sum::<f64>(), commit_s, costs))
     });
@@ -324,7 +324,8 @@ const ERROR_EPSILON: f64 = 1e-9;
 fn fit_relative(
     points: &[&Point],
     targets: &[f64],
-    (commit_s, cores): (f64, f64),
+    commit_s: f64,
+    cores: f64,
 ) -> Option<(Vec<[f64; TERMS]>, [f64; TERMS])> {
     let rows: Vec<[f64; TERMS]> = points.iter().map(|point| point.work(cores).terms(commit_s)).collect();
     let shares: Vec<[f64; TERMS]> =
@@ -339,7 +340,7 @@ fn fit_other_costs(points: &[&Point], model: &Model, cores: f64) -> Option<[f64;
         |point: &&Point| Some(point.host_cpu_s? - point.broker.cpu_s).filter(|seconds| *seconds > 0.0);
     let known: Vec<&Point> = points.iter().copied().filter(|point| other_cpu_s(point).is_some()).collect();
     let targets: Vec<f64> = known.iter().filter_map(other_cpu_s).collect();
-    Some(fit_relative(&known, &targets, (model.commit_s, cores))?.1)
+    Some(fit_relative(&known, &targets, model.commit_s, cores)?.1)
 }
 
 fn bytes_per_s(point: &Point) -> f64 {

@@ -146,13 +146,22 @@ impl FairSemaphore {
     pub async fn acquire_many_awaited(self: &Rc<Self>, client: ClientKey, count: usize) -> FairPermit {
         self.wait(
             client,
-            count.min(self.total), Duration::ZERO, HoldClass::default(),
+            count.min(self.total),
+            Duration::ZERO,
+            HoldClass::default(),
             Some(crate::boost_priority()),
         )
         .await
     }
 
-    async fn wait(self: &Rc<Self>, client: ClientKey, count: usize, expected: Duration, hold: HoldClass, awaited: Option<PriorityBoost>) -> FairPermit {
+    async fn wait(
+        self: &Rc<Self>,
+        client: ClientKey,
+        count: usize,
+        expected: Duration,
+        hold: HoldClass,
+        awaited: Option<PriorityBoost>,
+    ) -> FairPermit {
         let (granted, wake, state) = (Cell::new(None), Notify::new(), Cell::new(WaiterState::Queued));
         let waiter = Rc::new(Waiter { count, granted, wake, state });
         self.queue.borrow_mut().push_holding(client, expected.as_micros() as u64, hold, Rc::clone(&waiter));

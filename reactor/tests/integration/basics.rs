@@ -538,6 +538,7 @@ fn termination_signals_are_reported() {
 
 #[test]
 fn create_dir_all_fails_on_procfs() {
-    let result = Builder::new("directories").run(|| reactor::fs::create_dir_all("/proc/nothing/at/all".as_ref()));
+    let result =
+        Builder::new("directories").run(|| reactor::fs::create_dir_all("/proc/nothing/at/all".as_ref()));
     assert!(result.unwrap().is_err());
 }

@@ -113,7 +113,14 @@ impl CommitLimits {
 impl CommitLog {
     /// Admits an append of `bytes` without waiting. Fails with [`StageError::Full`] if there is no capacity
     /// or other appends are queued ahead.
-    pub(crate) fn try_admit(&self, cell: &LogCell, bytes: usize, purpose: Purpose, client: ClientKey, weight: Weight) -> Result<(), StageError> {
+    pub(crate) fn try_admit(
+        &self,
+        cell: &LogCell,
+        bytes: usize,
+        purpose: Purpose,
+        client: ClientKey,
+        weight: Weight,
+    ) -> Result<(), StageError> {
         let granted = self.inner.granted.replace(false);
         let must_queue = !granted && !self.inner.queues[weight as usize].borrow().is_empty();
         if must_queue || self.is_staging_large(cell) {
@@ -258,7 +265,14 @@ impl CommitLog {
 
     /// The queueing step of [`Self::admit`]. Returns `None` if a large append to `log` has started in the
     /// meantime.
-    async fn admit_queued(&self, bytes: usize, purpose: Purpose, client: ClientKey, weight: Weight, log: Option<&LogCell>) -> Option<Result<(), StageError>> {
+    async fn admit_queued(
+        &self,
+        bytes: usize,
+        purpose: Purpose,
+        client: ClientKey,
+        weight: Weight,
+        log: Option<&LogCell>,
+    ) -> Option<Result<(), StageError>> {
         let queue = &self.inner.queues[weight as usize];
         if queue.borrow().is_empty() {
             match self.check(bytes, purpose, weight) {

@@ -232,7 +232,7 @@ impl AgeClock {
         if let Some(ahead_ms) = jump_ms {
             tracing::warn!(
                 ahead_s = ahead_ms / 1000,
-                believed_after_s = CLOCK_TRUST_DELAY.as_secs(),
+                trusted_after_s = CLOCK_TRUST_DELAY.as_secs(),
                 "wall clock jumped forward; it will not be used for retention or expiry until it is stable"
             );
         } else {

@@ -217,8 +217,8 @@ mod tests {
     use fastrand::Rng;
 
     use super::*;
-    use crate::log_state::offset_index::IndexedBatch;
     use crate::SEEDS;
+    use crate::log_state::offset_index::IndexedBatch;
 
     /// Returns batches with random timestamps, and an index with an entry for about every fourth.
     fn random_segment(rng: &mut Rng) -> (Vec<TimeEntry>, TimeIndex) {

@@ -5,8 +5,8 @@ use std::collections::HashMap;
 use fastrand::Rng;
 
 use super::*;
-use crate::limits::{PRODUCER_RETENTION_MS_MIN, PRODUCERS_PER_STEP};
 use crate::SEEDS;
+use crate::limits::{PRODUCER_RETENTION_MS_MIN, PRODUCERS_PER_STEP};
 
 const NOW: Timestamp = Timestamp(1_000_000);
 const HOUR_MS: u64 = 3_600_000;

@@ -398,7 +398,13 @@ async fn validate(
 }
 
 /// Reads the leading file part into buffers if it has not been validated since startup. See [`first_read`].
-async fn read_first(permit: &mut ColdReadPermit<'_>, reader: &SegmentReader<'_>, position: u64, header: &BatchHeader, read: &mut LogRead) -> Result<(), StorageError> {
+async fn read_first(
+    permit: &mut ColdReadPermit<'_>,
+    reader: &SegmentReader<'_>,
+    position: u64,
+    header: &BatchHeader,
+    read: &mut LogRead,
+) -> Result<(), StorageError> {
     let Some(ReadPart::File { file, len, .. }) = read.parts.first() else { return Ok(()) };
     let (file, end) = (file.clone(), position + *len as u64);
     // A short unvalidated remainder is validated through the page cache instead. A range rarely ends at a
@@ -441,7 +447,13 @@ async fn read_first(permit: &mut ColdReadPermit<'_>, reader: &SegmentReader<'_>,
 /// Clients may not verify CRCs, and cannot verify offsets. Validation also loads the data into the page cache
 /// before it is sent. If a batch after the first is corrupt, this returns the number of valid bytes before
 /// it, and the error is reported to the read that starts there.
-async fn validate_file_parts(permit: &mut ColdReadPermit<'_>, reader: &mut SegmentReader<'_>, position: u64, header: &BatchHeader, read: &mut LogRead) -> Result<Option<usize>, StorageError> {
+async fn validate_file_parts(
+    permit: &mut ColdReadPermit<'_>,
+    reader: &mut SegmentReader<'_>,
+    position: u64,
+    header: &BatchHeader,
+    read: &mut LogRead,
+) -> Result<Option<usize>, StorageError> {
     let Some(length) = read.bytes_to_file_end() else { return Ok(None) };
     let end = position + length as u64;
     reader.set_read_size(length.min(VALIDATION_READ_BYTES));
@@ -567,7 +579,13 @@ fn gather(
 
 /// Returns a range of a segment, preferring memory to the file. It may stop after `min_end` if there are very
 /// many parts. Returns `None` if some bytes are neither in memory nor available from `file`.
-fn parts(core: &LogCore, segment: &Segment, range: Range<u64>, min_end: u64, file: Option<&File>) -> Option<Vec<ReadPart>> {
+fn parts(
+    core: &LogCore,
+    segment: &Segment,
+    range: Range<u64>,
+    min_end: u64,
+    file: Option<&File>,
+) -> Option<Vec<ReadPart>> {
     let in_file = segment.written.max(segment.synced);
     let mut parts = Vec::new();
     let Range { start: mut at, end } = range;

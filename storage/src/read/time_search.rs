@@ -466,7 +466,13 @@ impl<'a> SearchPermit<'a> {
     }
 
     /// Searches the records of one batch.
-    async fn search(&mut self, reader: &mut SegmentReader<'_>, position: u64, header: &BatchHeader, query: RecordQuery) -> Result<Option<TimestampedOffset>, StorageError> {
+    async fn search(
+        &mut self,
+        reader: &mut SegmentReader<'_>,
+        position: u64,
+        header: &BatchHeader,
+        query: RecordQuery,
+    ) -> Result<Option<TimestampedOffset>, StorageError> {
         let mut preempt_after_bytes = TIME_SEARCH_PREEMPT_BYTES;
         self.enter(self.stage_at(header.size));
         if !self.try_acquire() {

@@ -161,7 +161,7 @@ pub(crate) fn weight(bytes: usize) -> Weight {
 
 pub(crate) async fn admit(shard: &Shard, id: u64, bytes: usize) -> Option<()> {
     let log = shard.log(id)?;
-    let admitted = shard.store.admit_to(&log, bytes, (ClientKey::UNKNOWN, weight(bytes))).await;
+    let admitted = shard.store.admit_to(&log, bytes, ClientKey::UNKNOWN, weight(bytes)).await;
     shard
         .coverage
         .borrow_mut()

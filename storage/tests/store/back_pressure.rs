@@ -234,7 +234,7 @@ fn small_appends_interleave_with_pieces_of_large_append() {
         );
         let next = {
             let bytes = batch(b"next");
-            store.admit_to(&log, bytes.len(), (ClientKey::UNKNOWN, Weight::Light)).await.unwrap();
+            store.admit_to(&log, bytes.len(), ClientKey::UNKNOWN, Weight::Light).await.unwrap();
             stage(&log, &bytes).unwrap()
         };
         assert_eq!(next.base_offset, Offset(1));
@@ -258,14 +258,12 @@ fn failure_during_large_append_fails_all_waiters() {
         let large = batch(&value(1, 16 << 20));
         store.admit(large.len(), Weight::Heavy).await.unwrap();
         let staged = stage_as(&log, &large, Weight::Heavy).unwrap();
-        let small =
-            {
-                let (store, log) = (store.clone(), log.clone());
-                let requester = (ClientKey::UNKNOWN, Weight::Light);
-                reactor::spawn(Priority::Latency, "small", async move {
-                    store.admit_to(&log, 100, requester).await
-                })
-            };
+        let small = {
+            let (store, log) = (store.clone(), log.clone());
+            reactor::spawn(Priority::Latency, "small", async move {
+                store.admit_to(&log, 100, ClientKey::UNKNOWN, Weight::Light).await
+            })
+        };
         assert_eq!(small.await, Err(StageError::Poisoned));
         assert!(matches!(log.wait_durable(staged.ticket).await, Err(StorageError::Poisoned(_))));
         assert!(store.close().await.is_err());
@@ -353,8 +351,8 @@ fn waiting_clients_are_admitted_fairly() {
         let producer = |client: u64| {
             let (store, log, large, served) = (store.clone(), log.clone(), large.clone(), served.clone());
             reactor::spawn(Priority::Latency, "producer", async move {
-                let requester = (ClientKey::new([client; 3]), Weight::Heavy);
-                store.admit_to(&log, large.len(), requester).await.unwrap();
+                let requester = ClientKey::new([client; 3]);
+                store.admit_to(&log, large.len(), requester, Weight::Heavy).await.unwrap();
                 stage_as(&log, &large, Weight::Heavy).unwrap();
                 served.borrow_mut().push(client);
             })

@@ -6,8 +6,8 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use fastrand::Rng;
 use bytes::Bytes;
+use fastrand::Rng;
 use storage::types::{LogId, Offset};
 use storage::{Log, LogConfig, LogSpec, ReadError, ShardPresence, StorageError, StoreOptions};
 use wire::kafka::record_batch::{Batches, HEADER_LEN};

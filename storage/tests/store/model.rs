@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use fastrand::Rng;
 use bytes::Bytes;
+use fastrand::Rng;
 use storage::types::{LogId, Offset};
 use storage::{LogConfig, LogSpec, Store};
 

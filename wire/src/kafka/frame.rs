@@ -1,6 +1,5 @@
 //! Framing. A frame is a four-byte length followed by a header and a message.
 
-
 use bytes::Bytes;
 
 use super::api_key::ApiKey;
@@ -87,7 +86,14 @@ pub async fn response_paced(
 /// generated while the frame is sent.
 ///
 /// `fields` writes the fields before the array. `bytes` is the total encoded size of its `count` elements.
-pub fn response_prefix_and_suffix(key: ApiKey, version: i16, correlation_id: i32, fields: impl FnOnce(&mut Writer), count: usize, bytes: usize) -> (Bytes, Bytes) {
+pub fn response_prefix_and_suffix(
+    key: ApiKey,
+    version: i16,
+    correlation_id: i32,
+    fields: impl FnOnce(&mut Writer),
+    count: usize,
+    bytes: usize,
+) -> (Bytes, Bytes) {
     let is_flexible = key.is_flexible(version);
     let mut w = start_frame();
     ResponseHeader { correlation_id }.encode(&mut w, key, version);
@@ -164,8 +170,14 @@ mod tests {
                 topic.encode(&mut elements, version);
             }
             let elements = elements.finish().into_contiguous();
-            let (prefix, suffix) =
-                response_prefix_and_suffix(ApiKey::CreateTopics, version, 7, |w| w.put_i32(5), topics.len(), elements.len());
+            let (prefix, suffix) = response_prefix_and_suffix(
+                ApiKey::CreateTopics,
+                version,
+                7,
+                |w| w.put_i32(5),
+                topics.len(),
+                elements.len(),
+            );
             let body = CreateTopicsResponse { throttle_time_ms: 5, topics: topics.clone() };
             let whole = response(ApiKey::CreateTopics, version, 7, &body).into_contiguous();
             assert_eq!([prefix, elements, suffix].concat(), whole);

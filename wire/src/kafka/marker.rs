@@ -41,7 +41,13 @@ impl TransactionResult {
     }
 
     /// Builds the marker batch for a producer ID and epoch. It is 78 bytes long and has base offset 0.
-    pub fn to_marker(self, id: i64, epoch: i16, coordinator_epoch: i32, timestamp: i64) -> Result<Bytes, BatchError> {
+    pub fn to_marker(
+        self,
+        id: i64,
+        epoch: i16,
+        coordinator_epoch: i32,
+        timestamp: i64,
+    ) -> Result<Bytes, BatchError> {
         let key = if self == Self::Commit { ControlRecord::Commit } else { ControlRecord::Abort }.key();
         let mut value = [0; 6];
         value[2..].copy_from_slice(&coordinator_epoch.to_be_bytes());

@@ -3,7 +3,6 @@
 //! Every length, count and varint is checked against the remaining bytes before anything is allocated or
 //! sliced. Slices share the frame's memory. A reader must not be used after it has returned an error.
 
-
 use bytes::Bytes;
 
 use super::types::Str;

@@ -106,8 +106,10 @@ mod tests {
     /// Returns the challenge of the RFC 7677 example and its salted password.
     fn example() -> (Challenge, Vec<u8>) {
         let salt = BASE64.decode("W22ZaJ0SNY7soEsUEjb6gQ==").unwrap();
-        let (first, salted) =
-            (format!("n,,n=user,r={CLIENT_NONCE}"), Hash::Sha256.salt_password("pencil", &salt, ITERATIONS_MIN));
+        let (first, salted) = (
+            format!("n,,n=user,r={CLIENT_NONCE}"),
+            Hash::Sha256.salt_password("pencil", &salt, ITERATIONS_MIN),
+        );
         (
             ClientFirst::parse(first.as_bytes())
                 .unwrap()

@@ -150,7 +150,8 @@ impl Console {
     async fn run(
         &self,
         call: &Value,
-        (stdout_bytes, stderr_bytes): (&mut Vec<u8>, &mut Vec<u8>),
+        stdout_bytes: &mut Vec<u8>,
+        stderr_bytes: &mut Vec<u8>,
     ) -> io::Result<Option<i32>> {
         let trusted = match self.tls.clone() {
             Some(settings) => {
@@ -256,8 +257,7 @@ async fn call(State(console): State<Arc<Console>>, body: Bytes) -> Response {
         recent_ids.push_front(id);
     }
     let (mut bytes, mut stderr_bytes) = (Vec::new(), Vec::new());
-    match timeout_at(deadline, console.run(&call, (&mut bytes, &mut stderr_bytes))).await.unwrap_or(Ok(None))
-    {
+    match timeout_at(deadline, console.run(&call, &mut bytes, &mut stderr_bytes)).await.unwrap_or(Ok(None)) {
         Ok(code) => {
             stderr_bytes.truncate(SMALL_OUTPUT_BYTES);
             let permit = (bytes.len() > SMALL_OUTPUT_BYTES).then_some(permit);

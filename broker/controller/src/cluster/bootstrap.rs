@@ -74,7 +74,7 @@ pub(super) async fn bootstrap_or_join(
             ),
             Outcome::Wait(reason) => (Purpose::Probe, reason),
         };
-        if started.elapsed() >= HANDSHAKE_TIMEOUT && local.should_log("founding") {
+        if started.elapsed() >= HANDSHAKE_TIMEOUT && local.should_log("bootstrap") {
             warn!(%reason, "this node has not joined a cluster yet");
         }
         reactor::sleep(DIAL_BACKOFF).await;

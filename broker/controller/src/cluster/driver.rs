@@ -90,7 +90,8 @@ struct Leases {
 impl QuorumDriver {
     pub(super) fn new(
         QuorumInit { member, registrations, stored }: QuorumInit,
-        (local, links): (Rc<LocalNode>, Rc<PeerLinks>),
+        local: Rc<LocalNode>,
+        links: Rc<PeerLinks>,
         events: Sender<ClusterEvent>,
         listener: Rc<TcpListener>,
     ) -> Self {
@@ -189,7 +190,9 @@ impl QuorumDriver {
             ClusterRequest::AdmitPeer { stream, has_magic } => {
                 self.links.admit(Transport::attach(stream), has_magic)
             }
-            ClusterRequest::Dial { from, to, kind, reply } => self.links.dial(from, to, kind, reply),
+            ClusterRequest::Dial { from, to: (node, shard), kind, reply } => {
+                self.links.dial(from, node, shard, kind, reply)
+            }
             ClusterRequest::ElectionReports(reports) => {
                 self.send_to_controller(PeerMessage::ElectionReports(reports))
             }

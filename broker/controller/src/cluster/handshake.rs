@@ -10,7 +10,7 @@
 //! Without a secret, the initiator must connect from an address in the seed list or in a node registration.
 //!
 //! On a TLS listener the handshake runs inside TLS, and the proofs are bound to that session. Otherwise
-//! nothing is encrypted, and an attacker who can answer at a node's address can relay the handshake to
+//! nothing is encrypted, and an attacker who can listen at a node's address can relay the handshake to
 //! another node and take over the connection.
 
 use std::cell::{Cell, Ref, RefCell};
@@ -285,7 +285,7 @@ impl LocalNode {
             Some(_) => return,
         };
         if !self.is_exiting.replace(true) {
-            reactor::spawn(Priority::Latency, "unseated", exit_evicted(why)).detach();
+            reactor::spawn(Priority::Latency, "evicted", exit_evicted(why)).detach();
         }
     }
 
@@ -439,7 +439,7 @@ impl LocalNode {
         }
         let (name, (reply, response)) = (entry.to_owned(), futures_channel::oneshot::channel());
         let lookup = move || drop(reply.send(name.to_socket_addrs().map(Vec::from_iter)));
-        std::thread::Builder::new().name("look-up".to_owned()).spawn(lookup)?;
+        std::thread::Builder::new().name("dns-lookup".to_owned()).spawn(lookup)?;
         match response.await.map_err(malformed)? {
             Ok(found) => {
                 self.addresses.borrow_mut().insert(entry.to_owned(), found.clone());

@@ -165,7 +165,7 @@ impl PeerLinks {
                 {
                     let started = reactor::now();
                     last_peer = Some(to);
-                    self.run_link(&entry, &stream, to, (incarnation, version)).await;
+                    self.run_link(&entry, &stream, to, incarnation, version).await;
                     // Reconnect at once: a refused connection shows that the peer's process is gone.
                     if started.elapsed() >= DIAL_BACKOFF {
                         continue;
@@ -209,7 +209,7 @@ impl PeerLinks {
     }
 
     /// Sends queued messages to a peer until the connection ends.
-    async fn run_link(&self, entry: &str, stream: &Transport, to: Member, (incarnation, version): (u64, u8)) {
+    async fn run_link(&self, entry: &str, stream: &Transport, to: Member, incarnation: u64, version: u8) {
         let ((messages, queue), last_heartbeat) =
             (async_channel::bounded(LINK_MESSAGES_MAX), Rc::new(Cell::new(reactor::now())));
         self.outgoing.borrow_mut().insert(
@@ -253,7 +253,8 @@ impl PeerLinks {
     pub(super) fn dial(
         self: &Rc<Self>,
         from: ShardId,
-        (node, to): (NodeId, ShardId),
+        node: NodeId,
+        to: ShardId,
         kind: ConnectionKind,
         reply: oneshot::Sender<DetachedTransport>,
     ) {

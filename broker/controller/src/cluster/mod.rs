@@ -111,9 +111,12 @@ impl ClusterSetup {
     /// is a random id generated at each startup.
     pub fn new(
         config: ClusterConfig,
-        (address, security): (SocketAddr, Arc<ListenerSecurity>),
+        address: SocketAddr,
+        security: Arc<ListenerSecurity>,
         DataDirState { disk, origin, last_index }: DataDirState,
-        (node, shards, incarnation): (Option<NodeId>, u32, u64),
+        node: Option<NodeId>,
+        shards: u32,
+        incarnation: u64,
     ) -> (Self, ClusterHandles) {
         let ((client, requests), (events, event_receiver)) =
             (async_channel::unbounded(), async_channel::unbounded());
@@ -243,8 +246,8 @@ pub async fn run(setup: ClusterSetup) {
     let bootstrap_node = Rc::clone(&local);
     let bootstrap_task =
         async move { drop(bootstrapped.send(bootstrap::bootstrap_or_join(&bootstrap_node).await)) };
-    reactor::spawn(Priority::Latency, "founding", bootstrap_task).detach();
+    reactor::spawn(Priority::Latency, "bootstrap", bootstrap_task).detach();
     let Ok(ClusterRequest::Start(init)) = requests.recv().await else { return };
     links.activate(init.member);
-    QuorumDriver::new(*init, (local, links), events, listener).run(&requests).await;
+    QuorumDriver::new(*init, local, links, events, listener).run(&requests).await;
 }

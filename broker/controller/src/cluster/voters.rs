@@ -104,14 +104,10 @@ mod tests {
     /// A disk id is its node's id, plus 10 for a replacement disk. Negative disks are on nodes that have long
     /// been down. `leaving` is the node being decommissioned, negated while it still has replicas.
     fn steps(voters: &[i32], disks: &[i32], leaving: i32) -> Vec<Vec<u64>> {
-        steps_with(voters, (disks, leaving), &[])
+        steps_with(voters, disks, leaving, &[])
     }
 
-    fn steps_with(
-        voters: &[i32],
-        (disks, leaving): (&[i32], i32),
-        roles: &[(i32, NodeRoles)],
-    ) -> Vec<Vec<u64>> {
+    fn steps_with(voters: &[i32], disks: &[i32], leaving: i32, roles: &[(i32, NodeRoles)]) -> Vec<Vec<u64>> {
         let roles = roles.iter().map(|(node, roles)| (NodeId(*node), *roles)).collect();
         let member = |disk: &i32| Member { node: NodeId(disk.abs() % 10), disk: disk.unsigned_abs().into() };
         let registration = |Member { node, disk }| NodeRegistration {
@@ -168,7 +164,7 @@ mod tests {
     fn manual_voter_changes_are_applied_and_not_reverted() {
         let [added, removed] =
             [true, false].map(|votes| NodeRoles { voter_override: Some(votes), ..NodeRoles::default() });
-        let run = |voters, disks, roles: &[_]| steps_with(voters, (disks, 0), roles);
+        let run = |voters, disks, roles: &[_]| steps_with(voters, disks, 0, roles);
         assert_eq!(run(&[1, 2, 3], &[1, 2, 3, 4], &[(4, added)]), [[1, 2, 3, 4]]);
         assert_eq!(run(&[1, 2, 3, 4], &[1, 2, 3, 4], &[(4, added), (1, removed)]), [[2, 3, 4]]);
         assert_eq!(run(&[1, 3], &[1, 2, 3], &[(2, removed)]), [[1, 2, 3]], "two voters tolerate no failure");

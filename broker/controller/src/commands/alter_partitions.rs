@@ -110,7 +110,8 @@ fn apply_request(
                 && !partition.depends_on(corrupt_node);
             is_allowed.then(|| {
                 partition.with_rebuilt_replica(
-                    (corrupt_node, changes.allocate_log()),
+                    corrupt_node,
+                    changes.allocate_log(),
                     changes.version(),
                     |_| true,
                 )

@@ -86,7 +86,7 @@ impl Command for AlterUser {
         }
         let random_secret = reactor::blocking::random_bytes()
             .map_err(|error| CommandError::new(ErrorCode::UnknownServerError, error.to_string()))?;
-        records.push(users.record((&self.name, hash), credential, random_secret));
+        records.push(users.record(&self.name, hash, credential, random_secret));
         Ok(Decision { records, response: () })
     }
 }

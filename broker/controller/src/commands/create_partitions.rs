@@ -54,7 +54,7 @@ impl Command for CreatePartitions {
             ));
         }
         let added = wanted - current;
-        check_limits(context, name, (current, added))?;
+        check_limits(context, name, current, added)?;
         let factor = topic.partitions.first().map_or(1, |first| first.target_nodes().len());
         let replicas = match &self.assignments {
             Some(assignments) if assignments.len() != added => {

@@ -138,7 +138,7 @@ fn colliding<'a>(image: &'a MetadataImage, name: &str) -> Option<&'a str> {
 
 fn assign_replicas(context: &CommandContext<'_>, topic: &CreateTopic) -> Result<Assignments, CommandError> {
     if !topic.assignments.is_empty() {
-        check_limits(context, &topic.name, (0, topic.assignments.len()))?;
+        check_limits(context, &topic.name, 0, topic.assignments.len())?;
         return manual_replicas(context.image, topic);
     }
     let log = &context.config.log;
@@ -175,7 +175,7 @@ fn assign_replicas(context: &CommandContext<'_>, topic: &CreateTopic) -> Result<
         factor = nodes;
     }
     let partitions = usize::try_from(partitions).unwrap_or(1);
-    check_limits(context, &topic.name, (0, partitions))?;
+    check_limits(context, &topic.name, 0, partitions)?;
     Ok(round_robin_assignment(context.image, partitions, factor))
 }
 

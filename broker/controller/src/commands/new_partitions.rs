@@ -108,7 +108,8 @@ pub(super) fn manual_assignment(
 pub(super) fn check_limits(
     context: &CommandContext<'_>,
     topic: &str,
-    (topic_partitions, added): (usize, usize),
+    topic_partitions: usize,
+    added: usize,
 ) -> Result<(), CommandError> {
     let CommandContext { image, config, .. } = *context;
     let reject = |message: String| Err(CommandError::new(ErrorCode::PolicyViolation, message));

@@ -64,6 +64,15 @@ pub(crate) struct ClusterState {
     waiting_since: Option<Instant>,
 }
 
+/// The state that a cluster node reads from its metadata log at startup.
+pub(crate) struct RecoveredState {
+    pub(crate) identity: MemberIdentity,
+    /// The index and image of the snapshot.
+    pub(crate) base: (Index, Arc<MetadataImage>),
+    /// The index of the last committed entry.
+    pub(crate) applied: Index,
+}
+
 /// The state of this node's proposal lease.
 enum LeaseState {
     Idle,
@@ -98,11 +107,14 @@ struct ClusterController {
 
 impl ClusterState {
     pub(crate) fn new(
-        (cluster, events): (ClusterClient, Receiver<ClusterEvent>),
-        (identity, incarnation): (MemberIdentity, u64),
-        (base, applied): ((Index, Arc<MetadataImage>), Index),
-        (registration, registered): (Vec<Record>, Sender<u64>),
+        cluster: ClusterClient,
+        events: Receiver<ClusterEvent>,
+        recovered: RecoveredState,
+        incarnation: u64,
+        registration: Vec<Record>,
+        registered: Sender<u64>,
     ) -> Self {
+        let RecoveredState { identity, base, applied } = recovered;
         Self {
             cluster,
             events,
@@ -221,9 +233,8 @@ impl ClusterController {
     fn must_register(&self) -> bool {
         let image = &self.controller.image;
         if self.state.registration.1.is_some() {
-            return image
-                .registration_error(image.local_node(), self.configured_roles_and_version())
-                .is_none();
+            let (roles, version) = self.configured_roles_and_version();
+            return image.registration_error(image.local_node(), roles, version).is_none();
         }
         !image.is_live(image.local_node())
     }

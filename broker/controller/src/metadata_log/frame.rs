@@ -10,7 +10,6 @@
 //! frame   magic 4 | payload length 4 | sequence 8 | CRC-32C of id, length, sequence, payload 4 | payload
 //! ```
 
-
 use crate::limits::FRAME_BYTES_MAX;
 
 /// The size of the file header.

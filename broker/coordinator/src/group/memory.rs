@@ -134,7 +134,8 @@ impl GroupMemory {
     /// owns all of it.
     pub(super) fn allows_growth_by(
         &self,
-        (owner, bytes): (ClientKey, usize),
+        owner: ClientKey,
+        bytes: usize,
         user: ClientKey,
         extra_bytes: usize,
     ) -> bool {

@@ -17,7 +17,8 @@ impl<T> GroupCoordinator<T> {
     pub fn delete_offsets(
         &mut self,
         caller: &Caller,
-        (group, partitions): (&Str, &[(Str, i32)]),
+        group: &Str,
+        partitions: &[(Str, i32)],
         token: T,
         now: Now,
     ) -> Outputs<T> {

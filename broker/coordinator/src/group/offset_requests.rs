@@ -163,8 +163,8 @@ impl<T> GroupCoordinator<T> {
         let offsets = self.offsets.group(&key.group);
         let is_full = offsets.is_some_and(|offsets| offsets.count() >= limits::OFFSETS_PER_GROUP_MAX);
         let (memory, extra_bytes) = (self.fx.member_memory.memory(), self.offsets.growth(key, metadata));
-        let fits = if let Some(charge) = self.offsets.charge(key) {
-            memory.allows_growth_by(charge, client_key, extra_bytes)
+        let fits = if let Some((owner, bytes)) = self.offsets.charge(key) {
+            memory.allows_growth_by(owner, bytes, client_key, extra_bytes)
         } else {
             !is_full && memory.admits_entry(client_key, extra_bytes)
         };

@@ -174,8 +174,8 @@ impl<T> GroupCoordinator<T> {
         let should_delete = |topic: &Str, value: &OffsetCommitValue| {
             is_topic_deleted(topics, topic, value)
                 || match consumer_group {
-                    Some(consumer_group) => consumer_group.is_expired(topic, value, (now_ms, retention_ms)),
-                    None => is_expired(group, topic, value, (now_ms, retention_ms)),
+                    Some(consumer_group) => consumer_group.is_expired(topic, value, now_ms, retention_ms),
+                    None => is_expired(group, topic, value, now_ms, retention_ms),
                 }
         };
         let (offsets, records_before) = (self.offsets.group(id), step.records.len());
@@ -223,7 +223,8 @@ fn is_expired<T>(
     group: &ClassicGroup<T>,
     topic: &str,
     value: &OffsetCommitValue,
-    (now_ms, retention_ms): (i64, i64),
+    now_ms: i64,
+    retention_ms: i64,
 ) -> bool {
     let is_consumer = group.knows_subscriptions();
     let since_ms = match (group.protocol_type(), group.state()) {

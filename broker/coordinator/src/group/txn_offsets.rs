@@ -88,7 +88,7 @@ impl PendingTxnOffsets {
 
     /// Adds a pending record. Returns `false` for a duplicate: rewritten records appear in the log repeatedly
     /// and out of order.
-    fn push(&mut self, producer_id: i64, record: &Record, (client_key, pool): (ClientKey, usize)) -> bool {
+    fn push(&mut self, producer_id: i64, record: &Record, client_key: ClientKey, pool: usize) -> bool {
         let Some((key, value)) = as_offset(record) else { return false };
         let by_rank = self.by_producer.entry(producer_id).or_default();
         let Entry::Vacant(slot) = by_rank.entry(value.rank) else { return false };
@@ -179,7 +179,7 @@ impl<T> GroupCoordinator<T> {
             if let Record::Offset(_, Some(value)) = record {
                 value.rank = self.txn_offsets.next_rank();
             }
-            self.txn_offsets.push(producer_id, record, (caller.client_key, use_reserve.into()));
+            self.txn_offsets.push(producer_id, record, caller.client_key, use_reserve.into());
             self.growth.add(record.weight());
         }
         self.drop_if_unused(&group);
@@ -205,7 +205,7 @@ impl<T> GroupCoordinator<T> {
             let use_reserve = !self.txn_offsets.charges[0]
                 .memory()
                 .allows_background_growth(ClientKey::UNKNOWN, charged_bytes(record));
-            if self.txn_offsets.push(producer_id, record, (ClientKey::UNKNOWN, use_reserve.into())) {
+            if self.txn_offsets.push(producer_id, record, ClientKey::UNKNOWN, use_reserve.into()) {
                 self.offsets.begin_commit(key, &value.metadata, ClientKey::UNKNOWN);
             }
         }

@@ -21,9 +21,7 @@ impl GroupRuntime {
             JobKind::ResolveRegex(regex, session) => {
                 let is_wanted = || self.coordinator.borrow().is_job_current(&job);
                 let outcome = match &self.shared.shard {
-                    Some(shard) => {
-                        jobs.resolve_regex(shard, (job.client_key, session), regex, is_wanted).await
-                    }
+                    Some(shard) => jobs.resolve_regex(shard, job.client_key, session, regex, is_wanted).await,
                     None => Err(ResolveError::Skipped),
                 };
                 self.coordinator.borrow_mut().on_regex_resolved(&job, outcome, self.now())

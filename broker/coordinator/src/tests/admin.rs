@@ -179,7 +179,7 @@ fn group_partition_matches_kafka() {
 fn delete_offset(world: &mut World) -> u64 {
     let (token, topic) = (world.token(), World::commit_request(-1, "", 0).topics[0].name.clone());
     let outputs =
-        world.coordinator.delete_offsets(&Caller::default(), (&"g".into(), &[(topic, 0)]), token, world.now);
+        world.coordinator.delete_offsets(&Caller::default(), &"g".into(), &[(topic, 0)], token, world.now);
     world.process_outputs(outputs);
     token
 }

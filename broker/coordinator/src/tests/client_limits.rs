@@ -115,8 +115,7 @@ fn address_cannot_exceed_limit_by_taking_over_charges() {
     let mut steps_at_limit = 0;
     for seed in 0..30_u64 {
         let policy = GroupPolicy { initial_rebalance_delay_ms: 0, ..GroupPolicy::default() };
-        let (world, rng) =
-            (World::with_memory(policy, LIMIT), Rng::with_seed(seed));
+        let (world, rng) = (World::with_memory(policy, LIMIT), Rng::with_seed(seed));
         let mut run = Run { world, rng, members: Vec::new(), joining: Vec::new() };
         let memory = run.world.memory.clone();
         // These keys use a connection and a client that hold no memory, so only the address matters.

@@ -6,12 +6,12 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use fastrand::Rng;
 use broker_model::metadata::image::MetadataImage;
 use broker_shard::Acks;
 use broker_shard::partition::{AppendOptions, Partition};
 use broker_shard::validate::PreparedBatch;
 use bytes::Bytes;
+use fastrand::Rng;
 use reactor::resource::ClientKey;
 use reactor::sim::{Fault, FaultOp, Options, ReactorId, Simulation};
 use reactor::{Builder, Priority};
@@ -35,7 +35,7 @@ use crate::{GroupCoordinator, GroupPolicy, OffsetKey, PartitionsAdded, Record, p
 async fn open(partitions: &[Rc<Partition>]) -> (GroupRuntimes, usize) {
     let runtimes = GroupRuntimes::new(Shared::new(GroupPolicy::default(), 1 << 30, 1, None));
     for partition in partitions {
-        runtimes.start(partition, (partitions.len() as u32, PartitionsAdded::No), None);
+        runtimes.start(partition, partitions.len() as u32, PartitionsAdded::No, None);
     }
     let count = relocate(std::slice::from_ref(&runtimes), 0, None).await;
     assert!(
@@ -137,7 +137,7 @@ fn offsets_in_unreadable_log_are_not_reported_as_missing() {
         let partitions = partitions(Path::new(DATA_DIR), 5).await;
         let runtimes = GroupRuntimes::new(Shared::new(GroupPolicy::default(), 1 << 30, 1, None));
         for partition in &partitions {
-            runtimes.start(partition, (5, PartitionsAdded::Yes), None);
+            runtimes.start(partition, 5, PartitionsAdded::Yes, None);
         }
         relocate(std::slice::from_ref(&runtimes), 0, None).await;
         runtimes.on_shard_relocated();
@@ -183,7 +183,7 @@ fn only_relocated_records_are_deleted_at_source() {
         few.stop_all();
         let all = [GroupRuntimes::new(Shared::new(GroupPolicy::default(), 1 << 30, 1, None))];
         for partition in &partitions {
-            all[0].start(partition, (3, PartitionsAdded::No), None);
+            all[0].start(partition, 3, PartitionsAdded::No, None);
         }
         let misplaced = relocate(&all, 0, Some(2)).await;
         let homed_in_2 = groups.iter().filter(|group| partition_for(group, 3) == 2).count();
@@ -208,12 +208,12 @@ fn newest_offset_wins_after_repeated_partition_additions() {
     for seed in 1..=20 {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().to_path_buf();
-        Builder::new("test").run(move || check_legacy_data_dir(path, Rng::with_seed(seed))).unwrap();
+        Builder::new("test").run(move || check_legacy_data_dir(path, seed)).unwrap();
     }
 }
 
-async fn check_legacy_data_dir(path: PathBuf, mut rng: Rng) {
-    let seed = rng.0;
+async fn check_legacy_data_dir(path: PathBuf, seed: u64) {
+    let mut rng = Rng::with_seed(seed);
     let all = partitions(&path, 6).await;
     let topics = image(&[("t", 1)]);
     let long_ago_ms = reactor::wall_clock_ms() - 1_000_000;
@@ -276,7 +276,8 @@ async fn start_shards(
     for (index, partition) in partitions.iter().enumerate() {
         all[index % shards].start(
             partition,
-            (partitions.len() as u32, PartitionsAdded::No),
+            partitions.len() as u32,
+            PartitionsAdded::No,
             Some(topics.clone()),
         );
     }

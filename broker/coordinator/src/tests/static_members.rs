@@ -108,7 +108,7 @@ fn duplicate_instance_id_fences_first_joiner() {
 fn static_rejoin_in_completing_rebalance_restarts_rebalance() {
     let mut world = World::new();
     let first = world.join_now(&Join::new("").instance("i"));
-    let sync_token = world.sync(first.generation_id, "nobody", &[]);
+    let sync_token = world.sync(first.generation_id, "unknown", &[]);
     assert_eq!(world.sync_response(sync_token).error_code, ErrorCode::UnknownMemberId.code());
     let second = world.join_now(&Join::new("").instance("i"));
     assert_eq!(second.generation_id, first.generation_id + 1);

@@ -132,7 +132,7 @@ fn invalid_syncs_get_kafka_error_codes() {
     request.member_id = "who".into();
     assert_eq!(code(&request), ErrorCode::UnknownMemberId);
     let mut request = good.clone();
-    request.group_instance_id = Some("nobody's".into());
+    request.group_instance_id = Some("unknown".into());
     assert_eq!(code(&request), ErrorCode::UnknownMemberId);
     let mut request = good.clone();
     request.protocol_name = Some("sticky".into());

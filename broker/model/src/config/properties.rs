@@ -5,7 +5,6 @@
 //! first unescaped `=`, `:` or whitespace. `\t`, `\n`, `\r`, `\f` and `\uXXXX` have their Java meaning, and
 //! any other escaped character stands for itself. The input is UTF-8, as in Java 9 and later.
 
-
 /// One key-value entry. If a key appears more than once, the last entry wins.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Property {

@@ -50,12 +50,7 @@ pub enum IsrChangeError {
 impl IsrTracker {
     /// Starts a leader epoch for ISR member `local_log`, which writes its marker at `epoch_start`, its log
     /// end offset.
-    pub fn new(
-        local_log: LogId,
-        (epoch, epoch_start): (LeaderEpoch, Offset),
-        isr: Isr,
-        min_isr: usize,
-    ) -> Self {
+    pub fn new(local_log: LogId, epoch: LeaderEpoch, epoch_start: Offset, isr: Isr, min_isr: usize) -> Self {
         assert!(isr.contains(local_log) && min_isr > 0);
         Self {
             local_log,

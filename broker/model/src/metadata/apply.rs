@@ -217,19 +217,24 @@ impl ImageBuilder {
                 self.apply_partition(Uuid(*topic), partition)?;
             }
             Record::Slot { topic, index, node, slot } => {
-                self.set_slot(Uuid(*topic), (*index, node.map(NodeId)), ShardSlot(*slot))?;
+                self.set_slot(Uuid(*topic), *index, node.map(NodeId), ShardSlot(*slot))?;
             }
             Record::RemoveTopic { topic } => self.remove_topic(Uuid(*topic))?,
             Record::TopicConfig { topic, name, value } => {
                 let topic = self.touch(Uuid(*topic))?;
-                set_override(Arc::make_mut(&mut topic.overrides), topic_config::find(name), (name, value));
+                set_override(
+                    Arc::make_mut(&mut topic.overrides),
+                    topic_config::find(name),
+                    name,
+                    value.as_deref(),
+                );
             }
             Record::BrokerConfig { node, name, value } => {
                 let overrides = match node {
                     Some(node) => self.image.node_overrides.entry(NodeId(*node)).or_default(),
                     None => &mut self.image.cluster_overrides,
                 };
-                set_override(Arc::make_mut(overrides), config::find(name), (name, value));
+                set_override(Arc::make_mut(overrides), config::find(name), name, value.as_deref());
             }
             Record::ProducerIds { next } => {
                 self.image.next_producer_id = self.image.next_producer_id.max(*next);
@@ -244,7 +249,9 @@ impl ImageBuilder {
             Record::UserQuota(quota) => {
                 self.apply_quota(QuotaEntity::from_record(quota), &quota.name, quota.value_bits)?;
             }
-            Record::GroupConfig { group, name, value } => self.apply_group_config(group, (name, value)),
+            Record::GroupConfig { group, name, value } => {
+                self.apply_group_config(group, name, value.as_deref())
+            }
             Record::Liveness { node, is_live } => self.set_liveness(NodeId(*node), *is_live)?,
             Record::LogStart { topic, index, start } => {
                 let partition = self.partition_mut(Uuid(*topic), *index)?;
@@ -257,7 +264,7 @@ impl ImageBuilder {
             Record::LostDisk { node } => self.lose_disk(NodeId(*node))?,
             Record::RemoveNode { node } => self.remove_node(NodeId(*node))?,
             Record::Reassignment { topic, index, from, to } => {
-                self.set_reassignment((Uuid(*topic), *index), from, to)?
+                self.set_reassignment(Uuid(*topic), *index, from, to)?
             }
             Record::Version { version } => self.set_cluster_version(*version)?,
             Record::Roles { node, roles } => self.set_roles(NodeId(*node), *roles)?,
@@ -290,10 +297,10 @@ impl ImageBuilder {
         Ok(())
     }
 
-    fn apply_group_config(&mut self, group: &str, setting: (&String, &Option<String>)) {
+    fn apply_group_config(&mut self, group: &str, name: &str, value: Option<&str>) {
         let mut overrides = self.image.group_overrides(group).cloned().unwrap_or_default();
         self.image.accounted_bytes -= accounting::group_bytes(group, &overrides);
-        set_override(&mut overrides, group_config::find(setting.0), setting);
+        set_override(&mut overrides, group_config::find(name), name, value);
         self.image.accounted_bytes += accounting::group_bytes(group, &overrides);
         if overrides.is_empty() {
             self.image.group_overrides.remove_mut(group);
@@ -378,7 +385,8 @@ impl ImageBuilder {
     fn set_slot(
         &mut self,
         id: Uuid,
-        (index, node): (i32, Option<NodeId>),
+        index: i32,
+        node: Option<NodeId>,
         slot: ShardSlot,
     ) -> Result<(), InconsistentMetadata> {
         let before = self.touch(id)?.partition(index).filter(|_| slot <= ShardSlot::MAX);
@@ -496,16 +504,12 @@ impl ImageBuilder {
 
 /// Sets or removes an override. Values are stored in canonical form, because older versions logged needlessly
 /// long forms.
-fn set_override(
-    overrides: &mut Overrides,
-    definition: Option<&Definition>,
-    (name, value): (&String, &Option<String>),
-) {
+fn set_override(overrides: &mut Overrides, definition: Option<&Definition>, name: &str, value: Option<&str>) {
     match value {
         Some(value) => {
             let canonical =
-                definition.map_or_else(|| value.clone(), |definition| definition.canonical(value));
-            overrides.insert(name.clone(), canonical);
+                definition.map_or_else(|| value.to_owned(), |definition| definition.canonical(value));
+            overrides.insert(name.to_owned(), canonical);
         }
         None => drop(overrides.remove(name)),
     }

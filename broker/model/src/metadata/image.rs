@@ -262,7 +262,7 @@ impl MetadataImage {
 
     /// Returns the id of the broker that hosts a partition's replica on `node`. The caller must already have
     /// authorized access to the partition.
-    pub fn broker_of_replica(&self, (topic, index): (&Uuid, i32), node: NodeId) -> Option<i32> {
+    pub fn broker_of_replica(&self, topic: &Uuid, index: i32, node: NodeId) -> Option<i32> {
         Some(self.broker_at(node, self.topic_by_id(topic)?.partition(index)?.replica_on(node)?.slot))
     }
 

@@ -106,7 +106,8 @@ impl Partition {
     #[must_use]
     pub fn with_rebuilt_replica(
         &self,
-        (node, new_log): (NodeId, LogId),
+        node: NodeId,
+        new_log: LogId,
         version: u64,
         have_disk: impl Fn(NodeId) -> bool,
     ) -> Self {

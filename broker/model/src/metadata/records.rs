@@ -15,7 +15,6 @@ pub mod registration;
 pub mod user;
 mod v1;
 
-
 use rkyv::rancor;
 use rkyv::util::AlignedVec;
 use rkyv::{Archive, Deserialize, Serialize};
@@ -34,7 +33,7 @@ pub enum Record {
         /// The id as 22 characters of URL-safe base64.
         id: String,
     },
-    /// Sets what clients are told about a node.
+    /// Sets the details of a node that are advertised to clients.
     Node {
         /// The node id.
         node: i32,

@@ -59,7 +59,8 @@ impl Users {
     /// `None`. `random_secret` becomes the shared secret if there is none yet.
     pub fn record(
         &self,
-        (user, hash): (&str, Hash),
+        user: &str,
+        hash: Hash,
         credential: Option<Credential>,
         random_secret: [u8; 32],
     ) -> Record {
@@ -77,9 +78,8 @@ impl Users {
     /// Returns the records that rebuild all users.
     pub(super) fn snapshot_records(&self) -> impl Iterator<Item = Record> {
         self.names().flat_map(move |user| {
-            self.credentials(user).map(move |credential| {
-                self.record((user, credential.hash), Some(credential.clone()), [0; 32])
-            })
+            self.credentials(user)
+                .map(move |credential| self.record(user, credential.hash, Some(credential.clone()), [0; 32]))
         })
     }
 

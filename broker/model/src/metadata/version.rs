@@ -59,7 +59,7 @@ impl MetadataImage {
 
     /// Returns why `node` cannot register with these roles and with support for versions up to `newest`, or
     /// `None` if it can.
-    pub fn registration_error(&self, node: NodeId, (roles, newest): (NodeRoles, u8)) -> Option<String> {
+    pub fn registration_error(&self, node: NodeId, roles: NodeRoles, newest: u8) -> Option<String> {
         // The first node to register determines the cluster version.
         let version = if self.registrations().is_some() { self.cluster_version() } else { newest };
         if version > newest {
@@ -136,7 +136,7 @@ mod tests {
                 .iter()
                 .all(|record| !matches!(record, Record::Version { .. } | Record::Roles { .. }))
         );
-        assert!(old.registration_error(NodeId(2), (DIRECT, NEWEST)).unwrap().contains("upgrade"));
+        assert!(old.registration_error(NodeId(2), DIRECT, NEWEST).unwrap().contains("upgrade"));
         let new = old.apply(&[Record::Version { version: 3 }, roles]).unwrap().image;
         assert!(
             [2, NEWEST + 1]
@@ -144,9 +144,7 @@ mod tests {
                 .all(|version| new.apply(&[Record::Version { version: *version }]).is_err())
         );
         assert!(
-            new.registration_error(NodeId(1), (NodeRoles::default(), 2))
-                .unwrap()
-                .contains("upgrade the node")
+            new.registration_error(NodeId(1), NodeRoles::default(), 2).unwrap().contains("upgrade the node")
         );
         let built = cluster(&[]).apply(&new.snapshot_records()).unwrap().image;
         assert_eq!((built.cluster_version(), built.node(NodeId(2)).unwrap().roles), (3, DIRECT));
@@ -167,7 +165,7 @@ mod tests {
             ]
         );
         assert_eq!([3, 2000, 2999].map(|from| image.next_unreserved_id(NodeId(from)).0), [3, 3000, 3000]);
-        let is_rejected = |node, roles| image.registration_error(NodeId(node), (roles, NEWEST)).is_some();
+        let is_rejected = |node, roles| image.registration_error(NodeId(node), roles, NEWEST).is_some();
         assert!(is_rejected(3, DIRECT) && is_rejected(0, DIRECT) && is_rejected(2005, NodeRoles::default()));
         assert!(
             !is_rejected(1, DIRECT) && !is_rejected(2, NodeRoles::default()) && !is_rejected(2005, DIRECT)

@@ -150,7 +150,7 @@ impl<'a> View<'a> {
 
     /// Authorizes an operation on a group.
     pub fn authorize_group(self, id: &str, access: Access) -> Result<(), AccessError> {
-        self.check(access, (Resource::Group, id), AccessError::GROUP)
+        self.check(access, Resource::Group, id, AccessError::GROUP)
     }
 
     /// Authorizes an operation on a transactional id.
@@ -159,12 +159,12 @@ impl<'a> View<'a> {
         transactional_id: &str,
         access: Access,
     ) -> Result<(), AccessError> {
-        self.check(access, (Resource::TransactionalId, transactional_id), AccessError::TRANSACTIONAL_ID)
+        self.check(access, Resource::TransactionalId, transactional_id, AccessError::TRANSACTIONAL_ID)
     }
 
     /// Authorizes an operation on the cluster.
     pub fn authorize_cluster(self, access: Access) -> Result<(), AccessError> {
-        self.check(access, (Resource::Cluster, CLUSTER), AccessError::CLUSTER)
+        self.check(access, Resource::Cluster, CLUSTER, AccessError::CLUSTER)
     }
 
     /// Authorizes an operation on a configuration resource. Broker configurations require a cluster
@@ -200,9 +200,9 @@ impl<'a> View<'a> {
     }
 
     /// Records in the audit log that the client deleted data that is not part of the metadata.
-    pub fn audit_deletion(self, description: &'static str, resource: (Resource, &str)) {
+    pub fn audit_deletion(self, description: &'static str, resource: Resource, name: &str) {
         if let Some(session) = self.session {
-            audit::record(session, Outcome::Done(description), Access::Delete, resource);
+            audit::record(session, Outcome::Done(description), Access::Delete, resource, name);
         }
     }
 
@@ -265,13 +265,14 @@ impl<'a> View<'a> {
         if access == Access::Create && self.unaudited().authorize_cluster(access).is_ok() {
             return Ok(());
         }
-        self.check(access, (Resource::Topic, topic), AccessError::TOPIC)
+        self.check(access, Resource::Topic, topic, AccessError::TOPIC)
     }
 
     fn check(
         self,
         access: Access,
-        (resource, name): (Resource, &str),
+        resource: Resource,
+        name: &str,
         error: AccessError,
     ) -> Result<(), AccessError> {
         let Some(session) = self.session else { return Ok(()) };
@@ -279,7 +280,7 @@ impl<'a> View<'a> {
             return Ok(());
         }
         if self.is_audited {
-            audit::record(session, Outcome::Denied, access, (resource, name));
+            audit::record(session, Outcome::Denied, access, resource, name);
         }
         Err(error)
     }

@@ -111,7 +111,7 @@ impl Raft {
         self.log.last().index
     }
 
-    /// Steps down. If a voter has the leader's entire log, it is told to start an election at once.
+    /// Steps down. If a voter has the leader's entire log, it is asked to start an election at once.
     pub fn resign(&mut self) {
         let last = self.log.last().index;
         let successor =

@@ -16,8 +16,8 @@ use reactor::{BlockingThread, Priority};
 use crate::limits::{CRYPTO_JOBS_PER_SHARD, CRYPTO_QUEUE_MAX, SHARDS_PER_CRYPTO_THREAD};
 
 /// The threads for client authentication. Each starts on first use.
-static CLIENT_THREADS: [BlockingThread; 16] = [const { BlockingThread::new("logins", CRYPTO_QUEUE_MAX) }; 16];
-static INTER_NODE_THREAD: BlockingThread = BlockingThread::new("peer-logins", CRYPTO_QUEUE_MAX);
+static CLIENT_THREADS: [BlockingThread; 16] = [const { BlockingThread::new("auth", CRYPTO_QUEUE_MAX) }; 16];
+static INTER_NODE_THREAD: BlockingThread = BlockingThread::new("peer-auth", CRYPTO_QUEUE_MAX);
 
 /// A reactor's handle to its crypto thread.
 pub struct CryptoPool {

@@ -19,7 +19,7 @@ use crate::limits::{
 };
 
 /// A dedicated thread, so that a slow JWKS endpoint delays nothing else.
-static THREAD: BlockingThread = BlockingThread::new("key-sets", CRYPTO_QUEUE_MAX);
+static THREAD: BlockingThread = BlockingThread::new("jwks", CRYPTO_QUEUE_MAX);
 
 /// A JWKS location and its cached keys.
 pub struct KeySource {
@@ -128,7 +128,7 @@ impl KeySet {
         Ok(Self(keys.iter().filter(|key| key["use"].is_null() || key["use"] == "sig").cloned().collect()))
     }
 
-    /// Returns whether one of the keys verifies `stamp_record` over `message`, for a token with this header.
+    /// Returns whether one of the keys verifies `signature` over `message`, for a token with this header.
     pub(super) fn verifies(&self, header: &Value, message: &[u8], signature: &[u8]) -> bool {
         let matches_key_id = |key: &&Value| header["kid"].is_null() || key["kid"] == header["kid"];
         let mut candidates = self.0.iter().filter(matches_key_id).take(KEYS_TRIED_MAX);

@@ -95,7 +95,7 @@ mod tests {
 
     /// Validates a good token with one field overridden in both its header and its claims. `seed` selects the
     /// signing key; the trusted key has seed 1.
-    fn validate_with((name, value): (&str, Value), seed: u8) -> Result<(String, Duration), &'static str> {
+    fn validate_with(name: &str, value: Value, seed: u8) -> Result<(String, Duration), &'static str> {
         let pair = |seed| Ed25519KeyPair::from_seed_unchecked(&[seed; 32]).unwrap();
         let key = json!({"kty": "OKP", "crv": "Ed25519", "kid": "k", "x": URL_SAFE_NO_PAD.encode(pair(1).public_key())});
         let keys = KeySet::parse(json!({"keys": [7, key]}).to_string().as_bytes()).unwrap();
@@ -131,7 +131,7 @@ mod tests {
         ];
         for (name, value, seconds) in cases {
             assert_eq!(
-                validate_with((name, value), 1),
+                validate_with(name, value, 1),
                 Ok(("ann".into(), Duration::from_secs(seconds))),
                 "{name}"
             );
@@ -146,9 +146,9 @@ mod tests {
         });
         for (name, values) in wrong.as_object().unwrap() {
             for value in values.as_array().unwrap() {
-                assert!(validate_with((name, value.clone()), 1).is_err(), "{name}: {value}");
+                assert!(validate_with(name, value.clone(), 1).is_err(), "{name}: {value}");
             }
         }
-        assert!(validate_with(("x", Value::Null), 2).unwrap_err().contains("signature"));
+        assert!(validate_with("x", Value::Null, 2).unwrap_err().contains("signature"));
     }
 }

@@ -43,7 +43,7 @@ struct FollowerStream {
     /// Responses to [`ReplicaRequest::ConfirmLeader`], which do not wait for the disk.
     confirmed: RefCell<Vec<Item<ReplicaResponse>>>,
     has_confirmed: Notify,
-    /// Set when more of a long frame has arrived. The leader is told, because it would otherwise time out on
+    /// Set when more of a long frame has arrived. The leader is notified, because it would otherwise time out on
     /// a frame that takes seconds and resend it.
     has_progress: Cell<bool>,
     has_frame: Notify,
@@ -214,7 +214,7 @@ pub(super) async fn accept(manager: Rc<ReplicaManager>, inbound: Receiver<Inboun
             )
             .await;
         };
-        reactor::spawn(Priority::Latency, "following", serve).detach();
+        reactor::spawn(Priority::Latency, "follower-stream", serve).detach();
     }
 }
 
@@ -339,7 +339,7 @@ impl FollowerStream {
             let needs_rebuild = is_corrupt && manager.may_rebuild(session.replica.partition.log.id());
             session.response(if needs_rebuild { Some(ReplicaResponse::Offline) } else { result.ok() })
         };
-        PendingResponse::Task(reactor::spawn(Priority::Latency, "following-order", task))
+        PendingResponse::Task(reactor::spawn(Priority::Latency, "follower-request", task))
     }
 
     /// Returns the session that `item` belongs to, or `None` if it is not current. An `Open` request starts a

@@ -190,7 +190,7 @@ pub(super) fn become_leader(manager: &Rc<ReplicaManager>, replica: &Rc<HostedRep
             replica.partition.notify_status_changed();
             match result {
                 Ok(epoch_start) => {
-                    return start_replication(&manager, &replica, status, (epoch, epoch_start));
+                    return start_replication(&manager, &replica, status, epoch, epoch_start);
                 }
                 Err(error) if manager.shard.log_limiter.allows() => {
                     warn!(partition = %replica.partition.log.name(), %error, "replica failed to become leader");
@@ -201,7 +201,7 @@ pub(super) fn become_leader(manager: &Rc<ReplicaManager>, replica: &Rc<HostedRep
             step_down();
         }
     };
-    reactor::spawn(Priority::Latency, "mark", task).detach();
+    reactor::spawn(Priority::Latency, "epoch-marker", task).detach();
 }
 
 async fn write_epoch_marker(
@@ -238,7 +238,8 @@ fn start_replication(
     manager: &Rc<ReplicaManager>,
     replica: &HostedReplica,
     status: Rc<LeaderStatus>,
-    (epoch, epoch_start): (LeaderEpoch, Offset),
+    epoch: LeaderEpoch,
+    epoch_start: Offset,
 ) {
     let (metadata, peers) = replica.metadata.borrow().clone();
     let (local_log, now, min_isr) = (replica.partition.log.id(), reactor::now(), replica.min_isr.get());
@@ -271,7 +272,7 @@ fn start_replication(
     let leader = Rc::new(LeaderState {
         partition: Rc::clone(&replica.partition),
         status,
-        tracker: RefCell::new(IsrTracker::new(local_log, (epoch, epoch_start), isr, min_isr)),
+        tracker: RefCell::new(IsrTracker::new(local_log, epoch, epoch_start, isr, min_isr)),
         followers: others.map(follower).map(Rc::new).collect(),
         preferred: Cell::new(local_log),
         preferred_election_requested: Cell::new(false),

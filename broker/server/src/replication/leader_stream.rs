@@ -193,7 +193,7 @@ impl LeaderStream {
         if let Some(((leader, follower), read)) =
             self.may_send_cold().then(|| self.cold_read.take()).flatten()
         {
-            session::push_cold_read(manager, (&leader, &follower), read, &mut frame);
+            session::push_cold_read(manager, &leader, &follower, read, &mut frame);
             self.ready.borrow_mut().push(follower.log);
             self.read_wakeup.notify_one();
         }

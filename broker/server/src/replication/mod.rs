@@ -169,7 +169,8 @@ impl ReplicaManager {
         shard: Rc<Shard>,
         config: &BrokerConfig,
         control: ControlClient,
-        (cluster, inbound): (cluster::ClusterClient, Receiver<InboundConnection>),
+        cluster: cluster::ClusterClient,
+        inbound: Receiver<InboundConnection>,
     ) -> Rc<Self> {
         let manager = Rc::new(Self {
             first_new_log: shard.image().next_log(),
@@ -204,30 +205,38 @@ impl ReplicaManager {
         manager.recent_images.record(manager.shard.image().version());
         reactor::spawn(
             Priority::Latency,
-            "streams-accept",
+            "replication-accept",
             follower_stream::accept(Rc::clone(&manager), inbound),
         )
         .detach();
-        reactor::spawn(Priority::Latency, "streams-offer", leader_stream::watch_appends(Rc::clone(&manager)))
-            .detach();
-        reactor::spawn(Priority::Latency, "streams-tend", isr_maintenance::maintain_isr(Rc::clone(&manager)))
-            .detach();
         reactor::spawn(
             Priority::Latency,
-            "streams-ask",
+            "replication-appends",
+            leader_stream::watch_appends(Rc::clone(&manager)),
+        )
+        .detach();
+        reactor::spawn(
+            Priority::Latency,
+            "isr-maintenance",
+            isr_maintenance::maintain_isr(Rc::clone(&manager)),
+        )
+        .detach();
+        reactor::spawn(
+            Priority::Latency,
+            "isr-requests",
             isr_maintenance::forward_requests(Rc::clone(&manager)),
         )
         .detach();
-        reactor::spawn(Priority::Latency, "streams-answer", election_reports::run(Rc::clone(&manager)))
+        reactor::spawn(Priority::Latency, "election-reports", election_reports::run(Rc::clone(&manager)))
             .detach();
         reactor::spawn(
             Priority::Background,
-            "streams-cleaned",
+            "compaction-progress",
             compaction_progress::run(Rc::clone(&manager)),
         )
         .detach();
         manager.shard.store.set_config_lease((reactor::now(), Timestamp::NONE));
-        reactor::spawn(Priority::Latency, "streams-trust", Rc::clone(&manager).renew_config_lease()).detach();
+        reactor::spawn(Priority::Latency, "config-lease", Rc::clone(&manager).renew_config_lease()).detach();
         manager
     }
 
@@ -297,7 +306,8 @@ impl ReplicaManager {
         self: &Rc<Self>,
         partition: &Rc<Partition>,
         image: &MetadataImage,
-        (topic, metadata): (&Topic, &described::Partition),
+        topic: &Topic,
+        metadata: &described::Partition,
     ) {
         let (log, is_internal) = (partition.log.id(), is_coordinator_topic(&topic.name));
         // `__consumer_offsets` ignores the broker's default for `min.insync.replicas`. With a default of 2

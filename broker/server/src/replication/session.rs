@@ -114,7 +114,7 @@ pub(super) fn fill_frame(
             unreachable!("a follower reports all of its epochs")
         }
         SessionState::Replicating(cursor) => {
-            return replicate_from_memory(manager, (leader, follower), cursor, frame);
+            return replicate_from_memory(manager, leader, follower, cursor, frame);
         }
         SessionState::Closed(_)
         | SessionState::Opening
@@ -128,7 +128,8 @@ pub(super) fn fill_frame(
 
 fn replicate_from_memory(
     manager: &ReplicaManager,
-    (leader, follower): (&LeaderState, &FollowerProgress),
+    leader: &LeaderState,
+    follower: &FollowerProgress,
     mut cursor: SendCursor,
     frame: &mut FrameBuilder,
 ) -> Backlog {
@@ -275,7 +276,7 @@ pub(super) async fn read_cold(
         // Retention has deleted the records in the meantime.
         Err(ReadError::OffsetOutOfRange { .. } | ReadError::Gone) => None,
     };
-    if is_unchanged(leader, follower, (session_id, cursor)) {
+    if is_unchanged(leader, follower, session_id, cursor) {
         if let Some(error) = error.filter(|_| manager.shard.log_limiter.allows()) {
             warn!(partition = %log.name(), %error, "failed to read records for a follower");
         }
@@ -287,7 +288,8 @@ pub(super) async fn read_cold(
 fn is_unchanged(
     leader: &LeaderState,
     follower: &FollowerProgress,
-    (session_id, cursor): (u64, SendCursor),
+    session_id: u64,
+    cursor: SendCursor,
 ) -> bool {
     leader.is_current()
         && (follower.session_id.get(), follower.state.get())
@@ -298,11 +300,12 @@ fn is_unchanged(
 /// batch that contains the first requested offset.
 pub(super) fn push_cold_read(
     manager: &ReplicaManager,
-    (leader, follower): (&LeaderState, &FollowerProgress),
+    leader: &LeaderState,
+    follower: &FollowerProgress,
     ColdRead { session_id, cursor, offsets, bytes }: ColdRead,
     frame: &mut FrameBuilder,
 ) {
-    if !is_unchanged(leader, follower, (session_id, cursor)) {
+    if !is_unchanged(leader, follower, session_id, cursor) {
         return;
     }
     let mut batches: Vec<Batch> = Batches::new(bytes.clone()).map_while(Result::ok).collect();
@@ -403,13 +406,13 @@ pub(super) fn handle_response(
     match (response, follower.state.get()) {
         (_, SessionState::Closed(_)) => return Ok(false),
         (ReplicaResponse::LogState { start, end, epochs }, SessionState::Opening) => {
-            match plan_truncation(leader, follower, (start, end), &epochs)? {
+            match plan_truncation(leader, follower, start, end, &epochs)? {
                 Divergence::Truncate(at)
                     if at.0 == end
                         && (epochs.last().is_none_or(|(_, epoch_start)| *epoch_start < end)
                             || is_injected(InjectedBug::UnknownEpochStays)) =>
                 {
-                    start_replicating(leader, follower, (start, end));
+                    start_replicating(leader, follower, start, end);
                 }
                 divergence => follower.state.set(SessionState::Diverged(divergence)),
             }
@@ -417,7 +420,7 @@ pub(super) fn handle_response(
         (ReplicaResponse::Truncated { start, end }, SessionState::Truncating)
             if (0..=end).contains(&start) && end <= leader_end =>
         {
-            start_replicating(leader, follower, (start, end));
+            start_replicating(leader, follower, start, end);
         }
         (ReplicaResponse::MarkerWritten(end), SessionState::WritingMarker(cursor))
             if end == cursor.next().0 =>
@@ -471,7 +474,7 @@ pub(super) fn handle_response(
 }
 
 /// Starts replicating to a follower whose log now matches the leader's and has these start and end offsets.
-fn start_replicating(leader: &LeaderState, follower: &FollowerProgress, (start, end): (i64, i64)) {
+fn start_replicating(leader: &LeaderState, follower: &FollowerProgress, start: i64, end: i64) {
     follower.is_start_tentative.set(start == end && end < leader.partition.log.end_offset().0);
     let log = &leader.partition.log;
     // It is unknown what the follower received in earlier sessions, or what was compacted away before it
@@ -510,7 +513,8 @@ fn record_synced(manager: &ReplicaManager, leader: &LeaderState, follower: &Foll
 fn plan_truncation(
     leader: &LeaderState,
     follower: &FollowerProgress,
-    (start, end): (i64, i64),
+    start: i64,
+    end: i64,
     epochs: &[(i32, i64)],
 ) -> io::Result<Divergence> {
     let (log, epochs) = (

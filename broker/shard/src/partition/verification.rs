@@ -133,7 +133,8 @@ impl Partition {
                 }
             }
             let batch = TransactionResult::from_wire(commits).to_marker(
-                producer.id, producer.epoch,
+                producer.id,
+                producer.epoch,
                 coordinator_epoch,
                 self.log.age_clock().stamp().0,
             );

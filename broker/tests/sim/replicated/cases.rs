@@ -48,7 +48,7 @@ fn run_case<T: 'static>(
     configs: &'static [(&str, &str)],
     case: impl AsyncFnOnce(TestCluster) -> T + 'static,
 ) -> T {
-    TestCluster::run((SEED, 3), injected, 120 * SECOND, async move |cluster| {
+    TestCluster::run(SEED, 3, injected, 120 * SECOND, async move |cluster| {
         create_topic(configs).await;
         case(cluster).await
     })
@@ -97,14 +97,14 @@ fn reassign_request(replicas: Vec<i32>) -> AlterPartitionReassignmentsRequest {
 }
 
 /// Builds a request with one record from an idempotent producer.
-fn record((id, base_sequence): (i64, i32), acks: i16) -> ProduceRequest {
+fn record(id: i64, base_sequence: i32, acks: i16) -> ProduceRequest {
     let mut batch = BatchBuilder::new(Codec::None).producer(Producer { id, epoch: 0, base_sequence });
     batch.push(&NewRecord { timestamp: reactor::wall_clock_ms(), value: Some(b"x"), ..NewRecord::default() });
-    produce_request((TOPIC, 0), batch, acks)
+    produce_request(TOPIC, 0, batch, acks)
 }
 
 async fn produce(client: &mut Client, sequence: i32) -> ErrorCode {
-    send(client, &record((1, sequence), -1)).await
+    send(client, &record(1, sequence, -1)).await
 }
 
 async fn send(client: &mut Client, request: &ProduceRequest) -> ErrorCode {
@@ -123,8 +123,8 @@ fn batch_after_rejected_batch_gets_retriable_error() {
         sleep(4 * SECOND).await;
         assert_eq!(produce(&mut client, 1).await, ErrorCode::NotEnoughReplicas);
         // This producer is unknown to the partition.
-        assert_eq!(send(&mut client, &record((2, 0), -1)).await, ErrorCode::NotEnoughReplicas);
-        assert_eq!(send(&mut client, &record((2, 1), -1)).await, ErrorCode::NotLeaderOrFollower);
+        assert_eq!(send(&mut client, &record(2, 0, -1)).await, ErrorCode::NotEnoughReplicas);
+        assert_eq!(send(&mut client, &record(2, 1, -1)).await, ErrorCode::NotLeaderOrFollower);
         cluster.apply(move |sim, machines| sim.resume(machines[follower])).await;
         sleep(6 * SECOND).await;
         assert_eq!(produce(&mut client_for(leader()), 2).await, ErrorCode::OutOfOrderSequenceNumber);
@@ -192,11 +192,11 @@ fn batches_awaiting_leadership_check_do_not_block_others() {
         let (mut gap_clients, started) = ([(); 8].map(|()| client_for(leader)), reactor::now());
         for client in &mut gap_clients {
             for _ in 0..10 {
-                client.send(12, &record((1, 9), 1)).await.unwrap();
+                client.send(12, &record(1, 9, 1)).await.unwrap();
             }
         }
         for producer in 2..10 {
-            assert_eq!(send(&mut client_for(leader), &record((producer, 0), 1)).await, ErrorCode::None);
+            assert_eq!(send(&mut client_for(leader), &record(producer, 0, 1)).await, ErrorCode::None);
         }
         assert!(started.elapsed() < APPEND_PAUSE_MAX, "{:?}", started.elapsed());
         for client in &mut gap_clients {
@@ -235,7 +235,7 @@ fn leadership_checks_per_request_are_bounded() {
     run_case(None, &[], async |_| {
         assert_eq!(produce(&mut client_for(leader()), 0).await, ErrorCode::None);
         sleep(5 * SECOND).await;
-        let mut request = record((1, 9), -1);
+        let mut request = record(1, 9, -1);
         request.topic_data[0].partition_data = vec![request.topic_data[0].partition_data[0].clone(); 50];
         for mut client in [(); 8].map(|()| client_for(leader())) {
             let results = client.call(12, &request).await.unwrap().responses.remove(0).partition_responses;
@@ -350,7 +350,7 @@ fn unknown_producer_is_rejected_once_after_rejection_history_overflows() {
     run_case(None, &[], async |_| {
         let mut client = client_for(leader());
         for id in 0..=REJECTED_BATCHES_MAX.count() as i64 {
-            let mut request = record((100 + id, 0), -1);
+            let mut request = record(100 + id, 0, -1);
             request.topic_data[0].partition_data[0].index = 1;
             assert_ne!(send(&mut client, &request).await, ErrorCode::None);
         }
@@ -389,7 +389,7 @@ fn truncated_first_batch_is_not_overtaken() {
         }
         // A producer whose state has expired can continue after one retry.
         for code in [ErrorCode::NotLeaderOrFollower, ErrorCode::None] {
-            assert_eq!(send(client, &record((2, 70), -1)).await, code);
+            assert_eq!(send(client, &record(2, 70, -1)).await, code);
         }
     });
 }

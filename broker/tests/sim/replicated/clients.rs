@@ -105,7 +105,7 @@ pub(super) async fn run(shared: Shared) {
     let (admin, count) =
         (RoutingClient::new(&shared, 0, "admin"), shared.ledger.borrow().partitions.len() as i32);
     let factor = (*admin.random.pick(&[3, 3, 3, 3, 2, 5])).min(shared.data_nodes as i16);
-    admin.create_with_retry(TOPIC, (count, factor), admin.plain_configs()).await;
+    admin.create_with_retry(TOPIC, count, factor, admin.plain_configs()).await;
     table::create(&shared, factor).await;
     let copiers = shared
         .seed
@@ -178,7 +178,8 @@ fn value((writer, number): Stamp) -> Vec<u8> {
 }
 
 pub(super) fn produce_request(
-    (topic, index): (&'static str, i32),
+    topic: &'static str,
+    index: i32,
     batch: BatchBuilder,
     acks: i16,
 ) -> ProduceRequest {
@@ -231,9 +232,12 @@ impl RoutingClient {
         self.shared.ledger.borrow_mut().record_verdict(self.partition, Err(reason));
     }
 
-    fn record_bounds(&self, bounds: (i64, i64)) {
-        self.shared.ledger.borrow_mut().partitions[self.partition as usize]
-            .record_bounds(inspect::epoch(self.partition), bounds);
+    fn record_bounds(&self, start: i64, end: i64) {
+        self.shared.ledger.borrow_mut().partitions[self.partition as usize].record_bounds(
+            inspect::epoch(self.partition),
+            start,
+            end,
+        );
     }
 
     async fn call_any<R: Request>(&self, version: i16, request: &R) -> Option<R::Response> {
@@ -325,7 +329,7 @@ impl RoutingClient {
                     ..NewRecord::default()
                 });
             }
-            let request = produce_request((TOPIC, self.partition), batch, if is_exact { -1 } else { 1 });
+            let request = produce_request(TOPIC, self.partition, batch, if is_exact { -1 } else { 1 });
             loop {
                 match self.send(&request).await {
                     Some(base) if is_exact => self.record_ack(base, (writer, first), count),
@@ -353,7 +357,7 @@ impl RoutingClient {
                     value: Some(&value),
                     ..NewRecord::default()
                 });
-                produce_request((TOPIC, self.partition), batch, -1)
+                produce_request(TOPIC, self.partition, batch, -1)
             });
             let mut bases = [self.send(&batches[0]).await, self.send(&batches[1]).await];
             while let Some(missing) = bases.iter().position(Option::is_none) {
@@ -369,7 +373,7 @@ impl RoutingClient {
 
     fn record_ack(&self, base: i64, (writer, first): Stamp, count: u32) {
         self.record_committed((base..).zip((first..first + count).map(|number| (writer, number))));
-        self.record_bounds((0, base + i64::from(count)));
+        self.record_bounds(0, base + i64::from(count));
         self.count("acknowledged", count as usize);
     }
 
@@ -500,7 +504,7 @@ impl RoutingClient {
             else {
                 continue;
             };
-            self.record_bounds((0, end));
+            self.record_bounds(0, end);
             if !deletes || start >= end || self.random.one_in(2) {
                 continue;
             }
@@ -517,7 +521,7 @@ impl RoutingClient {
             if let Some(response) =
                 self.call(2, &request, |response| response.topics[0].partitions[0].error_code).await
             {
-                self.record_bounds((response.topics[0].partitions[0].low_watermark, 0));
+                self.record_bounds(response.topics[0].partitions[0].low_watermark, 0);
                 self.count("records deleted", 1);
             }
         }
@@ -600,9 +604,9 @@ impl RoutingClient {
         if self.shared.ledger.borrow().has_retention { all } else { &all[..1] }
     }
 
-    async fn create_with_retry(&self, name: &str, shape: (i32, i16), configs: &Configs) {
+    async fn create_with_retry(&self, name: &str, partitions: i32, replicas: i16, configs: &Configs) {
         while !matches!(
-            self.create(name, shape, configs).await,
+            self.create(name, partitions, replicas, configs).await,
             Some(ErrorCode::None | ErrorCode::TopicAlreadyExists)
         ) {
             pause(&self.random, 100_000).await;
@@ -612,7 +616,8 @@ impl RoutingClient {
     async fn create(
         &self,
         name: &str,
-        (num_partitions, replication_factor): (i32, i16),
+        num_partitions: i32,
+        replication_factor: i16,
         configs: &Configs,
     ) -> Option<ErrorCode> {
         let configs = configs
@@ -640,8 +645,8 @@ impl RoutingClient {
         for number in (0..).take_while(|_| !self.is_draining()) {
             pause(&self.random, 1_500_000).await;
             let name = format!("other-{number}");
-            let shape = (self.random.range(1..4) as i32, *self.random.pick(&[-1, 1, 2]));
-            if self.create(&name, shape, self.plain_configs()).await != Some(ErrorCode::None) {
+            let (partitions, replicas) = (self.random.range(1..4) as i32, *self.random.pick(&[-1, 1, 2]));
+            if self.create(&name, partitions, replicas, self.plain_configs()).await != Some(ErrorCode::None) {
                 continue;
             }
             self.count("topics created", 1);

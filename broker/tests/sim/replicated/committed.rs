@@ -132,7 +132,7 @@ impl CommitChecker {
             }
             let marker_epoch = Some(partition.leader_epoch).filter(|epoch| settled.contains(&(id, *epoch)));
             if let Some(reason) =
-                possible_loss(&members, isr.members().len().div_ceil(2), (*point, marker_epoch))
+                possible_loss(&members, isr.members().len().div_ceil(2), *point, marker_epoch)
             {
                 return Err(format!(
                     "{}-{} has committed {point:?}, but {reason}: {isr:?} {members:?}",
@@ -155,7 +155,8 @@ impl CommitChecker {
 fn possible_loss(
     members: &[&ReplicaState],
     quorum: usize,
-    (point, marker_epoch): (CommitPoint, Option<LeaderEpoch>),
+    point: CommitPoint,
+    marker_epoch: Option<LeaderEpoch>,
 ) -> Option<&'static str> {
     if members.iter().filter(|member| member.marker_epoch < marker_epoch).count() >= quorum {
         return Some("an election quorum lacks the leader's epoch start marker");

@@ -23,12 +23,12 @@ use target::{Kind, TargetPartition, VICTIM};
 pub(crate) fn run(seed: u64, injected: Option<InjectedBug>) {
     let random = Random::new(seed, "damage");
     let nodes = *random.pick(&[2, 2, 3, 3, 4]);
-    TestCluster::run((seed, nodes), injected, 1_000 * SECOND, async move |cluster| {
+    TestCluster::run(seed, nodes, injected, 1_000 * SECOND, async move |cluster| {
         let kind = *random.pick(&[Kind::Records, Kind::Offsets, Kind::Transactions]);
         let replicas = random_nodes(&random, nodes, 2);
         let target = TargetPartition::populated(&cluster, kind, &replicas).await;
         let corrupt_node = *random.pick(&replicas) as usize - 1;
-        tracing::info!(?kind, ?replicas, damaged = corrupt_node + 1, "injecting corruption");
+        tracing::info!(?kind, ?replicas, node = corrupt_node + 1, "injecting corruption");
         let no_crashes = random.one_in(3);
         cluster.stop(corrupt_node).await;
         if no_crashes {
@@ -41,7 +41,7 @@ pub(crate) fn run(seed: u64, injected: Option<InjectedBug>) {
             cluster.start(corrupt_node).await;
         }
         for step in 0..random.range(5..25) {
-            inject_next_fault(&cluster, &target, &random, (step, no_crashes)).await;
+            inject_next_fault(&cluster, &target, &random, step, no_crashes).await;
             pause(&random, *random.pick(&[5_000, 500_000, 4_000_000])).await;
         }
         for node in 0..nodes {
@@ -62,7 +62,8 @@ async fn inject_next_fault(
     cluster: &TestCluster,
     target: &TargetPartition,
     random: &Random,
-    (step, no_crashes): (u64, bool),
+    step: u64,
+    no_crashes: bool,
 ) {
     let (node, fault) =
         (random.below(cluster.nodes as u64) as usize, random.range(if no_crashes { 4..10 } else { 0..14 }));

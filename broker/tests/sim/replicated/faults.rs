@@ -92,7 +92,7 @@ impl NodeOptions {
     }
 }
 
-pub(super) fn config(seed: u64, (node, count): (usize, usize), options: NodeOptions) -> BrokerConfig {
+pub(super) fn config(seed: u64, node: usize, count: usize, options: NodeOptions) -> BrokerConfig {
     let (standalone, random) = (Plan::new(seed).config, Random::new(seed, "settings"));
     let mut settings = (*standalone.settings).clone();
     let list: Vec<String> = (0..count).map(|other| address((node + other) % count).to_string()).collect();
@@ -233,7 +233,7 @@ impl World {
             node.options.is_direct ^= image.cluster_version() == NEWEST && self.random.one_in(5);
             self.ledger.borrow_mut().counts.add("direct starts", node.options.is_direct.into());
         }
-        let config = config(self.shared.seed, (index, self.initial_nodes.max(index + 1)), node.options);
+        let config = config(self.shared.seed, index, self.initial_nodes.max(index + 1), node.options);
         (node.stop, node.has_ended, node.needs_restart) = (Some(stop), Rc::default(), false);
         let (shards, has_ended, ledger) = (node.shards, Rc::clone(&node.has_ended), Rc::clone(&self.ledger));
         self.sim.heal(node.machine);
@@ -392,7 +392,7 @@ impl World {
         Shared { addresses: members.map(address).collect(), ..self.shared.clone() }
     }
 
-    fn unregister(&mut self, (index, node): (usize, NodeId), mode: i8) -> bool {
+    fn unregister(&mut self, index: usize, node: NodeId, mode: i8) -> bool {
         // Avoid this node: a request that timed out on it might be applied after it has its new disk.
         let shared = self.among_members(|other| other != index);
         let outcome = Rc::new(Cell::new(None));
@@ -411,7 +411,7 @@ impl World {
         if self.skewed_node.is_some() && self.member_count() == 3 {
             return;
         }
-        if self.heal_and_await_isr(index).is_some_and(|(node, _)| self.unregister((index, node), REMOVE)) {
+        if self.heal_and_await_isr(index).is_some_and(|(node, _)| self.unregister(index, node, REMOVE)) {
             self.nodes[index].membership = Membership::Leaving;
             self.ledger.borrow_mut().counts.add("nodes removed", 1);
         }
@@ -444,7 +444,7 @@ impl World {
             self.start(index);
         }
         assert!(
-            self.unregister((index, node), REPLACE_AND_LOSE),
+            self.unregister(index, node, REPLACE_AND_LOSE),
             "seed {}: failed to declare the disk lost",
             self.shared.seed
         );

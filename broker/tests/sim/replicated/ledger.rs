@@ -67,7 +67,7 @@ impl PartitionLedger {
         }
     }
 
-    pub(super) fn record_bounds(&mut self, epoch: i32, (start, end): (i64, i64)) {
+    pub(super) fn record_bounds(&mut self, epoch: i32, start: i64, end: i64) {
         let known = self.bounds_by_epoch.entry(epoch).or_default();
         *known = (known.0.max(start), known.1.max(end));
     }

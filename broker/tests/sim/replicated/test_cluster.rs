@@ -41,7 +41,8 @@ impl TestCluster {
     /// Starts a cluster, runs `case` once it has bootstrapped, and returns the result. Panics after `timeout`
     /// of virtual time.
     pub(super) fn run<T: 'static>(
-        (seed, nodes): (u64, usize),
+        seed: u64,
+        nodes: usize,
         injected: Option<InjectedBug>,
         timeout: Duration,
         case: impl AsyncFnOnce(TestCluster) -> T + 'static,
@@ -86,7 +87,7 @@ impl TestCluster {
     fn spawn(&self, sim: &Simulation, machine: MachineId, node: usize) {
         let ((stop, stopping), (end, ended)) = (async_channel::bounded(1), async_channel::bounded(1));
         self.processes.borrow_mut()[node] = Some(Process { stop, ended });
-        let config = config(self.seed, (node, self.nodes), self.options);
+        let config = config(self.seed, node, self.nodes, self.options);
         sim.start(machine, move || async move {
             let broker = Broker::start(config, address(node), 2).await.unwrap();
             let _ = stopping.recv().await;

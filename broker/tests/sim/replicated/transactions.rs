@@ -39,7 +39,7 @@ pub(crate) fn run(seed: u64, injected: Option<InjectedBug>) -> Counts {
     }
     sim.start(clients, move || copiers::run(shared));
     for restarts_left in (0..random.range(6..16)).rev() {
-        let (mut config, shards) = (config(seed, (0, 2), NodeOptions::default()), random.range(1..4) as u32);
+        let (mut config, shards) = (config(seed, 0, 2, NodeOptions::default()), random.range(1..4) as u32);
         config.cluster = None;
         sim.start(node, move || async move {
             let _broker = Broker::start(config, address(0), shards).await.unwrap();

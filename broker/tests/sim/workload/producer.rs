@@ -236,7 +236,8 @@ impl Session {
             let response = &response.responses[0].partition_responses[0];
             let is_accepted = [ErrorCode::None, ErrorCode::DuplicateSequenceNumber]
                 .contains(&super::code(response.error_code));
-            if !is_accepted && self.abandon_if_fatal(shared, response.error_code, pending[rejected]) {
+            let (first, count) = pending[rejected];
+            if !is_accepted && self.abandon_if_fatal(shared, response.error_code, first, count) {
                 // The batch is reported as failed, even if later batches are stored.
                 pending.remove(rejected);
                 continue;
@@ -284,7 +285,7 @@ impl Session {
 
     /// Abandons the batch and returns `true` if `code` is a permanent rejection: the broker has no memory for
     /// another producer, or the batch is too large for the topic.
-    fn abandon_if_fatal(&self, shared: &Shared, code: i16, (first, count): (u32, u32)) -> bool {
+    fn abandon_if_fatal(&self, shared: &Shared, code: i16, first: u32, count: u32) -> bool {
         let mut history = shared.history_mut();
         let has_own_size = history.topics[self.topic].batch_bytes_max.is_some();
         let reason = match super::code(code) {

@@ -82,7 +82,7 @@ pub(super) async fn start_session(shared: &Rc<Shared>, credentials: &Credentials
     if let Some(lifetime) = authenticate_with_timeout(CONNECT_TIMEOUT, shared, credentials).await? {
         let renewal = reauthenticate_periodically(Rc::clone(shared), credentials.clone(), lifetime);
         *shared.session.reauth_task.borrow_mut() =
-            Some(reactor::spawn(Priority::Latency, "client-login", renewal));
+            Some(reactor::spawn(Priority::Latency, "reauthenticate", renewal));
     }
     Ok(())
 }

@@ -100,7 +100,7 @@ impl<T> ClassicGroup<T> {
         let value = Arc::new(value);
         let record = Record::Group(self.id.clone(), Some(value.clone()));
         let kib = record.kib();
-        if self.defer_if_needed((kib, reserved_kib), self.requester(&change), fx) {
+        if self.defer_if_needed(kib, reserved_kib, self.requester(&change), fx) {
             drop(record);
             fx.dispose(Some(value));
             self.pending_change = Some(change);
@@ -125,7 +125,8 @@ impl<T> ClassicGroup<T> {
     /// Returns `true` if the write was deferred. It is retried when the wait ends.
     fn defer_if_needed(
         &mut self,
-        (kib, reserved_kib): (u64, u64),
+        kib: u64,
+        reserved_kib: u64,
         client_key: ClientKey,
         fx: &mut Effects<T>,
     ) -> bool {

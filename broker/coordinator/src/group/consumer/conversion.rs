@@ -59,10 +59,11 @@ impl<T> GroupCoordinator<T> {
         &mut self,
         caller: &Caller,
         id: &Str,
-        first: (&Str, &Arc<MemberInfo>),
+        member_id: &Str,
+        member: &Arc<MemberInfo>,
     ) -> Result<(), GroupError> {
         let id = id.detached();
-        check_capacity(&State::new(), first, None, caller.client_key, &self.fx)?;
+        check_capacity(&State::new(), member_id, member, None, caller.client_key, &self.fx)?;
         let records = self.creation_records(caller, &id)?;
         let entries = || records.iter().filter_map(Record::entry);
         let mut empty = ClassicGroup::new(id.clone(), caller.client_key, self.fx.now.wall_ms);

@@ -125,7 +125,8 @@ impl<T> GroupCoordinator<T> {
     /// The request must have passed [`check_heartbeat`], and its regex must compile.
     pub fn consumer_heartbeat(
         &mut self,
-        (caller, session): (&Caller, &Session),
+        caller: &Caller,
+        session: &Session,
         request: &Request,
         token: T,
         now: Now,
@@ -144,7 +145,7 @@ impl<T> GroupCoordinator<T> {
             let outcome = if request.member_epoch < JOIN_EPOCH {
                 step.leave(request)
             } else {
-                step.heartbeat((caller, session), &id, request)
+                step.heartbeat(caller, session, &id, request)
             };
             match outcome {
                 Ok(response) if response.assignment.is_some() || !step.records.is_empty() => {
@@ -181,7 +182,8 @@ impl<T> GroupCoordinator<T> {
             JOIN_EPOCH => self.create_consumer_group(
                 caller,
                 group,
-                (id, &Arc::new(updated_info(caller, request, &MemberInfo::default()))),
+                id,
+                &Arc::new(updated_info(caller, request, &MemberInfo::default())),
             ),
             // The group was deleted or downgraded after this member was removed. This error makes the client
             // rejoin, whereas Kafka's `GROUP_ID_NOT_FOUND` would be fatal.
@@ -193,7 +195,8 @@ impl<T> GroupCoordinator<T> {
 impl<T> Step<'_, T> {
     fn heartbeat(
         &mut self,
-        (caller, session): (&Caller, &Session),
+        caller: &Caller,
+        session: &Session,
         id: &Str,
         request: &Request,
     ) -> Result<Response, GroupError> {

@@ -54,7 +54,8 @@ impl<T> ConsumerGroup<T> {
         &self,
         topic: &str,
         value: &OffsetCommitValue,
-        (now_ms, retention_ms): (i64, i64),
+        now_ms: i64,
+        retention_ms: i64,
     ) -> bool {
         let state = &self.state;
         let emptied_ms = if state.members.is_empty() { state.target.timestamp } else { i64::MIN };

@@ -204,7 +204,7 @@ impl<T> Step<'_, T> {
             return Ok(());
         }
         let info = Arc::new(info);
-        check_capacity(&self.group.state, (id, &info), previous_id, self.client_key, self.fx)?;
+        check_capacity(&self.group.state, id, &info, previous_id, self.client_key, self.fx)?;
         let replaced = previous_id.filter(|previous_id| *previous_id != id);
         if let Some(previous_id) = replaced {
             self.erase(previous_id);
@@ -272,7 +272,8 @@ impl<T> Drop for Step<'_, T> {
 /// Checks the size, regex and memory limits for a member that is added or that replaces `previous_id`.
 pub(super) fn check_capacity<T>(
     state: &State,
-    (id, info): (&Str, &Arc<MemberInfo>),
+    id: &Str,
+    info: &Arc<MemberInfo>,
     previous_id: Option<&Str>,
     client_key: ClientKey,
     fx: &Effects<T>,

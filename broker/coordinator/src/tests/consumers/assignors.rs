@@ -47,7 +47,8 @@ fn subscribers(spec: &AssignmentSpec, topic: &TopicSpec) -> Vec<usize> {
 #[test]
 fn uniform_is_balanced_and_idempotent() {
     for seed in 1..500 {
-        let after = run_assignor(Assignor::Uniform, random_spec(&mut Rng::with_seed(seed), 1 + seed as usize % 4));
+        let after =
+            run_assignor(Assignor::Uniform, random_spec(&mut Rng::with_seed(seed), 1 + seed as usize % 4));
         let counts = counts(&after);
         for topic in &after.topics {
             let subscribers = subscribers(&after, topic);

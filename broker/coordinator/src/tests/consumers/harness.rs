@@ -141,7 +141,7 @@ impl Harness {
     pub(super) fn send_heartbeat(&mut self, request: &ConsumerGroupHeartbeatRequest) -> u64 {
         check_heartbeat(1, request).unwrap();
         self.send(|coordinator, token, now| {
-            coordinator.consumer_heartbeat((&caller(), &Session::INTERNAL), request, token, now)
+            coordinator.consumer_heartbeat(&caller(), &Session::INTERNAL, request, token, now)
         })
     }
 

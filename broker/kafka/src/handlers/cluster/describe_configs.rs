@@ -57,10 +57,12 @@ pub async fn handle(
     let header = &request.header;
     let throttle = |w: &mut Writer| w.put_i32(0);
     let (prefix, suffix) = frame::response_prefix_and_suffix(
-        request.key, header.api_version,
+        request.key,
+        header.api_version,
         header.correlation_id,
         throttle,
-        resources.len(), bytes,
+        resources.len(),
+        bytes,
     );
     let bytes = prefix.len() + bytes + suffix.len();
     let mut parts = vec![prefix];

@@ -67,7 +67,7 @@ async fn forward_heartbeat(
     let (caller, session, group) =
         (caller(context, request), request.session.clone(), body.group_id.detached());
     let step = move |groups: &mut GroupCoordinator<Token>, token, now| {
-        groups.consumer_heartbeat((&caller, &session), &body, token, now)
+        groups.consumer_heartbeat(&caller, &session, &body, token, now)
     };
     // Bound the wait, because replicas may never return. The client retries and stays a member.
     let call = reactor::timeout(limits::OFFSET_COMMIT_TIMEOUT, call_and_park(context, request, &group, step));

@@ -532,7 +532,7 @@ pub async fn delete(
             Ok(Reply::DeleteGroups(results)) => {
                 if results.iter().all(|result| result.error_code == 0) {
                     context.shard.with_view(&request.session, |view| {
-                        view.audit_deletion("deleted", (Resource::Group, &group));
+                        view.audit_deletion("deleted", Resource::Group, &group);
                     });
                 }
                 results

@@ -112,7 +112,7 @@ async fn delete_chunk(
         chunk.iter().map(|(topic, result)| ((*topic).clone(), result.partition_index)).collect();
     let (caller, id) = (caller(context, request), group.clone());
     let step = move |groups: &mut GroupCoordinator<Token>, token, now| {
-        groups.delete_offsets(&caller, (&id, &partitions), token, now)
+        groups.delete_offsets(&caller, &id, &partitions, token, now)
     };
     let call = with_runtime(context, group, move |runtime| async move { runtime.call_as_leader(step).await });
     let Reply::OffsetDelete(codes) = call.await? else {
@@ -121,7 +121,7 @@ async fn delete_chunk(
     let codes = codes?;
     if codes.contains(&ErrorCode::None) {
         context.shard.with_view(&request.session, |view| {
-            view.audit_deletion("deleted offsets", (Resource::Group, group));
+            view.audit_deletion("deleted offsets", Resource::Group, group);
         });
     }
     for ((_, result), code) in chunk.into_iter().zip(codes) {

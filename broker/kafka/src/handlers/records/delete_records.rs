@@ -73,7 +73,7 @@ async fn delete(
     let log_start = result.await?;
     context
         .shard
-        .with_view(&request.session, |view| view.audit_deletion("deleted records", (Resource::Topic, topic)));
+        .with_view(&request.session, |view| view.audit_deletion("deleted records", Resource::Topic, topic));
     if context.shard.log_limiter.allows() {
         let client = request.session.address;
         info!(%client, %topic, partition = index, log_start, "deleted records at a client's request");

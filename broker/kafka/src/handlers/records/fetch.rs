@@ -166,7 +166,7 @@ async fn build_response(
                 .preferred_replica
                 .zip(item.target.as_ref().ok())
                 .and_then(|(node, (_, spec))| {
-                    context.shard.image().broker_of_replica((&spec.id.topic, spec.id.index), node)
+                    context.shard.image().broker_of_replica(&spec.id.topic, spec.id.index, node)
                 })
                 .unwrap_or(-1),
             ..partition_data(key, (item, outcome), isolation, &mut external)

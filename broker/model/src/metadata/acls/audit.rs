@@ -48,7 +48,7 @@ thread_local! {
 
 /// Logs an event, or counts it if it is a repeat or over the limit.
 #[cold]
-pub fn record(session: &Session, outcome: Outcome, access: Access, (resource, name): (Resource, &str)) {
+pub fn record(session: &Session, outcome: Outcome, access: Access, resource: Resource, name: &str) {
     let Some(user) = session.principal.user() else { return };
     let name =
         (0..=name.len().min(AUDIT_NAME_BYTES)).rev().find_map(|end| name.get(..end)).unwrap_or_default();

@@ -40,7 +40,7 @@ fn choose<T: Clone>(rng: &mut Rng, options: &[T]) -> T {
 
 /// A reference implementation of KIP-11 and KIP-290 without an index. Returns `None` if no ACL matches the
 /// topic.
-fn reference_decision(all: &[Acl], (user, host): (&str, &str), topic: &str, wanted: Access) -> Option<bool> {
+fn reference_decision(all: &[Acl], user: &str, host: &str, topic: &str, wanted: Access) -> Option<bool> {
     let topic_acls =
         all.iter().filter(|acl| acl.resource == Resource::Topic).filter(|acl| match acl.pattern {
             Pattern::Literal => acl.name == topic || acl.name == "*",
@@ -79,9 +79,17 @@ fn index_and_cache_match_reference_under_random_changes() {
                 resource: choose(&mut rng, &[Resource::Topic, Resource::Topic, Resource::Group]),
                 host: choose(&mut rng, &["*", "*", "10.0.0.1", "localhost"]).into(),
                 access: choose(&mut rng, Access::EACH),
-                ..write_acl(choose(&mut rng, Permission::EACH), choose(&mut rng, Pattern::EACH), choose(&mut rng, &NAMES))
+                ..write_acl(
+                    choose(&mut rng, Permission::EACH),
+                    choose(&mut rng, Pattern::EACH),
+                    choose(&mut rng, &NAMES),
+                )
             };
-            let acl = if all.is_empty() || choose(&mut rng, &[true, true, false]) { new } else { choose(&mut rng, &all) };
+            let acl = if all.is_empty() || choose(&mut rng, &[true, true, false]) {
+                new
+            } else {
+                choose(&mut rng, &all)
+            };
             if let Some(index) = all.iter().position(|existing| *existing == acl) {
                 acls.remove(&all.swap_remove(index)).unwrap();
             } else {
@@ -89,21 +97,21 @@ fn index_and_cache_match_reference_under_random_changes() {
                 all.push(acl);
             }
             for _ in 0..8 {
-                let (client, topic) = (
+                let ((user, host), topic) = (
                     (choose(&mut rng, &["ann", "bob"]), choose(&mut rng, &["10.0.0.1", "10.0.0.2"])),
                     choose(&mut rng, &NAMES),
                 );
                 // All of these ids map to the same cache slot.
                 let mut id = Uuid::ZERO;
                 id.0[..topic.len()].copy_from_slice(topic.as_bytes());
-                let permissions = acls.topic_permissions(&session(client.0, client.1), id, topic);
+                let permissions = acls.topic_permissions(&session(user, host), id, topic);
                 for access in Resource::Topic.operations() {
                     let expected =
-                        reference_decision(&all, client, topic, *access).unwrap_or(is_unnamed_open);
+                        reference_decision(&all, user, host, topic, *access).unwrap_or(is_unnamed_open);
                     assert_eq!(
                         permissions.allows(*access),
                         expected,
-                        "seed {seed}: {client:?} {access:?} {topic} {all:#?}"
+                        "seed {seed}: {user} {host} {access:?} {topic} {all:#?}"
                     );
                     verdicts[usize::from(expected)] += 1;
                 }

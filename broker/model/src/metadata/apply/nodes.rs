@@ -101,7 +101,7 @@ impl ImageBuilder {
                 let before = self.partition_mut(id, index)?.clone();
                 if before.replica_on(node).is_some() {
                     let image = &self.image;
-                    let after = before.with_rebuilt_replica((node, image.next_log), image.version, |other| {
+                    let after = before.with_rebuilt_replica(node, image.next_log, image.version, |other| {
                         image.has_disk(other)
                     });
                     self.replace_partition(id, &after)?;
@@ -124,7 +124,8 @@ impl ImageBuilder {
 
     pub(super) fn set_reassignment(
         &mut self,
-        (topic, index): (Uuid, i32),
+        topic: Uuid,
+        index: i32,
         from: &[i32],
         to: &[i32],
     ) -> Result<(), InconsistentMetadata> {

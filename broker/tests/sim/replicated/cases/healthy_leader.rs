@@ -44,7 +44,7 @@ fn records_survive_fault(
 async fn produce_and_verify(cluster: &TestCluster, records: i32, stalled: usize, down: usize) -> bool {
     let mut client = client_for(leader());
     for _ in 0..records {
-        if send(&mut client, &record((-1, -1), 1)).await != ErrorCode::None {
+        if send(&mut client, &record(-1, -1, 1)).await != ErrorCode::None {
             return false;
         }
         sleep(SECOND / 2).await;
@@ -86,7 +86,7 @@ fn records_survive_disk_stall_of_former_leader() {
     let keeps_records = |injected| {
         records_survive_fault(injected, 6, async |cluster, [old, _]| {
             delay_disk(cluster, old, SECOND * 23 / 2).await;
-            client_for(old).send(12, &record((2, 0), 1)).await.unwrap();
+            client_for(old).send(12, &record(2, 0, 1)).await.unwrap();
             sleep(SECOND / 2).await;
             delay_disk(cluster, old, Duration::ZERO).await;
             sleep(6 * SECOND).await;
@@ -252,5 +252,5 @@ fn large_request() -> ProduceRequest {
         value: Some(&value),
         ..NewRecord::default()
     });
-    produce_request((TOPIC, 0), batch, 1)
+    produce_request(TOPIC, 0, batch, 1)
 }

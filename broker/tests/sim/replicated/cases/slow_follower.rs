@@ -41,7 +41,7 @@ fn run_case<T: 'static>(
     case: impl AsyncFnOnce(TestCluster) -> T + 'static,
 ) -> T {
     let seed = (0..100).find(|seed| Random::new(*seed, "knobs").one_in(4)).unwrap();
-    TestCluster::run((seed, 3), injected, 120 * SECOND, async move |mut cluster| {
+    TestCluster::run(seed, 3, injected, 120 * SECOND, async move |mut cluster| {
         cluster.options = NodeOptions::lag_tolerant();
         cluster.stop(0).await;
         cluster.start(0).await;
@@ -105,7 +105,7 @@ fn wide_request(topic: &'static str, batches: usize) -> ProduceRequest {
 /// Builds a request with `batches` batches, spread round-robin over all partitions and thus both shards.
 fn wide_request_from(topic: &'static str, batches: usize, mut batch: BatchBuilder) -> ProduceRequest {
     batch.push(&NewRecord { timestamp: reactor::wall_clock_ms(), ..NewRecord::default() });
-    let mut request = produce_request((topic, 0), batch, -1);
+    let mut request = produce_request(topic, 0, batch, -1);
     let all = &mut request.topic_data[0].partition_data;
     let copy = |at| PartitionProduceData { index: (at % PARTITIONS) as i32, records: all[0].records.clone() };
     *all = (0..batches).map(copy).collect();

@@ -48,7 +48,7 @@ async fn init_producer(id: &str) -> Producer {
 fn txn_record(id: &str, producer: Producer) -> ProduceRequest {
     let mut batch = BatchBuilder::new(Codec::None).producer(producer).transactional();
     batch.push(&NewRecord { timestamp: reactor::wall_clock_ms(), ..NewRecord::default() });
-    ProduceRequest { transactional_id: Some(id.into()), ..produce_request((TOPIC, 0), batch, -1) }
+    ProduceRequest { transactional_id: Some(id.into()), ..produce_request(TOPIC, 0, batch, -1) }
 }
 
 fn commit_txn_request(id: &str, producer: Producer) -> EndTxnRequest {

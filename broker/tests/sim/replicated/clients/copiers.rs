@@ -69,10 +69,10 @@ enum Exit {
 pub(in super::super) async fn run(shared: Shared) {
     let (admin, factor) = (RoutingClient::new(&shared, 0, "copiers"), shared.data_nodes.min(3) as i16);
     shared.ledger.borrow_mut().transactions_active = true;
-    admin.create_with_retry(JOURNAL, (3, factor), &[("segment.ms", "1500")]).await;
+    admin.create_with_retry(JOURNAL, 3, factor, &[("segment.ms", "1500")]).await;
     let compacted =
         [("cleanup.policy", "compact"), ("min.cleanable.dirty.ratio", "0"), ("max.compaction.lag.ms", "500")];
-    admin.create_with_retry(TOTALS, (1, factor), &compacted).await;
+    admin.create_with_retry(TOTALS, 1, factor, &compacted).await;
     let has_transactions = || inspect::newest_image().is_some_and(|image| image.supports_transactions());
     while !has_transactions() && !admin.is_draining() {
         pause(&admin.random, 500_000).await;
@@ -320,9 +320,10 @@ impl Copier {
             value: Some(&value),
             headers: &[],
         });
+        let (topic, index) = OUTPUTS[output];
         let request = ProduceRequest {
             transactional_id: Some(self.name.clone()),
-            ..produce_request(OUTPUTS[output], batch, -1)
+            ..produce_request(topic, index, batch, -1)
         };
         self.outputs[output]
             .call_with_retry(None, if self.uses_txn_v2 { 12 } else { 10 }, &request, |response| {

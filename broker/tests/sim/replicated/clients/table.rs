@@ -43,7 +43,7 @@ pub(super) async fn create(shared: &Shared, factor: i16) {
         ("max.compaction.lag.ms", *admin.random.pick(&["300", "1000"])),
         ("delete.retention.ms", "0"),
     ];
-    admin.create_with_retry(TABLE, (1, factor), &configs).await;
+    admin.create_with_retry(TABLE, 1, factor, &configs).await;
 }
 
 /// Writes values and tombstones, retrying each batch until it is acknowledged.
@@ -76,11 +76,8 @@ pub(super) async fn write(shared: Shared) {
                 ..NewRecord::default()
             });
         }
-        let request = produce_request(
-            (TABLE, 0),
-            batch,
-            if allows_unclean && writer.random.one_in(2) { 1 } else { -1 },
-        );
+        let request =
+            produce_request(TABLE, 0, batch, if allows_unclean && writer.random.one_in(2) { 1 } else { -1 });
         while writer.send(&request).await.is_none() {}
         sequence += if first == 0 { 0 } else { count as i32 };
         first += count;
@@ -132,9 +129,8 @@ pub(super) async fn verify(shared: &Shared) {
         })
     };
     for replica in partition.replicas.iter().filter(serves) {
-        let broker = image
-            .broker_of_replica((&topic.id, 0), replica.node)
-            .expect("the replica should have a broker ID");
+        let broker =
+            image.broker_of_replica(&topic.id, 0, replica.node).expect("the replica should have a broker ID");
         while !reader.brokers.contains_key(&broker) {
             reader.route = None;
             reader.route().await;

@@ -23,7 +23,7 @@ fn assert_fails_only_with(
 ) {
     crate::init_logging();
     assert_eq!(
-        [None, Some(bug)].map(|injected| TestCluster::run((1, nodes), injected, 400 * SECOND, case)),
+        [None, Some(bug)].map(|injected| TestCluster::run(1, nodes, injected, 400 * SECOND, case)),
         [true, false]
     );
 }
@@ -235,7 +235,7 @@ fn snapshot_past_corruption_is_retried_until_it_succeeds() {
 
 #[test]
 fn coordinator_that_resigns_while_loading_releases_memory() {
-    TestCluster::run((1, 2), None, 100 * SECOND, async |cluster| {
+    TestCluster::run(1, 2, None, 100 * SECOND, async |cluster| {
         let target = TargetPartition::populated(&cluster, Kind::Transactions, &[1, 2]).await;
         cluster.stop_and_corrupt(0, VICTIM).await;
         cluster.start(0).await;

@@ -133,7 +133,7 @@ impl TargetPartition {
                     value: Some(b"x"),
                     ..NewRecord::default()
                 });
-                let response = self.call_leader(12, &produce_request((TOPIC, 0), batch, acks)).await?;
+                let response = self.call_leader(12, &produce_request(TOPIC, 0, batch, acks)).await?;
                 let response = &response.responses[0].partition_responses[0];
                 (response.error_code, response.base_offset)
             }
