@@ -72,7 +72,6 @@ mod tests {
     use crate::SEEDS;
     use crate::crc::crc_with_header;
     use crate::limits::COMMIT_BYTES_MAX;
-    use std::time::Instant;
     use wire::kafka::record_batch::{
         HEADER_LEN, MAGIC, TimestampType, set_base_offset, set_crc, set_leader_epoch, set_timestamps,
     };
