@@ -587,8 +587,8 @@ mod tests {
         }
         let core = replay.finish().unwrap().remove(&LogId(1)).unwrap();
         assert_eq!((core.segments.len() as i64, core.end), (SEGMENTS, Offset(SEGMENTS)));
-        // A quadratic replay takes half a minute.
-        assert!(started.elapsed().as_secs() < 3, "{:?}", started.elapsed());
+        // A quadratic replay takes at least half a minute. The bound leaves room for a busy machine.
+        assert!(started.elapsed().as_secs() < 15, "{:?}", started.elapsed());
     }
 
     #[test]

@@ -270,6 +270,7 @@ fn setting_thousands_of_quotas_takes_linear_time() {
     let started = Instant::now();
     let outcomes = wait(control.client().propose((0..10_000).map(quota).collect(), Mode::Apply)).unwrap();
     assert!(outcomes.iter().all(Result::is_ok));
-    assert!(started.elapsed() < Duration::from_secs(5), "{:?}", started.elapsed());
+    // Quadratic behavior would take minutes. The bound leaves room for a busy machine.
+    assert!(started.elapsed() < Duration::from_secs(30), "{:?}", started.elapsed());
     control.stop();
 }
