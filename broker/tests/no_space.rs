@@ -552,13 +552,14 @@ fn inode_exhaustion_is_reported_and_broker_stays_ready() {
     let output = BufReader::new(producer.stderr.take().unwrap()).lines().next().unwrap().unwrap();
     producer.kill().unwrap();
     producer.wait().unwrap();
-    assert!(output.contains("partition 0 of fresh refuses records: they need a new file"), "{output}");
+    assert!(output.contains("the records need a new segment file"), "{output}");
 
     let status = corelane(&["status"]).output().unwrap();
     let output = String::from_utf8(status.stderr).unwrap();
     assert_eq!(status.status.code(), Some(1), "{output}");
     assert!(
-        output.contains("is rejecting writes that need a new file") && !output.contains("takes no records"),
+        output.contains("is rejecting writes that need a new file")
+            && !output.contains("is rejecting writes:"),
         "{output}"
     );
     let health = corelane(&["health", "--ready", "--admin", &broker.admin_address()]).output().unwrap();

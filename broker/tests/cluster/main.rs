@@ -223,7 +223,7 @@ fn cli_reports_down_nodes_and_which_may_stop() {
         code == 1 && output.contains("DOWN") && output.contains(&format!("node {killed_id} is down")),
         "{output}"
     );
-    assert!(cluster_command(&first, &["may-stop", other_id]).1.contains("1 of 3 voters would be left"));
+    assert!(cluster_command(&first, &["may-stop", other_id]).1.contains("only 1 of 3 voters would remain"));
     assert_eq!(
         [
             cluster_command(&first, &["may-stop", killed_id]).0,
@@ -240,7 +240,7 @@ fn cli_reports_down_nodes_and_which_may_stop() {
     assert!(
         cluster_command(&first, &["may-stop", other_id])
             .1
-            .contains("acks=all would be refused by partition strict-0")
+            .contains("partition strict-0 would fall below min.insync.replicas")
     );
 }
 

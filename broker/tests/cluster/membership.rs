@@ -96,7 +96,7 @@ fn standalone_node_expands_to_four_nodes_and_is_decommissioned() {
     others.iter().for_each(Broker::wait_ready);
     assert!(
         cluster_command_ok(&standalone, &["balance", "--replicas", "3", "--dry-run"])
-            .contains("6 partitions would change")
+            .contains("6 partitions would be reassigned")
     );
     cluster_command_ok(&standalone, &["balance", "--replicas", "3"]);
     eventually("three nodes are voters", || {
@@ -107,7 +107,7 @@ fn standalone_node_expands_to_four_nodes_and_is_decommissioned() {
         status.matches("in ISR of 4").count() == 2 && status.matches("in ISR of 5").count() == 2,
         "{status}"
     );
-    assert!(!status.contains("leads 0") && status.matches("observer").count() == 1, "{status}");
+    assert!(!status.contains("leader of 0") && status.matches("observer").count() == 1, "{status}");
     produce(&second, TOPIC, PARTITIONS, 60, &mut sent);
 
     cluster_command_ok(&standalone, &["remove", "1"]);
@@ -116,7 +116,7 @@ fn standalone_node_expands_to_four_nodes_and_is_decommissioned() {
     assert!(
         cluster_command(&second, &["remove", "2"])
             .1
-            .contains("2 would be left, too few for the replicas of orders-0")
+            .contains("2 node(s) would remain, too few for the replicas of orders-0")
     );
     eventually("the remaining nodes are voters", || all_nodes_are_voters(&second));
     second.kill();
@@ -129,13 +129,13 @@ fn every_disk_can_be_replaced_and_replaced_disk_is_rejected() {
     let [mut first, mut second, mut third] = start_cluster(&["min.insync.replicas=2"]);
     let mut sent = create_and_fill_topic(&first);
     Admin::new(&first).try_create(&NewTopic::new("single", 1, TopicReplication::Variable(&[&[1]]))).unwrap();
-    assert!(cluster_command(&second, &["replace", "1"]).1.contains("node 1 is up"));
+    assert!(cluster_command(&second, &["replace", "1"]).1.contains("node 1 is still running"));
     first.stop();
     let (data, old) = (first.data_dir(), first.data_dir().with_extension("aside"));
     std::fs::rename(&data, &old).unwrap();
     first.relaunch(Duration::ZERO);
     eventually("node 1 is fenced", || {
-        cluster_command(&second, &["replace", "1"]).1.contains("only copy of records of single-0")
+        cluster_command(&second, &["replace", "1"]).1.contains("only copy of records in single-0")
     });
     cluster_command_ok(&second, &["replace", "1", "--lose-them"]);
     first.wait_ready();
@@ -214,7 +214,7 @@ fn records_acked_after_unclean_election_survive_return_of_old_leader() {
     produce(&first, TOPIC, 1, 50, &mut sent);
     third.restart();
     eventually("node 3 is the leader again", || {
-        cluster_command(&first, &["status"]).1.lines().nth(3).is_some_and(|line| line.contains("leads 1"))
+        cluster_command(&first, &["status"]).1.lines().nth(3).is_some_and(|line| line.contains("leader of 1"))
     });
     assert_topic_contains(first.bootstrap(), TOPIC, 1, &sent);
 }
@@ -277,7 +277,11 @@ fn corrupt_replica_is_rebuilt() {
     std::fs::write(&segment, bytes).unwrap();
     first.restart();
     let is_leader = || {
-        cluster_command(&second, &["status"]).1.lines().nth(1).is_some_and(|line| line.contains("leads 1"))
+        cluster_command(&second, &["status"])
+            .1
+            .lines()
+            .nth(1)
+            .is_some_and(|line| line.contains("leader of 1"))
     };
     eventually("node 1 is the leader again", || cluster_command(&second, &["wait"]).0 == 0 && is_leader());
     assert_topic_contains(second.bootstrap(), TOPIC, 1, &sent);

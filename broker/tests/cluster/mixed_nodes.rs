@@ -72,7 +72,7 @@ fn witness_node_enables_failover_between_two_data_nodes() {
     assert!(cluster_command_ok(&first, &["balance", "--dry-run"]).contains("0 partitions"));
     assert!(Admin::new(&first).try_create(&NewTopic::new("three", 1, TopicReplication::Fixed(3))).is_err());
 
-    assert!(cluster_command(&second, &["vote", "3", "--stop"]).1.contains("bear no failure"));
+    assert!(cluster_command(&second, &["vote", "3", "--stop"]).1.contains("no failure"));
     cluster_command_ok(&second, &["vote", "1"]);
     first.kill();
     produce(&second, TOPIC, PARTITIONS, 60, &mut sent);
@@ -147,7 +147,7 @@ fn voters_can_be_chosen_manually_but_keep_fault_tolerance() {
     cluster_command_ok(&nodes[1], &["vote", "4"]);
     cluster_command_ok(&nodes[1], &["vote", "1", "--stop"]);
     eventually("node 1 is an observer", || observers() == "1");
-    assert!(cluster_command(&nodes[1], &["vote", "2", "--stop"]).1.contains("bear no failure"));
+    assert!(cluster_command(&nodes[1], &["vote", "2", "--stop"]).1.contains("no failure"));
     cluster_command_ok(&nodes[1], &["remove", "3"]);
     eventually("node 1 is promoted to voter again", || observers().is_empty());
 }

@@ -60,7 +60,11 @@ fn data_unreadable_on_leader_is_served_by_another_replica() {
     nodes[0].stop();
     nodes[0].restart();
     let is_leader = || {
-        cluster_command(&nodes[1], &["status"]).1.lines().nth(1).is_some_and(|line| line.contains("leads 1"))
+        cluster_command(&nodes[1], &["status"])
+            .1
+            .lines()
+            .nth(1)
+            .is_some_and(|line| line.contains("leader of 1"))
     };
     eventually("node 1 is the leader again", || cluster_command(&nodes[1], &["wait"]).0 == 0 && is_leader());
     disks[0].set(&[&format!("read {} EIO", first_segment(&nodes[0]))]);

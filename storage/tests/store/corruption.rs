@@ -232,7 +232,7 @@ fn batches_around_corrupt_batch_are_readable() {
         let log = store.create_log(specs().remove(0)).unwrap();
         let (before, error) = read_until_error(&log).await;
         assert_eq!(before, expected[..BAD]);
-        assert!(error.unwrap().to_string().contains("00000000000000000000.log is damaged: at position"));
+        assert!(error.unwrap().to_string().contains("00000000000000000000.log is corrupt: at position"));
         let next = log.next_readable(Offset(BAD as i64)).await.unwrap();
         assert_eq!(next, Offset(BAD as i64 + 1));
         log.delete_records(next).await.unwrap();

@@ -334,7 +334,7 @@ fn checkpoint_older_than_commit_log_fails_startup() {
     }
     let failing_options = options(dir.path());
     let error = run(move || async move { try_open(failing_options, &[spec(1)]).await.err().unwrap() });
-    assert!(error.to_string().contains("checkpoint 2 is named"), "{error}");
+    assert!(error.to_string().contains("refers to checkpoint 2"), "{error}");
 }
 
 #[test]
