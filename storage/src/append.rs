@@ -215,8 +215,8 @@ impl Log {
 
     /// Assigns offsets to a validated batch and copies it into the commit log, if there is capacity now.
     fn stage(&self, append: &Append<'_>, incoming: &IncomingBatch) -> Result<StagedAppend, StageError> {
-        let Append { bytes, header, purpose, client, weight, .. } = *append;
-        self.store.commit.try_admit(&self.cell, bytes.len(), purpose, client, weight)?;
+        let Append { bytes, header, purpose, weight, .. } = *append;
+        self.store.commit.try_admit(&self.cell, bytes.len(), purpose, weight)?;
         let reading = self.store.age_clock.reading();
         if self.store.lacks_inodes(INODE_RESERVE) {
             let file = self.cell.core.borrow().new_segment_needed(incoming, reading);

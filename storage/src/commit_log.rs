@@ -27,7 +27,6 @@ mod body_crc;
 mod committer;
 pub(crate) mod format;
 mod fragments;
-mod light_reserve;
 pub(crate) mod ring;
 mod window;
 
@@ -246,7 +245,6 @@ struct Inner {
     reserved: Cell<u64>,
     /// Free ring bytes that are temporarily withheld from heavy appends.
     withheld: Cell<u64>,
-    light_reserve: light_reserve::LightReserve,
 }
 
 /// A handle to a shard's commit log. Clones refer to the same log.
@@ -317,7 +315,6 @@ impl CommitLog {
             overtaken_bytes: Default::default(),
             reserved: Cell::new(0),
             withheld: Cell::new(0),
-            light_reserve: light_reserve::LightReserve::default(),
         });
         let commits = Rc::clone(&inner);
         let task = async move {

@@ -280,13 +280,6 @@ impl Store {
         self.inner().commit.admit(bytes, Purpose::Data, client, weight, Some(&log.cell)).await
     }
 
-    /// Returns the weight for a client's next appends, given the `weight` implied by its send rate. A light
-    /// client becomes heavy if its address has used up its share of the light reserve and no capacity has
-    /// been freed since.
-    pub fn effective_weight(&self, client: ClientKey, weight: Weight) -> Weight {
-        self.inner().commit.effective_weight(client, weight)
-    }
-
     /// Returns whether a large batch is being staged for any log.
     pub fn is_staging_large_batch(&self) -> bool {
         self.inner().commit.has_large()

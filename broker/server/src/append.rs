@@ -332,8 +332,7 @@ impl<'a> Staging<'a> {
         let Some(partition) = self.context.shard.partition(target.id) else {
             return Slot::failed(ErrorCode::NotLeaderOrFollower.into());
         };
-        let (origin, oversize_policy) = (self.origin, self.oversize_policy);
-        let weight = self.context.shard.store.effective_weight(origin, self.weight);
+        let (origin, oversize_policy, weight) = (self.origin, self.oversize_policy, self.weight);
         let source = BatchSource { stream, has_evicted: false, oversize_policy, origin, weight, acks };
         match in_order::append(self.context, &partition, &prepared, source).await {
             Ok(appended) => {

@@ -118,7 +118,6 @@ impl CommitLog {
         cell: &LogCell,
         bytes: usize,
         purpose: Purpose,
-        client: ClientKey,
         weight: Weight,
     ) -> Result<(), StageError> {
         let granted = self.inner.granted.replace(false);
@@ -128,7 +127,6 @@ impl CommitLog {
         }
         self.check(bytes, purpose, weight)?;
         self.inner.record_admitted(bytes, weight);
-        self.inner.charge_light_reserve(client, bytes, weight);
         Ok(())
     }
 

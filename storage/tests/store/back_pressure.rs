@@ -143,37 +143,6 @@ fn light_and_heavy_appends_do_not_starve_each_other() {
 }
 
 #[test]
-fn one_address_cannot_exhaust_light_append_reserve() {
-    const DIRTY_BYTES: u64 = 4 << 20;
-    let simulation = Simulation::new(Options::new(1));
-    let machine = simulation.machine(u64::MAX, None);
-    let options = StoreOptions { dirty_bytes: DIRTY_BYTES, ..large_commit_log(Path::new("/data")) };
-    run_on(&simulation, machine, || async move {
-        let (store, _) = open(options, &[]).await;
-        let (log, bytes) = (store.create_log(spec(1)).unwrap(), batch(&value(1, 1_000)));
-        let header = BatchHeader::parse(&bytes).unwrap();
-        // No writeback runs in the meantime, as during a long checkpoint.
-        let stage_while_light = |client: ClientKey| {
-            let mut staged_bytes = 0;
-            while store.effective_weight(client, Weight::Light) == Weight::Light {
-                log.try_append(Append { client, ..Append::new(&bytes, &header) }, LEADER).unwrap();
-                staged_bytes += bytes.len() as u64;
-            }
-            staged_bytes
-        };
-        let [flood, second, third] = [1, 2, 3].map(|address| ClientKey::new([address; 3]));
-        assert!(stage_while_light(flood) > DIRTY_BYTES - DIRTY_BYTES / 16);
-        assert!(stage_while_light(second) > DIRTY_BYTES / 80 && stage_while_light(third) > DIRTY_BYTES / 160);
-        store.admit(bytes.len(), Weight::Heavy).await.unwrap();
-        assert_eq!(
-            store.effective_weight(flood, Weight::Light),
-            Weight::Light,
-            "the client should be light again once capacity is free"
-        );
-    });
-}
-
-#[test]
 fn time_based_rolls_are_limited_by_file_creation_rate() {
     let simulation = Simulation::new(Options::new(1));
     let machine = simulation.machine(u64::MAX, None);

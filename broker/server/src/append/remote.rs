@@ -76,8 +76,7 @@ pub async fn serve_produce_calls(context: Rc<Context>, calls: Receiver<ProduceCa
     let slow_calls = Rc::new(SlowCalls::default());
     // Yield across calls too, because the channel may hold many small ones.
     let mut pace = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
-    while let Ok(mut call) = calls.recv().await {
-        call.weight = context.shard.store.effective_weight(call.origin, call.weight);
+    while let Ok(call) = calls.recv().await {
         let has_large_append = |(id, _): &(PartitionId, PreparedBatch)| {
             context.shard.partition(*id).is_some_and(|partition| partition.log.is_staging_large_batch())
         };
