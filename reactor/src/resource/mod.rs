@@ -5,7 +5,9 @@
 mod client_usage;
 mod fair_queue;
 mod fair_semaphore;
+mod memory_pool;
 
 pub use client_usage::{ClientKey, ClientUsage};
 pub use fair_queue::{FairQueue, HoldClass, QueueTicket};
 pub use fair_semaphore::{FairPermit, FairSemaphore};
+pub use memory_pool::{Holding, MemoryPool, Reservation, SizeClass};
