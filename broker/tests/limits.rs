@@ -531,9 +531,9 @@ fn peak_bytes(broker: &Broker) -> usize {
 #[test]
 fn many_fetches_of_tiny_batches_stay_within_memory_budgets() {
     const COUNT: usize = 1500;
-    /// Sum of the budgets that these fetches can use: `parked`, the lighter `work`, `reads`, `answers` and
-    /// small `requests`.
-    const BUDGETS_BYTES: usize = (12 + 6 + 2 + 8 + 4) << 20;
+    /// Sum of the limits that these fetches can use: `parked`, the small and medium tiers of `read`,
+    /// `responses` and `unread`.
+    const BUDGETS_BYTES: usize = (12 + 2 + 4 + 8 + 8) << 20;
     reactor::process::raise_descriptor_limit().unwrap();
     for (partitions, batches) in [(1, 4000), (140, 12)] {
         let broker = Broker::spawn(&["cores=1"]);
@@ -602,7 +602,7 @@ fn requests_queued_behind_unread_responses_use_little_memory() {
 }
 
 #[test]
-fn small_requests_waiting_for_controller_release_their_memory() {
+fn requests_waiting_for_controller_hold_only_controller_memory() {
     let broker = Broker::spawn(&["cores=1"]);
     // Each request occupies the control thread for milliseconds, but creates nothing.
     let topic = CreatableTopic {
@@ -622,14 +622,13 @@ fn small_requests_waiting_for_controller_release_their_memory() {
     while received() < (crowd.len() * request.len()) as f64 {
         std::thread::sleep(Duration::from_millis(1));
     }
-    loop {
-        let held: f64 = memory_in_use(&broker).iter().map(|(_, bytes)| bytes).sum();
-        let answered = crowd.iter().filter(|stream| stream.peek(&mut [0]).is_ok()).count();
-        assert!(answered < crowd.len() / 2, "waiting requests hold {held} bytes");
-        if held < 10_000.0 {
-            break;
-        }
-    }
+    let held = memory_in_use(&broker);
+    assert!(held.len() == 1 && held[0].0.contains("\"controller\""), "{held:?}");
+    let mut other = connect(&broker);
+    assert!(is_served(&mut other));
+    call(&mut other, 9, &metadata_request("other", 1, false)).unwrap();
+    let answered = crowd.iter().filter(|stream| stream.peek(&mut [0]).is_ok()).count();
+    assert!(answered < crowd.len(), "other requests waited for all controller requests");
 }
 
 /// Returns the label set and size in bytes of each memory category that is in use.
@@ -677,7 +676,7 @@ fn wide_parked_fetches_leave_capacity_for_small_ones() {
     }
     // A fetch that is parked or complete no longer holds request memory.
     while received() < expected_bytes
-        || memory_in_use(&broker).iter().any(|(kind, _)| kind.contains("\"requests\""))
+        || memory_in_use(&broker).iter().any(|(kind, _)| kind.contains("\"read\""))
     {
         std::thread::sleep(Duration::from_millis(5));
     }
@@ -939,7 +938,7 @@ fn large_response_waiter_holding_shared_memory_skips_ahead_of_others() {
         body.topics.get_or_insert_default().push(topic);
         frame::request(9, 7, Some(&Str::from("crowd")), &body).into_contiguous()
     };
-    // Twelve requests of 18 KB exceed the `work` budget.
+    // Twelve requests of 18 KB exceed the medium tier of the `describe` pool.
     let requests = [vec![encode(0); CROWD], vec![encode(115); 12]].concat();
     let mut crowd: Vec<TcpStream> = requests.iter().map(|_| connect(&broker)).collect();
     let mut healthy = connect_from_other_address(&broker);

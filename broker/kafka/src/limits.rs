@@ -6,20 +6,18 @@ pub(crate) use broker_controller::limits::{METADATA_CHANGE_TIMEOUT, PARTITIONS_P
 pub(crate) use broker_coordinator::limits::OFFSETS_PER_YIELD;
 pub(crate) use broker_model::limits::QUORUM_HEARTBEAT_INTERVAL;
 pub(crate) use broker_server::limits::{
-    FETCH_ENTRIES_PER_YIELD, LEADERSHIP_CHECKS_PER_REQUEST, PARK_FAILED_READ_TIMEOUT, PARKED_UNCHARGED_BYTES,
+    FETCH_ENTRIES_PER_YIELD, LEADERSHIP_CHECKS_PER_REQUEST, PARK_FAILED_READ_TIMEOUT,
     PRODUCE_ERROR_DETAILS_MAX,
 };
+pub use broker_shard::limits::FRAME_WITHOUT_RECORDS_BYTES_MAX;
 pub(crate) use broker_shard::limits::{
-    ENCODE_STEP_BYTES, FRAME_LARGE_BYTES, FRAME_SMALL_BYTES, FRAME_TINY_BYTES, MEDIUM_RESPONSE_ITEMS_MAX,
-    OFFSET_COMMIT_TIMEOUT, PARTITIONS_PER_YIELD, RESPONSE_BUDGET_BYTES, THROTTLE_MAX,
+    ENCODE_STEP_BYTES, FRAME_LARGE_BYTES, FRAME_SMALL_BYTES, OFFSET_COMMIT_TIMEOUT, PARKED_UNCHARGED_BYTES,
+    PARTITIONS_PER_YIELD, THROTTLE_MAX,
 };
 use wire::kafka::fetch::FetchPartition;
 
 /// The maximum number of pipelined requests per connection.
 pub const CONNECTION_REQUESTS_MAX: usize = 64;
-/// The maximum size of a non-produce frame, regardless of `socket.request.max.bytes`. The strings in such
-/// requests are copied and echoed several times.
-pub const FRAME_WITHOUT_RECORDS_BYTES_MAX: usize = 16 << 20;
 /// How long a connection is blocked by its earlier requests before its socket is polled for a hangup.
 pub const HANGUP_CHECK_DELAY: Duration = Duration::from_millis(50);
 /// How long a long poll continues while its client has pipelined other requests behind it.
@@ -39,18 +37,11 @@ pub const PARKED_TOPIC_BYTES: usize = 128;
 pub const SESSION_PARTITION_BYTES: usize = 256;
 /// The maximum heap size of a decoded request's arrays, in bytes.
 pub const REQUEST_HEAP_BYTES_MAX: usize = 4 << 20;
-/// Non-produce requests of at least this size reserve working memory before they are decoded.
+/// Most requests reserve working memory only from this frame size on. See
+/// [`MemoryEstimate`](crate::handlers::table::MemoryEstimate).
 pub const WORK_THRESHOLD_BYTES: usize = 4 << 10;
-/// The working memory to reserve per request byte. This is the worst case: a fetch, which lists a partition
-/// in 16 bytes.
-pub const WORK_PER_FRAME_BYTE: usize = 40;
-/// Smaller metadata mutations also reserve working memory if their decoded arrays reach this size, because a
-/// single byte can name a topic.
-pub const MUTATION_WORK_THRESHOLD_BYTES: usize = 4 << 10;
 /// Produce requests reserve working memory if their decoded arrays reach this size.
 pub const PRODUCE_WORK_THRESHOLD_BYTES: usize = 8 << 10;
-/// The working memory to reserve per byte of decoded arrays, for produce requests and small mutations.
-pub const WORK_PER_HEAP_BYTE: usize = 8;
 /// The number of requests that a connection reads between yield checks.
 pub const FRAMES_PER_YIELD: u32 = 8;
 /// The maximum number of partitions in a fetch session (KIP-227). They must fit in one request, because a
@@ -64,33 +55,24 @@ pub const THROTTLE_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 pub const TIMESTAMP_SEARCH_TIMEOUT: Duration = Duration::from_secs(20);
 /// The timeout for timestamp searches if the client has closed its side or the request failed to park.
 pub const TIMESTAMP_SEARCH_TIMEOUT_SHORT: Duration = Duration::from_millis(100);
-/// Responses up to this size do not count toward [`RESPONSE_BUDGET_BYTES`].
+/// Responses up to this size are not charged while they are sent.
 pub const SMALL_RESPONSE_BYTES: usize = 64 << 10;
-/// The fewest bytes in which a request can name an item. Used to estimate the item count from the frame size.
-pub const REQUEST_ITEM_BYTES_MIN: usize = 4;
-/// The bytes of group member descriptions that count as one response item.
-pub const RESPONSE_MEMBER_BYTES: usize = 1 << 10;
-/// The bytes that one quota entity takes while a response is built, excluding its names. This size also
-/// counts as one response item.
-pub const RESPONSE_ENTITY_BYTES: usize = 256;
 /// The total size of the per-partition error messages in one response.
 pub const RESPONSE_ERROR_MESSAGES_BYTES: usize = 16 << 10;
 /// The maximum size of one error message.
 pub const ERROR_MESSAGE_BYTES_MAX: usize = 1 << 10;
-/// The bytes of a shard's producer state that count as one response item.
-pub const RESPONSE_PRODUCER_BYTES: usize = 128;
 /// The chunk size of a response that is generated while it is sent.
 pub const STREAMED_RESPONSE_CHUNK_BYTES: usize = 64 << 10;
 /// The maximum size of a `DescribeConfigs` response. Resources beyond it get an error, because a frame must
 /// stay below 2 GiB.
 pub const CONFIGS_RESPONSE_BYTES_MAX: usize = 1 << 30;
-/// The maximum number of partitions that a `Metadata` response describes without a large-response permit.
+/// The maximum number of partitions that a `Metadata` response describes without waiting for its turn.
 pub const SMALL_METADATA_PARTITIONS_MAX: usize = 256;
-/// The maximum number of topics that a `CreateTopics` response describes without a large-response permit.
+/// The maximum number of topics that a `CreateTopics` response describes without waiting for its turn.
 pub const SMALL_CREATE_TOPICS_MAX: usize = 8;
-/// The maximum number of committed offsets that a request may fetch without a large-response permit.
+/// The maximum number of committed offsets that a request may fetch without waiting for its turn.
 pub const SMALL_OFFSET_FETCH_MAX: usize = 64;
-/// The maximum bytes of offset metadata that a response may contain without a large-response permit.
+/// The maximum bytes of offset metadata that a response may contain without waiting for its turn.
 pub const SMALL_OFFSET_METADATA_BYTES: usize = 8 << 10;
 /// The maximum number of group types in a `ListGroups` filter. Kafka defines four.
 pub const GROUP_TYPE_FILTERS_MAX: usize = 16;
@@ -100,8 +82,8 @@ pub const MEMBERS_PER_YIELD: usize = 1_000;
 pub const OFFSET_METADATA_UNIT_BYTES: usize = 512;
 /// The largest request that is decoded without yield checks, in bytes.
 pub const DECODE_STEP_BYTES: usize = 16 << 10;
-/// The maximum number of concurrent calls for a request that makes one call per partition or group.
-pub const FAN_OUT_MAX: usize = 128;
+/// The number of concurrent calls for a request that makes one call per partition or group.
+pub const FAN_OUT: usize = 64;
 /// An isolated node reports leaders only on connections younger than this.
 pub const ISOLATED_CONNECTION_AGE_MAX: Duration = Duration::from_millis(500);
 /// The longest that an `ElectLeaders` request waits for its elections.
@@ -113,9 +95,7 @@ pub const PRODUCE_PARK_DELAY: Duration = Duration::from_millis(100);
 pub const LISTED_CLIENT_ID_CHARS_MAX: usize = 64;
 /// The maximum number of frames in one authentication.
 pub const AUTH_FRAMES_MAX: usize = 8;
-const _: () =
-    assert!(FRAME_TINY_BYTES <= PARKED_UNCHARGED_BYTES && PARKED_UNCHARGED_BYTES <= FRAME_SMALL_BYTES);
+const _: () = assert!(PARKED_UNCHARGED_BYTES <= FRAME_SMALL_BYTES);
 const _: () =
     assert!(FRAME_SMALL_BYTES < FRAME_LARGE_BYTES && FRAME_LARGE_BYTES < FRAME_WITHOUT_RECORDS_BYTES_MAX);
-const _: () = assert!(SMALL_RESPONSE_BYTES as u64 <= RESPONSE_BUDGET_BYTES);
 const _: () = assert!(THROTTLE_CHECK_INTERVAL.as_nanos() <= THROTTLE_MAX.as_nanos());

@@ -11,8 +11,8 @@ pub(crate) use broker_security::limits::SEND_CHUNK_BYTES;
 pub(crate) use broker_shard::limits::{
     APPEND_PAUSE_MAX, BULK_BYTES, BULK_RECEIVES_IN_FLIGHT_MAX, BULK_STARTS_PER_ITERATION,
     FETCH_PARTS_UNCHARGED, FRAME_BUFFER_BYTES, FRAME_LARGE_BYTES, FRAME_RECEIVE_BYTES, FRAME_SMALL_BYTES,
-    PARTITIONS_PER_YIELD, PINNED_RECORDS_BYTES_MAX, RECORD_PIN_TIMEOUT, SEND_CHUNK_BYTES_UNCONTENDED,
-    SEND_PART_BYTES,
+    PARKED_UNCHARGED_BYTES, PARTITIONS_PER_YIELD, PINNED_RECORDS_BYTES_MAX, RECORD_PIN_TIMEOUT,
+    SEND_CHUNK_BYTES_UNCONTENDED, SEND_PART_BYTES,
 };
 use reactor::Knob;
 
@@ -73,16 +73,14 @@ pub const PRODUCE_CALL_BYTES: usize = 256 << 10;
 pub const INLINE_APPENDS_MAX: usize = 4;
 /// How long a fetch keeps reading after its client has closed its sending side.
 pub const HALF_CLOSED_READ_TIMEOUT: Duration = Duration::from_millis(100);
-/// The bytes that a parked request may retain without a charge. A connection has at most one such request.
-pub const PARKED_UNCHARGED_BYTES: usize = 2 << 10;
 /// How long a connection is muted after a request failed to park, so that the client does not retry
 /// immediately.
 pub const PARK_FAILED_THROTTLE: Duration = Duration::from_millis(100);
 /// How long a request that failed to park may spend on cold reads or on starting deletions, while it holds
 /// contended memory. Work that it completes need not be repeated by the retry.
 pub const PARK_FAILED_READ_TIMEOUT: Duration = Duration::from_millis(100);
-/// How long the response to a fetch that failed to park stays charged to working memory while it is sent.
-/// After that it counts as unread.
+/// How long a response that failed to park keeps its request's permit while it is sent. After that it counts
+/// as unread.
 pub const PARK_FAILED_SEND_TIMEOUT: Duration = Duration::from_millis(100);
 /// How long a response may wait after its socket first fills up before its records are released. They are
 /// then read again chunk by chunk.

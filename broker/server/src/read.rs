@@ -112,7 +112,7 @@ pub async fn read<'a>(
         deadline: caller.peer.deadline(request.timeout),
         cold_read_deadline: None,
     };
-    let park_failed = permit.work.is_some();
+    let park_failed = permit.has_working_memory();
     if park_failed {
         fetch_limits.deadline = reactor::now();
         fetch_limits.cold_read_deadline = Some(fetch_limits.deadline + limits::PARK_FAILED_READ_TIMEOUT);

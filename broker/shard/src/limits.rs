@@ -4,6 +4,7 @@ use std::time::Duration;
 
 pub(crate) use broker_security::limits::SEND_CHUNK_BYTES;
 use reactor::Knob;
+use reactor::resource::SizeClass;
 
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
@@ -14,122 +15,121 @@ pub const REJECTED_BATCHES_MAX: Knob = Knob::new("REFUSED_BATCHES_KEPT", 8_192, 
 /// How long a rejected batch is tracked. The batches that were pipelined behind it have been processed by
 /// then.
 pub const REJECTED_BATCH_TTL: Duration = Duration::from_secs(120);
-/// The default for [`Budgets::light_produce_bytes`]. The following constants are the defaults for the other
-/// fields.
-const LIGHT_PRODUCE_BYTES_MAX: Knob = Knob::new("LIGHT_PRODUCE_BYTES_MAX", 4 * MIB, 32 * KIB..256 * KIB);
-const SMALL_PRODUCE_BYTES_MAX: Knob = Knob::new("SMALL_PRODUCE_BYTES_MAX", 6 * MIB, 32 * KIB..512 * KIB);
-const SMALL_REQUEST_BYTES_MAX: Knob = Knob::new("SMALL_REQUEST_BYTES_MAX", 4 * MIB, 32 * KIB..128 * KIB);
-const ADMIN_REQUEST_BYTES_MAX: Knob = Knob::new("ADMIN_REQUEST_BYTES_MAX", MIB, 32 * KIB..128 * KIB);
-const MUTATION_REQUEST_BYTES_MAX: Knob = Knob::new("CHANGE_REQUEST_BYTES_MAX", MIB, 32 * KIB..128 * KIB);
-// Each of these pools must fit one frame of its maximum size, for any value that the simulator picks.
-const MEDIUM_PRODUCE_BYTES_MAX: Knob = Knob::new("MIDDLE_PRODUCE_BYTES_MAX", 17 * MIB, MIB..2 * MIB);
-const MEDIUM_REQUEST_BYTES_MAX: Knob = Knob::new("MIDDLE_REQUEST_BYTES_MAX", MIB, MIB..2 * MIB);
-const MEDIUM_ADMIN_BYTES_MAX: Knob = Knob::new("MIDDLE_ADMIN_BYTES_MAX", MIB, MIB..2 * MIB);
-const MEDIUM_MUTATION_BYTES_MAX: Knob = Knob::new("MIDDLE_CHANGE_BYTES_MAX", MIB, MIB..2 * MIB);
-const LARGE_REQUEST_BYTES_MIN: Knob = Knob::new("LARGE_REQUEST_BYTES_MIN", 64 * MIB, MIB..2 * MIB);
+/// The limits of the small, medium and large tiers of the `write` pool. The following constants are the
+/// defaults for the other fields of [`Budgets`].
+const WRITE_BYTES_MAX: [Knob; 3] = [
+    Knob::new("WRITE_SMALL_BYTES_MAX", 4 * MIB, 32 * KIB..256 * KIB),
+    Knob::new("WRITE_MEDIUM_BYTES_MAX", 24 * MIB, 64 * KIB..2 * MIB),
+    Knob::new("WRITE_LARGE_BYTES_MAX", 16 * MIB, 0..4 * MIB),
+];
+const READ_BYTES_MAX: [Knob; 3] = [
+    Knob::new("READ_SMALL_BYTES_MAX", 2 * MIB, 32 * KIB..128 * KIB),
+    Knob::new("READ_MEDIUM_BYTES_MAX", 3 * MIB, 64 * KIB..MIB),
+    Knob::new("READ_LARGE_BYTES_MAX", 4 * MIB, 0..4 * MIB),
+];
+const DESCRIBE_BYTES_MAX: [Knob; 3] = [
+    Knob::new("DESCRIBE_SMALL_BYTES_MAX", MIB, 32 * KIB..128 * KIB),
+    Knob::new("DESCRIBE_MEDIUM_BYTES_MAX", 2 * MIB, 64 * KIB..MIB),
+    Knob::new("DESCRIBE_LARGE_BYTES_MAX", 2 * MIB, 0..2 * MIB),
+];
+const CONTROLLER_BYTES_MAX: [Knob; 3] = [
+    Knob::new("CONTROLLER_SMALL_BYTES_MAX", MIB / 2, 32 * KIB..128 * KIB),
+    Knob::new("CONTROLLER_MEDIUM_BYTES_MAX", 3 * MIB / 2, 64 * KIB..MIB),
+    Knob::new("CONTROLLER_LARGE_BYTES_MAX", 2 * MIB, 0..2 * MIB),
+];
 const PARKED_BYTES_MAX: Knob = Knob::new("PARKED_BYTES_MAX", 12 * MIB, KIB..16 * KIB);
-const WORK_BYTES_MAX: Knob = Knob::new("WORK_BYTES_MAX", 6 * MIB, 64 * KIB..MIB);
-const HEAVY_WORK_BYTES_MAX: Knob = Knob::new("HEAVY_WORK_BYTES_MAX", 40 * MIB, 64 * KIB..4 * MIB);
-const ADMIN_WORK_BYTES_MAX: Knob = Knob::new("ADMIN_WORK_BYTES_MAX", 2 * MIB, 64 * KIB..MIB);
-const HEAVY_ADMIN_WORK_BYTES_MAX: Knob = Knob::new("HEAVY_ADMIN_WORK_BYTES_MAX", 8 * MIB, 64 * KIB..4 * MIB);
-const MUTATION_WORK_BYTES_MAX: Knob = Knob::new("CHANGE_WORK_BYTES_MAX", 2 * MIB, 64 * KIB..MIB);
-const HEAVY_MUTATION_WORK_BYTES_MAX: Knob =
-    Knob::new("HEAVY_CHANGE_WORK_BYTES_MAX", 6 * MIB, 64 * KIB..4 * MIB);
-const PRODUCE_WORK_BYTES_MAX: Knob = Knob::new("PRODUCE_WORK_BYTES_MAX", 4 * MIB, 64 * KIB..MIB);
-const HEAVY_PRODUCE_WORK_BYTES_MAX: Knob =
-    Knob::new("HEAVY_PRODUCE_WORK_BYTES_MAX", 32 * MIB, 64 * KIB..4 * MIB);
-const PART_LISTS_BYTES_MAX: Knob = Knob::new("PART_LISTS_BYTES_MAX", 2 * MIB, 0..2 * KIB);
-const UNREAD_BYTES_MAX: Knob = Knob::new("UNREAD_BYTES_MAX", 8 * MIB, 16 * KIB..256 * KIB);
+/// The size of the pool for parked produce requests that wait for followers.
+pub const REPLICATING_BYTES_MAX: Knob = Knob::new("REPLICATING_BYTES_MAX", 16 * MIB, KIB..16 * KIB);
 const SESSION_BYTES_MAX: Knob = Knob::new("SESSION_BYTES_MAX", 8 * MIB, KIB..16 * KIB);
-/// The sizes of a shard's memory pools and [accounts](crate::budgets::memory), in bytes.
+const RESPONSE_BYTES_MAX: Knob = Knob::new("RESPONSE_BYTES_MAX", 8 * MIB, 0..2 * KIB);
+const UNREAD_BYTES_MAX: Knob = Knob::new("UNREAD_BYTES_MAX", 8 * MIB, 16 * KIB..256 * KIB);
+/// The maximum size of a non-produce frame, regardless of `socket.request.max.bytes`. The strings in such
+/// requests are copied and echoed several times.
+pub const FRAME_WITHOUT_RECORDS_BYTES_MAX: usize = 16 << 20;
+/// The most that a fetch or produce request is charged for its working memory. Its arrays are limited to about
+/// 70,000 partitions.
+const DATA_WORK_BYTES_MAX: u64 = 32 * MIB;
+/// The bytes that a parked request may retain without a charge. A connection has at most one such request.
+pub const PARKED_UNCHARGED_BYTES: usize = 2 << 10;
+
+/// The sizes of a shard's memory pools, in bytes. They are described in `docs/reference/memory.md`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Budgets {
-    /// The pool for append requests up to [`FRAME_SMALL_BYTES`] from light producers ([`LIGHT_BYTES_MAX`]).
-    pub light_produce_bytes: u64,
-    /// The pool for small append requests from heavy producers.
-    pub small_produce_bytes: u64,
-    /// The pool for other small requests. They never wait behind larger requests, or behind appends that wait
-    /// for the disk.
-    pub small_bytes: u64,
-    /// The pool for small admin requests of at least [`FRAME_TINY_BYTES`], which may have to wait for each
-    /// other.
-    pub admin_bytes: u64,
-    /// The pool for small metadata mutations of at least [`FRAME_TINY_BYTES`].
-    pub mutation_bytes: u64,
-    /// The pool for admin requests up to [`FRAME_LARGE_BYTES`], excluding [`MEDIUM_HEADROOM_BYTES`].
-    pub medium_admin_bytes: u64,
-    /// The pool for metadata mutations up to [`FRAME_LARGE_BYTES`], excluding [`MEDIUM_HEADROOM_BYTES`].
-    pub medium_mutation_bytes: u64,
-    /// The pool for other non-append requests up to [`FRAME_LARGE_BYTES`], excluding
-    /// [`MEDIUM_HEADROOM_BYTES`].
-    pub medium_bytes: u64,
-    /// The pool for append requests up to [`FRAME_LARGE_BYTES`], excluding [`MEDIUM_PRODUCE_HEADROOM_BYTES`].
-    pub medium_produce_bytes: u64,
-    /// The minimum size of the pool for larger frames. See [`Self::large_pool_bytes`].
-    pub large_bytes: u64,
-    /// The account for parked requests, which wait for a timeout or for other clients.
+    /// The tiers of the pool for requests that wait for the disk.
+    pub write_bytes: [u64; 3],
+    /// The tiers of the pool for requests that park before they wait.
+    pub read_bytes: [u64; 3],
+    /// The tiers of the pool for requests that describe or list resources.
+    pub describe_bytes: [u64; 3],
+    /// The tiers of the pool for requests that wait for the controller.
+    pub controller_bytes: [u64; 3],
+    /// The pool for parked requests.
     pub parked_bytes: u64,
-    /// The working memory for decoded requests: index 0 for those below [`WORK_HEAVY_BYTES`], index 1 for the
-    /// rest.
-    pub work_bytes: [u64; 2],
-    /// The working memory for append requests, split like `work_bytes`.
-    pub produce_work_bytes: [u64; 2],
-    /// The working memory for admin requests, split like `work_bytes`.
-    pub admin_work_bytes: [u64; 2],
-    /// The working memory for metadata mutations, split like `work_bytes`.
-    pub mutation_work_bytes: [u64; 2],
-    /// The account for the [part lists](crate::budgets::part_lists) of reads.
-    pub read_bytes: u64,
-    /// The account for unread responses, excluding their records.
-    pub unread_bytes: u64,
-    /// The account for fetch sessions.
+    /// The pool for parked produce requests that wait for followers.
+    pub replicating_bytes: u64,
+    /// The pool for fetch sessions.
     pub session_bytes: u64,
+    /// The pool for responses that are built but not sent yet, excluding their records.
+    pub response_bytes: u64,
+    /// The limit for responses that their clients are not reading, excluding their records.
+    pub unread_bytes: u64,
 }
+
+/// The limits of one request pool, in bytes.
+#[derive(Debug, Clone, Copy)]
+pub struct RequestPoolLimits {
+    /// The limits of the small, medium and large tiers.
+    pub tier_bytes: [u64; 3],
+    /// The most that one request is charged.
+    pub request_bytes_max: u64,
+}
+
+impl RequestPoolLimits {
+    /// Returns the most that the pool can hold: its tiers, and one overdrawn request in each.
+    pub fn total_bytes(&self) -> u64 {
+        let overdrafts = (FRAME_SMALL_BYTES + FRAME_LARGE_BYTES) as u64 + self.request_bytes_max;
+        self.tier_bytes.iter().sum::<u64>() + overdrafts
+    }
+}
+
 impl Budgets {
-    /// Returns the size of the pool for frames above [`FRAME_LARGE_BYTES`]. Together with the medium produce
-    /// pool, it fits one frame of `frame_bytes_max`.
-    pub fn large_pool_bytes(&self, frame_bytes_max: u64) -> u64 {
-        self.large_bytes.max(frame_bytes_max.saturating_sub(self.medium_produce_bytes))
+    /// Returns the limits of the request pools, indexed by [`RequestClass`](crate::budgets::requests::RequestClass).
+    /// `frame_bytes_max` is `socket.request.max.bytes`.
+    pub fn request_pools(&self, frame_bytes_max: u64) -> [RequestPoolLimits; 4] {
+        [
+            (self.write_bytes, frame_bytes_max.max(DATA_WORK_BYTES_MAX)),
+            (self.read_bytes, DATA_WORK_BYTES_MAX),
+            (self.describe_bytes, FRAME_WITHOUT_RECORDS_BYTES_MAX as u64),
+            (self.controller_bytes, FRAME_WITHOUT_RECORDS_BYTES_MAX as u64),
+        ]
+        .map(|(tier_bytes, request_bytes_max)| RequestPoolLimits { tier_bytes, request_bytes_max })
     }
 
-    /// Returns the total of these pools and accounts, given `socket.request.max.bytes` as `frame_bytes_max`.
+    /// Returns the total of all pools, given `socket.request.max.bytes` as `frame_bytes_max`.
     pub fn total_bytes(&self, frame_bytes_max: u64) -> u64 {
-        let small = self.light_produce_bytes + self.small_produce_bytes + self.small_bytes;
-        let small = small + self.admin_bytes + self.mutation_bytes;
-        let medium = self.medium_bytes + self.medium_admin_bytes + self.medium_mutation_bytes;
-        let medium = medium + 3 * MEDIUM_HEADROOM_BYTES + self.medium_produce_bytes;
-        let medium = medium + MEDIUM_PRODUCE_HEADROOM_BYTES;
-        let work =
-            [self.work_bytes, self.produce_work_bytes, self.admin_work_bytes, self.mutation_work_bytes];
-        let work = work.into_iter().flatten().sum::<u64>();
-        let waiting = self.parked_bytes + self.unread_bytes + RESPONSE_BUDGET_BYTES + self.session_bytes;
-        small + medium + self.large_pool_bytes(frame_bytes_max) + work + waiting + self.read_bytes
+        let requests: u64 =
+            self.request_pools(frame_bytes_max).iter().map(RequestPoolLimits::total_bytes).sum();
+        let responses = self.response_bytes + self.unread_bytes;
+        requests + self.parked_bytes + self.replicating_bytes + self.session_bytes + responses
     }
 }
+
 impl Default for Budgets {
     fn default() -> Self {
         Self {
-            light_produce_bytes: LIGHT_PRODUCE_BYTES_MAX.get(),
-            small_produce_bytes: SMALL_PRODUCE_BYTES_MAX.get(),
-            small_bytes: SMALL_REQUEST_BYTES_MAX.get(),
-            admin_bytes: ADMIN_REQUEST_BYTES_MAX.get(),
-            mutation_bytes: MUTATION_REQUEST_BYTES_MAX.get(),
-            medium_admin_bytes: MEDIUM_ADMIN_BYTES_MAX.get(),
-            medium_mutation_bytes: MEDIUM_MUTATION_BYTES_MAX.get(),
-            medium_bytes: MEDIUM_REQUEST_BYTES_MAX.get(),
-            medium_produce_bytes: MEDIUM_PRODUCE_BYTES_MAX.get(),
-            large_bytes: LARGE_REQUEST_BYTES_MIN.get(),
+            write_bytes: WRITE_BYTES_MAX.map(|knob| knob.get()),
+            read_bytes: READ_BYTES_MAX.map(|knob| knob.get()),
+            describe_bytes: DESCRIBE_BYTES_MAX.map(|knob| knob.get()),
+            controller_bytes: CONTROLLER_BYTES_MAX.map(|knob| knob.get()),
             parked_bytes: PARKED_BYTES_MAX.get(),
-            work_bytes: [WORK_BYTES_MAX.get(), HEAVY_WORK_BYTES_MAX.get()],
-            produce_work_bytes: [PRODUCE_WORK_BYTES_MAX.get(), HEAVY_PRODUCE_WORK_BYTES_MAX.get()],
-            admin_work_bytes: [ADMIN_WORK_BYTES_MAX.get(), HEAVY_ADMIN_WORK_BYTES_MAX.get()],
-            mutation_work_bytes: [MUTATION_WORK_BYTES_MAX.get(), HEAVY_MUTATION_WORK_BYTES_MAX.get()],
-            read_bytes: PART_LISTS_BYTES_MAX.get(),
-            unread_bytes: UNREAD_BYTES_MAX.get(),
+            replicating_bytes: REPLICATING_BYTES_MAX.get(),
             session_bytes: SESSION_BYTES_MAX.get(),
+            response_bytes: RESPONSE_BYTES_MAX.get(),
+            unread_bytes: UNREAD_BYTES_MAX.get(),
         }
     }
 }
+
 /// The burst of produce bytes up to which a connection counts as a light producer. Its records then do not
 /// wait behind those of heavy producers.
 pub const LIGHT_BYTES_MAX: Knob = Knob::new("LIGHT_BYTES_MAX", 64 * KIB, 0..8 * KIB);
@@ -144,28 +144,12 @@ pub const LIGHT_ADDRESS_BYTES_PER_SECOND: u64 = 16 * MIB;
 pub const CRC_STEP_BYTES: usize = 256 << 10;
 /// The maximum size of a small frame. Such a frame is charged only when complete, and fits in the
 /// per-connection allowance until then.
-pub const FRAME_SMALL_BYTES: usize = 16 << 10;
-/// Admin and mutation frames below this size share the pool of requests that never block. They release their
-/// charge before they wait, and then fit in the per-connection allowance.
-pub const FRAME_TINY_BYTES: usize = 1 << 10;
-/// Frames above this size use a separate pool, so that huge partial frames cannot starve small requests.
-pub const FRAME_LARGE_BYTES: usize = 1 << 20;
-/// The [headroom](crate::budgets::frame_pool) of each medium non-append pool. An address can use it
-/// for one frame at a time, and so never holds more than half.
-pub const MEDIUM_HEADROOM_BYTES: u64 = 2 * FRAME_LARGE_BYTES as u64;
-/// The headroom of the medium produce pool. Each address can use it for one frame at a time, even if the rest
-/// of the pool is full.
-pub const MEDIUM_PRODUCE_HEADROOM_BYTES: u64 = 3 << 20;
-/// Each small frame pool sets aside 1/N of its size as headroom.
-pub const SMALL_HEADROOM_DIVISOR: u64 = 8;
-/// Frames that bypass the queue may hold 1/N of the large pool in total, and a single frame half of that.
-pub const FRAME_BYPASS_DIVISOR: u64 = 8;
+pub const FRAME_SMALL_BYTES: usize = SizeClass::SMALL_BYTES_MAX;
+/// Frames above this size use the large tier of their pool, so that they cannot starve ordinary requests.
+pub const FRAME_LARGE_BYTES: usize = SizeClass::MEDIUM_BYTES_MAX;
 /// The number of chunks into which a large frame is divided. While others wait for memory, each must arrive
 /// within [`FRAME_STALL_TIMEOUT`].
 pub const LARGE_FRAME_CHUNKS: usize = 32;
-/// Working memory reservations of at least this size use a separate budget, so that smaller ones do not wait
-/// for them.
-pub const WORK_HEAVY_BYTES: usize = 1 << 20;
 /// The total in-memory record bytes that a shard's responses may pin while they are sent. They occupy buffers
 /// that appends need. Above this limit, responses read their records again chunk by chunk. A single response
 /// may exceed the limit.
@@ -182,20 +166,15 @@ pub const FRAME_BUFFER_BYTES: usize = 1 << 20;
 pub const FRAME_BUFFERS_BYTES_MAX: u64 = 10 << 20;
 /// The number of free frame buffers that a shard keeps ready once it has received two large frames.
 pub const FRAME_BUFFERS_READY: usize = 2;
-/// The minimum bytes that a frame must deliver per [`FRAME_STALL_TIMEOUT`] while others wait. This is also
-/// the chunk size for charging when memory is scarce.
+/// The minimum bytes that a frame must deliver per [`FRAME_STALL_TIMEOUT`] while others wait.
 pub const FRAME_CHUNK_BYTES: usize = 64 << 10;
 /// The bytes of a frame that are received at a time, and charged at a time when memory is plentiful.
 pub const FRAME_RECEIVE_BYTES: usize = 256 << 10;
-/// The most that is charged in advance for a frame above [`FRAME_LARGE_BYTES`]. The advance is also limited
-/// to what has already arrived.
+/// The most that is charged in advance for a frame, once that much of it has arrived.
 pub const FRAME_AHEAD_BYTES: usize = 1 << 20;
 /// How long one chunk of a frame may take while others wait for the memory that the frame holds.
 pub const FRAME_STALL_TIMEOUT: Duration = Duration::from_secs(1);
-/// The lower bound on the stall timeout when demand far exceeds the pool. It is above TCP's minimum
-/// retransmission timeout of 200 ms.
-pub const FRAME_STALL_TIMEOUT_MIN: Duration = Duration::from_millis(400);
-/// How often tasks that wait for frame memory check for stalled frames.
+/// How often a shard checks for stalled frames while requests wait for memory.
 pub const FRAME_STALL_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// The chunk size for large responses when no other client is sending.
 pub const SEND_CHUNK_BYTES_UNCONTENDED: usize = 1 << 20;
@@ -247,11 +226,6 @@ pub const QUOTA_CLIENTS_MAX: usize = 10_000;
 pub const THROTTLE_MAX: Duration = Duration::from_secs(600);
 /// The maximum number of client-triggered log messages per shard and second.
 pub const CLIENT_LOGS_PER_SECOND: u32 = 10;
-/// The total size of large responses that are built but not sent yet. Above it, no further large response is
-/// built.
-pub const RESPONSE_BUDGET_BYTES: u64 = 8 << 20;
-/// Responses with up to this many items use the medium queue, and do not wait behind larger ones.
-pub const MEDIUM_RESPONSE_ITEMS_MAX: usize = 10_000;
 /// The minimum interval between log messages about failed reads of one partition.
 pub const READ_ERROR_LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// How long `DescribeLogDirs` reports a file after a failed read.
@@ -280,8 +254,6 @@ pub const PARTITIONS_PER_YIELD: u32 = 16;
 /// For this long after a leadership change, a sequence gap gets a retriable error instead of an out-of-order
 /// error.
 pub const SEQUENCE_GAP_GRACE_PERIOD: Duration = Duration::from_secs(5);
-/// The size of a shard's account for parked produce requests that wait for followers.
-pub const REPLICATING_BYTES_MAX: Knob = Knob::new("REPLICATING_BYTES_MAX", 16 * MIB, KIB..16 * KIB);
 /// How long an offset commit waits for replicas, as in Kafka.
 pub const OFFSET_COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a leader pauses appends during a handover so that its successor can catch up. This is also the
@@ -292,12 +264,8 @@ pub const APPEND_PAUSE_MAX: Duration = Duration::from_millis(500);
 pub const CONNECTION_SLOT_RESERVATION: Duration = Duration::from_millis(100);
 const _: () = assert!(DECOMPRESSED_BATCH_BYTES_MAX <= wire::limits::ZSTD_LARGE_WINDOW_OUTPUT_BYTES_MAX);
 const _: () = assert!(VALIDATION_LARGE_BYTES < wire::limits::ZSTD_WINDOW_FILL_BYTES_MAX);
-const _: () = assert!(FRAME_LARGE_BYTES as u64 <= MEDIUM_PRODUCE_HEADROOM_BYTES);
 const _: () = assert!((FRAME_BUFFER_BYTES * FRAME_BUFFERS_READY) as u64 <= FRAME_BUFFERS_BYTES_MAX);
-const _: () = assert!(
-    FRAME_STALL_CHECK_INTERVAL.as_nanos() < FRAME_STALL_TIMEOUT_MIN.as_nanos()
-        && FRAME_STALL_TIMEOUT_MIN.as_nanos() <= FRAME_STALL_TIMEOUT.as_nanos()
-);
+const _: () = assert!(FRAME_STALL_CHECK_INTERVAL.as_nanos() < FRAME_STALL_TIMEOUT.as_nanos());
 const _: () = assert!(
     SEND_CHUNK_BYTES <= SEND_CHUNK_BYTES_UNCONTENDED
         && RECOMPRESS_SMALL_GROWTH_BYTES_MAX <= RECOMPRESS_GROWTH_BYTES_MAX

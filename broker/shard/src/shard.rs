@@ -16,6 +16,7 @@ use broker_model::metrics::Metrics;
 use broker_model::session::Session;
 use indexmap::IndexMap;
 use reactor::BufferPool;
+use reactor::resource::FairSemaphore;
 use reactor::sync::{Notify, Semaphore};
 use storage::Store;
 use storage::types::LeaderEpoch;
@@ -24,12 +25,9 @@ use wire::kafka::types::Uuid;
 
 use super::PartitionId;
 use super::budgets::fetch_backoff::FetchBackoff;
-use super::budgets::large_mutations::LargeMutationLimiter;
-use super::budgets::large_responses::LargeResponseLimiter;
 use super::budgets::log_rate_limiter::LogRateLimiter;
 use super::budgets::memory::ShardMemory;
 use super::budgets::requests::RequestBudget;
-use super::budgets::response_budget::ResponseBudget;
 use super::budgets::validation_limiter::ValidationLimiter;
 use super::partition::{Leadership, Partition, Role};
 use super::rejected_batches::RejectedBatches;
@@ -43,21 +41,16 @@ pub struct Shard {
     pub store: Store,
     /// The shard's metrics.
     pub metrics: Metrics,
-    /// The memory budget for in-flight request frames.
+    /// The pools for the frames and working memory of requests.
     pub request_budget: Rc<RequestBudget>,
-    /// The accounts for all other memory that is held on behalf of clients.
+    /// The pools for all other memory that is held on behalf of clients.
     pub memory: ShardMemory,
     /// Pooled receive buffers for large frames.
     pub frame_buffers: Rc<BufferPool>,
     /// Limits expensive validation of produced batches. See [`super::validate`].
     pub validation_limiter: ValidationLimiter,
-    /// Limits how many large responses are built concurrently.
-    pub large_responses: LargeResponseLimiter,
-    /// Limits each client to one large metadata mutation at a time.
-    pub large_mutations: LargeMutationLimiter,
-    /// Bounds the memory of large responses from when they are built until they are sent or counted as
-    /// unread.
-    pub response_budget: ResponseBudget,
+    /// Lets one request at a time build a large response.
+    pub(crate) large_responses: Rc<FairSemaphore>,
     /// Bounds the in-memory record bytes that are pinned by responses being sent.
     pub pinned_records: Semaphore,
     /// Computes the backoff of parked fetches that were woken but still have too few records.
@@ -98,17 +91,8 @@ impl Shard {
                 limits::FRAME_BUFFERS_BYTES_MAX,
                 limits::FRAME_BUFFERS_READY,
             ),
-            validation_limiter: ValidationLimiter::new(
-                store.large_decompression(),
-                [
-                    budgets.light_produce_bytes.min(budgets.small_produce_bytes),
-                    budgets.medium_produce_bytes,
-                    budgets.large_pool_bytes(frame_bytes_max),
-                ],
-            ),
-            large_responses: LargeResponseLimiter::default(),
-            large_mutations: LargeMutationLimiter::default(),
-            response_budget: ResponseBudget::default(),
+            validation_limiter: ValidationLimiter::new(store.large_decompression(), budgets.write_bytes),
+            large_responses: FairSemaphore::new(1),
             pinned_records: Semaphore::new(limits::PINNED_RECORDS_BYTES_MAX.get()),
             fetch_backoff: FetchBackoff::default(),
             log_limiter: LogRateLimiter::default(),

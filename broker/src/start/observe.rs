@@ -85,10 +85,9 @@ fn request_budget(shard: &Shard) -> BudgetSnapshot {
 }
 
 /// Returns the usage of each kind of memory that clients can make the shard hold. The kinds are described in
-/// docs/reference/metrics.md.
+/// docs/reference/memory.md.
 fn memory_usage(context: &Context) -> Vec<MemoryUse> {
-    let BudgetSnapshot { used_bytes, limit_bytes, .. } = context.shard.request_budget.snapshot();
-    let mut usage = vec![MemoryUse { kind: "requests", used_bytes, limit_bytes }];
+    let mut usage = context.shard.request_budget.usage().to_vec();
     usage.extend(context.shard.memory.snapshot());
     let groups = context.groups.memory();
     let (used_bytes, limit_bytes) = (groups.used() as u64, groups.limit() as u64);

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use broker_kafka::limits::WORK_THRESHOLD_BYTES;
 use broker_server::limits::{CONNECTION_BYTES, CONNECTION_SHARD_BYTES};
-use broker_shard::limits::{FRAME_SMALL_BYTES, FRAME_TINY_BYTES};
+use broker_shard::limits::FRAME_SMALL_BYTES;
 use wire::kafka::ApiKey;
 use wire::kafka::sample::{LongArray, SampleRng};
 
@@ -24,10 +24,10 @@ use crate::support::Broker;
 use crate::support::client::Client;
 
 /// The connection count and frame size limits for `MANY=full`, which needs a release build.
-const FULL: (usize, &[usize]) = (2_000, &[FRAME_TINY_BYTES, WORK_THRESHOLD_BYTES, FRAME_SMALL_BYTES]);
+const FULL: (usize, &[usize]) = (2_000, &[256, 1 << 10, WORK_THRESHOLD_BYTES, FRAME_SMALL_BYTES]);
 /// The connection count and frame size limits for any build. This is enough to catch a request that uses 1
 /// MB.
-const SMALL: (usize, &[usize]) = (100, &[FRAME_TINY_BYTES]);
+const SMALL: (usize, &[usize]) = (100, &[1 << 10]);
 /// Upper bound on the budgets that one kind of request is charged to: frames, work, `parked`, and built and
 /// unread responses.
 const BUDGETS_MB: f64 = 50.0;

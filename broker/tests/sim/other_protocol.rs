@@ -59,7 +59,7 @@ impl Protocol for TinyProtocol {
         if len > frame_bytes_max {
             return Err(FrameError::Length(len as i32));
         }
-        let class = if kind == PUT { RequestClass::Append } else { RequestClass::Other };
+        let class = if kind == PUT { RequestClass::Write } else { RequestClass::Read };
         Ok(Some(FrameHead { prefix_len: HEAD_LEN, len, class, may_share_buffer: false, kind }))
     }
 
@@ -92,7 +92,7 @@ impl Protocol for TinyProtocol {
 async fn put(
     context: &Rc<Context>,
     caller: &Caller<'_>,
-    Frame { mut bytes, charge }: Frame,
+    Frame { mut bytes, mut permit }: Frame,
 ) -> OutgoingFrame {
     let request = AppendRequest {
         acks: Some(Acks::All),
@@ -111,7 +111,7 @@ async fn put(
     });
     let batches = [(index, Some(batch.build().unwrap()))].into_iter();
     let topics = [(TopicKey::Name(TOPIC.into()), batches)].into_iter();
-    let mut pending = append(context, caller, &mut RequestPermit::new(charge), topics, &request).await;
+    let mut pending = append(context, caller, &mut permit, topics, &request).await;
     let (_, result) = pending.finish().await.flat_map(|(_, results)| results).next().unwrap();
     text_frame(
         PUT,

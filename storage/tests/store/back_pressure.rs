@@ -9,8 +9,7 @@ use reactor::resource::ClientKey;
 use reactor::sim::{Options, Simulation};
 use reactor::{File, OpenOptions, Priority};
 use storage::types::Offset;
-use storage::{Append, StageError, StorageError, StoreOptions, Weight};
-use wire::kafka::record_batch::BatchHeader;
+use storage::{StageError, StorageError, StoreOptions, Weight};
 
 use crate::support::*;
 

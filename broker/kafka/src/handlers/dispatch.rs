@@ -9,7 +9,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use broker_server::client_keys::scheduling_group_for;
-use broker_shard::budgets::requests::FrameCharge;
+use broker_shard::budgets::permit::RequestPermit;
 use bytes::Bytes;
 use wire::kafka::DecodeError;
 use wire::kafka::api_key::ApiKey;
@@ -51,7 +51,7 @@ pub async fn start_request(
     protocol: &Rc<KafkaProtocol>,
     peer: Rc<Peer>,
     frame: Bytes,
-    charge: FrameCharge,
+    permit: RequestPermit,
 ) -> Result<StartedRequest, RequestError> {
     if frame.len() < 4 {
         return Err(RequestError::Header(DecodeError::Truncated));
@@ -67,7 +67,7 @@ pub async fn start_request(
             RequestError::UnknownApi(key as i16)
         });
     }
-    let mut request = IncomingRequest::from_frame(key, protocol.clone(), peer, frame, charge)?;
+    let mut request = IncomingRequest::from_frame(key, protocol.clone(), peer, frame, permit)?;
     if let Some(id) = &request.header.client_id {
         request
             .peer
@@ -109,7 +109,8 @@ impl PendingResponse {
             PendingResponse::Produce(reply) => reply.batches.release_memory(),
             PendingResponse::Ready(_) => 0,
             PendingResponse::Serial(SerialRequest { request, uncharged_bytes, .. }) => {
-                if !std::mem::take(&mut request.permit.charge).is_empty() {
+                if request.permit.may_block_others() {
+                    request.permit.release();
                     *uncharged_bytes = request.frame_bytes;
                 }
                 *uncharged_bytes

@@ -1,5 +1,5 @@
-//! An incoming request from its frame to its decoded body: its memory charges, the permits that it waits for,
-//! and the errors that close its connection.
+//! An incoming request from its frame to its decoded body: the resources that it holds, and the errors
+//! that close its connection.
 
 use std::cell::OnceCell;
 use std::rc::Rc;
@@ -8,22 +8,18 @@ use broker_controller::ControlClient;
 use broker_model::metadata::view::Access;
 use broker_model::session::Session;
 use broker_server::peer::Caller;
-use broker_shard::budgets::memory::MemoryCharge;
 use broker_shard::budgets::permit::RequestPermit;
-use broker_shard::budgets::requests::{FrameCharge, RequestClass};
 use broker_shard::codec_yield::CodecYield;
 use bytes::Bytes;
 use reactor::Instant;
-use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::resource::ClientKey;
-use reactor::resource::FairPermit;
-use reactor::resource::HoldClass;
-use reactor::sync::Permit;
 use wire::kafka::api_key::ApiKey;
 use wire::kafka::header::RequestHeader;
 use wire::kafka::{DecodeError, ErrorCode, Message, Reader, Str};
 
 use super::brokers::Brokers;
+use super::response::Response;
+use super::table::{self, ApiEntry, MemoryEstimate, ResponseSize};
 use super::{Context, KafkaProtocol, Peer};
 use crate::limits;
 
@@ -33,6 +29,8 @@ pub struct IncomingRequest {
     pub header: RequestHeader,
     /// The API key.
     pub key: ApiKey,
+    /// The API's row in the table.
+    api: &'static ApiEntry,
     /// A reader positioned at the start of the body.
     pub body: Reader,
     /// The size of the header and body in bytes.
@@ -45,12 +43,8 @@ pub struct IncomingRequest {
     pub session: Session,
     /// When the last byte of the request arrived.
     pub arrived: Instant,
-    /// The memory that the request holds.
+    /// The resources that the request holds.
     pub permit: RequestPermit,
-    /// The client's permit for a large metadata mutation, if this request holds it.
-    pub mutation_permit: Option<Permit>,
-    /// The large-response permit, if it was acquired before the request was decoded.
-    pub response_permit: Option<FairPermit>,
     client_key: OnceCell<ClientKey>,
 }
 
@@ -61,27 +55,27 @@ impl IncomingRequest {
         protocol: Rc<KafkaProtocol>,
         peer: Rc<Peer>,
         frame: Bytes,
-        charge: FrameCharge,
+        permit: RequestPermit,
     ) -> Result<IncomingRequest, RequestError> {
+        let api = table::row(key).ok_or(RequestError::UnknownApi(key as i16))?;
         let frame_bytes = frame.len();
         let mut body = Reader::with_heap(frame, heap_bytes_max(key, frame_bytes));
         let header = RequestHeader::decode(&mut body).map_err(RequestError::Header)?;
         let arrived = reactor::now();
         peer.liveness.record_request(arrived);
-        let (mutation_permit, response_permit, client_key) = (None, None, OnceCell::new());
+        let client_key = OnceCell::new();
         let session = peer.session.borrow().clone();
         Ok(IncomingRequest {
             header,
             key,
+            api,
             body,
             frame_bytes,
             protocol,
             peer,
             session,
             arrived,
-            permit: RequestPermit::new(charge),
-            mutation_permit,
-            response_permit,
+            permit,
             client_key,
         })
     }
@@ -118,32 +112,22 @@ impl IncomingRequest {
             .map_err(|denied| denied.code)
     }
 
-    /// Waits for a permit to build a response with about `item_count` items. Returns `None` if the request
-    /// already holds one.
-    ///
-    /// The permit must not be held while waiting for the control thread, which can take seconds in a cluster.
-    pub async fn acquire_response_permit(
-        &self,
-        context: &Context,
-        item_count: usize,
-    ) -> Result<Option<FairPermit>, RequestError> {
-        if self.response_permit.is_some() {
-            return Ok(None);
-        }
-        let acquire = context.shard.large_responses.acquire(
-            self.client_key(context),
-            item_count,
-            self.held_resources(),
-        );
-        self.wait_while_connected(acquire).await.map(Some)
+    /// Waits until the request has `work_bytes` of working memory, for a handler that needs more than the
+    /// estimate in the [`table`].
+    pub async fn grow(&mut self, context: &Context, work_bytes: usize) -> Result<(), RequestError> {
+        wait_while_connected(&self.peer, self.permit.grow(&context.shard, work_bytes)).await
     }
 
-    /// Returns which contended memory the request holds, as a class for fair queuing: its frame pool, if any,
-    /// and whether it has working memory.
-    pub fn held_resources(&self) -> HoldClass {
-        let sizes = [0, limits::FRAME_SMALL_BYTES, limits::FRAME_LARGE_BYTES];
-        let frame = sizes.iter().filter(|bytes| self.permit.charge.bytes() > **bytes).count();
-        HoldClass(2 * frame as u8 + u8::from(self.permit.work.is_some()))
+    /// Waits for the request's turn to build a large response. The handler must not wait for the controller
+    /// afterwards, which can take seconds in a cluster.
+    pub async fn grow_for_large_response(&mut self, context: &Context) -> Result<(), RequestError> {
+        assert!(
+            matches!(self.api.response, ResponseSize::Large | ResponseSize::Varies),
+            "the table must declare that {} can have a large response",
+            self.key
+        );
+        let client = self.client_key(context);
+        wait_while_connected(&self.peer, self.permit.grow_for_large_response(&context.shard, client)).await
     }
 
     /// Returns whether other requests are waiting for memory that this request holds.
@@ -154,55 +138,60 @@ impl IncomingRequest {
     /// Awaits a contended resource, but gives up shortly after the client closes its side. Otherwise the dead
     /// connection would stay open and queue ahead of the same client's new requests.
     pub async fn wait_while_connected<T>(&self, acquire: impl Future<Output = T>) -> Result<T, RequestError> {
-        let acquired =
-            self.peer.liveness.timeout_after_close(limits::HALF_CLOSED_WAIT_TIMEOUT, acquire).await;
-        acquired.ok_or(RequestError::Disconnected)
+        wait_while_connected(&self.peer, acquire).await
     }
 
     /// Returns a control plane client whose commands are queued fairly on behalf of this request's client.
     pub fn control(&self, context: &Context) -> ControlClient {
         assert!(
-            self.response_permit.is_none(),
-            "{} must not wait for the control thread while holding the large-response permit",
+            !self.permit.has_response_turn(),
+            "{} must not wait for the control thread during its turn to build a large response",
             self.key
         );
         context.control.on_behalf_of(self.client_key(context), &self.session)
     }
 
-    /// Parks the request: charges `retained_bytes` to the parked account, and releases the frame and working
-    /// memory.
+    /// Parks the request: charges `retained_bytes` to the `parked` pool, and releases everything else.
     ///
-    /// Returns `None` if the account has no capacity. The request then keeps its memory and must not wait.
-    /// After parking, the caller must not keep any slice of a frame larger than
-    /// [`limits::PARKED_UNCHARGED_BYTES`].
-    pub fn park(&mut self, context: &Context, retained_bytes: usize) -> Option<MemoryCharge> {
-        let parked = &context.shard.memory.parked;
-        let charge = if retained_bytes <= limits::PARKED_UNCHARGED_BYTES {
-            // This fits in the per-connection allowance. Charging it would let many idle connections fill the
-            // account.
-            parked.force_charge(0)
-        } else {
-            parked.try_charge(self.client_key(context), retained_bytes)?
-        };
-        if self.is_large() {
-            self.header.client_id = self.header.client_id.as_ref().map(Str::detached);
+    /// Returns `false` if the pool has no capacity. The request then keeps its memory and must not wait.
+    /// After parking, the caller must not keep any slice of a [large](Self::is_large) frame.
+    pub fn park(&mut self, context: &Context, retained_bytes: usize) -> bool {
+        let client = self.client_key(context);
+        let is_parked = self.permit.park(&context.shard.memory.parked, client, retained_bytes);
+        if is_parked {
+            if self.is_large() {
+                self.header.client_id = self.header.client_id.as_ref().map(Str::detached);
+            }
+            self.body = Reader::new(Bytes::new());
         }
-        self.body = Reader::new(Bytes::new());
-        if !is_injected(InjectedBug::ParkedKeepsFrame) {
-            self.permit.charge = FrameCharge::default();
-        }
-        self.permit.work = None;
-        Some(charge)
+        is_parked
     }
 
     /// Parks a request with `item_count` items that will wait for the disk. If that fails, the request keeps
     /// its memory and gets a short deadline. Its strings must not be slices of a [large](Self::is_large)
     /// frame.
     pub fn park_for_disk(&mut self, context: &Context, item_count: usize) -> ParkResult {
-        match self.park(context, self.frame_bytes + item_count * limits::PARKED_ITEM_BYTES) {
-            Some(charge) => ParkResult::Parked(charge),
-            None => ParkResult::NoCapacity { deadline: reactor::now() + limits::PARK_FAILED_READ_TIMEOUT },
+        if self.park(context, self.frame_bytes + item_count * limits::PARKED_ITEM_BYTES) {
+            ParkResult::Parked
+        } else {
+            ParkResult::NoCapacity { deadline: reactor::now() + limits::PARK_FAILED_READ_TIMEOUT }
         }
+    }
+
+    /// Moves the permit to `response` if that needs to stay charged while it is sent.
+    ///
+    /// A large response is parked in the `responses` pool. If that is full, the response keeps what the request
+    /// held, so that no further large response is built until this one is sent or counted as unread.
+    pub(super) fn hand_over_permit(&mut self, context: &Context, response: &mut Response) {
+        if self.api.response != ResponseSize::Records {
+            let bytes = response.frame.retained_bytes();
+            if bytes <= limits::SMALL_RESPONSE_BYTES {
+                return;
+            }
+            let client = self.client_key(context);
+            self.permit.park(context.shard.memory.responses(), client, bytes);
+        }
+        response.frame.permit = std::mem::take(&mut self.permit);
     }
 
     /// Returns whether the frame is too large for slices of it to be kept for long.
@@ -211,11 +200,16 @@ impl IncomingRequest {
     }
 }
 
+async fn wait_while_connected<T>(peer: &Peer, acquire: impl Future<Output = T>) -> Result<T, RequestError> {
+    let acquired = peer.liveness.timeout_after_close(limits::HALF_CLOSED_WAIT_TIMEOUT, acquire).await;
+    acquired.ok_or(RequestError::Disconnected)
+}
+
 /// The result of trying to park a request that waits for the disk.
 pub enum ParkResult {
-    /// The request is parked and holds this charge.
-    Parked(MemoryCharge),
-    /// The parked account had no capacity, so the request still holds its memory.
+    /// The request is parked.
+    Parked,
+    /// The `parked` pool had no capacity, so the request still holds its memory.
     NoCapacity {
         /// Work that has not started by this time fails with a retriable error.
         deadline: Instant,
@@ -294,100 +288,25 @@ pub fn heap_bytes_max(key: ApiKey, frame_bytes: usize) -> usize {
     api_limit.min(limits::REQUEST_HEAP_BYTES_MAX)
 }
 
-/// Decodes a request's body and reserves [working memory](broker_shard::budgets::memory::WorkingMemory) for
-/// it if it is large. Decoding a large body yields periodically.
+/// Acquires the resources that the [`table`] declares for a request, and decodes its body. Decoding a large
+/// body yields periodically.
 pub async fn decode<M: Message>(context: &Context, request: &mut IncomingRequest) -> Result<M, RequestError> {
-    let work = context.shard.memory.work_for(request.key.into());
-    if request.key != ApiKey::Produce {
-        if request.frame_bytes >= limits::WORK_THRESHOLD_BYTES || fetch_needs_working_memory(context, request)
-        {
-            if has_large_response(request.key) {
-                // Only one such request runs at a time, so it needs no working memory. It must not wait for
-                // any either, because the holders may be waiting for this permit.
-                let item_count = request.frame_bytes / limits::REQUEST_ITEM_BYTES_MIN;
-                request.response_permit = request.acquire_response_permit(context, item_count).await?;
-            } else {
-                reserve_working_memory(context, request, request.frame_bytes * limits::WORK_PER_FRAME_BYTE)
-                    .await?;
-            }
-        }
-        let is_uncharged =
-            RequestClass::from(request.key) == RequestClass::Mutation && request.permit.work.is_none();
-        let undecoded = is_uncharged.then(|| request.body.clone());
-        let body = decode_body(request).await?;
-        let may_wait =
-            matches!(RequestClass::from(request.key), RequestClass::Admin | RequestClass::Mutation);
-        if may_wait && request.frame_bytes < limits::FRAME_TINY_BYTES {
-            // Tiny frames are charged to the pool of requests that never block, so release the charge before
-            // this one does.
-            request.permit.charge = FrameCharge::default();
-        }
-        let heap_bytes = request.body.heap_bytes();
-        let Some(undecoded) = undecoded.filter(|_| heap_bytes >= limits::MUTATION_WORK_THRESHOLD_BYTES)
-        else {
-            return Ok(body);
-        };
-        // Wait in encoded form, which is much smaller, and decode again afterwards.
-        drop(body);
-        request.body = undecoded;
-        reserve_working_memory(context, request, heap_bytes * limits::WORK_PER_HEAP_BYTE).await?;
-        return decode_body(request).await;
+    if let MemoryEstimate::FromFrame { threshold_bytes, factor } = request.api.memory
+        && request.frame_bytes >= threshold_bytes
+    {
+        request.grow(context, request.frame_bytes * factor).await?;
+    }
+    if request.api.response == ResponseSize::Large {
+        request.grow_for_large_response(context).await?;
     }
     let body = decode_body(request).await?;
-    let heap_bytes = request.body.heap_bytes();
-    if heap_bytes >= limits::PRODUCE_WORK_THRESHOLD_BYTES {
-        let work_bytes = heap_bytes * limits::WORK_PER_HEAP_BYTE;
-        request.permit.work = Some(work.reserve(request.client_key(context), work_bytes).await);
+    if let MemoryEstimate::FromArrays { threshold_bytes, factor } = request.api.memory
+        && request.body.heap_bytes() >= threshold_bytes
+    {
+        // Keep waiting if the client disconnects, because an `acks=0` producer expects its records to be stored.
+        request.permit.grow(&context.shard, request.body.heap_bytes() * factor).await;
     }
     Ok(body)
-}
-
-/// Returns whether this is a fetch that may fail to park. It then waits for working memory in encoded form,
-/// because its decoded lists are five times as large.
-fn fetch_needs_working_memory(context: &Context, request: &IncomingRequest) -> bool {
-    let retained_bytes = request.frame_bytes * limits::WORK_PER_FRAME_BYTE;
-    request.key == ApiKey::Fetch
-        && request.frame_bytes >= limits::FRAME_TINY_BYTES
-        && context.shard.memory.parked.try_charge(request.client_key(context), retained_bytes).is_none()
-}
-
-/// Waits for `bytes` of working memory for a non-produce request. A metadata mutation first acquires its
-/// client's mutation permit.
-pub async fn reserve_working_memory(
-    context: &Context,
-    request: &mut IncomingRequest,
-    bytes: usize,
-) -> Result<(), RequestError> {
-    let (class, origin) = (RequestClass::from(request.key), request.client_key(context));
-    if class == RequestClass::Mutation {
-        request.mutation_permit =
-            Some(request.wait_while_connected(context.shard.large_mutations.acquire(origin)).await?);
-    }
-    request.permit.work = Some(
-        request.wait_while_connected(context.shard.memory.work_for(class).reserve(origin, bytes)).await?,
-    );
-    Ok(())
-}
-
-/// Returns whether a large request for this API gets a large response
-/// ([`respond_large`](super::response::respond_large)).
-fn has_large_response(key: ApiKey) -> bool {
-    matches!(
-        key,
-        ApiKey::DescribeConfigs
-            | ApiKey::DescribeLogDirs
-            | ApiKey::DescribeTopicPartitions
-            | ApiKey::DescribeGroups
-            | ApiKey::ConsumerGroupDescribe
-            | ApiKey::ListGroups
-            | ApiKey::OffsetFetch
-            | ApiKey::AlterReplicaLogDirs
-            | ApiKey::DescribeUserScramCredentials
-            | ApiKey::DescribeProducers
-            | ApiKey::DescribeTransactions
-            | ApiKey::ListTransactions
-            | ApiKey::ListConfigResources
-    )
 }
 
 async fn decode_body<M: Message>(request: &mut IncomingRequest) -> Result<M, RequestError> {

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use wire::kafka::header::RequestHeader;
 use wire::kafka::{ApiKey, Encoded, Message, frame};
 
-use super::{Context, IncomingRequest, RequestError};
+use super::{IncomingRequest, RequestError};
 use crate::limits;
 
 /// A complete response frame, including the length prefix.
@@ -119,23 +119,6 @@ impl Response {
 /// Encodes `body`, which contains no records, as the response to `request`.
 pub fn respond<M: Message>(request: &IncomingRequest, body: &M) -> Result<Response, RequestError> {
     Ok(Response::encode(request.key, &request.header, body, &mut []))
-}
-
-/// Like [`respond_yielding`], for a response that can be much larger than its request.
-///
-/// The caller must hold the [large-response permit](broker_shard::shard::Shard::large_responses). No other
-/// large response is then built until this one fits in the [response
-/// budget](broker_shard::budgets::response_budget).
-pub async fn respond_large<M: Message>(
-    context: &Context,
-    request: &IncomingRequest,
-    body: M,
-) -> Result<Response, RequestError> {
-    let mut response = respond_yielding(request, body).await?;
-    if response.bytes() > limits::SMALL_RESPONSE_BYTES {
-        response.frame.budget_permit = Some(context.shard.response_budget.reserve(response.bytes()).await);
-    }
-    Ok(response)
 }
 
 /// Like [`respond`], for bodies with very many elements. Yields periodically.

@@ -162,7 +162,7 @@ async fn read_requests(task: ReaderTask<'_>) {
         }
         activity.frame_read(head.kind.is_api_versions());
         context.shard.metrics.received_bytes.add(frame.bytes.len() as u64 + 4);
-        match handlers::start_request(context, task.protocol, peer.clone(), frame.bytes, frame.charge).await {
+        match handlers::start_request(context, task.protocol, peer.clone(), frame.bytes, frame.permit).await {
             Ok(StartedRequest { reply, throttle }) => {
                 queue.mute(throttle);
                 queue.scheduling_group.set(reactor::scheduling_group());

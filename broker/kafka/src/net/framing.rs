@@ -4,6 +4,7 @@ use broker_server::net::frame_reader::{FrameError, FrameHead};
 use broker_shard::budgets::requests::RequestClass;
 use wire::kafka::ApiKey;
 
+use crate::handlers::table::{self, Pipelining};
 use crate::limits;
 
 /// The size of the length prefix.
@@ -34,7 +35,8 @@ pub(super) fn frame_head(
     Ok(Some(FrameHead {
         prefix_len: PREFIX_LEN,
         len,
-        class: key.map_or(RequestClass::Other, RequestClass::from),
+        // An unknown API is rejected as soon as its frame is complete.
+        class: key.and_then(table::row).map_or(RequestClass::Read, |row| row.class),
         // Produce requests are too frequent to copy. They release the buffer if they end up waiting for their
         // client; see `PendingResponse::release_memory`.
         may_share_buffer: is_produce,
@@ -61,6 +63,6 @@ impl FrameApi {
 
     /// Returns whether the request may start before earlier requests have completed.
     pub(super) fn is_pipelined(self) -> bool {
-        self.0 == Some(ApiKey::Produce)
+        self.0.and_then(table::row).is_some_and(|row| row.pipelining == Pipelining::Pipelined)
     }
 }

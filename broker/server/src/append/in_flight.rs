@@ -4,10 +4,12 @@
 //! already durable on this node therefore releases its frame and working memory, and is parked (decision
 //! 0033).
 
-use broker_shard::budgets::memory::MemoryCharge;
+use std::rc::Rc;
+
 use broker_shard::budgets::permit::RequestPermit;
 use futures_channel::oneshot::{Canceled, Receiver};
 use reactor::injected_bugs::{InjectedBug, is_injected};
+use reactor::resource::{ClientKey, MemoryPool};
 use reactor::{Instant, Priority};
 
 use super::errors::PartitionError;
@@ -18,10 +20,8 @@ use crate::limits;
 /// owning shards have stored its batches, even if the client disconnects first.
 pub(super) struct InFlight {
     pub(super) calls: Vec<RemoteCall>,
-    /// The charges for the frame and for working memory.
-    pub(super) charges: Option<RequestPermit>,
-    /// The charge that replaces `charges` once the request is parked.
-    parked: Option<MemoryCharge>,
+    /// The request's memory. It holds nothing if the request was staged locally and needs no working memory.
+    pub(super) permit: RequestPermit,
     /// When parking first failed for lack of memory.
     park_failed_since: Option<Instant>,
 }
@@ -35,9 +35,11 @@ pub(super) struct RemoteCall {
 }
 
 impl InFlight {
-    pub(super) fn new(calls: Vec<RemoteCall>, permit: RequestPermit) -> Self {
-        let charges = (!calls.is_empty() || permit.work.is_some()).then_some(permit);
-        Self { calls, charges, parked: None, park_failed_since: None }
+    pub(super) fn new(calls: Vec<RemoteCall>, mut permit: RequestPermit) -> Self {
+        if calls.is_empty() && !permit.has_working_memory() {
+            permit.release();
+        }
+        Self { calls, permit, park_failed_since: None }
     }
 
     /// Returns whether no other shard needs the frame anymore.
@@ -45,32 +47,32 @@ impl InFlight {
         self.calls.iter_mut().all(RemoteCall::is_stored)
     }
 
-    /// Replaces the request's charges with the one that `try_charge` returns, once no other shard needs the
-    /// frame. Fails if parking has been impossible for too long while others wait for the memory.
-    pub(super) fn park(&mut self, try_charge: impl FnOnce() -> Option<MemoryCharge>) -> Result<(), Backlog> {
-        if self.charges.is_none() || !self.is_stored() || is_injected(InjectedBug::WaitingProduceHoldsMemory)
+    /// Parks the request with `retained_bytes` in `pool`, once no other shard needs the frame. Fails if parking
+    /// has been impossible for too long while others wait for the memory.
+    pub(super) fn park(
+        &mut self,
+        pool: &Rc<MemoryPool>,
+        client: ClientKey,
+        retained_bytes: usize,
+    ) -> Result<(), Backlog> {
+        if !self.is_stored()
+            || is_injected(InjectedBug::WaitingProduceHoldsMemory)
+            || self.permit.park(pool, client, retained_bytes)
         {
             return Ok(());
         }
-        self.parked = try_charge();
-        if self.parked.is_some() {
-            self.charges = None;
-        } else if self.park_failed_since.get_or_insert_with(reactor::now).elapsed()
-            >= limits::PARK_FAILED_PRODUCE_TIMEOUT
-            && self.charges.as_ref().is_some_and(RequestPermit::blocks_others)
-        {
-            return Err(Backlog);
-        }
-        Ok(())
+        let failed_for = self.park_failed_since.get_or_insert_with(reactor::now).elapsed();
+        let is_overdue = failed_for >= limits::PARK_FAILED_PRODUCE_TIMEOUT && self.permit.blocks_others();
+        if is_overdue { Err(Backlog) } else { Ok(()) }
     }
 }
 
 impl Drop for InFlight {
     fn drop(&mut self) {
-        let Some(charges) = self.charges.take() else { return };
-        if self.is_stored() {
+        if !self.permit.may_block_others() || self.is_stored() {
             return;
         }
+        let permit = std::mem::take(&mut self.permit);
         let calls = std::mem::take(&mut self.calls);
         let wait = async move {
             for mut call in calls {
@@ -79,7 +81,7 @@ impl Drop for InFlight {
                     None => call.wait().await,
                 }
             }
-            drop(charges);
+            drop(permit);
         };
         reactor::spawn(Priority::Latency, "produce-wait", wait).detach();
     }

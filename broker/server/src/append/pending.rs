@@ -74,9 +74,9 @@ impl Pending {
     pub fn release_memory(&mut self) -> usize {
         self.detach();
         if self.in_flight.is_stored() {
-            self.in_flight.charges = None;
+            self.in_flight.permit.release();
         }
-        if self.in_flight.charges.is_some() { 0 } else { self.retained_bytes }
+        if self.in_flight.permit.may_block_others() { 0 } else { self.retained_bytes }
     }
 
     /// Parks the request because it, or one ahead of it, is slow. This releases the memory that others may be
@@ -85,14 +85,11 @@ impl Pending {
     /// # Errors
     /// Fails if the request cannot be parked and has blocked others for too long.
     pub fn park(&mut self, context: &Context) -> Result<(), Backlog> {
-        if self.in_flight.charges.is_none() || !self.is_durable_locally() {
+        if !self.in_flight.permit.may_block_others() || !self.is_durable_locally() {
             return Ok(());
         }
         self.detach();
-        // Small requests are not charged, just like those whose partitions are all local.
-        let bytes =
-            if self.retained_bytes <= limits::PARKED_UNCHARGED_BYTES { 0 } else { self.retained_bytes };
-        self.in_flight.park(|| context.shard.memory.replicating.try_charge(self.origin, bytes))
+        self.in_flight.park(&context.shard.memory.replicating, self.origin, self.retained_bytes)
     }
 
     /// Returns whether all local batches are durable. Commits complete in order, so checking the last batch
@@ -124,9 +121,7 @@ impl Pending {
         if self.acks == Some(Acks::None) {
             return;
         }
-        if let Some(permit) = &mut self.in_flight.charges {
-            drop(std::mem::take(&mut permit.charge));
-        }
+        self.in_flight.permit.release_frame();
         let mut pace = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
         while let Some(topic) = self.topics.get_mut(self.wait_cursor.0) {
             for (_, slot) in &mut topic.slots[self.wait_cursor.1..] {

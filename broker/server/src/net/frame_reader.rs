@@ -13,7 +13,8 @@ use std::marker::PhantomData;
 use std::rc::Rc;
 
 use broker_security::transport::Transport;
-use broker_shard::budgets::requests::{ConnectionBudget, FrameCharge, RequestClass};
+use broker_shard::budgets::permit::RequestPermit;
+use broker_shard::budgets::requests::{ConnectionBudget, RequestClass};
 use bytes::Bytes;
 use reactor::PoolBuffer;
 
@@ -28,8 +29,8 @@ use crate::net::protocol::Protocol;
 pub struct Frame {
     /// The frame's bytes, without its prefix.
     pub bytes: Bytes,
-    /// The charge against the shard's request budget, which is released on drop.
-    pub charge: FrameCharge,
+    /// The memory of the frame, which is released on drop.
+    pub permit: RequestPermit,
 }
 
 /// The start of a frame, as parsed by [`Protocol::frame_head`].
@@ -148,16 +149,16 @@ impl<P: Protocol> FrameReader<P> {
         activity: &Activity,
     ) -> Result<Frame, FrameError> {
         let len = head.len;
-        let mut charge = self.budget.begin_frame(len, head.class).await;
+        let mut permit = self.budget.begin_frame(len, head.class).await;
         let bytes = match self.take_buffered(head) {
             Some(bytes) => {
-                self.budget.reserve_chunk(&mut charge, len, len).await;
+                self.budget.reserve_chunk(&mut permit, len, len).await;
                 Ok(bytes)
             }
-            None => self.receive_rest(head, &mut charge, activity).await,
+            None => self.receive_rest(head, &mut permit, activity).await,
         };
         self.budget.end_frame();
-        Ok(Frame { bytes: bytes?, charge })
+        Ok(Frame { bytes: bytes?, permit })
     }
 
     /// Returns the frame if it is fully buffered. A large frame in a pooled buffer is not returned here,
@@ -175,10 +176,10 @@ impl<P: Protocol> FrameReader<P> {
 
     /// Returns a buffer for a partial frame, filled with the bytes received so far. An existing pooled buffer
     /// may hold more than has been charged, which is acceptable because the pool is bounded.
-    fn start_body(&mut self, head: &FrameHead<P::FrameKind>, charge: &FrameCharge) -> PoolBuffer {
+    fn start_body(&mut self, head: &FrameHead<P::FrameKind>, permit: &RequestPermit) -> PoolBuffer {
         let (prefix_len, len) = (usize::from(head.prefix_len), head.len);
-        // If the declared frames exceed the free memory, grow the buffer only as data arrives.
-        let preallocate = len <= limits::FRAME_BUFFER_BYTES || self.budget.covers_partial_frames(charge);
+        // While many frames are partial, grow the buffer only as data arrives.
+        let preallocate = len <= limits::FRAME_BUFFER_BYTES || self.budget.may_preallocate(permit, len);
         let len = if preallocate { len } else { limits::FRAME_BUFFER_BYTES };
         let Some(mut block) = self.block.take() else {
             let mut body = self.allocate(len);
@@ -227,14 +228,14 @@ impl<P: Protocol> FrameReader<P> {
     async fn receive_rest(
         &mut self,
         head: &FrameHead<P::FrameKind>,
-        charge: &mut FrameCharge,
+        permit: &mut RequestPermit,
         activity: &Activity,
     ) -> Result<Bytes, FrameError> {
-        let (mut body, len) = (self.start_body(head, charge), head.len);
+        let (mut body, len) = (self.start_body(head, permit), head.len);
         loop {
             let received = body.len().min(len);
             activity.frame_blocked();
-            let chunk = self.budget.reserve_chunk(charge, received, len).await;
+            let chunk = self.budget.reserve_chunk(permit, received, len).await;
             if chunk == 0 {
                 break;
             }
@@ -243,7 +244,7 @@ impl<P: Protocol> FrameReader<P> {
             // Also bound how much data beyond the end of the frame this receive may copy.
             let receive_max =
                 if chunk < limits::BULK_BYTES { limits::BULK_BYTES } else { limits::FRAME_RECEIVE_BYTES };
-            body.set_spare_capacity(receive_max.max(charge.bytes() - received));
+            body.set_spare_capacity(receive_max.max(permit.bytes() - received));
             let source = (&*self.stream, &self.budget);
             let (result, filled) = self.context.bulk_receives.receive(source, body, chunk).await;
             body = filled;

@@ -6,18 +6,17 @@ use std::ops::Range;
 
 use broker_model::ids::ShardId;
 use broker_shard::PartitionId;
-use broker_shard::budgets::memory::MemoryCharge;
+use broker_shard::budgets::permit::RequestPermit;
 use broker_shard::shard::Shard;
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
-use reactor::resource::{ClientKey, FairPermit};
-use reactor::sync::Permit;
+use reactor::resource::ClientKey;
 pub use storage::ReadPart as Part;
 use storage::ReadPosition;
 
 /// A complete frame to send, including the protocol's framing.
 ///
-/// Of the frames in one send, only the last may have a streamed body or a fetch charge.
+/// Of the frames in one send, only the last may have a streamed body or a permit.
 #[derive(Default)]
 pub struct OutgoingFrame {
     /// The parts of the frame, in send order.
@@ -25,10 +24,8 @@ pub struct OutgoingFrame {
     /// The ranges that hold records and can be read again, in order.
     pub(super) records: Vec<RecordSpan>,
     bytes: usize,
-    /// The response budget of a large response, held until it is sent or counted as unread.
-    pub budget_permit: Option<Permit>,
-    /// The memory charge of a fetch.
-    pub fetch_charge: Option<FetchCharge>,
+    /// The resources that a fetch response or a large response holds until it is sent or counted as unread.
+    pub permit: RequestPermit,
     /// The rest of the body, which is generated while the client reads `parts`.
     pub(super) streamed: Option<Box<dyn StreamedBody>>,
 }
@@ -76,14 +73,6 @@ pub(super) struct RecordSpan {
     pub(super) source: RecordSource,
 }
 
-/// The charge for a fetch's per-partition state, held until its response is sent or counted as unread.
-pub enum FetchCharge {
-    /// The state is charged to the parked account.
-    Parked(MemoryCharge),
-    /// The state is charged to working memory, because the parked account was full.
-    Work(FairPermit),
-}
-
 impl OutgoingFrame {
     /// Creates an empty frame with capacity for `parts` parts.
     pub fn with_capacity(parts: usize) -> OutgoingFrame {
@@ -125,5 +114,10 @@ impl OutgoingFrame {
     /// Returns the size of the frame in bytes.
     pub fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    /// Returns the bytes of memory that a frame without records holds until it is sent.
+    pub fn retained_bytes(&self) -> usize {
+        self.streamed.as_ref().map_or(self.bytes, |streamed| streamed.retained_bytes())
     }
 }

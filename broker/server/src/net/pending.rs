@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     fn head(may_share_buffer: bool) -> FrameHead<()> {
-        FrameHead { prefix_len: 4, len: 100, class: RequestClass::Other, may_share_buffer, kind: () }
+        FrameHead { prefix_len: 4, len: 100, class: RequestClass::Read, may_share_buffer, kind: () }
     }
 
     /// Returns the address range of the buffered bytes.

@@ -8,21 +8,20 @@
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
-use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
 use broker_security::transport::Transport;
 use broker_shard::budgets::memory::UnreadGuard;
+use broker_shard::budgets::permit::RequestPermit;
 use bytes::Bytes;
-use futures_util::future::{Either, select};
 use reactor::Elapsed;
 use reactor::limits::SEND_PARTS_MAX;
 use reactor::sync::{Permit, Semaphore};
 
 use crate::context::Context;
 use crate::limits;
-use crate::net::outgoing::{FetchCharge, OutgoingFrame, Part, RecordSpan, StreamedBody};
+use crate::net::outgoing::{OutgoingFrame, Part, RecordSpan, StreamedBody};
 use crate::net::{bulk, slow_reader};
 
 /// The part of a batch of responses that has not been sent yet.
@@ -35,10 +34,8 @@ pub(super) struct Unsent {
     pub(super) sent: u64,
     /// The response body that is generated after `parts` have been sent.
     pub(super) streamed: Option<Box<dyn StreamedBody>>,
-    /// The response budget of large responses, held until they are sent or counted as unread.
-    pub(super) budget_permits: Vec<Permit>,
-    /// The memory charge of a fetch, held until its response is sent or counted as unread.
-    pub(super) fetch_charge: Option<FetchCharge>,
+    /// The resources of the last response, held until it is sent or counted as unread.
+    pub(super) permit: RequestPermit,
     /// The permit for the records that stay pinned in memory until they are sent.
     pub(super) pin_permit: Option<Permit>,
     /// Set if the response was counted as unread before the slow-reader timeout, because other requests
@@ -62,7 +59,7 @@ pub(super) async fn send_all(
     if !unsent.try_pin_records(&context.shard.pinned_records) {
         return slow_reader::send(context, (stream, peer), unsent, release_queued).await;
     }
-    let mut holding_work_since = matches!(unsent.fetch_charge, Some(FetchCharge::Work(_))).then(reactor::now);
+    let mut blocking_since = unsent.permit.may_block_others().then(reactor::now);
     while unsent.refill(context).await?
         && let Some(first) = unsent.parts.front()
     {
@@ -104,8 +101,8 @@ pub(super) async fn send_all(
         if unsent.parts.capacity() > 2 * unsent.parts.len() + SEND_PARTS_MAX {
             unsent.parts.shrink_to_fit();
         }
-        // Release the working memory, so that other requests do not wait for this client.
-        if holding_work_since
+        // Release the permit, so that other requests do not wait for this client.
+        if blocking_since
             .take_if(|since| socket_full || since.elapsed() >= limits::PARK_FAILED_SEND_TIMEOUT)
             .is_some()
         {
@@ -114,12 +111,12 @@ pub(super) async fn send_all(
                 peer,
                 unsent.non_record_bytes(),
             ));
-            unsent.fetch_charge = None;
+            unsent.permit.release();
         }
         if socket_full {
             let since = *full_since.get_or_insert_with(reactor::now);
             let timeout = limits::SLOW_READER_TIMEOUT.saturating_sub(since.elapsed());
-            match unsent.wait_writable(context, (stream, peer), timeout).await {
+            match unsent.wait_writable(stream, timeout).await {
                 Ok(writable) => writable?,
                 Err(_elapsed) => {
                     return slow_reader::send(context, (stream, peer), unsent, release_queued).await;
@@ -136,7 +133,6 @@ impl Unsent {
         let mut offset = 0;
         for response in responses.drain(..) {
             let bytes = response.bytes() as u64;
-            unsent.budget_permits.extend(response.budget_permit);
             if offset == 0 {
                 unsent.records = response.records;
             } else {
@@ -148,7 +144,7 @@ impl Unsent {
             }
             offset += bytes;
             // Only the last response can have these.
-            (unsent.streamed, unsent.fetch_charge) = (response.streamed, response.fetch_charge);
+            (unsent.streamed, unsent.permit) = (response.streamed, response.permit);
             if unsent.parts.is_empty() {
                 unsent.parts = response.parts.into();
             } else {
@@ -158,25 +154,13 @@ impl Unsent {
         unsent
     }
 
-    /// Waits up to `timeout` for the socket to become writable. If another task needs the response budget in
-    /// the meantime, the response is counted as unread and its budget is released.
+    /// Waits up to `timeout` for the socket to become writable.
     async fn wait_writable(
-        &mut self,
-        context: &Context,
-        (stream, peer): (&Transport, SocketAddr),
+        &self,
+        stream: &Transport,
         timeout: Duration,
     ) -> Result<std::io::Result<()>, Elapsed> {
-        let mut writable = pin!(reactor::timeout(timeout, stream.socket().writable()));
-        if !self.budget_permits.is_empty() {
-            let contended = pin!(context.shard.response_budget.contended());
-            if let Either::Left((writable, _)) = select(writable.as_mut(), contended).await {
-                return writable;
-            }
-            self.unread_guard =
-                Some(context.shard.memory.unread.track_slow(stream.socket(), peer, self.retained_bytes()));
-            self.budget_permits.clear();
-        }
-        let writable = writable.await?;
+        let writable = reactor::timeout(timeout, stream.socket().writable()).await?;
         if let Some(unread_guard) = &self.unread_guard {
             unread_guard.record_progress();
         }
@@ -194,19 +178,15 @@ impl Unsent {
         self.parts.iter().map(bytes).sum()
     }
 
-    /// Returns the size of the unsent fetch response without its records, plus the bookkeeping needed to
+    /// Returns the size of the unsent response without its records, plus the bookkeeping needed to
     /// locate them.
     fn non_record_bytes(&self) -> usize {
         let unsent_records =
             |span: &RecordSpan| span.range.end.saturating_sub(span.range.start.max(self.sent)) as usize;
         let encoded = self.parts.iter().map(Part::len).sum::<usize>()
             - self.records.iter().map(unsent_records).sum::<usize>();
-        encoded + self.records.len() * (size_of::<RecordSpan>() + 2 * size_of::<Part>())
-    }
-
-    /// Returns the bytes of memory that only this response keeps alive.
-    fn retained_bytes(&self) -> usize {
-        self.memory_bytes() + self.streamed.as_ref().map_or(0, |streamed| streamed.retained_bytes())
+        let streamed = self.streamed.as_ref().map_or(0, |streamed| streamed.retained_bytes());
+        encoded + streamed + self.records.len() * (size_of::<RecordSpan>() + 2 * size_of::<Part>())
     }
 
     /// Returns whether there is more to send, generating the next chunk of a streamed body if necessary.

@@ -5,25 +5,31 @@
 //! be in flight. A list that exceeds the per-connection allowance is therefore charged to the shard that read
 //! it, until its last part is sent or dropped on any shard.
 //!
-//! Tasks never wait for this memory. A client that has used its [fair share](ClientUsage) gets fewer batches, and
+//! Tasks never wait for this memory. A client that has used its share of the pool gets fewer batches, and
 //! receives the rest with its next fetch.
 
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
 use async_channel::{Receiver, Sender};
-use broker_model::metrics::MemoryUse;
 use bytes::Bytes;
-use reactor::resource::{ClientKey, ClientUsage};
+use reactor::resource::{ClientKey, MemoryPool, Reservation};
 use storage::ReadPart;
 
-/// A shard's memory account for part lists.
+/// Charges part lists to a shard's `responses` pool.
 pub struct PartLists {
-    usage: ClientUsage,
-    /// Returns charges from any shard. Each message corresponds to an outstanding charge, so the account's
-    /// limit bounds the channel.
-    release_tx: Sender<(ClientKey, usize)>,
-    release_rx: Receiver<(ClientKey, usize)>,
+    pool: Rc<MemoryPool>,
+    /// The reservations of the charged lists, by ID. They cannot travel to other shards with the lists.
+    charged: RefCell<BTreeMap<u64, Reservation>>,
+    next_id: Cell<u64>,
+    /// Returns IDs from any shard. Each message corresponds to an outstanding charge, so the pool's limit
+    /// bounds the channel.
+    release_tx: Sender<u64>,
+    release_rx: Receiver<u64>,
 }
 
-/// The prefix of a part list that is kept even if the account is full.
+/// The prefix of a part list that is kept even if the pool is full.
 #[derive(Debug, Clone, Copy)]
 pub struct MinimumRead {
     /// The number of parts that need no charge. Must be at least 1.
@@ -36,15 +42,15 @@ pub struct MinimumRead {
 /// The last in-memory part of a list. Dropping it releases the charge for the whole list.
 struct ChargedPart {
     bytes: Bytes,
-    charge: (ClientKey, usize),
-    release_tx: Sender<(ClientKey, usize)>,
+    id: u64,
+    release_tx: Sender<u64>,
 }
 
 impl PartLists {
-    /// Creates an empty account with the given limit.
-    pub fn new(limit_bytes: u64) -> PartLists {
+    /// Creates an empty set of lists that are charged to `pool`.
+    pub fn new(pool: Rc<MemoryPool>) -> PartLists {
         let (release_tx, release_rx) = async_channel::unbounded();
-        PartLists { usage: ClientUsage::new(limit_bytes as usize), release_tx, release_rx }
+        PartLists { pool, charged: RefCell::default(), next_id: Cell::new(0), release_tx, release_rx }
     }
 
     /// Charges `parts` to `reader`, truncating the list as far as needed to fit. Returns the number of record
@@ -61,43 +67,36 @@ impl PartLists {
         }
         self.apply_releases();
         let uncharged = minimum.parts.max(parts_covering(parts, minimum.bytes));
-        let mut count = parts.len();
-        while count > uncharged
-            && !self.usage.allows(reader, size_of_val(&parts[..count]), self.usage.limit())
-        {
+        let (mut count, mut reservation) = (parts.len(), None);
+        while count > uncharged {
+            reservation = self.pool.try_reserve(reader, size_of_val(&parts[..count]));
+            if reservation.is_some() {
+                break;
+            }
             count = uncharged.max(count / 2);
         }
         let truncated_bytes = parts.drain(count..).map(|part| part.len()).sum();
         parts.shrink_to_fit();
-        if count > uncharged {
-            self.charge(reader, parts);
+        if let Some(reservation) = reservation {
+            self.hold_until_dropped(reservation, parts);
         }
         truncated_bytes
     }
 
-    /// Returns the current usage and the limit.
-    pub fn snapshot(&self) -> MemoryUse {
-        self.apply_releases();
-        let (used_bytes, limit_bytes) = (self.usage.used() as u64, self.usage.limit() as u64);
-        MemoryUse { kind: "reads", used_bytes, limit_bytes }
-    }
-
-    fn charge(&self, reader: ClientKey, parts: &mut [ReadPart]) {
-        let charge = (reader, size_of_val(parts));
-        let last = parts.iter_mut().rfind(|part| matches!(part, ReadPart::Memory(_)));
-        if let Some(ReadPart::Memory(bytes)) = last {
-            self.usage.charge(charge.0, charge.1);
-            *bytes = Bytes::from_owner(ChargedPart {
-                bytes: std::mem::take(bytes),
-                charge,
-                release_tx: self.release_tx.clone(),
-            });
+    /// Releases the reservations of the lists that have been dropped.
+    pub(super) fn apply_releases(&self) {
+        while let Ok(id) = self.release_rx.try_recv() {
+            self.charged.borrow_mut().remove(&id);
         }
     }
 
-    fn apply_releases(&self) {
-        while let Ok((reader, bytes)) = self.release_rx.try_recv() {
-            self.usage.release(reader, bytes);
+    fn hold_until_dropped(&self, reservation: Reservation, parts: &mut [ReadPart]) {
+        let last = parts.iter_mut().rfind(|part| matches!(part, ReadPart::Memory(_)));
+        if let Some(ReadPart::Memory(bytes)) = last {
+            let id = self.next_id.replace(self.next_id.get() + 1);
+            self.charged.borrow_mut().insert(id, reservation);
+            let release_tx = self.release_tx.clone();
+            *bytes = Bytes::from_owner(ChargedPart { bytes: std::mem::take(bytes), id, release_tx });
         }
     }
 }
@@ -117,8 +116,8 @@ impl AsRef<[u8]> for ChargedPart {
 
 impl Drop for ChargedPart {
     fn drop(&mut self) {
-        // The send fails only if the owning shard has stopped, and then its account no longer matters.
-        let _ = self.release_tx.try_send(self.charge);
+        // The send fails only if the owning shard has stopped, and then its pool no longer matters.
+        let _ = self.release_tx.try_send(self.id);
     }
 }
 
@@ -138,18 +137,20 @@ mod tests {
 
     #[test]
     fn lists_are_truncated_only_for_the_client_over_its_share() {
-        let lists = PartLists::new(1000 * size_of::<ReadPart>() as u64);
+        let lists = PartLists::new(MemoryPool::new(1000 * size_of::<ReadPart>()));
         let backlog: Vec<_> = (0..50).map(|_| read(&lists, 1, MINIMUM)).collect();
         assert_eq!((backlog[0].len(), backlog[49].capacity()), (100, MINIMUM.parts));
         assert_eq!(read(&lists, 2, MINIMUM).len(), 100);
-        assert_eq!(lists.snapshot().used_bytes, lists.snapshot().limit_bytes / 2);
+        lists.apply_releases();
+        assert_eq!(lists.pool.used(), lists.pool.limit() / 2);
         std::thread::spawn(move || drop(backlog)).join().unwrap();
-        assert_eq!(lists.snapshot().used_bytes, 0);
+        lists.apply_releases();
+        assert_eq!(lists.pool.used(), 0);
     }
 
     #[test]
-    fn first_batch_is_kept_when_account_is_full() {
-        let lists = PartLists::new(0);
+    fn first_batch_is_kept_when_pool_is_full() {
+        let lists = PartLists::new(MemoryPool::new(0));
         for (bytes, parts) in [(1, 2), (50, 5), (51, 6), (1000, 100)] {
             assert_eq!(read(&lists, 1, MinimumRead { bytes, ..MINIMUM }).len(), parts);
         }

@@ -94,8 +94,8 @@ impl ValidationPermit {
 pub struct Overloaded;
 
 impl ValidationLimiter {
-    /// Creates an idle limiter. `request_bytes` holds the capacities of the small, medium and large produce
-    /// frame pools. The `large` semaphore is [shared with the store](storage::Store::large_decompression).
+    /// Creates an idle limiter. `request_bytes` holds the capacities of the three tiers of the `write`
+    /// pool. The `large` semaphore is [shared with the store](storage::Store::large_decompression).
     pub fn new(large: Rc<FairSemaphore>, request_bytes: [u64; 3]) -> ValidationLimiter {
         ValidationLimiter {
             large,

@@ -194,9 +194,8 @@ impl Tier {
     fn serve_waiters(&self) {
         let mut waiting = self.waiting.borrow_mut();
         loop {
-            let next = waiting.next(|id, head| {
-                id != QueueId::Oversized && self.fits_address(head.target, head.increase())
-            });
+            let next = waiting
+                .next(|id, head| id != QueueId::Oversized && self.fits_address(head.target, head.increase()));
             self.is_full.set(next.is_some_and(|head| !self.fits(head.increase())));
             let (id, is_overdrawn) = match next {
                 Some(head) if !self.is_full.get() => (head.id, false),

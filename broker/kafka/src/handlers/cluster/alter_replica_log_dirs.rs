@@ -12,9 +12,8 @@ use wire::kafka::alter_replica_log_dirs::{
 };
 
 use crate::handlers::brokers::AsBroker as _;
-use crate::handlers::response::{Response, respond_large};
+use crate::handlers::response::{Response, respond_yielding};
 use crate::handlers::{Context, IncomingRequest, RequestError, yielding};
-use crate::limits;
 
 /// Handles an `AlterReplicaLogDirs` request.
 pub async fn handle(
@@ -22,9 +21,6 @@ pub async fn handle(
     request: &IncomingRequest,
     body: AlterReplicaLogDirsRequest,
 ) -> Result<Response, RequestError> {
-    let _permit = request
-        .acquire_response_permit(context, request.frame_bytes / limits::REQUEST_ITEM_BYTES_MIN)
-        .await?;
     let data_dir = context.config.absolute_data_dir();
     let mut results = Vec::new();
     for dir in body.dirs {
@@ -51,7 +47,7 @@ pub async fn handle(
         }
         reactor::yield_if_needed().await;
     }
-    respond_large(context, request, AlterReplicaLogDirsResponse { results, ..Default::default() }).await
+    respond_yielding(request, AlterReplicaLogDirsResponse { results, ..Default::default() }).await
 }
 
 /// Returns `ErrorCode::None` if this broker has a replica of the partition, or else the error to report.

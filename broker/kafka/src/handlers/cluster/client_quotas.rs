@@ -14,9 +14,8 @@ use wire::kafka::describe_client_quotas::{
 use wire::kafka::error_code::ErrorCode;
 use wire::kafka::{Float64, Str};
 
-use crate::handlers::response::{Response, respond, respond_large, respond_yielding};
+use crate::handlers::response::{Response, respond, respond_yielding};
 use crate::handlers::{Context, IncomingRequest, RequestError, yielding};
-use crate::limits;
 
 /// Handles an `AlterClientQuotas` request.
 pub async fn alter(
@@ -57,22 +56,10 @@ pub async fn describe(
         };
         return respond(request, &rejected);
     }
-    // Estimate the response size first, because entity names can be numerous and long.
-    let mut response_bytes = 0;
-    let count = |entity: QuotaEntity<'_>, _: &Quotas| {
-        response_bytes += limits::RESPONSE_ENTITY_BYTES + entity.name_bytes();
-    };
-    for_each_match(context, &body, count).await;
-    // The permit is held until the response is encoded.
-    let _permit = if response_bytes > limits::SMALL_RESPONSE_BYTES {
-        request.acquire_response_permit(context, response_bytes / limits::RESPONSE_ENTITY_BYTES).await?
-    } else {
-        None
-    };
     let mut entries = Vec::new();
     for_each_match(context, &body, |entity, quotas| entries.push(entry(entity, quotas))).await;
     let response = DescribeClientQuotasResponse { entries: Some(entries), ..Default::default() };
-    respond_large(context, request, response).await
+    respond_yielding(request, response).await
 }
 
 /// Calls `visit` for every entity that matches the filter, yielding periodically.

@@ -37,7 +37,6 @@ pub async fn handle(
     request: &IncomingRequest,
     body: DescribeConfigsRequest,
 ) -> Result<Response, RequestError> {
-    let _permit = request.acquire_response_permit(context, body.resources.len()).await?;
     let image = context.shard.image();
     // Broker IDs are the same on every listener.
     let brokers = request.protocol.brokers(ListenerId::FIRST);
@@ -74,9 +73,7 @@ pub async fn handle(
     let retained_bytes =
         request.frame_bytes + request.body.heap_bytes() + limits::STREAMED_RESPONSE_CHUNK_BYTES;
     let streamed = StreamedConfigs::new((describer, image), (resources, lengths), suffix, retained_bytes);
-    let mut response = Response::from_parts(parts, bytes, errors, Some(Box::new(streamed)));
-    response.frame.budget_permit = Some(context.shard.response_budget.reserve(retained_bytes).await);
-    Ok(response)
+    Ok(Response::from_parts(parts, bytes, errors, Some(Box::new(streamed))))
 }
 
 /// Removes duplicate resources, keeping the first occurrence.

@@ -24,7 +24,7 @@ use wire::kafka::describe_log_dirs::{
 use wire::kafka::{ErrorCode, Str};
 
 use crate::handlers::brokers::AsBroker as _;
-use crate::handlers::response::{Response, respond_large};
+use crate::handlers::response::{Response, respond_yielding};
 use crate::handlers::{Context, IncomingRequest, RequestError};
 use crate::limits;
 
@@ -35,8 +35,6 @@ pub async fn handle(
     body: DescribeLogDirsRequest,
 ) -> Result<Response, RequestError> {
     let requested = requested_partitions(context, &body).await;
-    let item_count = context.shard.image().partition_count();
-    let _permit = request.acquire_response_permit(context, item_count).await?;
     let calls = context.shards_of_broker().map(|shard| {
         context.on_shard(shard, |owner| async move {
             let store = &owner.shard.store;
@@ -84,7 +82,7 @@ pub async fn handle(
     });
     let without_inodes = few_inodes.contains(&true).then(|| failed_log_dir(&dir.join("topics"), Vec::new()));
     let results = std::iter::once(result).chain(without_inodes).chain(failed).collect();
-    respond_large(context, request, DescribeLogDirsResponse { results, ..Default::default() }).await
+    respond_yielding(request, DescribeLogDirsResponse { results, ..Default::default() }).await
 }
 
 fn partition_result(index: i32, bytes: u64) -> DescribeLogDirsPartition {

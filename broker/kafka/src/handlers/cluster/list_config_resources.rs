@@ -10,7 +10,7 @@ use wire::kafka::list_config_resources::{
 };
 use wire::kafka::{ErrorCode, Str};
 
-use crate::handlers::response::{Response, respond, respond_large};
+use crate::handlers::response::{Response, respond, respond_yielding};
 use crate::handlers::{Context, IncomingRequest, RequestError, yielding};
 
 /// Handles a `ListConfigResources` request from the shard's metadata image.
@@ -30,8 +30,6 @@ pub async fn handle(
         request.header.api_version > 0
             && (requested_types.is_empty() || requested_types.contains(&Some(kind)))
     };
-    let item_count = context.shard.image().topic_count() + context.shard.image().configured_groups().len();
-    let _permit = request.acquire_response_permit(context, item_count).await?;
     let image = context.shard.image();
     let mut config_resources = Vec::new();
     let mut add = |kind: ResourceType, resource_name: Str| {
@@ -52,6 +50,5 @@ pub async fn handle(
         let topics = image.operator_view().iter_from("").flatten();
         yielding::for_each(topics, |topic| add(ResourceType::Topic, topic.name.clone())).await;
     }
-    respond_large(context, request, ListConfigResourcesResponse { config_resources, ..Default::default() })
-        .await
+    respond_yielding(request, ListConfigResourcesResponse { config_resources, ..Default::default() }).await
 }

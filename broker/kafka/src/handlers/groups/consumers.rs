@@ -18,7 +18,7 @@ use wire::kafka::consumer_group_heartbeat::{ConsumerGroupHeartbeatRequest, Consu
 use wire::kafka::{ErrorCode, Message as _, Str};
 
 use super::{call_and_park, caller, dedup_ids, query_coordinators, respond_to_member, with_runtime};
-use crate::handlers::response::{Response, respond_large};
+use crate::handlers::response::{Response, respond_yielding};
 use crate::handlers::{Context, IncomingRequest, RequestError};
 use crate::limits;
 
@@ -93,7 +93,9 @@ async fn validate_heartbeat(
     };
     // Validating the regex waits in a queue, so first release the resources that other requests need.
     let (client_key, busy) = (request.client_key(context), ErrorCode::CoordinatorLoadInProgress);
-    let _parked = request.park(context, request.frame_bytes + request.body.heap_bytes()).ok_or(busy)?;
+    if !request.park(context, request.frame_bytes + request.body.heap_bytes()) {
+        return Err(busy.into());
+    }
     request
         .wait_while_connected(context.groups.jobs().validate_regex(client_key, regex))
         .await
@@ -115,7 +117,6 @@ pub async fn describe(
     request: &IncomingRequest,
     body: ConsumerGroupDescribeRequest,
 ) -> Result<Response, RequestError> {
-    let _permit = request.acquire_response_permit(context, body.group_ids.len()).await?;
     let (session, with_operations) = (request.session.clone(), body.include_authorized_operations);
     let describe = move |context: Rc<Context>, group_id: Str| {
         let session = session.clone();
@@ -144,7 +145,7 @@ pub async fn describe(
         describe,
     ))
     .await?;
-    respond_large(context, request, ConsumerGroupDescribeResponse { groups, ..Default::default() }).await
+    respond_yielding(request, ConsumerGroupDescribeResponse { groups, ..Default::default() }).await
 }
 
 /// Describes one group. Fails if its assignments include a topic that the client may not describe.

@@ -8,7 +8,6 @@ use broker_coordinator::partition_for;
 use broker_model::metadata::topic_name::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 use broker_model::metadata::view::{Access, View};
 use broker_model::session::ClientSoftware;
-use broker_shard::budgets::memory::MemoryCharge;
 use wire::kafka::Str;
 use wire::kafka::error_code::ErrorCode;
 use wire::kafka::find_coordinator::{Coordinator, FindCoordinatorRequest, FindCoordinatorResponse};
@@ -44,7 +43,9 @@ pub async fn handle(
         }
     };
     let should_create = is_topic_missing && is_any_key_authorized(context, request, &body).await;
-    let _parked = if should_create { create_internal_topic(context, request, &mut body).await } else { None };
+    if should_create {
+        create_internal_topic(context, request, &mut body).await;
+    }
     let request = &*request;
     let ready = check_key_type(context, request, body.key_type);
     let coordinator = |key: Str| {
@@ -104,16 +105,16 @@ async fn create_internal_topic(
     context: &Context,
     request: &mut IncomingRequest,
     body: &mut FindCoordinatorRequest,
-) -> Option<MemoryCharge> {
+) {
     let parked_bytes = 2 * request.frame_bytes + body.coordinator_keys.len() * limits::PARKED_TOPIC_BYTES;
     if request.is_large() {
         body.key = body.key.detached();
         yielding::for_each(&mut body.coordinator_keys, |key| *key = key.detached()).await;
     }
-    let parked = request.park(context, parked_bytes)?;
-    let name = if body.key_type == KEY_TYPE_GROUP { OFFSETS_TOPIC } else { TRANSACTIONS_TOPIC };
-    auto_create::ensure(context, &context.control, vec![Str::from_static(name)]).await;
-    Some(parked)
+    if request.park(context, parked_bytes) {
+        let name = if body.key_type == KEY_TYPE_GROUP { OFFSETS_TOPIC } else { TRANSACTIONS_TOPIC };
+        auto_create::ensure(context, &context.control, vec![Str::from_static(name)]).await;
+    }
 }
 
 /// Checks that this key type is supported.

@@ -35,7 +35,7 @@ use wire::kafka::sync_group::{SyncGroupRequest, SyncGroupRequestAssignment, Sync
 use wire::kafka::{ErrorCode, Message, Str};
 
 use super::records::fan_out;
-use super::response::{Response, respond, respond_large, respond_yielding};
+use super::response::{Response, respond, respond_yielding};
 use super::{Context, IncomingRequest, RequestError, yielding};
 use crate::handlers::brokers::AsBroker as _;
 use crate::limits;
@@ -107,7 +107,7 @@ fn coordinator_shard(context: &Context, group: &Str) -> Option<ShardId> {
 /// Runs `query` for many groups or transactional IDs on their coordinator shards, and returns the results in
 /// input order.
 ///
-/// It makes one call per shard, because callers hold a permit that others wait for, and each call may queue
+/// It makes one call per shard, because others wait for the caller's turn to end, and each call may queue
 /// behind every client of that shard. `query` must not wait for anything but CPU time.
 pub async fn query_coordinators<A, T, F, Fut>(
     context: &Rc<Context>,
@@ -185,7 +185,7 @@ where
     }
     // The coordinator has copied what it needs, so drop the last reference to the frame.
     request.header.client_id = None;
-    let _parked = request.park(context, limits::PARKED_UNCHARGED_BYTES);
+    request.park(context, 0);
     match select(call, pin!(request.peer.liveness.closed())).await {
         // The permission may have been revoked during the wait.
         Either::Left((result, _)) => request.authorize_group(context, group, Access::Read).and(result),
@@ -205,27 +205,23 @@ pub fn caller(context: &Context, request: &IncomingRequest) -> Caller {
 
 /// Sends a response that contains `response_bytes` of group data.
 ///
-/// A large response waits for a permit. Its memory is charged during the wait, because the group may drop its
+/// A large response waits for its turn. Its memory is charged during the wait, because the group may drop its
 /// own copy. If no memory is available, the `busy` response is sent instead, which makes clients rejoin.
 async fn respond_to_member<M: Message>(
     context: &Context,
-    request: &IncomingRequest,
+    request: &mut IncomingRequest,
     (body, response_bytes): (M, usize),
     busy: impl FnOnce(ErrorCode) -> M,
 ) -> Result<Response, RequestError> {
     if response_bytes <= limits::SMALL_RESPONSE_BYTES {
         return respond(request, &body);
     }
-    let (shard, client_key) = (&context.shard, request.client_key(context));
-    let reservation = shard.memory.parked.try_charge(client_key, response_bytes);
-    let overdraft = if reservation.is_none() { shard.large_responses.try_overflow(client_key) } else { None };
-    if reservation.is_none() && overdraft.is_none() {
+    let client_key = request.client_key(context);
+    if !request.permit.park_or_overdraw(&context.shard.memory.parked, client_key, response_bytes) {
         return respond(request, &busy(ErrorCode::CoordinatorNotAvailable));
     }
-    let _permit =
-        request.acquire_response_permit(context, response_bytes / limits::RESPONSE_MEMBER_BYTES).await?;
-    drop((reservation, overdraft));
-    respond_large(context, request, body).await
+    request.grow_for_large_response(context).await?;
+    respond_yielding(request, body).await
 }
 
 /// Returns the memory taken by the member list in a leader's `JoinGroup` response.
@@ -250,7 +246,8 @@ pub async fn join(
     match call_and_park(context, request, &group, step).await {
         Ok(Reply::Join(response)) => {
             let (response_bytes, member_id) = (member_list_bytes(&response), response.member_id.clone());
-            let busy = |code| join_error_response(request.header.api_version, member_id, code);
+            let version = request.header.api_version;
+            let busy = |code| join_error_response(version, member_id, code);
             respond_to_member(context, request, (response, response_bytes), busy).await
         }
         other => {
@@ -325,9 +322,8 @@ pub async fn leave(
         return respond(request, &LeaveGroupResponse { error_code: code.code(), ..Default::default() });
     }
     // A consumer group responds only once the change is durable, and the client's own load can delay that.
-    let parked = request.park(context, request.frame_bytes + 2 * request.body.heap_bytes());
-    let timeout =
-        if parked.is_some() { limits::OFFSET_COMMIT_TIMEOUT } else { limits::PARK_FAILED_READ_TIMEOUT };
+    let is_parked = request.park(context, request.frame_bytes + 2 * request.body.heap_bytes());
+    let timeout = if is_parked { limits::OFFSET_COMMIT_TIMEOUT } else { limits::PARK_FAILED_READ_TIMEOUT };
     let mut members = VecDeque::from(std::mem::take(&mut body.members));
     let mut results = Vec::with_capacity(members.len());
     loop {
@@ -406,7 +402,6 @@ pub async fn describe(
     body: DescribeGroupsRequest,
 ) -> Result<Response, RequestError> {
     let version = request.header.api_version;
-    let _permit = request.acquire_response_permit(context, body.groups.len()).await?;
     let describe = move |context: Rc<Context>, group: Str| async move {
         let id = group.clone();
         let call = with_runtime(&context, &id, move |runtime| async move {
@@ -434,7 +429,7 @@ pub async fn describe(
         groups.push(DescribedGroup { error_code, group_id, ..Default::default() });
     })
     .await;
-    respond_large(context, request, DescribeGroupsResponse { groups, ..Default::default() }).await
+    respond_yielding(request, DescribeGroupsResponse { groups, ..Default::default() }).await
 }
 
 /// Handles a `ListGroups` request by collecting the groups of every shard that belongs to this broker.
@@ -443,10 +438,6 @@ pub async fn list(
     request: &IncomingRequest,
     mut body: ListGroupsRequest,
 ) -> Result<Response, RequestError> {
-    // Estimate the response size, assuming that groups are spread evenly over the shards.
-    let groups = context.groups.group_count() * context.shards_of_broker().count();
-    let _permit =
-        request.acquire_response_permit(context, groups.min(limits::MEDIUM_RESPONSE_ITEMS_MAX)).await?;
     body.states_filter = normalize_state_filter(body.states_filter).await;
     body.types_filter.truncate(limits::GROUP_TYPE_FILTERS_MAX);
     let lists = context.shards_of_broker().map(|shard| {
@@ -481,7 +472,7 @@ pub async fn list(
         })
         .await;
     }
-    respond_large(context, request, response).await
+    respond_yielding(request, response).await
 }
 
 /// Reduces a state filter to its distinct, valid state names, because it is evaluated for every group.

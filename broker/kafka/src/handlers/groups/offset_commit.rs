@@ -164,12 +164,16 @@ async fn commit(
     // A small request can take much more space in the log.
     let bytes = commit_record_bytes(&body);
     // A client that does not read its responses is no longer tracked, so treat it as heavy.
-    let weight =
-        request.permit.charge.producer_rate.as_ref().map_or(Weight::Heavy, |sender| sender.record(bytes));
+    let weight = request.permit.producer_rate.as_ref().map_or(Weight::Heavy, |sender| sender.record(bytes));
     let image_version = context.shard.image().version();
     let arrived = request.peer.liveness.estimate_sent_at(request.arrived);
-    let task =
-        OffsetCommitTask { request: body, image_version, arrived, weight, keeps: request.held_resources() };
+    let task = OffsetCommitTask {
+        request: body,
+        image_version,
+        arrived,
+        weight,
+        keeps: request.permit.hold_class(),
+    };
     let (cancel, canceled) = oneshot::channel();
     let call = pin!(on_coordinator_shard(context, &group, move |owner, runtime| async move {
         match txn {

@@ -18,7 +18,7 @@ use wire::kafka::offset_fetch::{
 use wire::kafka::{ErrorCode, Uuid};
 
 use super::{on_coordinator_shard, query_coordinators};
-use crate::handlers::response::{Response, respond_large, respond_yielding};
+use crate::handlers::response::{Response, respond_yielding};
 use crate::handlers::{Context, IncomingRequest, RequestError, yielding};
 use crate::limits;
 
@@ -33,7 +33,7 @@ const GROUP_ERROR_ONLY_MIN_VERSION: i16 = 6;
 /// Handles an `OffsetFetch` request of any version.
 pub async fn handle(
     context: &Rc<Context>,
-    request: &IncomingRequest,
+    request: &mut IncomingRequest,
     body: OffsetFetchRequest,
 ) -> Result<Response, RequestError> {
     let version = request.header.api_version;
@@ -74,10 +74,9 @@ pub async fn handle(
         Some(topics.iter().map(|topic| topic.partition_indexes.len()).sum::<usize>())
     };
     let requested_count: Option<usize> = groups.iter().map(partition_count).sum();
-    let is_large = requested_count.is_none_or(|count| count > limits::SMALL_OFFSET_FETCH_MAX);
-    // A request for all offsets is bounded only by the group memory limit.
-    let item_count = requested_count.unwrap_or(limits::MEDIUM_RESPONSE_ITEMS_MAX);
-    let _permit = if is_large { request.acquire_response_permit(context, item_count).await? } else { None };
+    if requested_count.is_none_or(|count| count > limits::SMALL_OFFSET_FETCH_MAX) {
+        request.grow_for_large_response(context).await?;
+    }
     let image_version = context.shard.image().version();
     let (session, arrived) = (request.session.clone(), request.arrived);
     let fetch = move |context: Rc<Context>, group| {
@@ -93,15 +92,10 @@ pub async fn handle(
     .await?;
     check_client_retries(context, request.session.software, &fetched)?;
     // The metadata strings are shared with the group until they are encoded.
-    let has_large_metadata = !is_large && metadata_bytes(&fetched) > limits::SMALL_OFFSET_METADATA_BYTES;
-    let _permit =
-        if has_large_metadata { request.acquire_response_permit(context, item_count).await? } else { None };
-    let response = fetch_response(version, fetched).await;
-    if is_large || has_large_metadata {
-        respond_large(context, request, response).await
-    } else {
-        respond_yielding(request, response).await
+    if !request.permit.has_response_turn() && metadata_bytes(&fetched) > limits::SMALL_OFFSET_METADATA_BYTES {
+        request.grow_for_large_response(context).await?;
     }
+    respond_yielding(request, fetch_response(version, fetched).await).await
 }
 
 /// Closes the connection instead of returning a coordinator error that the client would mishandle.

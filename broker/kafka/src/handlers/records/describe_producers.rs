@@ -23,7 +23,7 @@ use wire::kafka::describe_producers::{
 
 use crate::handlers::brokers::AsBroker as _;
 use crate::handlers::error_messages::ErrorMessages;
-use crate::handlers::response::{Response, respond_large};
+use crate::handlers::response::{Response, respond_yielding};
 use crate::handlers::{Context, IncomingRequest, RequestError, yielding};
 use crate::limits;
 
@@ -46,11 +46,6 @@ pub async fn handle(
     body: DescribeProducersRequest,
 ) -> Result<Response, RequestError> {
     let partition_count: usize = body.topics.iter().map(|topic| topic.partition_indexes.len()).sum();
-    // Assume that every shard has about as many producers as this one.
-    let producers = context.shard.store.stats().producer_bytes as usize / limits::RESPONSE_PRODUCER_BYTES;
-    let _permit = request
-        .acquire_response_permit(context, partition_count + producers * context.shards_of_broker().count())
-        .await?;
     // Preallocate, because rehashing a large table would stall the shard.
     let seen = HashSet::with_capacity(partition_count.min(context.shard.image().partition_count()));
     let mut plan = Plan { seen, ..Plan::default() };
@@ -76,7 +71,7 @@ pub async fn handle(
         (entry.error_code, entry.active_producers) = (0, producers);
     };
     yielding::for_each(join_all(calls).await.into_iter().flatten().flatten(), fill).await;
-    respond_large(context, request, DescribeProducersResponse { topics, ..Default::default() }).await
+    respond_yielding(request, DescribeProducersResponse { topics, ..Default::default() }).await
 }
 
 impl Plan {

@@ -2,7 +2,7 @@
 //! response. [`broker_server::read`] does the reading and waiting.
 //!
 //! A fetch releases its frame before it reads, even if it does not long-poll, because reads may wait for the
-//! disk. It keeps a few hundred bytes per partition. If the parked account cannot hold those, the fetch is
+//! disk. It keeps a few hundred bytes per partition. If the `parked` pool cannot hold those, the fetch is
 //! charged to working memory instead. It may have to wait for that memory, and then completes promptly with
 //! whatever is available.
 
@@ -11,11 +11,10 @@ use std::time::Duration;
 
 use broker_model::metadata::client_quotas::Quota;
 use broker_model::metadata::view::TopicRef;
-use broker_server::net::outgoing::{FetchCharge, Records};
+use broker_server::net::outgoing::Records;
 use broker_server::read::{PartitionRead, Rack, ReadItem, ReadRequest, ReadResult, read};
 use broker_server::route::Leader;
 use broker_server::throttle;
-use broker_shard::budgets::memory::MemoryCharge;
 use broker_shard::partition::{Isolation, ReadOutcome};
 use reactor::YieldBudget;
 use wire::kafka::error_code::ErrorCode;
@@ -68,9 +67,9 @@ pub async fn handle(
     if !pending_throttle.is_zero() {
         return Ok(throttled_response(request, plan, pending_throttle));
     }
-    let Ok(parked) = charge_fetch_state(context, request, &mut plan).await else {
+    if park_or_grow(context, request, &mut plan).await.is_err() {
         return Ok(throttled_response(request, plan, Duration::ZERO));
-    };
+    }
     let partitions = plan.partitions.iter().map(move |(key, spec)| PartitionRead {
         topic: if version >= TOPIC_ID_MIN_VERSION {
             TopicRef::Id(key.topic_id)
@@ -89,8 +88,6 @@ pub async fn handle(
         build_response(context, request, plan, (parameters.isolation, throttle), (&items, outcomes)).await;
     drop_in_chunks(items).await;
     response.throttle = throttle;
-    response.frame.fetch_charge =
-        parked.map(FetchCharge::Parked).or(request.permit.work.take().map(FetchCharge::Work));
     Ok(response)
 }
 
@@ -114,34 +111,28 @@ fn throttled_response(request: &IncomingRequest, mut plan: FetchPlan, throttle: 
     response
 }
 
-/// Charges the per-partition state of a fetch. If the request can be parked, it releases all its other
-/// memory and the parked charge is returned. Otherwise its permit holds enough working memory afterwards.
+/// Charges the per-partition state of a fetch: parks the request if possible, and otherwise reserves working
+/// memory for it.
 ///
 /// # Errors
 /// Fails if the client disconnects while waiting for memory.
-async fn charge_fetch_state(
+async fn park_or_grow(
     context: &Context,
     request: &mut IncomingRequest,
     plan: &mut FetchPlan,
-) -> Result<Option<MemoryCharge>, RequestError> {
+) -> Result<(), RequestError> {
     // Topic names can be long, and so can the client ID, which is kept for the quota lookup.
     let client_bytes = request.header.client_id.as_ref().map_or(0, |name| name.len());
     let names_bytes = if request.is_large() { plan.names_bytes() + client_bytes } else { 0 };
     let bytes = plan.partitions.len() * limits::PARKED_PARTITION_BYTES + names_bytes;
-    if let Some(charge) = request.park(context, bytes) {
-        if request.is_large() {
-            plan.detach();
-        }
-        return Ok(Some(charge));
+    if !request.park(context, bytes) {
+        // A session can have many more partitions than the request names, so the estimate may be too low.
+        return request.grow(context, bytes).await;
     }
-    // A session can have many more partitions than the request names, so the existing reservation may be too
-    // small.
-    if request.permit.work.is_none() || bytes > request.frame_bytes * limits::WORK_PER_FRAME_BYTE {
-        request.permit.work = None;
-        let work = context.shard.memory.work.reserve(request.client_key(context), bytes);
-        request.permit.work = Some(request.wait_while_connected(work).await?);
+    if request.is_large() {
+        plan.detach();
     }
-    Ok(None)
+    Ok(())
 }
 
 async fn build_response(

@@ -16,9 +16,9 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use broker_model::metadata::topic_name::TOPIC_NAME_BYTES_MAX;
-use broker_shard::budgets::memory::{MemoryAccount, MemoryCharge};
 use indexmap::IndexMap;
 use reactor::resource::ClientKey;
+use reactor::resource::{MemoryPool, Reservation};
 use reactor::{Instant, YieldBudget};
 use wire::kafka::error_code::ErrorCode;
 use wire::kafka::fetch::{EpochEndOffset, FetchRequest, PartitionData};
@@ -75,7 +75,7 @@ struct SessionSlot {
 /// The cached state of one fetch session.
 pub struct FetchSession {
     /// The memory charge for the cached partitions.
-    charge: MemoryCharge,
+    charge: Reservation,
     partitions: IndexMap<FetchKey, CachedPartition>,
     /// The index of the partition to read first in the next fetch. It rotates so that busy partitions do not
     /// starve others.
@@ -119,7 +119,7 @@ pub struct FetchPlan {
 pub struct FetchSessions {
     sessions: BTreeMap<i32, SessionSlot>,
     slots: usize,
-    account: Rc<MemoryAccount>,
+    account: Rc<MemoryPool>,
 }
 
 const INITIAL_EPOCH: i32 = 0;
@@ -129,7 +129,7 @@ const EVICTION_SECONDS: u64 = 120;
 
 impl FetchSessions {
     /// Creates an empty cache. `slots` is `max.incremental.fetch.session.cache.slots`.
-    pub fn new(slots: usize, account: Rc<MemoryAccount>) -> FetchSessions {
+    pub fn new(slots: usize, account: Rc<MemoryPool>) -> FetchSessions {
         FetchSessions { sessions: BTreeMap::new(), slots, account }
     }
 
@@ -219,7 +219,7 @@ impl FetchSessions {
         }
         let account = cache.borrow().account.clone();
         let bytes = session_bytes(plan.partitions.iter().map(|(key, _)| key));
-        let Some(charge) = account.try_charge(origin, bytes) else { return 0 };
+        let Some(charge) = account.try_reserve(origin, bytes) else { return 0 };
         let mut partitions = IndexMap::with_capacity(plan.partitions.len());
         let mut pace = YieldBudget::every(32);
         let mut topic = Str::default();
@@ -519,7 +519,7 @@ mod tests {
         let spec =
             FetchSpec { fetch_offset: 9, bytes_max: 1, current_leader_epoch: 2, last_fetched_epoch: 1 };
         let cached = CachedPartition { spec, high_watermark: 5, log_start_offset: 0 };
-        let charge = ShardMemory::new(&Budgets::default()).sessions.force_charge(0);
+        let charge = ShardMemory::new(&Budgets::default()).sessions.force_reserve(0);
         let mut session = FetchSession {
             charge,
             partitions: IndexMap::from([(key.clone(), cached)]),
@@ -558,7 +558,7 @@ mod tests {
     #[test]
     fn forgetting_partitions_releases_capacity() {
         let test = || async {
-            let charge = ShardMemory::new(&Budgets::default()).sessions.force_charge(0);
+            let charge = ShardMemory::new(&Budgets::default()).sessions.force_reserve(0);
             let partitions = IndexMap::with_capacity(60_000);
             let mut session = FetchSession { charge, partitions, first: 0, rotation: Rotation::Unchanged };
             let forgotten = wire::kafka::fetch::ForgottenTopic { partitions: vec![0], ..Default::default() };
@@ -578,7 +578,7 @@ mod tests {
         let first_after = |responses: [(usize, i64); 3]| {
             let partitions = (0..3)
                 .map(|index| (key(index), CachedPartition { spec, high_watermark: 0, log_start_offset: 0 }));
-            let charge = ShardMemory::new(&Budgets::default()).sessions.force_charge(0);
+            let charge = ShardMemory::new(&Budgets::default()).sessions.force_reserve(0);
             let mut session = FetchSession {
                 charge,
                 partitions: partitions.collect(),

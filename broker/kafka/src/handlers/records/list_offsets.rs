@@ -59,7 +59,7 @@ pub async fn handle(
     }
     let partitions: usize = body.topics.iter().map(|topic| topic.partitions.len()).sum();
     let parked = request.park_for_disk(context, body.topics.len() + partitions);
-    let timeout = if matches!(parked, ParkResult::Parked(_)) {
+    let timeout = if matches!(parked, ParkResult::Parked) {
         limits::TIMESTAMP_SEARCH_TIMEOUT
     } else {
         limits::TIMESTAMP_SEARCH_TIMEOUT_SHORT

@@ -24,9 +24,8 @@ use wire::kafka::describe_acls::{
 use wire::kafka::{ErrorCode, Str};
 
 use crate::handlers::error_messages::ErrorMessages;
-use crate::handlers::response::{Response, respond, respond_large, respond_yielding};
+use crate::handlers::response::{Response, respond, respond_yielding};
 use crate::handlers::{Context, IncomingRequest, RequestError, yielding};
-use crate::limits;
 
 const DISABLED: AccessError =
     AccessError { code: ErrorCode::SecurityDisabled, message: "No Authorizer is configured." };
@@ -57,8 +56,6 @@ pub async fn describe(
         Ok(filter) => filter,
         Err(text) => return reject(ErrorCode::InvalidRequest, text),
     };
-    let item_count = context.shard.image().acls().bytes() / limits::RESPONSE_ENTITY_BYTES;
-    let _permit = request.acquire_response_permit(context, item_count).await?;
     let image = context.shard.image();
     let mut by_name = BTreeMap::<_, Vec<_>>::new();
     yielding::for_each(image.acls().list(requested.principal_filter.as_deref()), |acl| {
@@ -81,7 +78,7 @@ pub async fn describe(
     });
     let resources = yielding::collect(resources).await;
     drop(image);
-    respond_large(context, request, DescribeAclsResponse { resources, ..Default::default() }).await
+    respond_yielding(request, DescribeAclsResponse { resources, ..Default::default() }).await
 }
 
 /// Handles a `CreateAcls` request.
@@ -113,7 +110,7 @@ pub async fn create(
 /// Handles a `DeleteAcls` request. An ACL that matches several filters is reported under the first.
 pub async fn delete(
     context: &Rc<Context>,
-    request: &IncomingRequest,
+    request: &mut IncomingRequest,
     body: DeleteAclsRequest,
 ) -> Result<Response, RequestError> {
     if !context.shard.image().acls().are_enforced() {
@@ -122,8 +119,7 @@ pub async fn delete(
     let commands = yielding::collect(body.filters.into_iter().map(DeleteAcls)).await;
     let outcomes =
         request.control(context).propose(commands, Mode::Apply).await.map_err(|_| RequestError::Stopping)?;
-    let _permit =
-        request.acquire_response_permit(context, outcomes.iter().flatten().map(Vec::len).sum()).await?;
+    request.grow_for_large_response(context).await?;
     let to_matching_acl = |acl: Arc<Acl>| DeleteAclsMatchingAcl {
         resource_type: acl.resource as i8,
         resource_name: acl.name.as_str().into(),
@@ -143,7 +139,7 @@ pub async fn delete(
         filter_results.push(DeleteAclsFilterResult { error_code, error_message, matching_acls });
         reactor::yield_if_needed().await;
     }
-    respond_large(context, request, DeleteAclsResponse { filter_results, ..Default::default() }).await
+    respond_yielding(request, DeleteAclsResponse { filter_results, ..Default::default() }).await
 }
 
 pub(super) async fn reject_create(body: CreateAclsRequest, denied: AccessError) -> CreateAclsResponse {

@@ -15,7 +15,7 @@ use wire::kafka::{
 
 use super::acls;
 use crate::handlers::request::decode;
-use crate::handlers::response::{Response, respond, respond_large, respond_yielding};
+use crate::handlers::response::{Response, respond, respond_yielding};
 use crate::handlers::{Context, IncomingRequest, RequestError, yielding};
 
 /// Generates [`check`] and [`reject`] from one list, so that every API that can be denied has an error
@@ -46,11 +46,7 @@ macro_rules! cluster_apis {
                 $(ApiKey::$each_key => {
                     let body = decode(context, request).await?;
                     let response = $refuse(body, denied $(, request.header.$version)?).await;
-                    if request.response_permit.is_some() {
-                        respond_large(context, request, response).await
-                    } else {
-                        respond_yielding(request, response).await
-                    }
+                    respond_yielding(request, response).await
                 })+
                 other => unreachable!("{other} does not require a cluster permission"),
             }

@@ -12,7 +12,7 @@ use std::rc::Rc;
 use broker_model::metrics::ErrorCounts;
 use broker_server::auth::{Authenticator, Failure, SaslSession};
 use broker_server::net::connection::Connection;
-use broker_shard::budgets::requests::FrameCharge;
+use broker_shard::budgets::permit::RequestPermit;
 use bytes::Bytes;
 use tracing::info;
 use wire::kafka::sasl_authenticate::{SaslAuthenticateRequest, SaslAuthenticateResponse};
@@ -77,7 +77,7 @@ impl<'a> SaslAuthenticator<'a> {
             self.protocol.clone(),
             self.connection.peer().clone(),
             frame,
-            FrameCharge::default(),
+            RequestPermit::default(),
         )?;
         match (request.key, self.sasl.has_mechanism()) {
             (ApiKey::ApiVersions, false) => match decode_body(&mut request) {

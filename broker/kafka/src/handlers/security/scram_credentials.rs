@@ -15,7 +15,7 @@ use wire::kafka::describe_user_scram_credentials::{
 use wire::kafka::{ErrorCode, Str};
 
 use crate::handlers::error_messages::ErrorMessages;
-use crate::handlers::response::{Response, respond_large, respond_yielding};
+use crate::handlers::response::{Response, respond_yielding};
 use crate::handlers::{Context, IncomingRequest, RequestError, yielding};
 
 /// Handles a `DescribeUserScramCredentials` request. Each requested user is reported once. An empty list
@@ -27,7 +27,6 @@ pub async fn describe(
 ) -> Result<Response, RequestError> {
     let users = body.users.unwrap_or_default();
     let count = if users.is_empty() { context.shard.image().users().count() } else { users.len() };
-    let _permit = request.acquire_response_permit(context, count).await?;
     let (image, mut occurrences) = (context.shard.image(), IndexMap::<Str, usize>::with_capacity(count));
     if users.is_empty() {
         yielding::for_each(image.users().names(), |name| occurrences.extend([(name.clone(), 1)])).await;
@@ -69,7 +68,7 @@ pub async fn describe(
     let results = yielding::collect(results).await;
     let error_message = Some(Str::default());
     let response = DescribeUserScramCredentialsResponse { error_message, results, ..Default::default() };
-    respond_large(context, request, response).await
+    respond_yielding(request, response).await
 }
 
 /// Handles an `AlterUserScramCredentials` request. The changes apply to authentication on this node by the

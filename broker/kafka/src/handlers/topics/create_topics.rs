@@ -12,14 +12,14 @@ use wire::kafka::create_topics::{
     CreatableTopic, CreatableTopicConfigs, CreatableTopicResult, CreateTopicsRequest, CreateTopicsResponse,
 };
 
-use crate::handlers::response::{Response, respond, respond_large};
+use crate::handlers::response::{Response, respond, respond_yielding};
 use crate::handlers::{Context, IncomingRequest, RequestError, yielding};
 use crate::limits;
 
 /// Handles a `CreateTopics` request.
 pub async fn handle(
     context: &Rc<Context>,
-    request: &IncomingRequest,
+    request: &mut IncomingRequest,
     body: CreateTopicsRequest,
 ) -> Result<Response, RequestError> {
     let mode = if body.validate_only { Mode::ValidateOnly } else { Mode::Apply };
@@ -33,7 +33,9 @@ pub async fn handle(
         request.control(context).propose(commands, mode).await.map_err(|_| RequestError::Stopping)?;
     // The response lists all settings of each topic, so it can be large.
     let is_large = names.len() > limits::SMALL_CREATE_TOPICS_MAX;
-    let _permit = if is_large { request.acquire_response_permit(context, names.len()).await? } else { None };
+    if is_large {
+        request.grow_for_large_response(context).await?;
+    }
     let mut topics = Vec::with_capacity(names.len());
     for (name, outcome) in names.into_iter().zip(outcomes) {
         topics.push(match outcome {
@@ -47,7 +49,7 @@ pub async fn handle(
         }
     }
     let response = CreateTopicsResponse { topics, ..Default::default() };
-    if is_large { respond_large(context, request, response).await } else { respond(request, &response) }
+    if is_large { respond_yielding(request, response).await } else { respond(request, &response) }
 }
 
 fn new_topic(topic: CreatableTopic) -> CreateTopic {

@@ -16,7 +16,7 @@ use wire::kafka::error_code::ErrorCode;
 use wire::kafka::{Str, Uuid};
 
 use crate::handlers::brokers::Brokers;
-use crate::handlers::response::{Response, respond_large, respond_yielding};
+use crate::handlers::response::{Response, respond_yielding};
 use crate::handlers::{Context, IncomingRequest, RequestError, yielding};
 use crate::limits;
 
@@ -36,8 +36,6 @@ pub async fn handle(
         return respond_yielding(request, DescribeTopicPartitionsResponse { topics, ..Default::default() })
             .await;
     }
-    let _permit =
-        request.acquire_response_permit(context, body.topics.len().max(PAGE_PARTITIONS_MAX as usize)).await?;
     let image = context.shard.image();
     let view = image.view_for(&request.session);
     let names = requested_names(view, &body).await;
@@ -75,12 +73,8 @@ pub async fn handle(
             break;
         }
     }
-    respond_large(
-        context,
-        request,
-        DescribeTopicPartitionsResponse { topics, next_cursor, ..Default::default() },
-    )
-    .await
+    respond_yielding(request, DescribeTopicPartitionsResponse { topics, next_cursor, ..Default::default() })
+        .await
 }
 
 /// Returns the requested topic names in sorted order, starting at the cursor.

@@ -18,8 +18,8 @@ use wire::kafka::{ErrorCode, Uuid};
 
 use super::partition_changes;
 use crate::handlers::error_messages::ErrorMessages;
-use crate::handlers::request::{ParkResult, reserve_working_memory};
-use crate::handlers::response::{Response, respond_large};
+use crate::handlers::request::ParkResult;
+use crate::handlers::response::{Response, respond_yielding};
 use crate::handlers::{Context, IncomingRequest, RequestError, yielding};
 use crate::limits;
 
@@ -35,7 +35,9 @@ pub async fn handle(
 ) -> Result<Response, RequestError> {
     let covers_all = body.topic_partitions.is_none() && context.replica_manager.is_some();
     if covers_all {
-        charge_for_all_partitions(context, request).await?;
+        // A few bytes select all partitions, so the estimate from the frame size is too low.
+        let bytes = context.shard.image().partition_count() * limits::PARKED_ITEM_BYTES;
+        request.grow(context, bytes).await?;
     }
     let (image, election_type) = (context.shard.image(), body.election_type);
     let is_valid_type = matches!(election_type, PREFERRED | UNCLEAN);
@@ -113,17 +115,7 @@ pub async fn handle(
         replica_election_results: results,
         ..Default::default()
     };
-    respond_large(context, request, response).await
-}
-
-/// Reserves working memory as if the request listed every partition, because a few bytes select all of them.
-async fn charge_for_all_partitions(
-    context: &Context,
-    request: &mut IncomingRequest,
-) -> Result<(), RequestError> {
-    (request.permit.work, request.mutation_permit) = (None, None);
-    let bytes = context.shard.image().partition_count() * limits::PARKED_ITEM_BYTES;
-    reserve_working_memory(context, request, bytes.max(1)).await
+    respond_yielding(request, response).await
 }
 
 fn election_timeout(timeout_ms: i32) -> Duration {

@@ -11,7 +11,6 @@ use broker_model::metadata::view::{AccessError, Operation, Resource, TopicRef, V
 use broker_model::session::ClientSoftware;
 use broker_model::session::Session;
 use broker_shard::PartitionId;
-use broker_shard::budgets::memory::MemoryCharge;
 use reactor::YieldBudget;
 use wire::kafka::Str;
 use wire::kafka::error_code::ErrorCode;
@@ -23,7 +22,7 @@ use wire::kafka::metadata::{
 use super::auto_create;
 use crate::handlers::brokers::AsBroker as _;
 use crate::handlers::brokers::{Broker, Brokers};
-use crate::handlers::response::{Response, respond_large, respond_yielding};
+use crate::handlers::response::{Response, respond_yielding};
 use crate::handlers::{Context, IncomingRequest, RequestError, yielding};
 use crate::limits;
 
@@ -48,20 +47,15 @@ pub async fn handle(
     {
         return respond_yielding(request, invalid_request(requested.into_iter().flatten()).await).await;
     }
-    // The permit is held until the response is encoded.
-    let mut permit = None;
-    let (topics, _parked) = match &mut requested {
+    let topics = match &mut requested {
         None => {
-            let partitions = context.shard.image().partition_count();
-            permit = request.acquire_response_permit(context, partitions).await?;
-            (all_topics(context, request).await, None)
+            request.grow_for_large_response(context).await?;
+            all_topics(context, request).await
         }
         Some(requested) => {
-            let parked = if body.allow_auto_topic_creation {
-                create_missing(context, request, requested).await
-            } else {
-                None
-            };
+            if body.allow_auto_topic_creation {
+                create_missing(context, request, requested).await;
+            }
             let requested = &*requested;
             await_failover(context, &request.session, requested).await;
             let image = context.shard.image();
@@ -74,19 +68,11 @@ pub async fn handle(
             // Do not keep an outdated image alive while waiting.
             drop(image);
             if partitions > limits::SMALL_METADATA_PARTITIONS_MAX {
-                permit = request.acquire_response_permit(context, partitions).await?;
+                request.grow_for_large_response(context).await?;
             }
             let auto_creates = body.allow_auto_topic_creation && context.config.log.auto_create_topics;
-            (
-                describe_requested(
-                    context,
-                    request,
-                    requested,
-                    auto_creates.then_some(Operation::AutoCreate),
-                )
-                .await,
-                parked,
-            )
+            let if_missing = auto_creates.then_some(Operation::AutoCreate);
+            describe_requested(context, request, requested, if_missing).await
         }
     };
     let image = context.shard.image();
@@ -112,11 +98,7 @@ pub async fn handle(
     if body.include_cluster_authorized_operations {
         response.cluster_authorized_operations = image.view_for(&request.session).cluster_operations();
     }
-    if permit.is_some() {
-        respond_large(context, request, response).await
-    } else {
-        respond_yielding(request, response).await
-    }
+    respond_yielding(request, response).await
 }
 
 /// Auto-creates missing topics. The request is parked with only the names that it still needs, so that it
@@ -126,20 +108,20 @@ async fn create_missing(
     context: &Context,
     request: &mut IncomingRequest,
     requested: &mut [MetadataRequestTopic],
-) -> Option<MemoryCharge> {
+) {
     let names = requested.iter().filter_map(|topic| topic.name.as_ref().filter(|_| topic.topic_id.is_zero()));
     let missing = auto_create::missing(context, &request.session, names).await;
     if missing.is_empty() {
-        return None;
+        return;
     }
     let retained_bytes =
         2 * request.frame_bytes + (requested.len() + missing.len()) * limits::PARKED_TOPIC_BYTES;
     if request.is_large() {
         yielding::for_each(requested, |topic| topic.name = topic.name.as_ref().map(Str::detached)).await;
     }
-    let parked = request.park(context, retained_bytes)?;
-    auto_create::ensure(context, &request.control(context), missing).await;
-    Some(parked)
+    if request.park(context, retained_bytes) {
+        auto_create::ensure(context, &request.control(context), missing).await;
+    }
 }
 
 /// Waits for the failover of the last requested partition that has one in progress. Elections run in log

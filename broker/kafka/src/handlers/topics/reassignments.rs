@@ -24,9 +24,8 @@ use wire::kafka::{ErrorCode, Str};
 use super::partition_changes::{self, ResponseIndex};
 use crate::handlers::brokers::Brokers;
 use crate::handlers::error_messages::ErrorMessages;
-use crate::handlers::response::{Response, respond_large, respond_yielding};
+use crate::handlers::response::{Response, respond_yielding};
 use crate::handlers::{Context, IncomingRequest, RequestError, yielding};
-use crate::limits;
 
 /// Handles an `AlterPartitionReassignments` request. Responds once the reassignments have started.
 pub async fn alter(
@@ -126,12 +125,6 @@ pub async fn list(
     body: ListPartitionReassignmentsRequest,
 ) -> Result<Response, RequestError> {
     let image = context.shard.image();
-    let item_count = if body.topics.is_none() {
-        image.partition_count()
-    } else {
-        request.frame_bytes / limits::REQUEST_ITEM_BYTES_MIN
-    };
-    let _permit = request.acquire_response_permit(context, item_count).await?;
     let (view, mut topics) = (image.operator_view(), Vec::new());
     let mut add = async |topic: &Topic, indexes: &mut dyn Iterator<Item = i32>| {
         let mut partitions = Vec::new();
@@ -158,7 +151,7 @@ pub async fn list(
         }
         reactor::yield_if_needed().await;
     }
-    respond_large(context, request, ListPartitionReassignmentsResponse { topics, ..Default::default() }).await
+    respond_yielding(request, ListPartitionReassignmentsResponse { topics, ..Default::default() }).await
 }
 
 /// Describes a partition's reassignment, if it has one. As in Kafka, added and removed replicas are relative

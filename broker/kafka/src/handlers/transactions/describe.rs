@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use broker_coordinator::transaction::limits::{FILTERS_WITH_PATTERN_MAX, ID_BYTES};
+use broker_coordinator::transaction::limits::FILTERS_WITH_PATTERN_MAX;
 use broker_coordinator::transaction::state::{Status, Transaction};
 use broker_model::ids::ShardId;
 use broker_model::metadata::image::Owner;
@@ -21,7 +21,7 @@ use wire::kafka::{ErrorCode, Str};
 use super::{check_transactional_id, with_coordinator};
 use crate::handlers::brokers::AsBroker as _;
 use crate::handlers::groups::query_coordinators;
-use crate::handlers::response::{Response, respond, respond_large};
+use crate::handlers::response::{Response, respond, respond_yielding};
 use crate::handlers::{Context, IncomingRequest, RequestError, yielding};
 use crate::limits::FRAME_SMALL_BYTES;
 
@@ -50,20 +50,14 @@ pub async fn list(
             let error_code = ErrorCode::InvalidRequest.code();
             return respond(request, &ListTransactionsResponse { error_code, ..Default::default() });
         }
-        // Matching can take seconds, so release the large-response permit for others.
-        request.response_permit = None;
-        let Some(parked) = request.park(context, request.frame_bytes + request.body.heap_bytes()) else {
+        // Matching can take seconds, so let others build their responses in the meantime.
+        if !request.park(context, request.frame_bytes + request.body.heap_bytes()) {
             let error_code = ErrorCode::CoordinatorLoadInProgress.code();
             return respond(request, &ListTransactionsResponse { error_code, ..Default::default() });
-        };
-        matching = Some((
-            pattern,
-            (parked, request.wait_while_connected(jobs.acquire_list_permit(client_key)).await?),
-        ));
+        }
+        matching = Some((pattern, request.wait_while_connected(jobs.acquire_list_permit(client_key)).await?));
+        request.grow_for_large_response(context).await?;
     }
-    // Estimate the response size, assuming that IDs are spread evenly over the shards.
-    let ids = context.transactions.used_bytes() / ID_BYTES * context.shards_of_broker().count();
-    let permit = request.acquire_response_permit(context, ids + body.state_filters.len()).await?;
     let mut filter = Filter {
         states: [body.state_filters.is_empty(); _],
         producers: BTreeSet::new(),
@@ -104,9 +98,9 @@ pub async fn list(
         }
     }
     let Some((pattern, _list_permit)) = matching else {
-        return respond_large(context, request, response).await;
+        return respond_yielding(request, response).await;
     };
-    drop(permit);
+    request.permit.end_response_turn();
     let all = std::mem::take(&mut response.transaction_states);
     match request
         .wait_while_connected(Box::pin(
@@ -117,8 +111,8 @@ pub async fn list(
         Ok(matches) => response.transaction_states = matches,
         Err(code) => response.error_code = code.code(),
     }
-    let _permit = request.acquire_response_permit(context, response.transaction_states.len()).await?;
-    respond_large(context, request, response).await
+    request.grow_for_large_response(context).await?;
+    respond_yielding(request, response).await
 }
 
 /// Handles a `DescribeTransactions` request. Duplicate IDs are described once.
@@ -127,7 +121,6 @@ pub async fn describe(
     request: &IncomingRequest,
     body: DescribeTransactionsRequest,
 ) -> Result<Response, RequestError> {
-    let _permit = request.acquire_response_permit(context, body.transactional_ids.len()).await?;
     let (mut requested, mut seen) = (Vec::new(), BTreeSet::new());
     yielding::for_each(body.transactional_ids, |id| {
         if seen.insert(id.clone()) {
@@ -154,8 +147,7 @@ pub async fn describe(
         };
         transaction_states.push(described::TransactionState { transactional_id, ..found });
     }
-    respond_large(context, request, DescribeTransactionsResponse { transaction_states, ..Default::default() })
-        .await
+    respond_yielding(request, DescribeTransactionsResponse { transaction_states, ..Default::default() }).await
 }
 
 fn coordinator_shard(context: &Context, id: &str) -> Option<ShardId> {

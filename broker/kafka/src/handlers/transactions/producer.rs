@@ -21,7 +21,6 @@ use super::{check_transactional_id, with_coordinator};
 use crate::handlers::response::{Response, respond, respond_yielding};
 use crate::handlers::topics::auto_create;
 use crate::handlers::{Context, IncomingRequest, RequestError, yielding};
-use crate::limits::PARKED_UNCHARGED_BYTES;
 
 /// The first `EndTxn` version that bumps the producer epoch (KIP-890).
 const END_TXN_V2_MIN_VERSION: i16 = 5;
@@ -208,7 +207,9 @@ async fn call_coordinator(
     txn_request: TxnRequest,
 ) -> Result<TxnProducer, ErrorCode> {
     let (transactional_id, client_key) = (id.detached(), request.client_key(context));
-    let _parked = if request.is_large() { None } else { request.park(context, PARKED_UNCHARGED_BYTES) };
+    if !request.is_large() {
+        request.park(context, request.frame_bytes);
+    }
     // Older versions do not support `PRODUCER_FENCED` (KIP-588).
     let supports_fenced =
         request.header.api_version >= if request.key == ApiKey::InitProducerId { 4 } else { 2 };

@@ -10,10 +10,10 @@ use broker_coordinator::transaction::limits::{
 use broker_model::metadata::topic_name::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 use broker_server::limits::PARK_FAILED_PRODUCE_TIMEOUT;
 use broker_server::limits::{STREAM_COLD_BYTES, STREAM_FRAME_BYTES, STREAM_WINDOW_BYTES};
-use broker_shard::budgets::memory::MemoryCharge;
 use broker_shard::limits::REPLICATING_BYTES_MAX;
 use futures_util::future::join_all;
 use reactor::injected_bugs::InjectedBug;
+use reactor::resource::Reservation;
 use reactor::sim::{Link, Random};
 use reactor::{Priority, sleep};
 use wire::kafka::batch_builder::{BatchBuilder, NewRecord, Producer};
@@ -135,10 +135,10 @@ async fn count_served(clients: Vec<Client>) -> usize {
 }
 
 /// Exhausts every shard's `replicating` budget until the result is dropped.
-fn exhaust_replicating_budget() -> Vec<MemoryCharge> {
+fn exhaust_replicating_budget() -> Vec<Reservation> {
     shards()
         .iter()
-        .map(|shard| shard.memory.replicating.force_charge(REPLICATING_BYTES_MAX.count()))
+        .map(|shard| shard.memory.replicating.force_reserve(REPLICATING_BYTES_MAX.count()))
         .collect()
 }
 
@@ -153,18 +153,10 @@ pub(super) async fn delay_disk(cluster: &TestCluster, node: usize, delay: Durati
     cluster.apply(move |sim, machines| sim.delay_disk(machines[node], delay)).await;
 }
 
-/// Returns the bytes charged for request frames, for produce work, and for parked produces.
-fn charged() -> [u64; 3] {
-    let used = |kind| {
-        shards()
-            .iter()
-            .flat_map(|shard| shard.memory.snapshot())
-            .filter(|usage| usage.kind == kind)
-            .map(|usage| usage.used_bytes)
-            .sum()
-    };
-    let frames = shards().iter().map(|shard| shard.request_budget.snapshot().used_bytes).sum();
-    [frames, used("produce_work"), used("replicating")]
+/// Returns the bytes charged to the `write` pool and to the `replicating` pool.
+fn charged() -> [u64; 2] {
+    let writing = shards().iter().map(|shard| shard.request_budget.usage()[0].used_bytes).sum();
+    [writing, shards().iter().map(|shard| shard.memory.replicating.used() as u64).sum()]
 }
 
 #[test]
@@ -176,13 +168,13 @@ fn produces_waiting_for_slow_follower_are_parked_and_complete() {
             sleep(3 * PARK_FAILED_PRODUCE_TIMEOUT).await;
             let in_use = charged().map(|bytes| bytes > 0);
             speed_up(&cluster).await;
-            assert_eq!((count_served(waiting).await, charged()), (8, [0; 3]));
+            assert_eq!((count_served(waiting).await, charged()), (8, [0; 2]));
             in_use
         })
     };
     assert_eq!(
         [None, Some(InjectedBug::WaitingProduceHoldsMemory)].map(budgets_in_use),
-        [[false, false, true], [true, true, false]]
+        [[false, true], [true, false]]
     );
 }
 
@@ -192,7 +184,7 @@ fn produces_that_cannot_park_yield_memory_to_others() {
         run_case(injected, async |cluster| {
             slow_down(&cluster).await;
             let _full = exhaust_replicating_budget();
-            for _ in 0..30 {
+            for _ in 0..80 {
                 let request = async { client_for(0).call(12, &wide_request(SLOW, 2_000)).await };
                 reactor::spawn(Priority::Latency, "crowd", request).detach();
             }
@@ -226,7 +218,7 @@ fn leader_disk_stall_closes_no_connections() {
             // The first requests are staged. The later ones need the memory that those hold.
             let mut all: Vec<_> = (0..4).map(spawn_produce).collect();
             sleep(SECOND / 10).await;
-            all.extend((4..24).map(spawn_produce));
+            all.extend((4..80).map(spawn_produce));
             sleep(SECOND).await;
             delay_disk(&cluster, 0, Duration::ZERO).await;
             let mut results = join_all(all).await.into_iter();
