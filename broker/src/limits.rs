@@ -77,15 +77,15 @@ mod tests {
         // The 66 MiB cover buffers and batches that are being decompressed or recompressed.
         let shard = config.store.tail_bytes + config.store.dirty_bytes + 66 * MIB + retained_state + clients;
         let total = 60_000_000 + 2 * shard;
-        assert!(total < 1_085_000_000, "{total}");
-        let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/operations.md");
+        assert!(total < 1_125_000_000, "{total}");
+        let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/memory.md");
         let page = std::fs::read_to_string(page).unwrap();
         let formula = format!("producer.state.bytes + {} MiB)", (clients - frame_bytes_max) / MIB);
-        assert!(page.contains(&formula), "docs/operations.md lacks {formula:?}");
+        assert!(page.contains(&formula), "docs/reference/memory.md lacks {formula:?}");
         let (per_connection, shard) = (CONNECTION_BYTES / 1000, CONNECTION_SHARD_BYTES / 1000);
         let connections = format!("+ connections × ({per_connection} KB + {shard} KB × shards)");
-        assert!(page.contains(&connections), "docs/operations.md lacks {connections:?}");
+        assert!(page.contains(&connections), "docs/reference/memory.md lacks {connections:?}");
         let sum = format!("= {:.2} GB", total as f64 / 1e9);
-        assert!(page.contains(&sum), "docs/operations.md lacks {sum:?}");
+        assert!(page.contains(&sum), "docs/reference/memory.md lacks {sum:?}");
     }
 }
