@@ -171,7 +171,9 @@ pub const FRAME_CHUNK_BYTES: usize = 64 << 10;
 /// The bytes of a frame that are received at a time, and charged at a time when memory is plentiful.
 pub const FRAME_RECEIVE_BYTES: usize = 256 << 10;
 /// The most that is charged in advance for a frame, once that much of it has arrived.
-pub const FRAME_AHEAD_BYTES: usize = 1 << 20;
+pub const FRAME_AHEAD_BYTES_MAX: usize = 1 << 20;
+/// The least that is charged in advance for a frame while many frames are partial.
+pub const FRAME_AHEAD_BYTES_MIN: usize = 4 << 10;
 /// How long one chunk of a frame may take while others wait for the memory that the frame holds.
 pub const FRAME_STALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often a shard checks for stalled frames while requests wait for memory.

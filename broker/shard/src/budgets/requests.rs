@@ -278,9 +278,12 @@ impl ConnectionBudget {
     /// Reserves the next chunk of a frame, or waits for the rest of the frame if the pool is busy.
     async fn extend(&self, memory: &mut Reservation, received: usize, len: usize) {
         // Reserve about as much as has arrived, so that a client that sends nothing holds little.
-        let chunk_min =
-            if memory.may_reserve_ahead() { limits::FRAME_RECEIVE_BYTES } else { limits::FRAME_SMALL_BYTES };
-        let chunk = received.clamp(chunk_min, limits::FRAME_AHEAD_BYTES).min(len - memory.bytes());
+        let chunk_min = if memory.may_reserve_ahead() {
+            limits::FRAME_RECEIVE_BYTES
+        } else {
+            limits::FRAME_AHEAD_BYTES_MIN
+        };
+        let chunk = received.clamp(chunk_min, limits::FRAME_AHEAD_BYTES_MAX).min(len - memory.bytes());
         if !memory.try_extend(chunk) && !memory.try_extend_to(len) {
             self.budget.watch_stalled_frames();
             Box::pin(memory.extend_to(len)).await;
