@@ -29,6 +29,7 @@ use crate::client_keys::ClientKeyHasher;
 use crate::limits;
 use crate::net::bulk::BulkLimiter;
 use crate::net::connections::Connections;
+use crate::net::unread::UnreadResponses;
 use crate::peer::Peer;
 use crate::replication::ReplicaManager;
 
@@ -60,6 +61,8 @@ pub struct Context {
     pub bulk_sends: Rc<BulkLimiter>,
     /// Limits large socket reads per event loop iteration.
     pub bulk_receives: Rc<BulkLimiter>,
+    /// The responses that their clients are not reading.
+    pub unread: Rc<UnreadResponses>,
     /// The node-wide quota buckets that live on this shard.
     pub quota_buckets: QuotaBuckets,
     /// Derives the keys by which resources are accounted to clients.

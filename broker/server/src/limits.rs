@@ -88,6 +88,9 @@ pub const SLOW_READER_TIMEOUT: Duration = Duration::from_millis(200);
 /// A response counts toward [`PINNED_RECORDS_BYTES_MAX`] only if it pins at least 1/N of that limit. Smaller
 /// ones are sent immediately.
 pub const PINNED_RECORDS_MIN_DIVISOR: u64 = 256;
+/// An eviction of unread responses frees an extra 1/N of their pool, so that not every new response
+/// triggers a full scan.
+pub const UNREAD_EVICTION_SLACK_DIVISOR: u64 = 16;
 /// How often the requests queued behind an unread response are checked for memory to release.
 pub const UNREAD_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The time in seconds within which a partial frame must deliver at least [`FRAME_RECEIVE_BYTES`] more, even

@@ -157,9 +157,6 @@ pub const PINNED_RECORDS_BYTES_MAX: Knob = Knob::new("HELD_RECORDS_BYTES_MAX", 3
 /// How long a fetch pins the records that it has read while it waits for a cold read. Reading them again
 /// afterwards has the same timeout, after which the client must fetch them again.
 pub const RECORD_PIN_TIMEOUT: Duration = Duration::from_millis(100);
-/// An eviction of unread responses frees an extra 1/N of their account, so that not every new response
-/// triggers a full scan.
-pub const UNREAD_EVICTION_SLACK_DIVISOR: u64 = 16;
 /// The size of a pooled frame buffer. Larger frames, and frames that find the pool empty, use the allocator.
 pub const FRAME_BUFFER_BYTES: usize = 1 << 20;
 /// The total size of a shard's pooled frame buffers.

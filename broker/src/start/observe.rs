@@ -10,7 +10,6 @@ use broker_model::metrics::{
 };
 use broker_server::context::Context;
 use broker_server::transactions::lag;
-use broker_shard::shard::Shard;
 
 use crate::limits::{STALL_LOG_INTERVAL, STALL_LOG_THRESHOLD};
 
@@ -69,7 +68,7 @@ fn snapshot(context: &Context, lags: Arc<ConsumerLags>) -> ShardSnapshot {
         is_isolated: context.is_isolated(),
         connections: context.connections.count() as u64,
         mesh_queued: calls + appends,
-        requests: request_budget(shard),
+        requests: request_budget(context),
         memory: memory_usage(context),
         partitions: shard.partition_count() as u64,
         groups: context.groups.group_count() as u64,
@@ -79,9 +78,9 @@ fn snapshot(context: &Context, lags: Arc<ConsumerLags>) -> ShardSnapshot {
 
 /// Returns the request memory snapshot. Connections that were closed for response memory also count as
 /// evicted.
-fn request_budget(shard: &Shard) -> BudgetSnapshot {
-    let requests = shard.request_budget.snapshot();
-    BudgetSnapshot { evicted: requests.evicted + shard.memory.unread.evicted_count(), ..requests }
+fn request_budget(context: &Context) -> BudgetSnapshot {
+    let requests = context.shard.request_budget.snapshot();
+    BudgetSnapshot { evicted: requests.evicted + context.unread.evicted_count(), ..requests }
 }
 
 /// Returns the usage of each kind of memory that clients can make the shard hold. The kinds are described in

@@ -28,6 +28,7 @@ use broker_server::append::{self, call::ProduceCall};
 use broker_server::client_keys::ClientKeyHasher;
 use broker_server::context::{self, Context, MeshCall, ShutdownSignal};
 use broker_server::net::admission::AcceptRateLimiter;
+use broker_server::net::unread::UnreadResponses;
 use broker_server::net::{listener, sweep};
 use broker_server::replication::ReplicaManager;
 use broker_server::transactions::{calls, markers};
@@ -201,6 +202,7 @@ async fn recover(setup: &ShardSetup) -> Result<(Rc<Context>, ShardRecovery), Sta
             lane.shards(),
             Some(Rc::clone(&shard)),
         )),
+        unread: Rc::new(UnreadResponses::new(Rc::clone(&shard.memory.unread))),
         shard,
         produce_mesh: Mesh::new(&setup.produce_lane),
         mesh: lane,

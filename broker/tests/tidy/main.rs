@@ -181,9 +181,16 @@ fn modules_do_not_import_from_higher_layers() {
 fn request_handlers_use_only_authorized_topic_lookup() {
     let forbidden = ["image.topic(", "image().topic(", "topic_by_id(", ".topics()", ".topics_from("];
     let serves_clients = |path: &str| {
-        ["broker/kafka/src/handlers/", "broker/controller/src/commands/"]
-            .iter()
-            .any(|prefix| path.starts_with(prefix))
+        [
+            "broker/kafka/src/handlers/",
+            "broker/controller/src/commands/",
+            "broker/server/src/append",
+            "broker/server/src/read",
+            "broker/server/src/route",
+            "broker/server/src/transactions/",
+        ]
+        .iter()
+        .any(|prefix| path.starts_with(prefix))
     };
     let all: Vec<_> = crate_sources().into_iter().filter(|(path, _)| serves_clients(path)).collect();
     assert!(all.len() > 30);

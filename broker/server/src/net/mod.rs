@@ -18,3 +18,4 @@ pub mod protocol;
 mod send;
 mod slow_reader;
 pub mod sweep;
+pub mod unread;

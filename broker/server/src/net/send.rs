@@ -12,7 +12,6 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use broker_security::transport::Transport;
-use broker_shard::budgets::memory::UnreadGuard;
 use broker_shard::budgets::permit::RequestPermit;
 use bytes::Bytes;
 use reactor::Elapsed;
@@ -22,6 +21,7 @@ use reactor::sync::{Permit, Semaphore};
 use crate::context::Context;
 use crate::limits;
 use crate::net::outgoing::{OutgoingFrame, Part, RecordSpan, StreamedBody};
+use crate::net::unread::UnreadGuard;
 use crate::net::{bulk, slow_reader};
 
 /// The part of a batch of responses that has not been sent yet.
@@ -106,11 +106,8 @@ pub(super) async fn send_all(
             .take_if(|since| socket_full || since.elapsed() >= limits::PARK_FAILED_SEND_TIMEOUT)
             .is_some()
         {
-            unsent.unread_guard = Some(context.shard.memory.unread.track_slow(
-                stream.socket(),
-                peer,
-                unsent.non_record_bytes(),
-            ));
+            unsent.unread_guard =
+                Some(context.unread.track_slow(stream.socket(), peer, unsent.non_record_bytes()));
             unsent.permit.release();
         }
         if socket_full {

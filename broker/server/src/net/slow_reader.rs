@@ -1,7 +1,7 @@
 //! Sends responses to clients that read slowly or not at all.
 //!
 //! Such a response keeps only its encoded bytes, which are charged to
-//! [`UnreadResponses`](broker_shard::budgets::memory::UnreadResponses), and the log positions of its records.
+//! [`UnreadResponses`](super::unread::UnreadResponses), and the log positions of its records.
 //! Whenever the client is ready for more, the next chunk of records is read again, from memory or from the
 //! segment file. A waiting response therefore pins no shared buffers, however large it is.
 
@@ -58,7 +58,7 @@ pub(super) async fn send(
     let charged_bytes =
         charged_bytes.sum::<usize>() + pieces.capacity() * size_of::<Piece>() + retained_bytes;
     // If nothing has been sent yet, the client has not shown itself to be slow.
-    let tracker = &context.shard.memory.unread;
+    let tracker = &context.unread;
     let unread = if has_started {
         tracker.track_stalled(stream.socket(), peer, charged_bytes)
     } else {
