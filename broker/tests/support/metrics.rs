@@ -7,11 +7,20 @@ use super::Broker;
 /// Time allowed for a request, and for a metric to reach a value, even on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Sends a GET request to the admin endpoint and returns the status code and body.
+/// Sends a GET request to the admin endpoint and returns the status code and body. Metrics are
+/// requested in the `OpenMetrics` format.
 pub fn get(broker: &Broker, path: &str) -> (u16, String) {
-    let request = ureq::get(format!("http://{}{path}", broker.admin_address()));
-    let config = request.config().proxy(None).http_status_as_error(false).timeout_global(Some(TIMEOUT));
-    let mut response = config.build().call().unwrap();
+    let mut response = ureq::get(format!("http://{}{path}", broker.admin_address()))
+        .header("accept", "application/openmetrics-text")
+        .header("connection", "close")
+        .config()
+        .proxy(None)
+        .http_status_as_error(false)
+        .timeout_recv_response(Some(TIMEOUT))
+        .timeout_recv_body(Some(TIMEOUT))
+        .build()
+        .call()
+        .unwrap();
     (response.status().as_u16(), response.body_mut().with_config().read_to_string().unwrap())
 }
 
