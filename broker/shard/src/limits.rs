@@ -173,6 +173,9 @@ pub const FRAME_AHEAD_BYTES_MAX: usize = 1 << 20;
 pub const FRAME_AHEAD_BYTES_MIN: usize = 4 << 10;
 /// How long one chunk of a frame may take while others wait for the memory that the frame holds.
 pub const FRAME_STALL_TIMEOUT: Duration = Duration::from_secs(1);
+/// The number of checks that must find a frame waiting for the same chunk before it counts as stalled. If the
+/// broker itself was paused, the chunk may have arrived without having been processed yet.
+pub const FRAME_STALL_CHECKS_MIN: u32 = 5;
 /// How often a shard checks for stalled frames while requests wait for memory.
 pub const FRAME_STALL_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// The chunk size for large responses when no other client is sending.

@@ -85,6 +85,8 @@ struct Reader {
     /// When the broker started waiting for the client's next chunk. `None` if it is not waiting for the
     /// client.
     waiting_since: Cell<Option<Instant>>,
+    /// The number of checks for stalled frames since the broker started waiting for that chunk.
+    checks: Cell<u32>,
     /// The memory that the current frame holds.
     held: Cell<Option<(RequestClass, Holding)>>,
     closing: Cell<bool>,
@@ -126,6 +128,7 @@ impl RequestBudget {
             stream,
             peer,
             waiting_since: Cell::new(None),
+            checks: Cell::new(0),
             held: Cell::new(None),
             closing: Cell::new(false),
             listed: Cell::new(false),
@@ -202,7 +205,10 @@ impl RequestBudget {
         let (now, readers) = (reactor::now(), self.readers.borrow());
         let stalled = readers.values().filter_map(|reader| {
             let since = reader.waiting_since.get()?;
-            (now.since(since) >= limits::FRAME_STALL_TIMEOUT).then_some((since, reader.held.get()?, reader))
+            reader.checks.update(|checks| checks.saturating_add(1));
+            let is_stalled = now.since(since) >= limits::FRAME_STALL_TIMEOUT
+                && reader.checks.get() >= limits::FRAME_STALL_CHECKS_MIN;
+            is_stalled.then_some((since, reader.held.get()?, reader))
         });
         let mut stalled: Vec<_> = stalled.collect();
         stalled.sort_by_key(|(since, ..)| *since);
@@ -297,6 +303,7 @@ impl ConnectionBudget {
 
     /// Starts the stall timer: the broker is now waiting for the client to send the next chunk.
     pub fn start_stall_timer(&self) {
+        self.reader.checks.set(0);
         self.resume_stall_timer(Duration::ZERO);
     }
 
