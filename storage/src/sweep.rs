@@ -13,6 +13,7 @@ use reactor::injected_bugs::{InjectedBug, is_injected};
 use crate::deletion::remove_dir;
 use crate::error::StorageError;
 use crate::options::{Catalog, StoreOptions};
+use crate::segments::aborted_file;
 use crate::shard_state::StoreInner;
 use crate::types::LogId;
 
@@ -57,7 +58,8 @@ pub(crate) async fn run(inner: Rc<StoreInner>, leftovers: Vec<String>) {
 }
 
 async fn remove_leftover(dir: &Path) -> Result<(), StorageError> {
-    let is_foreign = |name: &OsStr, is_dir| is_dir || !name.to_str().is_some_and(is_segment_file_name);
+    let is_own = |name: &str| is_segment_file_name(name) || aborted_file::is_file_name(name);
+    let is_foreign = move |name: &OsStr, is_dir| is_dir || !name.to_str().is_some_and(is_own);
     let foreign = match reactor::fs::find_entries(dir, 1, is_foreign).await {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
         foreign => foreign.map_err(StorageError::io("read directory", dir))?,

@@ -140,3 +140,9 @@ async fn write(dir: &Path, number: u64, content: Vec<u8>) -> io::Result<()> {
 pub(crate) fn path(dir: &Path, number: u64) -> PathBuf {
     dir.join(format!("aborted-{number}.txnindex"))
 }
+
+/// Returns whether `name` is a file name that [`path`] produces.
+pub(crate) fn is_file_name(name: &str) -> bool {
+    let number = name.strip_prefix("aborted-").and_then(|rest| rest.strip_suffix(".txnindex"));
+    number.is_some_and(|number| !number.is_empty() && number.bytes().all(|byte| byte.is_ascii_digit()))
+}

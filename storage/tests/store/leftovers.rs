@@ -18,6 +18,8 @@ fn startup_removes_only_directories_of_deleted_logs() {
     };
     create("gone-7-0000000000000003", "00000000000000000000.log");
     create("gone-0000000000000004", "00000000000000000000.timeindex");
+    create("transactional-0-0000000000000005", "aborted-12.txnindex");
+    create("other-0-0000000000000006", "aborted-copy.txnindex");
     create("live-0-0000000000000001", "00000000000000000000.log");
     create("later-0-00000000000000ff", "00000000000000000000.log");
     create("mine-0000000000000002", "letter.txt");
@@ -38,7 +40,13 @@ fn startup_removes_only_directories_of_deleted_logs() {
     remaining.sort();
     assert_eq!(
         remaining,
-        ["later-0-00000000000000ff", "live-0-0000000000000001", "mine-0000000000000002", "notes"]
+        [
+            "later-0-00000000000000ff",
+            "live-0-0000000000000001",
+            "mine-0000000000000002",
+            "notes",
+            "other-0-0000000000000006"
+        ]
     );
 }
 
