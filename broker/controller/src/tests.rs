@@ -7,12 +7,14 @@ use std::path::Path;
 use std::sync::Arc;
 
 use broker_model::config::{BrokerConfig, Settings};
-use broker_model::ids::ShardId;
+use broker_model::ids::{NodeId, ShardId};
 use broker_model::metadata::image::{LogStatus, MetadataImage, Owner, TopicChange};
+use broker_model::metadata::version::WITH_NODE_ROLES;
 use wire::kafka::{ErrorCode, Str};
 
 use super::command::{CommandError, Mode};
 use super::commands::alter_configs::{AlterConfigs, ConfigChange, ConfigOperation};
+use super::commands::change_cluster::ChangeCluster;
 use super::commands::create_partitions::CreatePartitions;
 use super::commands::create_topic::{Assignment, CreateTopic, CreatedTopic};
 use super::commands::delete_topic::DeleteTopic;
@@ -102,6 +104,17 @@ fn alter(
         change: ConfigChange::Incremental(operations.collect()),
     };
     wait(control.client().propose(vec![alter], Mode::Apply)).unwrap().remove(0)
+}
+
+#[test]
+fn vote_change_for_unknown_node_reports_that_it_is_not_a_member() {
+    let dir = tempfile::tempdir().unwrap();
+    let control = start(dir.path(), 1, &[]);
+    let change = |change| wait(control.client().propose(vec![change], Mode::Apply)).unwrap().remove(0);
+    change(ChangeCluster::Version(WITH_NODE_ROLES, 1)).unwrap();
+    let error = change(ChangeCluster::Vote(NodeId(7), true)).unwrap_err();
+    assert_eq!(error.message, "Node 7 is not a member of the cluster.");
+    control.stop();
 }
 
 #[test]

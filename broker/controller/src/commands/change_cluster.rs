@@ -62,8 +62,10 @@ fn set_vote_record(image: &MetadataImage, id: NodeId, votes: bool) -> Result<Rec
         return Err(CommandError::new(ErrorCode::UnsupportedVersion, message));
     }
     let invalid = |message: String| CommandError::new(ErrorCode::InvalidRequest, message);
-    let node = image.node(id).filter(|node| !node.is_decommissioning());
-    let node = node.ok_or_else(|| invalid(format!("Node {id} is being removed.")))?;
+    let node = image.node(id).ok_or_else(|| invalid(format!("Node {id} is not a member of the cluster.")))?;
+    if node.is_decommissioning() {
+        return Err(invalid(format!("Node {id} is being removed.")));
+    }
     let may_vote = |other: &Node| {
         other.id != id && !other.is_decommissioning() && other.roles.voter_override != Some(false)
     };
