@@ -12,7 +12,6 @@ use broker_model::config::store::SyncMethodSetting;
 use broker_model::ids::ShardId;
 use broker_model::metadata::image::{MetadataImage, Topic};
 use broker_model::metadata::partition::Partition;
-use broker_model::metadata::records::LogKind;
 use broker_model::metadata::topic_name::is_coordinator_topic;
 use storage::types::LogId;
 use storage::{
@@ -95,26 +94,16 @@ pub(super) async fn catalog(image: &MetadataImage) -> Catalog {
     let mut live: HashMap<LogId, LogSpec> = HashMap::with_capacity(image.partition_count());
     for topic in image.topics() {
         for partition in &topic.partitions {
-            live.extend(partition.logs().map(|(kind, log)| (log, log_spec(topic, partition, kind, log))));
+            live.extend(partition.logs().map(|log| (log, log_spec(topic, partition, log))));
         }
         reactor::yield_if_needed().await;
     }
     Catalog { live, issued_max: LogId(image.next_log().0.saturating_sub(1)) }
 }
 
-/// Builds the storage specification of a partition's main log or, if `kind` is set, of an auxiliary log.
-pub(super) fn log_spec(topic: &Topic, partition: &Partition, kind: Option<LogKind>, id: LogId) -> LogSpec {
-    let kind = match kind {
-        None => "",
-        Some(LogKind::Cursors) => ".cursors",
-        Some(LogKind::Delays) => ".delays",
-        Some(LogKind::DueTimes) => ".due",
-    };
-    LogSpec {
-        id,
-        name: format!("{}-{}{kind}", topic.name, partition.index),
-        config: log_config(topic, partition),
-    }
+/// Builds the storage specification of a partition's log.
+pub(super) fn log_spec(topic: &Topic, partition: &Partition, id: LogId) -> LogSpec {
+    LogSpec { id, name: format!("{}-{}", topic.name, partition.index), config: log_config(topic, partition) }
 }
 
 /// Builds the storage options of one shard.

@@ -153,7 +153,7 @@ fn open_replica(
     leadership: Leadership,
 ) {
     let id = PartitionId { topic: topic.id, index: partition.index };
-    match shard.store.create_log(layout::log_spec(topic, partition, None, replica.log)) {
+    match shard.store.create_log(layout::log_spec(topic, partition, replica.log)) {
         Ok(log) => shard.insert(Rc::new(Partition::new(
             id,
             shard.store.clone(),
@@ -192,8 +192,8 @@ async fn remove_unassigned(
         // store, which knows the ones it has.
         let removed = partition
             .logs()
-            .filter(|log| current.is_none_or(|current| current.logs().all(|live| live.1 != log.1)));
-        retired.extend(removed.filter_map(|(_, log)| shard.store.detach_log(log)));
+            .filter(|log| current.is_none_or(|current| current.logs().all(|live| live != *log)));
+        retired.extend(removed.filter_map(|log| shard.store.detach_log(log)));
         reactor::yield_if_needed().await;
     }
     if !retired.is_empty() {

@@ -120,7 +120,7 @@ impl MetadataImage {
 
     /// Registers the logs and the slot of a partition.
     fn register_partition(&mut self, topic: Uuid, partition: &Partition) -> Result<(), InconsistentMetadata> {
-        for (_, log) in partition.logs() {
+        for log in partition.logs() {
             if log.0 == 0 || log.0 == u64::MAX || self.live_logs.contains_key(&log) {
                 return Err(inconsistent(&format!("log id {log} is invalid or already in use")));
             }
@@ -137,7 +137,7 @@ impl MetadataImage {
 
     /// Unregisters the logs of a partition.
     fn unregister_partition(&mut self, partition: &Partition) {
-        for (_, log) in partition.logs() {
+        for log in partition.logs() {
             let was_live = self.live_logs.remove_mut(&log);
             assert!(was_live, "log {log} of a partition is not live");
         }
@@ -370,8 +370,8 @@ impl ImageBuilder {
         partition
             .check_transition(before)
             .map_err(|reason| inconsistent(&format!("invalid partition record: {reason}")))?;
-        let is_new = |log: &LogId| before.logs().all(|(_, old_log)| old_log != *log);
-        if let Some(log) = partition.logs().map(|(_, log)| log).filter(is_new).find(|log| *log < next_log) {
+        let is_new = |log: &LogId| before.logs().all(|old_log| old_log != *log);
+        if let Some(log) = partition.logs().filter(is_new).find(|log| *log < next_log) {
             return Err(inconsistent(&format!("log id {log} was already allocated")));
         }
         let partition = Partition {

@@ -1,16 +1,16 @@
 //! The metadata of one partition: its replicas, ISR and leader (decision 0020).
 //!
-//! A replica consists of a node, a slot on that node, and its logs. It is identified by the id of its main
+//! A replica consists of a node, a slot on that node, and its log. It is identified by the id of that
 //! log, which is never reused, neither for another replica nor on a new disk. The shard is derived from the
 //! slot ([`ShardSlot::shard`]), so a node can restart with any number of cores.
 
 use std::sync::Arc;
 
-use storage::types::{LeaderEpoch, LogId, Offset, ProducerId};
+use storage::types::{LeaderEpoch, LogId, Offset};
 
 use crate::ids::{NodeId, ShardSlot};
 use crate::isr::in_sync::Isr;
-use crate::metadata::records::{AuxLogRecord, LogKind, LostReplicaRecord, PartitionRecord, ReplicaRecord};
+use crate::metadata::records::{LostReplicaRecord, PartitionRecord, ReplicaRecord};
 
 /// The metadata of a partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,8 +29,6 @@ pub struct Partition {
     pub leader_epoch: LeaderEpoch,
     /// The image version of the last leader epoch bump, or 0 if there was none.
     pub epoch_bump_version: u64,
-    /// The producer id under which the broker appends on behalf of the auxiliary logs, on any replica.
-    pub producer_id: Option<ProducerId>,
     /// A lower bound that the leader must apply to its log start offset.
     pub min_start_offset: Offset,
     /// The ongoing reassignment, if any.
@@ -53,10 +51,8 @@ pub struct Replica {
     pub node: NodeId,
     /// The slot on that node, which determines the shard.
     pub slot: ShardSlot,
-    /// The id of the replica's main log, which also identifies the replica.
+    /// The id of the replica's log, which also identifies the replica.
     pub log: LogId,
-    /// Auxiliary logs on the same shard, at most one of each kind.
-    pub aux_logs: Box<[(LogKind, LogId)]>,
     /// Whether the replica is in the ISR.
     pub in_sync: bool,
     /// Whether a reassignment is adding the replica and it has never been in sync. Such a replica does not
@@ -71,13 +67,6 @@ pub struct LostReplica {
     pub log: LogId,
     /// Whether it is still in the ISR, where it stays until the leader removes it.
     pub in_sync: bool,
-}
-
-impl Replica {
-    /// Returns the main log, followed by the auxiliary logs with their kinds.
-    pub fn logs(&self) -> impl Iterator<Item = (Option<LogKind>, LogId)> {
-        std::iter::once((None, self.log)).chain(self.aux_logs.iter().map(|(kind, log)| (Some(*kind), *log)))
-    }
 }
 
 impl Partition {
@@ -118,13 +107,9 @@ impl Partition {
         self.replicas.iter().find(|replica| replica.node == node)
     }
 
-    /// Returns every log of the partition, on any node, whose files must be retained. Auxiliary logs come
-    /// with their kind.
-    pub fn logs(&self) -> impl Iterator<Item = (Option<LogKind>, LogId)> {
-        self.replicas
-            .iter()
-            .flat_map(Replica::logs)
-            .chain(self.lost_replicas.iter().map(|lost| (None, lost.log)))
+    /// Returns every log of the partition, on any node, whose files must be retained.
+    pub fn logs(&self) -> impl Iterator<Item = LogId> {
+        self.replicas.iter().map(|replica| replica.log).chain(self.lost_replicas.iter().map(|lost| lost.log))
     }
 
     /// Builds a partition from its record.
@@ -137,7 +122,6 @@ impl Partition {
             node: NodeId(record.node),
             slot: ShardSlot(record.slot),
             log: LogId(record.log),
-            aux_logs: record.aux_logs.iter().map(|aux| (aux.kind, LogId(aux.log))).collect(),
             in_sync: record.in_sync,
             is_adding: record.is_adding,
         };
@@ -151,7 +135,6 @@ impl Partition {
             leader: record.leader.map(LogId),
             leader_epoch: LeaderEpoch(record.leader_epoch),
             epoch_bump_version: record.epoch_bump_version,
-            producer_id: record.producer_id.map(ProducerId),
             min_start_offset: Offset::ZERO,
             reassignment: None,
         };
@@ -160,12 +143,11 @@ impl Partition {
 
     /// Returns the record that describes this partition.
     pub fn to_record(&self) -> PartitionRecord {
-        let aux_logs = |(kind, log): &(LogKind, LogId)| AuxLogRecord { kind: *kind, log: log.0 };
         let replica = |replica: &Replica| ReplicaRecord {
             node: replica.node.0,
             slot: replica.slot.0,
             log: replica.log.0,
-            aux_logs: replica.aux_logs.iter().map(aux_logs).collect(),
+            reserved_logs: Vec::new(),
             in_sync: replica.in_sync,
             is_adding: replica.is_adding,
         };
@@ -177,7 +159,7 @@ impl Partition {
             leader: self.leader.map(|log| log.0),
             leader_epoch: self.leader_epoch.0,
             epoch_bump_version: self.epoch_bump_version,
-            producer_id: self.producer_id.map(|id| id.0),
+            reserved_producer_id: None,
         }
     }
 
@@ -194,9 +176,6 @@ impl Partition {
         for (position, replica) in self.replicas.iter().enumerate() {
             if self.replicas[..position].iter().any(|other| other.node == replica.node) {
                 return Err("two replicas on one node");
-            }
-            if !replica.aux_logs.is_sorted_by(|one, next| one.0 < next.0) {
-                return Err("auxiliary logs are not sorted by kind");
             }
             if replica.slot > ShardSlot::MAX {
                 return Err("slot out of range");
@@ -248,14 +227,13 @@ mod tests {
         let partition = changed(|_| {}).unwrap();
         assert_eq!(partition.to_record(), replicated());
         assert_eq!(partition.leader_replica().unwrap().node, NodeId(2));
-        assert_eq!(partition.logs().map(|(_, log)| log.0).collect::<Vec<_>>(), [20, 21, 22, 23, 24, 19]);
+        assert_eq!(partition.logs().map(|log| log.0).collect::<Vec<_>>(), [20, 23, 24, 19]);
     }
 
     #[test]
     fn inconsistent_record_is_rejected() {
         assert_eq!(changed(|record| record.replicas.clear()), Err("no replicas"));
         assert_eq!(changed(|record| record.replicas[0].node = 2), Err("two replicas on one node"));
-        assert!(changed(|record| record.replicas[0].aux_logs.reverse()).is_err());
         for leader in [19, 21, 24, 99] {
             assert!(changed(|record| record.leader = Some(leader)).is_err(), "{leader}");
         }

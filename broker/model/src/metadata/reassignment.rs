@@ -117,11 +117,7 @@ impl Partition {
             .filter(|_| !in_sync && !is_injected(InjectedBug::LostDiskDropped))
             .map(|member| LostReplica { log: member.log, in_sync: true });
         let replica = |old: &Replica| {
-            if old.node == node {
-                Replica { log: new_log, aux_logs: Box::default(), in_sync, ..old.clone() }
-            } else {
-                old.clone()
-            }
+            if old.node == node { Replica { log: new_log, in_sync, ..old.clone() } } else { old.clone() }
         };
         let next = Self {
             replicas: self.replicas.iter().map(replica).collect(),
@@ -252,14 +248,7 @@ impl<'a> PartitionChanges<'a> {
         if let Some(&node) = next.filter(|_| !is_busy) {
             let (slot, log, in_sync) =
                 (replicas[0].slot, self.allocate_log(), is_injected(InjectedBug::ReassignedInSync));
-            replicas.push(Replica {
-                node,
-                slot,
-                log,
-                aux_logs: Box::default(),
-                in_sync,
-                is_adding: !in_sync,
-            });
+            replicas.push(Replica { node, slot, log, in_sync, is_adding: !in_sync });
         }
         partition.replicas = replicas.into();
         if let Some(recovered) = partition.recover_diskless_isr(image) {

@@ -268,7 +268,8 @@ pub struct PartitionRecord {
     pub leader: Option<u64>,
     pub leader_epoch: i32,
     pub epoch_bump_version: u64,
-    pub producer_id: Option<i64>,
+    /// Reserved by the disk format: written as `None` and ignored when read.
+    pub reserved_producer_id: Option<i64>,
 }
 
 impl PartitionRecord {
@@ -279,7 +280,7 @@ impl PartitionRecord {
             node,
             slot,
             log,
-            aux_logs: Vec::new(),
+            reserved_logs: Vec::new(),
             in_sync: true,
             is_adding: false,
         };
@@ -291,7 +292,7 @@ impl PartitionRecord {
             isr_version: 0,
             leader_epoch: 0,
             epoch_bump_version: 0,
-            producer_id: None,
+            reserved_producer_id: None,
         }
     }
 }
@@ -302,27 +303,24 @@ pub struct ReplicaRecord {
     pub node: i32,
     pub slot: u64,
     pub log: u64,
-    pub aux_logs: Vec<AuxLogRecord>,
+    /// Reserved by the disk format: written empty and ignored when read.
+    pub reserved_logs: Vec<ReservedLogRecord>,
     pub in_sync: bool,
     pub is_adding: bool,
 }
 
-/// An auxiliary log that a replica has in addition to its main log.
+/// The element type of [`ReplicaRecord::reserved_logs`]. It is part of the disk format but is never written.
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct AuxLogRecord {
-    pub kind: LogKind,
+pub struct ReservedLogRecord {
+    pub kind: ReservedLogKind,
     pub log: u64,
 }
 
-/// The purpose of an auxiliary log. Nothing creates such logs yet; their files are retained like those of any
-/// live log.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Archive, Serialize, Deserialize)]
-pub enum LogKind {
-    /// Acknowledgments of individual records.
+/// The kind of a [`ReservedLogRecord`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub enum ReservedLogKind {
     Cursors,
-    /// Records with delayed delivery.
     Delays,
-    /// The delivery times of delayed records.
     DueTimes,
 }
 
@@ -426,11 +424,9 @@ pub(crate) mod tests {
         ]
     }
 
-    /// Returns a partition record with every field populated.
+    /// Returns a partition record with every field populated, except for the reserved ones.
     pub(crate) fn replicated() -> PartitionRecord {
         let mut record = PartitionRecord::new([(1, 20), (2, 23), (3, 24)], 1 << 40);
-        let aux_logs = [(LogKind::Cursors, 21), (LogKind::DueTimes, 22)];
-        record.replicas[0].aux_logs = aux_logs.map(|(kind, log)| AuxLogRecord { kind, log }).to_vec();
         (record.replicas[2].in_sync, record.replicas[2].is_adding) = (false, true);
         PartitionRecord {
             lost_replicas: vec![LostReplicaRecord { log: 19, in_sync: true }],
@@ -438,7 +434,6 @@ pub(crate) mod tests {
             leader: Some(23),
             leader_epoch: 7,
             epoch_bump_version: 1234,
-            producer_id: Some(1 << 61),
             ..record
         }
     }
@@ -488,7 +483,11 @@ pub(crate) mod tests {
     #[test]
     fn version_2_fixture_decodes() {
         let mut batch = samples();
-        batch.push(Record::Partition { topic: [7; 16], index: 1, state: Box::new(replicated()) });
+        // The fixture populates the reserved fields, which pins their layout.
+        let mut state = PartitionRecord { reserved_producer_id: Some(1 << 61), ..replicated() };
+        let logs = [(ReservedLogKind::Cursors, 21), (ReservedLogKind::DueTimes, 22)];
+        state.replicas[0].reserved_logs = logs.map(|(kind, log)| ReservedLogRecord { kind, log }).to_vec();
+        batch.push(Record::Partition { topic: [7; 16], index: 1, state: Box::new(state) });
         batch.push(Record::Slot { topic: [7; 16], index: 1, node: Some(2), slot: 9 });
         let fixture =
             std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("src/metadata/fixtures/records.v2");
