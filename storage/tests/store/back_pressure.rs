@@ -142,6 +142,24 @@ fn light_and_heavy_appends_do_not_starve_each_other() {
 }
 
 #[test]
+fn heavy_appends_leave_capacity_for_light_appends() {
+    const DIRTY_BYTES: u64 = 1 << 20;
+    let simulation = Simulation::new(Options::new(1));
+    let machine = simulation.machine(u64::MAX, None);
+    let options = StoreOptions { dirty_bytes: DIRTY_BYTES, ..large_commit_log(Path::new("/data")) };
+    run_on(&simulation, machine, || async move {
+        let (store, _) = open(options, &[]).await;
+        let (log, bytes) = (store.create_log(spec(1)).unwrap(), batch(&value(1, 1_000)));
+        // No writeback runs in the meantime, as during a long checkpoint.
+        let stage_until_full = |weight| {
+            std::iter::from_fn(|| stage_as(&log, &bytes, weight).ok()).count() as u64 * bytes.len() as u64
+        };
+        assert!(stage_until_full(Weight::Heavy) > 0);
+        assert!(stage_until_full(Weight::Light) > DIRTY_BYTES / 20);
+    });
+}
+
+#[test]
 fn time_based_rolls_are_limited_by_file_creation_rate() {
     let simulation = Simulation::new(Options::new(1));
     let machine = simulation.machine(u64::MAX, None);
