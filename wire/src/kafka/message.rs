@@ -242,6 +242,14 @@ macro_rules! field_drop_paced {
     };
 }
 
+/// Marks the writer's position if the field is the throttle time.
+macro_rules! field_mark_position {
+    (throttle_time_ms, $w:ident) => {
+        $w.mark_throttle_time()
+    };
+    ($field:ident, $w:ident) => {};
+}
+
 /// Evaluates to `true` if a version is flexible.
 macro_rules! flexible_in {
     ($version:expr, never) => {
@@ -456,6 +464,7 @@ macro_rules! message_struct {
                             concat!(stringify!($name), ".", stringify!($field), " is not nullable in version {}"),
                             form.version
                         );
+                        field_mark_position!($field, w);
                         $crate::kafka::message::Field::write(&self.$field, w, form);
                     }
                 )*
@@ -499,6 +508,7 @@ macro_rules! message_struct {
                             concat!(stringify!($name), ".", stringify!($field), " is not nullable in version {}"),
                             form.version
                         );
+                        field_mark_position!($field, w);
                         $crate::kafka::message::Field::write_paced(&self.$field, w, form, pace).await;
                     }
                 )*

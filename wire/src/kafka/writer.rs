@@ -49,6 +49,9 @@ pub struct Encoded {
     pub head: Bytes,
     /// Non-empty record sets and the positions in `head` at which to insert them, in ascending order.
     pub inserts: Vec<(usize, Records)>,
+    /// The position of the `throttle_time_ms` field in `head`, if this version of the message has one. The
+    /// throttle time depends on the cost of the request, which is known only after encoding.
+    pub throttle_time_at: Option<usize>,
 }
 
 impl Encoded {
@@ -65,7 +68,7 @@ impl Encoded {
     /// Returns the slices of the head and the records in wire order. External records are returned as
     /// `Err((len, id))`.
     pub fn parts(self) -> impl Iterator<Item = Result<Bytes, (usize, usize)>> {
-        let Encoded { head, inserts } = self;
+        let Encoded { head, inserts, .. } = self;
         let last = inserts.last().map_or(0, |(position, _)| *position);
         let end = (last < head.len()).then(|| Ok(head.slice(last..)));
         let mut sent = 0;
@@ -101,6 +104,7 @@ pub struct Writer {
     inserts: Vec<(usize, Records)>,
     /// The nesting depth of the tagged fields being written.
     tag_depth: u32,
+    throttle_time_at: Option<usize>,
 }
 
 impl Writer {
@@ -111,7 +115,7 @@ impl Writer {
 
     /// Creates an empty writer with capacity for `capacity` bytes, excluding records.
     pub fn with_capacity(capacity: usize) -> Self {
-        Self { bytes: BytesMut::with_capacity(capacity), inserts: Vec::new(), tag_depth: 0 }
+        Self { bytes: BytesMut::with_capacity(capacity), ..Self::default() }
     }
 
     /// Returns the length written so far in bytes, including the records.
@@ -126,7 +130,13 @@ impl Writer {
 
     /// Returns the encoded output.
     pub fn finish(self) -> Encoded {
-        Encoded { head: self.bytes.freeze(), inserts: self.inserts }
+        Encoded { head: self.bytes.freeze(), inserts: self.inserts, throttle_time_at: self.throttle_time_at }
+    }
+
+    /// Records that the next field is `throttle_time_ms`. See [`Encoded::throttle_time_at`].
+    #[inline]
+    pub fn mark_throttle_time(&mut self) {
+        self.throttle_time_at = Some(self.bytes.len());
     }
 
     /// Writes an unsigned byte.
