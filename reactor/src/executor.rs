@@ -315,11 +315,15 @@ impl Reactor {
             #[cfg(feature = "simulator")]
             crate::sim::charge_poll();
             let name = running.name;
-            let finished = if ready {
-                self.tasks.borrow_mut().remove(id);
-                Some(running.body)
-            } else {
-                self.tasks.borrow_mut().put_back(running)
+            let finished = {
+                let mut tasks = self.tasks.borrow_mut();
+                tasks.flush_cpu_meter();
+                if ready {
+                    tasks.remove(id);
+                    Some(running.body)
+                } else {
+                    tasks.put_back(running)
+                }
             };
             drop(finished); // drop time counts toward the poll
             let before = now;

@@ -9,11 +9,13 @@ use std::marker::PhantomData;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 use crate::executor;
 use crate::limits::TASKS_MAX;
+use crate::resource::CpuMeter;
 use crate::scheduler::{self, QueueClass, Scheduler, SchedulingGroup};
-use crate::time::Instant;
+use crate::time::{self, Instant};
 use crate::wake::{TaskId, WakeState};
 
 /// Selects the run queue of a task.
@@ -37,6 +39,7 @@ struct Slot {
     group_index: u32,
     /// The number of active priority boosts.
     boosts: u32,
+    cpu_meter: Option<CpuMeter>,
     name: &'static str,
     /// The task's future. `None` while it is being polled, and when the slot is free.
     body: Option<Body>,
@@ -53,6 +56,8 @@ pub(crate) struct Tasks {
     background: VecDeque<u32>,
     /// The slot of the task that is being polled.
     running: Option<u32>,
+    /// The thread CPU time up to which the running task has been metered. `None` if it has no meter.
+    metered_until: Option<Duration>,
     live: usize,
 }
 
@@ -72,6 +77,7 @@ impl Tasks {
             latency: Scheduler::new(),
             background: VecDeque::new(),
             running: None,
+            metered_until: None,
             live: 0,
         }
     }
@@ -109,6 +115,7 @@ impl Tasks {
                 priority,
                 group_index,
                 boosts: 0,
+                cpu_meter: None,
                 name,
                 body: None,
                 live: false,
@@ -124,6 +131,7 @@ impl Tasks {
             priority,
             group_index,
             boosts: is_boosted.into(),
+            cpu_meter: None,
             name,
             body: Some(body),
             live: true,
@@ -170,6 +178,7 @@ impl Tasks {
                 self.free.push(index);
             } else if let Some(body) = slot.body.take() {
                 self.running = Some(index);
+                self.metered_until = slot.cpu_meter.is_some().then(time::thread_cpu);
                 let id = TaskId { slot: index, generation: slot.generation };
                 return Some(RunningTask { id, name: slot.name, body });
             }
@@ -193,6 +202,31 @@ impl Tasks {
         if self.latency.group(old_index) != group {
             self.slots[running as usize].group_index = self.latency.add_member(group);
             self.latency.remove_member(old_index);
+        }
+    }
+
+    /// Returns the CPU meter of the running task.
+    pub(crate) fn cpu_meter(&self) -> Option<&CpuMeter> {
+        self.slots[self.running? as usize].cpu_meter.as_ref()
+    }
+
+    /// Replaces the CPU meter of the running task.
+    pub(crate) fn set_cpu_meter(&mut self, meter: Option<CpuMeter>) {
+        let Some(running) = self.running else { return };
+        self.flush_cpu_meter();
+        self.metered_until = meter.is_some().then(|| self.metered_until.unwrap_or_else(time::thread_cpu));
+        self.slots[running as usize].cpu_meter = meter;
+    }
+
+    /// Adds the CPU time of the current poll so far to the running task's meter, if it has one.
+    #[inline]
+    pub(crate) fn flush_cpu_meter(&mut self) {
+        if let Some(since) = self.metered_until
+            && let Some(meter) = self.cpu_meter()
+        {
+            let now = time::thread_cpu();
+            meter.add(now.saturating_sub(since));
+            self.metered_until = Some(now);
         }
     }
 
@@ -232,6 +266,7 @@ impl Tasks {
             return None;
         }
         slot.live = false;
+        slot.cpu_meter = None;
         slot.generation = id.next_generation();
         self.shared.set_generation(id.slot, slot.generation);
         let body = slot.body.take();
@@ -397,10 +432,12 @@ where
     spawn_inner(Some(group), false, priority, name, future)
 }
 
-/// A task's scheduling group and whether it holds a [`PriorityBoost`]. It can be sent to another reactor.
-#[derive(Clone, Copy, Debug)]
+/// A task's scheduling group, its [`CpuMeter`], and whether it holds a [`PriorityBoost`]. It can be sent to
+/// another reactor.
+#[derive(Clone, Debug)]
 pub struct SchedulingContext {
     group: SchedulingGroup,
+    cpu_meter: Option<CpuMeter>,
     /// Whether the task is boosted because other clients may be waiting on it.
     pub is_boosted: bool,
 }
@@ -413,12 +450,12 @@ pub fn scheduling_context() -> SchedulingContext {
     executor::with(|reactor| {
         let tasks = reactor.tasks().borrow();
         let is_boosted = tasks.running.is_some_and(|slot| tasks.slots[slot as usize].boosts > 0);
-        SchedulingContext { group: tasks.current_group(), is_boosted }
+        SchedulingContext { group: tasks.current_group(), cpu_meter: tasks.cpu_meter().cloned(), is_boosted }
     })
 }
 
 /// Like [`spawn`], but runs the task on behalf of another task that awaits it. The new task inherits the
-/// group and boost from `context`.
+/// group, boost and CPU meter from `context`.
 ///
 /// # Panics
 /// Panics under the same conditions as [`spawn`].
@@ -431,7 +468,13 @@ pub fn spawn_with_context<F>(
 where
     F: Future + 'static,
 {
-    spawn_inner(Some(context.group), context.is_boosted, priority, name, future)
+    let task = spawn_inner(Some(context.group), context.is_boosted, priority, name, future);
+    if let Some(meter) = context.cpu_meter {
+        executor::with(|reactor| {
+            reactor.tasks().borrow_mut().slots[task.id.slot as usize].cpu_meter = Some(meter);
+        });
+    }
+    task
 }
 
 /// Returns the scheduling group of the current task.
@@ -619,7 +662,7 @@ pub(crate) mod tests {
             model.spawn();
             let mut now = Instant::from_ns(0);
             for _ in 0..3000 {
-                now = now + std::time::Duration::from_micros(model.rng.u64(..30));
+                now = now + Duration::from_micros(model.rng.u64(..30));
                 match model.rng.usize(..5) {
                     0 => model.apply_random_action(None),
                     1 => model.poll(Priority::Background, now),

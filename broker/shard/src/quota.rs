@@ -13,6 +13,7 @@ use std::time::Duration;
 use broker_model::ids::ShardId;
 use broker_model::metadata::client_quotas::{EffectiveQuota, Quota};
 use reactor::Instant;
+use reactor::resource::TokenBucket;
 
 use crate::limits;
 
@@ -20,7 +21,7 @@ use crate::limits;
 #[derive(Debug, Default)]
 pub struct QuotaBuckets {
     /// The buckets, keyed by a hash of the account name, because clients control the length of the name.
-    buckets: RefCell<HashMap<(Quota, u64), Bucket>>,
+    buckets: RefCell<HashMap<(Quota, u64), TokenBucket>>,
     hasher: RandomState,
     /// When idle buckets were last evicted.
     last_eviction: Cell<Option<Instant>>,
@@ -28,23 +29,6 @@ pub struct QuotaBuckets {
 
 /// The minimum interval between eviction scans of a full table.
 const EVICTION_INTERVAL: Duration = Duration::from_secs(1);
-
-/// A token bucket. `bytes` is the remaining burst allowance, or the client's debt if it is negative.
-#[derive(Debug)]
-struct Bucket {
-    bytes: f64,
-    /// The refill rate in bytes per second.
-    rate: f64,
-    refilled_at: Instant,
-}
-
-impl Bucket {
-    fn refill(&mut self, now: Instant) {
-        let earned = now.since(self.refilled_at).as_secs_f64() * self.rate;
-        self.bytes = (self.bytes + earned).min(self.rate);
-        self.refilled_at = now;
-    }
-}
 
 impl QuotaBuckets {
     /// Returns the name of the account that all clients with this quota share. The encoding is unambiguous,
@@ -72,10 +56,7 @@ impl QuotaBuckets {
         if buckets.len() >= limits::QUOTA_CLIENTS_MAX && is_due {
             self.last_eviction.set(Some(now));
             // A full bucket is equivalent to a new one, so it can be dropped.
-            buckets.retain(|_, bucket| {
-                bucket.refill(now);
-                bucket.bytes < bucket.rate
-            });
+            buckets.retain(|_, bucket| !bucket.is_full(now));
         }
         let key = (quota, self.hasher.hash_one(account));
         if buckets.len() >= limits::QUOTA_CLIENTS_MAX && !buckets.contains_key(&key) {
@@ -83,12 +64,11 @@ impl QuotaBuckets {
             // clients for that.
             return Duration::ZERO;
         }
-        let bucket = buckets.entry(key).or_insert(Bucket { bytes: rate, rate, refilled_at: now });
-        bucket.rate = rate;
-        bucket.refill(now);
-        bucket.bytes -= bytes as f64;
-        let owed_seconds = (-bucket.bytes / rate).max(0.0);
-        Duration::from_secs_f64(owed_seconds.min(limits::THROTTLE_MAX.as_secs_f64()))
+        let bucket = buckets.entry(key).or_insert_with(|| TokenBucket::new(rate, rate));
+        // The quota may have changed since the last charge.
+        *bucket = TokenBucket::new(rate, rate).with_balance_of(bucket, now);
+        bucket.charge(bytes as f64, now);
+        bucket.time_to_repay(now).min(limits::THROTTLE_MAX)
     }
 }
 

@@ -7,32 +7,33 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use reactor::resource::ClientKey;
+use reactor::Instant;
+use reactor::resource::{ClientKey, TokenBucket};
 
 use crate::limits::{LIGHT_ADDRESS_BYTES_MAX, LIGHT_ADDRESS_BYTES_PER_SECOND};
-
-/// The time that one KiB takes at the allowed rate, in microseconds.
-const MICROS_PER_KIB: u64 = 1_000_000 / (LIGHT_ADDRESS_BYTES_PER_SECOND >> 10);
 
 /// A per-address rate limiter for group records. Each shard has one.
 #[derive(Debug, Default)]
 pub(super) struct WriteThrottle {
-    /// The monotonic time, in microseconds, at which each address has paid off its writes, by address index.
-    until_us: RefCell<BTreeMap<usize, i64>>,
+    /// The buckets, in bytes, by address index.
+    by_address: RefCell<BTreeMap<usize, TokenBucket>>,
 }
 
 impl WriteThrottle {
     /// Charges `kib` KiB to the client's address and returns how many milliseconds the write must be delayed.
     pub(super) fn throttle_ms(&self, client_key: ClientKey, kib: u64, now_ms: i64) -> i64 {
         let (_, address) = client_key.client_buckets();
-        let burst_us = (LIGHT_ADDRESS_BYTES_MAX.get() >> 10) * MICROS_PER_KIB;
-        let now_us = now_ms.saturating_mul(1000);
-        let mut by_address = self.until_us.borrow_mut();
-        let until_us = by_address.entry(address).or_insert(now_us);
-        let start_us = (*until_us).max(now_us);
-        *until_us = start_us.saturating_add_unsigned(kib * MICROS_PER_KIB);
-        (start_us - now_us).saturating_sub_unsigned(burst_us).max(0) / 1000
+        let now = Instant::from_ns(0) + Duration::from_millis(now_ms.max(0) as u64);
+        let mut by_address = self.by_address.borrow_mut();
+        let bucket = by_address.entry(address).or_insert_with(|| {
+            TokenBucket::new(LIGHT_ADDRESS_BYTES_PER_SECOND as f64, LIGHT_ADDRESS_BYTES_MAX.get() as f64)
+        });
+        // A write waits only for the debt of earlier writes.
+        let delay = bucket.time_to_repay(now);
+        bucket.charge((kib << 10) as f64, now);
+        delay.as_millis() as i64
     }
 }
 

@@ -7,12 +7,12 @@
 //!
 //! The rate is divided evenly among the shards. The two count limits are exact; see [`ConnectionCounts`].
 
-use std::cell::Cell;
 use std::net::IpAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
 use broker_shard::budgets::connection_counts::{ConnectionCounts, ConnectionPriority};
+use reactor::resource::TokenBucket;
 use reactor::{Instant, Priority};
 
 use crate::context::Context;
@@ -110,58 +110,42 @@ fn record_wait(context: &Context, time: Duration) {
     context.shard.metrics.accept_throttle_us.add(time.as_micros() as u64);
 }
 
-/// A token bucket for one shard's accept rate, with a burst of one second.
-pub struct AcceptRateLimiter {
-    per_second: f64,
-    tokens: Cell<f64>,
-    refilled_at: Cell<Instant>,
-}
+/// Limits one shard's accept rate, with a burst of one second.
+pub struct AcceptRateLimiter(TokenBucket);
 
 impl AcceptRateLimiter {
     /// Creates the limiter for one of `shards` shards, given the node-wide `rate`. Returns `None` if the rate
     /// is unlimited.
     pub fn for_shard(rate: i32, shards: u32) -> Option<AcceptRateLimiter> {
-        let per_second = f64::from(rate.max(0)) / f64::from(shards);
-        let limiter =
-            AcceptRateLimiter { per_second, tokens: Cell::new(1.0), refilled_at: Cell::new(reactor::now()) };
-        (rate != UNLIMITED).then_some(limiter)
+        (rate != UNLIMITED).then(|| Self::new(f64::from(rate.max(0)) / f64::from(shards), reactor::now()))
     }
 
-    /// Waits until another connection may be accepted.
+    fn new(per_second: f64, now: Instant) -> AcceptRateLimiter {
+        let burst = per_second.max(1.0);
+        let bucket = TokenBucket::new(per_second, burst);
+        // Start with one token, because all clients reconnect at once after a restart.
+        bucket.charge(burst - 1.0, now);
+        AcceptRateLimiter(bucket)
+    }
+
+    /// Waits until another connection may be accepted. With a rate of 0, this never returns.
     pub(super) async fn acquire(&self, context: &Context) {
         let started = reactor::now();
-        loop {
-            match self.take_or_delay(reactor::now()) {
-                None => return record_wait(context, started.elapsed()),
-                Some(wait) => reactor::sleep(wait).await,
-            }
+        while !self.0.try_take(1.0, reactor::now()) {
+            let wait = self.0.time_until(1.0, reactor::now());
+            reactor::sleep(wait.clamp(Duration::from_millis(1), Duration::from_secs(1))).await;
         }
+        record_wait(context, started.elapsed());
     }
 
     /// Reserves a future token and returns how long to wait for it, or `None` if the wait would be too long.
     /// Without reservations, rejected clients that reconnect immediately would take every token.
     pub(super) fn reserve(&self, now: Instant) -> Option<Duration> {
-        if self.take_or_delay(now).is_none() {
-            return Some(Duration::ZERO);
-        }
-        let seconds = (1.0 - self.tokens.get()) / self.per_second;
-        (seconds <= INTER_NODE_ACCEPT_DELAY_MAX.as_secs_f64()).then(|| {
-            self.tokens.set(self.tokens.get() - 1.0);
-            Duration::from_secs_f64(seconds)
+        let wait = self.0.time_until(1.0, now);
+        (wait <= INTER_NODE_ACCEPT_DELAY_MAX).then(|| {
+            self.0.charge(1.0, now);
+            wait
         })
-    }
-
-    /// Takes a token and returns `None`, or returns how long to wait before trying again.
-    fn take_or_delay(&self, now: Instant) -> Option<Duration> {
-        let earned = now.since(self.refilled_at.replace(now)).as_secs_f64() * self.per_second;
-        let tokens = (self.tokens.get() + earned).min(self.per_second.max(1.0));
-        if tokens >= 1.0 {
-            self.tokens.set(tokens - 1.0);
-            return None;
-        }
-        self.tokens.set(tokens);
-        // With a rate of 0, the caller keeps retrying and never gets a token.
-        Some(Duration::from_secs_f64(((1.0 - tokens) / self.per_second).clamp(0.001, 1.0)))
     }
 }
 
@@ -172,25 +156,17 @@ mod tests {
     #[test]
     fn accept_rate_is_limited_with_one_second_burst() {
         let start = reactor::now();
-        let limiter =
-            AcceptRateLimiter { per_second: 10.0, tokens: Cell::new(10.0), refilled_at: Cell::new(start) };
+        let limiter = AcceptRateLimiter::new(10.0, start);
         let taken_at = |seconds: u64| {
-            let now = start + Duration::from_secs(seconds);
-            (0..100).filter(|_| limiter.take_or_delay(now).is_none()).count()
+            (0..100).filter(|_| limiter.0.try_take(1.0, start + Duration::from_secs(seconds))).count()
         };
-        assert_eq!([taken_at(0), taken_at(1), taken_at(5)], [10, 10, 10]);
-        let wait = limiter.take_or_delay(start + Duration::from_secs(5)).unwrap();
-        assert!((0.09..=0.11).contains(&wait.as_secs_f64()), "{wait:?}");
-        let never =
-            AcceptRateLimiter { per_second: 0.0, tokens: Cell::new(0.0), refilled_at: Cell::new(start) };
-        assert_eq!(never.take_or_delay(start + Duration::from_secs(9)), Some(Duration::from_secs(1)));
+        assert_eq!([0, 1, 5].map(taken_at), [1, 10, 10]);
     }
 
     #[test]
     fn reservations_are_ordered_and_bounded() {
         let start = Instant::from_ns(0);
-        let limiter =
-            AcceptRateLimiter { per_second: 8.0, tokens: Cell::new(1.0), refilled_at: Cell::new(start) };
+        let limiter = AcceptRateLimiter::new(8.0, start);
         let waits = [(); 7].map(|()| limiter.reserve(start).map(|wait| wait.as_millis()));
         assert_eq!(waits, [Some(0), Some(125), Some(250), Some(375), Some(500), None, None]);
         assert_eq!(limiter.reserve(start + Duration::from_millis(250)), Some(Duration::from_millis(375)));

@@ -6,66 +6,68 @@
 //! the metrics.
 
 use std::cell::Cell;
-use std::time::Duration;
 
 use reactor::Instant;
+use reactor::resource::TokenBucket;
 use tracing::info;
 
-use crate::limits;
+use crate::limits::CLIENT_LOGS_PER_SECOND;
 
-/// Counts the messages written and suppressed in the current one-second window.
-#[derive(Debug, Default)]
+/// Allows [`CLIENT_LOGS_PER_SECOND`] messages per second, and reports at most once per second how many it has
+/// suppressed.
+#[derive(Debug)]
 pub struct LogRateLimiter {
-    window_start: Cell<Option<Instant>>,
-    written: Cell<u32>,
+    messages: TokenBucket,
+    reports: TokenBucket,
     suppressed: Cell<u64>,
+}
+
+impl Default for LogRateLimiter {
+    fn default() -> Self {
+        let per_second = f64::from(CLIENT_LOGS_PER_SECOND);
+        Self {
+            messages: TokenBucket::new(per_second, per_second),
+            reports: TokenBucket::new(1.0, 1.0),
+            suppressed: Cell::new(0),
+        }
+    }
 }
 
 impl LogRateLimiter {
     /// Returns whether the caller may log one message now, and counts that message.
     pub fn allows(&self) -> bool {
-        let suppressed = self.roll_window(reactor::now());
-        if suppressed > 0 {
-            info!(suppressed, "suppressed client-triggered log messages");
-        }
-        self.try_acquire()
+        self.allows_at(reactor::now())
     }
 
-    /// Starts a new window if the current one has expired. Returns the number of messages suppressed before
-    /// the new window, or 0 if the window is unchanged.
-    fn roll_window(&self, now: Instant) -> u64 {
-        if self.window_start.get().is_some_and(|start| now.since(start) < Duration::from_secs(1)) {
-            return 0;
-        }
-        self.window_start.set(Some(now));
-        self.written.set(0);
-        self.suppressed.take()
-    }
-
-    fn try_acquire(&self) -> bool {
-        if self.written.get() == limits::CLIENT_LOGS_PER_SECOND {
+    fn allows_at(&self, now: Instant) -> bool {
+        if !self.messages.try_take(1.0, now) {
             self.suppressed.set(self.suppressed.get() + 1);
             return false;
         }
-        self.written.set(self.written.get() + 1);
+        if self.suppressed.get() > 0 && self.reports.try_take(1.0, now) {
+            let suppressed = self.suppressed.take();
+            info!(suppressed, "suppressed client-triggered log messages");
+        }
         true
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     #[test]
     fn messages_above_the_rate_are_suppressed_and_counted() {
         let (limiter, start) = (LogRateLimiter::default(), reactor::now());
-        let lines = |elapsed_ms: u64| {
-            let suppressed = limiter.roll_window(start + Duration::from_millis(elapsed_ms));
-            (suppressed, (0..1000).filter(|_| limiter.try_acquire()).count() as u32)
+        let allowed_and_unreported = |elapsed_ms: u64| {
+            let now = start + Duration::from_millis(elapsed_ms);
+            ((0..1000).filter(|_| limiter.allows_at(now)).count() as u64, limiter.suppressed.get())
         };
-        let limit = limits::CLIENT_LOGS_PER_SECOND;
-        assert_eq!(lines(0), (0, limit));
-        assert_eq!(lines(999), (0, 0));
-        assert_eq!(lines(1000), (2000 - u64::from(limit), limit));
+        let limit = u64::from(CLIENT_LOGS_PER_SECOND);
+        assert_eq!(allowed_and_unreported(0), (limit, 1000 - limit));
+        assert_eq!(allowed_and_unreported(500), (limit / 2, 1000 - limit / 2));
+        assert_eq!(allowed_and_unreported(1000), (limit / 2, 2000 - limit), "one report per second");
     }
 }

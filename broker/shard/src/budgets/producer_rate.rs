@@ -1,77 +1,48 @@
 //! Tracks recent produce volume to classify producers as light or heavy.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use reactor::Instant;
+use reactor::resource::TokenBucket;
 use storage::Weight;
 
 use crate::limits::{
     LIGHT_ADDRESS_BYTES_MAX, LIGHT_ADDRESS_BYTES_PER_SECOND, LIGHT_BYTES_MAX, LIGHT_BYTES_PER_SECOND,
 };
 
-/// A leaky bucket of recently produced bytes.
-pub struct RecentBytes {
-    bytes: Cell<u64>,
-    updated_at: Cell<Instant>,
-    light_max: u64,
-    drain_per_second: u64,
-}
-
-impl Default for RecentBytes {
-    /// Creates a bucket with the limits for a single connection.
-    fn default() -> RecentBytes {
-        RecentBytes::new(LIGHT_BYTES_MAX.get(), LIGHT_BYTES_PER_SECOND)
-    }
-}
-
-impl RecentBytes {
-    fn new(light_max: u64, drain_per_second: u64) -> RecentBytes {
-        RecentBytes {
-            bytes: Cell::new(0),
-            updated_at: Cell::new(reactor::now()),
-            light_max,
-            drain_per_second,
-        }
-    }
-
-    /// Adds `bytes` to the bucket and returns the resulting classification.
-    pub fn record(&self, bytes: usize) -> Weight {
-        self.record_at(bytes, reactor::now())
-    }
-
-    fn record_at(&self, bytes: usize, now: Instant) -> Weight {
-        let elapsed_seconds = now.since(self.updated_at.replace(now)).as_secs_f64();
-        let drained = (elapsed_seconds * self.drain_per_second as f64) as u64;
-        let recent = self.bytes.get().saturating_sub(drained) + bytes as u64;
-        // Cap the level, so that any producer becomes light again after one idle second.
-        self.bytes.set(recent.min(self.light_max + self.drain_per_second));
-        if recent <= self.light_max { Weight::Light } else { Weight::Heavy }
-    }
+/// Creates a bucket that stays out of debt for as long as a producer is light.
+fn light_bucket(bytes_per_second: u64, burst_bytes: u64) -> TokenBucket {
+    // Limit the debt, so that any producer becomes light again after one idle second.
+    TokenBucket::new(bytes_per_second as f64, burst_bytes as f64).with_debt_max(bytes_per_second as f64)
 }
 
 /// The recent produce volume of one connection, together with the combined volume of all light connections
 /// from its address.
 pub struct ProducerRate {
-    connection: RecentBytes,
-    address_total: Rc<RecentBytes>,
+    connection: TokenBucket,
+    address_total: Rc<TokenBucket>,
 }
 
 impl ProducerRate {
     /// Records `bytes` and returns whether the connection now counts as light or heavy.
     pub fn record(&self, bytes: usize) -> Weight {
-        match self.connection.record(bytes) {
-            Weight::Light => self.address_total.record(bytes),
-            heavy => heavy,
-        }
+        self.record_at(bytes, reactor::now())
+    }
+
+    fn record_at(&self, bytes: usize, now: Instant) -> Weight {
+        // A heavy connection is not charged to its address, so it does not affect the others there.
+        let is_light =
+            self.connection.charge(bytes as f64, now) && self.address_total.charge(bytes as f64, now);
+        if is_light { Weight::Light } else { Weight::Heavy }
     }
 }
 
 /// The combined produce volume of light connections, per client address.
 #[derive(Default)]
 pub struct ProducerRates {
-    addresses: RefCell<BTreeMap<u64, Rc<RecentBytes>>>,
+    addresses: RefCell<BTreeMap<u64, Rc<TokenBucket>>>,
 }
 
 impl ProducerRates {
@@ -79,9 +50,9 @@ impl ProducerRates {
     pub fn connect(&self, address: u64) -> ProducerRate {
         let mut addresses = self.addresses.borrow_mut();
         let new_bucket =
-            || Rc::new(RecentBytes::new(LIGHT_ADDRESS_BYTES_MAX.get(), LIGHT_ADDRESS_BYTES_PER_SECOND));
+            || Rc::new(light_bucket(LIGHT_ADDRESS_BYTES_PER_SECOND, LIGHT_ADDRESS_BYTES_MAX.get()));
         ProducerRate {
-            connection: RecentBytes::default(),
+            connection: light_bucket(LIGHT_BYTES_PER_SECOND, LIGHT_BYTES_MAX.get()),
             address_total: addresses.entry(address).or_insert_with(new_bucket).clone(),
         }
     }
@@ -107,10 +78,7 @@ mod tests {
     fn heavy_producer_becomes_light_after_one_second() {
         let start = Instant::from_ns(0);
         let limit = LIGHT_BYTES_MAX.default_value() as usize;
-        let recent = RecentBytes {
-            updated_at: Cell::new(start),
-            ..RecentBytes::new(limit as u64, LIGHT_BYTES_PER_SECOND)
-        };
+        let recent = ProducerRates::default().connect(1);
         assert_eq!(recent.record_at(limit, start), Weight::Light);
         assert_eq!(recent.record_at(1, start), Weight::Heavy);
         assert_eq!(recent.record_at(1 << 30, start), Weight::Heavy);
