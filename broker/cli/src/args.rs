@@ -69,7 +69,7 @@ pub enum Command {
     Transactions(CommandGroup<groups::TransactionCommand>),
     /// Show and change broker, topic and group settings
     Config(CommandGroup<settings::ConfigCommand>),
-    /// Manage produce and consume quotas for users and clients
+    /// Manage quotas for users and clients
     Quota(CommandGroup<settings::QuotaCommand>),
     /// List client connections
     Connection(CommandGroup<ConnectionCommand>),

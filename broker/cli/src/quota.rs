@@ -1,5 +1,6 @@
-//! `corelane quota`: manages byte rate quotas for users and client IDs (KIP-546).
+//! `corelane quota`: manages quotas for users and client IDs (KIP-546).
 
+use broker_model::metadata::client_quotas::Quota;
 use serde_json::{Value, json};
 use wire::kafka::alter_client_quotas::{AlterClientQuotasRequest, EntityData, EntryData, OpData};
 use wire::kafka::describe_client_quotas::DescribeClientQuotasRequest;
@@ -10,7 +11,6 @@ use super::error::CliError;
 use super::{client_settings, output};
 use crate::args::settings::{QuotaCommand, QuotaEntityArgs};
 
-const RATES: [&str; 2] = ["producer_byte_rate", "consumer_byte_rate"];
 /// The command-line name of the default entity, which applies to everyone without a specific quota.
 const DEFAULT: &str = "*";
 /// The escaped name of an entity that is literally called `*`.
@@ -20,12 +20,18 @@ pub(super) fn run(command: &QuotaCommand) -> Result<(), CliError> {
     let mut connection = Connection::open(client_settings::server())?;
     match command {
         QuotaCommand::List => {
-            output::list(describe(&mut connection)?, &["user", "client_id", RATES[0], RATES[1]])
+            let columns = [&["user", "client_id"][..], &Quota::ALL.map(Quota::name)].concat();
+            output::list(describe(&mut connection)?, &columns)
         }
-        QuotaCommand::Set { of, produce, consume } => {
-            let rates = RATES.into_iter().zip([*produce, *consume]);
-            let ops = rates.filter_map(|(key, rate)| {
-                Some(OpData { key: key.into(), value: Float64(rate?), remove: false })
+        QuotaCommand::Set { of, produce, consume, request_percentage, mutation_rate } => {
+            let rates = [
+                (Quota::ProducerByteRate, *produce),
+                (Quota::ConsumerByteRate, *consume),
+                (Quota::RequestPercentage, *request_percentage),
+                (Quota::ControllerMutationRate, *mutation_rate),
+            ];
+            let ops = rates.into_iter().filter_map(|(quota, rate)| {
+                Some(OpData { key: quota.name().into(), value: Float64(rate?), remove: false })
             });
             alter(&mut connection, of, ops.collect())?;
             output::print_message("quota set")
@@ -35,14 +41,13 @@ pub(super) fn run(command: &QuotaCommand) -> Result<(), CliError> {
                 row["user"].as_str() == of.user.as_deref()
                     && row["client_id"].as_str() == of.client_id.as_deref()
             };
-            if !describe(&mut connection)?.iter().any(matches_entity) {
+            let Some(row) = describe(&mut connection)?.into_iter().find(matches_entity) else {
                 return Err(CliError::Failed("no matching quota; see `corelane quota list`".to_owned()));
-            }
-            alter(
-                &mut connection,
-                of,
-                RATES.map(|key| OpData { key: key.into(), value: Float64(0.0), remove: true }).into(),
-            )?;
+            };
+            // Remove only the quotas that are set, because an older broker rejects the names that it lacks.
+            let keys = Quota::ALL.map(Quota::name).into_iter().filter(|key| !row[*key].is_null());
+            let ops = keys.map(|key| OpData { key: key.into(), value: Float64(0.0), remove: true });
+            alter(&mut connection, of, ops.collect())?;
             output::print_message("quota deleted")
         }
     }
@@ -56,7 +61,10 @@ fn describe(connection: &mut Connection) -> Result<Vec<Value>, CliError> {
         response.error_message.as_deref(),
     )?;
     let rows = response.entries.into_iter().flatten().map(|entry| {
-        let mut row = json!({ "user": null, "client_id": null, RATES[0]: null, RATES[1]: null });
+        let mut row = json!({ "user": null, "client_id": null });
+        for quota in Quota::ALL {
+            row[quota.name()] = Value::Null;
+        }
         for component in entry.entity {
             row[component.entity_type.replace('-', "_")] = component
                 .entity_name
@@ -65,7 +73,8 @@ fn describe(connection: &mut Connection) -> Result<Vec<Value>, CliError> {
                 .into();
         }
         for quota in entry.values {
-            row[&*quota.key] = (quota.value.0 as i64).into();
+            let value = quota.value.0;
+            row[&*quota.key] = if value.fract() == 0.0 { (value as i64).into() } else { value.into() };
         }
         row
     });

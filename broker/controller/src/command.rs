@@ -60,12 +60,22 @@ pub struct CommandContext<'a> {
     pub partitions_left: usize,
     /// The work units spent on deciding, excluding the cost of applying the records.
     pub work: u64,
+    /// The number of partitions that the decision creates or deletes, for `controller_mutation_rate`.
+    pub mutated_partitions: usize,
 }
 
 impl<'a> CommandContext<'a> {
     /// Creates the context for the first command of a request.
     pub fn new(image: &'a MetadataImage, config: &'a BrokerConfig, session: &'a Session, mode: Mode) -> Self {
-        Self { image, config, session, mode, partitions_left: PARTITIONS_PER_REQUEST_MAX, work: 0 }
+        Self {
+            image,
+            config,
+            session,
+            mode,
+            partitions_left: PARTITIONS_PER_REQUEST_MAX,
+            work: 0,
+            mutated_partitions: 0,
+        }
     }
 
     /// Returns the image as the requesting client may see it.

@@ -22,6 +22,7 @@ use broker_model::metadata::acls::audit;
 use broker_model::metadata::image::{MetadataImage, TopicChange};
 use broker_model::metadata::records::Record;
 use broker_model::metadata::topic_name;
+use broker_model::quota_buckets::QuotaBuckets;
 use broker_model::session::Session;
 use futures_util::future::{Either, select};
 use reactor::resource::ClientKey;
@@ -37,6 +38,7 @@ use crate::limits::{
     ROUND_BYTES_MAX, ROUND_WORK_MAX, TOPIC_REFRESH_WORK, TOPICS_PER_REFRESH_STEP,
 };
 use crate::metadata_log::{Capacity, MetadataBatch, MetadataLog, MetadataLogError, encode_batches};
+use crate::mutation_quota::MutationQuota;
 use crate::{ImageUpdate, audit_summary};
 pub(super) use in_cluster::{ClusterState, RecoveredState};
 
@@ -53,6 +55,7 @@ impl Proposal {
         mode: Mode,
         client_key: ClientKey,
         session: Session,
+        mutation_quota: Option<Arc<MutationQuota>>,
     ) -> (Self, Receiver<Outcomes<C::Response>>) {
         let (reply, receiver) = async_channel::bounded(1);
         let mut partitions_left = PARTITIONS_PER_REQUEST_MAX;
@@ -77,7 +80,13 @@ impl Proposal {
             let decision = command.decide(&mut context);
             partitions_left = context.partitions_left;
             round.work += context.work;
-            let (decision, image) = (decision?, &round.image);
+            let (decision, image, mutated) = (decision?, &round.image, context.mutated_partitions);
+            let quota = mutation_quota.as_ref().filter(|_| mode == Mode::Apply && mutated > 0);
+            if let Some(Err(error)) = quota.map(|quota| quota.admit(&round.mutation_buckets)) {
+                // The partitions have already been assigned, so the rejection was not free.
+                round.work += mutated as u64;
+                return Err(error);
+            }
             let is_audited =
                 mode == Mode::Apply && image.acls().are_enforced() && session.principal.user().is_some();
             let changes = if is_audited {
@@ -86,6 +95,9 @@ impl Proposal {
                 Vec::new()
             };
             let response = round.accept(decision, mode)?;
+            if let Some(quota) = quota {
+                quota.record(&round.mutation_buckets, mutated);
+            }
             round.has_client_success |= mode == Mode::Apply && C::IS_CLIENT_REQUEST;
             Ok((response, changes))
         };
@@ -204,6 +216,8 @@ pub(super) struct Round {
     pub(super) needs_topic_refresh: bool,
     /// The number of topic refresh steps, which produce a new image even without records.
     refresh_steps: usize,
+    /// [`Jobs::mutation_buckets`], which the round holds while it decides.
+    mutation_buckets: QuotaBuckets,
     /// The cost so far in work units. One unit is creating or visiting one partition, about a microsecond.
     pub(super) work: u64,
 }
@@ -339,6 +353,7 @@ impl Round {
             has_client_success: false,
             needs_topic_refresh: false,
             refresh_steps: 0,
+            mutation_buckets: QuotaBuckets::default(),
             work: 0,
         }
     }
@@ -346,6 +361,7 @@ impl Round {
     /// Decides commands until the round is full. Returns the jobs that are complete.
     fn decide(&mut self, jobs: &mut Jobs) -> Vec<Box<dyn Job>> {
         let (mut completed, mut bytes) = (Vec::new(), 0);
+        self.mutation_buckets = std::mem::take(&mut jobs.mutation_buckets);
         while self.work < ROUND_WORK_MAX.get() && bytes < ROUND_BYTES_MAX && !jobs.is_empty() {
             let before = self.batches.len();
             completed.extend(jobs.step(self));
@@ -354,6 +370,7 @@ impl Round {
                     encode_batches(&self.batches[before..]).map_or(ROUND_BYTES_MAX, |batches| batches.len());
             }
         }
+        jobs.mutation_buckets = std::mem::take(&mut self.mutation_buckets);
         completed
     }
 

@@ -10,6 +10,7 @@
 use std::collections::HashMap;
 use std::hash::Hash;
 
+use broker_model::quota_buckets::QuotaBuckets;
 use reactor::resource::ClientKey;
 use reactor::resource::FairQueue;
 
@@ -31,6 +32,8 @@ pub(super) trait Job: Send {
 #[derive(Default)]
 pub(super) struct Jobs {
     waiting: FairQueue<Box<dyn Job>>,
+    /// The clients' usage of `controller_mutation_rate`.
+    pub(super) mutation_buckets: QuotaBuckets,
 }
 
 impl Jobs {

@@ -21,6 +21,7 @@ mod jobs;
 pub mod limits;
 pub mod membership;
 pub mod metadata_log;
+pub mod mutation_quota;
 pub mod placement;
 mod random;
 mod reconciler;
@@ -54,6 +55,7 @@ use command::{Command, CommandError, Mode, Outcomes};
 use controller::{ClusterState, Controller, PendingResponses, Proposal};
 use limits::{ADMIN_SCRAPES_QUEUED_MAX, REQUESTS_MAX, UPDATES_MAX};
 use metadata_log::{LogContents, MetadataLog, MetadataLogError};
+use mutation_quota::MutationQuota;
 
 /// Options for starting the control plane.
 #[derive(Debug, Clone)]
@@ -245,6 +247,7 @@ impl ControlPlane {
                 requests: client,
                 client_key: ClientKey::UNKNOWN,
                 session: Session::INTERNAL,
+                mutation_quota: None,
             },
             image,
             previous_shards: shard_count,
@@ -365,6 +368,7 @@ pub struct ControlClient {
     requests: Sender<Proposal>,
     client_key: ClientKey,
     session: Session,
+    mutation_quota: Option<Arc<MutationQuota>>,
 }
 
 impl ControlClient {
@@ -372,7 +376,18 @@ impl ControlClient {
     /// default, commands are the broker's own.
     #[must_use]
     pub fn on_behalf_of(&self, client_key: ClientKey, session: &Session) -> ControlClient {
-        ControlClient { requests: self.requests.clone(), client_key, session: session.clone() }
+        ControlClient {
+            requests: self.requests.clone(),
+            client_key,
+            session: session.clone(),
+            mutation_quota: None,
+        }
+    }
+
+    /// Returns a client whose partition creations and deletions are subject to `quota`.
+    #[must_use]
+    pub fn with_mutation_quota(self, quota: Option<Arc<MutationQuota>>) -> ControlClient {
+        ControlClient { mutation_quota: quota, ..self }
     }
 
     /// Executes commands in order. Returns the outcome of each once the changes are committed and applied by
@@ -391,7 +406,8 @@ impl ControlClient {
                 "The broker is shutting down and accepts no more changes.",
             )
         };
-        let (proposal, response) = Proposal::new(commands, mode, self.client_key, self.session.clone());
+        let (proposal, response) =
+            Proposal::new(commands, mode, self.client_key, self.session.clone(), self.mutation_quota.clone());
         self.requests.send(proposal).await.map_err(|_| stopping())?;
         response.recv().await.map_err(|_| stopping())
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 pub(crate) use broker_controller::limits::{METADATA_CHANGE_TIMEOUT, PARTITIONS_PER_CHANGE};
 pub(crate) use broker_coordinator::limits::OFFSETS_PER_YIELD;
-pub(crate) use broker_model::limits::QUORUM_HEARTBEAT_INTERVAL;
+pub(crate) use broker_model::limits::{QUORUM_HEARTBEAT_INTERVAL, THROTTLE_MAX};
 pub(crate) use broker_server::limits::{
     FETCH_ENTRIES_PER_YIELD, LEADERSHIP_CHECKS_PER_REQUEST, PARK_FAILED_READ_TIMEOUT,
     PRODUCE_ERROR_DETAILS_MAX,
@@ -12,7 +12,7 @@ pub(crate) use broker_server::limits::{
 pub use broker_shard::limits::FRAME_WITHOUT_RECORDS_BYTES_MAX;
 pub(crate) use broker_shard::limits::{
     ENCODE_STEP_BYTES, FRAME_LARGE_BYTES, FRAME_SMALL_BYTES, OFFSET_COMMIT_TIMEOUT, PARKED_UNCHARGED_BYTES,
-    PARTITIONS_PER_YIELD, THROTTLE_MAX,
+    PARTITIONS_PER_YIELD,
 };
 use wire::kafka::fetch::FetchPartition;
 

@@ -8,4 +8,5 @@ pub mod limits;
 pub mod metadata;
 pub mod metrics;
 pub mod quorum;
+pub mod quota_buckets;
 pub mod session;

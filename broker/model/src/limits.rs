@@ -32,3 +32,14 @@ pub const AUDIT_USERS_MAX: usize = 50;
 pub const AUDIT_EVENTS_PER_USER: usize = 20;
 /// The length in bytes to which names are truncated in the audit log.
 pub const AUDIT_NAME_BYTES: usize = 256;
+/// The maximum number of quota accounts that a thread tracks. Additional clients are not throttled.
+pub const QUOTA_CLIENTS_MAX: usize = 10_000;
+/// The maximum throttle time for one request. Remaining debt applies to the next request. With a much lower
+/// cap, a client with many connections could exceed its rate.
+pub const THROTTLE_MAX: Duration = Duration::from_secs(600);
+/// The maximum throttle time for one request under `request_percentage`, as in Kafka. This quota also applies
+/// to heartbeats, so longer delays would evict consumers from their groups.
+pub const REQUEST_THROTTLE_MAX: Duration = Duration::from_secs(1);
+/// The length of Kafka's default quota window, which is 11 samples of one second. `controller_mutation_rate`
+/// allows a burst of this many seconds, and `request_percentage` forgets older debt.
+pub const QUOTA_WINDOW_SECONDS: f64 = 11.0;

@@ -198,7 +198,13 @@ reactor::metrics! {
              `max.connection.creation.rate`"
             "grows unexpectedly: one of these limits is being reached";
         client_throttle_us: Counter => Connections Summed "corelane_client_throttle_seconds_total"
-            "time that clients were throttled for exceeding their quotas"
+            "time that clients were throttled for exceeding their byte rate quotas"
+            "grows unexpectedly: `corelane quota list` shows the configured quotas";
+        request_throttle_us: Counter => Connections Summed "corelane_request_throttle_seconds_total"
+            "time that clients were throttled for exceeding `request_percentage`"
+            "grows unexpectedly: `corelane quota list` shows the configured quotas";
+        mutation_throttle_us: Counter => Connections Summed "corelane_mutation_throttle_seconds_total"
+            "time that clients were throttled for exceeding `controller_mutation_rate`"
             "grows unexpectedly: `corelane quota list` shows the configured quotas";
         received_bytes: Counter => Traffic Summed "corelane_received_bytes_total"
             "request bytes received"

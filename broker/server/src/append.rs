@@ -31,7 +31,7 @@ use broker_shard::validate::{self, PreparedBatch, Rejection, RejectionStage, Val
 use broker_shard::{Acks, PartitionId};
 use bytes::Bytes;
 use futures_channel::oneshot;
-use reactor::resource::{ClientKey, FairPermit};
+use reactor::resource::{ClientKey, CpuMeter, FairPermit};
 use reactor::{Instant, Priority, YieldBudget};
 use storage::Weight;
 use wire::kafka::error_code::ErrorCode;
@@ -143,6 +143,7 @@ pub async fn append<B: ExactSizeIterator<Item = (i32, Option<Bytes>)>>(
     }
     staging.send_remote().await;
     let throttle = throttle::charge(context, Quota::ProducerByteRate, caller, request.quota_bytes).await;
+    let throttle = throttle.max(throttle::charge_cpu_time(context, caller).await);
     Pending {
         acks: request.acks,
         arrived: request.arrived,
@@ -416,6 +417,7 @@ impl<'a> Staging<'a> {
                 (self.context.shard.index, self.context.shard.rejected_batches.has_evicted(self.origin));
             let call = ProduceCall {
                 is_awaited: self.is_awaited,
+                cpu_meter: CpuMeter::current(),
                 source_shard,
                 connection,
                 has_evicted,

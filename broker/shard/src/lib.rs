@@ -10,7 +10,6 @@ pub mod leader_status;
 pub mod limits;
 pub mod mesh;
 pub mod partition;
-pub mod quota;
 pub mod rejected_batches;
 #[expect(clippy::module_inception, reason = "the module is named after the `Shard` struct that it defines")]
 pub mod shard;

@@ -221,11 +221,6 @@ pub const VALIDATION_TIME_SLICE: Duration = Duration::from_secs(1);
 pub const VALIDATION_WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout for a validation permit if waiting requests already hold their half of the frame pool.
 pub const VALIDATION_WAIT_TIMEOUT_OVERLOADED: Duration = Duration::from_secs(1);
-/// The maximum number of quota accounts that a shard tracks. Additional clients are not throttled.
-pub const QUOTA_CLIENTS_MAX: usize = 10_000;
-/// The maximum throttle time for one request. Remaining debt applies to the next request. With a much lower
-/// cap, a client with many connections could exceed its rate.
-pub const THROTTLE_MAX: Duration = Duration::from_secs(600);
 /// The maximum number of client-triggered log messages per shard and second.
 pub const CLIENT_LOGS_PER_SECOND: u32 = 10;
 /// The minimum interval between log messages about failed reads of one partition.

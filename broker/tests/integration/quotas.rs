@@ -2,6 +2,8 @@
 //! throttling (KIP-219). A throttled client gets an immediate response with the throttle time, is muted for
 //! that long, and loses no data.
 
+mod requests;
+
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -144,7 +146,8 @@ fn invalid_quotas_are_rejected() {
         (&valid_entity, &[(PRODUCER_RATE, Some(1.5))]),
         (&valid_entity, &[(PRODUCER_RATE, Some(f64::NAN))]),
         (&valid_entity, &[("speed", Some(1.0))]),
-        (&valid_entity, &[("request_percentage", Some(1.0))]),
+        (&valid_entity, &[("request_percentage", Some(0.0))]),
+        (&valid_entity, &[("controller_mutation_rate", Some(f64::INFINITY))]),
         (&valid_entity, &[(PRODUCER_RATE, Some(1.0)), (PRODUCER_RATE, Some(2.0))]),
     ] {
         assert_eq!(client.alter(entity, ops), INVALID_REQUEST, "{entity:?} {ops:?}");

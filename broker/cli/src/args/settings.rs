@@ -60,20 +60,26 @@ pub enum QuotaCommand {
     /// List quotas
     #[command(visible_alias = "ls")]
     List,
-    /// Set byte rate quotas for a user, a client ID or a combination of both; enforced per node
+    /// Set quotas for a user, a client ID or a combination of both; enforced per node
     #[command(after_help = "Example:\n  corelane quota set --client-id importer --produce 10MB/s")]
     Set {
         /// The entity that the quota applies to.
         #[command(flatten)]
         of: QuotaEntityArgs,
         /// Produce quota in bytes per second, such as 500000, 10MB/s or 1GiB/s
-        #[arg(long, value_name = "RATE", value_parser = parse_rate, required_unless_present = "consume")]
+        #[arg(long, value_name = "RATE", value_parser = parse_rate, required_unless_present_any = ["consume", "request_percentage", "mutation_rate"])]
         produce: Option<f64>,
         /// Consume quota in bytes per second
         #[arg(long, value_name = "RATE", value_parser = parse_rate)]
         consume: Option<f64>,
+        /// CPU time for serving requests, as a percentage of one core; 200 allows two cores
+        #[arg(long, value_name = "PERCENT")]
+        request_percentage: Option<f64>,
+        /// Partitions that may be created or deleted per second
+        #[arg(long, value_name = "PARTITIONS")]
+        mutation_rate: Option<f64>,
     },
-    /// Delete both the produce and the consume quota
+    /// Delete all quotas of a user, a client ID or a combination of both
     #[command(visible_alias = "rm")]
     Delete(QuotaEntityArgs),
 }

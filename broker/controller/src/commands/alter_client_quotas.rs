@@ -1,11 +1,12 @@
 //! Changes client quotas (`AlterClientQuotas`, KIP-546).
 //!
-//! Byte rate quotas on users, client ids and pairs of both are supported. Quotas that the broker would not
-//! enforce are rejected: IP quotas, `request_percentage` and `controller_mutation_rate`.
+//! Quotas can be set on users, client ids and pairs of both. IP quotas are rejected, because the broker would
+//! not enforce them.
 
 use std::hash::Hash;
 
 use broker_model::metadata::client_quotas::{EntityPart, Quota, QuotaEntity};
+use broker_model::metadata::records::Record;
 use wire::kafka::{ErrorCode, Str};
 
 use crate::command::{Command, CommandContext, CommandError, Decision, DecisionResult};
@@ -42,16 +43,28 @@ impl Command for AlterClientQuotas {
     fn decide(&self, context: &mut CommandContext<'_>) -> DecisionResult<()> {
         let image = context.image;
         let entity = parse_entity(&self.entity)?;
-        let mut records = Vec::new();
+        let (mut records, mut version) = (Vec::new(), image.cluster_version());
         for (index, (name, value)) in self.operations.iter().enumerate() {
             if self.operations[..index].iter().any(|(earlier, _)| earlier == name) {
                 return Err(duplicate_entity_error(&self.entity));
             }
             let quota = validate_quota(name, *value)?;
             let current = image.client_quotas().entity(entity).and_then(|quotas| quotas.get(&quota)).copied();
-            if current != *value {
-                records.push(entity.to_record(quota, *value));
+            if current == *value {
+                continue;
             }
+            if version < quota.min_cluster_version() {
+                version = quota.min_cluster_version();
+                if context.config.cluster.is_some() {
+                    let message = format!(
+                        "The quota {name} requires cluster version {version}. Upgrade all nodes and run \
+                         `corelane cluster upgrade` first."
+                    );
+                    return Err(CommandError::new(ErrorCode::UnsupportedVersion, message));
+                }
+                records.push(Record::Version { version });
+            }
+            records.push(entity.to_record(quota, *value));
         }
         let is_new = image.client_quotas().entity(entity).is_none() && !records.is_empty();
         // Older versions accepted longer names. Such existing entities can still be changed and removed.
@@ -96,17 +109,15 @@ fn parse_entity(parts: &[(Str, Option<Str>)]) -> Result<QuotaEntity<'_>, Command
 }
 
 fn validate_quota(name: &str, value: Option<f64>) -> Result<Quota, CommandError> {
-    let quota = Quota::from_name(name).ok_or_else(|| match name {
-        "request_percentage" | "controller_mutation_rate" => {
-            invalid(format!("The quota {name} is not supported yet."))
-        }
-        _ => invalid(format!("Invalid configuration key {name}")),
-    })?;
+    let quota = Quota::from_name(name).ok_or_else(|| invalid(format!("Invalid configuration key {name}")))?;
     if let Some(value) = value {
         if value.is_nan() || value <= 0.0 {
             return Err(invalid(format!("Quota {name} must be greater than 0")));
         }
-        if value.fract() != 0.0 || value >= i64::MAX as f64 {
+        if value.is_infinite() {
+            return Err(invalid(format!("Quota {name} must be finite")));
+        }
+        if quota.is_byte_rate() && (value.fract() != 0.0 || value >= i64::MAX as f64) {
             return Err(invalid(format!("{name} cannot be a fractional value.")));
         }
     }

@@ -77,6 +77,7 @@ impl Command for CreatePartitions {
             None => round_robin_assignment(image, added, factor),
         };
         context.partitions_left -= added;
+        context.mutated_partitions = added;
         let records = partition_records(image, topic.id, Some(topic), replicas).collect();
         Ok(Decision { records, response: () })
     }

@@ -108,6 +108,9 @@ pub(super) fn create(context: &mut CommandContext<'_>, topic: &CreateTopic) -> D
     let overrides = new_overrides(context, topic)?;
     let id = fresh_id(context.image)?;
     context.partitions_left -= replicas.len();
+    if !topic_name::is_internal(name) {
+        context.mutated_partitions = replicas.len();
+    }
     let mut records = vec![Record::Topic { topic: id.0, name: name.to_owned() }];
     let (partitions, factor) =
         (replicas.len() as i32, replicas.first().map_or(0, |assignment| assignment.nodes.len()) as i16);

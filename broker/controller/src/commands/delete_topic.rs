@@ -57,6 +57,7 @@ impl Command for DeleteTopic {
             view.find(topic_ref, Operation::Describe)?;
         }
         let topic = view.find(topic_ref, Operation::Delete)?;
+        context.mutated_partitions = topic.partitions.len();
         let records = vec![Record::RemoveTopic { topic: topic.id.0 }];
         Ok(Decision { records, response: DeletedTopic { id: topic.id, name: topic.name.clone() } })
     }

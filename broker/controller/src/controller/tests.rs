@@ -43,7 +43,8 @@ fn submit<C: Command>(
     jobs: &mut Jobs,
     commands: Vec<C>,
 ) -> Receiver<Outcomes<C::Response>> {
-    let (proposal, response) = Proposal::new(commands, Mode::Apply, ClientKey::UNKNOWN, Session::INTERNAL);
+    let (proposal, response) =
+        Proposal::new(commands, Mode::Apply, ClientKey::UNKNOWN, Session::INTERNAL, None);
     proposal.admit(jobs, &controller.image);
     response
 }

@@ -9,6 +9,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use broker_server::client_keys::scheduling_group_for;
+use broker_server::throttle;
 use broker_shard::budgets::permit::RequestPermit;
 use bytes::Bytes;
 use wire::kafka::DecodeError;
@@ -17,7 +18,7 @@ use wire::kafka::api_key::ApiKey;
 use super::brokers::Brokers;
 use super::records::produce::{self, PendingProduce};
 use super::response::Response;
-use super::{Context, IncomingRequest, KafkaProtocol, Peer, RequestError, table};
+use super::{Context, IncomingRequest, KafkaProtocol, Peer, RequestError, quotas, table};
 
 /// A request that has passed its ordered phase and has yet to produce a response.
 pub enum PendingResponse {
@@ -76,6 +77,7 @@ pub async fn start_request(
     }
     // Schedule by client, so that extra connections do not give a client more CPU time.
     reactor::set_scheduling_group(scheduling_group_for(request.client_key(context)));
+    throttle::update_cpu_meter(context, &request.caller(context));
     if key == ApiKey::Produce {
         let arrived = request.arrived;
         let (reply, throttle) = produce::stage_request(context, &mut request).await?;
@@ -135,7 +137,9 @@ impl PendingResponse {
                 if request.peer.is_session_expired() {
                     return Err(RequestError::SessionExpired);
                 }
-                (request.key, request.arrived, Some(table::run(context, request).await?))
+                let mut response = table::run(context, request).await?;
+                quotas::throttle_response(context, request, &mut response).await;
+                (request.key, request.arrived, Some(response))
             }
             PendingResponse::Ready(response) => return Ok(Some(std::mem::take(response))),
         };

@@ -10,6 +10,7 @@ pub mod dispatch;
 pub mod error_messages;
 pub mod groups;
 pub mod protocol;
+mod quotas;
 pub mod records;
 pub mod request;
 pub mod response;

@@ -3,8 +3,10 @@
 
 use std::cell::OnceCell;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use broker_controller::ControlClient;
+use broker_controller::mutation_quota::MutationQuota;
 use broker_model::metadata::view::Access;
 use broker_model::session::Session;
 use broker_server::peer::Caller;
@@ -20,7 +22,7 @@ use wire::kafka::{DecodeError, ErrorCode, Message, Reader, Str};
 use super::brokers::Brokers;
 use super::response::Response;
 use super::table::{self, ApiEntry, MemoryEstimate, ResponseSize};
-use super::{Context, KafkaProtocol, Peer};
+use super::{Context, KafkaProtocol, Peer, quotas};
 use crate::limits;
 
 /// A request whose header is decoded and whose body is still in its frame.
@@ -46,6 +48,8 @@ pub struct IncomingRequest {
     /// The resources that the request holds.
     pub permit: RequestPermit,
     client_key: OnceCell<ClientKey>,
+    /// The `controller_mutation_rate` quota, which is looked up when the request first uses the control plane.
+    pub mutation_quota: OnceCell<Option<Arc<MutationQuota>>>,
 }
 
 impl IncomingRequest {
@@ -77,6 +81,7 @@ impl IncomingRequest {
             arrived,
             permit,
             client_key,
+            mutation_quota: OnceCell::new(),
         })
     }
 
@@ -148,7 +153,11 @@ impl IncomingRequest {
             "{} must not wait for the control thread during its turn to build a large response",
             self.key
         );
-        context.control.on_behalf_of(self.client_key(context), &self.session)
+        let quota = self.mutation_quota.get_or_init(|| quotas::mutation_quota(context, self));
+        context
+            .control
+            .on_behalf_of(self.client_key(context), &self.session)
+            .with_mutation_quota(quota.clone())
     }
 
     /// Parks the request: charges `retained_bytes` to the `parked` pool, and releases everything else.

@@ -21,6 +21,9 @@ pub struct Response {
     pub errors: ErrorCounts,
     /// How long the connection is muted after the response (KIP-219).
     pub throttle: Duration,
+    /// The position of the `throttle_time_ms` field in the first part. `None` if there is no such field, or
+    /// if records precede it.
+    pub throttle_time_at: Option<usize>,
 }
 
 impl Response {
@@ -64,7 +67,7 @@ impl Response {
     }
 
     fn from_encoded(encoded: Encoded, external: &mut [Records]) -> Response {
-        let mut response = Response::with_capacity_for(external);
+        let mut response = Response::for_parts_of(&encoded, external);
         for part in encoded.parts() {
             response.add(part, external);
         }
@@ -74,7 +77,7 @@ impl Response {
     /// Like [`Self::from_encoded`], but yields. With thousands of partitions, the lists take megabytes of
     /// memory that must be faulted in.
     async fn from_encoded_yielding(encoded: Encoded, external: &mut [Records]) -> Response {
-        let mut response = Response::with_capacity_for(external);
+        let mut response = Response::for_parts_of(&encoded, external);
         response.frame.reserve_records(external.iter().filter(|records| records.source.is_some()).count());
         let mut pace = reactor::YieldBudget::every(limits::PARTITIONS_PER_YIELD);
         for part in encoded.parts() {
@@ -84,9 +87,11 @@ impl Response {
         response
     }
 
-    fn with_capacity_for(external: &[Records]) -> Response {
+    fn for_parts_of(encoded: &Encoded, external: &[Records]) -> Response {
         let count = 1 + external.iter().map(|records| records.parts.len() + 1).sum::<usize>();
-        Response { frame: OutgoingFrame::with_capacity(count), ..Response::default() }
+        let is_in_first_part = |at: &usize| encoded.inserts.first().is_none_or(|(first, _)| at < first);
+        let throttle_time_at = encoded.throttle_time_at.filter(is_in_first_part);
+        Response { frame: OutgoingFrame::with_capacity(count), throttle_time_at, ..Response::default() }
     }
 
     /// Appends a part: either encoded bytes, or the length and ID of external records.
@@ -108,6 +113,17 @@ impl Response {
         streamed: Option<Box<dyn StreamedBody>>,
     ) -> Response {
         Response { frame: OutgoingFrame::from_parts(parts, bytes, streamed), errors, ..Response::default() }
+    }
+
+    /// Raises the throttle time to `throttle`, also in the encoded frame.
+    pub fn raise_throttle(&mut self, throttle: Duration) {
+        if throttle <= self.throttle {
+            return;
+        }
+        self.throttle = throttle;
+        if let Some(at) = self.throttle_time_at {
+            self.frame.overwrite(at, &throttle_ms(throttle).to_be_bytes());
+        }
     }
 
     /// Returns the size of the frame in bytes.

@@ -32,6 +32,7 @@ use broker_server::net::protocol::Protocol;
 use broker_server::peer::ClientLiveness;
 use futures_util::future::{Either, select};
 use reactor::injected_bugs::{InjectedBug, is_injected};
+use reactor::resource::CpuMeter;
 use reactor::sync::Notify;
 use reactor::{Instant, Priority, SchedulingGroup, YieldBudget};
 use tracing::{debug, info};
@@ -58,6 +59,8 @@ struct ResponseQueue {
     writer_done: Cell<bool>,
     /// The scheduling group of the most recent request.
     scheduling_group: Cell<SchedulingGroup>,
+    /// The CPU meter of the most recent request, if `request_percentage` applies to it.
+    cpu_meter: RefCell<Option<CpuMeter>>,
     /// The time until which the connection is muted by a quota (KIP-219). No request is read or started
     /// before then.
     muted_until: Cell<Option<Instant>>,
@@ -166,6 +169,7 @@ async fn read_requests(task: ReaderTask<'_>) {
             Ok(StartedRequest { reply, throttle }) => {
                 queue.mute(throttle);
                 queue.scheduling_group.set(reactor::scheduling_group());
+                queue.cpu_meter.replace(CpuMeter::current());
                 match reply {
                     Some(reply) => queue.push(reply),
                     None => activity.request_completed(),
@@ -274,6 +278,7 @@ async fn write_responses(protocol: Rc<KafkaProtocol>, connection: Connection, qu
         queue.wait_until(|| !queue.is_empty() || queue.reader_done.get()).await;
         let Some(mut next) = queue.pop() else { break };
         reactor::set_scheduling_group(queue.scheduling_group.get());
+        CpuMeter::set_current(queue.cpu_meter.borrow().clone());
         let (is_serial, mut bytes) = (next.is_serial(), 0);
         loop {
             let is_produce = !next.is_serial();
@@ -332,6 +337,7 @@ impl ResponseQueue {
             reader_done: Cell::new(false),
             writer_done: Cell::new(false),
             scheduling_group: Cell::new(reactor::scheduling_group()),
+            cpu_meter: RefCell::new(None),
             muted_until: Cell::new(None),
             parked_at: Cell::new(Instant::from_ns(0)),
         }

@@ -18,18 +18,34 @@ pub enum Quota {
     ProducerByteRate,
     /// Bytes per second in fetch responses.
     ConsumerByteRate,
+    /// CPU time spent on requests, as a percentage of one core (KIP-124).
+    RequestPercentage,
+    /// Partitions created or deleted per second (KIP-599).
+    ControllerMutationRate,
 }
 
 impl Quota {
     /// All quota types.
-    pub const ALL: [Quota; 2] = [Quota::ProducerByteRate, Quota::ConsumerByteRate];
+    pub const ALL: [Quota; 4] = [
+        Quota::ProducerByteRate,
+        Quota::ConsumerByteRate,
+        Quota::RequestPercentage,
+        Quota::ControllerMutationRate,
+    ];
 
     /// Returns Kafka's name for the quota.
     pub const fn name(self) -> &'static str {
         match self {
             Quota::ProducerByteRate => "producer_byte_rate",
             Quota::ConsumerByteRate => "consumer_byte_rate",
+            Quota::RequestPercentage => "request_percentage",
+            Quota::ControllerMutationRate => "controller_mutation_rate",
         }
+    }
+
+    /// Returns whether the quota is in bytes per second. Such a quota must be a whole number.
+    pub const fn is_byte_rate(self) -> bool {
+        matches!(self, Quota::ProducerByteRate | Quota::ConsumerByteRate)
     }
 
     /// Returns the quota with this Kafka name, if it is supported.
@@ -114,7 +130,7 @@ impl<'a> QuotaEntity<'a> {
 /// rate.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct EffectiveQuota<'a> {
-    /// The rate in bytes per second.
+    /// The configured value, in the unit of its [`Quota`].
     pub rate: f64,
     /// The user that the rate is tracked for, or `None` if it is shared across users.
     pub user: Option<&'a str>,
@@ -127,6 +143,8 @@ pub struct EffectiveQuota<'a> {
 pub struct ClientQuotas {
     by_user: PartMap<PartMap<Quotas>>,
     count: usize,
+    /// The number of entities that have each type of quota, so that unused types need no lookup.
+    count_by_type: [usize; Quota::ALL.len()],
 }
 
 impl ClientQuotas {
@@ -135,10 +153,12 @@ impl ClientQuotas {
         let mut by_client_id = self.by_user.get(entity.user).cloned().unwrap_or_default();
         let mut quotas = by_client_id.get(entity.client_id).cloned().unwrap_or_default();
         self.count -= usize::from(!quotas.is_empty());
-        match value {
-            Some(value) => drop(quotas.insert(quota, value)),
-            None => drop(quotas.remove(&quota)),
-        }
+        let previous = match value {
+            Some(value) => quotas.insert(quota, value),
+            None => quotas.remove(&quota),
+        };
+        self.count_by_type[quota as usize] += usize::from(value.is_some());
+        self.count_by_type[quota as usize] -= usize::from(previous.is_some());
         self.count += usize::from(!quotas.is_empty());
         by_client_id.put(entity.client_id, Some(quotas).filter(|quotas| !quotas.is_empty()));
         self.by_user.put(entity.user, Some(by_client_id).filter(|all| all.iter().next().is_some()));
@@ -151,7 +171,7 @@ impl ClientQuotas {
         client_id: &'a str,
         quota: Quota,
     ) -> Option<EffectiveQuota<'a>> {
-        if self.count == 0 {
+        if self.count_by_type[quota as usize] == 0 {
             return None;
         }
         EntityPart::matching(user).into_iter().find_map(|user_part| {
@@ -268,6 +288,6 @@ mod tests {
             Some(10.0),
         );
         let rate = |quota| quotas.for_client("u", "c", quota).map(|effective| effective.rate);
-        assert_eq!(Quota::ALL.map(rate), [Some(10.0), Some(7.0)]);
+        assert_eq!(Quota::ALL.map(rate), [Some(10.0), Some(7.0), None, None]);
     }
 }

@@ -9,7 +9,9 @@
 //! | 3 | [`Traits`]: vote-only nodes, `listen=direct`, manually chosen voters |
 //! | 4 | SCRAM users; a standalone node adopts it with its first user |
 //! | 5 | ACLs, transactions, consumer groups; a standalone node adopts it with its first ACL |
+//! | 6 | `request_percentage` and `controller_mutation_rate`; a standalone node adopts it with the first |
 
+use super::client_quotas::Quota;
 use super::image::{MetadataImage, Node};
 use super::records::Record;
 use crate::config::broker_ids::{DIRECT_NODE_MAX, IDS_PER_NODE};
@@ -28,11 +30,26 @@ pub const WITH_ACLS: u8 = 5;
 pub const FEATURE: &str = "corelane.version";
 /// The first version with transactions. An older replica would expose aborted records.
 pub const WITH_TRANSACTIONS: u8 = 5;
+/// The first version with the quotas `request_percentage` and `controller_mutation_rate`.
+pub const WITH_REQUEST_QUOTAS: u8 = 6;
+
+impl Quota {
+    /// Returns the lowest cluster version that supports this quota type.
+    pub fn min_cluster_version(self) -> u8 {
+        match self {
+            Self::ProducerByteRate | Self::ConsumerByteRate => OLDEST,
+            Self::RequestPercentage | Self::ControllerMutationRate => WITH_REQUEST_QUOTAS,
+        }
+    }
+}
 
 impl Record {
     /// Returns the lowest cluster version that supports this record type.
     pub fn min_cluster_version(&self) -> u8 {
+        let of_quota = |name: &str| Quota::from_name(name).map_or(OLDEST, Quota::min_cluster_version);
         match self {
+            Self::ClientQuota { name, .. } => of_quota(name),
+            Self::UserQuota(quota) => of_quota(&quota.name),
             Self::Roles { .. } => WITH_NODE_ROLES,
             Self::User(_) => WITH_USERS,
             Self::Acl(_) | Self::RemoveAcl(_) => WITH_ACLS,

@@ -5,7 +5,7 @@ use broker_shard::rejected_batches::OversizePolicy;
 use broker_shard::validate::PreparedBatch;
 use broker_shard::{Acks, PartitionId};
 use futures_channel::oneshot;
-use reactor::resource::ClientKey;
+use reactor::resource::{ClientKey, CpuMeter};
 use storage::Weight;
 
 use super::result::AppendResult;
@@ -24,6 +24,8 @@ pub struct ProduceCall {
     pub(super) weight: Weight,
     /// Whether the request holds working memory or a large frame, for which others may be waiting.
     pub(super) is_awaited: bool,
+    /// The meter to which staging is charged, if `request_percentage` applies to the client.
+    pub(super) cpu_meter: Option<CpuMeter>,
     pub(super) appends: Vec<(PartitionId, PreparedBatch)>,
     pub(super) acks: Acks,
     /// Receives the results once all batches are acknowledged, or once they are staged with [`Acks::None`].

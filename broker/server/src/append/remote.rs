@@ -17,6 +17,7 @@ use broker_shard::rejected_batches::ProduceStream;
 use broker_shard::validate::PreparedBatch;
 use broker_shard::{Acks, PartitionId};
 use futures_util::future::{Either, select};
+use reactor::resource::CpuMeter;
 use reactor::{Priority, YieldBudget};
 use storage::Weight;
 
@@ -99,6 +100,7 @@ pub async fn serve_produce_calls(context: Rc<Context>, calls: Receiver<ProduceCa
 /// Stages a call's batches. A separate task sends the results once they are acknowledged.
 async fn stage(context: &Rc<Context>, call: ProduceCall, pace: &mut YieldBudget) {
     let _awaited = call.is_awaited.then(reactor::boost_priority);
+    CpuMeter::set_current(call.cpu_meter);
     let ProduceCall { source_shard, connection, has_evicted, oversize_policy, origin, weight, .. } = call;
     let ProduceCall { appends, acks, mut result_tx, growth, durable_tx, .. } = call;
     let mut staged = Vec::with_capacity(appends.len());
@@ -117,6 +119,8 @@ async fn stage(context: &Rc<Context>, call: ProduceCall, pace: &mut YieldBudget)
             appended.inspect(|appended| record_append_metrics(context, &batch, *appended)),
         )));
     }
+    // This task also serves other clients.
+    CpuMeter::set_current(None);
     drop(growth);
     if acks == Acks::None {
         let outcome = |result: StageResult| {

@@ -111,6 +111,22 @@ impl OutgoingFrame {
         len
     }
 
+    /// Overwrites a field at position `at` of the frame.
+    ///
+    /// # Panics
+    /// Panics unless the field lies within the first part, and that part is in memory.
+    pub fn overwrite(&mut self, at: usize, field: &[u8]) {
+        let Some(Part::Memory(first)) = self.parts.first_mut() else {
+            panic!("the frame must start with encoded bytes")
+        };
+        // The part can be megabytes long, so copy it only up to the end of the field.
+        let rest = first.slice(at + field.len()..);
+        *first = Bytes::from([&first[..at], field].concat());
+        if !rest.is_empty() {
+            self.parts.insert(1, Part::Memory(rest));
+        }
+    }
+
     /// Returns the size of the frame in bytes.
     pub fn bytes(&self) -> usize {
         self.bytes

@@ -54,7 +54,11 @@ pub async fn handle(
     let Measured { lengths, bytes, buffered, errors } =
         describer.clone().measure_all(&image, &resources).await;
     let header = &request.header;
-    let throttle = |w: &mut Writer| w.put_i32(0);
+    let mut throttle_time_at = None;
+    let throttle = |w: &mut Writer| {
+        throttle_time_at = Some(w.len());
+        w.put_i32(0);
+    };
     let (prefix, suffix) = frame::response_prefix_and_suffix(
         request.key,
         header.api_version,
@@ -68,12 +72,12 @@ pub async fn handle(
     if let Some(buffered) = buffered {
         parts.extend(buffered);
         parts.push(suffix);
-        return Ok(Response::from_parts(parts, bytes, errors, None));
+        return Ok(Response { throttle_time_at, ..Response::from_parts(parts, bytes, errors, None) });
     }
     let retained_bytes =
         request.frame_bytes + request.body.heap_bytes() + limits::STREAMED_RESPONSE_CHUNK_BYTES;
     let streamed = StreamedConfigs::new((describer, image), (resources, lengths), suffix, retained_bytes);
-    Ok(Response::from_parts(parts, bytes, errors, Some(Box::new(streamed))))
+    Ok(Response { throttle_time_at, ..Response::from_parts(parts, bytes, errors, Some(Box::new(streamed))) })
 }
 
 /// Removes duplicate resources, keeping the first occurrence.

@@ -1,23 +1,29 @@
 //! Tracks client quota usage and computes throttle times.
 //!
 //! A quota applies to the whole node, regardless of which shards serve the client's connections. Each quota
-//! account is therefore tracked on the single shard that its name hashes to. A client may burst up to one
-//! second's worth of its rate. Usage beyond that is a debt, and the client is throttled until the rate has
-//! repaid it.
+//! account is therefore tracked on the single shard that its name hashes to, or on the control thread for
+//! `controller_mutation_rate`. Usage beyond the burst allowance is a debt, and the client is throttled until
+//! the rate has repaid it.
+//!
+//! | quota | charged in | burst |
+//! |---|---|---|
+//! | `producer_byte_rate`, `consumer_byte_rate` | bytes | 1 second |
+//! | `request_percentage` | nanoseconds of CPU time | 1 second |
+//! | `controller_mutation_rate` | partitions | 11 seconds |
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
 
-use broker_model::ids::ShardId;
-use broker_model::metadata::client_quotas::{EffectiveQuota, Quota};
 use reactor::Instant;
 use reactor::resource::TokenBucket;
 
+use crate::ids::ShardId;
 use crate::limits;
+use crate::metadata::client_quotas::{EffectiveQuota, Quota};
 
-/// The token buckets of the quota accounts that hash to this shard.
+/// The token buckets of the quota accounts that one thread tracks.
 #[derive(Debug, Default)]
 pub struct QuotaBuckets {
     /// The buckets, keyed by a hash of the account name, because clients control the length of the name.
@@ -46,8 +52,8 @@ impl QuotaBuckets {
         ShardId(crc32c::crc32c(account.as_bytes()) % shards)
     }
 
-    /// Charges `bytes` to an account with a quota of `rate` bytes per second, and returns the throttle time.
-    pub fn charge(&self, quota: Quota, account: &str, rate: f64, bytes: usize, now: Instant) -> Duration {
+    /// Charges `amount` to an account whose quota is set to `rate`, and returns the throttle time.
+    pub fn charge(&self, quota: Quota, account: &str, rate: f64, amount: usize, now: Instant) -> Duration {
         let mut buckets = self.buckets.borrow_mut();
         let is_due = self
             .last_eviction
@@ -64,11 +70,29 @@ impl QuotaBuckets {
             // clients for that.
             return Duration::ZERO;
         }
-        let bucket = buckets.entry(key).or_insert_with(|| TokenBucket::new(rate, rate));
+        let bucket = buckets.entry(key).or_insert_with(|| new_bucket(quota, rate));
         // The quota may have changed since the last charge.
-        *bucket = TokenBucket::new(rate, rate).with_balance_of(bucket, now);
-        bucket.charge(bytes as f64, now);
-        bucket.time_to_repay(now).min(limits::THROTTLE_MAX)
+        *bucket = new_bucket(quota, rate).with_balance_of(bucket, now);
+        bucket.charge(amount as f64, now);
+        let throttle_max = if quota == Quota::RequestPercentage {
+            limits::REQUEST_THROTTLE_MAX
+        } else {
+            limits::THROTTLE_MAX
+        };
+        bucket.time_to_repay(now).min(throttle_max)
+    }
+}
+
+/// Returns a full bucket for a quota that is set to `rate`.
+fn new_bucket(quota: Quota, rate: f64) -> TokenBucket {
+    match quota {
+        Quota::ProducerByteRate | Quota::ConsumerByteRate => TokenBucket::new(rate, rate),
+        Quota::RequestPercentage => {
+            let ns_per_second = rate / 100.0 * 1e9;
+            TokenBucket::new(ns_per_second, ns_per_second)
+                .with_debt_max(ns_per_second * limits::QUOTA_WINDOW_SECONDS)
+        }
+        Quota::ControllerMutationRate => TokenBucket::new(rate, rate * limits::QUOTA_WINDOW_SECONDS),
     }
 }
 
@@ -100,6 +124,17 @@ mod tests {
         let throttle_max = limits::THROTTLE_MAX.as_millis();
         assert_eq!(charge(&buckets, "a", 1_001_000, start), throttle_max);
         assert_eq!(charge(&buckets, "a", 0, start + Duration::from_secs(995)), 5000);
+    }
+
+    #[test]
+    fn request_percentage_is_a_share_of_one_core_with_bounded_debt() {
+        let (buckets, start) = (QuotaBuckets::default(), reactor::now());
+        let charge = |cpu_ms: usize, second: u64| {
+            let now = start + Duration::from_secs(second);
+            buckets.charge(Quota::RequestPercentage, "a", 25.0, cpu_ms * 1_000_000, now).as_millis()
+        };
+        assert_eq!([charge(250, 0), charge(125, 0), charge(60_000, 0)], [0, 500, 1000]);
+        assert_eq!([charge(0, 10), charge(0, 11)], [1000, 0]);
     }
 
     #[test]
