@@ -918,7 +918,7 @@ fn small_request_does_not_queue_behind_100_busy_connections() {
     for (api, crowd) in &crowds {
         assert!(
             crowd.request.len() < broker_kafka::limits::WORK_THRESHOLD_BYTES,
-            "the request must be too small to need a work permit"
+            "the request must be too small to need working memory"
         );
         let mut stream = connect(&broker);
         let (light, round) = crowd.measure(&broker, 80, || _ = call(&mut stream, VERSION, &narrow).unwrap());

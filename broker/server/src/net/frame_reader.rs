@@ -179,7 +179,7 @@ impl<P: Protocol> FrameReader<P> {
     fn start_body(&mut self, head: &FrameHead<P::FrameKind>, permit: &RequestPermit) -> PoolBuffer {
         let (prefix_len, len) = (usize::from(head.prefix_len), head.len);
         // While many frames are partial, grow the buffer only as data arrives.
-        let preallocate = len <= limits::FRAME_BUFFER_BYTES || self.budget.may_preallocate(permit, len);
+        let preallocate = len <= limits::FRAME_BUFFER_BYTES || permit.may_preallocate();
         let len = if preallocate { len } else { limits::FRAME_BUFFER_BYTES };
         let Some(mut block) = self.block.take() else {
             let mut body = self.allocate(len);

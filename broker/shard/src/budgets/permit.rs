@@ -58,6 +58,11 @@ impl RequestPermit {
         self.bytes() > self.frame_bytes
     }
 
+    /// Returns whether the buffer for the frame may be allocated in full before its data has arrived.
+    pub fn may_preallocate(&self) -> bool {
+        self.bytes() >= self.frame_bytes || self.memory.as_ref().is_some_and(Reservation::may_reserve_ahead)
+    }
+
     /// Returns whether it is this request's turn to build a large response.
     pub fn has_response_turn(&self) -> bool {
         self.response_turn.is_some()

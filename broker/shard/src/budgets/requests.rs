@@ -296,11 +296,6 @@ impl ConnectionBudget {
         }
     }
 
-    /// Returns whether the buffer for a frame of `len` bytes may be allocated in full before its data arrives.
-    pub fn may_preallocate(&self, permit: &RequestPermit, len: usize) -> bool {
-        permit.bytes() >= len || permit.memory.as_ref().is_some_and(Reservation::may_reserve_ahead)
-    }
-
     /// Starts the stall timer: the broker is now waiting for the client to send the next chunk.
     pub fn start_stall_timer(&self) {
         self.reader.checks.set(0);
@@ -371,10 +366,10 @@ mod tests {
     #[test]
     fn full_pools_do_not_block_requests_of_another_class() {
         with_budget(|budget, connect| {
-            let (connection, mut held) = (connect(), Vec::new());
+            let mut held = Vec::new();
             for class in RequestClass::ALL.into_iter().rev() {
                 for len in [2 << 20, limits::FRAME_LARGE_BYTES, limits::FRAME_SMALL_BYTES] {
-                    let before = held.len();
+                    let (connection, before) = (connect(), held.len());
                     held.extend(std::iter::from_fn(|| receive(&connection, class, len)));
                     assert!(held.len() > before, "{class:?}, {len} bytes");
                 }

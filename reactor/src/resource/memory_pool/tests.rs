@@ -1,4 +1,5 @@
 use std::pin::Pin;
+use std::task::Poll;
 
 use futures_util::FutureExt as _;
 
@@ -145,9 +146,8 @@ fn canceled_waiters_release_what_they_were_granted() {
 /// Returns `Pending` once. `reactor::yield_now` would need a running reactor.
 async fn pause() {
     let mut has_paused = false;
-    let poll = |_: &mut std::task::Context<'_>| match std::mem::replace(&mut has_paused, true) {
-        true => std::task::Poll::Ready(()),
-        false => std::task::Poll::Pending,
+    let poll = |_: &mut std::task::Context<'_>| {
+        if std::mem::replace(&mut has_paused, true) { Poll::Ready(()) } else { Poll::Pending }
     };
     std::future::poll_fn(poll).await;
 }
