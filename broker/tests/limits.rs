@@ -252,9 +252,9 @@ fn idle_connection_is_closed_but_long_poll_is_not() {
     assert_eq!(read.unwrap(), 0, "expected an orderly close");
     // Allow 1.5 times the idle timeout, plus slack for a busy machine.
     assert!((900..3500).contains(&closed_after.as_millis()), "{closed_after:?}");
-    let (response, answered_after) = fetch.join().unwrap().expect("the long poll should get a response");
+    let (response, elapsed) = fetch.join().unwrap().expect("the long poll should get a response");
     assert_eq!(response.responses[0].partitions[0].error_code, 0);
-    assert!(answered_after >= Duration::from_secs(3), "{answered_after:?}");
+    assert!(elapsed >= Duration::from_secs(3), "{elapsed:?}");
     let idle = metrics::samples(&broker, "corelane_connections_closed_total");
     let idle: f64 = idle.iter().filter(|(labels, _)| labels.contains("\"idle\"")).map(|(_, n)| n).sum();
     // The connections of the harness and its admin client may have been closed too.
@@ -579,7 +579,7 @@ fn requests_queued_behind_unread_responses_use_little_memory() {
     let long = PartitionProduceData { index: 0, records: Some(Bytes::from_static(&[0; 20])) };
     let large = PartitionProduceData { index: 0, records: Some(Bytes::from(vec![0; 1_000_000])) };
     let request = |partition_data: Vec<PartitionProduceData>| {
-        let topic = TopicProduceData { name: Str::from("nobody's"), partition_data, ..Default::default() };
+        let topic = TopicProduceData { name: Str::from("unknown"), partition_data, ..Default::default() };
         let body = ProduceRequest { acks: -1, topic_data: vec![topic], ..Default::default() };
         frame::request(9, 7, None, &body).into_contiguous()
     };
@@ -627,8 +627,8 @@ fn requests_waiting_for_controller_hold_only_controller_memory() {
     let mut other = connect(&broker);
     assert!(is_served(&mut other));
     call(&mut other, 9, &metadata_request("other", 1, false)).unwrap();
-    let answered = crowd.iter().filter(|stream| stream.peek(&mut [0]).is_ok()).count();
-    assert!(answered < crowd.len(), "other requests waited for all controller requests");
+    let responded = crowd.iter().filter(|stream| stream.peek(&mut [0]).is_ok()).count();
+    assert!(responded < crowd.len(), "other requests waited for all controller requests");
 }
 
 /// Returns the label set and size in bytes of each memory category that is in use.

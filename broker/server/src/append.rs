@@ -126,7 +126,7 @@ pub async fn append<B: ExactSizeIterator<Item = (i32, Option<Bytes>)>>(
         for (index, records) in batches {
             let requested = PartitionAccess { topic: topic.to_ref(), index, operation: Operation::Write };
             let target = route::resolve(context, caller.session, requested, request.reach);
-            let slot = staging.stage((requested, target), records, request.version).await;
+            let slot = staging.stage(requested, target, records, request.version).await;
             retained_bytes += size_of::<(i32, Slot)>() + slot.retained_bytes();
             slots.push((index, slot));
             staging.validation.abandon_if_over_budget(|| permit.blocks_others());
@@ -232,7 +232,8 @@ impl<'a> Staging<'a> {
     /// Stages one partition's batch, unless it would overtake a rejected batch from the same producer.
     async fn stage(
         &mut self,
-        (requested, target): (PartitionAccess<'_>, Result<ResolvedPartition, RoutingError>),
+        requested: PartitionAccess<'_>,
+        target: Result<ResolvedPartition, RoutingError>,
         records: Option<Bytes>,
         version: i16,
     ) -> Slot {
@@ -264,7 +265,7 @@ impl<'a> Staging<'a> {
             }
         }
         let slot = match target {
-            Ok(target) => self.validate_and_append(&target, records, (version, acks)).await,
+            Ok(target) => self.validate_and_append(&target, records, version, acks).await,
             Err(error) => Slot::failed(error),
         };
         let Some(sequence) = sequence else { return slot };
@@ -286,7 +287,8 @@ impl<'a> Staging<'a> {
         &mut self,
         target: &ResolvedPartition,
         records: Option<Bytes>,
-        (version, acks): (i16, Acks),
+        version: i16,
+        acks: Acks,
     ) -> Slot {
         let depth = match self.context.config.store.record_validation {
             RecordValidation::Full => ValidationDepth::Records,
@@ -295,8 +297,7 @@ impl<'a> Staging<'a> {
         let clocks = self.context.shard.store.age_clock().bounds();
         let has_codec = validate::involves_compression(records.as_deref(), &target.config);
         let started = has_codec.then(reactor::now);
-        let result =
-            validate::check(records, &target.config, clocks, (version, depth), &self.validation).await;
+        let result = validate::check(records, &target.config, clocks, version, depth, &self.validation).await;
         self.validation.record_time(started);
         let validated = match result {
             Ok(validated) => validated,

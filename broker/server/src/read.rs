@@ -241,7 +241,7 @@ async fn read_or_wait(
         return progress.outcomes;
     }
     if !liveness.is_expedited() {
-        wait_for_more(context, (liveness, shard_reads), &mut progress, fetch_limits).await;
+        wait_for_more(context, liveness, shard_reads, &mut progress, fetch_limits).await;
         if progress.needs_reread() {
             let shard_reads = self::group_by_shard(items).await;
             return read_all(context, items, &shard_reads, fetch_limits).await.outcomes;
@@ -370,7 +370,8 @@ async fn reread_released(
 /// Waits for updates from the owning shards until the fetch is satisfied or its deadline passes.
 async fn wait_for_more(
     context: &Rc<Context>,
-    (liveness, shard_reads): (&ClientLiveness, ShardReads),
+    liveness: &ClientLiveness,
+    shard_reads: ShardReads,
     progress: &mut FetchProgress,
     fetch_limits: FetchLimits,
 ) {

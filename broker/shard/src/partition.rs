@@ -328,7 +328,8 @@ impl Partition {
         };
         let staged = self
             .while_leading(
-                (epoch, purpose),
+                epoch,
+                purpose,
                 pin!(self.log.append_if(append, AppendSource::Leader { epoch }, precondition)),
             )
             .await;
@@ -465,7 +466,7 @@ impl Partition {
     /// below the high watermark. A duplicate waits for its original.
     pub async fn wait_for_acks(&self, appended: AppendHandle) -> Result<(), AppendError> {
         let durable = self
-            .while_leading((appended.epoch, appended.purpose), pin!(self.log.wait_durable(appended.ticket)))
+            .while_leading(appended.epoch, appended.purpose, pin!(self.log.wait_durable(appended.ticket)))
             .await?;
         if self.leadership() != (Leadership { role: Role::Leader, epoch: appended.epoch }) {
             return Err(AppendError::NotLeader);
@@ -487,7 +488,8 @@ impl Partition {
     /// append, if this node becomes isolated.
     async fn while_leading<T>(
         &self,
-        (epoch, purpose): (LeaderEpoch, Purpose),
+        epoch: LeaderEpoch,
+        purpose: Purpose,
         operation: Pin<&mut impl Future<Output = T>>,
     ) -> Result<T, AppendError> {
         if !self.log.is_replicated() {

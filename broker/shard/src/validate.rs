@@ -168,7 +168,8 @@ pub async fn check<'a>(
     records: Option<Bytes>,
     config: &'a TopicConfig,
     clocks: ClockBounds,
-    (version, depth): (i16, ValidationDepth),
+    version: i16,
+    depth: ValidationDepth,
     budget: &ValidationBudget<'_>,
 ) -> Result<ValidatedBatch<'a>, Rejection> {
     budget.ensure_active().map_err(overloaded)?;

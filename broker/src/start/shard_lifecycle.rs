@@ -146,8 +146,8 @@ pub(super) async fn run(setup: ShardSetup) {
     let rate_limiter = Rc::new(AcceptRateLimiter::for_shard(rate, context.mesh.shards()));
     let kafka = Rc::new(KafkaProtocol::new(&context, setup.brokers.clone()));
     for (id, listener) in &listeners {
-        let listener = (*id, listener.clone());
-        let accepting = listener::accept(context.clone(), listener, rate_limiter.clone(), kafka.clone());
+        let accepting =
+            listener::accept(context.clone(), *id, listener.clone(), rate_limiter.clone(), kafka.clone());
         reactor::spawn(Priority::Latency, "accept", accepting).detach();
     }
     let _ = stop.recv().await;

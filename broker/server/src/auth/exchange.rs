@@ -87,7 +87,7 @@ impl<'a> Exchange<'a> {
                 )),
             },
             Self::Initial(Mechanism::Bearer(expected, keys)) => {
-                Ok(match check_token(context, (expected, keys), message).await? {
+                Ok(match check_token(context, expected, keys, message).await? {
                     Ok((user, lifetime)) => (Step::Authenticated(user, Some(lifetime)), Bytes::new()),
                     Err(reason) => (Step::Next(Self::ErrorAck(reason)), INVALID_TOKEN.into()),
                 })
@@ -122,7 +122,8 @@ async fn check_password(
 
 async fn check_token(
     context: &Context,
-    (validator, source): (&Arc<TokenValidator>, &Arc<KeySource>),
+    validator: &Arc<TokenValidator>,
+    source: &Arc<KeySource>,
     message: Bytes,
 ) -> std::io::Result<Result<(String, Duration), &'static str>> {
     let check = || {

@@ -120,12 +120,13 @@ impl BulkLimiter {
     /// Returns the number of bytes received.
     pub(super) async fn receive(
         self: &Rc<Self>,
-        (stream, budget): (&Transport, &ConnectionBudget),
+        stream: &Transport,
+        budget: &ConnectionBudget,
         buffer: PoolBuffer,
         bytes: usize,
     ) -> (io::Result<usize>, PoolBuffer) {
         if bytes >= limits::BULK_BYTES && self.in_flight.get() >= limits::BULK_RECEIVES_IN_FLIGHT_MAX.get() {
-            return self.receive_when_readable((stream, budget), buffer, bytes).await;
+            return self.receive_when_readable(stream, budget, buffer, bytes).await;
         }
         let _in_flight = (bytes >= limits::BULK_BYTES).then(|| self.in_flight.enter());
         self.acquire(bytes).await;
@@ -138,7 +139,8 @@ impl BulkLimiter {
     /// receives in the same iteration when data arrives, so their number must stay bounded.
     async fn receive_when_readable(
         self: &Rc<Self>,
-        (stream, budget): (&Transport, &ConnectionBudget),
+        stream: &Transport,
+        budget: &ConnectionBudget,
         mut buffer: PoolBuffer,
         bytes: usize,
     ) -> (io::Result<usize>, PoolBuffer) {

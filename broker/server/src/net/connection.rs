@@ -56,8 +56,7 @@ impl Connection {
     ) -> io::Result<()> {
         self.activity.set_sending(true);
         let sent =
-            send::send_all(&self.context, (&self.stream, self.peer().address()), frames, release_queued)
-                .await;
+            send::send_all(&self.context, &self.stream, self.peer().address(), frames, release_queued).await;
         self.activity.set_sending(false);
         self.context.shard.metrics.sent_bytes.add(sent?);
         Ok(())
@@ -74,12 +73,12 @@ impl Connection {
     }
 }
 
-/// Serves `socket` with `protocol` until either side closes it. `peer` is the client's address and the
-/// listener that accepted the connection.
+/// Serves `socket` with `protocol` until either side closes it.
 pub(super) async fn serve<P: Protocol>(
     context: &Rc<Context>,
     socket: Rc<TcpStream>,
-    peer: (SocketAddr, ListenerId),
+    peer: SocketAddr,
+    listener: ListenerId,
     protocol: &Rc<P>,
 ) {
     let connections = &context.connections;
@@ -89,7 +88,7 @@ pub(super) async fn serve<P: Protocol>(
         return;
     }
     let _open = context.shard.request_budget.track_connection();
-    let registered = connections.register(socket.clone(), peer);
+    let registered = connections.register(socket.clone(), peer, listener);
     connections.mark_unauthenticated(registered.activity.peer());
     // The handshake is boxed, like authentication, to keep the future of every connection small.
     let handshake = Box::pin(handshake::open_transport(context, registered.activity.peer(), socket));

@@ -236,7 +236,8 @@ impl Connections {
     pub(super) fn register(
         self: &Rc<Self>,
         stream: Rc<TcpStream>,
-        (address, listener): (SocketAddr, ListenerId),
+        address: SocketAddr,
+        listener: ListenerId,
     ) -> Registration {
         let id = self.next_id.get();
         self.next_id.set(id + 1);
@@ -605,8 +606,10 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let stream = Rc::new(TcpStream::connect(listener.local_addr().unwrap()).await.unwrap());
         let connections = Rc::new(Connections::default());
-        let from = |address| (SocketAddr::from((address, 9)), ListenerId(0));
-        let open = addresses.map(|address| connections.register(stream.clone(), from(address))).collect();
+        let from = |address| SocketAddr::from((address, 9));
+        let open = addresses
+            .map(|address| connections.register(stream.clone(), from(address), ListenerId(0)))
+            .collect();
         (connections, open)
     }
 

@@ -245,8 +245,8 @@ impl<P: Protocol> FrameReader<P> {
             let receive_max =
                 if chunk < limits::BULK_BYTES { limits::BULK_BYTES } else { limits::FRAME_RECEIVE_BYTES };
             body.set_spare_capacity(receive_max.max(permit.bytes() - received));
-            let source = (&*self.stream, &self.budget);
-            let (result, filled) = self.context.bulk_receives.receive(source, body, chunk).await;
+            let (result, filled) =
+                self.context.bulk_receives.receive(&self.stream, &self.budget, body, chunk).await;
             body = filled;
             body.set_spare_capacity(usize::MAX);
             if result.map_err(FrameError::Io)? < chunk {

@@ -116,16 +116,18 @@ pub fn bind(address: SocketAddr) -> std::io::Result<TcpListener> {
 async fn serve<P: Protocol>(
     context: Rc<Context>,
     stream: Rc<TcpStream>,
-    (peer, listener): (SocketAddr, ListenerId),
+    peer: SocketAddr,
+    listener: ListenerId,
     protocol: Rc<P>,
-    (permit, wait): (ConnectionPermit, Duration),
+    permit: ConnectionPermit,
+    wait: Duration,
 ) {
     if !wait.is_zero() {
         context.shard.metrics.accept_throttle_us.add(wait.as_micros() as u64);
         reactor::sleep(wait).await;
     }
     if let Some(_permit) = permit.with_address(peer.ip()).await {
-        connection::serve(&context, stream, (peer, listener), &protocol).await;
+        connection::serve(&context, stream, peer, listener, &protocol).await;
     } else {
         pass_to_cluster(&context, listener, stream);
         context.shard.metrics.record_close(CloseReason::ConnectionsPerIpMax);
@@ -191,7 +193,8 @@ async fn evict_on_other_shards(context: &Rc<Context>, shortage: Shortage) -> usi
 /// still wait, or `None` if it is rejected.
 async fn admit(
     context: &Rc<Context>,
-    (peer, listener): (SocketAddr, ListenerId),
+    peer: SocketAddr,
+    listener: ListenerId,
     rate_limiter: Option<&AcceptRateLimiter>,
 ) -> Option<(ConnectionPermit, Duration)> {
     let connections = &context.connections;
@@ -235,7 +238,8 @@ fn pass_to_cluster(context: &Context, listener: ListenerId, stream: Rc<TcpStream
 /// Accepts connections until the listener is closed, and serves each with `protocol` on its own task.
 pub async fn accept<P: Protocol>(
     context: Rc<Context>,
-    (id, listener): (ListenerId, Rc<TcpListener>),
+    id: ListenerId,
+    listener: Rc<TcpListener>,
     rate_limiter: Rc<Option<AcceptRateLimiter>>,
     protocol: Rc<P>,
 ) {
@@ -262,7 +266,8 @@ pub async fn accept<P: Protocol>(
                 connections.consume_freed_descriptor();
                 let metrics = &context.shard.metrics;
                 metrics.connections_accepted.add(1);
-                let Some(permit) = admit(&context, (peer, id), rate_limiter.as_ref().as_ref()).await else {
+                let Some((permit, wait)) = admit(&context, peer, id, rate_limiter.as_ref().as_ref()).await
+                else {
                     if context.shard.log_limiter.allows() {
                         info!(%peer, "max.connections or max.connection.creation.rate reached; closing the connection unless it is from a node");
                     }
@@ -276,7 +281,7 @@ pub async fn accept<P: Protocol>(
                 {
                     info!(%peer, %error, "failed to set TCP_NODELAY");
                 }
-                let serve = serve(context.clone(), Rc::new(stream), (peer, id), protocol.clone(), permit);
+                let serve = serve(context.clone(), Rc::new(stream), peer, id, protocol.clone(), permit, wait);
                 // The client ID is unknown until the first request.
                 let group = scheduling_group_for(context.client_keys.key_for(peer, ""));
                 reactor::spawn_in_group(group, Priority::Latency, "connection-reader", serve).detach();

@@ -50,14 +50,15 @@ pub(super) struct Unsent {
 /// the requests queued behind these responses, and return the bytes that they still hold.
 pub(super) async fn send_all(
     context: &Rc<Context>,
-    (stream, peer): (&Transport, SocketAddr),
+    stream: &Transport,
+    peer: SocketAddr,
     responses: &mut Vec<OutgoingFrame>,
     release_queued: impl Fn() -> usize,
 ) -> std::io::Result<u64> {
     let limiter = &context.bulk_sends;
     let (mut unsent, mut full_since) = (Unsent::from_responses(responses), None);
     if !unsent.try_pin_records(&context.shard.pinned_records) {
-        return slow_reader::send(context, (stream, peer), unsent, release_queued).await;
+        return slow_reader::send(context, stream, peer, unsent, release_queued).await;
     }
     let mut blocking_since = unsent.permit.may_block_others().then(reactor::now);
     while unsent.refill(context).await?
@@ -116,7 +117,7 @@ pub(super) async fn send_all(
             match unsent.wait_writable(stream, timeout).await {
                 Ok(writable) => writable?,
                 Err(_elapsed) => {
-                    return slow_reader::send(context, (stream, peer), unsent, release_queued).await;
+                    return slow_reader::send(context, stream, peer, unsent, release_queued).await;
                 }
             }
         }

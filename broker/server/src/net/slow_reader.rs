@@ -42,7 +42,8 @@ enum Piece {
 /// bytes.
 pub(super) async fn send(
     context: &Rc<Context>,
-    (stream, peer): (&Transport, SocketAddr),
+    stream: &Transport,
+    peer: SocketAddr,
     mut unsent: Unsent,
     release_queued: impl Fn() -> usize,
 ) -> io::Result<u64> {

@@ -23,7 +23,7 @@ pub async fn run(context: Rc<Context>, idle_max: Duration) {
             shard.metrics.record_close(reason);
             if shard.log_limiter.allows() {
                 let stuck = matches!(reason, CloseReason::Stuck);
-                info!(peer = %activity.peer().address(), silent_s = idle_for.as_secs(), stuck, "closed idle connection");
+                info!(peer = %activity.peer().address(), idle_s = idle_for.as_secs(), stuck, "closed idle connection");
             }
         };
         context.connections.close_idle(idle_max, on_closed).await;

@@ -168,7 +168,7 @@ async fn complete_transaction(
         }) {
             last_logged = reactor::now();
             let partition = format!("{}-{}", first.topic, first.index);
-            warn!(transactional_id = ?id.as_str(), partition, partitions = remaining.len(), heard = ?first.last_result, "cannot complete transaction: failed to write its marker");
+            warn!(transactional_id = ?id.as_str(), partition, partitions = remaining.len(), last_result = ?first.last_result, "cannot complete transaction: failed to write its marker");
         }
         reactor::sleep(backoff).await;
         backoff = (2 * backoff).min(MARKER_RETRY_BACKOFF.1);

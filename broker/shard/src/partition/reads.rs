@@ -241,7 +241,7 @@ impl Partition {
                 self.record_read_failure(cause, offset);
                 if self.should_log_error() {
                     let logging = log_read_failure(self.log.clone(), self.id.index, offset, cause.clone());
-                    reactor::spawn(Priority::Background, "damage", logging).detach();
+                    reactor::spawn(Priority::Background, "log-corruption", logging).detach();
                 }
                 storage_error_code(cause)
             }

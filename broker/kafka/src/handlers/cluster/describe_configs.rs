@@ -76,7 +76,7 @@ pub async fn handle(
     }
     let retained_bytes =
         request.frame_bytes + request.body.heap_bytes() + limits::STREAMED_RESPONSE_CHUNK_BYTES;
-    let streamed = StreamedConfigs::new((describer, image), (resources, lengths), suffix, retained_bytes);
+    let streamed = StreamedConfigs::new(describer, image, resources, lengths, suffix, retained_bytes);
     Ok(Response { throttle_time_at, ..Response::from_parts(parts, bytes, errors, Some(Box::new(streamed))) })
 }
 

@@ -33,8 +33,10 @@ pub struct StreamedConfigs {
 impl StreamedConfigs {
     /// Creates the stream for `resources`. Each result must encode to the corresponding entry of `lengths`.
     pub fn new(
-        (describer, image): (ConfigDescriber, Arc<MetadataImage>),
-        (resources, lengths): (Vec<DescribeConfigsResource>, Vec<u32>),
+        describer: ConfigDescriber,
+        image: Arc<MetadataImage>,
+        resources: Vec<DescribeConfigsResource>,
+        lengths: Vec<u32>,
         suffix: Bytes,
         retained_bytes: usize,
     ) -> StreamedConfigs {
@@ -106,12 +108,7 @@ mod tests {
         let length =
             |resource| first.encode_resource(&before, resource).now_or_never().unwrap().0.len() as u32;
         let lengths = topics.iter().map(length).collect();
-        StreamedConfigs::new(
-            (describer(1 << 20), before.clone()),
-            (topics, lengths),
-            Bytes::from_static(b"!"),
-            0,
-        )
+        StreamedConfigs::new(describer(1 << 20), before.clone(), topics, lengths, Bytes::from_static(b"!"), 0)
     }
 
     /// Drains the stream and returns its bytes with the size of the largest chunk.

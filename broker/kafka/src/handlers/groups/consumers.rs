@@ -51,8 +51,7 @@ pub async fn heartbeat(
     }
     let topics = response.assignment.iter().flat_map(|assignment| &assignment.topic_partitions);
     let response_bytes = topics.map(|topic| size_of_val(topic) + size_of_val(&*topic.partitions)).sum();
-    respond_to_member(context, request, (response, response_bytes), |code| GroupError::from(code).into())
-        .await
+    respond_to_member(context, request, response, response_bytes, |code| GroupError::from(code).into()).await
 }
 
 async fn forward_heartbeat(

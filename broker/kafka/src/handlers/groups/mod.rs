@@ -210,7 +210,8 @@ pub fn caller(context: &Context, request: &IncomingRequest) -> Caller {
 async fn respond_to_member<M: Message>(
     context: &Context,
     request: &mut IncomingRequest,
-    (body, response_bytes): (M, usize),
+    body: M,
+    response_bytes: usize,
     busy: impl FnOnce(ErrorCode) -> M,
 ) -> Result<Response, RequestError> {
     if response_bytes <= limits::SMALL_RESPONSE_BYTES {
@@ -248,7 +249,7 @@ pub async fn join(
             let (response_bytes, member_id) = (member_list_bytes(&response), response.member_id.clone());
             let version = request.header.api_version;
             let busy = |code| join_error_response(version, member_id, code);
-            respond_to_member(context, request, (response, response_bytes), busy).await
+            respond_to_member(context, request, response, response_bytes, busy).await
         }
         other => {
             let code = other.err().unwrap_or(ErrorCode::UnknownServerError);
@@ -282,7 +283,7 @@ pub async fn sync(
         Ok(Reply::Sync(response)) => {
             let response_bytes = response.assignment.len();
             let busy = |code: ErrorCode| SyncGroupResponse { error_code: code.code(), ..Default::default() };
-            respond_to_member(context, request, (response, response_bytes), busy).await
+            respond_to_member(context, request, response, response_bytes, busy).await
         }
         other => {
             respond(request, &SyncGroupResponse { error_code: error_code_of(other), ..Default::default() })

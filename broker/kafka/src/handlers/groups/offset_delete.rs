@@ -36,7 +36,7 @@ pub async fn handle(
         }
     }
     let parked = request.park_for_disk(context, item_count);
-    match delete_all(context, (request, &parked), &group, &mut topics).await {
+    match delete_all(context, request, &parked, &group, &mut topics).await {
         Ok(()) => respond_yielding(request, OffsetDeleteResponse { topics, ..Default::default() }).await,
         Err(code) => {
             yielding::for_each(topics, drop).await;
@@ -68,7 +68,8 @@ async fn resolve_topic(view: View<'_>, requested: OffsetDeleteRequestTopic) -> O
 /// The coordinator is called even if no partition remains, so that group-level errors are reported.
 async fn delete_all(
     context: &Rc<Context>,
-    (request, parked): (&IncomingRequest, &ParkResult),
+    request: &IncomingRequest,
+    parked: &ParkResult,
     group: &Str,
     topics: &mut [OffsetDeleteResponseTopic],
 ) -> Result<(), ErrorCode> {
@@ -84,7 +85,7 @@ async fn delete_all(
     for OffsetDeleteResponseTopic { name, partitions } in topics {
         for partition in partitions {
             if weight >= limits::OFFSETS_PER_YIELD {
-                delete_chunk(context, (request, parked), group, std::mem::take(&mut chunk)).await?;
+                delete_chunk(context, request, parked, group, std::mem::take(&mut chunk)).await?;
                 weight = 0;
             }
             if partition.error_code == 0 {
@@ -95,12 +96,13 @@ async fn delete_all(
         }
         budget.step().await;
     }
-    delete_chunk(context, (request, parked), group, chunk).await
+    delete_chunk(context, request, parked, group, chunk).await
 }
 
 async fn delete_chunk(
     context: &Rc<Context>,
-    (request, parked): (&IncomingRequest, &ParkResult),
+    request: &IncomingRequest,
+    parked: &ParkResult,
     group: &Str,
     chunk: Vec<(&Str, &mut OffsetDeleteResponsePartition)>,
 ) -> Result<(), ErrorCode> {

@@ -81,7 +81,7 @@ pub async fn handle(
     let (session, arrived) = (request.session.clone(), request.arrived);
     let fetch = move |context: Rc<Context>, group| {
         let session = session.clone();
-        async move { fetch(&context, (session, arrived), (group, image_version), (version, isolation)).await }
+        async move { fetch(&context, session, arrived, group, image_version, version, isolation).await }
     };
     let fetched = query_coordinators(
         context,
@@ -125,9 +125,12 @@ fn metadata_bytes(groups: &[OffsetFetchResponseGroup]) -> usize {
 
 async fn fetch(
     context: &Rc<Context>,
-    (session, arrived): (Session, reactor::Instant),
-    (requested, image_version): (OffsetFetchRequestGroup, u64),
-    (version, isolation): (i16, Isolation),
+    session: Session,
+    arrived: reactor::Instant,
+    requested: OffsetFetchRequestGroup,
+    image_version: u64,
+    version: i16,
+    isolation: Isolation,
 ) -> OffsetFetchResponseGroup {
     let group_id = requested.group_id.clone();
     let error_topics = if version < GROUP_ERROR_ONLY_MIN_VERSION {
@@ -142,8 +145,7 @@ async fn fetch(
             runtime.confirm_leadership(arrived).await?;
         }
         runtime.with_coordinator(|groups, _| groups.check_fetch(&requested))??;
-        fetch_on_owner(&owner.shard, &runtime, &session, (requested, image_version), (version, isolation))
-            .await
+        fetch_on_owner(&owner.shard, &runtime, &session, requested, image_version, version, isolation).await
     });
     let fetched = async move {
         allowed.map_err(|denied| denied.code)?;
@@ -177,8 +179,10 @@ async fn fetch_on_owner(
     shard: &Shard,
     runtime: &Rc<GroupRuntime>,
     session: &Session,
-    (mut requested, image_version): (OffsetFetchRequestGroup, u64),
-    (version, isolation): (i16, Isolation),
+    mut requested: OffsetFetchRequestGroup,
+    image_version: u64,
+    version: i16,
+    isolation: Isolation,
 ) -> Result<OffsetFetchResponseGroup, ErrorCode> {
     shard.wait_for_image(image_version).await;
     let (by_id, image) = (version >= TOPIC_ID_MIN_VERSION, shard.image());
@@ -340,8 +344,10 @@ mod tests {
                     &shard,
                     &runtime,
                     &Session::INTERNAL,
-                    (requested, image_version),
-                    (9, Isolation::Uncommitted),
+                    requested,
+                    image_version,
+                    9,
+                    Isolation::Uncommitted,
                 )
                 .await
                 .unwrap();

@@ -85,7 +85,7 @@ pub async fn handle(
     let ReadResult { items, outcomes, throttle } =
         read(context, &request.caller(context), &request.permit, partitions, &parameters).await;
     let mut response =
-        build_response(context, request, plan, (parameters.isolation, throttle), (&items, outcomes)).await;
+        build_response(context, request, plan, parameters.isolation, throttle, &items, outcomes).await;
     drop_in_chunks(items).await;
     response.throttle = throttle;
     Ok(response)
@@ -139,8 +139,10 @@ async fn build_response(
     context: &Context,
     request: &IncomingRequest,
     mut plan: FetchPlan,
-    (isolation, throttle): (Isolation, Duration),
-    (items, outcomes): (&[ReadItem], Vec<ReadOutcome>),
+    isolation: Isolation,
+    throttle: Duration,
+    items: &[ReadItem],
+    outcomes: Vec<ReadOutcome>,
 ) -> Response {
     let version = request.header.api_version;
     let mut external: Vec<Records> = Vec::with_capacity(outcomes.len());
@@ -160,7 +162,7 @@ async fn build_response(
                     context.shard.image().broker_of_replica(&spec.id.topic, spec.id.index, node)
                 })
                 .unwrap_or(-1),
-            ..partition_data(key, (item, outcome), isolation, &mut external)
+            ..partition_data(key, item, outcome, isolation, &mut external)
         });
         pace.step().await;
     }
@@ -168,8 +170,8 @@ async fn build_response(
     let session_id = match plan.mode {
         SessionMode::Sessionless => 0,
         SessionMode::New => {
-            let client = (request.peer.connection, request.client_key(context));
-            FetchSessions::create(sessions, &plan, &partition_responses, version, client).await
+            let (connection, client) = (request.peer.connection, request.client_key(context));
+            FetchSessions::create(sessions, &plan, &partition_responses, version, connection, client).await
         }
         SessionMode::Incremental(id) => id,
     };
@@ -230,7 +232,8 @@ fn redirect(
 
 fn partition_data(
     key: &FetchKey,
-    (item, outcome): (&ReadItem, ReadOutcome),
+    item: &ReadItem,
+    outcome: ReadOutcome,
     isolation: Isolation,
     external: &mut Vec<Records>,
 ) -> PartitionData {

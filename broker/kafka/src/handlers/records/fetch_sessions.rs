@@ -156,7 +156,7 @@ impl FetchSessions {
             return Ok(FetchPlan { mode, session: None, partitions: requested });
         }
         let id = request.session_id;
-        let mut session = cache.borrow_mut().check_out(request, (version, connection))?;
+        let mut session = cache.borrow_mut().check_out(request, version, connection)?;
         if !session.update(request, requested).await {
             cache.borrow_mut().sessions.remove(&id);
             return Err(ErrorCode::FetchSessionIdNotFound);
@@ -175,7 +175,8 @@ impl FetchSessions {
     fn check_out(
         &mut self,
         request: &FetchRequest,
-        (version, connection): (i16, u64),
+        version: i16,
+        connection: u64,
     ) -> Result<FetchSession, ErrorCode> {
         let slot = self.sessions.get_mut(&request.session_id).filter(|slot| slot.session.is_some());
         let slot = slot.ok_or(ErrorCode::FetchSessionIdNotFound)?;
@@ -205,7 +206,8 @@ impl FetchSessions {
         plan: &FetchPlan,
         responses: &[PartitionData],
         version: i16,
-        (connection, origin): (u64, ClientKey),
+        connection: u64,
+        origin: ClientKey,
     ) -> i32 {
         let has_valid_name = |key: &FetchKey| key.name.len() <= TOPIC_NAME_BYTES_MAX;
         if plan.partitions.is_empty()

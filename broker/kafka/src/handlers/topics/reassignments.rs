@@ -73,7 +73,7 @@ pub async fn alter(
                 }
                 (Ok(Some(_)), None) => (ErrorCode::NoReassignmentInProgress, None),
                 (Ok(Some(partition)), Some(target_replicas)) => {
-                    assign_standalone((&image, brokers), partition, &target_replicas, &mut messages)
+                    assign_standalone(&image, brokers, partition, &target_replicas, &mut messages)
                 }
             };
             ReassignablePartitionResponse { partition_index: index, error_code: code.code(), error_message }
@@ -103,7 +103,8 @@ pub async fn alter(
 
 /// Validates a reassignment on a standalone node, where only the current assignment is possible.
 fn assign_standalone(
-    (image, brokers): (&MetadataImage, &Brokers),
+    image: &MetadataImage,
+    brokers: &Brokers,
     partition: &Partition,
     target_replicas: &[i32],
     messages: &mut ErrorMessages,
