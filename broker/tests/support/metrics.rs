@@ -15,6 +15,9 @@ pub fn get(broker: &Broker, path: &str) -> (u16, String) {
         .header("connection", "close")
         .config()
         .proxy(None)
+        // An unoptimized build takes milliseconds to initialize the default buffers.
+        .input_buffer_size(8 << 10)
+        .output_buffer_size(1 << 10)
         .http_status_as_error(false)
         .timeout_recv_response(Some(TIMEOUT))
         .timeout_recv_body(Some(TIMEOUT))
