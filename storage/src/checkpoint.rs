@@ -1,4 +1,5 @@
-//! The on-disk format of checkpoints: two slots, each holding a full checkpoint followed by deltas.
+//! The on-disk format of checkpoints: two files, called *slots*, each holding a full checkpoint followed by
+//! deltas.
 //!
 //! A slot is a file of frames. A checkpoint consists of one or more frames with the same sequence, the last
 //! of which is flagged, and is valid only if all of them are intact. The first checkpoint in a slot is full,
@@ -8,10 +9,11 @@
 //!
 //! Slots are overwritten in place and never truncated, so they keep their space on a full disk (see
 //! [`space`](crate::shard_state::space)). If there is space, recovery recreates both files, and a running
-//! shard recreates a file after a failed sync. Each attempt at a full checkpoint picks a new generation, so
-//! leftover frames of an earlier or interrupted checkpoint do not match and mark the end of the slot. A
-//! checkpoint that does not fit its slot is written to a reserve file, which is renamed to the slot once it
-//! is durable.
+//! shard recreates a file after a failed sync. Each attempt at a full checkpoint picks a new *generation*, a
+//! number in every frame header that is unrelated to segment generations. Leftover frames of an earlier or
+//! interrupted checkpoint therefore do not match, and mark the end of the slot. On a full disk, a checkpoint
+//! that does not fit its slot is written to a preallocated *reserve file*, which is renamed to the slot once
+//! it is durable.
 //!
 //! A lost or corrupt checkpoint cannot cause a silent rollback: commit headers record the highest durable
 //! checkpoint, and recovery refuses to start from a lower one. Bytes after the end of a slot are never
@@ -57,9 +59,9 @@ const FLAG_RING_STARTED: u32 = 4;
 /// The state of the commit log as recorded in a checkpoint.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RingSummary {
-    /// The random id of the ring.
+    /// The random id of the commit log, which every commit header repeats.
     pub(crate) ring_id: [u8; 16],
-    /// The ring's incarnation, which increases with every recovery.
+    /// The commit log's incarnation, which increases with every recovery.
     pub(crate) incarnation: u64,
     /// The first sequence of this incarnation. A commit of an earlier incarnation at or above it is stale.
     pub(crate) incarnation_start: u64,
@@ -71,6 +73,7 @@ pub(crate) struct RingSummary {
 #[derive(Archive, Serialize, Deserialize, Default, Debug)]
 pub(crate) struct Frame {
     pub(crate) logs: Vec<LogRecord>,
+    /// The ids of the logs that were deleted since the previous checkpoint.
     pub(crate) removed: Vec<u64>,
     /// Present only in the last frame of a checkpoint.
     pub(crate) summary: Option<RingSummary>,
@@ -82,8 +85,8 @@ pub(crate) struct Snapshot {
     pub(crate) sequence: u64,
     pub(crate) summary: RingSummary,
     pub(crate) logs: BTreeMap<u64, LogRecord>,
-    /// Whether the ring has a commit of the summary's incarnation or a later one. Older versions never set
-    /// this.
+    /// Whether the commit log has a commit of the summary's incarnation or a later one. Older versions never
+    /// set this.
     pub(crate) ring_started: bool,
     generation: u64,
     pub(crate) slot: usize,
@@ -101,12 +104,15 @@ pub(crate) enum CheckpointKind {
 /// The write state of a shard's two checkpoint slots.
 pub(crate) struct CheckpointSlots {
     dir: PathBuf,
+    /// The current slot (0 or 1), which holds the latest checkpoint.
     slot: usize,
     file: Option<File>,
     generation: u64,
     /// The sequence of the latest durable checkpoint.
     sequence: u64,
+    /// The position in the current slot at which the next delta is written.
     position: u64,
+    /// The size of the last full checkpoint written since startup.
     full_bytes: u64,
     /// The value to record as [`Snapshot::ring_started`].
     ring_started: bool,
@@ -126,6 +132,7 @@ pub(crate) struct CheckpointWriter {
     generation: u64,
     sequence: u64,
     position: u64,
+    /// The index of the next frame within this checkpoint.
     part: u32,
     ring_started: bool,
     /// The reserve file being written and the slot path to rename it to, if a reserve is used.
@@ -133,7 +140,7 @@ pub(crate) struct CheckpointWriter {
 }
 
 impl CheckpointSlots {
-    /// Creates the state that continues after `finish_load`, or that of a new shard.
+    /// Creates the state that continues after `loaded`, or that of a new shard.
     pub(crate) fn new(dir: &Path, loaded: Option<&Snapshot>) -> Self {
         Self {
             dir: dir.to_path_buf(),
@@ -166,6 +173,8 @@ impl CheckpointSlots {
 
     /// Returns whether the next checkpoint must be full or can be a delta.
     pub(crate) fn next_kind(&self) -> CheckpointKind {
+        // The slot holds the full checkpoint, then the deltas. Start over once the deltas exceed the size of
+        // the full checkpoint by `CHECKPOINT_DELTA_BYTES_MIN`.
         let outgrown = self.position > 2 * self.full_bytes + CHECKPOINT_DELTA_BYTES_MIN;
         if self.file.is_none() || self.last_attempt_failed || outgrown {
             CheckpointKind::Full
@@ -384,7 +393,7 @@ pub(crate) async fn load_with_bytes(dir: &Path) -> Result<Option<(Snapshot, Byte
 /// the slot may exist only in the page cache, and a power failure would lose it at a time when the other slot
 /// may be empty. The rewrite is safe even if torn, because the bytes are identical.
 ///
-/// `bytes` must be the content from which `finish_load` was decoded. Reading the file again could return something
+/// `bytes` must be the content from which `loaded` was decoded. Reading the file again could return something
 /// else: after a failed sync the kernel marks the pages clean and may drop them at any time.
 ///
 /// If `replacement` is given, that new file is written and renamed to the slot. After a failed sync, the old
@@ -427,7 +436,7 @@ async fn replay(mut bytes: Bytes, slot: usize) -> Option<Snapshot> {
     let mut pending_id = (0, 0);
     while let Some((header, frame)) = next_frame(&mut bytes) {
         let full = header.flags & FLAG_FULL != 0;
-        let fits = match &snapshot {
+        let is_next_checkpoint = match &snapshot {
             None => full,
             Some(current) => {
                 !full && header.generation == current.generation && header.sequence == current.sequence + 1
@@ -435,7 +444,7 @@ async fn replay(mut bytes: Bytes, slot: usize) -> Option<Snapshot> {
         };
         let frame_id = (header.generation, header.sequence);
         let continues = pending.is_empty() || pending_id == frame_id;
-        if !fits || !continues || header.part as usize != pending.len() {
+        if !is_next_checkpoint || !continues || header.part as usize != pending.len() {
             break;
         }
         pending_id = frame_id;
@@ -463,7 +472,7 @@ async fn replay(mut bytes: Bytes, slot: usize) -> Option<Snapshot> {
     snapshot
 }
 
-/// Applies one frame. Returns `false` if a log record does not match the record before it.
+/// Applies one frame. Returns `false` if a log's checkpoint record does not match its previous one.
 fn apply(snapshot: &mut Snapshot, frame: Frame) -> bool {
     for id in frame.removed {
         snapshot.logs.remove(&id);

@@ -1,16 +1,23 @@
 //! Writes checkpoints, then reclaims ring files and deletes segments that are no longer needed.
 //!
+//! A checkpoint holds one *checkpoint record* per log: its segments, offsets, producers and other state. Once
+//! the checkpoint is durable, recovery no longer needs the oldest commits, and their files can be reused.
+//!
 //! For crash safety, a checkpoint proceeds in this order:
 //!
-//! 1. Write segment data, and sync each file or the whole file system.
+//! 1. Write segment data, and sync each file or the whole file system. A log's partial last block may instead
+//!    be *carried*, that is, staged in the commit log again.
 //! 2. Sync the directories that have new entries.
-//! 3. Wait until carried blocks, and everything that the log records refer to, are durable in the commit log.
+//! 3. Wait until the carried blocks, and every change that the checkpoint records reflect, are durable in the
+//!    commit log.
 //! 4. Write and sync the checkpoint.
 //! 5. Reuse ring files.
-//! 6. For a compacted log, wait until a durable commit advertises the checkpoint.
+//! 6. For a compacted log, wait until the header of a durable commit names (*advertises*) this checkpoint.
+//!    From then on, recovery refuses to fall back to an older one.
 //! 7. Unlink deleted segments.
 //!
-//! The per-log work of the first step is in [`drain`](crate::writeback::drain).
+//! The per-log work of the first step is in [`drain`](crate::writeback::drain), and the file format is in
+//! [`checkpoint`](crate::checkpoint). The [crate documentation](crate#terms) defines the other terms.
 
 use std::ops::{Bound, ControlFlow};
 use std::path::Path;
@@ -63,12 +70,14 @@ async fn try_checkpoint(inner: &Rc<StoreInner>, goal: CheckpointGoal) -> Result<
         return Err(StorageError::Poisoned(cause));
     }
     let durable = inner.commit.durable_sequence();
+    // The sequence of the last commit that this checkpoint tries to make unnecessary.
     let reclaim_to = match goal {
         CheckpointGoal::Everything | CheckpointGoal::Shutdown | CheckpointGoal::Unlink => durable,
         CheckpointGoal::Reclaim => {
-            let closed = inner.commit.with_ring(ring::Ring::full_file_sequences);
-            match closed.get(closed.len().saturating_sub(1) / 2) {
-                Some(oldest_half) => (*oldest_half).min(durable),
+            // Reclaim the older half of the filled ring files, rounded up.
+            let last_sequences = inner.commit.with_ring(ring::Ring::full_file_sequences);
+            match last_sequences.get(last_sequences.len().saturating_sub(1) / 2) {
+                Some(median) => (*median).min(durable),
                 None => return Ok(()),
             }
         }
@@ -76,7 +85,7 @@ async fn try_checkpoint(inner: &Rc<StoreInner>, goal: CheckpointGoal) -> Result<
     let number = inner.checkpoint_progress.begin();
     let cells = Rc::new(dirty_logs(inner).await);
     let shared = Rc::clone(inner);
-    // A log that cannot be written back keeps its commits in the ring. The checkpoint still proceeds, to
+    // If a log cannot be written back, its commits are not reclaimed. The checkpoint still proceeds, to
     // record the progress of other logs and to free the space of deleted segments.
     let carry_budget = Rc::new(CarryBudget::new(inner));
     let drained = if goal == CheckpointGoal::Unlink {
@@ -169,9 +178,12 @@ async fn drop_incrementally(cells: Vec<Rc<LogCell>>) {
     }
 }
 
-/// Writes the checkpoint, falling back to the other slot or the reserve file if the disk is full. After any
-/// other failure, the next attempt is a full checkpoint in the other slot, up to [`CHECKPOINT_FAILURES_MAX`]
-/// times.
+/// Writes the checkpoint, and handles a full disk or a failed checkpoint file.
+///
+/// A shard has two checkpoint files, called *slots*. If the disk is full, this retries as a full checkpoint
+/// in the slot that is not in use, and then in the *reserve file*, a larger preallocated spare. After an I/O
+/// error, the next call writes a full checkpoint to the slot that is not in use. The commit log is poisoned
+/// after [`CHECKPOINT_FAILURES_MAX`] such errors in a row.
 ///
 /// After a failed sync the kernel marks the cached pages clean, and rewritten bytes may never reach the disk
 /// even if later syncs succeed. A file whose sync has failed is therefore never reused.
@@ -182,18 +194,18 @@ async fn write_with_reserve(
 ) -> Result<(), StorageError> {
     let removed = std::mem::take(&mut *inner.removed.borrow_mut());
     let slot = inner.slots.borrow().next_slot();
-    let is_full = inner.slots.borrow().next_kind() == CheckpointKind::Full;
-    // The file of the most recent attempt at a full checkpoint.
-    let mut tried = is_full.then(|| slot.clone());
+    let is_full_checkpoint = inner.slots.borrow().next_kind() == CheckpointKind::Full;
+    // The file of the most recent attempt, or `None` if that was a delta in the current slot.
+    let mut attempted_file = is_full_checkpoint.then(|| slot.clone());
     let mut result = write(inner, cells, &removed, reclaim_to, None).await;
     if result.as_ref().is_err_and(StorageError::is_no_space) {
         inner.set_disk_full(true);
         if is_failed_sync(&result) {
-            retire_failed_file(inner, tried.as_deref()).await;
+            retire_failed_file(inner, attempted_file.as_deref()).await;
         }
         // There was no space to append a delta. Retry as a full checkpoint, in preallocated space.
         let retry = async |reserve: Option<&Path>| {
-            tried = Some(reserve.unwrap_or(&slot).to_path_buf());
+            attempted_file = Some(reserve.unwrap_or(&slot).to_path_buf());
             let written = write(inner, cells, &removed, reclaim_to, reserve).await;
             // A reserve file that fails is removed by `with_reserves`.
             if reserve.is_none() && is_failed_sync(&written) {
@@ -209,15 +221,16 @@ async fn write_with_reserve(
         Ok(()) => {
             failures.set(0);
             if std::mem::take(&mut inner.slots.borrow_mut().file_failed) {
-                let before = inner.slots.borrow().next_slot();
-                remove_failed_file(inner, &before).await;
+                // The new checkpoint is in the other slot, so the slot that failed is now the unused one.
+                let failed_slot = inner.slots.borrow().next_slot();
+                remove_failed_file(inner, &failed_slot).await;
             }
         }
         Err(error) => {
             inner.removed.borrow_mut().extend(removed);
             if !error.is_no_space() && !error.is_resource_exhausted() {
                 failures.set(failures.get() + 1);
-                retire_failed_file(inner, tried.as_deref()).await;
+                retire_failed_file(inner, attempted_file.as_deref()).await;
             }
             if failures.get() == CHECKPOINT_FAILURES_MAX {
                 inner.commit.poison(&format!("failed to write checkpoints repeatedly: {error}"));
@@ -233,10 +246,10 @@ fn is_failed_sync(written: &Result<(), StorageError>) -> bool {
     matches!(written, Err(StorageError::Io { operation: "sync", .. }))
 }
 
-/// Ensures that a failed file is not written again. `full` is the file of a failed full checkpoint; `None`
-/// means the current slot.
-async fn retire_failed_file(inner: &StoreInner, full: Option<&Path>) {
-    match full {
+/// Ensures that a failed file is not written again. `failed_file` is the target of a failed full checkpoint,
+/// or `None` if a delta failed in the current slot.
+async fn retire_failed_file(inner: &StoreInner, failed_file: Option<&Path>) {
+    match failed_file {
         Some(file) => remove_failed_file(inner, file).await,
         // The current slot holds the latest checkpoint, so it must stay until there is a newer one.
         None => inner.slots.borrow_mut().file_failed = true,
@@ -252,12 +265,16 @@ async fn remove_failed_file(inner: &StoreInner, file: &Path) {
 
 /// Removes a log's salvage file once neither the latest checkpoint nor the in-memory state needs it.
 async fn remove_unneeded_salvage(inner: &Rc<StoreInner>, cell: &Rc<LogCell>) -> Result<(), StorageError> {
-    let done = {
+    let is_unneeded = {
         let core = cell.core.borrow();
-        let in_file = core.tail.oldest_sequence_from(core.unsynced_from()) == Some(SALVAGED_SEQUENCE);
-        core.salvage == Salvage::Restored && core.health == Health::Serving && !core.changed && !in_file
+        let has_unsynced_salvage =
+            core.tail.oldest_sequence_from(core.unsynced_from()) == Some(SALVAGED_SEQUENCE);
+        core.salvage == Salvage::Restored
+            && core.health == Health::Serving
+            && !core.changed
+            && !has_unsynced_salvage
     };
-    if done {
+    if is_unneeded {
         crate::writeback::salvage::remove(&inner.options, cell.id).await?;
         cell.core.borrow_mut().salvage = Salvage::Absent;
         tracing::info!(
@@ -285,7 +302,10 @@ async fn sync_dirs(inner: &Rc<StoreInner>) -> Result<(), StorageError> {
     Ok(())
 }
 
-/// Writes and syncs the log records, then reclaims ring files.
+/// Writes and syncs the checkpoint records, then reclaims ring files.
+///
+/// `cells` are the logs on the dirty list, and `removed` are the logs deleted since the last checkpoint. A
+/// full checkpoint goes to `reserve` instead of its slot, if that is given.
 async fn write(
     inner: &Rc<StoreInner>,
     cells: &[Rc<LogCell>],
@@ -320,22 +340,24 @@ async fn write(
         if removed.is_empty() {
             break;
         }
-        let full = std::mem::replace(&mut frame, Frame { removed, ..Frame::default() });
-        writer.write(&full).await.map_err(StorageError::io("write", &path))?;
+        let filled_frame = std::mem::replace(&mut frame, Frame { removed, ..Frame::default() });
+        writer.write(&filled_frame).await.map_err(StorageError::io("write", &path))?;
     }
-    let (mut bytes, mut oldest_needed) = (0, u64::MAX);
+    let mut frame_bytes = 0;
+    // The sequence of the oldest commit that some log still needs.
+    let mut oldest_needed = u64::MAX;
     let changed = if kind == CheckpointKind::Delta { cells } else { &[] };
     for cell in all.iter().chain(changed) {
         if !is_injected(InjectedBug::CheckpointMidAppend) {
             inner.commit.wait_large_append(cell).await;
         }
         for piece in capture_record(inner, cell, kind, scope, &mut oldest_needed).into_iter().flatten() {
-            if bytes >= CHECKPOINT_FRAME_BYTES.count() {
-                let full = std::mem::take(&mut frame);
-                writer.write(&full).await.map_err(StorageError::io("write", &path))?;
-                bytes = 0;
+            if frame_bytes >= CHECKPOINT_FRAME_BYTES.count() {
+                let filled_frame = std::mem::take(&mut frame);
+                writer.write(&filled_frame).await.map_err(StorageError::io("write", &path))?;
+                frame_bytes = 0;
             }
-            bytes += piece.size_hint();
+            frame_bytes += piece.size_hint();
             frame.logs.push(piece);
             reactor::yield_if_needed().await;
         }
@@ -344,13 +366,15 @@ async fn write(
     if is_injected(InjectedBug::EarlyReuse) {
         inner.commit.reclaim_early(reclaim_to);
     }
-    // Everything that the records refer to must be durable in the commit log first.
+    // Every change that the checkpoint records reflect must be durable in the commit log first.
     inner.commit.wait_durable(inner.commit.staged_sequence()).await?;
-    // If the ring was too full for a first commit during recovery, it may have one by now.
+    // Recovery skips the first commit of the incarnation if the commit log is too full. One may have been
+    // written since.
     if inner.commit.durable_sequence() >= inner.summary.get().incarnation_start {
         writer.set_ring_started();
         inner.slots.borrow_mut().set_ring_started(true);
     }
+    // Stop before the oldest commit that is still needed, but never move backwards.
     let reclaimed = reclaim_to.min(oldest_needed.saturating_sub(1)).max(inner.summary.get().reclaimed);
     let summary = RingSummary { reclaimed, ..inner.summary.get() };
     frame.summary = Some(summary);
@@ -369,22 +393,22 @@ async fn write(
 async fn all_logs(inner: &StoreInner) -> Vec<Rc<LogCell>> {
     let mut all: Vec<Rc<LogCell>> = Vec::with_capacity(inner.logs.borrow().len());
     loop {
-        let before = all.len();
+        let len_before = all.len();
         {
             let logs = inner.logs.borrow();
             let from = all.last().map_or(Bound::Unbounded, |last| Bound::Excluded(last.id));
             let next = logs.range((from, Bound::Unbounded)).take(LOGS_PER_STEP as usize);
             all.extend(next.map(|(_, cell)| Rc::clone(cell)));
         }
-        if all.len() == before {
+        if all.len() == len_before {
             return all;
         }
         reactor::yield_if_needed().await;
     }
 }
 
-/// Captures a log's record, split to frame size, and lowers `oldest_needed` to the oldest commit that the log
-/// needs. Returns `None` if this checkpoint does not include the log.
+/// Captures a log's checkpoint record, split to frame size, and lowers `oldest_needed` to the oldest commit
+/// that the log needs. Returns `None` if this checkpoint does not include the log.
 fn capture_record(
     inner: &StoreInner,
     cell: &LogCell,
@@ -511,7 +535,8 @@ async fn prune_dirty_list(inner: &StoreInner) {
             if drained { DirtyListState::Unlisted } else { DirtyListState::Listed };
         if drained {
             inner.dirty_logs.borrow_mut().swap_remove(index);
-            // A deleted log released its inode claim when it was deleted.
+            // Each log on the dirty list counts towards the inodes set aside for new files (`DiskClaims`). A
+            // deleted log was already subtracted by `deletion::detach`.
             if cell.core.borrow().health != Health::Gone {
                 inner.options.claims.remove_dirty_log();
             }
@@ -535,6 +560,7 @@ pub(crate) async fn checkpoint_changes(inner: &Rc<StoreInner>) -> Result<(), Sto
         if inner.checkpoint_progress.durable() >= required {
             break;
         }
+        // `Unlink` is the cheapest goal: it records the state of every changed log, without any writeback.
         let written = checkpoint(inner, CheckpointGoal::Unlink).await;
         // The checkpoint may be durable even though a later step failed.
         if inner.checkpoint_progress.durable() < required {

@@ -39,6 +39,7 @@ impl CommitActivity {
 #[derive(Debug)]
 pub(crate) struct CommitRate {
     activity: Arc<CommitActivity>,
+    /// The start of the current counting window. `count` is the number of commits in it.
     window: Cell<Instant>,
     count: Cell<u32>,
     /// The times of the first and the latest commit in the current run of light commits.

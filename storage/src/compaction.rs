@@ -18,7 +18,8 @@
 //! A deleted value never reappears. A tombstone is removed only in a later pass than the one that removed the
 //! older records of its key, and no checkpoint records the later pass without the earlier one.
 //!
-//! Compaction touches only finalized segments, which writeback and recovery no longer modify.
+//! Compaction touches only finalized segments: rolled segments whose files are complete and synced, and which
+//! writeback and recovery no longer modify.
 
 mod eligibility;
 mod filter;
@@ -83,7 +84,8 @@ async fn find_eligible(
     inner: &Rc<StoreInner>,
 ) -> std::collections::BinaryHeap<(Eligibility, crate::types::LogId)> {
     let mut due = std::collections::BinaryHeap::new();
-    let (mut last, mut yield_budget) = (Bound::Unbounded, YieldBudget::every(LOGS_PER_STEP));
+    let mut last = Bound::Unbounded;
+    let mut yield_budget = YieldBudget::every(LOGS_PER_STEP);
     let (mut uncleanable, mut due_bytes) = (0, 0);
     while !inner.is_closed() {
         let next = inner.cleaner.logs.borrow().range((last, Bound::Unbounded)).next().copied();
@@ -147,8 +149,10 @@ async fn run_round(inner: &Rc<StoreInner>, logs: &[Log]) {
         return;
     }
     let counters = &inner.counters;
-    let done = || (counters.compaction_passes.get(), counters.compaction_removed_records.get());
-    let (before, started, first) = (done(), reactor::now(), passes[0].log().name());
+    let passes_before = counters.compaction_passes.get();
+    let removed_before = counters.compaction_removed_records.get();
+    let started = reactor::now();
+    let first = passes[0].log().name();
     for pass in passes {
         let (log, started) = (pass.log().clone(), reactor::now());
         match pass.run().await {
@@ -165,7 +169,8 @@ async fn run_round(inner: &Rc<StoreInner>, logs: &[Log]) {
         }
         reactor::yield_if_needed().await;
     }
-    let (partitions, removed) = (done().0 - before.0, done().1 - before.1);
+    let partitions = counters.compaction_passes.get() - passes_before;
+    let removed = counters.compaction_removed_records.get() - removed_before;
     if removed > 0 {
         let took_ms = started.elapsed().as_millis() as u64;
         tracing::info!(%first, partitions, removed, took_ms, "compaction removed records");

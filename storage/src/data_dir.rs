@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! <data>/format               "corelane 2": the format version of everything below; written first
-//! <data>/shards               the number of shards that the rings and checkpoints are laid out for
+//! <data>/shards               the number of shards that the commit logs and checkpoints are laid out for
 //! <data>/lock                 held by the running process
 //! <data>/clock                the last trusted time (`age_clock`)
 //! <data>/id                   the directory's identity, if the commit logs are elsewhere (`owner`)

@@ -1,4 +1,7 @@
 //! Tracks the disk space and inodes that the shards of a node will need soon.
+//!
+//! These *claims* no longer count as free, so that new appends cannot take what writeback and checkpoints
+//! need for the data that was already accepted.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

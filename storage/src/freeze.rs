@@ -1,9 +1,9 @@
 //! Freezes a store so that its files can be copied for a backup while it keeps serving (decision 0031).
 //!
 //! While a store is frozen, no checkpoint is written, no file that a checkpoint refers to is unlinked, and no
-//! ring file is reused. Its checkpoint, its segments and a [ring snapshot](FrozenStore::snapshot_ring) are
-//! therefore what a power failure at that moment would have left. Appends continue as long as the ring and
-//! memory have space.
+//! ring file is reused. Its checkpoint, its segments and a [snapshot of its commit
+//! log](FrozenStore::snapshot_ring) are therefore what a power failure at that moment would have left.
+//! Appends continue as long as the commit log and memory have space.
 //!
 //! The snapshots of several stores are consistent if all stores [pause](FrozenStore::pause) before the first
 //! snapshot and none resumes before the last. No snapshot then contains an effect whose cause is missing from
@@ -90,7 +90,7 @@ impl FrozenStore {
         Ok(())
     }
 
-    /// Waits until everything accepted so far is durable, and returns the parts of the ring to copy.
+    /// Waits until everything accepted so far is durable, and returns the parts of the ring files to copy.
     pub async fn snapshot_ring(&self) -> Result<Vec<RingFileExtent>, StorageError> {
         let (commit, dir) = (&self.inner.commit, self.inner.options.ring_dir());
         commit.wait_all_durable().await?;

@@ -73,7 +73,8 @@ pub(crate) async fn run(inner: Rc<StoreInner>) {
 
 /// Visits each pending file once. Returns whether any was freed.
 async fn free_some(inner: &StoreInner) -> bool {
-    let (count, mut freed_any) = (inner.unlinked.files.borrow().len(), false);
+    let count = inner.unlinked.files.borrow().len();
+    let mut freed_any = false;
     for _ in 0..count {
         let Some(mut unlinked) = inner.unlinked.files.borrow_mut().pop_front() else { break };
         if can_defer(inner, 0) {
@@ -103,6 +104,7 @@ async fn shorten(inner: &StoreInner, unlinked: &mut UnlinkedFile) -> io::Result<
     let unit = FREE_STEP_BYTES.next_multiple_of(reactor::fs::folio_bytes_max());
     let pending_bytes = &inner.counters.unlinked_bytes;
     while unlinked.bytes > 0 && can_defer(inner, 0) {
+        // Free one unit per step, plus one for every `FREE_SPEEDUP_BACKLOG_BYTES` still waiting to be freed.
         let units = unlinked
             .bytes
             .div_ceil(unit)
@@ -110,8 +112,8 @@ async fn shorten(inner: &StoreInner, unlinked: &mut UnlinkedFile) -> io::Result<
         let (remaining, started) = (units * unit, reactor::now());
         assert!(remaining < unlinked.bytes);
         unlinked.file.set_len(remaining).await?;
-        // The journal discards everything freed by one of its commits, which covers seconds of work unless
-        // the file is synced.
+        // The file system discards everything that one journal transaction has freed at once. Without a sync,
+        // a transaction would collect seconds' worth of steps.
         unlinked.file.sync_data().await?;
         pending_bytes.set(pending_bytes.get() - (unlinked.bytes - remaining));
         inner.counters.freed_in_steps_bytes.add(unlinked.bytes - remaining);

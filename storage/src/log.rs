@@ -10,6 +10,8 @@
 //!
 //! Truncation, `DeleteRecords` and retention are recorded as commit log entries, and return once those are
 //! durable. Files are unlinked only after a checkpoint has recorded the change.
+//!
+//! The [crate documentation](crate#terms) defines flushed, sealed, tail cache and the other terms.
 
 use bytes::Bytes;
 use wire::kafka::record_batch::BatchHeader;
@@ -358,9 +360,9 @@ impl Log {
     pub fn merge_producers(&self, part: &[u8], at: Offset) -> Result<(), StorageError> {
         let mut core = self.cell.core.borrow_mut();
         let committed = core.high_watermark.unwrap_or(core.end);
-        let adopted = core.producers.merge(part, at, committed, self.store.age_clock.stamp());
+        let merged = core.producers.merge(part, at, committed, self.store.age_clock.stamp());
         drop(core);
-        adopted.map_err(|error| {
+        merged.map_err(|error| {
             StorageError::corrupt(self.dir(), format!("producer snapshot from the leader: {error}"))
         })
     }

@@ -32,7 +32,7 @@ impl Log {
     ) -> Result<StartAdvanced, StorageError> {
         self.store.commit.wait_large_append(&self.cell).await;
         self.wait_truncation_done().await;
-        let is_logged = self.store.commit.has_space_for_internal()?;
+        let use_commit_log = self.store.commit.has_space_for_internal()?;
         let (entry, before, start) = {
             let core = self.cell.core.borrow();
             Self::check_not_gone(core.health)?;
@@ -57,7 +57,7 @@ impl Log {
             core.changed = true;
             core.start_staged = core.start_staged.max(before);
         }
-        if is_logged {
+        if use_commit_log {
             let sequence = self.store.commit.stage_internal(&self.cell, &entry, &[]);
             self.store.mark_dirty(&self.cell);
             self.store.commit.wait_durable(sequence).await?;
@@ -80,7 +80,7 @@ impl Log {
         self.store.mark_dirty(&self.cell);
         self.store.schedule_deletion(&self.cell);
         self.store.commit.notify([&self.cell]);
-        if !is_logged {
+        if !use_commit_log {
             self.store.checkpoint_progress.require_checkpoint();
         }
         Ok(moved)

@@ -1,6 +1,8 @@
 //! The in-memory state of one log.
 //!
 //! Nothing here does I/O or waits. Other modules borrow this state between their await points.
+//!
+//! The [crate documentation](crate#terms) defines staged, flushed, synced, finalized and the other terms.
 
 pub(crate) mod cleaner_state;
 pub(crate) mod copies;
@@ -92,7 +94,8 @@ pub(crate) enum DirtyListState {
     Listed,
 }
 
-/// Whether a log has a salvage file.
+/// Whether a log has a salvage file, which holds the data that could not be written to its failed segment
+/// files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Salvage {
     /// There is no salvage file.
@@ -107,11 +110,13 @@ pub(crate) enum Salvage {
 pub(crate) struct LogCore {
     pub(crate) name: Rc<str>,
     pub(crate) config: Rc<LogConfig>,
+    /// The log start offset.
     pub(crate) start: Offset,
     /// The log start offset once all staged entries are durable.
     pub(crate) start_staged: Offset,
     /// The truncation in progress, if any. Nothing else is staged for the log meanwhile.
     pub(crate) truncation: Option<TruncationState>,
+    /// The log end offset, including staged batches.
     pub(crate) end: Offset,
     /// Everything below this offset is durable. `flushed_position` is the corresponding byte position.
     pub(crate) flushed: Offset,

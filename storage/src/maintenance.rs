@@ -1,5 +1,7 @@
-//! The background tasks of a store: writeback under memory pressure, checkpoints, ring growth and free space
-//! monitoring.
+//! The background tasks of a store: writeback under memory pressure, checkpoints, commit log growth and free
+//! space monitoring.
+//!
+//! The [crate documentation](crate#terms) defines writeback, ring file, dirty budget and the other terms.
 
 use std::collections::BinaryHeap;
 use std::ops::{Bound, ControlFlow};
@@ -71,7 +73,8 @@ async fn run(inner: Rc<StoreInner>) {
         if housekeeping_due || inner.needs_preallocation() {
             inner.preallocate_checkpoint_files().await;
         }
-        let before = (inner.commit.with_ring(ring::Ring::free), inner.commit.dirty());
+        let free_before = inner.commit.with_ring(ring::Ring::free);
+        let dirty_before = inner.commit.dirty();
         // Unlinking can take minutes, so alternate it with writeback.
         let prefer_writeback =
             std::mem::take(&mut has_unlinked) && !inner.no_space() && needs_writeback(&inner);
@@ -110,13 +113,14 @@ async fn run(inner: Rc<StoreInner>) {
                 sleep_unless_closed(&inner, RETRY_INTERVAL).await;
             }
         }
-        let after = (inner.commit.with_ring(ring::Ring::free), inner.commit.dirty());
-        made_progress = after.0 > before.0 || after.1 < before.1;
+        made_progress =
+            inner.commit.with_ring(ring::Ring::free) > free_before || inner.commit.dirty() < dirty_before;
     }
 }
 
-/// Returns whether the ring is running out of space for the commits with which compaction advertises
-/// checkpoints. Those commits do not wait for admission.
+/// Returns whether the commit log is running out of space for the empty commits with which compaction
+/// advertises checkpoints. Those commits do not wait for admission, and are skipped once only the space
+/// reserved for internal entries is left, so this triggers at 1.5 times that reserve.
 fn is_low_for_compaction(inner: &StoreInner) -> bool {
     let is_low = inner.commit.with_ring(|ring| ring.free() <= ring.total() / RING_RESERVE_DIVISOR * 3 / 2);
     is_low && !inner.commit.has_reclaim_failed() && !inner.cleaner.logs.borrow().is_empty()
@@ -195,10 +199,13 @@ fn log_producer_warnings(inner: &StoreInner) {
 /// whichever is lower, because growing is cheaper than a checkpoint.
 fn should_reclaim(inner: &StoreInner) -> bool {
     let grows = !inner.commit.is_growth_blocked() && !inner.no_space() && !is_fully_grown(inner);
-    let full = inner.options.commit_log_bytes / CHECKPOINT_THRESHOLD_DIVISOR;
+    let final_threshold = inner.options.commit_log_bytes / CHECKPOINT_THRESHOLD_DIVISOR;
     let used = |ring: &ring::Ring| {
-        let threshold =
-            if grows { full.min(ring.total() / 2) } else { ring.total() / CHECKPOINT_THRESHOLD_DIVISOR };
+        let threshold = if grows {
+            final_threshold.min(ring.total() / 2)
+        } else {
+            ring.total() / CHECKPOINT_THRESHOLD_DIVISOR
+        };
         ring.total() - ring.free() >= threshold
     };
     let wanted = inner.commit.needs_checkpoint() || inner.commit.with_ring(used);
@@ -311,8 +318,8 @@ async fn grow(inner: Rc<StoreInner>) {
         // Write at full speed if appends need the file soon.
         let is_urgent = || {
             let commit = &inner.commit;
-            let half = commit.with_ring(|ring| ring.free() < ring.total() / 2);
-            half || commit.needs_capacity() || commit.is_growth_blocked() || inner.is_closed()
+            let is_half_used = commit.with_ring(|ring| ring.free() < ring.total() / 2);
+            is_half_used || commit.needs_capacity() || commit.is_growth_blocked() || inner.is_closed()
         };
         match ring::create_file(&options.ring_dir(), number, bytes, options.direct, is_urgent).await {
             Ok(file) => {
@@ -370,11 +377,12 @@ pub(crate) async fn finish(inner: &Rc<StoreInner>, goal: CheckpointGoal) -> Resu
 /// # Errors
 /// As for [`write_rolled`].
 async fn process_rolled_segments(inner: &Rc<StoreInner>) -> Result<(), StorageError> {
-    let (rolled, half) = (&inner.rolled, ROLLED_UNWRITTEN_MAX.get().div_ceil(2));
+    let rolled = &inner.rolled;
+    let half_limit = ROLLED_UNWRITTEN_MAX.get().div_ceil(2);
     let unwritten = rolled.unwritten();
-    // Inodes stay reserved for these segments until they are uncounted here, even if a checkpoint has written
-    // them.
-    let is_due = unwritten >= half || (unwritten > 0 && inner.lacks_inodes(2 * INODE_RESERVE));
+    // Inodes stay claimed for these segments until `rolled.remove` below, even if a checkpoint has already
+    // created their files.
+    let is_due = unwritten >= half_limit || (unwritten > 0 && inner.lacks_inodes(2 * INODE_RESERVE));
     // Compaction can free space, but only in segments that it was able to roll.
     let cleaner_waits =
         !rolled.can_roll() && !inner.disk_is_full() && !inner.cleaner.logs.borrow().is_empty();
@@ -383,7 +391,7 @@ async fn process_rolled_segments(inner: &Rc<StoreInner>) -> Result<(), StorageEr
         rolled.remove(unwritten);
     }
     let mut yield_budget = YieldBudget::every(LOGS_PER_STEP);
-    while rolled.unwritten() < half
+    while rolled.unwritten() < half_limit
         && !inner.no_space()
         && !inner.lacks_inodes(INODE_RESERVE)
         && let Some((log, segment_id)) = rolled.next_overdue()

@@ -43,14 +43,14 @@ pub enum SyncMode {
 /// The configuration of one shard's store.
 #[derive(Clone, Debug)]
 pub struct StoreOptions {
-    /// The data directory. Segments are in `topics/`, and this shard's ring and checkpoints are in
+    /// The data directory. Segments are in `topics/`, and this shard's commit log and checkpoints are in
     /// `shard-<n>/`.
     pub data_dir: PathBuf,
-    /// A separate directory for the rings, which then go in its `shard-<n>/` subdirectories.
+    /// A separate directory for the commit logs, which then go in its `shard-<n>/` subdirectories.
     pub commit_log_dir: Option<PathBuf>,
     /// The shard number.
     pub shard: u32,
-    /// The size of the fully grown ring.
+    /// The size of the fully grown commit log.
     pub commit_log_bytes: u64,
     /// The size of the first ring file, which is written before the store opens.
     pub ring_first_file_bytes: u64,
@@ -125,7 +125,7 @@ impl StoreOptions {
         self.data_dir.join(format!("shard-{}", self.shard))
     }
 
-    /// Returns the directory of this shard's ring.
+    /// Returns the directory of this shard's commit log files.
     pub fn ring_dir(&self) -> PathBuf {
         self.commit_log_dir.as_ref().unwrap_or(&self.data_dir).join(format!("shard-{}", self.shard))
     }

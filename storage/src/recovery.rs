@@ -4,9 +4,10 @@
 //! [`lost_segments`](crate::lost_segments)). The steps are:
 //!
 //! 1. Load the latest complete checkpoint.
-//! 2. Scan every block of the ring for commits (`scan`).
-//! 3. If the two match, rewrite and sync the checkpoint. It may exist only in the page cache, and the
-//!    following steps modify files that the previous checkpoint needs.
+//! 2. Scan every block of the commit log for commits (`scan`).
+//! 3. Check that the checkpoint and the commit log belong together, then rewrite and sync the checkpoint. It
+//!    may exist only in the page cache, and the following steps modify files that the previous checkpoint
+//!    needs.
 //! 4. Follow the chain of commits from the first one that the checkpoint needs.
 //! 5. Replay their entries on top of the checkpoint's records (`replay`), spilling to segments if that takes
 //!    too much memory (`spill`).
@@ -15,17 +16,19 @@
 //! 8. Write a full checkpoint with the new incarnation, so that stale commits after the end of the chain can
 //!    never become valid.
 //!
-//! Appends are accepted only after that. Recovery time depends on the size of the ring and the checkpoint,
-//! not on the amount of data.
+//! Appends are accepted only after that. Recovery time depends on the size of the commit log and the
+//! checkpoint, not on the amount of data.
 //!
 //! Recovery fails, naming the affected path, if:
 //!
 //! * the checkpoint is missing, or is older than commit headers or compacted segments imply;
-//! * the ring does not belong to the checkpoint's incarnation;
+//! * the commit log belongs to another data directory, or is an older copy;
 //! * commits are missing that a header, the checkpoint or the progress file (`progress_file`) records as
 //!   durable;
 //! * entries are inconsistent with the checkpoint's records;
 //! * a log id was never issued by the metadata log.
+//!
+//! The [crate documentation](crate#terms) defines chain, incarnation, salvage file and the other terms.
 
 mod first_commit;
 mod probe;
@@ -81,6 +84,7 @@ pub(crate) struct Recovered {
     pub(crate) pressure: Rc<Notify>,
     pub(crate) probe: SyncProbe,
     pub(crate) logs: BTreeMap<LogId, Rc<LogCell>>,
+    /// The logs that have a directory, but appear in neither the checkpoint nor the commit log.
     pub(crate) orphans: BTreeSet<LogId>,
     /// The directories of deleted logs that remain to be removed.
     pub(crate) leftovers: Vec<String>,
@@ -108,7 +112,7 @@ pub struct RecoveryReport {
     pub logs: usize,
     /// The number of deleted logs that still appeared in the checkpoint or the commit log.
     pub deleted: usize,
-    /// The new incarnation of the ring, starting at 1.
+    /// The new incarnation of the commit log, starting at 1.
     pub incarnation: u64,
 }
 
@@ -148,18 +152,18 @@ pub(crate) async fn recover(
     scan.make_durable().await?;
     report.deleted = replayed.deleted;
 
-    let incarnation_before = scan.incarnation;
+    let scanned_incarnation = scan.incarnation;
     let mut ring = build_ring(&options, scan.files, &replayed.chain).await?;
     let old = summary.unwrap_or_else(|| RingSummary { ring_id: new_ring_id(), ..RingSummary::default() });
-    let incarnation = old.incarnation.max(incarnation_before) + 1;
+    let incarnation = old.incarnation.max(scanned_incarnation) + 1;
     let summary = RingSummary { incarnation, incarnation_start: replayed.chain.sequence + 1, ..old };
     let mut slots = CheckpointSlots::new(&shard_dir, snapshot.as_ref());
     let chain = &mut replayed.chain;
     let ring_started = first_commit::write(&options, &mut ring, chain, &summary, slots.sequence()).await?;
     slots.set_ring_started(ring_started);
-    let next = Lsn { sequence: replayed.chain.sequence + 1, entry: 0 };
+    let next_lsn = Lsn { sequence: replayed.chain.sequence + 1, entry: 0 };
     recreate_next_slot(&options, &slots, snapshot.as_ref()).await?;
-    write_checkpoint(&mut slots, &replayed.logs, next, summary, &shard_dir).await?;
+    write_checkpoint(&mut slots, &replayed.logs, next_lsn, summary, &shard_dir).await?;
     let probe = probe::probe(&options, &ring).await?;
     let dirs = partition_dirs(&options)?;
     let leftovers = sweep::leftovers(&options, catalog, &dirs);
@@ -235,7 +239,7 @@ async fn recreate_next_slot(
     Ok(())
 }
 
-/// Returns whether a shard's ring has commits that would make recovery fail without a checkpoint.
+/// Returns whether a shard's commit log has commits that would make recovery fail without a checkpoint.
 pub(crate) async fn has_commits(options: &StoreOptions) -> Result<bool, StorageError> {
     let dir = options.ring_dir();
     if !reactor::fs::exists(&dir).await.map_err(StorageError::io("check for", &dir))? {
@@ -301,10 +305,12 @@ fn limits(options: &StoreOptions, method: SyncMethod, smallest: u64) -> CommitLi
     // different commit.
     let one_by_one = options.direct == DirectIo::Off && !is_injected(InjectedBug::ConcurrentSyncsHideError);
     CommitLimits {
+        // The first file, plus as many whole files as fit in the configured size.
         ring_bytes_max: first + (options.commit_log_bytes - first) / file * file,
         file_bytes_max: first.max(file),
         dirty_bytes: options.dirty_bytes,
         tail_bytes: options.tail_bytes,
+        // A quarter of the smallest file, rounded down to whole blocks.
         commit_bytes_max: (smallest / 4 / BLOCK as usize * BLOCK as usize).min(COMMIT_BYTES_MAX),
         in_flight_max: if one_by_one { 1 } else { COMMITS_IN_FLIGHT_MAX },
         method,
@@ -345,8 +351,8 @@ async fn prepare_dirs(options: &StoreOptions) -> Result<(), StorageError> {
         if *dir != topics {
             remove_temp_files(dir).await?;
         }
-        // Sync the directory itself too: a killed process may have just created a ring file that records will
-        // depend on.
+        // Sync the directory and the two above it, which may have just been created. The directory itself
+        // needs it because a killed process may have created a ring file that records will depend on.
         for synced in dir.ancestors().take(3).filter(|synced| !synced.as_os_str().is_empty()) {
             reactor::fs::sync_dir(synced).await.map_err(StorageError::io("sync", synced))?;
         }
@@ -366,8 +372,8 @@ async fn prepare_dirs(options: &StoreOptions) -> Result<(), StorageError> {
     Ok(())
 }
 
-/// Checks that the checkpoint matches the ring. A missing checkpoint, or one older than the ring advertises,
-/// is always corruption, because the ring's entries cannot be applied without it.
+/// Checks that the checkpoint matches the commit log. A missing checkpoint, or one older than the commit
+/// headers advertise, is always corruption, because the entries cannot be applied without it.
 fn check_checkpoint(
     options: &StoreOptions,
     catalog: &Catalog,
@@ -410,6 +416,7 @@ fn check_checkpoint(
     }
 }
 
+/// Restores the logs from the checkpoint and the salvage files, then replays the chain of commits on top.
 async fn replay_all(
     options: &StoreOptions,
     mut replay: Replay<'_>,
@@ -441,6 +448,7 @@ async fn replay_all(
     }
     let mut chain = Chain::new(snapshot.map_or(0, |snapshot| snapshot.summary.reclaimed));
     let mut spill = Spill::new(options, scan.advertised_durable);
+    // The commits whose buffers are still in memory: sequence, size, and the logs that hold slices of them.
     let mut held: Vec<(u64, usize, Vec<LogId>)> = Vec::new();
     let mut is_chain_checked = false;
     while let Some(found) = scan.next(&mut chain).await? {
@@ -457,8 +465,8 @@ async fn replay_all(
         ids.dedup();
         if spill.add_commit(&replay, found.sequence, found.bytes, &ids) {
             if !std::mem::replace(&mut is_chain_checked, true) {
-                // Check the whole chain before the first spill. Segments may hold data that a corrupt ring
-                // lacks, and a failed recovery must leave them untouched.
+                // Check the whole chain before the first spill. Segments may hold data that a corrupt commit
+                // log lacks, and a failed recovery must leave them untouched.
                 check_chain_complete(options, snapshot, scan, &scan.find_end(chain.clone()).await?).await?;
             }
             spill.spill(&mut replay, found.sequence).await?;
@@ -491,6 +499,7 @@ async fn check_chain_complete(
     chain: &Chain,
 ) -> Result<(), StorageError> {
     check_not_older_copy(options, snapshot, chain).await?;
+    // The previous recovery synced every commit before the start of its incarnation.
     let known = snapshot.map_or(0, |snapshot| snapshot.summary.incarnation_start.saturating_sub(1));
     let durable =
         scan.advertised_durable.max(if is_injected(InjectedBug::EmptyCommitLogTrusted) { 0 } else { known });
@@ -502,7 +511,7 @@ async fn check_chain_complete(
     Ok(())
 }
 
-/// Fails if the commit log ends before the sequence in the progress file. An older copy of the ring is
+/// Fails if the commit log ends before the sequence in the progress file. An older copy of the commit log is
 /// self-consistent, so only that file reveals it.
 async fn check_not_older_copy(
     options: &StoreOptions,

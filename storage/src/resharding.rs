@@ -1,8 +1,9 @@
 //! Moves logs between shards when the shard count changes.
 //!
-//! A log moves to another shard's ring and checkpoint, while its segment files stay where they are. Before
-//! anything is served, every ring is recovered and drained, so that each log consists only of its checkpoint
-//! record and its segment files. Then the records are moved.
+//! A log moves to another shard's commit log and checkpoint, while its segment files stay where they are.
+//! Before anything is served, every shard is recovered and *drained*: all data in its commit log is written
+//! to segments. Each log then consists only of its segment files and its checkpoint record, which holds the
+//! rest of its state. Only those checkpoint records are moved.
 //!
 //! For crash safety, resharding proceeds in this order:
 //!
@@ -170,7 +171,7 @@ pub async fn reshard(
     for record in snapshots.values().flat_map(|snapshot| snapshot.logs.values()) {
         let is_drained = record.is_in_segments() || is_injected(InjectedBug::IncompleteDrain);
         assert!(is_drained, "{} still has records that exist only in the commit log", record.name);
-        // The target ring has no entries for this log yet, so reset its LSN.
+        // The target commit log has no entries for this log yet, so reset its LSN.
         let record = LogRecord { lsn_sequence: 0, lsn_entry: 0, ..record.clone() };
         records.insert(record.id, record);
     }
@@ -359,8 +360,8 @@ async fn drain_shard(options: StoreOptions, catalog: &Catalog) -> Result<Snapsho
     let snapshot = load(&dir).await?;
     let snapshot = snapshot
         .ok_or_else(|| StorageError::corrupt(dir, "the checkpoint is missing right after it was written"))?;
-    // Salvage files are stored next to the old ring, so their data must be in segments before the log can
-    // move.
+    // Salvage files are stored next to the old commit log, so their data must be in segments before the log
+    // can move.
     let is_stuck = |record: &&LogRecord| {
         !record.is_in_segments() && store.log(LogId(record.id)).is_some_and(|log| log.is_offline())
     };

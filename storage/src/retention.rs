@@ -54,10 +54,10 @@ pub(crate) async fn apply(log: &Log, now: Timestamp) -> Result<RetentionOutcome,
     if config.retention_ms.is_some() && config.retention == Retention::Delete {
         load_segment_mtimes(log).await;
     }
-    let (is_due, before) = {
+    let (is_due, count_before, active_before) = {
         let core = log.cell.core.borrow();
         log.check_alive(core.health)?;
-        (retention_start(&core, now).is_some(), (core.segments.len(), core.active().id))
+        (retention_start(&core, now).is_some(), core.segments.len(), core.active().id)
     };
     let (mut applied_limit, mut bytes) = (None, 0);
     if is_due {
@@ -70,13 +70,13 @@ pub(crate) async fn apply(log: &Log, now: Timestamp) -> Result<RetentionOutcome,
         bytes = log.advance_log_start(decide).await?.deleted_bytes;
     }
     // If all records have expired or were deleted, replace the active segment with an empty one.
-    let (released, after, start) = {
+    let (released, count_after, active_after, start) = {
         let mut core = log.cell.core.borrow_mut();
         log.check_alive(core.health)?;
         let stored = core.bytes.get();
         let released = core.roll_if_fully_deleted();
         bytes += stored - core.bytes.get();
-        (released, (core.segments.len(), core.active().id), core.start)
+        (released, core.segments.len(), core.active().id, core.start)
     };
     log.store.commit.release_dirty(released);
     log.store.schedule_deletion(&log.cell);
@@ -87,9 +87,9 @@ pub(crate) async fn apply(log: &Log, now: Timestamp) -> Result<RetentionOutcome,
         &counters.delete_records_deleted_bytes
     };
     deleted.add(bytes);
-    let rolled = usize::from(after.1 != before.1);
+    let rolled = usize::from(active_after != active_before);
     Ok(RetentionOutcome {
-        segments: (before.0 + rolled).saturating_sub(after.0),
+        segments: (count_before + rolled).saturating_sub(count_after),
         bytes,
         start,
         limit: applied_limit,
@@ -145,15 +145,16 @@ fn retention_start(core: &LogCore, now: Timestamp) -> Option<(Offset, RetentionL
     for (index, segment) in core.segments.iter().enumerate() {
         let is_active = index + 1 == core.segments.len();
         let is_older = |(retention_ms, newest)| now.saturating_ms_since(newest) > retention_ms;
-        let aged = core.config.retention_ms.zip(segment.retention_timestamp()).is_some_and(is_older);
+        let is_expired = core.config.retention_ms.zip(segment.retention_timestamp()).is_some_and(is_older);
         // Size retention deletes a segment only if all of it is in excess, and never deletes the active
         // segment.
-        let large = !is_active && excess > 0 && excess >= segment.bytes;
-        if segment.bytes == 0 || segment.next_offset > core.committed() || !(aged || large) {
+        let is_excess = !is_active && excess > 0 && excess >= segment.bytes;
+        if segment.bytes == 0 || segment.next_offset > core.committed() || !(is_expired || is_excess) {
             break;
         }
         excess = excess.saturating_sub(segment.bytes);
-        start = Some((segment.next_offset, if aged { RetentionLimit::Age } else { RetentionLimit::Size }));
+        start =
+            Some((segment.next_offset, if is_expired { RetentionLimit::Age } else { RetentionLimit::Size }));
     }
     start.filter(|(start, _)| *start > core.start)
 }

@@ -50,6 +50,7 @@ pub(crate) struct StoreInner {
     pub(crate) commit: CommitLog,
     pub(crate) probe: SyncProbe,
     pub(crate) logs: RefCell<BTreeMap<LogId, Rc<LogCell>>>,
+    /// The memory budget for producer state.
     pub(crate) budget: Rc<ProducerBudget>,
     pub(crate) index_memory: Rc<IndexBudget>,
     /// The dirty list: the logs that have changed since the last checkpoint or have unsynced data.
@@ -76,6 +77,7 @@ pub(crate) struct StoreInner {
     pub(crate) long_searches: Rc<FairSemaphore>,
     /// See [`Store::large_decompression`](crate::Store::large_decompression).
     pub(crate) large_decompression: Rc<FairSemaphore>,
+    /// Wakes the maintenance task.
     pub(crate) pressure: Rc<Notify>,
     /// Wakes the task that adds ring files.
     pub(crate) growth: Notify,

@@ -14,7 +14,8 @@
 //! 3. Apply it in memory.
 //! 4. Writeback sets the length of the last file, and a checkpoint unlinks the others.
 //!
-//! A checkpoint between steps 2 and 3 keeps the entry in the ring, and marks its record as not including it.
+//! A checkpoint between steps 2 and 3 keeps the entry in the commit log, and records an LSN that makes
+//! recovery replay it.
 
 use std::rc::Rc;
 

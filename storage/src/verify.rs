@@ -76,7 +76,9 @@ impl Log {
         let synced = self.cell.core.borrow().segment(segment).map_or(0, |segment| segment.synced);
         let stored =
             self.read_from_device(&path, position..synced.min(position + expected.len() as u64)).await?;
-        let (reader, mut stored, mut next) = (SegmentReader::new(self, segment, synced), &stored[..], None);
+        let reader = SegmentReader::new(self, segment, synced);
+        let mut stored = &stored[..];
+        let mut next = None;
         for Batch { header, bytes } in Batches::new(expected).map_while(Result::ok) {
             let on_disk;
             (on_disk, stored) = stored.split_at(bytes.len().min(stored.len()));

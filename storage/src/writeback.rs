@@ -11,6 +11,8 @@
 //! `shared_sync`), then the segment's `synced` position advances, and finally a checkpoint records it. A
 //! rolled segment also gets its exact length and its index files before `synced` reaches its end. Directories
 //! with new entries are recorded, and are synced by the checkpoint.
+//!
+//! The [crate documentation](crate#terms) defines block, synced, finalized and the other terms.
 
 pub(crate) mod drain;
 pub(crate) mod new_segments;
@@ -111,6 +113,7 @@ pub(crate) async fn write_back(
         Box::pin(inner.preallocate_checkpoint_files()).await;
     }
     let mut after: Option<SegmentId> = None;
+    // The dirty bytes that are already durable in the commit log, which this call accounts for.
     let due = {
         let core = cell.core.borrow();
         core.dirty_bytes.saturating_sub(core.unflushed_bytes())
@@ -398,7 +401,8 @@ async fn write_blocks(
             Some(length) => read_block_prefix(file, path, from, length).await?,
             None => Bytes::new(),
         };
-        let (buffer, in_place) = (reactor::fixed_buffer().await, inner.zero_copy_writes.get());
+        let buffer = reactor::fixed_buffer().await;
+        let in_place = inner.zero_copy_writes.get();
         let to_fill = Gather::new(buffer, from, in_place);
         let Some(source) = gather(to_fill, cell, job.segment_id, from..to, &block).await else {
             // The log was deleted or truncated, or its start offset has moved past these bytes.

@@ -1,8 +1,9 @@
-//! Writes the first commit of an incarnation: an empty commit that ties the ring to its checkpoint.
+//! Writes the first commit of an incarnation: an empty commit that ties the commit log to its checkpoint.
 //!
-//! It is made durable before the incarnation's first checkpoint. That checkpoint can therefore tell its own
-//! ring from an empty one, one of another data directory, or an older copy, none of which has a commit of its
-//! incarnation or a later one. A crash between the two steps leaves an ordinary commit in the chain.
+//! Every start begins a new *incarnation* of the commit log, and makes this commit durable before it writes a
+//! checkpoint. The next recovery can therefore require a commit of the checkpoint's incarnation or a later
+//! one. An empty commit log, that of another data directory and an older copy all lack one. A crash between
+//! the commit and the checkpoint is harmless: the commit is replayed like any other.
 
 use bytes::BytesMut;
 use reactor::SyncMethod;
@@ -15,8 +16,8 @@ use crate::limits::{BLOCK, RING_RESERVE_DIVISOR};
 use crate::options::StoreOptions;
 use crate::recovery::scan::Chain;
 
-/// Appends the first commit to `chain`. Returns `false` if the ring is too full, in which case the checkpoint
-/// must not claim that the commit exists.
+/// Appends the first commit to `chain`. Returns `false` if the commit log is too full, in which case the
+/// checkpoint must not record that the commit exists. `checkpoint` is the sequence of the loaded checkpoint.
 pub(super) async fn write(
     options: &StoreOptions,
     ring: &mut Ring,
@@ -24,6 +25,7 @@ pub(super) async fn write(
     summary: &RingSummary,
     checkpoint: u64,
 ) -> Result<bool, StorageError> {
+    // Leave at least half of the space that is reserved for internal entries, such as carried blocks.
     if ring.free() <= ring.total() / RING_RESERVE_DIVISOR / 2 {
         return Ok(false);
     }

@@ -1,4 +1,4 @@
-//! Selects the sync method for commits by measuring it on the ring.
+//! Selects the sync method for commits by timing writes to a ring file.
 
 use std::time::Duration;
 
@@ -12,7 +12,8 @@ use crate::shard_state::SyncProbe;
 
 /// Times a few one-block writes to an unused block of the ring, and returns the fastest permitted method.
 ///
-/// `RWF_DSYNC` is tried only if the device supports FUA. Without FUA, it is many times slower on a busy core.
+/// `RWF_DSYNC` is tried only if the device supports FUA (force unit access: a write that bypasses the drive's
+/// cache). Without FUA, it is many times slower on a busy core.
 pub(crate) async fn probe(options: &StoreOptions, ring: &Ring) -> Result<SyncProbe, StorageError> {
     let dir = options.ring_dir();
     let fua = reactor::fs::device_has_fua(&dir).ok().flatten().unwrap_or(false);

@@ -40,15 +40,17 @@ pub(crate) async fn run(inner: Rc<StoreInner>) {
         return;
     }
     let path = file_path(&inner.options);
-    let (mut file, mut recorded, mut logged) = (None, 0, false);
+    let mut file = None;
+    let mut recorded = 0;
+    let mut has_warned = false;
     loop {
         let closed = inner.is_closed();
         let durable = inner.commit.durable_sequence();
         if durable > recorded {
             match write(&mut file, &path, &inner.summary.get(), durable).await {
                 Ok(()) => recorded = durable,
-                Err(error) if !logged => {
-                    logged = true;
+                Err(error) if !has_warned => {
+                    has_warned = true;
                     tracing::warn!(%error, "failed to record commit log progress");
                 }
                 Err(_) => {}

@@ -2,9 +2,9 @@
 //! clock.
 //!
 //! Each entry is used in two ways. Its *payload* restores the bytes that are not synced to a segment; this
-//! uses every entry still in the ring, with newer ones overwriting older ones. Its *effect* on offsets,
-//! indexes, producers, epochs and the log start offset is applied only if its [`Lsn`] shows that the log's
-//! checkpoint record does not include it.
+//! uses every entry that has not been reclaimed, with newer ones overwriting older ones. Its *effect* on
+//! offsets, indexes, producers, epochs and the log start offset is applied only if its [`Lsn`] shows that the
+//! log's checkpoint record does not include it.
 
 mod unwritten;
 
@@ -43,6 +43,7 @@ struct RecoveringLog {
     core: LogCore,
     /// Entries before this LSN are already reflected in the checkpoint record.
     from: Lsn,
+    /// The replayed payloads, in log order. They become the log's tail cache.
     chunks: VecDeque<Chunk>,
     /// An incomplete fragmented append: its first entry, its header, and the bytes received so far.
     pending: Option<(Entry, BatchHeader, u32)>,
@@ -82,13 +83,13 @@ impl<'a> Replay<'a> {
     }
 
     /// Restores a log from its checkpoint record, except for producers.
-    pub(crate) fn restore_log(&mut self, restore_log: &LogRecord) -> Result<(), ReplayError> {
-        let id = LogId(restore_log.id);
-        let Some(config) = self.config(id, Some(&restore_log.name))? else { return Ok(()) };
-        let restored = restore_log.restore(config, &self.budget, &self.index_memory);
-        let mut core = restored.map_err(|error| corrupt_record(restore_log, &error))?;
+    pub(crate) fn restore_log(&mut self, record: &LogRecord) -> Result<(), ReplayError> {
+        let id = LogId(record.id);
+        let Some(config) = self.config(id, Some(&record.name))? else { return Ok(()) };
+        let restored = record.restore(config, &self.budget, &self.index_memory);
+        let mut core = restored.map_err(|error| corrupt_record(record, &error))?;
         core.thin_indexes();
-        self.logs.insert(id, RecoveringLog::new(core, restore_log.lsn()));
+        self.logs.insert(id, RecoveringLog::new(core, record.lsn()));
         self.thin_indexes();
         Ok(())
     }
@@ -135,7 +136,7 @@ impl<'a> Replay<'a> {
     /// deleted.
     ///
     /// The checkpoint record already accounts for these bytes. If the log has no record, they are still in
-    /// the ring.
+    /// the commit log.
     pub(crate) fn restore_salvaged(&mut self, id: LogId, pieces: Vec<Piece>) -> bool {
         if let Some(log) = self.logs.get_mut(&id) {
             for piece in pieces {
@@ -288,6 +289,7 @@ impl RecoveringLog {
         }
     }
 
+    /// Applies an entry's effect to the log's state. The error describes why the entry does not fit.
     fn apply(&mut self, entry: &Entry, payload: &Bytes, reading: ClockReading) -> Result<(), &'static str> {
         match entry.kind {
             EntryKind::Append => self.append(entry, payload, reading),
@@ -299,8 +301,8 @@ impl RecoveringLog {
                 Ok(())
             }
             EntryKind::EpochMarker => {
-                let is_epoch = entry.epoch > LeaderEpoch::NONE && self.core.accepts_epoch(entry.epoch);
-                if !is_epoch || entry.offset != self.core.end {
+                let is_valid_epoch = entry.epoch > LeaderEpoch::NONE && self.core.accepts_epoch(entry.epoch);
+                if !is_valid_epoch || entry.offset != self.core.end {
                     return Err("epoch start marker does not match the log's end offset or epoch");
                 }
                 self.core.mark_epoch(entry.epoch);
@@ -337,6 +339,7 @@ impl RecoveringLog {
         Ok(())
     }
 
+    /// Rolls to the segment that `entry` names, which must start at the log end offset.
     fn roll_to(&mut self, entry: &Entry) -> Result<(), &'static str> {
         let core = &mut self.core;
         let follows = entry.segment == SegmentId { base: core.end.into(), ..core.active().id }
@@ -346,16 +349,18 @@ impl RecoveringLog {
             return Err("new segment does not start at the log end offset");
         }
         core.roll();
-        // The log start may have come to its end before.
+        // The segment that was just rolled may be entirely below the log start offset.
         core.remove_segments_below_start();
         Ok(())
     }
 
+    /// Marks everything replayed so far as flushed, since it came from the commit log.
     fn flush(&mut self) {
         self.core.flushed = self.core.end;
         self.core.flushed_position = self.core.end_position();
     }
 
+    /// Replays one fragment of an append. The batch takes effect with its last fragment.
     fn append(&mut self, entry: &Entry, payload: &Bytes, reading: ClockReading) -> Result<(), &'static str> {
         let (first, header, received) = if entry.fragment_start == 0 {
             let header = BatchHeader::peek(payload).map_err(|_| "append is not a valid record batch")?;
@@ -403,12 +408,13 @@ impl RecoveringLog {
         Ok(())
     }
 
+    /// Moves the unsynced bytes into the tail cache. Fails if they do not reach the log end without a gap.
     fn finish(mut self) -> Result<LogCore, String> {
         self.flush();
         let mut core = self.core;
         // No entry records that a fully deleted active segment was rolled, so repeat that here.
         core.roll_if_fully_deleted();
-        // The log may have been replicated when its record was captured.
+        // Drop the high watermark if the log was replicated when its record was captured, but no longer is.
         core.set_config(Rc::clone(&core.config));
         core.mark_synced_to(self.spilled);
         let (end, synced_end) = (core.end_position(), core.unsynced_from());
@@ -468,8 +474,8 @@ impl RecoveringLog {
 /// Returns the next segment if `at` is the end of its segment.
 fn next_segment_if_at_end(core: &LogCore, at: LogPosition) -> Option<SegmentId> {
     let index = core.segments.binary_search_by_key(&at.segment, |segment| segment.id).ok()?;
-    let full = core.segments[index].bytes == at.position;
-    core.segments.get(index + 1).filter(|_| full).map(|segment| segment.id)
+    let is_at_end = core.segments[index].bytes == at.position;
+    core.segments.get(index + 1).filter(|_| is_at_end).map(|segment| segment.id)
 }
 
 /// Sets each chunk's `next_offset` to the base offset of the following batch.

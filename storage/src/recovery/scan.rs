@@ -1,11 +1,19 @@
-//! Finds the commits of a ring by scanning every block of every file, then follows their chain.
+//! Finds the commits to replay, by scanning every block of every ring file for commit headers.
 //!
-//! A commit is valid if it has our ring id and correct checksums, follows the previous commit (by sequence
-//! and header CRC, with a non-decreasing incarnation), and is not stale. A stale commit has an earlier
-//! incarnation and a sequence at or above the start of the current one.
+//! Ring files are reused in any order and are not erased, so they also hold old commits. The ones to replay
+//! form the *chain*, which starts after the last commit that the checkpoint has reclaimed.
 //!
-//! The end of the chain is the end of the commit log, unless any header advertises a higher sequence as
-//! durable. In that case acknowledged commits are missing, which is corruption.
+//! A commit continues the chain if:
+//!
+//! * It has this commit log's id (the ring id) and correct checksums.
+//! * It has the next sequence, and holds the header CRC of the previous commit.
+//! * Its *incarnation*, a number that increases with every start, is not below that of the previous commit.
+//! * It is not *stale*. A stale commit was discarded by an earlier recovery: it has an older incarnation than
+//!   the checkpoint, but a sequence at or above the one at which the checkpoint's incarnation began.
+//!
+//! Each header also records (*advertises*) the latest commit that was durable when it was sealed. If the
+//! chain ends before an advertised commit, acknowledged commits are missing, which is corruption. Otherwise,
+//! the end of the chain is the end of the commit log.
 
 use std::path::{Path, PathBuf};
 
@@ -56,13 +64,17 @@ pub(crate) struct Scan {
     dir: PathBuf,
     /// Sorted by sequence.
     candidates: Vec<Candidate>,
-    /// Whether any header was found, of any ring, other than an empty commit with sequence 1.
+    /// Whether the files show signs of use: a header, with any ring id, that has entries or a sequence above
+    /// 1.
+    ///
+    /// The empty commit 1 does not count. A new shard writes it before its first checkpoint, so a crash can
+    /// leave it without one.
     pub(crate) has_commits: bool,
-    /// The highest incarnation among this ring's headers, or 0 if there are none.
+    /// The highest incarnation among this commit log's headers, or 0 if there are none.
     pub(crate) incarnation: u64,
-    /// The highest sequence that this ring's headers advertise as durable.
+    /// The highest sequence that this commit log's headers advertise as durable.
     pub(crate) advertised_durable: u64,
-    /// The highest checkpoint that this ring's headers advertise as durable.
+    /// The highest checkpoint that this commit log's headers advertise as durable.
     pub(crate) advertised_checkpoint: u64,
     /// The commits of the chain that no header advertises as durable. There are few, because each header
     /// covers all commits that were durable when it was sealed, and the number in flight is limited.
@@ -86,10 +98,12 @@ pub(crate) struct ChainCommit {
 /// A cursor in the chain of commits.
 #[derive(Clone)]
 pub(crate) struct Chain {
+    /// The sequence of the latest commit. `crc` is its header CRC, and `incarnation` its incarnation.
     pub(crate) sequence: u64,
     pub(crate) crc: u32,
     incarnation: u64,
-    first: bool,
+    /// Whether no commit has been read yet, so that there is no header CRC for the next one to match.
+    is_at_start: bool,
     /// The file number and position after the latest commit.
     pub(crate) end: Option<(u32, u64)>,
 }
@@ -97,11 +111,12 @@ pub(crate) struct Chain {
 impl Chain {
     /// Creates a cursor before the first commit that the checkpoint needs.
     pub(crate) fn new(reclaimed: u64) -> Self {
-        Self { sequence: reclaimed, crc: 0, incarnation: 0, first: true, end: None }
+        Self { sequence: reclaimed, crc: 0, incarnation: 0, is_at_start: true, end: None }
     }
 }
 
-/// Opens the files of a ring and finds all commit headers.
+/// Opens the ring files in `dir` and finds all commit headers. `summary` comes from the checkpoint. Without
+/// it, no commit is considered for the chain.
 pub(crate) async fn scan(
     dir: &Path,
     direct: DirectIo,
@@ -122,10 +137,11 @@ pub(crate) async fn scan(
         let name = entry.name.to_string_lossy().into_owned();
         let Some(number) = file_number(&name) else { continue };
         let path = dir.join(&name);
-        if entry.len < RING_FILE_BYTES_MIN
-            || !entry.len.is_multiple_of(BLOCK)
-            || scan.files.len() == RING_FILES_MAX
-        {
+        if scan.files.len() == RING_FILES_MAX {
+            let reason = format!("the commit log has more than the maximum of {RING_FILES_MAX} ring files");
+            return Err(StorageError::corrupt(dir, reason));
+        }
+        if entry.len < RING_FILE_BYTES_MIN || !entry.len.is_multiple_of(BLOCK) {
             return Err(StorageError::corrupt(
                 path,
                 format!("{} bytes is not a valid size for a ring file", entry.len),
@@ -194,7 +210,8 @@ impl Scan {
     /// Advances `chain` and returns the next commit, or `None` at the end of the chain.
     pub(crate) async fn next(&mut self, chain: &mut Chain) -> Result<Option<ChainCommit>, StorageError> {
         let Some((found, candidate)) = self.follow(chain).await? else { return Ok(None) };
-        let (file, sequence) = (&mut self.files[usize::from(candidate.file)], found.sequence);
+        let file = &mut self.files[usize::from(candidate.file)];
+        let sequence = found.sequence;
         file.live_sequences = Some((file.live_sequences.map_or(sequence, |(first, _)| first), sequence));
         if sequence > self.advertised_durable {
             self.unconfirmed.push(UnconfirmedCommit { candidate, crc: chain.crc });
@@ -208,6 +225,8 @@ impl Scan {
         Ok(chain)
     }
 
+    /// Advances `chain` by one commit, without recording anything. If several commits have the next sequence,
+    /// the valid one with the highest incarnation wins.
     async fn follow(&self, chain: &mut Chain) -> Result<Option<(ChainCommit, Candidate)>, StorageError> {
         let sequence = chain.sequence + 1;
         let from = self.candidates.partition_point(|candidate| candidate.sequence < sequence);
@@ -221,21 +240,21 @@ impl Scan {
         }
         commits.sort_by_key(|commit| std::cmp::Reverse(commit.header.incarnation));
         for Commit { header, crc, bytes, candidate } in commits {
-            let follows =
-                chain.first || (header.previous_crc == chain.crc && header.incarnation >= chain.incarnation);
+            let follows = chain.is_at_start
+                || (header.previous_crc == chain.crc && header.incarnation >= chain.incarnation);
             let follows = follows || is_injected(InjectedBug::StaleSuffix);
             if !follows {
                 continue;
             }
             let Some(entries) = decode_body(&header, &bytes) else { continue };
-            let (padded, at) = (bytes.len() as u64, candidate.position());
+            let padded = bytes.len() as u64;
             let file = &self.files[usize::from(candidate.file)];
             *chain = Chain {
                 sequence,
                 crc,
                 incarnation: header.incarnation,
-                first: false,
-                end: Some((file.number, at + padded)),
+                is_at_start: false,
+                end: Some((file.number, candidate.position() + padded)),
             };
             return Ok(Some((ChainCommit { sequence, bytes: padded, entries }, candidate)));
         }
@@ -247,12 +266,12 @@ impl Scan {
     /// A readable commit is not necessarily durable: its sync may have failed, and a later sync does not
     /// cover the same pages again. The rewrite is safe even if torn, because the bytes are identical.
     ///
-    /// If such a commit has changed since it was replayed, it existed only in the page cache and was dropped,
-    /// and this fails. The commit was never acknowledged and nothing depends on it yet, so the next start
-    /// continues from what is on disk.
+    /// Each commit is read again before it is rewritten. If it differs from what was replayed, it existed
+    /// only in the page cache and has been evicted, and this function fails. That commit was never
+    /// acknowledged and nothing depends on it yet, so the next start continues from what is on disk.
     ///
-    /// The first sync may report a failure that a killed process never saw, so only a second failure is an
-    /// error.
+    /// The kernel reports a failed write to the next sync of the file, even one by another process. The first
+    /// sync here may therefore fail for a write of the previous, killed process, so it is retried once.
     pub(crate) async fn make_durable(&self) -> Result<(), StorageError> {
         self.rewrite_unconfirmed().await?;
         if let Err(error) = self.sync().await {
@@ -286,7 +305,8 @@ impl Scan {
         Ok(())
     }
 
-    /// Syncs every file, even after a failure, so that all pending errors are consumed.
+    /// Syncs the files that hold commits of the chain, and returns the first error. It continues after a
+    /// failure, so that no file keeps an old error for the retry to report.
     async fn sync(&self) -> Result<(), StorageError> {
         let mut result = Ok(());
         for file in self.files.iter().filter(|file| file.live_sequences.is_some()) {
@@ -335,7 +355,7 @@ impl Scan {
     }
 }
 
-/// Returns the error for a checkpoint whose ring has no files.
+/// Returns the error for a checkpoint whose commit log has no files.
 pub(crate) fn missing_commit_log(dir: &Path) -> StorageError {
     let reason = "the checkpoint refers to a commit log that is missing; check that its disk is mounted and that \
      commit.log.dir has not changed (to change it, move the files shard-*/ring-*.log as well)";

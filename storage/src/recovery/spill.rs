@@ -1,10 +1,10 @@
-//! Bounds the memory used by replay, however large the ring is, by spilling replayed data to segments
-//! whenever it exceeds the dirty budget plus the tail cache.
+//! Bounds the memory used by replay, however large the commit log is, by writing (*spilling*) replayed data
+//! to segments whenever it exceeds the dirty budget plus the tail cache.
 //!
 //! Spilling does not affect correctness. The checkpoint that records the new file positions is written only
-//! after replay. A crash before that leaves the files with data that the ring also has, beyond the synced
-//! position in the last checkpoint, and never changes bytes before that position. The order is: write the
-//! data, sync the files or their file system, release the memory, and write the recovery checkpoint.
+//! after replay. A crash before that leaves the files with data that the commit log also has, beyond the
+//! synced position in the last checkpoint, and never changes bytes before that position. The order is: write
+//! the data, sync the files or their file system, release the memory, and write the recovery checkpoint.
 //!
 //! Spilling is best effort. A log whose file cannot be written stays in memory, and the next writeback
 //! reports the error. If the disk is full, all logs stay in memory.
@@ -29,6 +29,7 @@ pub(super) struct Spill<'a> {
     /// The latest commit known to be durable. Data from later commits is not spilled, since a power failure
     /// could still lose them and leave a file that no log accounts for.
     durable: u64,
+    /// The size of the commit buffers held since the last spill.
     held_bytes: u64,
     /// The logs that hold slices of those buffers.
     logs: Vec<LogId>,
@@ -36,6 +37,7 @@ pub(super) struct Spill<'a> {
     released_sequence: u64,
     /// A handle for syncing the whole file system, if that is supported. It is opened before the first write.
     file_system: Option<File>,
+    /// Whether opening `file_system` has been attempted.
     is_opened: bool,
     /// Whether spilling has stopped, because the disk is full or a sync failed for unknown files.
     is_disabled: bool,
@@ -79,7 +81,7 @@ impl<'a> Spill<'a> {
     }
 
     /// Spills, and releases the buffers of all commits up to `sequence`. Segment files lose any data beyond
-    /// that point, so the caller must have checked that the ring has all of it.
+    /// that point, so the caller must have checked that the commit log has all of it.
     pub(super) async fn spill(&mut self, replay: &mut Replay<'_>, sequence: u64) -> Result<(), StorageError> {
         let mut logs = std::mem::take(&mut self.logs);
         logs.sort_unstable();
@@ -117,7 +119,8 @@ impl<'a> Spill<'a> {
         let files: usize = due.iter().map(|(_, unwritten)| unwritten.runs.len()).sum();
         let shared_sync =
             self.file_system.as_ref().filter(|_| files >= self.options.shared_sync_files_min.max(1));
-        let (mut written, mut last) = (Vec::with_capacity(due.len()), None);
+        let mut written = Vec::with_capacity(due.len());
+        let mut last = None;
         for (log, unwritten) in due {
             let dir = log_dir(self.options, log, &unwritten.name);
             let to = unwritten.to;
@@ -162,7 +165,8 @@ async fn write_log(dir: &Path, unwritten: UnwrittenData, sync: bool) -> Result<O
     if !unwritten.has_files {
         fs::create_dir_all(dir).await.map_err(StorageError::io("create directory", dir))?;
     }
-    let (mut last, has_new_files) = (None, unwritten.runs.iter().any(|run| run.synced == 0));
+    let has_new_files = unwritten.runs.iter().any(|run| run.synced == 0);
+    let mut last = None;
     for run in unwritten.runs {
         let path = segment_path(dir, run.segment, "log");
         let file = open(&path, &run).await?;

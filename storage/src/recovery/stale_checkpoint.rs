@@ -1,5 +1,5 @@
-//! Detects that the loaded checkpoint is stale because a newer one, which no commit has advertised yet, is
-//! corrupt.
+//! Detects that recovery has fallen back to an older checkpoint because the latest one is corrupt. Commit
+//! headers normally reveal this, but not if no commit was written after that checkpoint.
 //!
 //! The stale checkpoint may list compaction outputs as pending although they have since replaced their
 //! inputs. Recovery would then delete the only copy of that data.

@@ -1,4 +1,4 @@
-//! Flips bits anywhere in a shard's files. The store must either return an error that names the location, or
+//! Corrupts or removes a shard's files. The store must either return an error that names the location, or
 //! return exactly the appended bytes.
 
 use std::fs::File;
@@ -48,6 +48,9 @@ fn fill(dir: &Path) -> Vec<Vec<(i64, Bytes)>> {
             let length = 50 + (number as usize * 37) % 1500;
             append(&store, log, &batch_at(&value(number, length), 1_000_000 + number as i64)).await;
         }
+        // Wait for two housekeeping intervals of one second, plus a margin. Housekeeping writes an empty
+        // commit which records that the last commit is durable. Without it, recovery would take corruption of
+        // that commit for a torn write, and drop it without an error.
         reactor::sleep(Duration::from_millis(2200)).await;
         let mut contents = Vec::new();
         for log in &logs {
@@ -125,6 +128,8 @@ fn open_and_verify(dir: &Path, contents: &[Vec<(i64, Bytes)>], context: &str) ->
     })
 }
 
+/// Each round flips one bit of a random non-zero byte in a random file. Zero bytes are skipped, because most
+/// of them are padding or unused preallocated space.
 #[test]
 fn any_flipped_bit_is_reported_or_harmless() {
     let (seed, rounds) = (env_or("DAMAGE_SEED", 1), env_or("DAMAGE_ROUNDS", ROUNDS));
@@ -165,8 +170,11 @@ fn any_flipped_bit_is_reported_or_harmless() {
     assert!(reported > rounds / 10 && harmless > 0);
 }
 
-/// The last header has no following batch to check it against. Batches that were read before are not
-/// validated again, but then the consumer must receive the batch so that it can detect the corruption.
+/// Flips each bit of the last batch header in a segment, where no following batch can reveal a wrong length
+/// or offset. A read must never succeed with no data, because a consumer would retry it forever.
+///
+/// Until the batch has been read successfully, the read must fail. After that the store does not validate the
+/// batch again, so the read may instead return data, for the consumer to check.
 #[test]
 fn corrupt_last_header_never_stalls_reader_silently() {
     let dir = temp_dir();
@@ -174,27 +182,28 @@ fn corrupt_last_header_never_stalls_reader_silently() {
     run(move || async move {
         let (store, _) = open(options, &specs()).await;
         let log = store.create_log(specs().remove(0)).unwrap();
-        // The first three batches are so small that the third has no index entry.
+        // The first three batches are so small that the third has no index entry. The fourth does not fit in
+        // the segment, which makes the third its last.
         for length in [50, 50, 50, 19_800] {
             append(&store, &log, &batch_at(&value(0, length), 1_000_000)).await;
         }
         store.close().await.unwrap();
     });
-    let is_first = |path: &PathBuf| {
+    let is_first_segment = |path: &PathBuf| {
         path.to_string_lossy().contains("topic-1-") && path.ends_with("00000000000000000000.log")
     };
-    let (path, options) =
-        (files(dir.path()).into_iter().find(is_first).unwrap(), existing_shard_options(dir.path()));
+    let path = files(dir.path()).into_iter().find(is_first_segment).unwrap();
+    let options = existing_shard_options(dir.path());
     let good = std::fs::read(&path).unwrap();
     let headers: Vec<_> =
         Batches::new(good.clone().into()).map_while(Result::ok).map(|batch| batch.header).collect();
     let (last, before) = headers.split_last().unwrap();
-    let (offset, position) =
-        (Offset(last.base_offset), before.iter().map(|header| header.size).sum::<usize>());
+    let offset = Offset(last.base_offset);
+    let position = before.iter().map(|header| header.size).sum::<usize>();
     run(move || async move {
         let (store, _) = open(options, &specs()).await;
-        let (log, file) =
-            (store.create_log(specs().remove(0)).unwrap(), File::options().write(true).open(path).unwrap());
+        let log = store.create_log(specs().remove(0)).unwrap();
+        let file = File::options().write(true).open(path).unwrap();
         let read = async || log.read(offset, 5000, Offset::MAX).await.map(|read| read.parts.len());
         for was_read in [false, true] {
             for (byte_index, bit) in (0..8 * HEADER_LEN).map(|bit| (position + bit / 8, bit % 8)) {
@@ -256,7 +265,7 @@ fn missing_file_or_directory_is_reported() {
         (Some(dir.path().join("shard-0")), true),
     ] {
         let path = path.unwrap();
-        let moved_to = dir.path().join("beside");
+        let moved_to = dir.path().join("moved-away");
         std::fs::rename(&path, &moved_to).unwrap();
         let message = open_and_verify(dir.path(), &contents, &format!("missing {}", path.display()));
         assert_eq!(message.is_some(), needed, "{}: {message:?}", path.display());
@@ -269,7 +278,7 @@ fn missing_file_or_directory_is_reported() {
 }
 
 #[test]
-fn log_with_segments_unknown_to_checkpoint_fails_alone() {
+fn log_with_segments_unknown_to_checkpoint_fails_without_affecting_other_logs() {
     let dir = temp_dir();
     let contents = fill(dir.path());
     std::fs::remove_dir_all(dir.path().join("shard-0")).unwrap();
