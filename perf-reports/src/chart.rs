@@ -1,5 +1,7 @@
-//! SVG charts that stay legible at a width of 340 pixels. They use little text, put the legend below, and
-//! never distinguish series by color alone.
+//! Line and bar charts, rendered as inline SVG for the HTML reports.
+//!
+//! The charts scale with the page and must stay legible on a phone, so they use little text and put the
+//! legend below. Series are never distinguished by color alone.
 
 mod axis;
 mod bars;
@@ -15,12 +17,14 @@ use crate::number::{compact, significant};
 /// Number of distinct series colors. Series also differ in their dash pattern.
 pub(crate) const COLORS: usize = 8;
 
+/// The size of a line chart in SVG user units. Bar charts have the same width.
 const WIDTH: f64 = 360.0;
 const HEIGHT: f64 = 236.0;
-const LEFT: f64 = 44.0;
-const RIGHT: f64 = 14.0;
-const TOP: f64 = 10.0;
-const BOTTOM: f64 = 36.0;
+/// The margins around the plot area. The left and bottom ones hold the tick labels and axis titles.
+const MARGIN_LEFT: f64 = 44.0;
+const MARGIN_RIGHT: f64 = 14.0;
+const MARGIN_TOP: f64 = 10.0;
+const MARGIN_BOTTOM: f64 = 36.0;
 
 /// One data series of a line chart.
 #[derive(Clone, Debug)]
@@ -94,16 +98,16 @@ impl LineChart {
     }
 
     fn markers(&self, out: &mut String) {
-        let (right, bottom) = (WIDTH - RIGHT, HEIGHT - BOTTOM);
-        let height = |ms: f64| Some(bottom - self.y.position(ms)? * (bottom - TOP));
+        let (right, bottom) = (WIDTH - MARGIN_RIGHT, HEIGHT - MARGIN_BOTTOM);
+        let height = |ms: f64| Some(bottom - self.y.position(ms)? * (bottom - MARGIN_TOP));
         if let Some(ms) = self.target_ms
             && let Some(y) = height(ms)
         {
             let _ = write!(
                 out,
-                "<path class=\"target\" d=\"M{LEFT} {y:.1}H{right}\"/>\
+                "<path class=\"target\" d=\"M{MARGIN_LEFT} {y:.1}H{right}\"/>\
                  <text class=\"note\" x=\"{}\" y=\"{:.1}\">target: {} ms</text>",
-                LEFT + 4.0,
+                MARGIN_LEFT + 4.0,
                 y - 4.0,
                 compact(ms)
             );
@@ -111,7 +115,8 @@ impl LineChart {
         if let Some((load, ms)) = self.planned
             && let (Some(position), Some(y)) = (self.x.position(load), height(ms))
         {
-            let (x, anchor) = (LEFT + position * (right - LEFT), if position > 0.5 { " end" } else { "" });
+            let (x, anchor) =
+                (MARGIN_LEFT + position * (right - MARGIN_LEFT), if position > 0.5 { " end" } else { "" });
             let _ = write!(
                 out,
                 "<circle class=\"planned\" cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"5\"/>\
@@ -123,33 +128,33 @@ impl LineChart {
     }
 
     fn grid(&self, out: &mut String) {
-        let (right, bottom) = (WIDTH - RIGHT, HEIGHT - BOTTOM);
+        let (right, bottom) = (WIDTH - MARGIN_RIGHT, HEIGHT - MARGIN_BOTTOM);
         for (position, text) in self.y.ticks() {
-            let y = bottom - position * (bottom - TOP);
-            let _ = write!(out, "<path class=\"grid\" d=\"M{LEFT} {y:.1}H{right}\"/>");
+            let y = bottom - position * (bottom - MARGIN_TOP);
+            let _ = write!(out, "<path class=\"grid\" d=\"M{MARGIN_LEFT} {y:.1}H{right}\"/>");
             let text = escape(text);
             let _ = write!(
                 out,
                 "<text class=\"tick end\" x=\"{}\" y=\"{:.1}\">{text}</text>",
-                LEFT - 5.0,
+                MARGIN_LEFT - 5.0,
                 y + 3.5
             );
         }
         for (position, text) in self.x.ticks() {
-            let x = LEFT + position * (right - LEFT);
-            let _ = write!(out, "<path class=\"grid\" d=\"M{x:.1} {TOP}V{bottom}\"/>");
+            let x = MARGIN_LEFT + position * (right - MARGIN_LEFT);
+            let _ = write!(out, "<path class=\"grid\" d=\"M{x:.1} {MARGIN_TOP}V{bottom}\"/>");
             let text = escape(text);
             let _ =
                 write!(out, "<text class=\"tick middle\" x=\"{x:.1}\" y=\"{}\">{text}</text>", bottom + 13.0);
         }
-        let middle = f64::midpoint(LEFT, right);
+        let middle = f64::midpoint(MARGIN_LEFT, right);
         let _ = write!(
             out,
             "<text class=\"label middle\" x=\"{middle}\" y=\"{}\">{}</text>",
             HEIGHT - 6.0,
             escape(&self.x.label)
         );
-        let (x, y) = (11.0, f64::midpoint(TOP, bottom));
+        let (x, y) = (11.0, f64::midpoint(MARGIN_TOP, bottom));
         let _ = write!(
             out,
             "<text class=\"label middle\" transform=\"translate({x} {y}) rotate(-90)\">{}</text>",
@@ -159,13 +164,13 @@ impl LineChart {
 
     fn line(&self, out: &mut String, index: usize, line: &Series) {
         let class = style(index);
-        let (right, bottom) = (WIDTH - RIGHT, HEIGHT - BOTTOM);
+        let (right, bottom) = (WIDTH - MARGIN_RIGHT, HEIGHT - MARGIN_BOTTOM);
         let coordinates: Vec<(f64, f64, (f64, f64))> = line
             .points
             .iter()
             .filter_map(|point| {
                 let (x, y) = (self.x.position(point.0)?, self.y.position(point.1)?);
-                Some((LEFT + x * (right - LEFT), bottom - y * (bottom - TOP), *point))
+                Some((MARGIN_LEFT + x * (right - MARGIN_LEFT), bottom - y * (bottom - MARGIN_TOP), *point))
             })
             .collect();
         let path: Vec<String> = coordinates.iter().map(|(x, y, _)| format!("{x:.1},{y:.1}")).collect();

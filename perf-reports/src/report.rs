@@ -1,4 +1,4 @@
-//! `report`: compares brokers side by side, from a directory written by a script in `compare/`.
+//! `report`: compares brokers side by side, from a directory written by a script in `perf-reports/compare/`.
 //!
 //! `runs/` holds one run file per workload (row), broker (side) and round, identified by the run's notes.
 //! `report.json` contains no measurements; it defines what is shown, the labels, and each row's targets.

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use super::{Axis, RIGHT, Scale, WIDTH, escape, style, svg_header};
+use super::{Axis, MARGIN_RIGHT, Scale, WIDTH, escape, style, svg_header};
 use crate::number::significant;
 
 /// A bar chart with one bar per run, all starting at zero.
@@ -34,7 +34,7 @@ impl BarChart {
             Axis::covering("", Scale::Linear, self.values.iter().map(|bar| bar.1).chain([self.end_min]));
         for (index, (name, value)) in self.values.iter().enumerate() {
             let y = MARGIN + ROW * index as f64;
-            let length = axis.position(*value).unwrap_or(0.0) * (WIDTH - MARGIN - RIGHT - VALUE_WIDTH);
+            let length = axis.position(*value).unwrap_or(0.0) * (WIDTH - MARGIN - MARGIN_RIGHT - VALUE_WIDTH);
             let _ = write!(
                 out,
                 "<text class=\"label\" x=\"{MARGIN}\" y=\"{:.1}\">{}</text>",

@@ -18,11 +18,11 @@ pub(crate) struct Shape {
 impl Shape {
     /// Returns the squared distance on a logarithmic scale on which a factor of four is one unit.
     fn distance(&self, other: &Self) -> f64 {
-        let factors = |one: f64, other: f64| ((one / other).ln() / 4.0_f64.ln()).powi(2);
-        factors(self.record_bytes, other.record_bytes)
-            + factors(self.batch_bytes, other.batch_bytes)
-            + factors(self.partitions, other.partitions)
-            + factors(1.0 + self.fan_out, 1.0 + other.fan_out)
+        let squared_distance = |one: f64, other: f64| ((one / other).ln() / 4.0_f64.ln()).powi(2);
+        squared_distance(self.record_bytes, other.record_bytes)
+            + squared_distance(self.batch_bytes, other.batch_bytes)
+            + squared_distance(self.partitions, other.partitions)
+            + squared_distance(1.0 + self.fan_out, 1.0 + other.fan_out)
     }
 }
 
@@ -35,15 +35,21 @@ pub(crate) struct Curves {
 /// Added to squared distances so that an exact match gets a dominant but finite weight.
 const DISTANCE_EPSILON: f64 = 1e-6;
 
+/// The latency curve of one series.
 #[derive(Clone, Debug, Default)]
 struct Curve {
+    /// The shape of each point.
     shapes: Vec<Shape>,
+    /// The utilization and latency of each point.
     points: Vec<(f64, Percentiles)>,
+    /// The natural logarithm of the p99 latency as a function of utilization.
     p99: MonotoneLine,
+    /// The same for p99.9.
     p999: MonotoneLine,
 }
 
 impl Curves {
+    /// Adds a measurement to `series`. Call [`Self::finish`] after the last one.
     pub(crate) fn add(&mut self, series: &str, shape: Shape, utilization: f64, latency: Percentiles) {
         let curve = self.series.entry(series.to_owned()).or_default();
         curve.shapes.push(shape);
@@ -65,18 +71,21 @@ impl Curves {
 
     /// Predicts the latency of a workload at `utilization`. Returns `None` if the nearest series was not
     /// measured at such a high load.
+    ///
+    /// The result is the geometric mean of all series, weighted by their inverse squared distance to `shape`.
     pub(crate) fn at(&self, shape: &Shape, utilization: f64) -> Option<Percentiles> {
         let nearest = self.nearest(shape)?;
         nearest.p99.at(utilization)?;
         let (mut weights, mut p99, mut p999) = (0.0, 0.0, 0.0);
         for curve in self.series.values() {
-            let (Some(low), Some(high)) = (curve.p99.at(utilization), curve.p999.at(utilization)) else {
+            let (Some(ln_p99), Some(ln_p999)) = (curve.p99.at(utilization), curve.p999.at(utilization))
+            else {
                 continue;
             };
             let weight = 1.0 / (curve.distance(shape) + DISTANCE_EPSILON);
             weights += weight;
-            p99 += weight * low;
-            p999 += weight * high;
+            p99 += weight * ln_p99;
+            p999 += weight * ln_p999;
         }
         let p99 = (p99 / weights).exp();
         Some(Percentiles { p99, p999: (p999 / weights).exp().max(p99) })
@@ -91,9 +100,11 @@ impl Curves {
     /// Returns the most similar series. Series with several loads are preferred, because a single point does
     /// not show where a curve ends.
     fn nearest(&self, shape: &Shape) -> Option<&Curve> {
-        let is_point = |curve: &Curve| curve.points.len() == 1;
+        let is_single_point = |curve: &Curve| curve.points.len() == 1;
         self.series.values().min_by(|one, other| {
-            is_point(one).cmp(&is_point(other)).then(one.distance(shape).total_cmp(&other.distance(shape)))
+            is_single_point(one)
+                .cmp(&is_single_point(other))
+                .then(one.distance(shape).total_cmp(&other.distance(shape)))
         })
     }
 }
@@ -137,11 +148,11 @@ impl MonotoneLine {
     /// Interpolates the value at `x`. Returns the first point's value below the range, and `None` above it.
     fn at(&self, x: f64) -> Option<f64> {
         let after = self.points.iter().position(|point| point.0 >= x)?;
-        let (right, high) = self.points[after];
-        let Some((left, low)) = after.checked_sub(1).map(|before| self.points[before]) else {
-            return Some(high);
+        let (right_x, right_y) = self.points[after];
+        let Some((left_x, left_y)) = after.checked_sub(1).map(|before| self.points[before]) else {
+            return Some(right_y);
         };
-        Some(low + (high - low) * (x - left) / (right - left))
+        Some(left_y + (right_y - left_y) * (x - left_x) / (right_x - left_x))
     }
 }
 

@@ -17,16 +17,17 @@ pub(crate) fn non_negative<const N: usize>(rows: &[[f64; N]], targets: &[f64]) -
         return None;
     }
     let system = NormalEquations::new(rows, targets);
+    // The residual, column count and costs of the best subset. Among equal residuals, fewer columns win.
     let mut best: Option<(f64, u32, [f64; N])> = None;
     for subset in 0..1_u32 << N {
         let Some(costs) = system.solve(subset) else { continue };
         let residual = system.residual(&costs);
         let is_better = match &best {
             None => true,
-            Some((best_residual, terms, _)) => {
+            Some((best_residual, best_columns, _)) => {
                 let tolerance = RESIDUAL_EPSILON * system.target_sum_of_squares;
                 residual < best_residual - tolerance
-                    || (residual < best_residual + tolerance && subset.count_ones() < *terms)
+                    || (residual < best_residual + tolerance && subset.count_ones() < *best_columns)
             }
         };
         if is_better {
@@ -42,9 +43,12 @@ pub(crate) fn non_negative<const N: usize>(rows: &[[f64; N]], targets: &[f64]) -
 
 /// The normal equations, with each column scaled to unit length.
 struct NormalEquations<const N: usize> {
+    /// The original length of each column.
     scales: [f64; N],
+    /// The dot product of each pair of scaled columns (`AᵀA`).
     products: [[f64; N]; N],
-    with_targets: [f64; N],
+    /// The dot product of each scaled column with the targets (`Aᵀb`).
+    target_products: [f64; N],
     target_sum_of_squares: f64,
 }
 
@@ -54,21 +58,21 @@ impl<const N: usize> NormalEquations<N> {
         for (column, scale) in scales.iter_mut().enumerate() {
             *scale = rows.iter().map(|row| row[column] * row[column]).sum::<f64>().sqrt();
         }
-        let (mut products, mut with_targets) = ([[0.0; N]; N], [0.0; N]);
+        let (mut products, mut target_products) = ([[0.0; N]; N], [0.0; N]);
         for (row, target) in rows.iter().zip(targets) {
             for i in 0..N {
                 if scales[i] == 0.0 {
                     continue;
                 }
                 let value = row[i] / scales[i];
-                with_targets[i] += value * target;
+                target_products[i] += value * target;
                 for j in (0..N).filter(|j| scales[*j] > 0.0) {
                     products[i][j] += value * row[j] / scales[j];
                 }
             }
         }
         let target_sum_of_squares = targets.iter().map(|target| target * target).sum();
-        Self { scales, products, with_targets, target_sum_of_squares }
+        Self { scales, products, target_products, target_sum_of_squares }
     }
 
     /// Solves the system for the columns in the bit set `subset`. Returns `None` if they are dependent or a
@@ -92,11 +96,13 @@ impl<const N: usize> NormalEquations<N> {
                 }
             }
         }
+        // Forward substitution: lower · forward = target_products.
         let mut forward = [0.0; N];
         for row in 0..size {
             let known: f64 = (0..row).map(|k| lower[row][k] * forward[k]).sum();
-            forward[row] = (self.with_targets[chosen[row]] - known) / lower[row][row];
+            forward[row] = (self.target_products[chosen[row]] - known) / lower[row][row];
         }
+        // Back substitution: lowerᵀ · solution = forward.
         let mut solution = [0.0; N];
         for row in (0..size).rev() {
             let known: f64 = (row + 1..size).map(|k| lower[k][row] * solution[k]).sum();
@@ -116,7 +122,7 @@ impl<const N: usize> NormalEquations<N> {
     fn residual(&self, costs: &[f64; N]) -> f64 {
         let mut residual = self.target_sum_of_squares;
         for i in 0..N {
-            residual -= 2.0 * costs[i] * self.with_targets[i];
+            residual -= 2.0 * costs[i] * self.target_products[i];
             for j in 0..N {
                 residual += costs[i] * self.products[i][j] * costs[j];
             }
@@ -155,8 +161,8 @@ mod tests {
 
     #[test]
     fn negative_cost_is_zeroed_and_the_rest_refitted() {
-        // The unconstrained solution is 2 and −1. With the constraint, only the first cost remains: (1·1 +
-        // 2·1) / (1·1 + 2·2).
+        // The unconstrained solution is 2 and −1. With the constraint, only the first cost remains:
+        // (1·1 + 2·1) / (1·1 + 2·2).
         let rows = [[1.0, 1.0], [2.0, 3.0], [0.0, 1.0]];
         let targets = [1.0, 1.0, -1.0];
         let found = non_negative(&rows, &targets).unwrap();

@@ -10,9 +10,11 @@ use super::sizing::{NODES_MAX, Node, NodeLoad, Resource};
 use crate::number::{compact, significant};
 use crate::units::{GBIT, format_size};
 
-const CORES: [f64; 5] = [2.0, 4.0, 8.0, 16.0, 32.0];
-const NETWORKS: [f64; 4] = [GBIT, 10.0 * GBIT, 25.0 * GBIT, 100.0 * GBIT];
-const NUMBERS: [&str; 10] = ["No", "One", "Two", "Three", "Four", "Five", "Six", "Seven", "Eight", "Nine"];
+/// The core counts and network speeds to choose from, unless the user specifies them.
+const CORE_COUNTS: [f64; 5] = [2.0, 4.0, 8.0, 16.0, 32.0];
+const NETWORK_BYTES_PER_S: [f64; 4] = [GBIT, 10.0 * GBIT, 25.0 * GBIT, 100.0 * GBIT];
+const NUMBER_WORDS: [&str; 10] =
+    ["No", "One", "Two", "Three", "Four", "Five", "Six", "Seven", "Eight", "Nine"];
 
 /// Returns the machine types that the requirements allow, smallest first. Never empty.
 pub(super) fn candidates(
@@ -21,10 +23,12 @@ pub(super) fn candidates(
     model: &Model,
     disk_bytes: f64,
 ) -> Vec<Node> {
+    // If clients shared the profiled host, a broker on a dedicated node also gets their share of the CPU.
     let dedicated_share = model.busy.filter(|_| profile.clients_on_host);
     let mut candidates = Vec::new();
-    for cores in requirements.node_cores.map_or(CORES.to_vec(), |given| vec![given]) {
-        for network_bytes_per_s in requirements.nic_bytes_per_s.map_or(NETWORKS.to_vec(), |given| vec![given])
+    for cores in requirements.node_cores.map_or(CORE_COUNTS.to_vec(), |given| vec![given]) {
+        for network_bytes_per_s in
+            requirements.nic_bytes_per_s.map_or(NETWORK_BYTES_PER_S.to_vec(), |given| vec![given])
         {
             candidates.push(Node {
                 cores,
@@ -52,18 +56,18 @@ pub(super) fn survivor_range(requirements: &Requirements) -> RangeInclusive<u32>
 pub(super) fn with_network_headroom<'a>(
     candidates: &'a [Node],
     smallest: &'a Node,
-    loaded: &NodeLoad,
+    node_load: &NodeLoad,
 ) -> &'a Node {
-    let wanted = 2.0 * loaded.network_in.max(loaded.network_out) / smallest.load_max;
+    let wanted = 2.0 * node_load.network_in.max(node_load.network_out) / smallest.load_max;
     candidates
         .iter()
-        .find(|kind| kind.cores >= smallest.cores && kind.network_bytes_per_s >= wanted)
+        .find(|node| node.cores >= smallest.cores && node.network_bytes_per_s >= wanted)
         .unwrap_or(smallest)
 }
 
 /// Summarizes the plan in one sentence.
 pub(super) fn summary(nodes: u32, node: &Node, disks: f64, limit: Resource) -> String {
-    let number = NUMBERS.get(nodes as usize).map_or(nodes.to_string(), |word| (*word).to_owned());
+    let number = NUMBER_WORDS.get(nodes as usize).map_or(nodes.to_string(), |word| (*word).to_owned());
     let (machines, each) = if nodes == 1 { ("machine", "") } else { ("machines", " each") };
     let cores = if node.cores > 1.0 { format!("{} cores", node.cores) } else { "1 core".to_owned() };
     let times = if disks > 1.0 { format!("{disks} × ") } else { String::new() };
@@ -75,13 +79,13 @@ pub(super) fn summary(nodes: u32, node: &Node, disks: f64, limit: Resource) -> S
 }
 
 /// Returns the utilization, in percent, of each resource whose capacity is known.
-pub(super) fn resource_usage(node: &Node, loaded: &NodeLoad) -> Vec<(String, f64)> {
-    let disk_throughput = (loaded.disk_written + loaded.disk_read) / loaded.disks;
+pub(super) fn resource_usage(node: &Node, node_load: &NodeLoad) -> Vec<(String, f64)> {
+    let disk_throughput = (node_load.disk_written + node_load.disk_read) / node_load.disks;
     let shares = [
-        ("CPU capacity", Some(loaded.utilization)),
-        ("disk space", Some(loaded.disk_space / (loaded.disks * node.disk_bytes))),
+        ("CPU capacity", Some(node_load.utilization)),
+        ("disk space", Some(node_load.disk_space / (node_load.disks * node.disk_bytes))),
         ("disk bandwidth", node.disk_bytes_per_s.map(|speed| disk_throughput / speed)),
-        ("network", Some(loaded.network_in.max(loaded.network_out) / node.network_bytes_per_s)),
+        ("network", Some(node_load.network_in.max(node_load.network_out) / node.network_bytes_per_s)),
     ];
     shares.into_iter().filter_map(|(name, share)| Some((name.to_owned(), share? * 100.0))).collect()
 }
@@ -91,12 +95,13 @@ pub(super) fn conditions(
     profile: &Profile,
     requirements: &Requirements,
     nodes: u32,
-    loaded: &NodeLoad,
+    node_load: &NodeLoad,
 ) -> Vec<String> {
     let mut conditions = Vec::new();
     if requirements.disk_bytes_per_s.is_none() {
-        let speed =
-            format_size((loaded.disk_written + loaded.disk_read) / loaded.disks / requirements.load_max);
+        let speed = format_size(
+            (node_load.disk_written + node_load.disk_read) / node_load.disks / requirements.load_max,
+        );
         conditions.push(format!(
             "Each disk must sustain {speed}/s. If yours cannot, pass its throughput with --disk-speed."
         ));
@@ -108,10 +113,10 @@ pub(super) fn conditions(
             significant(sync)
         ));
     }
-    if loaded.disks > 1.0 {
+    if node_load.disks > 1.0 {
         conditions.push(format!(
             "Corelane uses one data directory, so stripe the {} disks into one volume (RAID 0 or LVM).",
-            loaded.disks
+            node_load.disks
         ));
     }
     if requirements.replication == 1 {

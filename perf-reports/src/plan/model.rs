@@ -1,7 +1,11 @@
 //! The performance model fitted to a profile. It predicts a workload's CPU cost, the resulting utilization,
 //! and the latency at that utilization.
 //!
-//! `PROFILE_FORMAT.md` specifies the model. This module knows nothing about nodes or user requirements.
+//! CPU time is linear in the work done: it is the sum over nine *terms* (see [`term`]) of a quantity, such as
+//! GB written, times its *cost* in CPU seconds. Fitting finds the costs.
+//!
+//! `perf-reports/PROFILE_FORMAT.md` specifies the model, and [`super`] defines point, series and saturation.
+//! This module knows nothing about nodes or user requirements.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +19,21 @@ use crate::number::median;
 /// The number of cost terms in the model.
 pub(crate) const TERMS: usize = 9;
 
-/// The name of each cost term, in order. These are also JSON keys.
+/// The index of each term in an array of quantities or costs. Each name is the unit of the quantity, and the
+/// cost is in CPU seconds per that unit.
+pub(crate) mod term {
+    pub(crate) const GB_WRITTEN: usize = 0;
+    pub(crate) const MILLION_RECORDS_WRITTEN: usize = 1;
+    pub(crate) const MILLION_BATCHES_WRITTEN: usize = 2;
+    pub(crate) const MILLION_PRODUCE_REQUESTS: usize = 3;
+    pub(crate) const GB_READ: usize = 4;
+    pub(crate) const MILLION_FETCH_REQUESTS: usize = 5;
+    pub(crate) const ELAPSED_SECONDS: usize = 6;
+    pub(crate) const THOUSAND_PARTITION_SECONDS: usize = 7;
+    pub(crate) const MILLION_GROUP_COMMITS: usize = 8;
+}
+
+/// The name of each cost, indexed by [`term`]. These are also JSON keys.
 pub(crate) const TERM_NAMES: [&str; TERMS] = [
     "s per GB written",
     "s per million records written",
@@ -69,17 +87,17 @@ impl Work {
     /// Returns the quantity for each cost term, given that a commit takes `commit_s` seconds.
     fn terms(&self, commit_s: f64) -> [f64; TERMS] {
         let Self { written, read, seconds, partitions, .. } = self;
-        [
-            written.bytes / 1e9,
-            written.records / 1e6,
-            written.batches / 1e6,
-            written.requests / 1e6,
-            read.bytes / 1e9,
-            read.requests / 1e6,
-            *seconds,
-            partitions * seconds / 1e3,
-            self.commits(commit_s) / 1e6,
-        ]
+        let mut terms = [0.0; TERMS];
+        terms[term::GB_WRITTEN] = written.bytes / 1e9;
+        terms[term::MILLION_RECORDS_WRITTEN] = written.records / 1e6;
+        terms[term::MILLION_BATCHES_WRITTEN] = written.batches / 1e6;
+        terms[term::MILLION_PRODUCE_REQUESTS] = written.requests / 1e6;
+        terms[term::GB_READ] = read.bytes / 1e9;
+        terms[term::MILLION_FETCH_REQUESTS] = read.requests / 1e6;
+        terms[term::ELAPSED_SECONDS] = *seconds;
+        terms[term::THOUSAND_PARTITION_SECONDS] = partitions * seconds / 1e3;
+        terms[term::MILLION_GROUP_COMMITS] = self.commits(commit_s) / 1e6;
+        terms
     }
 
     /// Returns how many cores the partitions can keep busy. Each partition is served by one core.
@@ -90,6 +108,9 @@ impl Work {
     /// Estimates the number of group commits on all cores. Each commit takes `commit_s`, and requests that
     /// arrive meanwhile share the next one. That commit starts immediately, or with the next request if none
     /// is waiting.
+    ///
+    /// With Poisson arrivals at `rate` per core, no request arrives during a commit with probability
+    /// `exp(-rate * commit_s)`, and the core then waits `1 / rate` on average.
     fn commits(&self, commit_s: f64) -> f64 {
         let rate = self.written.requests / (self.seconds * self.busy_cores());
         if rate == 0.0 {
@@ -108,6 +129,7 @@ impl Work {
 /// A model fitted to calibration points.
 #[derive(Clone, Debug)]
 pub(crate) struct Model {
+    /// The broker's CPU seconds per unit of each term, indexed by [`term`].
     pub(crate) costs: [f64; TERMS],
     /// The duration of a group commit in seconds.
     pub(crate) commit_s: f64,
@@ -126,7 +148,8 @@ pub(crate) struct Model {
     pub(crate) disk_bytes_per_s: f64,
     /// The highest disk write rate of any point, in bytes per second.
     written_max: f64,
-    memory: Option<[f64; 3]>,
+    /// Bytes of resident memory per unit of each of [`memory_terms`]. `None` if memory was not measured.
+    memory_costs: Option<[f64; 3]>,
     host_cores: f64,
     curves: Curves,
 }
@@ -136,6 +159,7 @@ pub(crate) struct Model {
 pub(crate) struct HostCapacity {
     /// The number of cores that the broker used.
     pub(crate) cores: f64,
+    /// The number of cores of the whole host.
     pub(crate) host_cores: f64,
     /// The raw append throughput of the disk.
     pub(crate) append_bytes_per_s: f64,
@@ -163,21 +187,22 @@ impl Model {
             written_per_byte: written_per_byte(points),
             disk_bytes_per_s: written_max(points).max(host.append_bytes_per_s),
             written_max: written_max(points),
-            memory: fit_memory(points),
+            memory_costs: fit_memory(points),
             host_cores: host.host_cores,
             curves: Curves::default(),
         };
         let saturated: Vec<&Point> =
             points.iter().copied().filter(|point| model.is_saturated(point, cores)).collect();
-        let shares: Vec<f64> = saturated
+        let core_fractions: Vec<f64> = saturated
             .iter()
             .map(|point| {
                 let work = point.work(cores);
                 model.cpu_s(&work) / (point.seconds * work.busy_cores())
             })
             .collect();
-        model.usable = median(&shares)
+        model.usable = median(&core_fractions)
             .ok_or("no calibration point is saturated, so the broker's capacity is unknown")?;
+        // A point with fewer partitions than cores leaves cores idle, so it cannot show the host's limit.
         let busy: Vec<f64> = saturated
             .iter()
             .filter(|point| point.partitions >= cores)
@@ -187,12 +212,12 @@ impl Model {
         model.other_costs = fit_other_costs(&saturated, &model, cores);
         let open_loop: Vec<&Point> =
             points.iter().copied().filter(|point| point.latency_ms.is_some()).collect();
-        model.curves = model.latencies(&open_loop, cores);
+        model.curves = model.latency_curves(&open_loop, cores);
         Ok(model)
     }
 
     /// Builds the latency curves from open-loop points, using the median of repeated measurements.
-    fn latencies(&self, open_loop: &[&Point], cores: f64) -> Curves {
+    fn latency_curves(&self, open_loop: &[&Point], cores: f64) -> Curves {
         let mut cases: BTreeMap<&str, Vec<&Point>> = BTreeMap::new();
         for point in open_loop {
             cases.entry(point.case()).or_default().push(point);
@@ -216,15 +241,16 @@ impl Model {
 
     /// Returns whether the broker was at its limit: the load was unthrottled and the host had little capacity
     /// left. If both CPU and disk were idle, something else limited the run, such as its clients or a
-    /// temporary disk stall.
+    /// temporary disk stall. A point with fewer partitions than cores cannot exhaust the host, so it only has
+    /// to be unthrottled.
     pub(crate) fn is_saturated(&self, point: &Point, cores: f64) -> bool {
         let is_exhausted = |used: f64, limit: f64| used >= SATURATION_THRESHOLD * limit * point.seconds;
-        let cpu = point.host_cpu_s.is_none_or(|used| is_exhausted(used, self.host_cores));
-        let disk = point
+        let is_cpu_bound = point.host_cpu_s.is_none_or(|used| is_exhausted(used, self.host_cores));
+        let is_disk_bound = point
             .broker
             .written_bytes
             .is_some_and(|bytes| bytes > 0.0 && is_exhausted(bytes, self.written_max));
-        point.saturated && (cpu || disk || point.partitions < cores)
+        point.saturated && (is_cpu_bound || is_disk_bound || point.partitions < cores)
     }
 
     /// Returns the CPU seconds that `work` takes.
@@ -254,8 +280,8 @@ impl Model {
             }),
             None => self.saturation_within(work, self.usable),
         };
-        let disk = work.written.bytes * self.written_per_byte.unwrap_or(1.0) / work.seconds;
-        if disk > 0.0 { by_cpu.min(self.disk_bytes_per_s / disk) } else { by_cpu }
+        let disk_rate = work.written.bytes * self.written_per_byte.unwrap_or(1.0) / work.seconds;
+        if disk_rate > 0.0 { by_cpu.min(self.disk_bytes_per_s / disk_rate) } else { by_cpu }
     }
 
     /// Returns the factor by which `work` could grow if the broker can use the fraction `usable` of its cores
@@ -280,7 +306,7 @@ impl Model {
     /// throughput.
     pub(crate) fn memory_bytes(&self, partitions: f64, bytes_per_s: f64) -> Option<f64> {
         let terms = memory_terms(partitions, bytes_per_s);
-        Some(self.memory?.iter().zip(terms).map(|(cost, amount)| cost * amount).sum())
+        Some(self.memory_costs?.iter().zip(terms).map(|(cost, amount)| cost * amount).sum())
     }
 }
 
@@ -295,26 +321,31 @@ pub(crate) fn shape(point: &Point) -> Shape {
 }
 
 /// The smallest commit duration tried. The search covers 10 µs to 5 ms in geometric steps.
-const COMMIT_S_MIN: f64 = 1e-5;
-const COMMIT_S_STEP: f64 = 1.15;
+pub(super) const COMMIT_S_MIN: f64 = 1e-5;
+/// The ratio between consecutive commit durations in the search.
+pub(super) const COMMIT_S_STEP: f64 = 1.15;
 const COMMIT_S_STEPS: i32 = 45;
 
+/// Returns the CPU seconds for the quantities in `terms`.
 fn cost(costs: &[f64; TERMS], terms: &[f64; TERMS]) -> f64 {
     terms.iter().zip(costs).map(|(amount, cost)| amount * cost).sum()
 }
 
 /// Returns the commit duration and the costs that minimize the sum of squared relative errors.
+///
+/// The model is not linear in the commit duration, so the costs are fitted once for each candidate duration.
 fn fit_costs(points: &[&Point], cores: f64) -> Option<(f64, [f64; TERMS])> {
     let targets: Vec<f64> = points.iter().map(|point| point.broker.cpu_s).collect();
-    let tried = (0..COMMIT_S_STEPS).map(|step| COMMIT_S_MIN * COMMIT_S_STEP.powi(step));
-    let found = tried.filter_map(|commit_s| {
+    let durations = (0..COMMIT_S_STEPS).map(|step| COMMIT_S_MIN * COMMIT_S_STEP.powi(step));
+    let candidates = durations.filter_map(|commit_s| {
         let (rows, costs) = fit_relative(points, &targets, commit_s, cores)?;
         let error = |(row, target): (&[f64; TERMS], &f64)| (cost(&costs, row) / target - 1.0).powi(2);
         Some((rows.iter().zip(&targets).map(error).sum::<f64>(), commit_s, costs))
     });
     // Prefer the first of equal candidates, so that rounding noise does not affect the choice.
-    let best = found.reduce(|best, next| if next.0 < best.0 - ERROR_EPSILON { next } else { best })?;
-    Some((best.1, best.2))
+    let (_, commit_s, costs) =
+        candidates.reduce(|best, next| if next.0 < best.0 - ERROR_EPSILON { next } else { best })?;
+    Some((commit_s, costs))
 }
 
 /// Sums of squared relative errors that differ by less than this count as equal.
@@ -328,9 +359,10 @@ fn fit_relative(
     cores: f64,
 ) -> Option<(Vec<[f64; TERMS]>, [f64; TERMS])> {
     let rows: Vec<[f64; TERMS]> = points.iter().map(|point| point.work(cores).terms(commit_s)).collect();
-    let shares: Vec<[f64; TERMS]> =
+    // Dividing each row by its target turns relative errors into absolute errors against a target of 1.
+    let scaled_rows: Vec<[f64; TERMS]> =
         rows.iter().zip(targets).map(|(row, target)| row.map(|amount| amount / target)).collect();
-    let costs = non_negative(&shares, &vec![1.0; shares.len()])?;
+    let costs = non_negative(&scaled_rows, &vec![1.0; scaled_rows.len()])?;
     Some((rows, costs))
 }
 
@@ -343,6 +375,7 @@ fn fit_other_costs(points: &[&Point], model: &Model, cores: f64) -> Option<[f64;
     Some(fit_relative(&known, &targets, model.commit_s, cores)?.1)
 }
 
+/// Returns the throughput of a point, in bytes written plus read per second.
 fn bytes_per_s(point: &Point) -> f64 {
     (point.written.bytes + point.read.bytes) / point.seconds
 }
@@ -356,7 +389,8 @@ fn max_throughput(points: &[&Point]) -> BTreeMap<String, f64> {
     rates.into_iter().filter_map(|(series, rates)| Some((series, median(&rates)?))).collect()
 }
 
-/// Finds the largest factor for which `is_over` is false, by bisection on a logarithmic scale.
+/// Finds the largest factor from 1e-6 to 1e6 for which `is_over` is false, by bisection on a logarithmic
+/// scale.
 fn max_factor(is_over: impl Fn(f64) -> bool) -> f64 {
     let (mut low, mut high) = (1e-6_f64, 1e6_f64);
     for _ in 0..60 {
@@ -376,11 +410,12 @@ fn written_max(points: &[&Point]) -> f64 {
     rates.fold(0.0, f64::max)
 }
 
+/// Returns the median write amplification of the points that have writes.
 fn written_per_byte(points: &[&Point]) -> Option<f64> {
     let writing = points.iter().filter(|point| point.written.bytes > 0.0);
-    let shares: Vec<f64> =
+    let ratios: Vec<f64> =
         writing.filter_map(|point| Some(point.broker.written_bytes? / point.written.bytes)).collect();
-    median(&shares)
+    median(&ratios)
 }
 
 /// Returns the terms of the memory model: a constant, thousands of partitions, and GB per second.
@@ -388,6 +423,7 @@ fn memory_terms(partitions: f64, bytes_per_s: f64) -> [f64; 3] {
     [1.0, partitions / 1e3, bytes_per_s / 1e9]
 }
 
+/// Fits the bytes per unit of each of [`memory_terms`] with the smallest relative error.
 fn fit_memory(points: &[&Point]) -> Option<[f64; 3]> {
     let mut rows = Vec::new();
     for point in points {
@@ -486,7 +522,8 @@ mod tests {
         let (model, _) = model(&truth);
         let memory = model.memory_bytes(2000.0, 0.0).unwrap();
         assert!(
-            (memory / (truth.base_memory + 2000.0 * truth.partition_memory) - 1.0).abs() < 0.01,
+            (memory / (truth.base_memory_bytes + 2000.0 * truth.memory_bytes_per_partition) - 1.0).abs()
+                < 0.01,
             "{memory}"
         );
     }

@@ -17,6 +17,7 @@ pub(crate) enum Source {
     Measured,
     /// Predicted by the model, outside the measured range. The plan lists the reasons.
     Extrapolated,
+    /// Specified by the user.
     Given,
     /// Calculated from the user's input alone.
     Calculated,
@@ -46,10 +47,13 @@ pub(crate) struct Estimate {
 #[derive(Debug)]
 pub(crate) struct Plan {
     pub(crate) summary: String,
+    /// The defaults that were used for omitted requirements.
     pub(crate) assumptions: Vec<String>,
+    /// What the user must verify for the plan to hold.
     pub(crate) conditions: Vec<String>,
     /// The utilization of each resource on the busiest machine, in percent.
     pub(crate) resource_usage: Vec<(String, f64)>,
+    /// A description of the profiled broker and host.
     pub(crate) profile: String,
     pub(crate) requirements: String,
     pub(crate) estimates: Vec<Estimate>,
@@ -58,6 +62,7 @@ pub(crate) struct Plan {
     pub(crate) bottleneck: Resource,
     /// The factor by which the ingress can grow before the bottleneck is reached.
     pub(crate) headroom: f64,
+    /// The maximum planned utilization, as a fraction of saturation.
     pub(crate) load_max: f64,
     pub(crate) validation: Validation,
     /// The latency curve for this workload, as pairs of percent of saturation and p99 in milliseconds.
@@ -90,23 +95,29 @@ pub(crate) fn compute_plan(profile: &Profile, requirements: &Requirements) -> Re
             significant(sync)
         )));
     }
-    let kinds = machines::candidates(profile, requirements, &model, disk_bytes);
+    let machine_types = machines::candidates(profile, requirements, &model, disk_bytes);
     let sizing_for = |node| Sizing { model: &model, limits: &profile.limits, node };
-    let tried = kinds
+    let tried = machine_types
         .iter()
         .map(|node| (node, sizing_for(node).min_nodes(&demand, machines::survivor_range(requirements))));
     let feasible = tried.filter_map(|(node, survivors)| Some((node, survivors.ok()?)));
+    // Prefer the fewest nodes. On a tie, the first and therefore smallest machine type wins.
     let Some((node, survivors)) = feasible.min_by_key(|(_, survivors)| *survivors) else {
-        return Err(explain_infeasible(&sizing_for(&kinds[kinds.len() - 1]), &demand, requirements));
+        return Err(explain_infeasible(
+            &sizing_for(&machine_types[machine_types.len() - 1]),
+            &demand,
+            requirements,
+        ));
     };
-    let (nodes, survivors) = (survivors + requirements.spare_nodes(), f64::from(survivors));
-    let loaded = sizing_for(node).load(&demand, survivors);
-    let node = machines::with_network_headroom(&kinds, node, &loaded);
+    let nodes = survivors + requirements.spare_nodes();
+    let survivors = f64::from(survivors);
+    let node_load = sizing_for(node).load(&demand, survivors);
+    let node = machines::with_network_headroom(&machine_types, node, &node_load);
     let sizing = sizing_for(node);
-    let (headroom, bottleneck) = sizing.headroom(&demand, survivors, loaded.disks);
-    let reasons = extrapolation_reasons(profile, requirements, &demand, &sizing, (nodes, &loaded));
+    let (headroom, bottleneck) = sizing.headroom(&demand, survivors, node_load.disks);
+    let reasons = extrapolation_reasons(profile, requirements, &demand, &sizing, nodes, &node_load);
     let source = if reasons.is_empty() { Source::Measured } else { Source::Extrapolated };
-    let estimates = estimates(profile, requirements, &sizing, (nodes, &loaded), source);
+    let estimates = estimates(profile, requirements, &sizing, nodes, &node_load, source);
     Ok(Plan {
         profile: format!(
             "{} on {} ({} cores of {}), profiled {} by loadgen {}",
@@ -117,11 +128,11 @@ pub(crate) fn compute_plan(profile: &Profile, requirements: &Requirements) -> Re
             profile.started_at,
             profile.tool.version
         ),
-        summary: machines::summary(nodes, node, loaded.disks, bottleneck),
+        summary: machines::summary(nodes, node, node_load.disks, bottleneck),
         assumptions: requirements.assumptions(),
-        conditions: machines::conditions(profile, requirements, nodes, &loaded),
-        resource_usage: machines::resource_usage(node, &loaded),
-        planned: loaded.p99_ms.map(|p99| (loaded.utilization * 100.0, p99)),
+        conditions: machines::conditions(profile, requirements, nodes, &node_load),
+        resource_usage: machines::resource_usage(node, &node_load),
+        planned: node_load.p99_ms.map(|p99| (node_load.utilization * 100.0, p99)),
         target_p99_ms: requirements.p99_ms,
         requirements: requirements.describe(),
         estimates,
@@ -137,11 +148,11 @@ pub(crate) fn compute_plan(profile: &Profile, requirements: &Requirements) -> Re
 /// Converts the requirements into a demand, taking request sizes from the most similar profile points.
 fn demand(profile: &Profile, requirements: &Requirements) -> Result<Demand, String> {
     let calibration = profile.points(Role::Calibration);
-    let writing = nearest(calibration.iter().filter(|point| point.written.bytes > 0.0), requirements)
+    let write_point = nearest(calibration.iter().filter(|point| point.written.bytes > 0.0), requirements)
         .ok_or("the profile has no calibration point with writes")?;
-    let is_read = requirements.fan_out > 0.0 || requirements.replication > 1;
-    let reading = nearest(calibration.iter().filter(|point| point.read.bytes > 0.0), requirements);
-    if is_read && reading.is_none() {
+    let has_reads = requirements.fan_out > 0.0 || requirements.replication > 1;
+    let read_point = nearest(calibration.iter().filter(|point| point.read.bytes > 0.0), requirements);
+    if has_reads && read_point.is_none() {
         return Err(
             "the profile has no calibration point with reads, so consumers and replication cannot be planned"
                 .to_owned(),
@@ -158,8 +169,8 @@ fn demand(profile: &Profile, requirements: &Requirements) -> Result<Demand, Stri
         cold_share: requirements.cold_share,
         record_bytes: requirements.record_bytes(),
         batch_bytes: requirements.batch_bytes(),
-        batches_per_request: writing.written.batches / writing.written.requests,
-        fetch_bytes: reading.map_or(f64::INFINITY, |point| point.read.bytes / point.read.requests),
+        batches_per_request: write_point.written.batches / write_point.written.requests,
+        fetch_bytes: read_point.map_or(f64::INFINITY, |point| point.read.bytes / point.read.requests),
         partitions: requirements.partitions(),
         replication: f64::from(requirements.replication),
         retention_s: requirements.retention_s,
@@ -218,7 +229,7 @@ fn explain_infeasible(sizing: &Sizing<'_>, demand: &Demand, requirements: &Requi
     PlanError::Infeasible(message)
 }
 
-/// Returns the approximate minimum number of partitions with which a plan exists.
+/// Returns the approximate minimum number of partitions with which a plan exists, searching in steps of 10%.
 fn partitions_needed(sizing: &Sizing<'_>, demand: &Demand, requirements: &Requirements) -> Option<f64> {
     let candidates =
         std::iter::successors(Some(demand.partitions), |partitions| Some((partitions * 1.1).ceil()));
@@ -238,9 +249,9 @@ fn extrapolation_reasons(
     requirements: &Requirements,
     demand: &Demand,
     sizing: &Sizing<'_>,
-    planned: (u32, &NodeLoad),
+    nodes: u32,
+    node_load: &NodeLoad,
 ) -> Vec<String> {
-    let (nodes, loaded) = planned;
     let mut reasons = Vec::new();
     if nodes > 1 {
         reasons.push(format!(
@@ -269,12 +280,12 @@ fn extrapolation_reasons(
                 .to_owned(),
         });
     }
-    add_out_of_range(profile, demand, sizing.model, loaded, &mut reasons);
+    add_out_of_range(profile, demand, sizing.model, node_load, &mut reasons);
     if profile.limits.network == Network::Loopback {
         reasons
             .push("the network was measured on loopback; a real network has a different CPU cost".to_owned());
     }
-    if loaded.disks > 1.0 {
+    if node_load.disks > 1.0 {
         reasons.push("multiple disks per node: only one was measured".to_owned());
     }
     reasons
@@ -288,7 +299,7 @@ fn add_out_of_range(
     profile: &Profile,
     demand: &Demand,
     model: &Model,
-    loaded: &NodeLoad,
+    node_load: &NodeLoad,
     reasons: &mut Vec<String>,
 ) {
     let shapes: Vec<Shape> = profile
@@ -300,7 +311,7 @@ fn add_out_of_range(
     let dimensions: [(&str, &str, f64, Dimension); 4] = [
         ("records", "bytes", demand.record_bytes, |shape| shape.record_bytes),
         ("batches", "bytes", demand.batch_bytes, |shape| shape.batch_bytes),
-        ("partitions", "per node", loaded.partitions, |shape| shape.partitions),
+        ("partitions", "per node", node_load.partitions, |shape| shape.partitions),
         ("reads", "per write", demand.fan_out, |shape| shape.fan_out),
     ];
     for (name, unit, value, select) in dimensions {
@@ -315,13 +326,13 @@ fn add_out_of_range(
     let work_shape = Shape {
         record_bytes: demand.record_bytes,
         batch_bytes: demand.batch_bytes,
-        partitions: loaded.partitions,
+        partitions: node_load.partitions,
         fan_out: demand.fan_out,
     };
     if let Some((min_load, _)) =
-        model.measured_loads(&work_shape).filter(|range| loaded.utilization < range.0)
+        model.measured_loads(&work_shape).filter(|range| node_load.utilization < range.0)
     {
-        let (load, min_load) = (significant(loaded.utilization * 100.0), significant(min_load * 100.0));
+        let (load, min_load) = (significant(node_load.utilization * 100.0), significant(min_load * 100.0));
         reasons.push(format!("latency at {load} % load: the lowest measured load is {min_load} %"));
     }
 }
@@ -331,10 +342,10 @@ fn estimates(
     profile: &Profile,
     requirements: &Requirements,
     sizing: &Sizing<'_>,
-    planned: (u32, &NodeLoad),
+    nodes: u32,
+    node_load: &NodeLoad,
     source: Source,
 ) -> Vec<Estimate> {
-    let (nodes, loaded) = planned;
     let node_count = f64::from(nodes);
     let mut estimates = Vec::new();
     let mut put = |name, value, unit, source| estimates.push(Estimate { name, value, unit, source });
@@ -346,25 +357,26 @@ fn estimates(
         "",
         if requirements.node_cores.is_some() { Source::Given } else { source },
     );
-    let network = if requirements.nic_bytes_per_s.is_some() { Source::Given } else { Source::Calculated };
-    put("network_gbit_per_s", sizing.node.network_bytes_per_s / GBIT, "Gbit/s", network);
+    let network_source =
+        if requirements.nic_bytes_per_s.is_some() { Source::Given } else { Source::Calculated };
+    put("network_gbit_per_s", sizing.node.network_bytes_per_s / GBIT, "Gbit/s", network_source);
     put("disk_gb", sizing.node.disk_bytes / 1e9, "GB", Source::Given);
-    put("cpu_cores_busy", loaded.cpu_cores, "", source);
-    put("utilisation", loaded.utilization * 100.0, "%", source);
-    if let Some(p99) = loaded.p99_ms {
+    put("cpu_cores_busy", node_load.cpu_cores, "", source);
+    put("utilisation", node_load.utilization * 100.0, "%", source);
+    if let Some(p99) = node_load.p99_ms {
         put("p99_ms", p99, "ms", source);
     }
-    put("disks", node_count * loaded.disks, "", source);
-    put("disks_per_node", loaded.disks, "", source);
-    put("disk_space_gb", loaded.disk_space / 1e9, "GB", Source::Calculated);
-    let disk = if sizing.model.written_per_byte.is_some() { source } else { Source::Extrapolated };
-    put("disk_written_mb_per_s", loaded.disk_written / 1e6, "MB/s", disk);
-    put("disk_read_mb_per_s", loaded.disk_read / 1e6, "MB/s", Source::Calculated);
-    put("network_in_mb_per_s", loaded.network_in / 1e6, "MB/s", Source::Calculated);
-    put("network_out_mb_per_s", loaded.network_out / 1e6, "MB/s", Source::Calculated);
-    put("partitions_per_node", loaded.partitions, "", Source::Calculated);
-    let bytes_per_s = loaded.network_in + loaded.network_out;
-    if let Some(memory) = sizing.model.memory_bytes(loaded.partitions, bytes_per_s) {
+    put("disks", node_count * node_load.disks, "", source);
+    put("disks_per_node", node_load.disks, "", source);
+    put("disk_space_gb", node_load.disk_space / 1e9, "GB", Source::Calculated);
+    let disk_source = if sizing.model.written_per_byte.is_some() { source } else { Source::Extrapolated };
+    put("disk_written_mb_per_s", node_load.disk_written / 1e6, "MB/s", disk_source);
+    put("disk_read_mb_per_s", node_load.disk_read / 1e6, "MB/s", Source::Calculated);
+    put("network_in_mb_per_s", node_load.network_in / 1e6, "MB/s", Source::Calculated);
+    put("network_out_mb_per_s", node_load.network_out / 1e6, "MB/s", Source::Calculated);
+    put("partitions_per_node", node_load.partitions, "", Source::Calculated);
+    let bytes_per_s = node_load.network_in + node_load.network_out;
+    if let Some(memory) = sizing.model.memory_bytes(node_load.partitions, bytes_per_s) {
         // Each core has its own buffers.
         let memory = memory * (sizing.node.cores / profile.broker.cores).max(1.0);
         put("memory_gb_per_node", memory / 1e9, "GB", source);

@@ -1,4 +1,4 @@
-//! The measured profile of a host and broker, as specified in `PROFILE_FORMAT.md` (format 1).
+//! The measured profile of a host and broker, as specified in `perf-reports/PROFILE_FORMAT.md` (format 1).
 
 use std::path::Path;
 
@@ -17,6 +17,7 @@ pub(crate) struct Profile {
     pub(crate) started_at: String,
     pub(crate) host: Host,
     pub(crate) broker: ProfiledBroker,
+    /// Whether the clients ran on the broker's host and competed with it for CPU.
     pub(crate) clients_on_host: bool,
     pub(crate) limits: Limits,
     pub(crate) points: Vec<Point>,
@@ -39,6 +40,7 @@ pub(crate) struct Limits {
     pub(crate) network: Network,
 }
 
+/// The interface over which the network was measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Network {
@@ -46,6 +48,7 @@ pub(crate) enum Network {
     Nic,
 }
 
+/// Whether a point is used to fit the model or only to validate it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Role {
@@ -57,19 +60,24 @@ pub(crate) enum Role {
 #[derive(Clone, Debug, Deserialize)]
 pub(crate) struct Point {
     pub(crate) name: String,
+    /// The name shared by repetitions of the same measurement.
     #[serde(default)]
     pub(crate) case: Option<String>,
+    /// The name shared by points that differ only in load.
     pub(crate) series: String,
     pub(crate) role: Role,
     pub(crate) seconds: f64,
+    /// Whether the point was unthrottled. `Model::is_saturated` also checks that the broker was the limit.
     pub(crate) saturated: bool,
     pub(crate) record_bytes: f64,
     pub(crate) partitions: f64,
     pub(crate) written: Traffic,
     pub(crate) read: Traffic,
     pub(crate) broker: BrokerUsage,
+    /// The CPU time of all processes on the host.
     #[serde(default)]
     pub(crate) host_cpu_s: Option<f64>,
+    /// The produce latency. Only open-loop points have one.
     #[serde(default)]
     pub(crate) latency_ms: Option<Percentiles>,
 }
@@ -80,6 +88,7 @@ pub(crate) struct BrokerUsage {
     pub(crate) cpu_s: f64,
     #[serde(default)]
     pub(crate) resident_bytes_max: Option<f64>,
+    /// Bytes written to disk.
     #[serde(default)]
     pub(crate) written_bytes: Option<f64>,
 }

@@ -3,18 +3,19 @@
 use crate::number::compact;
 use crate::units::{format_duration, format_size};
 
-const RECORD_BYTES: f64 = 1024.0;
+const DEFAULT_RECORD_BYTES: f64 = 1024.0;
 
 /// The default `batch.size` of Kafka's producer.
-const BATCH_BYTES: f64 = 16_384.0;
+const DEFAULT_BATCH_BYTES: f64 = 16_384.0;
 
-const PARTITIONS: f64 = 100.0;
+const DEFAULT_PARTITIONS: f64 = 100.0;
 
 /// The workload and constraints to plan for. Byte counts refer to batches as stored in the log, after any
 /// producer compression.
 #[derive(Clone, Debug)]
 pub(crate) struct Requirements {
     pub(crate) ingress_bytes_per_s: f64,
+    /// The number of times each byte is consumed.
     pub(crate) fan_out: f64,
     /// The fraction of reads that are served from disk rather than memory.
     pub(crate) cold_share: f64,
@@ -22,17 +23,23 @@ pub(crate) struct Requirements {
     pub(crate) batch_bytes: Option<f64>,
     pub(crate) partitions: Option<f64>,
     pub(crate) retention_s: f64,
+    /// The replication factor.
     pub(crate) replication: u32,
+    /// The target for the p99 produce latency.
     pub(crate) p99_ms: f64,
     /// Annual growth of the ingress as a fraction: 0.4 means 40%.
     pub(crate) growth: f64,
+    /// The number of years of growth to plan for.
     pub(crate) years: f64,
     pub(crate) node_cores: Option<f64>,
     pub(crate) disk_bytes: Option<f64>,
     pub(crate) disk_bytes_per_s: Option<f64>,
+    /// The maximum number of disks per node.
     pub(crate) disks_max: u32,
     pub(crate) nic_bytes_per_s: Option<f64>,
+    /// The round-trip time between nodes.
     pub(crate) round_trip_ms: f64,
+    /// The maximum planned utilization, as a fraction of saturation.
     pub(crate) load_max: f64,
     /// The number of node failures to tolerate. Defaults to 1 with replication and to 0 without.
     pub(crate) spare_nodes: Option<u32>,
@@ -45,15 +52,15 @@ impl Requirements {
     }
 
     pub(super) fn record_bytes(&self) -> f64 {
-        self.record_bytes.unwrap_or(RECORD_BYTES)
+        self.record_bytes.unwrap_or(DEFAULT_RECORD_BYTES)
     }
 
     pub(super) fn batch_bytes(&self) -> f64 {
-        self.batch_bytes.unwrap_or(BATCH_BYTES).max(self.record_bytes())
+        self.batch_bytes.unwrap_or(DEFAULT_BATCH_BYTES).max(self.record_bytes())
     }
 
     pub(super) fn partitions(&self) -> f64 {
-        self.partitions.unwrap_or(PARTITIONS)
+        self.partitions.unwrap_or(DEFAULT_PARTITIONS)
     }
 
     pub(super) fn spare_nodes(&self) -> u32 {

@@ -12,7 +12,7 @@ use crate::number::{compact, format_ratio, significant};
 use crate::units::format_size;
 
 /// The values shown in the plan's table, with their labels. The summary sentence covers the others.
-const SHOWN: [(&str, &str); 9] = [
+const TABLE_ROWS: [(&str, &str); 9] = [
     ("p99_ms", "produce p99"),
     ("utilisation", "load relative to CPU capacity"),
     ("memory_gb_per_node", "memory, excluding page cache"),
@@ -66,7 +66,7 @@ impl Plan {
     }
 
     fn charts(&self) -> [Chart; 2] {
-        let used = BarChart {
+        let utilization = BarChart {
             title: "Utilization of the busiest machine".to_owned(),
             description:
                 "In percent of capacity. Monitoring will show higher CPU use, because at low load fewer \
@@ -84,12 +84,12 @@ impl Plan {
             ("p99, ms", Scale::Log),
             vec![Series { name: "produce p99".to_owned(), points: self.curve.clone() }],
         );
-        [Chart::Bars(used), Chart::Lines(latency.with_markers(Some(self.target_p99_ms), self.planned))]
+        [Chart::Bars(utilization), Chart::Lines(latency.with_markers(Some(self.target_p99_ms), self.planned))]
     }
 
     fn table(&self) -> Table {
         let mut table = Table::new(["busiest machine", "planned"]);
-        for (name, label) in SHOWN {
+        for (name, label) in TABLE_ROWS {
             let Some(estimate) = self.estimates.iter().find(|estimate| estimate.name == name) else {
                 continue;
             };
@@ -184,7 +184,7 @@ mod tests {
         let plan = compute_plan(&truth().profile(), &sample_requirements()).unwrap();
         let text = plan.text();
         assert!(text.replace('\n', " ").contains("held out of the fit: CPU s/GB 0 %"), "{text}");
-        assert_eq!(plan.table().rows.len(), super::SHOWN.len());
+        assert_eq!(plan.table().rows.len(), super::TABLE_ROWS.len());
         let line = |prefix: &str| text.lines().find(|line| line.starts_with(prefix)).unwrap();
         assert!(
             line("written to disk").ends_with("≈ 200 MB/s") && line("stored").ends_with("  8.64 TB"),

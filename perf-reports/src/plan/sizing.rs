@@ -25,10 +25,13 @@ pub(crate) struct Demand {
     pub(crate) record_bytes: f64,
     pub(crate) batch_bytes: f64,
     pub(crate) batches_per_request: f64,
+    /// The average size of a fetch response.
     pub(crate) fetch_bytes: f64,
     pub(crate) partitions: f64,
+    /// The replication factor.
     pub(crate) replication: f64,
     pub(crate) retention_s: f64,
+    /// The target for the p99 produce latency.
     pub(crate) p99_ms: f64,
     /// The round-trip time between nodes.
     pub(crate) round_trip_ms: f64,
@@ -59,7 +62,6 @@ impl Demand {
         let written = self.ingress * self.replication * share;
         let batches = written / self.batch_bytes;
         let read = self.ingress * (self.fan_out + followers) * share;
-        let (fetched_batches, fetches) = (read / self.batch_bytes, read / self.fetch_bytes);
         Work {
             written: Traffic {
                 bytes: written,
@@ -70,8 +72,8 @@ impl Demand {
             read: Traffic {
                 bytes: read,
                 records: read / self.record_bytes,
-                batches: fetched_batches,
-                requests: fetches,
+                batches: read / self.batch_bytes,
+                requests: read / self.fetch_bytes,
             },
             seconds: 1.0,
             partitions: self.replicas() * share,
@@ -129,21 +131,25 @@ impl Resource {
     }
 }
 
-/// The load on one node from its share of the demand.
+/// The load on one node from its share of the demand. Network and disk traffic is in bytes per second.
 #[derive(Clone, Debug)]
 pub(crate) struct NodeLoad {
+    /// CPU seconds used per second.
     pub(crate) cpu_cores: f64,
     /// The load as a fraction of saturation.
     pub(crate) utilization: f64,
+    /// The number of partition replicas on the node.
     pub(crate) partitions: f64,
     pub(crate) network_in: f64,
     pub(crate) network_out: f64,
     pub(crate) disk_written: f64,
     pub(crate) disk_read: f64,
+    /// Bytes retained on the node.
     pub(crate) disk_space: f64,
     /// The number of disks needed. `disk_bottleneck` says which resource determines it.
     pub(crate) disks: f64,
     disk_bottleneck: Resource,
+    /// The predicted produce latency, or `None` if the utilization is above the measured range.
     pub(crate) p99_ms: Option<f64>,
 }
 
@@ -167,10 +173,11 @@ impl Sizing<'_> {
         let disk_written = ingress * demand.replication * self.model.written_per_byte.unwrap_or(1.0);
         let disk_read = ingress * demand.fan_out * demand.cold_share;
         let disk_space = ingress * demand.replication * demand.retention_s;
-        let by_bandwidth = (disk_written / self.node.disk_bytes_per_s.unwrap_or(self.model.disk_bytes_per_s)
+        let disks_for_bandwidth = (disk_written
+            / self.node.disk_bytes_per_s.unwrap_or(self.model.disk_bytes_per_s)
             + disk_read / self.node.disk_bytes_per_s.unwrap_or(self.limits.read_bytes_per_s))
             / self.node.load_max;
-        let by_space = disk_space / (self.node.disk_bytes * DISK_FILL_MAX);
+        let disks_for_space = disk_space / (self.node.disk_bytes * DISK_FILL_MAX);
         let latency = self.model.latency(&demand.shape(&work), utilization);
         NodeLoad {
             cpu_cores,
@@ -181,8 +188,8 @@ impl Sizing<'_> {
             disk_written,
             disk_read,
             disk_space,
-            disks: by_bandwidth.max(by_space).ceil().max(1.0),
-            disk_bottleneck: if by_space > by_bandwidth {
+            disks: disks_for_bandwidth.max(disks_for_space).ceil().max(1.0),
+            disk_bottleneck: if disks_for_space > disks_for_bandwidth {
                 Resource::DiskSpace
             } else {
                 Resource::DiskBandwidth
@@ -204,7 +211,8 @@ impl Sizing<'_> {
             .collect()
     }
 
-    /// Returns the first resource that exceeds its limit, or `None` if all suffice.
+    /// Returns the first resource that exceeds its limit, or `None` if all suffice. The node may have up
+    /// to `disks` disks.
     pub(crate) fn bottleneck(&self, demand: &Demand, node_load: &NodeLoad, disks: f64) -> Option<Resource> {
         let network = node_load.network_in.max(node_load.network_out);
         if node_load.utilization > self.node.load_max {
@@ -272,15 +280,16 @@ fn replicated_p99(latency: Percentiles, demand: &Demand) -> f64 {
         return latency.p99;
     }
     let per_replica = 0.99_f64.powf(1.0 / demand.replication);
-    // Interpolate between p99 (two nines) and p99.9 (three nines).
+    // Interpolate the logarithm of the latency between p99 (two nines) and p99.9 (three nines).
     let nines = -(1.0 - per_replica).log10();
-    let (low, high) = (latency.p99.ln(), latency.p999.ln());
-    (low + (high - low) * (nines - 2.0)).exp() + demand.round_trip_ms
+    let (ln_p99, ln_p999) = (latency.p99.ln(), latency.p999.ln());
+    (ln_p99 + (ln_p999 - ln_p99) * (nines - 2.0)).exp() + demand.round_trip_ms
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::plan::model::term;
     use crate::plan::profile::Profile;
     use crate::plan::samples::{GroundTruth, truth};
     use crate::plan::validate;
@@ -327,19 +336,24 @@ mod tests {
             let demand = Demand { ingress: 5e9, ..demand() };
             let nodes = sizing.min_nodes(&demand, 1..=NODES_MAX).unwrap();
             // Calculate the expected count from the true costs: the load divided by 0.7 must fit on a node.
-            let cost = &truth.costs;
-            let millions = |bytes: f64| 5.0 * 1e3 / bytes;
-            let total_cpu = 5.0 * (cost[0] + cost[4])
-                + millions(1024.0) * cost[1]
-                + millions(131_072.0) * (cost[2] + cost[3] + cost[5]);
+            let costs = &truth.costs;
+            // Millions of items of the given size per second, at 5 GB/s.
+            let millions = |item_bytes: f64| 5.0 * 1e3 / item_bytes;
+            // Each batch has its own produce request and its own fetch request.
+            let cost_per_million_batches = costs[term::MILLION_BATCHES_WRITTEN]
+                + costs[term::MILLION_PRODUCE_REQUESTS]
+                + costs[term::MILLION_FETCH_REQUESTS];
+            let total_cpu = 5.0 * (costs[term::GB_WRITTEN] + costs[term::GB_READ])
+                + millions(1024.0) * costs[term::MILLION_RECORDS_WRITTEN]
+                + millions(131_072.0) * cost_per_million_batches;
+            let Node { cores, usable, load_max, .. } = node();
             let is_enough = |nodes: f64| {
-                let partitions = (600.0 / nodes).ceil();
-                let share = partitions / 600.0 / 0.7;
-                let requests_per_core = 5e9 / 131_072.0 * share / 2.0;
-                let commits =
-                    2.0 / (truth.commit_s + (-requests_per_core * truth.commit_s).exp() / requests_per_core);
-                let idle = cost[6] + partitions / 1e3 * cost[7];
-                total_cpu * share + commits / 1e6 * cost[8] + idle <= 2.0 * 0.5
+                let partitions = (demand.partitions / nodes).ceil();
+                let share = partitions / demand.partitions / load_max;
+                let requests_per_core = demand.ingress / demand.batch_bytes * share / cores;
+                let commits = truth.commits_per_s(cores, requests_per_core);
+                let commit_cpu = commits / 1e6 * costs[term::MILLION_GROUP_COMMITS];
+                total_cpu * share + commit_cpu + truth.idle_cores(partitions) <= cores * usable
             };
             let expected = (1..1000).find(|nodes| is_enough(f64::from(*nodes))).unwrap();
             assert_eq!(nodes, expected);

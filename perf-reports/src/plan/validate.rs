@@ -69,6 +69,7 @@ impl Prediction {
     }
 }
 
+/// The errors of a model on points that it was not fitted to.
 #[derive(Clone, Debug)]
 pub(crate) struct Validation {
     /// Whether held-out points were used. If `false`, leave-one-out cross-validation was used.
@@ -77,8 +78,9 @@ pub(crate) struct Validation {
     /// The median relative difference between repeated measurements, which bounds the accuracy of any model
     /// on a single run.
     noise: Vec<(ValidatedMetric, f64)>,
-    /// The number of unthrottled points that left the host idle, and the total number of unthrottled points.
-    unsaturated: (usize, usize),
+    unthrottled_points: usize,
+    /// The number of unthrottled points that left the host's CPU and disk idle.
+    unsaturated_points: usize,
 }
 
 /// Fits the model to a profile and validates it.
@@ -98,8 +100,8 @@ pub(crate) fn fit_and_validate(profile: &Profile) -> Result<(Model, Validation),
                 calibration.iter().copied().filter(|point| point.case() != case).collect();
             // Skip this case if the model cannot be fitted without it, as when it is the only saturated
             // point.
-            if let Ok(other) = Model::fit(&others, host) {
-                evaluate_case(&other, &repeats, host.cores, &mut predictions);
+            if let Ok(model_without_case) = Model::fit(&others, host) {
+                evaluate_case(&model_without_case, &repeats, host.cores, &mut predictions);
             }
         }
     } else {
@@ -110,8 +112,16 @@ pub(crate) fn fit_and_validate(profile: &Profile) -> Result<(Model, Validation),
     let noise = noise(&model, &profile.points.iter().collect::<Vec<_>>(), host.cores);
     let unthrottled: Vec<&Point> = profile.points.iter().filter(|point| point.saturated).collect();
     let idle = unthrottled.iter().filter(|point| !model.is_saturated(point, host.cores)).count();
-    let unsaturated = (idle, unthrottled.len());
-    Ok((model, Validation { held_out: !held_out.is_empty(), predictions, noise, unsaturated }))
+    Ok((
+        model,
+        Validation {
+            held_out: !held_out.is_empty(),
+            predictions,
+            noise,
+            unthrottled_points: unthrottled.len(),
+            unsaturated_points: idle,
+        },
+    ))
 }
 
 fn by_case<'a>(points: &[&'a Point]) -> BTreeMap<&'a str, Vec<&'a Point>> {
@@ -122,17 +132,18 @@ fn by_case<'a>(points: &[&'a Point]) -> BTreeMap<&'a str, Vec<&'a Point>> {
     cases
 }
 
-/// Returns the predicted and measured value of each metric that applies to a point.
+/// Returns `(metric, predicted, measured)` for each metric that applies to a point.
 fn evaluate_point(model: &Model, point: &Point, cores: f64) -> Vec<(ValidatedMetric, f64, f64)> {
     let work = point.work(cores);
-    let (bytes, requests) =
-        (point.written.bytes + point.read.bytes, point.written.requests + point.read.requests);
-    let (metric, unit) = if bytes / requests >= LARGE_REQUEST_BYTES {
+    let bytes = point.written.bytes + point.read.bytes;
+    let requests = point.written.requests + point.read.requests;
+    // CPU seconds per million requests equal microseconds per request.
+    let (metric, quantity) = if bytes / requests >= LARGE_REQUEST_BYTES {
         (ValidatedMetric::CpuPerGb, bytes / 1e9)
     } else {
         (ValidatedMetric::CpuPerRequest, requests / 1e6)
     };
-    let mut results = vec![(metric, model.cpu_s(&work) / unit, point.broker.cpu_s / unit)];
+    let mut results = vec![(metric, model.cpu_s(&work) / quantity, point.broker.cpu_s / quantity)];
     if model.is_saturated(point, cores) {
         let rate = bytes / 1e6 / point.seconds;
         results.push((ValidatedMetric::Saturation, rate * model.saturation(&work), rate));
@@ -148,6 +159,7 @@ fn evaluate_point(model: &Model, point: &Point, cores: f64) -> Vec<(ValidatedMet
     results
 }
 
+/// Appends one prediction per metric for the case whose points are `repeats`.
 fn evaluate_case(model: &Model, repeats: &[&Point], cores: f64, predictions: &mut Vec<Prediction>) {
     for metric in ValidatedMetric::ALL {
         let results = repeats.iter().flat_map(|point| evaluate_point(model, point, cores));
@@ -180,9 +192,9 @@ fn noise(model: &Model, points: &[&Point], cores: f64) -> Vec<(ValidatedMetric, 
         }
     }
     let median_difference = |metric| {
-        let shares: Vec<f64> =
+        let of_metric: Vec<f64> =
             differences.iter().filter(|entry| entry.0 == metric).map(|entry| entry.1).collect();
-        Some((metric, median(&shares)?))
+        Some((metric, median(&of_metric)?))
     };
     ValidatedMetric::ALL.into_iter().filter_map(median_difference).collect()
 }
@@ -218,7 +230,7 @@ impl Validation {
 
     /// Describes the unthrottled points that were not treated as saturated.
     fn unsaturated_note(&self) -> String {
-        match self.unsaturated {
+        match (self.unsaturated_points, self.unthrottled_points) {
             (0, _) => String::new(),
             (idle, total) => format!(
                 " {idle} of {total} unthrottled points left more than {:.0} % of CPU and disk unused; \
