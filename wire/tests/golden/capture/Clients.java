@@ -5,7 +5,11 @@ import org.apache.kafka.clients.consumer.*;
 import org.apache.kafka.clients.producer.*;
 import org.apache.kafka.common.serialization.*;
 
-/** The Java client: every codec out, a group in. usage: java -cp kafka-clients.jar Clients.java BOOTSTRAP */
+/**
+ * Produces with every compression codec and consumes in a group, using the Java client.
+ *
+ * <p>Usage: java -cp kafka-clients.jar Clients.java BOOTSTRAP
+ */
 class Clients {
     public static void main(String[] args) throws Exception {
         for (String codec : List.of("none", "gzip", "snappy", "lz4", "zstd")) {

@@ -11,7 +11,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// franz-go: every codec out, a group in. usage: main BOOTSTRAP
+// Produces with every compression codec and consumes in a group, using franz-go.
+//
+// Usage: clients BOOTSTRAP
 func main() {
 	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
 	defer cancel()

@@ -1,4 +1,6 @@
-// KafkaJS: gzip by itself, snappy and LZ4 by its plug-ins. usage: node clients.js BOOTSTRAP (in a folder with kafkajs, kafkajs-snappy, kafkajs-lz4)
+// Generates traffic with KafkaJS. It has gzip built in, and uses plug-ins for Snappy and LZ4.
+//
+// Usage: node clients.js BOOTSTRAP (with kafkajs, kafkajs-snappy and kafkajs-lz4 on NODE_PATH)
 const { Kafka, CompressionTypes, CompressionCodecs, logLevel } = require('kafkajs')
 CompressionCodecs[CompressionTypes.Snappy] = require('kafkajs-snappy')
 try { CompressionCodecs[CompressionTypes.LZ4] = new (require('kafkajs-lz4'))().codec } catch (error) { console.log('no lz4: ' + error.message) }

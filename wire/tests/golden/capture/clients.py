@@ -1,4 +1,10 @@
-"""kafka-python and confluent-kafka (librdkafka): every codec out, a group in, some administration. usage: clients.py BOOTSTRAP"""
+"""Generates traffic with kafka-python and confluent-kafka (librdkafka).
+
+Each client produces with every compression codec and consumes in a group. confluent-kafka also sends admin
+requests and runs transactions.
+
+Usage: clients.py BOOTSTRAP
+"""
 
 import sys
 
@@ -15,16 +21,28 @@ def kafka_python():
 
     for codec in [None, *CODECS]:
         topic = f"golden-kafka-python-{codec or 'none'}"
-        producer = KafkaProducer(bootstrap_servers=BOOTSTRAP, client_id="kafka-python", compression_type=codec, linger_ms=50, acks="all")
+        producer = KafkaProducer(
+            bootstrap_servers=BOOTSTRAP, client_id="kafka-python", compression_type=codec, linger_ms=50, acks="all"
+        )
         for index in range(5):
             producer.send(topic, value(index), key=b"k%d" % index, headers=[("h", b"x")])
         producer.flush(10)
         producer.close()
-    consumer = KafkaConsumer("golden-kafka-python-lz4", bootstrap_servers=BOOTSTRAP, client_id="kafka-python", group_id="golden-kafka-python",
-                             auto_offset_reset="earliest", consumer_timeout_ms=5000)
+    consumer = KafkaConsumer(
+        "golden-kafka-python-lz4",
+        bootstrap_servers=BOOTSTRAP,
+        client_id="kafka-python",
+        group_id="golden-kafka-python",
+        auto_offset_reset="earliest",
+        consumer_timeout_ms=5000,
+    )
     print("kafka-python", sum(1 for _ in zip(range(5), consumer)))
     partition = TopicPartition("golden-kafka-python-lz4", 0)
-    print(consumer.beginning_offsets([partition]), consumer.end_offsets([partition]), consumer.offsets_for_times({partition: 1}))
+    print(
+        consumer.beginning_offsets([partition]),
+        consumer.end_offsets([partition]),
+        consumer.offsets_for_times({partition: 1}),
+    )
     consumer.commit()
     consumer.close()
 
@@ -58,20 +76,28 @@ def confluent():
 
 
 def transactions():
-    """One committed, one aborted; read with both isolation levels."""
+    """Commits one transaction and aborts another, then consumes with both isolation levels."""
     from confluent_kafka import Consumer, Producer
 
     conf = {"bootstrap.servers": BOOTSTRAP, "client.id": "librdkafka-txn"}
     producer = Producer({**conf, "transactional.id": "golden-transaction"})
     producer.init_transactions(20)
-    for end in (producer.commit_transaction, producer.abort_transaction):
+    for end_transaction in (producer.commit_transaction, producer.abort_transaction):
         producer.begin_transaction()
         for index in range(2):
             producer.produce("golden-transactions", value(index), b"k")
         producer.flush(10)
-        end(20)
+        end_transaction(20)
     for level in ("read_uncommitted", "read_committed"):
-        consumer = Consumer({**conf, "group.id": "golden-" + level, "auto.offset.reset": "earliest", "isolation.level": level, "enable.auto.commit": False})
+        consumer = Consumer(
+            {
+                **conf,
+                "group.id": "golden-" + level,
+                "auto.offset.reset": "earliest",
+                "isolation.level": level,
+                "enable.auto.commit": False,
+            }
+        )
         consumer.subscribe(["golden-transactions"])
         print(level, len(consumer.consume(4, 5)))
         consumer.close()

@@ -1,21 +1,24 @@
-"""As probe.py, for logins and transactions. usage: probe_security.py CLIENTS_JAR PORT SASL_PORT
+"""Like probe.py, but for SASL authentication, AddPartitionsToTxn and EndTxn.
 
-The second port is that of a proxy before a SASL_PLAINTEXT listener that offers PLAIN and SCRAM-SHA-256 and knows alice by the
-password "alice-secret".
+SASL_PROXY_PORT is a second proxy in front of a SASL_PLAINTEXT listener. The listener must offer PLAIN and
+SCRAM-SHA-256, and have a user "alice" with the password "alice-secret".
+
+Usage: probe_security.py CLIENTS_JAR PROXY_PORT SASL_PROXY_PORT
 """
 
 import sys
 import time
 
 from client import Connection
+from codes import CONCURRENT_TRANSACTIONS
 from schema import Schemas
 
 SCHEMAS = Schemas(sys.argv[1])
 PORT, SASL_PORT = int(sys.argv[2]), int(sys.argv[3])
-TOPIC, WHO = "golden-probe-transactions", "golden-transactions"
+TOPIC, TRANSACTIONAL_ID = "golden-probe-transactions", "golden-transactions"
 
 
-def logins():
+def authentication():
     for version in (0, 1):
         for mechanism in ("PLAIN", "GSSAPI"):
             print(Connection(SCHEMAS, SASL_PORT).call("SaslHandshake", version, {"mechanism": mechanism}))
@@ -30,36 +33,59 @@ def logins():
 
 
 def transactions():
-    p = Connection(SCHEMAS, PORT)
-    p.call("CreateTopics", 7, {"topics": [{"name": TOPIC, "numPartitions": 2, "replicationFactor": 1}], "timeoutMs": 5000})
+    connection = Connection(SCHEMAS, PORT)
+    connection.call(
+        "CreateTopics", 7, {"topics": [{"name": TOPIC, "numPartitions": 2, "replicationFactor": 1}], "timeoutMs": 5000}
+    )
     for _ in range(60):
-        made = p.call("InitProducerId", 4, {"transactionalId": WHO, "transactionTimeoutMs": 60000, "producerId": -1, "producerEpoch": -1})
-        if made["ErrorCode"] == 0:
+        initialized = connection.call(
+            "InitProducerId",
+            4,
+            {"transactionalId": TRANSACTIONAL_ID, "transactionTimeoutMs": 60000, "producerId": -1, "producerEpoch": -1},
+        )
+        if initialized["ErrorCode"] == 0:
             break
-        p.call("FindCoordinator", 4, {"keyType": 1, "coordinatorKeys": [WHO]})
+        connection.call("FindCoordinator", 4, {"keyType": 1, "coordinatorKeys": [TRANSACTIONAL_ID]})
         time.sleep(0.5)
-    on = {"producerId": made["ProducerId"], "producerEpoch": made["ProducerEpoch"]}
-    topics = [{"name": TOPIC, "partitions": [0, 1]}]
+    producer = {"producerId": initialized["ProducerId"], "producerEpoch": initialized["ProducerEpoch"]}
+    valid_topics = [{"name": TOPIC, "partitions": [0, 1]}]
     for version in range(6):
-        for wanted in (topics, [{"name": TOPIC, "partitions": [0, 9]}]):
+        for topics in (valid_topics, [{"name": TOPIC, "partitions": [0, 9]}]):
             if version < 4:
-                ask = {"v3AndBelowTransactionalId": WHO, "v3AndBelowProducerId": on["producerId"],
-                       "v3AndBelowProducerEpoch": on["producerEpoch"], "v3AndBelowTopics": wanted}
+                request = {
+                    "v3AndBelowTransactionalId": TRANSACTIONAL_ID,
+                    "v3AndBelowProducerId": producer["producerId"],
+                    "v3AndBelowProducerEpoch": producer["producerEpoch"],
+                    "v3AndBelowTopics": topics,
+                }
             else:
-                ask = {"transactions": [{"transactionalId": WHO, **on, "verifyOnly": False, "topics": wanted},
-                                        {"transactionalId": "other", **on, "verifyOnly": True, "topics": wanted}]}
-            for _ in range(40):  # the transaction before may still be ending
-                answer = p.call("AddPartitionsToTxn", version, ask)
-                if "'PartitionErrorCode': 51" not in str(answer):
+                request = {
+                    "transactions": [
+                        {"transactionalId": TRANSACTIONAL_ID, **producer, "verifyOnly": False, "topics": topics},
+                        {"transactionalId": "other", **producer, "verifyOnly": True, "topics": topics},
+                    ]
+                }
+            for _ in range(40):  # The previous transaction may still be completing.
+                response = connection.call("AddPartitionsToTxn", version, request)
+                if f"'PartitionErrorCode': {CONCURRENT_TRANSACTIONS}" not in str(response):
                     break
                 time.sleep(0.1)
-            print(version, answer)
-        ended = p.call("EndTxn", version, {"transactionalId": WHO, **on, "committed": version % 2 == 0})
+            print(version, response)
+        ended = connection.call(
+            "EndTxn", version, {"transactionalId": TRANSACTIONAL_ID, **producer, "committed": version % 2 == 0}
+        )
         print(version, ended)
+        # From v5, EndTxn bumps the producer epoch (KIP-890).
         if version >= 5 and ended["ErrorCode"] == 0:
-            on = {"producerId": ended["ProducerId"], "producerEpoch": ended["ProducerEpoch"]}
-        print(p.call("EndTxn", version, {"transactionalId": WHO, "producerId": 1, "producerEpoch": 7, "committed": True}))
+            producer = {"producerId": ended["ProducerId"], "producerEpoch": ended["ProducerEpoch"]}
+        print(
+            connection.call(
+                "EndTxn",
+                version,
+                {"transactionalId": TRANSACTIONAL_ID, "producerId": 1, "producerEpoch": 7, "committed": True},
+            )
+        )
 
 
-logins()
+authentication()
 transactions()

@@ -1,4 +1,7 @@
-"""As probe.py, for positions within transactions and an operator's markers. usage: probe_transactions.py CLIENTS_JAR PORT"""
+"""Like probe.py, but for transactional offset commits and WriteTxnMarkers.
+
+Usage: probe_transactions.py CLIENTS_JAR PROXY_PORT
+"""
 
 import sys
 import time
@@ -6,17 +9,39 @@ import time
 from client import Connection
 from schema import Schemas
 
-p, NAME = Connection(Schemas(sys.argv[1]), int(sys.argv[2])), "golden-positions"
-p.call("CreateTopics", 7, {"topics": [{"name": NAME, "numPartitions": 1, "replicationFactor": 1}], "timeoutMs": 30000})
-while (made := p.call("InitProducerId", 4, {"transactionalId": NAME, "transactionTimeoutMs": 60000, "producerId": -1, "producerEpoch": -1}))["ErrorCode"]:
-    for kind in (0, 1):
-        p.call("FindCoordinator", 4, {"keyType": kind, "coordinatorKeys": [NAME]})
+# The topic name, group ID and transactional ID.
+NAME = "golden-positions"
+
+connection = Connection(Schemas(sys.argv[1]), int(sys.argv[2]))
+connection.call(
+    "CreateTopics", 7, {"topics": [{"name": NAME, "numPartitions": 1, "replicationFactor": 1}], "timeoutMs": 30000}
+)
+while (
+    initialized := connection.call(
+        "InitProducerId",
+        4,
+        {"transactionalId": NAME, "transactionTimeoutMs": 60000, "producerId": -1, "producerEpoch": -1},
+    )
+)["ErrorCode"]:
+    # Looking up the group (0) and transaction (1) coordinators makes Kafka create their internal topics.
+    for key_type in (0, 1):
+        connection.call("FindCoordinator", 4, {"keyType": key_type, "coordinatorKeys": [NAME]})
     time.sleep(3)
-writer = {"producerId": made["ProducerId"], "producerEpoch": made["ProducerEpoch"]}
-who = {"transactionalId": NAME, "groupId": NAME, **writer}
+producer = {"producerId": initialized["ProducerId"], "producerEpoch": initialized["ProducerEpoch"]}
+transaction = {"transactionalId": NAME, "groupId": NAME, **producer}
 for version in range(5):
-    print(p.call("AddOffsetsToTxn", version, who))
+    print(connection.call("AddOffsetsToTxn", version, transaction))
 for version in range(6):
     partitions = [{"partitionIndex": index, "committedOffset": 7, "committedMetadata": "text"} for index in (0, 9)]
-    print(p.call("TxnOffsetCommit", version, {**who, "topics": [{"name": NAME, "partitions": partitions}]}))
-print(p.call("WriteTxnMarkers", 1, {"markers": [{**writer, "topics": [{"name": NAME, "partitionIndexes": [0, 9]}], "coordinatorEpoch": 3}]}))
+    print(
+        connection.call(
+            "TxnOffsetCommit", version, {**transaction, "topics": [{"name": NAME, "partitions": partitions}]}
+        )
+    )
+print(
+    connection.call(
+        "WriteTxnMarkers",
+        1,
+        {"markers": [{**producer, "topics": [{"name": NAME, "partitionIndexes": [0, 9]}], "coordinatorEpoch": 3}]},
+    )
+)

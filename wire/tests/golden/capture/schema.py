@@ -1,6 +1,7 @@
-"""Kafka's messages by the schemas inside kafka-clients.jar: encode from dicts, decode to dicts, every version.
+"""Encodes and decodes Kafka messages as dicts, using the JSON schemas in kafka-clients.jar.
 
-Only used to capture golden bytes: an independent reading of the schemas, so that a frame captured here was not made by our codec.
+This codec is deliberately independent of the `wire` crate, so that the golden frames are not produced by the
+code that they test. Field names may start in either case when encoding, and are capitalized when decoding.
 """
 
 import json
@@ -8,13 +9,15 @@ import re
 import struct
 import zipfile
 
+from codes import API_VERSIONS
 
-def versions(text, top=10**6):
-    """'0-3', '2+', '5', 'none' -> a range."""
+
+def versions(text, open_end=10**6):
+    """Parses a version range of a schema, such as "0-3", "2+", "5" or "none"."""
     if text in (None, "none"):
         return range(0)
     if text.endswith("+"):
-        return range(int(text[:-1]), top)
+        return range(int(text[:-1]), open_end)
     low, _, high = text.partition("-")
     return range(int(low), int(high or low) + 1)
 
@@ -23,8 +26,8 @@ class Writer:
     def __init__(self):
         self.out = bytearray()
 
-    def pack(self, form, value):
-        self.out += struct.pack(">" + form, value)
+    def pack(self, struct_format, value):
+        self.out += struct.pack(">" + struct_format, value)
 
     def uvarint(self, value):
         while value >= 0x80:
@@ -35,16 +38,16 @@ class Writer:
 
 class Reader:
     def __init__(self, data):
-        self.data, self.at = data, 0
+        self.data, self.position = data, 0
 
     def take(self, count):
-        if count < 0 or self.at + count > len(self.data):
-            raise EOFError(f"{count} bytes at {self.at} of {len(self.data)}")
-        self.at += count
-        return self.data[self.at - count : self.at]
+        if count < 0 or self.position + count > len(self.data):
+            raise EOFError(f"{count} bytes at {self.position} of {len(self.data)}")
+        self.position += count
+        return self.data[self.position - count : self.position]
 
-    def unpack(self, form):
-        return struct.unpack(">" + form, self.take(struct.calcsize(">" + form)))[0]
+    def unpack(self, struct_format):
+        return struct.unpack(">" + struct_format, self.take(struct.calcsize(">" + struct_format)))[0]
 
     def uvarint(self):
         shift = value = 0
@@ -56,59 +59,58 @@ class Reader:
             shift += 7
 
 
-NUMBERS = {"int8": "b", "int16": "h", "uint16": "H", "int32": "i", "uint32": "I", "int64": "q", "float64": "d"}
+NUMBER_FORMATS = {"int8": "b", "int16": "h", "uint16": "H", "int32": "i", "uint32": "I", "int64": "q", "float64": "d"}
 ZERO_UUID = "00" * 16
 
 
 class Message:
-    """One schema: 'request' or 'response' of one API."""
+    """The schema of one request, response or header."""
 
     def __init__(self, schema):
         self.name = schema["name"]
         self.key = schema.get("apiKey")
-        self.valid = versions(schema["validVersions"])
-        self.flexible = versions(schema["flexibleVersions"])
-        self.unstable = schema.get("latestVersionUnstable", False)
+        self.valid_versions = versions(schema["validVersions"])
+        self.flexible_versions = versions(schema["flexibleVersions"])
+        self.is_latest_unstable = schema.get("latestVersionUnstable", False)
         self.fields = schema["fields"]
         self.structs = {s["name"]: s["fields"] for s in schema.get("commonStructs", [])}
-        self._index(self.fields)
+        self._index_structs(self.fields)
         for fields in list(self.structs.values()):
-            self._index(fields)
+            self._index_structs(fields)
 
-    def _index(self, fields):
+    def _index_structs(self, fields):
+        """Capitalizes the field names, and registers nested structs by their type name."""
         for field in list(fields):
             field["name"] = field["name"][0].upper() + field["name"][1:]
             if "fields" in field:
                 self.structs[field["type"].removeprefix("[]")] = field["fields"]
-                self._index(field["fields"])
+                self._index_structs(field["fields"])
 
     def default(self, field, version):
-        kind, default = field["type"], field.get("default")
+        field_type, default = field["type"], field.get("default")
         nullable = version in versions(field.get("nullableVersions"))
         if default == "null" and nullable:
             return None
-        if kind.startswith("[]"):
+        if field_type.startswith("[]"):
             return []
-        if kind == "bool":
+        if field_type == "bool":
             return default in (True, "true")
-        if kind in NUMBERS:
-            return float(default or 0) if kind == "float64" else int(str(default or 0), 0)
-        if kind == "string":
+        if field_type in NUMBER_FORMATS:
+            return float(default or 0) if field_type == "float64" else int(str(default or 0), 0)
+        if field_type == "string":
             return default or ""
-        if kind == "uuid":
+        if field_type == "uuid":
             return ZERO_UUID
-        if kind in ("bytes", "records"):
+        if field_type in ("bytes", "records"):
             return None if nullable else b""
         return {}
 
-    # encode
-
     def encode(self, version, value=None):
         out = Writer()
-        self._struct(out, self.fields, version, value or {})
+        self._write_struct(out, self.fields, version, value or {})
         return bytes(out.out)
 
-    def _struct(self, out, fields, version, value):
+    def _write_struct(self, out, fields, version, value):
         value = {name[0].upper() + name[1:]: item for name, item in value.items()}
         unknown = set(value) - {f["name"] for f in fields}
         assert not unknown, f"{self.name}: no field {unknown}"
@@ -116,63 +118,65 @@ class Message:
         for field in fields:
             if version not in versions(field["versions"]):
                 continue
-            given = value.get(field["name"], self.default(field, version))
+            field_value = value.get(field["name"], self.default(field, version))
             if version in versions(field.get("taggedVersions")):
-                if given != self.default(field, version):
-                    tagged.append((field["tag"], field, given))
+                if field_value != self.default(field, version):
+                    tagged.append((field["tag"], field, field_value))
                 continue
-            self._value(out, field, field["type"], version, given)
-        if version in self.flexible:
+            self._write(out, field, field["type"], version, field_value)
+        if version in self.flexible_versions:
             out.uvarint(len(tagged))
-            for tag, field, given in sorted(tagged, key=lambda t: t[0]):
+            for tag, field, field_value in sorted(tagged, key=lambda t: t[0]):
                 inner = Writer()
-                self._value(inner, field, field["type"], version, given)
+                self._write(inner, field, field["type"], version, field_value)
                 out.uvarint(tag)
                 out.uvarint(len(inner.out))
                 out.out += inner.out
 
-    def _value(self, out, field, kind, version, value):
-        compact = version in versions(field["flexibleVersions"]) if "flexibleVersions" in field else version in self.flexible
-        if kind.startswith("[]"):
+    def _write(self, out, field, field_type, version, value):
+        compact = (
+            version in versions(field["flexibleVersions"])
+            if "flexibleVersions" in field
+            else version in self.flexible_versions
+        )
+        if field_type.startswith("[]"):
             count = -1 if value is None else len(value)
             out.uvarint(count + 1) if compact else out.pack("i", count)
             for item in value or []:
-                self._value(out, {**field, "nullableVersions": "none"}, kind[2:], version, item)
-        elif kind == "bool":
+                self._write(out, {**field, "nullableVersions": "none"}, field_type[2:], version, item)
+        elif field_type == "bool":
             out.pack("b", int(value))
-        elif kind in NUMBERS:
-            out.pack(NUMBERS[kind], value)
-        elif kind == "uuid":
+        elif field_type in NUMBER_FORMATS:
+            out.pack(NUMBER_FORMATS[field_type], value)
+        elif field_type == "uuid":
             out.out += bytes.fromhex(value)
-        elif kind in ("string", "bytes", "records"):
+        elif field_type in ("string", "bytes", "records"):
             data = value.encode() if isinstance(value, str) else value
             count = -1 if data is None else len(data)
             if compact:
                 out.uvarint(count + 1)
             else:
-                out.pack("h" if kind == "string" else "i", count)
+                out.pack("h" if field_type == "string" else "i", count)
             out.out += data or b""
         else:
             if version in versions(field.get("nullableVersions")):
                 out.pack("b", -1 if value is None else 1)
                 if value is None:
                     return
-            self._struct(out, self.structs[kind], version, value)
-
-    # decode
+            self._write_struct(out, self.structs[field_type], version, value)
 
     def decode(self, version, data):
-        """The message and the bytes left over."""
+        """Returns the decoded message and any trailing bytes."""
         reader = Reader(data)
         value = self._read_struct(reader, self.fields, version)
-        return value, reader.data[reader.at :]
+        return value, reader.data[reader.position :]
 
     def _read_struct(self, reader, fields, version):
         value = {}
         for field in fields:
             if version in versions(field["versions"]) and version not in versions(field.get("taggedVersions")):
                 value[field["name"]] = self._read(reader, field, field["type"], version)
-        if version in self.flexible:
+        if version in self.flexible_versions:
             by_tag = {f["tag"]: f for f in fields if version in versions(f.get("taggedVersions"))}
             for _ in range(reader.uvarint()):
                 tag, size = reader.uvarint(), reader.uvarint()
@@ -183,32 +187,38 @@ class Message:
                     value[f"tag{tag}"] = data
         return value
 
-    def _read(self, reader, field, kind, version):
-        compact = version in versions(field["flexibleVersions"]) if "flexibleVersions" in field else version in self.flexible
-        if kind.startswith("[]"):
+    def _read(self, reader, field, field_type, version):
+        compact = (
+            version in versions(field["flexibleVersions"])
+            if "flexibleVersions" in field
+            else version in self.flexible_versions
+        )
+        if field_type.startswith("[]"):
             count = reader.uvarint() - 1 if compact else reader.unpack("i")
             if count < 0:
                 return None
-            return [self._read(reader, {**field, "nullableVersions": "none"}, kind[2:], version) for _ in range(count)]
-        if kind == "bool":
+            return [
+                self._read(reader, {**field, "nullableVersions": "none"}, field_type[2:], version) for _ in range(count)
+            ]
+        if field_type == "bool":
             return reader.unpack("b") != 0
-        if kind in NUMBERS:
-            return reader.unpack(NUMBERS[kind])
-        if kind == "uuid":
+        if field_type in NUMBER_FORMATS:
+            return reader.unpack(NUMBER_FORMATS[field_type])
+        if field_type == "uuid":
             return reader.take(16).hex()
-        if kind in ("string", "bytes", "records"):
-            count = reader.uvarint() - 1 if compact else reader.unpack("h" if kind == "string" else "i")
+        if field_type in ("string", "bytes", "records"):
+            count = reader.uvarint() - 1 if compact else reader.unpack("h" if field_type == "string" else "i")
             if count < 0:
                 return None
             data = reader.take(count)
-            return data.decode() if kind == "string" else data
+            return data.decode() if field_type == "string" else data
         if version in versions(field.get("nullableVersions")) and reader.unpack("b") < 0:
             return None
-        return self._read_struct(reader, self.structs[kind], version)
+        return self._read_struct(reader, self.structs[field_type], version)
 
 
 class Schemas:
-    """All APIs of a kafka-clients jar: requests and responses by key, names by key."""
+    """The request schemas, response schemas and API names of a kafka-clients jar, each by API key."""
 
     def __init__(self, jar):
         self.requests, self.responses, self.names, self.headers = {}, {}, {}, {}
@@ -230,29 +240,35 @@ class Schemas:
     def key(self, name):
         return next(k for k, v in self.names.items() if v == name)
 
-    def request_frame(self, key, version, correlation, value, client_id="golden"):
-        """A whole request without the length before it."""
+    def request_frame(self, key, version, correlation_id, value, client_id="golden"):
+        """Encodes a request with its header, but without the length prefix."""
         request = self.requests[key]
-        header = 2 if version in request.flexible else 1
-        fields = {"RequestApiKey": key, "RequestApiVersion": version, "CorrelationId": correlation, "ClientId": client_id}
-        return self.headers["RequestHeader"].encode(header, fields) + request.encode(version, value)
+        header_version = 2 if version in request.flexible_versions else 1
+        fields = {
+            "RequestApiKey": key,
+            "RequestApiVersion": version,
+            "CorrelationId": correlation_id,
+            "ClientId": client_id,
+        }
+        return self.headers["RequestHeader"].encode(header_version, fields) + request.encode(version, value)
 
     def decode_response(self, key, version, frame):
-        """The response of a frame without its length: header tags included when it has them."""
+        """Decodes a response frame that has no length prefix, and returns its body."""
         response = self.responses[key]
-        at = 4
-        if version in response.flexible and key != 18:
+        position = 4  # Skip the correlation ID.
+        # An ApiVersions response always has header v0, which has no tagged fields.
+        if version in response.flexible_versions and key != API_VERSIONS:
             assert frame[4] == 0, "tagged fields in a response header"
-            at = 5
-        value, left = response.decode(version, frame[at:])
-        assert not left, f"{self.names[key]} v{version}: {len(left)} bytes left"
+            position = 5
+        value, trailing = response.decode(version, frame[position:])
+        assert not trailing, f"{self.names[key]} v{version}: {len(trailing)} bytes left"
         return value
 
     def decode_request(self, frame):
-        """Key, version and the request of a frame without its length."""
+        """Decodes a request frame that has no length prefix, and returns its API key, version and body."""
         key, version = struct.unpack(">hh", frame[:4])
         request = self.requests[key]
-        header, rest = self.headers["RequestHeader"].decode(2 if version in request.flexible else 1, frame)
-        value, left = request.decode(version, rest)
-        assert not left, f"{self.names[key]} v{version}: {len(left)} bytes left"
+        header, rest = self.headers["RequestHeader"].decode(2 if version in request.flexible_versions else 1, frame)
+        value, trailing = request.decode(version, rest)
+        assert not trailing, f"{self.names[key]} v{version}: {len(trailing)} bytes left"
         return key, version, value
