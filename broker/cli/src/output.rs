@@ -1,7 +1,8 @@
 //! Command output: messages and tables for people, or the same data as JSON with one value per line.
 //!
 //! Tables are rendered from the objects that `--json` prints, so the two always agree. Column headings are
-//! derived from the JSON keys, and a key's suffix (`_bytes`, `_byte_rate`, `_ms`) selects the unit.
+//! derived from the JSON keys, except where Kafka's tools have an established heading. A key's suffix
+//! (`_bytes`, `_byte_rate`, `_ms`) selects the unit.
 
 use std::cell::{Cell, RefCell};
 use std::io::{IsTerminal as _, Write as _, stdin, stdout};
@@ -156,9 +157,16 @@ fn render_table(rows: &[Value], columns: &[&str], width: usize) -> String {
     lines.iter().map(|cells| line(cells).trim_end().to_owned() + "\n").collect()
 }
 
+/// Returns the column heading for a JSON key.
 fn heading(key: &str) -> String {
-    let name = ["_bytes", "_byte_rate", "_ms"].iter().find_map(|unit| key.strip_suffix(unit));
-    name.unwrap_or(key).replace('_', "-").to_uppercase()
+    let name = match key {
+        // Use the headings of Kafka's tools.
+        "position" => "current_offset",
+        "new_position" => "new_offset",
+        "in_sync" => "isr",
+        _ => ["_bytes", "_byte_rate", "_ms"].iter().find_map(|unit| key.strip_suffix(unit)).unwrap_or(key),
+    };
+    name.replace('_', "-").to_uppercase()
 }
 
 fn cell(key: &str, value: &Value) -> String {
@@ -189,5 +197,11 @@ mod tests {
             [json!({ "name": "a-name-that-is-long-7", "size_bytes": 1536 }), json!({ "name": "\x1b[2J" })];
         let table = render_table(&rows, &["name", "size_bytes"], 20);
         assert_eq!(table, "NAME            SIZE\na-nam…ong-7  1.5 KiB\n\u{fffd}[2J               -\n");
+    }
+
+    #[test]
+    fn offset_and_isr_columns_use_kafka_headings() {
+        let headings = ["position", "new_position", "in_sync"].map(heading);
+        assert_eq!(headings, ["CURRENT-OFFSET", "NEW-OFFSET", "ISR"]);
     }
 }
