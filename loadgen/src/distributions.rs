@@ -33,8 +33,10 @@ impl SizeDistribution {
         sampled.max(min_bytes)
     }
 
-    /// Returns whether every value can hold `bytes`. Log-normal samples may be rounded up, so only their
-    /// maximum matters.
+    /// Returns whether this distribution is usable if every value must have at least `bytes` bytes.
+    ///
+    /// A log-normal distribution has no lower bound, and [`Self::sample`] raises its small samples to the
+    /// minimum, so only its maximum is checked.
     pub(crate) fn can_hold(&self, bytes: usize) -> bool {
         match *self {
             Self::Fixed(size) => size >= bytes,
@@ -120,8 +122,10 @@ impl FromStr for KeyDistribution {
     }
 }
 
-/// Samples the keys of one thread. The threads of a part use disjoint keys, so a key always comes from the
-/// same thread and goes to the same partition.
+/// Samples key numbers for one producer thread.
+///
+/// The keys of a workload are divided among its threads, so a key always comes from the same thread and goes
+/// to the same partition. A sample is an index into this thread's share of the keys.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum KeySampler {
     Uniform(u64),
@@ -129,8 +133,8 @@ pub(crate) enum KeySampler {
 }
 
 impl KeySampler {
-    /// Creates a sampler over one thread's part of the keys (at least one key). Returns `None` if records
-    /// have no keys.
+    /// Creates a sampler for one of `threads` threads. Its share is the key count divided by `threads`,
+    /// rounded up. Returns `None` if records have no keys.
     pub(crate) fn new(keys: KeyDistribution, threads: u64) -> Option<Self> {
         match keys {
             KeyDistribution::None => None,

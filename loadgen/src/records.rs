@@ -1,5 +1,9 @@
 //! Generates records with the requested sizes, keys, headers and payload, deterministically from the run's
 //! seed.
+//!
+//! The `latency` and `verify` commands overwrite the start of each value with a *stamp*: a few bytes that
+//! tell the consumer when the record was due ([`crate::payload::stamp`]) or which record it is
+//! ([`crate::verify::stamp`]).
 
 use std::ops::Range;
 
@@ -50,7 +54,7 @@ pub(crate) struct RecordSource {
     shape: RecordShape,
     min_value_bytes: usize,
     keys: Option<KeySampler>,
-    /// `(thread index, thread count)`, which selects this thread's part of the keys.
+    /// `(thread index, thread count)`, which selects this thread's share of the keys.
     thread: (u64, u64),
     headers: Vec<(&'static str, Option<&'static [u8]>)>,
     pool: PayloadPool,
@@ -63,7 +67,7 @@ pub(crate) struct RecordSource {
 
 impl RecordSource {
     /// Creates the source for `thread`, given as `(thread index, thread count)`. Values have at least
-    /// `min_value_bytes`, to hold a stamp.
+    /// `min_value_bytes`, so that the caller can write its send time or record ID into them.
     pub(crate) fn new(shape: RecordShape, seed: u64, thread: (usize, usize), min_value_bytes: usize) -> Self {
         let HeaderShape { count, bytes } = shape.headers;
         let mut rng = Rng::stream(seed, &[1, thread.0 as u64]);
@@ -102,7 +106,7 @@ impl RecordSource {
         Some(hash)
     }
 
-    /// Returns the current value for stamping, copying it out of the pool if necessary.
+    /// Returns the current value for the caller to modify, copying it out of the pool if necessary.
     pub(crate) fn value_mut(&mut self) -> &mut [u8] {
         if let Some(pool_range) = self.pool_range.take() {
             self.value.clear();

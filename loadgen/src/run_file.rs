@@ -1,4 +1,4 @@
-//! The run file that `--json` writes. The fields are documented in this crate's `RUN_FORMAT.md`.
+//! The run file that `--json` writes. The fields are documented in this crate's `loadgen/RUN_FORMAT.md`.
 
 use std::collections::BTreeMap;
 use std::io::Write as _;

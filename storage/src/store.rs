@@ -111,11 +111,11 @@ impl Store {
         let watch = lost_segments::watch(Rc::clone(&inner), lost);
         let watch = reactor::spawn(reactor::Priority::Background, "lost-segments", watch);
         let progress = crate::recovery::progress_file::run(Rc::clone(&inner));
-        let progress = reactor::spawn(reactor::Priority::Background, "commit-log-reached", progress);
+        let progress = reactor::spawn(reactor::Priority::Background, "commit-log-progress", progress);
         let compaction = crate::compaction::run(Rc::clone(&inner));
         let compaction = reactor::spawn(reactor::Priority::Background, "compaction", compaction);
         let freeing = crate::incremental_free::run(Rc::clone(&inner));
-        let freeing = reactor::spawn(reactor::Priority::Background, "freeing", freeing);
+        let freeing = reactor::spawn(reactor::Priority::Background, "incremental-free", freeing);
         inner.tasks.borrow_mut().extend([watch, progress, compaction, freeing]);
         Ok((Store { handle: Rc::new(Handle { inner }) }, report))
     }

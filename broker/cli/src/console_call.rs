@@ -1,4 +1,5 @@
-//! Runs one web console command in a child process (`control/admin/console.rs`, decision 0030).
+//! Runs one web console command in a child process (decision 0030), which
+//! `broker/controller/src/admin/console.rs` starts.
 //!
 //! The first line of standard input is a JSON object. Its `way` field comes from the broker and says how to
 //! connect to it. Its `call` field comes from the browser and is untrusted until the broker has authenticated

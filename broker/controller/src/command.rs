@@ -5,8 +5,8 @@
 //! together with the [`Record`]s that make it true. The controller commits the records and waits for every
 //! shard to apply them before the response is sent.
 //!
-//! How a record changes the image is defined in `metadata/apply.rs`, because every reader of the log applies
-//! records, with or without a controller.
+//! How a record changes the image is defined in `broker/model/src/metadata/apply.rs`, because every reader of
+//! the log applies records, with or without a controller.
 
 use std::hash::Hash;
 

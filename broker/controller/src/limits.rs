@@ -49,8 +49,8 @@ pub const CONFIG_VALUE_BYTES_MAX: usize = 32_767;
 /// The maximum number of elements in a list setting, which is about as many partition replicas as fit in a
 /// value.
 pub const LIST_ELEMENTS_MAX: usize = 4_096;
-/// The memory limit for names, configuration overrides and quotas, as counted by `metadata/accounting.rs`.
-/// Internal topics are exempt.
+/// The memory limit for names, configuration overrides and quotas, as counted by
+/// `broker/model/src/metadata/accounting.rs`. Internal topics are exempt.
 pub const METADATA_BYTES_MAX: u64 = 256 << 20;
 /// The maximum number of groups with configuration overrides.
 pub const CONFIGURED_GROUPS_MAX: usize = 10_000;

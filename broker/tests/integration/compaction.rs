@@ -79,9 +79,12 @@ fn table(records: &[Record]) -> BTreeMap<&Vec<u8>, &Record> {
 
 #[test]
 fn enabling_compaction_compacts_topic_and_rejects_null_keys() {
+    // With `record.validation=header`, the broker normally does not parse records. A compacted topic must
+    // reject null keys regardless.
     let broker = Broker::spawn(&["log.cleaner.backoff.ms=20", "record.validation=header"]);
     let conflict = [("min.compaction.lag.ms", "2"), ("max.compaction.lag.ms", "1")];
     assert_eq!(create(&broker, &conflict), Err(RDKafkaErrorCode::InvalidConfig));
+    // Omit `cleanup.policy=compact`, the first setting, so that the topic still accepts a null key.
     create(&broker, &EAGER_COMPACTION[1..]).unwrap();
     let mut sent = vec![Record::new(0, b"no key".to_vec())];
     send_all(broker.bootstrap(), TOPIC, &[], &mut sent);
@@ -103,8 +106,10 @@ fn enabling_compaction_compacts_topic_and_rejects_null_keys() {
     let results = send(broker.bootstrap(), TOPIC, &[], &mut [Record::new(0, b"no key".to_vec())]);
     assert_eq!(results, [Err(RDKafkaErrorCode::InvalidRecord)]);
     assert_eq!(admin.delete_records(TOPIC, 0, 1), Err(RDKafkaErrorCode::PolicyViolation));
-    let mut retained: Vec<&Record> =
-        table(&sent).into_values().chain([&sent[0], &sent[sent.len() - 2]]).collect();
+    // Besides the latest record of each key, two records survive: the one without a key, and the first large
+    // one. Its replacement is in the active segment, which compaction does not read.
+    let (keyless, first_large) = (&sent[0], &sent[sent.len() - 2]);
+    let mut retained: Vec<&Record> = table(&sent).into_values().chain([keyless, first_large]).collect();
     retained.sort_by_key(|record| record.offset);
     eventually("all other records are removed", || {
         sum(&broker, REMOVED_RECORDS_METRIC) as usize >= sent.len() - retained.len()

@@ -1,8 +1,8 @@
 //! Checks that data directories in every past on-disk format can still be opened.
 //!
-//! Each archive in `tests/fixtures` is the data directory of a killed two-core broker, with metadata, rolled
-//! and active segments, commits to replay, and groups. `v1` was written by the first version that used format
-//! 1, and `v1-last` by the last.
+//! Each archive in `broker/tests/fixtures` is the data directory of a killed two-core broker, with metadata,
+//! rolled and active segments, commits to replay, and groups. `v1` was written by the first version that used
+//! format 1, and `v1-last` by the last.
 //!
 //! To create a fixture, run `FIXTURE=v3 cargo test --workspace --test integration current_format`. An existing
 //! one is never overwritten.

@@ -189,7 +189,7 @@ async fn run_worker(
         starts,
     };
     let ends: Rc<RefCell<Option<HashMap<i32, i64>>>> = Rc::default();
-    let tail_pass = reactor::spawn(Priority::Latency, "verify-alongside", pass.clone().read(ends.clone()));
+    let tail_pass = reactor::spawn(Priority::Latency, "verify-tail", pass.clone().read(ends.clone()));
 
     let metrics = SenderMetrics { tally, latency: PRODUCE, completion: Completion::Acknowledged };
     let producer = Producer::open(&cluster, &assignment, plan.send, plan.guarantee.clone(), metrics).await?;

@@ -316,13 +316,13 @@ mod tests {
                     crate::yield_now().await;
                 }
             };
-            crate::spawn_in_group(busy, Priority::Latency, "works", holder).detach();
+            crate::spawn_in_group(busy, Priority::Latency, "holder", holder).detach();
             while semaphore.waiting.get() == 0 {
                 crate::yield_now().await;
             }
             let before = polls.get();
             let waiter = async move { drop(semaphore.acquire(ClientKey::UNKNOWN).await) };
-            let waiter = crate::spawn_in_group(other, Priority::Latency, "waits", waiter);
+            let waiter = crate::spawn_in_group(other, Priority::Latency, "waiter", waiter);
             drop(held);
             waiter.await;
             polls.get() - before

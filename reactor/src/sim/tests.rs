@@ -264,7 +264,7 @@ fn flush_covers_only_earlier_file_system_syncs() {
         let reactor = simulation.start(machine, || async {
             commit("/other", 1, SyncMethod::LinkedFdatasync).await.unwrap();
             let other = File::open(Path::new("/other"), &OpenOptions::new().write(true)).await.unwrap();
-            let writer = crate::spawn(Priority::Latency, "together", write_and_sync_file_system(false));
+            let writer = crate::spawn(Priority::Latency, "writer", write_and_sync_file_system(false));
             while !writer.is_finished() {
                 other.sync_data().await.unwrap();
             }

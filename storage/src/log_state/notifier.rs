@@ -215,7 +215,7 @@ mod tests {
             let (client, polls) = (reactor::SchedulingGroup::for_client(1, 1), Rc::new(Cell::new(0)));
             let by_client = Rc::clone(&notifier);
             let grows = async move { by_client.notify_logs([&popular].into_iter()) };
-            reactor::spawn_in_group(client, reactor::Priority::Latency, "grows", grows).await;
+            reactor::spawn_in_group(client, reactor::Priority::Latency, "notify", grows).await;
             for _ in 0..BUSY {
                 let busy = always_busy(Rc::clone(&polls));
                 reactor::spawn_in_group(client, reactor::Priority::Latency, "busy", busy).detach();

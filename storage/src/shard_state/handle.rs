@@ -1,5 +1,5 @@
 //! The [`Log`] handle and its basic accessors, such as the name and the offsets. The remaining operations are
-//! in `log.rs` and the modules that it refers to.
+//! in `storage/src/log.rs` and the modules that it refers to.
 
 use std::path::PathBuf;
 use std::rc::Rc;

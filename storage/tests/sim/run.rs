@@ -525,12 +525,13 @@ impl Run {
                     spawn(Priority::Latency, "consume", workload::consume(shard.clone())).detach();
                 }
                 if !is_final {
-                    spawn(Priority::Latency, "disturb", workload::run_maintenance(shard.clone())).detach();
+                    spawn(Priority::Latency, "maintenance", workload::run_maintenance(shard.clone()))
+                        .detach();
                     for _ in 0..2 {
                         spawn(Priority::Latency, "replicate", crate::replica::replicate(shard.clone()))
                             .detach();
                     }
-                    spawn(Priority::Latency, "make-room", workload::delete_all_on_request(shard.clone()))
+                    spawn(Priority::Latency, "delete-all", workload::delete_all_on_request(shard.clone()))
                         .detach();
                 }
                 let mut stats = StoreStats::default();

@@ -244,7 +244,7 @@ fn writeback_writes_with(weight: Weight) -> u64 {
             log.wait_durable(staged.ticket).await.unwrap();
         }
         let other = store.create_log(spec(2)).unwrap();
-        let other_producer = reactor::spawn(reactor::Priority::Latency, "beside", async move {
+        let other_producer = reactor::spawn(reactor::Priority::Latency, "other-producer", async move {
             while let Ok(staged) = stage_as(&other, &batch(b"one"), weight) {
                 let _ = other.wait_durable(staged.ticket).await;
             }

@@ -1,8 +1,8 @@
 //! The web console: its static files and one endpoint that runs a `corelane` command (decision 0030).
 //!
 //! Each command runs in its own process as an ordinary client, so the console has no privileges, keeps no
-//! session and cannot crash the broker. `cli/console_call.rs` decides which commands may run. This module
-//! controls who may call, and limits time and output size.
+//! session and cannot crash the broker. `broker/cli/src/console_call.rs` decides which commands may run. This
+//! module controls who may call, and limits time and output size.
 //!
 //! `POST /console/call` takes `{"words":[…],"login":{"mechanism","user","password"},"input":"…","id":7}`. The
 //! response is one line `{"code":0,"said":"…"}` with the exit code (null if the command was aborted) and

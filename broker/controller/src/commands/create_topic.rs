@@ -165,6 +165,9 @@ fn assign_replicas(context: &CommandContext<'_>, topic: &CreateTopic) -> Result<
     };
     let nodes = context.image.assignable_nodes().count();
     let mut factor = usize::try_from(factor).unwrap_or(1);
+    // Kafka fails whenever the replication factor exceeds the number of brokers. Corelane fails only if the
+    // client asked for that factor explicitly, or if no node is available. For the default factor and for
+    // internal topics, it lowers the factor to the number of nodes.
     if factor > nodes {
         if nodes == 0 || (!topic_name::is_internal(&topic.name) && topic.replication_factor != -1) {
             let shards = context.image.broker_ids(context.image.local_node()).is_per_shard();
@@ -226,6 +229,7 @@ fn new_overrides(context: &CommandContext<'_>, topic: &CreateTopic) -> Result<Ov
             let min_isr = context.config.transaction.min_isr;
             overrides.extend(min_isr.map(|min_isr| ("min.insync.replicas".to_owned(), min_isr.to_string())));
         }
+        // Despite its name, `offsets.topic.segment.bytes` also applies to the transactions topic.
         let bytes = context.config.group.offsets_topic_segment_bytes;
         overrides.insert("segment.bytes".to_owned(), bytes.to_string());
     }

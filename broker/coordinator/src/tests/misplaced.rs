@@ -283,7 +283,7 @@ async fn start_shards(
     }
     let spawn_relocation = |shard| {
         let all = all.clone();
-        reactor::spawn(Priority::Latency, "settle", async move {
+        reactor::spawn(Priority::Latency, "group-relocation", async move {
             relocate(&all, shard, None).await;
         })
     };

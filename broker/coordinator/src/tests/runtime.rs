@@ -306,9 +306,9 @@ fn load_skips_deleted_topic_offset_that_follows_recreated_topic() {
         let shard = Rc::new(shard_with(&shard_dir, current_image.clone()).await);
         let runtime = open_on(&partition, Some(current_image), Some(shard.clone())).await;
         assert_eq!(offset_in(&runtime, 2), 5, "after the first load");
-        shard.set_image(image(&[("t", 2), ("since", 3)]));
+        shard.set_image(image(&[("t", 2), ("created-later", 3)]));
         let mut later = commit_request(3, 6);
-        later.topics[0].name = "since".into();
+        later.topics[0].name = "created-later".into();
         runtime
             .call(|coordinator, token, now| coordinator.commit(&caller, &later, token, now))
             .await
@@ -316,7 +316,7 @@ fn load_skips_deleted_topic_offset_that_follows_recreated_topic() {
         force_partial_append(&runtime, &max_length_name("group")).await;
         wait_until_serving(&runtime).await;
         assert_eq!(offset_in(&runtime, 2), 5, "after a reload");
-        assert_eq!(topics(&runtime, &"g".into()), ["since", "t"]);
+        assert_eq!(topics(&runtime, &"g".into()), ["created-later", "t"]);
     };
     Builder::new("test").run(run).unwrap();
 }
@@ -348,6 +348,8 @@ fn offsets_are_removed_when_topic_is_deleted() {
     Builder::new("test").run(run).unwrap();
 }
 
+/// The log is trimmed to the previous snapshot rather than the latest one. Every key thus keeps at least two
+/// records, and loading can fall back to the older one if the newer one is corrupt.
 #[test]
 fn trimming_keeps_an_older_copy_of_each_record() {
     const PARTITIONS: i32 = 200;
@@ -528,12 +530,13 @@ fn runtime_stops_on_leadership_loss_and_successor_waits_for_commit() {
 
 #[test]
 fn offset_corrupted_after_first_read_is_not_loaded() {
-    const MARKER_OFFSET: i64 = 0x0012_3456_789a;
+    // A distinctive value, so that the test can find its record in the segment file.
+    const SENTINEL_OFFSET: i64 = 0x0012_3456_789a;
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().to_path_buf();
     let write = async move {
         let runtime = open(&partitions(&path, 1).await[0]).await;
-        for offset in [1, MARKER_OFFSET, 3] {
+        for offset in [1, SENTINEL_OFFSET, 3] {
             commit_many(&runtime, 2, offset).await;
         }
     };
@@ -554,7 +557,7 @@ fn offset_corrupted_after_first_read_is_not_loaded() {
         let mut files = list_dir(path.join("topics")).flat_map(list_dir);
         let segment = files.find(|file| file.extension().is_some_and(|it| it == "log")).unwrap();
         let mut bytes = std::fs::read(&segment).unwrap();
-        let at = bytes.windows(8).position(|it| it == MARKER_OFFSET.to_be_bytes()).unwrap();
+        let at = bytes.windows(8).position(|it| it == SENTINEL_OFFSET.to_be_bytes()).unwrap();
         bytes[at + 5] ^= 1;
         std::fs::write(segment, bytes).unwrap();
         assert_eq!(read().await, (4, true));

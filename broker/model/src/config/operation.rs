@@ -31,8 +31,8 @@ settings! {
     /// Admin port, console and logging settings.
     pub struct OperationSettings in OPERATION {
         /// The host:port of the HTTP admin port, which serves metrics and health checks. An empty host binds
-        /// to all interfaces, port 0 picks a free port, and none disables the admin port. Metrics and health
-        /// checks require no authentication.
+        /// to all interfaces, port 0 picks a free port, and the value "none" disables the admin port. Metrics
+        /// and health checks require no authentication.
         "admin.listener" => admin_listener: String = Some("127.0.0.1:9644"), check: Check::NotEmpty;
         /// Who can access the web console on the admin port. loopback: only browsers on this machine or
         /// tunneled to it. open: anyone who can reach the port; they act as a local client, with the

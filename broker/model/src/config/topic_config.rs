@@ -8,11 +8,11 @@
 //!
 //! 1. Add an entry to the table below. It generates the validation, the `DescribeConfigs` entry and the
 //!    documentation.
-//! 2. If the setting needs a broker-level default, add that to `config/log.rs` with `Scope::ClusterWide` and
-//!    list it in `synonyms`.
+//! 2. If the setting needs a broker-level default, add that to `broker/model/src/config/log.rs` with
+//!    `Scope::ClusterWide` and list it in `synonyms`.
 //! 3. Read the setting where it takes effect. On a shard, use `Partition::config`. Record validation rules go
-//!    through `shard/validate.rs` into the `Rules` of `wire`. Storage settings go through `log_config` in
-//!    `start/layout.rs` into `LogConfig`.
+//!    through `broker/shard/src/validate.rs` into the `ValidationRules` of `wire`. Storage settings go
+//!    through `log_config` in `broker/src/start/layout.rs` into `LogConfig`.
 //! 4. Run `corelane config-docs > docs/reference/configuration.md`.
 //!
 //! Tests fail if the page is out of date or if no code reads the setting.

@@ -1,6 +1,7 @@
 //! The metadata quorum: Raft (Ongaro 2014) with pre-vote and single-voter membership changes (decision 0022).
 //!
-//! This module is pure: it uses no I/O, clock or randomness. After each call, the driver (`cluster/`) must:
+//! This module is pure: it uses no I/O, clock or randomness. After each call, the driver
+//! (`broker/controller/src/cluster/driver.rs`) must:
 //!
 //! 1. Send the messages from [`Raft::take_messages`].
 //! 2. Persist the write from [`Raft::take_write`], then call [`Raft::on_synced`].

@@ -24,7 +24,8 @@ pub struct TimedRaft {
     retransmit_at: Instant,
     /// When a message was last received from each member.
     last_heard: Vec<(Member, Instant)>,
-    /// The term that this member leads, and the time from which its quorum check counts.
+    /// The term that this member leads, and when it began to lead or last resumed from a pause. The leader
+    /// resigns if it does not hear from a majority, but no sooner than two election timeouts after that time.
     leader_since: Option<(u64, Instant)>,
 }
 
@@ -50,8 +51,8 @@ impl TimedRaft {
         if matches!(message.body, MessageBody::PreVoteRequest { .. }) && self.has_leader(now) {
             return self.raft.send(from, MessageBody::PreVoteResponse { granted: false });
         }
-        let (vote, is_from_leader) =
-            (self.raft.vote, matches!(message.body, MessageBody::Append { .. } | MessageBody::Snapshot(_)));
+        let previous_vote = self.raft.vote;
+        let is_from_leader = matches!(message.body, MessageBody::Append { .. } | MessageBody::Snapshot(_));
         // Pre-vote traffic is no sign of life: a leader that requests pre-votes has restarted.
         let is_sign_of_life =
             !matches!(message.body, MessageBody::PreVoteRequest { .. } | MessageBody::PreVoteResponse { .. });
@@ -60,11 +61,13 @@ impl TimedRaft {
             self.last_heard.retain(|(member, _)| member.node != from.node);
             self.last_heard.push((from, now));
         }
+        // Restart the election timer on hearing from the leader or granting a vote.
         if (is_from_leader && self.raft.leader() == Some(from))
-            || (self.raft.vote != vote && self.raft.vote.voted_for.is_some())
+            || (self.raft.vote != previous_vote && self.raft.vote.voted_for.is_some())
         {
-            (self.timer_start, self.election_timeout) =
-                (now, self.election_timeout.max(QUORUM_ELECTION_TIMEOUT));
+            self.timer_start = now;
+            // Undo the short timeout that `on_member_down` may have set.
+            self.election_timeout = self.election_timeout.max(QUORUM_ELECTION_TIMEOUT);
         }
     }
 
@@ -79,27 +82,29 @@ impl TimedRaft {
         if self.raft.leader() == Some(member) {
             let voters = self.raft.voters().members().iter();
             let rank = voters.filter(|voter| **voter != member && **voter < self.raft.id()).count();
-            (self.timer_start, self.election_timeout) = (now, QUORUM_CANDIDACY_STAGGER * rank as u32);
+            self.timer_start = now;
+            self.election_timeout = QUORUM_CANDIDACY_STAGGER * rank as u32;
         }
     }
 
     /// Returns when [`Self::tick`] is next due, or `None` for a leader without peers. Any other call may make
     /// it due earlier.
     pub fn next_tick(&self) -> Option<Instant> {
-        let only_self = [self.raft.id()];
         if !self.raft.is_leader() {
             return Some(self.retransmit_at.min(self.timer_start + self.election_timeout));
         }
-        (self.raft.voters().members() != only_self
-            || self.raft.members.iter().any(|member| *member != only_self[0]))
-        .then_some(self.retransmit_at)
+        let own_id = self.raft.id();
+        let is_sole_voter = self.raft.voters().members() == [own_id];
+        let has_other_members = self.raft.members.iter().any(|member| *member != own_id);
+        (!is_sole_voter || has_other_members).then_some(self.retransmit_at)
     }
 
     /// Fires the timers that are due. The caller should first deliver the messages waiting in its sockets.
     pub fn tick(&mut self, now: Instant, random: u64) {
         // If this process was paused, the silence says nothing about the other members.
         if now.since(self.retransmit_at) >= QUORUM_TIMER_LAG_MAX {
-            (self.timer_start, self.leader_since) = (now, None);
+            self.timer_start = now;
+            self.leader_since = None;
         }
         if self.raft.is_leader() {
             let term = self.raft.term();
@@ -111,10 +116,12 @@ impl TimedRaft {
             if now.since(since) >= 2 * QUORUM_ELECTION_TIMEOUT && !self.raft.voters().majority(is_reachable) {
                 self.raft.resign();
             }
-            (self.timer_start, self.election_timeout) = (now, random_election_timeout(random));
+            self.timer_start = now;
+            self.election_timeout = random_election_timeout(random);
         } else if now >= self.timer_start + self.election_timeout {
-            (self.timer_start, self.election_timeout, self.retransmit_at) =
-                (now, random_election_timeout(random), now + QUORUM_HEARTBEAT_INTERVAL);
+            self.timer_start = now;
+            self.election_timeout = random_election_timeout(random);
+            self.retransmit_at = now + QUORUM_HEARTBEAT_INTERVAL;
             self.raft.on_election_timeout();
         }
         if now >= self.retransmit_at {

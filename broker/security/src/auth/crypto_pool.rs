@@ -50,7 +50,8 @@ impl CryptoPool {
             let _ = done.send(thread.call(move || Ok(work())).await);
             drop(permit);
         };
-        reactor::spawn_with_context(reactor::scheduling_context(), Priority::Latency, "aside", call).detach();
+        reactor::spawn_with_context(reactor::scheduling_context(), Priority::Latency, "crypto-job", call)
+            .detach();
         outcome.await.map_err(io::Error::other)?
     }
 }

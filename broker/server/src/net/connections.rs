@@ -628,7 +628,7 @@ mod tests {
                     }
                 }
             };
-            let others = reactor::spawn(Priority::Latency, "others", others);
+            let others = reactor::spawn(Priority::Latency, "poll-counter", others);
             let mut closed_count = 0;
             connections.close_idle(Duration::ZERO, |_, _, _| closed_count += 1).await;
             done.set(true);
