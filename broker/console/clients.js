@@ -111,6 +111,8 @@ export function quotas() {
       { name: "client", label: "Client ID", placeholder: "* sets the default for all client IDs" },
       { name: "produce", label: "Produce rate", placeholder: "10MiB/s" },
       { name: "consume", label: "Consume rate", placeholder: "50MiB/s" },
+      { name: "request", label: "Request percentage", placeholder: "50 is half of one core" },
+      { name: "mutation", label: "Mutation rate", placeholder: "Partitions created or deleted per second" },
     ],
     args: (form) =>
       command(
@@ -120,6 +122,8 @@ export function quotas() {
         option("--client-id", form.client),
         option("--produce", form.produce),
         option("--consume", form.consume),
+        option("--request-percentage", form.request),
+        option("--mutation-rate", form.mutation),
       ),
   });
   const remove = (row) =>
@@ -129,6 +133,8 @@ export function quotas() {
   const rates = [
     { key: "producer_byte_rate", title: "Produce rate" },
     { key: "consumer_byte_rate", title: "Consume rate" },
+    { key: "request_percentage", title: "Request percentage" },
+    { key: "controller_mutation_rate", title: "Mutation rate" },
   ];
   const list = table("Client quotas (per broker)", ["user", "client_id", ...rates, { title: "Actions", show: remove }]);
   return {
