@@ -467,7 +467,7 @@ impl LogCore {
             }
             (Some(producer), None) => self.producers.record(producer, base_offset, segment_append.now),
             (Some(producer), Some(_)) => {
-                self.producers.record_uncommitted(producer, base_offset, segment_append.now)
+                self.producers.record_uncommitted(producer, base_offset, segment_append.now);
             }
         }
         self.end = next_offset;

@@ -132,10 +132,10 @@ impl Membership {
             match (*record, &mut membership.origin) {
                 (LocalRecord::Disk(disk_info), _) => membership.disk = disk_info,
                 (LocalRecord::Bootstrapped(bootstrap), origin) => {
-                    *origin = DataDirOrigin::Member(bootstrap.registrations(), bootstrap)
+                    *origin = DataDirOrigin::Member(bootstrap.registrations(), bootstrap);
                 }
                 (LocalRecord::Registered(stored), DataDirOrigin::Member(registrations, _)) => {
-                    *registrations = stored
+                    *registrations = stored;
                 }
                 (LocalRecord::Registered(_), _) => {
                     return Err(inconsistent("node registrations precede the cluster bootstrap"));

@@ -651,7 +651,7 @@ impl GroupRuntime {
                     }
                 }
                 Some(Work::Snapshot(after, reservation, done)) => {
-                    self.append_snapshot(after, reservation, done).await
+                    self.append_snapshot(after, reservation, done).await;
                 }
             }
         }

@@ -207,7 +207,7 @@ async fn remove_files(retired: Vec<DetachedLog>) {
     match DetachedLog::remove_files(retired).await {
         Ok(()) | Err(StorageError::Gone) => {}
         Err(error) => {
-            error!(%error, "failed to remove the files of deleted partitions; they remain until the next start")
+            error!(%error, "failed to remove the files of deleted partitions; they remain until the next start");
         }
     }
 }

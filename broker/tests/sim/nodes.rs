@@ -141,7 +141,7 @@ impl Nodes {
             NodeFault::DropResponses => sim.set_link(machine, self.client, Link::Partitioned),
             NodeFault::HighLatency => sim.set_links(machine, self.client, Link::Slow(FAILOVER_TIMEOUT)),
             NodeFault::LowBandwidth => {
-                sim.set_link(self.client, machine, Link::Throttled(VALUE_BYTES as u64 / 2))
+                sim.set_link(self.client, machine, Link::Throttled(VALUE_BYTES as u64 / 2));
             }
             NodeFault::Pause => sim.pause(machine),
             NodeFault::Kill => sim.kill(machine),

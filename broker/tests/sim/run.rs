@@ -100,7 +100,7 @@ fn inject_fault(cluster: &mut Cluster, random: &Random, fault: DiskFault) {
         DiskFault::CommitLogSyncFails => cluster.fail_syncs("/ring-", random.range(0..200), 1),
         // If a second sync fails, the change cannot be rolled back either.
         DiskFault::MetadataSyncFails => {
-            cluster.fail_syncs("/metadata/", random.range(0..8), random.range(1..3))
+            cluster.fail_syncs("/metadata/", random.range(0..8), random.range(1..3));
         }
     }
 }

@@ -137,7 +137,7 @@ async fn run_worker(
         Some(pattern) => {
             producer
                 .run_open_loop(pattern.start(started, assignment.index_and_count(), plan.seed), stop, write)
-                .await
+                .await;
         }
         None => ping_pong(&producer, &progress, stop, plan.timeout, write).await?,
     }

@@ -165,7 +165,7 @@ async fn run_worker(
         Some(pattern) => {
             producer
                 .run_open_loop(pattern.start(started, assignment.index_and_count(), plan.seed), stop, write)
-                .await
+                .await;
         }
         None => producer.run_closed_loop(stop, write).await,
     }

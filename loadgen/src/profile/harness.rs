@@ -209,7 +209,7 @@ impl Monitor<'_> {
             }
             match messages.recv_timeout(PROFILE_POLL_INTERVAL) {
                 Ok(Message::Started { part: 0, .. }) => {
-                    self.samples.before = Some(self.harness.sample_usage()?)
+                    self.samples.before = Some(self.harness.sample_usage()?);
                 }
                 Ok(Message::Ended { part: 0, .. }) => {
                     self.samples.after = Some(self.harness.sample_usage()?);

@@ -365,7 +365,7 @@ impl World {
         match (pair.1, &result) {
             // The linked sync starts when the write has completed.
             (Some(op), Ok(())) => {
-                self.schedule_after_disk_latency(0, Event::Sync { reactor: key, op, handle, up_to })
+                self.schedule_after_disk_latency(0, Event::Sync { reactor: key, op, handle, up_to });
             }
             (Some(op), Err(_)) => {
                 self.schedule_soon(Event::Finish { reactor: key, op, result: -libc::ECANCELED });

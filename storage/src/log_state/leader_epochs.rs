@@ -280,7 +280,7 @@ mod tests {
             for _ in 0..rng.u64(..40) {
                 match rng.u64(..5) {
                     0 => {
-                        let end = rng.u64(..written.len() as u64 + 1) as usize;
+                        let end = rng.u64(..=(written.len() as u64)) as usize;
                         written.truncate(end);
                         epochs.truncate_end(Offset(end as i64));
                     }

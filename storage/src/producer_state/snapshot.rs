@@ -339,7 +339,7 @@ fn decode_producer_v1(archived: &v1::ArchivedProducer, at: Offset) -> Result<Opt
         match &mut producer {
             None => producer = Some(Producer::new(epoch, batch, last_seen)),
             Some(known) if known.newest.last_offset < batch.base_offset() => {
-                known.record(epoch, batch, last_seen)
+                known.record(epoch, batch, last_seen);
             }
             Some(_) => return Err("offsets are not ascending"),
         }

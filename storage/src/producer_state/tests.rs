@@ -489,7 +489,7 @@ fn producers_continue_after_truncation() {
         let mut rng = Rng::with_seed(seed);
         let mut written = Vec::new();
         let (mut state, end) = random_history(&mut rng, |batch, offset| written.push((*batch, offset)));
-        let cut = Offset(rng.u64(..end.0 as u64 + 1) as i64);
+        let cut = Offset(rng.u64(..=(end.0 as u64)) as i64);
         state.truncate(cut);
         let mut newest = HashMap::new();
         for (batch, offset) in &written {

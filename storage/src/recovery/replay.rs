@@ -232,7 +232,7 @@ impl RecoveringLog {
             EntryKind::Carry => self.fill_gaps(at, &payload, sequence),
             EntryKind::Truncate => self.truncate_chunks(at),
             EntryKind::TruncateFully => {
-                self.truncate_chunks(LogPosition { segment: SegmentId::default(), position: 0 })
+                self.truncate_chunks(LogPosition { segment: SegmentId::default(), position: 0 });
             }
             EntryKind::LogStart | EntryKind::EpochMarker => {}
         }

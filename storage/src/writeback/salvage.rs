@@ -165,7 +165,7 @@ async fn save(
         match &result {
             Ok(_) => break,
             Err(error) => {
-                tracing::error!(log = name, %error, "failed to write a salvage file in this directory")
+                tracing::error!(log = name, %error, "failed to write a salvage file in this directory");
             }
         }
     }

@@ -28,8 +28,6 @@ pub(crate) mod workload;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Instant;
 
-use reactor::injected_bugs::InjectedBug;
-
 use run::{COVERAGE_EVENTS, Coverage, run};
 
 /// Seeds that found bugs in the past, each with a description of the bug.

@@ -108,7 +108,7 @@ async fn write_epoch_marker(shard: &Shard, log: &Log) -> Option<()> {
     log.write_epoch_marker(LeaderEpoch(epoch)).await.ok()??;
     shard.coverage.borrow_mut().add("epoch markers", 1);
     with_model(shard, log, |model_log| {
-        model_log.replica.marker_epoch = model_log.replica.marker_epoch.max(Some(epoch))
+        model_log.replica.marker_epoch = model_log.replica.marker_epoch.max(Some(epoch));
     })
 }
 

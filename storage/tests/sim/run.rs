@@ -310,7 +310,7 @@ impl Run {
         match self.dir_random.below(8) {
             0 => self.run_task(move || async move { directories::check_exclusive(&options, false).await }),
             1 => self.run_task(move || async move {
-                directories::check_foreign_commit_log_rejected(&options, &catalog).await
+                directories::check_foreign_commit_log_rejected(&options, &catalog).await;
             }),
             _ => return,
         }

@@ -188,13 +188,13 @@ impl QuorumDriver {
                 self.emit(ClusterEvent::ShardsStarted);
             }
             ClusterRequest::AdmitPeer { stream, has_magic } => {
-                self.links.admit(Transport::attach(stream), has_magic)
+                self.links.admit(Transport::attach(stream), has_magic);
             }
             ClusterRequest::Dial { from, to: (node, shard), kind, reply } => {
-                self.links.dial(from, node, shard, kind, reply)
+                self.links.dial(from, node, shard, kind, reply);
             }
             ClusterRequest::ElectionReports(reports) => {
-                self.send_to_controller(PeerMessage::ElectionReports(reports))
+                self.send_to_controller(PeerMessage::ElectionReports(reports));
             }
             ClusterRequest::Status(reply) => drop(reply.send(self.status())),
             ClusterRequest::Synced => {
@@ -206,11 +206,11 @@ impl QuorumDriver {
                 self.send_to_controller(PeerMessage::RequestLease);
             }
             ClusterRequest::Propose { after, batches } => {
-                self.send_to_controller(PeerMessage::Propose { after, batches })
+                self.send_to_controller(PeerMessage::Propose { after, batches });
             }
             // The guard can fail if a snapshot has arrived in the meantime.
             ClusterRequest::Compact(index) if index <= self.timed.raft.durable_commit() => {
-                self.timed.raft.compact_to(index)
+                self.timed.raft.compact_to(index);
             }
             ClusterRequest::Compact(_) => {}
             ClusterRequest::SnapshotEncoded { to, message, state } => {
@@ -245,7 +245,7 @@ impl QuorumDriver {
             | ClusterRequest::LinkChanged { to: member, .. }
                 if !self.registrations.contains(member) => {}
             ClusterRequest::Received { from, message: payload, body } => {
-                self.handle_peer_message(from, payload, body)
+                self.handle_peer_message(from, payload, body);
             }
             ClusterRequest::LinkChanged { to, is_rejected: true } => {
                 if self.down.insert(to.node) {
@@ -518,7 +518,7 @@ impl QuorumDriver {
     fn send_to_controller(&mut self, payload: PeerMessage) {
         match self.timed.raft.leader() {
             Some(leader) if leader.node == self.node_id => {
-                self.handle_peer_message(leader, payload, Bytes::new())
+                self.handle_peer_message(leader, payload, Bytes::new());
             }
             Some(leader) => drop(self.links.send(leader.node, payload, Bytes::new())),
             None => {}

@@ -75,7 +75,7 @@ impl Command for AlterConfigs {
     fn decide(&self, context: &mut CommandContext<'_>) -> DecisionResult<()> {
         match &self.change {
             ConfigChange::Incremental(operations) => {
-                context.charge_values(operations.iter().map(|operation| &operation.value))
+                context.charge_values(operations.iter().map(|operation| &operation.value));
             }
             ConfigChange::Replace(configs) => context.charge_values(configs.iter().map(|(_, value)| value)),
         }

@@ -198,7 +198,7 @@ impl ClusterController {
                 self.state.lease = LeaseState::Granted { after, controller_state, at: reactor::now() }
             }
             ClusterEvent::ElectionReports(reports) => {
-                self.state.elections.add_reports(reports, &self.controller.image)
+                self.state.elections.add_reports(reports, &self.controller.image);
             }
             ClusterEvent::EncodeSnapshot { to, message } => {
                 let state = self.encode_snapshot(&message);
@@ -212,7 +212,7 @@ impl ClusterController {
             }
             ClusterEvent::ShardsStarted => {}
             ClusterEvent::JoinRequest(request) => {
-                self.state.registrar.handle_join_request(request, &self.controller.image)
+                self.state.registrar.handle_join_request(request, &self.controller.image);
             }
             ClusterEvent::LocalAddress(address) => self.state.registrar.set_address(address),
             ClusterEvent::Tick(controller_state) => {
@@ -445,7 +445,7 @@ impl ClusterController {
             exit_evicted(EvictionReason::NotRegistered).await;
         }
         self.state.registrar.take_changed(&image).into_iter().for_each(|registrations| {
-            self.state.cluster.request(ClusterRequest::UpdateRegistrations(registrations))
+            self.state.cluster.request(ClusterRequest::UpdateRegistrations(registrations));
         });
         let completed = self.resolve_proposal(first, entries, image.version());
         if image.version() == before.version() {

@@ -157,7 +157,7 @@ impl<T> GroupCoordinator<T> {
                 }
                 Completion::TxnOffsets(token) => self.fx.reply(token, Reply::TxnOffsetsApplied(Err(error))),
                 Completion::OffsetDelete { token, codes } => {
-                    self.on_offsets_deleted(token, codes, Err(error))
+                    self.on_offsets_deleted(token, codes, Err(error));
                 }
                 Completion::DeleteGroups(deletion) => self.fail_deletion(*deletion, error),
                 Completion::Group(_) | Completion::Consumer(_) | Completion::Sweep { .. } => {}

@@ -85,7 +85,7 @@ impl TransactionRuntime {
             let on_io_error =
                 if attempts <= LOAD_ATTEMPTS_BEFORE_SKIP { OnIoError::Fail } else { OnIoError::Skip };
             let apply = |(id, state): Record| {
-                _ = self.apply_record(&id, state.map(|state| (state, ClientKey::UNKNOWN)))
+                _ = self.apply_record(&id, state.map(|state| (state, ClientKey::UNKNOWN)));
             };
             let read = match log.wait_flushed_above(Offset(log.end_offset().0 - 1)).await {
                 Ok(()) => {

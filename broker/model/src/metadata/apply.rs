@@ -250,7 +250,7 @@ impl ImageBuilder {
                 self.apply_quota(QuotaEntity::from_record(quota), &quota.name, quota.value_bits)?;
             }
             Record::GroupConfig { group, name, value } => {
-                self.apply_group_config(group, name, value.as_deref())
+                self.apply_group_config(group, name, value.as_deref());
             }
             Record::Liveness { node, is_live } => self.set_liveness(NodeId(*node), *is_live)?,
             Record::LogStart { topic, index, start } => {
@@ -259,12 +259,12 @@ impl ImageBuilder {
                     if *start == 0 { Offset::ZERO } else { partition.min_start_offset.max(Offset(*start)) };
             }
             Record::Registration(registration) => {
-                self.node_or_insert(registration.node, true).registration = Some((**registration).clone())
+                self.node_or_insert(registration.node, true).registration = Some((**registration).clone());
             }
             Record::LostDisk { node } => self.lose_disk(NodeId(*node))?,
             Record::RemoveNode { node } => self.remove_node(NodeId(*node))?,
             Record::Reassignment { topic, index, from, to } => {
-                self.set_reassignment(Uuid(*topic), *index, from, to)?
+                self.set_reassignment(Uuid(*topic), *index, from, to)?;
             }
             Record::Version { version } => self.set_cluster_version(*version)?,
             Record::Roles { node, roles } => self.set_roles(NodeId(*node), *roles)?,

@@ -234,7 +234,7 @@ impl Raft {
             MessageBody::PreVoteResponse { granted } => self.handle_pre_vote_response(from, granted),
             // The response tells the sender about the newer term.
             MessageBody::VoteRequest { .. } if term < self.vote.term => {
-                self.send(from, MessageBody::VoteResponse { granted: false })
+                self.send(from, MessageBody::VoteResponse { granted: false });
             }
             MessageBody::Append { .. } | MessageBody::Snapshot(_) if term < self.vote.term => {
                 self.send(from, MessageBody::AppendAck { synced: 0 });
@@ -246,7 +246,7 @@ impl Raft {
             MessageBody::Snapshot(base) => self.handle_snapshot(from, base),
             MessageBody::AppendAck { synced } => self.handle_append_ack(from, synced),
             MessageBody::AppendRejected { index, retry_index } => {
-                self.handle_append_rejected(from, index, retry_index)
+                self.handle_append_rejected(from, index, retry_index);
             }
             MessageBody::TimeoutNow => self.campaign(),
         }

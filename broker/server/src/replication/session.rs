@@ -433,7 +433,7 @@ pub(super) fn handle_response(
         // follower reported its log.
         (ReplicaResponse::Rejected, _)
         | (ReplicaResponse::MarkerWritten(_), SessionState::WritingMarker(_)) => {
-            close_session(manager, leader, follower)
+            close_session(manager, leader, follower);
         }
         (ReplicaResponse::Offline, _) => {
             follower.is_offline.set(true);

@@ -94,7 +94,7 @@ async fn query_lags(
     for (leader, (slots, queries)) in by_leader {
         match reactor::timeout(LEADER_TIMEOUT, call(context, leader, ShardRequest::Lag(queries))).await {
             Ok(ShardResponse::Lag(results)) => {
-                slots.into_iter().zip(results).for_each(|(slot, lag)| lags[slot] = lag)
+                slots.into_iter().zip(results).for_each(|(slot, lag)| lags[slot] = lag);
             }
             _ => _ = unresponsive.insert(leader),
         }

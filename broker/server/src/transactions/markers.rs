@@ -212,7 +212,7 @@ async fn send_to(
             reactor::sleep(LEADER_CHECK_INTERVAL).await;
             let image = context.shard.image();
             yielding::for_each(&markers, |(topic, pending)| {
-                leads_all &= pending.locate(&image) == Some((*topic, Some(leader)))
+                leads_all &= pending.locate(&image) == Some((*topic, Some(leader)));
             })
             .await;
         }

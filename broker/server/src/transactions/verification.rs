@@ -194,7 +194,7 @@ pub(super) async fn handle_verification(
         .and_then(|home| context.transactions.get(home.index))
         .ok_or(ErrorCode::NotCoordinator)?;
     yielding::for_each(partitions, |(topic, index)| {
-        _ = requested.entry(topic.into()).or_default().insert(index)
+        _ = requested.entry(topic.into()).or_default().insert(index);
     })
     .await;
     let request = match txn.protocol {

@@ -257,7 +257,7 @@ impl Content {
             let newer = |at: usize| newest.get(&(at / SECTOR)).is_none_or(|last| *last < change.sequence);
             match (&change.kind, loss) {
                 (ChangeKind::Length(new), _) if survives && change.sequence > self.newest_length => {
-                    length = *new
+                    length = *new;
                 }
                 (ChangeKind::Length(_), _) => {}
                 (kind, Loss::Sectors { keep }) => {

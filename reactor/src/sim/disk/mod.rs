@@ -443,7 +443,7 @@ impl Disk {
         let content = self.file_mut(handle)?;
         match mode {
             AllocateMode::Extend if content.len() < end as usize => {
-                content.set_length(sequence, end as usize)
+                content.set_length(sequence, end as usize);
             }
             AllocateMode::Extend => {}
             AllocateMode::KeepSize => content.reserve_space(end as usize),

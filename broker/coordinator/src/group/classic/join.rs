@@ -284,7 +284,7 @@ impl<T> ClassicGroup<T> {
                 self.write(GroupChange::StaticRejoins(rejoins), fx);
             }
             GroupState::Stable => {
-                self.start_or_continue_rebalance("static member changed the group protocol", fx)
+                self.start_or_continue_rebalance("static member changed the group protocol", fx);
             }
             // The leader may have received the old ID and would assign partitions to it.
             GroupState::CompletingRebalance => self.prepare_rebalance("static member rejoined", fx),

@@ -111,7 +111,7 @@ impl<T> ClassicGroup<T> {
         match change {
             GroupChange::StaticIds => self.charges.repeat_record(),
             GroupChange::Assignments | GroupChange::StaticRejoins(_) | GroupChange::Empty => {
-                self.charges.begin_record()
+                self.charges.begin_record();
             }
         }
         let delay_ms = kib * 1000 / limits::GROUP_WRITE_KIB_PER_SECOND;

@@ -152,7 +152,7 @@ impl<T> GroupCoordinator<T> {
                     step.reply_when_durable(token, Reply::ConsumerHeartbeat(response));
                 }
                 unchanged => {
-                    step.fx.reply(token, unchanged.map_or_else(error_reply, Reply::ConsumerHeartbeat))
+                    step.fx.reply(token, unchanged.map_or_else(error_reply, Reply::ConsumerHeartbeat));
                 }
             }
         }

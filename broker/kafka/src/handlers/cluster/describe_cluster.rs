@@ -61,7 +61,7 @@ pub async fn handle(
     if let Ok(cursor) = u64::try_from(body.connections_from) {
         match image.view_for(&request.session).authorize_cluster(Access::Describe) {
             Ok(()) => {
-                (response.connections, response.connections_next) = list_connections(context, cursor).await
+                (response.connections, response.connections_next) = list_connections(context, cursor).await;
             }
             Err(denied) => response.error_code = denied.code.code(),
         }

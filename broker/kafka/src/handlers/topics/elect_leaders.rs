@@ -152,7 +152,7 @@ async fn partitions_needing_election(image: &MetadataImage, election_type: i8) -
     for topic in image.operator_view().iter_from("").flatten() {
         let mut partitions = Vec::new();
         let add_if_needed = |partition: &Partition| {
-            partitions.extend((!is_elected(image, partition, election_type)).then_some(partition.index))
+            partitions.extend((!is_elected(image, partition, election_type)).then_some(partition.index));
         };
         yielding::for_each(&topic.partitions, add_if_needed).await;
         topics.extend(

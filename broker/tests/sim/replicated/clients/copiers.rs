@@ -176,7 +176,7 @@ impl Copier {
         while let Err(exit) = self.run_incarnation(&mut started).await {
             match exit {
                 Exit::Crashed => {
-                    pause(&self.group.random, if self.one_in(8) { 8_000_000 } else { 20_000 }).await
+                    pause(&self.group.random, if self.one_in(8) { 8_000_000 } else { 20_000 }).await;
                 }
                 // The copier was fenced by its transaction timeout, by a coordinator whose clock is ahead, or
                 // by its own late request.
