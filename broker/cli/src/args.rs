@@ -533,7 +533,7 @@ pub struct ConsumeArgs {
     /// Print only records with this key (filtered on the client, so all records are fetched)
     #[arg(long, conflicts_with = "group")]
     pub key: Option<String>,
-    /// Use the `read_committed` isolation level: skip records of open and aborted transactions
+    /// Read only committed records: skip those of open and aborted transactions
     #[arg(long)]
     pub committed: bool,
     /// Exit after N records

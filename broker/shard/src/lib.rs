@@ -11,7 +11,6 @@ pub mod limits;
 pub mod mesh;
 pub mod partition;
 pub mod rejected_batches;
-#[expect(clippy::module_inception, reason = "the module is named after the `Shard` struct that it defines")]
 pub mod shard;
 pub mod transactions;
 pub mod validate;

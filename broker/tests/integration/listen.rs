@@ -406,7 +406,7 @@ fn invalid_shard_ports_fail_startup() {
     assert!(text.contains("use a lower port"), "{text}");
     let two = "listeners=A://127.0.0.1:9500,B://127.0.0.1:9502";
     let text = start(&[two, "listener.security.protocol.map=A:PLAINTEXT,B:PLAINTEXT"]);
-    assert!(text.contains("the listeners A and B both need 127.0.0.1:9502"), "{text}");
+    assert!(text.contains("listeners A and B both need 127.0.0.1:9502"), "{text}");
     let text = start(&["node.id=3000000"]);
     assert!(text.contains("node.id") && text.contains("listen=direct"), "{text}");
 }

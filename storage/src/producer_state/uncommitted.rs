@@ -123,7 +123,7 @@ impl UncommittedBatches {
 
 impl UncommittedRecord {
     /// Converts the record back to a batch. Returns `None` if it is invalid or not within the given offsets.
-    pub(super) fn to_batch(&self, within: Range<Offset>) -> Option<UncommittedBatch> {
+    pub(super) fn to_batch(self, within: Range<Offset>) -> Option<UncommittedBatch> {
         let base_offset = Offset(self.base_offset);
         let last_offset = base_offset.checked_add(self.last_offset_delta.into())?;
         let batch = ProducerBatch {
