@@ -444,7 +444,7 @@ fn consume_reports_offset_to_resume_from_after_corruption() {
         "{message}"
     );
     let next = message.split("--from ").nth(1).and_then(|rest| rest.split(';').next()).unwrap();
-    let bad = message.split("from offset ").nth(1).and_then(|rest| rest.split(' ').next()).unwrap();
+    let bad = message.split("offsets ").nth(1).and_then(|rest| rest.split(' ').next()).unwrap();
     let (bad, next): (i64, i64) = (bad.parse().unwrap(), next.parse().unwrap());
     assert!(
         before == (0..bad).collect::<Vec<_>>(),

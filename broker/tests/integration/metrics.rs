@@ -252,7 +252,7 @@ fn log_format_json_emits_json_lines() {
         .find(|line| line.contains("no.such.setting"))
         .expect("the unknown setting should be logged");
     assert!(warning.starts_with('{') && warning.ends_with('}'), "{warning}");
-    assert!(warning.contains("\"level\":\"WARN\"") && warning.contains("\"what\":"), "{warning}");
+    assert!(warning.contains("\"level\":\"WARN\"") && warning.contains("\"warning\":"), "{warning}");
 }
 
 #[test]
