@@ -118,6 +118,58 @@ fn oversized_reservations_run_one_at_a_time_and_block_no_others() {
 }
 
 #[test]
+fn oversized_waiter_is_served_from_the_tier_once_it_fits() {
+    let pool = pool();
+    let _slow = poll(&mut partial(&pool, client(1, 1), 100 * MIB)).unwrap();
+    let first = poll(&mut reserve(&pool, client(2, 1), 4 * MIB)).unwrap();
+    let mut oversized = reserve(&pool, client(3, 1), 6 * MIB);
+    assert!(poll(&mut oversized).is_none());
+    assert!(poll(&mut reserve(&pool, client(2, 1), 2 * MIB)).is_some(), "it must not hold up others");
+    drop(first);
+    assert!(poll(&mut oversized).is_some());
+    assert!(poll(&mut partial(&pool, client(3, 1), 6 * MIB)).is_none(), "an address gets at most half");
+}
+
+/// Returns a reservation that fills the medium tier, and one that holds its overdraft.
+fn fill_medium_tier(pool: &Rc<MemoryPool>) -> (Reservation, Reservation) {
+    let mut filler = pool.force_reserve(MIB);
+    filler.force_resize(8 * MIB);
+    (filler, pool.try_overdraw(client(9, 9), MIB).unwrap())
+}
+
+#[test]
+fn queues_share_a_tier_by_bytes() {
+    let pool = pool();
+    let (mut filler, _overdraft) = fill_medium_tier(&pool);
+    let (_, mut large) = start(10, || partial(&pool, client(1, 1), MIB));
+    let (_, mut small) = start(200, || reserve(&pool, client(2, 1), 32 * KIB));
+    filler.force_resize(4 * MIB);
+    let granted = [&mut large, &mut small].map(|all| all.iter_mut().filter_map(poll).collect::<Vec<_>>());
+    assert_eq!(granted.each_ref().map(Vec::len), [2, 64]);
+}
+
+#[test]
+fn queues_that_empty_after_each_grant_do_not_starve_a_backlog() {
+    let pool = pool();
+    let (mut filler, _overdraft) = fill_medium_tier(&pool);
+    let mut waiting: Vec<_> =
+        [1, 1, 1, 2, 3, 4].map(|address| (address, partial(&pool, client(address, 1), MIB))).into();
+    assert!(waiting.iter_mut().all(|(_, pending)| poll(pending).is_none()));
+    filler.force_resize(7 * MIB);
+    for _ in 0..20 {
+        let granted = |(index, (_, pending)): (usize, &mut (u64, Pending))| Some((index, poll(pending)?));
+        let (index, _reservation) = waiting.iter_mut().enumerate().find_map(granted).unwrap();
+        let (address, _) = waiting.remove(index);
+        if address != 1 {
+            let mut next = partial(&pool, client(address, 1), MIB);
+            assert!(poll(&mut next).is_none());
+            waiting.push((address, next));
+        }
+    }
+    assert!(waiting.iter().all(|(address, _)| *address != 1));
+}
+
+#[test]
 fn growing_reservation_is_served_before_new_ones() {
     let pool = pool();
     let (mut granted, mut waiting) = start(30, || reserve(&pool, client(1, 1), 512 * KIB));

@@ -1,7 +1,7 @@
 //! The accounting and the wait queues for one size class of a [`MemoryPool`](super::MemoryPool).
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use super::Holding;
@@ -32,7 +32,8 @@ enum QueueId {
     New,
     /// The partial reservations of one address bucket.
     Partial(usize),
-    /// Reservations of more than half the tier, which wait only for the overdraft.
+    /// Reservations of more than half the tier, which never hold up others. They get the overdraft, or
+    /// space that no other waiter can use.
     Oversized,
 }
 
@@ -40,6 +41,10 @@ enum QueueId {
 struct Waiting {
     /// The queues that have waiters.
     queues: BTreeMap<QueueId, Queue>,
+    /// The same queues in service order, by [`Queue::position`].
+    order: BTreeSet<(u64, QueueId)>,
+    /// The highest position at which a queue has been served.
+    virtual_time: u64,
     /// All waiters, keyed by an ID that increases with time.
     by_id: BTreeMap<u64, (QueueId, QueueTicket)>,
     /// The source of waiter IDs and of [`Queue::last_served`].
@@ -50,7 +55,10 @@ struct Queue {
     waiters: FairQueue<Rc<Waiter>>,
     /// The total bytes that the waiters still need.
     demand: usize,
-    /// When the queue was created or last served. Queues are served round-robin.
+    /// The virtual time of the queue's next turn. It advances by the bytes granted, so that queues share the
+    /// tier by bytes rather than by requests. It is always 0 for [`QueueId::Growing`].
+    position: u64,
+    /// When the queue was created or last served. Queues get the overdraft round-robin.
     last_served: u64,
 }
 
@@ -197,7 +205,7 @@ impl Tier {
             let next = waiting
                 .next(|id, head| id != QueueId::Oversized && self.fits_address(head.target, head.increase()));
             self.is_full.set(next.is_some_and(|head| !self.fits(head.increase())));
-            let (id, is_overdrawn) = match next {
+            let (id, is_overdrawn) = match next.or_else(|| self.oversized_that_fits(&waiting)) {
                 Some(head) if !self.is_full.get() => (head.id, false),
                 _ if self.is_overdrawn() => return,
                 _ => match self.next_to_overdraw(&waiting) {
@@ -205,12 +213,21 @@ impl Tier {
                     None => return,
                 },
             };
-            let Some(waiter) = waiting.serve(id) else { unreachable!("the chosen waiter is queued") };
+            let Some(waiter) = waiting.serve(id, is_overdrawn) else {
+                unreachable!("the chosen waiter is queued")
+            };
             let granted = Holding { is_overdrawn, ..waiter.target };
             self.account(waiter.current, granted);
             waiter.granted.set(Some(granted));
             waiter.wake.notify_one();
         }
+    }
+
+    /// Returns the next oversized waiter if the tier has space for it. A partial one never qualifies, because
+    /// it would exceed its address's half.
+    fn oversized_that_fits<'a>(&self, waiting: &'a Waiting) -> Option<&'a Waiter> {
+        let head = waiting.head(QueueId::Oversized)?;
+        (self.fits(head.increase()) && self.fits_address(head.target, head.increase())).then_some(head)
     }
 
     /// Returns the ID of the waiter that gets the overdraft.
@@ -222,7 +239,8 @@ impl Tier {
         let may_never_fit = |id, head: &Waiter| {
             matches!(id, QueueId::Growing | QueueId::Oversized) || head.target.bytes > self.limit() / 4
         };
-        waiting.next(may_never_fit).map(|head| head.id).or_else(|| waiting.by_id.keys().next_back().copied())
+        let head = waiting.least_recently_served(may_never_fit);
+        head.map(|head| head.id).or_else(|| waiting.by_id.keys().next_back().copied())
     }
 }
 
@@ -231,7 +249,13 @@ impl Waiting {
         self.clock += 1;
         let id = self.clock;
         let waiter = Rc::new(Waiter { id, current, target, granted: Cell::new(None), wake: Notify::new() });
-        let new_queue = || Queue { waiters: FairQueue::default(), demand: 0, last_served: id };
+        let new_queue = || {
+            // A new queue pays in advance. Otherwise queues that empty after each grant would starve the rest.
+            let position =
+                if queue_id == QueueId::Growing { 0 } else { self.virtual_time + waiter.increase() as u64 };
+            self.order.insert((position, queue_id));
+            Queue { waiters: FairQueue::default(), demand: 0, position, last_served: id }
+        };
         let queue = self.queues.entry(queue_id).or_insert_with(new_queue);
         queue.demand += waiter.increase();
         let ticket = queue.waiters.push(target.client, target.bytes as u64, Rc::clone(&waiter));
@@ -239,8 +263,17 @@ impl Waiting {
         waiter
     }
 
+    fn head(&self, queue_id: QueueId) -> Option<&Waiter> {
+        self.queues.get(&queue_id)?.waiters.peek().map(Rc::as_ref)
+    }
+
     /// Returns the head of the queue that is to be served next, among those that `is_eligible` accepts.
     fn next(&self, is_eligible: impl Fn(QueueId, &Waiter) -> bool) -> Option<&Waiter> {
+        self.order.iter().find_map(|&(_, id)| self.head(id).filter(|head| is_eligible(id, head)))
+    }
+
+    /// Like [`Self::next`], but in round-robin order. This scans all queues, once per grant of the overdraft.
+    fn least_recently_served(&self, is_eligible: impl Fn(QueueId, &Waiter) -> bool) -> Option<&Waiter> {
         let heads = self.queues.iter().filter_map(|(id, queue)| Some((*id, queue, &**queue.waiters.peek()?)));
         heads
             .filter(|(id, _, head)| is_eligible(*id, head))
@@ -249,7 +282,7 @@ impl Waiting {
     }
 
     /// Removes a waiter whose request is granted, and charges the bytes to its client.
-    fn serve(&mut self, id: u64) -> Option<Rc<Waiter>> {
+    fn serve(&mut self, id: u64, is_overdrawn: bool) -> Option<Rc<Waiter>> {
         let (queue_id, mut ticket) = self.by_id.remove(&id)?;
         let queue = self.queues.get_mut(&queue_id)?;
         // Only `pop` advances the queue's virtual time.
@@ -261,6 +294,13 @@ impl Waiting {
             queue.waiters.remove(ticket)?
         };
         queue.waiters.charge(&mut ticket, waiter.increase() as u64);
+        // Grants that are made out of order must not move the virtual time.
+        if !is_overdrawn && matches!(queue_id, QueueId::New | QueueId::Partial(_)) {
+            self.order.remove(&(queue.position, queue_id));
+            self.virtual_time = self.virtual_time.max(queue.position);
+            queue.position = self.virtual_time + waiter.increase() as u64;
+            self.order.insert((queue.position, queue_id));
+        }
         self.reduce_demand(queue_id, &waiter);
         Some(waiter)
     }
@@ -276,6 +316,7 @@ impl Waiting {
         let Some(queue) = self.queues.get_mut(&queue_id) else { return };
         queue.demand -= removed.increase();
         if queue.waiters.is_empty() {
+            self.order.remove(&(queue.position, queue_id));
             self.queues.remove(&queue_id);
         }
     }
