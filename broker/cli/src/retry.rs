@@ -4,6 +4,8 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
+use wire::kafka::ErrorCode;
+
 use super::error::CliError;
 use super::{interrupt, note};
 
@@ -72,6 +74,34 @@ impl RetryState {
             CliError::Rejected { .. } => CliError::Failed(error.to_string()),
             other => other,
         })
+    }
+
+    /// Sleeps for `throttle_time_ms` if `outcome` is `THROTTLING_QUOTA_EXCEEDED`. Returns whether it did, in which
+    /// case the request should be sent again.
+    ///
+    /// # Errors
+    /// Returns any other error in `outcome`, and fails in the same cases as [`Self::back_off`].
+    pub(super) fn wait_if_throttled(
+        &mut self,
+        outcome: Result<(), CliError>,
+        throttle_time_ms: i32,
+    ) -> Result<bool, CliError> {
+        match outcome {
+            Err(error @ CliError::Rejected { code, .. })
+                if code == ErrorCode::ThrottlingQuotaExceeded.code() =>
+            {
+                let resume_at = Instant::now() + Duration::from_millis(throttle_time_ms.max(0) as u64);
+                let deadline =
+                    self.limit.map(|limit| *self.failing_since.get_or_insert_with(Instant::now) + limit);
+                self.back_off(error)?;
+                while Instant::now() < deadline.map_or(resume_at, |deadline| deadline.min(resume_at)) {
+                    interrupt::check()?;
+                    thread::sleep(RETRY_BACKOFF);
+                }
+                Ok(true)
+            }
+            outcome => outcome.map(|()| false),
+        }
     }
 
     /// Records a success, reporting the recovery if the failure was reported.

@@ -18,6 +18,7 @@ use super::cluster::{Cluster, IfMissing};
 use super::error::CliError;
 use super::offsets::{Bounds, TOPICS_PER_REQUEST};
 use super::position::{self, Position, Target};
+use super::retry::{RETRY_TIMEOUT, RetryState};
 use super::{config, note, output};
 use crate::args::settings::ConfigTarget;
 use crate::args::{ConfirmArgs, TopicCommand};
@@ -76,16 +77,17 @@ fn create(name: &str, partitions: i32, replicas: i16, configs: &[String]) -> Res
         timeout_ms: TIMEOUT.as_millis() as i32,
         ..Default::default()
     };
-    let response = Cluster::connect_default()?.bootstrap().call(&request)?;
-    let result = response
-        .topics
-        .first()
-        .ok_or_else(|| CliError::Protocol("the response contains no result".to_owned()))?;
-    CliError::check(
-        || format!("cannot create topic {name}"),
-        result.error_code,
-        result.error_message.as_deref(),
-    )?;
+    let mut cluster = Cluster::connect_default()?;
+    let mut retry = RetryState::new(Some(RETRY_TIMEOUT));
+    let result = loop {
+        let response = cluster.bootstrap().call(&request)?;
+        let result = CliError::single_result(response.topics)?;
+        let context = || format!("cannot create topic {name}");
+        let outcome = CliError::check(context, result.error_code, result.error_message.as_deref());
+        if !retry.wait_if_throttled(outcome, response.throttle_time_ms)? {
+            break result;
+        }
+    };
     output::print_message(&match result.num_partitions {
         count @ 1.. => format!("created {name} with {}", pluralize(count as usize, "partition")),
         _ => format!("created {name}"),
@@ -276,7 +278,33 @@ fn trim(
 
 fn delete(names: &[String]) -> Result<(), CliError> {
     let mut cluster = Cluster::connect_default()?;
-    let names: Vec<_> = names.iter().map(|name| Str::from(name.as_str())).collect();
+    let mut names: Vec<_> = names.iter().map(|name| Str::from(name.as_str())).collect();
+    let mut retry = RetryState::new(Some(RETRY_TIMEOUT));
+    let mut failure = Ok(());
+    loop {
+        let request = delete_request(&mut cluster, std::mem::take(&mut names))?;
+        let response = cluster.bootstrap().call(&request)?;
+        let mut throttled = Ok(());
+        for result in &response.responses {
+            let name = result.name.as_deref().unwrap_or_default();
+            let unknown = (result.error_code == 3).then_some("the topic does not exist");
+            let context = || format!("cannot delete topic {name}");
+            match CliError::check(context, result.error_code, unknown.or(result.error_message.as_deref())) {
+                Ok(()) => output::print_message(&format!("deleted {name}"))?,
+                Err(error) if result.error_code == ErrorCode::ThrottlingQuotaExceeded.code() => {
+                    names.push(Str::from(name));
+                    throttled = throttled.and(Err(error));
+                }
+                Err(error) => failure = failure.and(Err(error)),
+            }
+        }
+        if !retry.wait_if_throttled(throttled, response.throttle_time_ms)? {
+            return failure;
+        }
+    }
+}
+
+fn delete_request(cluster: &mut Cluster, names: Vec<Str>) -> Result<DeleteTopicsRequest, CliError> {
     let mut request = DeleteTopicsRequest { timeout_ms: TIMEOUT.as_millis() as i32, ..Default::default() };
     if cluster.bootstrap().version::<DeleteTopicsRequest>(*DeleteTopicsRequest::VERSIONS.end())? >= 6 {
         let state = |name: &Str| DeleteTopicState { name: Some(name.clone()), ..Default::default() };
@@ -284,18 +312,7 @@ fn delete(names: &[String]) -> Result<(), CliError> {
     } else {
         request.topic_names = names;
     }
-    let response = cluster.bootstrap().call(&request)?;
-    let mut failure = Ok(());
-    for result in &response.responses {
-        let name = result.name.as_deref().unwrap_or_default();
-        let unknown = (result.error_code == 3).then_some("the topic does not exist");
-        let context = || format!("cannot delete topic {name}");
-        match CliError::check(context, result.error_code, unknown.or(result.error_message.as_deref())) {
-            Ok(()) => output::print_message(&format!("deleted {name}"))?,
-            Err(error) => failure = failure.and(Err(error)),
-        }
-    }
-    failure
+    Ok(request)
 }
 
 /// Formats a count with its noun, such as "1 partition" or "2 partitions".
