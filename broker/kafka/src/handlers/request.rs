@@ -163,7 +163,8 @@ impl IncomingRequest {
     /// Parks the request: charges `retained_bytes` to the `parked` pool, and releases everything else.
     ///
     /// Returns `false` if the pool has no capacity. The request then keeps its memory and must not wait.
-    /// After parking, the caller must not keep any slice of a [large](Self::is_large) frame.
+    /// After parking, the caller must not keep any slice of a [large](Self::is_large) frame, unless
+    /// `retained_bytes` includes the frame.
     pub fn park(&mut self, context: &Context, retained_bytes: usize) -> bool {
         let client = self.client_key(context);
         let is_parked = self.permit.park(&context.shard.memory.parked, client, retained_bytes);

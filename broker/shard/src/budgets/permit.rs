@@ -143,6 +143,13 @@ impl RequestPermit {
             || pool.try_overdraw(client, bytes).map(|retained| self.retain_only(Some(retained))).is_some()
     }
 
+    /// Releases what the request holds in its request pool beyond its frame and `work_bytes`.
+    pub fn shrink(&mut self, work_bytes: usize) {
+        if let Some(memory) = &mut self.memory {
+            memory.force_resize(memory.bytes().min(self.frame_bytes + work_bytes));
+        }
+    }
+
     /// Releases the frame's memory and keeps the working memory.
     pub fn release_frame(&mut self) {
         let work_bytes = self.bytes().saturating_sub(std::mem::take(&mut self.frame_bytes));

@@ -27,6 +27,10 @@ use crate::limits;
 /// The first version that identifies topics by ID.
 const TOPIC_ID_MIN_VERSION: i16 = 10;
 
+/// The memory that a waiting commit retains, as a multiple of its decoded arrays. There are three copies of
+/// them, plus spare capacity and the error codes.
+const RETAINED_FACTOR: usize = 4;
+
 /// Error codes by topic and partition. Nested so that a long topic name is not hashed for every partition.
 type ErrorCodes = HashMap<(Str, Uuid), HashMap<i32, i16>>;
 
@@ -34,7 +38,7 @@ type ErrorCodes = HashMap<(Str, Uuid), HashMap<i32, i16>>;
 /// coordinator.
 pub async fn handle(
     context: &Rc<Context>,
-    request: &IncomingRequest,
+    request: &mut IncomingRequest,
     body: OffsetCommitRequest,
 ) -> Result<Response, RequestError> {
     let topics = commit_offsets(context, request, body, Ok(None)).await?;
@@ -46,7 +50,7 @@ pub async fn handle(
 /// `txn` is the enclosing transaction, if any, or an error with which all partitions are rejected.
 pub async fn commit_offsets(
     context: &Rc<Context>,
-    request: &IncomingRequest,
+    request: &mut IncomingRequest,
     mut body: OffsetCommitRequest,
     txn: Result<Option<TxnContext>, ErrorCode>,
 ) -> Result<Vec<OffsetCommitResponseTopic>, RequestError> {
@@ -66,6 +70,8 @@ pub async fn commit_offsets(
         reactor::yield_if_needed().await;
     }
     known.reverse();
+    drop(seen);
+    release_working_memory(context, request);
     let (mut codes, mut request_error) = (ErrorCodes::new(), None);
     for topics in split_into_chunks(&body.group_id, known) {
         let chunk = OffsetCommitRequest { topics, ..body.clone() };
@@ -98,6 +104,16 @@ pub async fn commit_offsets(
         reactor::yield_if_needed().await;
     }
     Ok(topics)
+}
+
+/// Parks a request that has working memory, because it may wait seconds for followers while produce requests
+/// need its pool. If that fails, the request keeps only as much as it retains.
+fn release_working_memory(context: &Context, request: &mut IncomingRequest) {
+    let work_bytes = RETAINED_FACTOR * request.body.heap_bytes();
+    // The strings are still slices of the frame, so the frame stays charged.
+    if request.permit.has_working_memory() && !request.park(context, request.frame_bytes + work_bytes) {
+        request.permit.shrink(work_bytes);
+    }
 }
 
 /// Builds a response with the same error for every partition.

@@ -1,10 +1,11 @@
 //! Runs one call per partition or group for requests that name many of them.
 //!
 //! A call takes kilobytes of memory, whereas its entry in the request takes about a dozen bytes. One call at
-//! a time fits in the per-connection allowance. A fixed number run concurrently if the `parked` pool has
+//! a time fits in the per-connection allowance. More run concurrently if the `parked` pool has
 //! spare memory for them, but a request never waits for that memory.
 
 use futures_util::future::join_all;
+use reactor::resource::Reservation;
 
 use crate::handlers::{Context, IncomingRequest};
 use crate::limits;
@@ -17,11 +18,8 @@ pub async fn map<T, Fut: Future>(
     items: Vec<T>,
     call: impl Fn(T) -> Fut,
 ) -> Vec<Fut::Output> {
-    let concurrency = items.len().min(limits::FAN_OUT);
     // Each call's future exists here and again as a task on the owning shard.
-    let bytes = concurrency.saturating_sub(1) * 2 * size_of::<Fut>();
-    let reservation = context.shard.memory.parked.try_reserve(request.client_key(context), bytes);
-    let concurrency = if reservation.is_some() { concurrency } else { 1 };
+    let (concurrency, _reservation) = reserve_calls(context, request, items.len(), 2 * size_of::<Fut>());
     let mut results = Vec::with_capacity(items.len());
     let mut items = items.into_iter();
     while items.len() > 0 {
@@ -29,4 +27,26 @@ pub async fn map<T, Fut: Future>(
         reactor::yield_if_needed().await;
     }
     results
+}
+
+/// Returns how many of `call_count` calls may run concurrently, and the memory for them.
+fn reserve_calls(
+    context: &Context,
+    request: &IncomingRequest,
+    call_count: usize,
+    call_bytes: usize,
+) -> (usize, Option<Reservation>) {
+    let mut concurrency = call_count.min(limits::FAN_OUT);
+    while concurrency > 1 {
+        let bytes = (concurrency - 1) * call_bytes;
+        // Concurrency is optional, so it must leave as much again for long polls.
+        if let Some(mut reservation) =
+            context.shard.memory.parked.try_reserve(request.client_key(context), 2 * bytes)
+        {
+            reservation.force_resize(bytes);
+            return (concurrency, Some(reservation));
+        }
+        concurrency /= 2;
+    }
+    (1, None)
 }

@@ -31,7 +31,7 @@ const TXN_V2_MIN_VERSION: i16 = 5;
 /// Handles a `TxnOffsetCommit` request. Responds once the offsets are committed in the group's log.
 pub async fn handle(
     context: &Rc<Context>,
-    request: &IncomingRequest,
+    request: &mut IncomingRequest,
     body: TxnOffsetCommitRequest,
 ) -> Result<Response, RequestError> {
     request.peer.is_producer.set(true);
