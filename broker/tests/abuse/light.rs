@@ -3,17 +3,13 @@
 //! It sends small `Produce` requests at a fixed rate, measures latency from each request's scheduled time,
 //! and finally reads all records back.
 
-use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
+use wire::kafka::Str;
 use wire::kafka::batch_builder::{BatchBuilder, NewRecord};
 use wire::kafka::compression::Codec;
-use wire::kafka::header::ResponseHeader;
-use wire::kafka::produce::{PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData};
-use wire::kafka::{ApiKey, Message as _, Reader, Str, frame};
+use wire::kafka::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use wire_client::Client;
 
 use super::support::Broker;

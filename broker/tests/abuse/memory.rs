@@ -1,9 +1,6 @@
 //! Tracks the broker's resident memory and checks it against the bound implied by its budgets.
 
 use std::fs;
-use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
-use std::time::Duration;
 
 use broker_shard::limits::Budgets;
 

@@ -125,10 +125,10 @@ fn clients_progress_without_loss_under_any_single_node_fault() {
     let (sent, received, plain_acked) = std::thread::scope(|scope| {
         let (stop_guard, _reader_guard) = (SetOnDrop(&stop), SetOnDrop(&producers_done));
         let writers = (
-            scope.spawn(|| produce_rounds(&bootstrap, (&idempotent, &stop), PRODUCE_INTERVAL)),
+            scope.spawn(|| produce_rounds(&bootstrap, &idempotent, &stop, PRODUCE_INTERVAL)),
             scope.spawn(|| produce_plain(&bootstrap, &plain, &stop)),
         );
-        let reader = scope.spawn(|| consume_rounds(&bootstrap, (&idempotent, &producers_done), &consumed));
+        let reader = scope.spawn(|| consume_rounds(&bootstrap, &idempotent, &producers_done, &consumed));
         for round in 0..rounds {
             let all_are_voters = || matches!(cluster_command(&nodes[0], &["status"]), (0, output) if !output.contains("observer"));
             eventually("the cluster is healthy", || nodes.iter().all(is_healthy) && all_are_voters());

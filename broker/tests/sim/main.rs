@@ -23,10 +23,8 @@ pub(crate) mod run;
 pub(crate) mod scenarios;
 pub(crate) mod workload;
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::SystemTime;
 
-use reactor::injected_bugs::InjectedBug;
 use tracing_subscriber::EnvFilter;
 
 use history::Counts;

@@ -206,16 +206,15 @@ fn failed_reshard_on_full_disk_keeps_previous_shard_count() {
     for seed in 0..60 {
         let simulation = Simulation::new(Options::new(seed));
         let machine = simulation.machine(u64::MAX, None);
-        let start_with =
-            |shards: u32| {
-                let (specs, served) = (specs.clone(), Rc::new(Cell::new(false)));
-                let result_tx = served.clone();
-                run_on(&simulation, machine, || async move {
-                    result_tx.set(reshard_and_open(&specs, shards).await)
-                });
-                simulation.kill(machine);
-                served.get()
-            };
+        let start_with = |shards: u32| {
+            let (specs, served) = (specs.clone(), Rc::new(Cell::new(false)));
+            let result_tx = served.clone();
+            run_on(&simulation, machine, || async move {
+                result_tx.set(reshard_and_open(&specs, shards).await);
+            });
+            simulation.kill(machine);
+            served.get()
+        };
         let first = specs.clone();
         run_on(&simulation, machine, || async move {
             let data = DataDir::open(DATA_DIR).await.unwrap();

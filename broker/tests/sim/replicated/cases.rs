@@ -299,7 +299,7 @@ fn stale_coordinator_does_not_return_old_offset() {
             commit(find_coordinator((old + 1) % 3).await, 2).await;
             let wake = move |sim: &Simulation, machines: &[MachineId]| {
                 (1..3).for_each(|step| {
-                    sim.set_links(machines[old], machines[(old + step) % 3], Link::Partitioned)
+                    sim.set_links(machines[old], machines[(old + step) % 3], Link::Partitioned);
                 });
                 sim.resume(machines[old]);
             };

@@ -22,7 +22,6 @@ mod stale;
 mod test_cluster;
 pub(crate) mod transactions;
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
 use reactor::injected_bugs::InjectedBug;

@@ -67,7 +67,7 @@ fn are_committed(records: i32) -> bool {
 fn records_survive_follower_disk_stall() {
     let keeps_records = |injected| {
         records_survive_fault(injected, 9, async |cluster, [_, follower]| {
-            delay_disk(cluster, follower, 6 * SECOND).await
+            delay_disk(cluster, follower, 6 * SECOND).await;
         })
     };
     assert_eq!([None, Some(InjectedBug::ResignsToStalledFollower)].map(keeps_records), [true, false]);

@@ -193,7 +193,7 @@ fn partitioned_leader_returns_not_leader_to_transactional_clients() {
         for step in 1..3 {
             cluster
                 .apply(move |sim, machines| {
-                    sim.set_links(machines[old], machines[(old + step) % 3], Link::Partitioned)
+                    sim.set_links(machines[old], machines[(old + step) % 3], Link::Partitioned);
                 })
                 .await;
         }
@@ -213,7 +213,7 @@ fn new_coordinator_with_clock_jump_does_not_abort_transactions() {
         for step in 1..3 {
             cluster
                 .apply(move |sim, machines| {
-                    sim.set_wall_clock(machines[(old + step) % 3], 30 * 86_400_000, 0)
+                    sim.set_wall_clock(machines[(old + step) % 3], 30 * 86_400_000, 0);
                 })
                 .await;
         }
@@ -260,7 +260,7 @@ fn late_marker_of_former_coordinator_does_not_end_next_transaction() {
             write_with_txn_v1(old, producer).await;
             cluster
                 .apply(move |sim, machines| {
-                    sim.set_link(machines[old], machines[leader_node], Link::Slow(3 * SECOND / 10))
+                    sim.set_link(machines[old], machines[leader_node], Link::Slow(3 * SECOND / 10));
                 })
                 .await;
             assert_eq!(client.call(3, &commit_txn_request(TXN_ID, producer)).await.unwrap().error_code, 0);
