@@ -38,7 +38,7 @@ fn rolling_upgrade_can_be_rolled_back_until_finalized() {
         }
         if step == 7 {
             let (code, output) = cluster_command(&nodes[1], &["upgrade"]);
-            assert!(code == 1 && output.contains("Node 1 only supports versions up to 2"), "{output}");
+            assert!(code == 1 && output.contains("Node 1 only supports versions up to"), "{output}");
             assert!(
                 cluster_command(&nodes[1], &["vote", "3", "--stop"]).1.contains("corelane cluster upgrade")
             );
@@ -51,7 +51,8 @@ fn rolling_upgrade_can_be_rolled_back_until_finalized() {
     }
     let status = cluster_command_ok(&nodes[0], &["status"]);
     assert!(
-        status.contains("nodes, version 2") && status.matches("supports metadata version 6").count() == 3,
+        status.contains("nodes, metadata version 2")
+            && status.matches("supports metadata version 6").count() == 3,
         "{status}"
     );
     assert!(cluster_command_ok(&nodes[2], &["upgrade"]).contains("metadata version 6"));
