@@ -235,13 +235,13 @@ export function table(title, columns, { empty = "No entries.", tools = [], onfil
 export function chart(title, names, format, samples) {
   const [header, plot] = [h("div", { class: "bar" }), h("div")];
   function draw() {
-    const last = samples.at(-1) ?? { index: 0, values: [] };
+    const last = samples.at(-1) ?? { at: 0, values: [] };
     const span = Math.max(2000, last.at - (samples[0]?.at ?? 0));
     const top = Math.max(0, ...samples.flatMap((sample) => sample.values));
     const line = (_, series) => {
       const known = samples.filter(({ values }) => values[series] != null);
       const points = known.map(
-        ({ index, values }) => `${100 - (100 * (last.at - index)) / span},${100 - (100 * values[series]) / (top || 1)}`,
+        ({ at, values }) => `${100 - (100 * (last.at - at)) / span},${100 - (100 * values[series]) / (top || 1)}`,
       );
       return h("polyline", {
         class: `series-${series}`,
