@@ -281,5 +281,5 @@ export function chart(title, names, format, samples) {
 }
 
 export function addSample(samples, values) {
-  if (samples.push({ index: Date.now(), values }) > SAMPLES_MAX) samples.shift();
+  if (samples.push({ at: Date.now(), values }) > SAMPLES_MAX) samples.shift();
 }
