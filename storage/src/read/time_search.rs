@@ -379,7 +379,7 @@ impl<'a> Batches<'a> {
     }
 }
 
-/// What to search for within a batch.
+/// The criteria of a search for a record within a batch.
 #[derive(Clone, Copy)]
 struct RecordQuery {
     /// Find the first record at or after this time. If `None`, find the first record with the largest

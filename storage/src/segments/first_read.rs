@@ -79,7 +79,7 @@ pub(crate) async fn read(
     Ok(FirstRead { parts: rope.slices(range.start..position), end: position, has_partial_batch })
 }
 
-/// What the buffers hold at a given position.
+/// The contents of the read buffers at a given position.
 enum NextBatch {
     Whole(BatchHeader),
     /// More data must be read first.
