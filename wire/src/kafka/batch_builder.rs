@@ -121,14 +121,14 @@ impl BatchBuilder {
     }
 
     /// Appends a record with a large `value` in place of `record.value`, yielding while it is copied.
-    pub async fn push_paced(&mut self, record: &NewRecord<'_>, value: Encoded, pace: &mut impl Pacer) {
+    pub async fn push_paced(&mut self, record: &NewRecord<'_>, value: Encoded, pacer: &mut impl Pacer) {
         self.write_record_prefix(record, Some(value.len()));
         self.bytes.reserve_exact(value.len() + 1);
         for part in value.parts().flatten() {
             for step in part.chunks(VALUE_STEP_BYTES) {
                 self.bytes.extend_from_slice(step);
-                if pace.is_due(step.len()) {
-                    pace.pause().await;
+                if pacer.is_due(step.len()) {
+                    pacer.pause().await;
                 }
             }
         }

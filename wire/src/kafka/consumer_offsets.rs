@@ -140,11 +140,11 @@ pub async fn encode_value_paced(
     value: &impl Message,
     version: i16,
     bytes: usize,
-    pace: &mut impl Pacer,
+    pacer: &mut impl Pacer,
 ) -> Encoded {
     debug_assert!((0..=VALUE_VERSION_MAX).contains(&version));
     let mut w = Writer::with_capacity(bytes);
     w.put_i16(version);
-    value.encode_paced(&mut w, version, pace).await;
+    value.encode_paced(&mut w, version, pacer).await;
     w.finish()
 }

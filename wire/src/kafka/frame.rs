@@ -74,11 +74,11 @@ pub async fn response_paced(
     version: i16,
     correlation_id: i32,
     body: &impl Message,
-    pace: &mut impl Pacer,
+    pacer: &mut impl Pacer,
 ) -> Encoded {
     let mut w = start_frame();
     ResponseHeader { correlation_id }.encode(&mut w, key, version);
-    body.encode_paced(&mut w, version, pace).await;
+    body.encode_paced(&mut w, version, pacer).await;
     finish_frame(w)
 }
 

@@ -52,35 +52,47 @@ pub trait Pacer {
 pub(crate) const ELEMENT_WORK_BYTES: usize = 64;
 
 /// A message, or a struct nested in one.
-pub trait Message: Sized + Default {
+pub trait Message: Field + Default {
     /// Returns the wire format of `version`.
     fn form(version: i16) -> WireFormat;
 
     /// Decodes the fields that exist in `version`. The other fields get their defaults.
-    fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError>;
+    fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
+        Self::read(r, Self::form(version))
+    }
 
     /// Like [`decode`](Self::decode), but yields periodically.
     fn decode_paced(
         r: &mut Reader,
         version: i16,
-        pace: &mut impl Pacer,
-    ) -> impl Future<Output = Result<Self, DecodeError>>;
+        pacer: &mut impl Pacer,
+    ) -> impl Future<Output = Result<Self, DecodeError>> {
+        Self::read_paced(r, Self::form(version), pacer)
+    }
 
     /// Encodes the fields that exist in `version`.
     ///
     /// Dropping a non-default value of a field that is not ignorable is a bug, which debug builds assert.
-    fn encode(&self, w: &mut Writer, version: i16);
+    fn encode(&self, w: &mut Writer, version: i16) {
+        self.write(w, Self::form(version));
+    }
 
     /// Like [`encode`](Self::encode), but yields periodically.
-    fn encode_paced(&self, w: &mut Writer, version: i16, pace: &mut impl Pacer) -> impl Future<Output = ()>;
+    fn encode_paced(&self, w: &mut Writer, version: i16, pacer: &mut impl Pacer) -> impl Future<Output = ()> {
+        self.write_paced(w, Self::form(version), pacer)
+    }
 
     /// Calls `found` with every `error_code` in the message, including 0, in field order.
-    fn error_codes(&self, found: &mut impl FnMut(i16));
+    fn error_codes(&self, found: &mut impl FnMut(i16)) {
+        self.inner_error_codes(found);
+    }
 
     /// Drops the message incrementally, calling `found` with every `error_code` in unspecified order.
     ///
     /// Dropping a large message takes as long as encoding it, so this yields periodically.
-    fn drop_paced(self, found: &mut impl FnMut(i16), pace: &mut impl Pacer) -> impl Future<Output = ()>;
+    fn drop_paced(self, found: &mut impl FnMut(i16), pacer: &mut impl Pacer) -> impl Future<Output = ()> {
+        self.drop_paced_inner(found, pacer)
+    }
 }
 
 /// A request message and its API.
@@ -144,11 +156,6 @@ pub trait Field: Sized {
         0
     }
 
-    /// Returns `true` if the value is null.
-    fn is_null(&self) -> bool {
-        false
-    }
-
     /// Reports the error codes of nested structs. See [`Message::error_codes`].
     fn inner_error_codes(&self, _found: &mut impl FnMut(i16)) {}
 
@@ -180,8 +187,17 @@ pub trait Nullable: Field {
     fn write_present(_w: &mut Writer) {}
 }
 
+/// Panics with the name of a field whose value cannot be encoded in `version`.
+#[cfg(debug_assertions)]
+pub(super) fn assert_encodable(is_encodable: bool, message: &str, field: &str, version: i16) {
+    assert!(is_encodable, "{message}.{field} is not in version {version}, or is not nullable in it");
+}
+
 /// Evaluates to `true` if a version is in the field's range (`4+` or `8-10`).
 macro_rules! field_in {
+    ($version:expr, 0 + $($rest:tt)*) => {
+        true
+    };
     ($version:expr, $from:literal + $($rest:tt)*) => {
         $version >= $from
     };
@@ -190,21 +206,44 @@ macro_rules! field_in {
     };
 }
 
-/// Evaluates to the field's tag, if it has one.
+/// Evaluates to the tag of a tagged field.
 macro_rules! field_tag {
-    () => { None::<u32> };
-    (tag $tag:literal $($rest:tt)*) => { Some::<u32>($tag) };
+    (tag $tag:literal $($rest:tt)*) => { $tag };
     ($skipped:tt $($rest:tt)*) => { field_tag!($($rest)*) };
 }
 
-/// Evaluates to the first version in which the field may be null.
-macro_rules! field_null_from {
-    () => { 0_i16 };
-    (null $from:literal + $($rest:tt)*) => { $from };
-    ($skipped:tt $($rest:tt)*) => { field_null_from!($($rest)*) };
+/// Expands to the first block for a tagged field, and to the second one otherwise.
+///
+/// This macro and `if_nested` choose during expansion, because the compiler would otherwise type-check and
+/// instantiate the unused branch for each of about a thousand fields.
+macro_rules! if_tagged {
+    ([] $then:tt else $otherwise:tt) => { $otherwise };
+    ([tag $($rest:tt)*] $then:tt else $otherwise:tt) => { $then };
+    ([$skipped:tt $($rest:tt)*] $($blocks:tt)+) => { if_tagged!([$($rest)*] $($blocks)+) };
+}
+
+/// Expands to the first block for an array or a struct, which may have to yield, and to the second one for a
+/// scalar. The brackets contain the names in the field's type, outermost first.
+macro_rules! if_nested {
+    ([Option $inner:ident] $($blocks:tt)+) => { if_nested!([$inner] $($blocks)+) };
+    (
+        [$(bool)? $(i8)? $(i16)? $(u16)? $(i32)? $(i64)? $(Float64)? $(Uuid)? $(Str)? $(Bytes)?]
+        $then:tt else $otherwise:tt
+    ) => { $otherwise };
+    ($names:tt $then:tt else $otherwise:tt) => { $then };
+}
+
+/// Evaluates to `true` if the value is null in a version that does not allow it.
+macro_rules! field_has_invalid_null {
+    ($value:expr, $version:expr,) => { false };
+    ($value:expr, $version:expr, null $from:literal + $($rest:tt)*) => { $version < $from && $value.is_none() };
+    ($value:expr, $version:expr, $skipped:tt $($rest:tt)*) => {
+        field_has_invalid_null!($value, $version, $($rest)*)
+    };
 }
 
 /// Evaluates to `true` if the field is ignorable.
+#[cfg(debug_assertions)]
 macro_rules! field_ignorable {
     () => { false };
     (ignorable $($rest:tt)*) => { true };
@@ -232,16 +271,6 @@ macro_rules! field_error_codes {
     };
 }
 
-/// Like `field_error_codes`, but also drops the field.
-macro_rules! field_drop_paced {
-    ($this:ident, error_code, $found:ident, $pace:ident) => {
-        $found($this.error_code)
-    };
-    ($this:ident, $field:ident, $found:ident, $pace:ident) => {
-        $crate::kafka::message::Field::drop_paced_inner($this.$field, $found, $pace).await
-    };
-}
-
 /// Marks the writer's position if the field is the throttle time.
 macro_rules! field_mark_position {
     (throttle_time_ms, $w:ident) => {
@@ -258,6 +287,45 @@ macro_rules! flexible_in {
     ($version:expr, $from:literal +) => {
         $version >= $from
     };
+}
+
+/// Expands to the body of a struct's decoder. `$read` reads one field, and `$before_tag` runs before each tagged
+/// field.
+macro_rules! read_fields {
+    (
+        $r:ident, $form:ident, $before_tag:block,
+        $( $field:ident: $ty:ty [$($spec:tt)+] $(= $default:expr)? => $read:expr, )*
+    ) => {{
+        $(
+            let mut $field: $ty = if_tagged!([$($spec)+] { field_default!($ty $(= $default)?) } else {
+                if field_in!($form.version, $($spec)+) {
+                    let value: $ty = $read?;
+                    if field_has_invalid_null!(value, $form.version, $($spec)+) {
+                        return Err(DecodeError::Null);
+                    }
+                    value
+                } else {
+                    field_default!($ty $(= $default)?)
+                }
+            });
+        )*
+        if $form.flexible {
+            for _ in 0..$r.uvarint()? {
+                $before_tag
+                let (tag, outer) = $r.enter_tag()?;
+                $( if_tagged!([$($spec)+] {
+                    if tag == field_tag!($($spec)+) && field_in!($form.version, $($spec)+) {
+                        $field = $read?;
+                        $r.leave_tag(outer)?;
+                        continue;
+                    }
+                } else {}); )*
+                $r.skip_rest();
+                $r.leave_tag(outer)?;
+            }
+        }
+        Ok(Self { $( $field, )* })
+    }};
 }
 
 /// Declares the messages of one API, or structs that belong to no API. See the module documentation.
@@ -281,11 +349,26 @@ macro_rules! messages {
     (flexible $from:literal +; $($structs:tt)+) => { message_structs! { [$from +] $($structs)+ } };
 }
 
-/// Expands each struct with the flexible versions of its message.
+/// Expands each struct with the flexible versions of its message. Each field's type is also passed as a list of
+/// names for `if_nested`, because a macro cannot look inside a `ty` fragment.
 macro_rules! message_structs {
-    ($flexible:tt $( $(#[$meta:meta])* struct $name:ident { $($fields:tt)* } )+) => {
-        $( message_struct! { $flexible $(#[$meta])* struct $name { $($fields)* } } )+
-    };
+    ($flexible:tt $(
+        $(#[$meta:meta])*
+        struct $name:ident { $(
+            $(#[$field_meta:meta])*
+            $field:ident: $outer:ident $(<$inner:ident $(>)? $(<$element:ident>>)?)?
+                [$($spec:tt)+] $(= $default:expr)?,
+        )* }
+    )+) => { $(
+        message_struct! {
+            $flexible
+            $(#[$meta])*
+            struct $name { $(
+                $(#[$field_meta])*
+                $field: [$outer $($inner)?] $outer $(<$inner $(<$element>)?>)? [$($spec)+] $(= $default)?,
+            )* }
+        }
+    )+ };
 }
 
 /// Declares one struct with its defaults, decoder and encoder.
@@ -294,7 +377,7 @@ macro_rules! message_struct {
         [$($flexible:tt)+]
         $(#[$meta:meta])*
         struct $name:ident {
-            $( $(#[$field_meta:meta])* $field:ident: $ty:ty [$($spec:tt)+] $(= $default:expr)?, )*
+            $( $(#[$field_meta:meta])* $field:ident: $names:tt $ty:ty [$($spec:tt)+] $(= $default:expr)?, )*
         }
     ) => {
         $(#[$meta])*
@@ -311,229 +394,149 @@ macro_rules! message_struct {
         }
 
         impl $crate::kafka::message::Message for $name {
+            #[inline]
             fn form(version: i16) -> $crate::kafka::message::WireFormat {
                 $crate::kafka::message::WireFormat { version, flexible: flexible_in!(version, $($flexible)+) }
             }
-
-            fn decode(
-                r: &mut $crate::kafka::reader::Reader,
-                version: i16,
-            ) -> Result<Self, $crate::kafka::reader::DecodeError> {
-                $crate::kafka::message::Field::read(r, Self::form(version))
-            }
-
-            async fn decode_paced(
-                r: &mut $crate::kafka::reader::Reader,
-                version: i16,
-                pace: &mut impl $crate::kafka::message::Pacer,
-            ) -> Result<Self, $crate::kafka::reader::DecodeError> {
-                <Self as $crate::kafka::message::Field>::read_paced(r, Self::form(version), pace).await
-            }
-
-            fn encode(&self, w: &mut $crate::kafka::writer::Writer, version: i16) {
-                $crate::kafka::message::Field::write(self, w, Self::form(version));
-            }
-
-            async fn encode_paced(
-                &self,
-                w: &mut $crate::kafka::writer::Writer,
-                version: i16,
-                pace: &mut impl $crate::kafka::message::Pacer,
-            ) {
-                $crate::kafka::message::Field::write_paced(self, w, Self::form(version), pace).await;
-            }
-
-            fn error_codes(&self, found: &mut impl FnMut(i16)) {
-                $crate::kafka::message::Field::inner_error_codes(self, found);
-            }
-
-            async fn drop_paced(self, found: &mut impl FnMut(i16), pace: &mut impl $crate::kafka::message::Pacer) {
-                $crate::kafka::message::Field::drop_paced_inner(self, found, pace).await;
-            }
         }
 
-        #[allow(unused_mut, clippy::too_many_lines, clippy::cognitive_complexity)]
-        impl $crate::kafka::message::Field for $name {
-            fn inner_error_codes(&self, found: &mut impl FnMut(i16)) {
-                $( field_error_codes!(self, $field, found); )*
-                let _ = found;
-            }
+        // The anonymous constant limits the scope of the imports.
+        #[allow(unused_mut, unused_variables, clippy::too_many_lines, clippy::needless_continue, clippy::unused_self)]
+        const _: () = {
+            use $crate::kafka::message::{ELEMENT_WORK_BYTES, Field, Nullable, Pacer, WireFormat};
+            use $crate::kafka::reader::{DecodeError, Reader};
+            use $crate::kafka::writer::Writer;
 
-            async fn drop_paced_inner(
-                self,
-                found: &mut impl FnMut(i16),
-                pace: &mut impl $crate::kafka::message::Pacer,
-            ) {
-                $( field_drop_paced!(self, $field, found, pace); )*
-                let _ = (found, pace);
-            }
-
-            fn min_len(form: $crate::kafka::message::WireFormat) -> usize {
-                let mut len = usize::from(form.flexible);
-                $(
-                    if field_tag!($($spec)+).is_none() && field_in!(form.version, $($spec)+) {
-                        len += <$ty as $crate::kafka::message::Field>::min_len(form);
+            impl $name {
+                /// Asserts in debug builds that `version` can represent the value of every field.
+                #[inline]
+                fn debug_assert_encodable(&self, version: i16) {
+                    #[cfg(debug_assertions)]
+                    for (field, is_encodable) in [$((
+                        stringify!($field),
+                        if field_in!(version, $($spec)+) {
+                            !field_has_invalid_null!(self.$field, version, $($spec)+)
+                        } else {
+                            field_ignorable!($($spec)+) || self.$field == field_default!($ty $(= $default)?)
+                        },
+                    ),)*] {
+                        $crate::kafka::message::assert_encodable(is_encodable, stringify!($name), field, version);
                     }
-                )*
-                len
+                }
+
+                /// Writes the tagged fields that differ from their defaults, preceded by their count.
+                #[inline]
+                fn write_tagged_fields(&self, w: &mut Writer, form: WireFormat) {
+                    if !form.flexible {
+                        return;
+                    }
+                    let mut count = 0_u32;
+                    $( if_tagged!([$($spec)+] {
+                        if field_in!(form.version, $($spec)+) && self.$field != field_default!($ty $(= $default)?) {
+                            count += 1;
+                        }
+                    } else {}); )*
+                    w.put_uvarint(count);
+                    $( if_tagged!([$($spec)+] {
+                        if field_in!(form.version, $($spec)+) && self.$field != field_default!($ty $(= $default)?) {
+                            w.put_tagged(field_tag!($($spec)+), |w| Field::write(&self.$field, w, form));
+                        }
+                    } else {}); )*
+                }
             }
 
-            fn read(
-                r: &mut $crate::kafka::reader::Reader,
-                form: $crate::kafka::message::WireFormat,
-            ) -> Result<Self, $crate::kafka::reader::DecodeError> {
-                $(
-                    let mut $field: $ty = if field_tag!($($spec)+).is_none() && field_in!(form.version, $($spec)+) {
-                        let value: $ty = $crate::kafka::message::Field::read(r, form)?;
-                        if form.version < field_null_from!($($spec)+) && $crate::kafka::message::Field::is_null(&value) {
-                            return Err($crate::kafka::reader::DecodeError::Null);
+            impl Field for $name {
+                const HOLDS_ARRAYS: bool = false $( || <$ty as Field>::HOLDS_ARRAYS )*;
+
+                #[inline]
+                fn min_len(form: WireFormat) -> usize {
+                    let mut len = usize::from(form.flexible);
+                    $( if_tagged!([$($spec)+] {} else {
+                        if field_in!(form.version, $($spec)+) {
+                            len += <$ty as Field>::min_len(form);
                         }
-                        value
+                    }); )*
+                    len
+                }
+
+                fn read(r: &mut Reader, form: WireFormat) -> Result<Self, DecodeError> {
+                    read_fields!(r, form, {}, $( $field: $ty [$($spec)+] $(= $default)? => Field::read(r, form), )*)
+                }
+
+                async fn read_paced(r: &mut Reader, form: WireFormat, pacer: &mut impl Pacer) -> Result<Self, DecodeError> {
+                    read_fields!(r, form, { if pacer.is_due(ELEMENT_WORK_BYTES) { pacer.pause().await; } }, $(
+                        $field: $ty [$($spec)+] $(= $default)? => if_nested!($names {
+                            <$ty as Field>::read_paced(r, form, pacer).await
+                        } else {
+                            Field::read(r, form)
+                        }),
+                    )*)
+                }
+
+                fn write(&self, w: &mut Writer, form: WireFormat) {
+                    self.debug_assert_encodable(form.version);
+                    $( if_tagged!([$($spec)+] {} else {
+                        if field_in!(form.version, $($spec)+) {
+                            field_mark_position!($field, w);
+                            Field::write(&self.$field, w, form);
+                        }
+                    }); )*
+                    self.write_tagged_fields(w, form);
+                }
+
+                async fn write_paced(&self, w: &mut Writer, form: WireFormat, pacer: &mut impl Pacer) {
+                    self.debug_assert_encodable(form.version);
+                    $( if_tagged!([$($spec)+] {} else {
+                        if field_in!(form.version, $($spec)+) {
+                            field_mark_position!($field, w);
+                            if_nested!($names {
+                                Field::write_paced(&self.$field, w, form, pacer).await;
+                            } else {
+                                Field::write(&self.$field, w, form);
+                            });
+                        }
+                    }); )*
+                    self.write_tagged_fields(w, form);
+                }
+
+                #[inline]
+                fn elements(&self) -> usize {
+                    0 $( + Field::elements(&self.$field) )*
+                }
+
+                fn inner_error_codes(&self, found: &mut impl FnMut(i16)) {
+                    $( field_error_codes!(self, $field, found); )*
+                }
+
+                async fn drop_paced_inner(self, found: &mut impl FnMut(i16), pacer: &mut impl Pacer) {
+                    $( if_nested!($names {
+                        Field::drop_paced_inner(self.$field, found, pacer).await;
                     } else {
-                        field_default!($ty $(= $default)?)
-                    };
-                )*
-                if form.flexible {
-                    for _ in 0..r.uvarint()? {
-                        let (tag, outer) = r.enter_tag()?;
-                        $(
-                            if field_tag!($($spec)+) == Some(tag) && field_in!(form.version, $($spec)+) {
-                                $field = $crate::kafka::message::Field::read(r, form)?;
-                            } else
-                        )* {
-                            r.skip_rest();
-                        }
-                        r.leave_tag(outer)?;
-                    }
-                }
-                Ok(Self { $( $field, )* })
-            }
-
-            const HOLDS_ARRAYS: bool = false $( || <$ty as $crate::kafka::message::Field>::HOLDS_ARRAYS )*;
-
-            async fn read_paced(
-                r: &mut $crate::kafka::reader::Reader,
-                form: $crate::kafka::message::WireFormat,
-                pace: &mut impl $crate::kafka::message::Pacer,
-            ) -> Result<Self, $crate::kafka::reader::DecodeError> {
-                $(
-                    let mut $field: $ty = if field_tag!($($spec)+).is_none() && field_in!(form.version, $($spec)+) {
-                        let value = <$ty as $crate::kafka::message::Field>::read_paced(r, form, pace).await?;
-                        if form.version < field_null_from!($($spec)+) && $crate::kafka::message::Field::is_null(&value) {
-                            return Err($crate::kafka::reader::DecodeError::Null);
-                        }
-                        value
-                    } else {
-                        field_default!($ty $(= $default)?)
-                    };
-                )*
-                if form.flexible {
-                    for _ in 0..r.uvarint()? {
-                        if pace.is_due($crate::kafka::message::ELEMENT_WORK_BYTES) {
-                            pace.pause().await;
-                        }
-                        let (tag, outer) = r.enter_tag()?;
-                        $(
-                            if field_tag!($($spec)+) == Some(tag) && field_in!(form.version, $($spec)+) {
-                                $field = <$ty as $crate::kafka::message::Field>::read_paced(r, form, pace).await?;
-                            } else
-                        )* {
-                            r.skip_rest();
-                        }
-                        r.leave_tag(outer)?;
-                    }
-                }
-                Ok(Self { $( $field, )* })
-            }
-
-            fn write(&self, w: &mut $crate::kafka::writer::Writer, form: $crate::kafka::message::WireFormat) {
-                let mut tagged = 0_u32;
-                $(
-                    if !(field_in!(form.version, $($spec)+)) {
-                        debug_assert!(
-                            field_ignorable!($($spec)+) || self.$field == field_default!($ty $(= $default)?),
-                            concat!(stringify!($name), ".", stringify!($field), " is not in version {}"),
-                            form.version
-                        );
-                    } else if field_tag!($($spec)+).is_some() {
-                        tagged += u32::from(self.$field != field_default!($ty $(= $default)?));
-                    } else {
-                        debug_assert!(
-                            form.version >= field_null_from!($($spec)+)
-                                || !$crate::kafka::message::Field::is_null(&self.$field),
-                            concat!(stringify!($name), ".", stringify!($field), " is not nullable in version {}"),
-                            form.version
-                        );
-                        field_mark_position!($field, w);
-                        $crate::kafka::message::Field::write(&self.$field, w, form);
-                    }
-                )*
-                if !form.flexible {
-                    return;
-                }
-                w.put_uvarint(tagged);
-                if tagged > 0 {
-                    $(
-                        if let Some(tag) = field_tag!($($spec)+)
-                            && field_in!(form.version, $($spec)+)
-                            && self.$field != field_default!($ty $(= $default)?)
-                        {
-                            w.put_tagged(tag, |w| $crate::kafka::message::Field::write(&self.$field, w, form));
-                        }
-                    )*
+                        field_error_codes!(self, $field, found);
+                    }); )*
                 }
             }
 
-            async fn write_paced(
-                &self,
-                w: &mut $crate::kafka::writer::Writer,
-                form: $crate::kafka::message::WireFormat,
-                pace: &mut impl $crate::kafka::message::Pacer,
-            ) {
-                let _ = &pace;
-                let mut tagged = 0_u32;
-                $(
-                    if !(field_in!(form.version, $($spec)+)) {
-                        debug_assert!(
-                            field_ignorable!($($spec)+) || self.$field == field_default!($ty $(= $default)?),
-                            concat!(stringify!($name), ".", stringify!($field), " is not in version {}"),
-                            form.version
-                        );
-                    } else if field_tag!($($spec)+).is_some() {
-                        tagged += u32::from(self.$field != field_default!($ty $(= $default)?));
-                    } else {
-                        debug_assert!(
-                            form.version >= field_null_from!($($spec)+)
-                                || !$crate::kafka::message::Field::is_null(&self.$field),
-                            concat!(stringify!($name), ".", stringify!($field), " is not nullable in version {}"),
-                            form.version
-                        );
-                        field_mark_position!($field, w);
-                        $crate::kafka::message::Field::write_paced(&self.$field, w, form, pace).await;
-                    }
-                )*
-                if !form.flexible {
-                    return;
+            // Few structs are nullable. `#[inline]` generates code only for those.
+            impl Nullable for $name {
+                #[inline]
+                fn read_nullable(r: &mut Reader, form: WireFormat) -> Result<Option<Self>, DecodeError> {
+                    if r.i8()? < 0 { Ok(None) } else { Field::read(r, form).map(Some) }
                 }
-                w.put_uvarint(tagged);
-                if tagged > 0 {
-                    $(
-                        if let Some(tag) = field_tag!($($spec)+)
-                            && field_in!(form.version, $($spec)+)
-                            && self.$field != field_default!($ty $(= $default)?)
-                        {
-                            w.put_tagged(tag, |w| $crate::kafka::message::Field::write(&self.$field, w, form));
-                        }
-                    )*
+
+                #[inline]
+                fn write_nullable(this: Option<&Self>, w: &mut Writer, form: WireFormat) {
+                    let Some(this) = this else { return w.put_i8(-1) };
+                    Self::write_present(w);
+                    Field::write(this, w, form);
+                }
+
+                #[inline]
+                fn write_present(w: &mut Writer) {
+                    w.put_i8(1);
                 }
             }
-
-            #[inline]
-            fn elements(&self) -> usize {
-                0 $( + $crate::kafka::message::Field::elements(&self.$field) )*
-            }
-
-        }
+        };
 
         #[cfg(feature = "sample")]
         impl $crate::kafka::sample::Sample for $name {
@@ -541,36 +544,13 @@ macro_rules! message_struct {
                 Self {
                     $(
                         $field: if field_in!(form.version, $($spec)+) {
-                            rng.allow_null = form.version >= field_null_from!($($spec)+);
+                            rng.allow_null = !field_has_invalid_null!(None::<()>, form.version, $($spec)+);
                             $crate::kafka::sample::Sample::sample(rng, form)
                         } else {
                             field_default!($ty $(= $default)?)
                         },
                     )*
                 }
-            }
-        }
-
-        impl $crate::kafka::message::Nullable for $name {
-            fn read_nullable(
-                r: &mut $crate::kafka::reader::Reader,
-                form: $crate::kafka::message::WireFormat,
-            ) -> Result<Option<Self>, $crate::kafka::reader::DecodeError> {
-                if r.i8()? < 0 { Ok(None) } else { $crate::kafka::message::Field::read(r, form).map(Some) }
-            }
-
-            fn write_nullable(
-                this: Option<&Self>,
-                w: &mut $crate::kafka::writer::Writer,
-                form: $crate::kafka::message::WireFormat,
-            ) {
-                let Some(this) = this else { return w.put_i8(-1) };
-                Self::write_present(w);
-                $crate::kafka::message::Field::write(this, w, form);
-            }
-
-            fn write_present(w: &mut $crate::kafka::writer::Writer) {
-                w.put_i8(1);
             }
         }
     };

@@ -343,7 +343,7 @@ impl<T: Field> Field for Vec<T> {
 
     /// Drops the elements from the back and shrinks the vector along the way, because freeing a large
     /// allocation at once is slow.
-    async fn drop_paced_inner(mut self, found: &mut impl FnMut(i16), pace: &mut impl Pacer) {
+    async fn drop_paced_inner(mut self, found: &mut impl FnMut(i16), pacer: &mut impl Pacer) {
         let mut freed_bytes = 0;
         while let Some(element) = self.pop() {
             let inner = element.elements();
@@ -351,15 +351,15 @@ impl<T: Field> Field for Vec<T> {
                 element.inner_error_codes(found);
                 drop(element);
             } else {
-                element.drop_paced_inner(found, pace).await;
+                element.drop_paced_inner(found, pacer).await;
             }
             freed_bytes += size_of::<T>();
             if freed_bytes >= SHRINK_STEP_BYTES {
                 freed_bytes = 0;
                 self.shrink_to_fit();
             }
-            if pace.is_due(ELEMENT_WORK_BYTES * (1 + inner)) {
-                pace.pause().await;
+            if pacer.is_due(ELEMENT_WORK_BYTES * (1 + inner)) {
+                pacer.pause().await;
             }
         }
     }
@@ -384,21 +384,21 @@ impl<T: Field> Field for Vec<T> {
 
     const HOLDS_ARRAYS: bool = true;
 
-    async fn read_paced(r: &mut Reader, form: WireFormat, pace: &mut impl Pacer) -> Result<Self> {
-        Self::read_nullable_paced(r, form, pace).await?.ok_or(DecodeError::Null)
+    async fn read_paced(r: &mut Reader, form: WireFormat, pacer: &mut impl Pacer) -> Result<Self> {
+        Self::read_nullable_paced(r, form, pacer).await?.ok_or(DecodeError::Null)
     }
 
-    async fn write_paced(&self, w: &mut Writer, form: WireFormat, pace: &mut impl Pacer) {
+    async fn write_paced(&self, w: &mut Writer, form: WireFormat, pacer: &mut impl Pacer) {
         w.put_bytes_len(Some(self.len()), form.flexible);
         for element in self {
             let inner = element.elements();
             if inner <= ELEMENTS_PER_STEP {
                 element.write(w, form);
             } else {
-                element.write_paced(w, form, pace).await;
+                element.write_paced(w, form, pacer).await;
             }
-            if pace.is_due(ELEMENT_WORK_BYTES * (1 + inner)) {
-                pace.pause().await;
+            if pacer.is_due(ELEMENT_WORK_BYTES * (1 + inner)) {
+                pacer.pause().await;
             }
         }
     }
@@ -432,7 +432,7 @@ impl<T: Field> Nullable for Vec<T> {
     async fn read_nullable_paced(
         r: &mut Reader,
         form: WireFormat,
-        pace: &mut impl Pacer,
+        pacer: &mut impl Pacer,
     ) -> Result<Option<Self>> {
         let Some(count) = r.count(form.flexible, T::min_len(form), size_of::<T>())? else {
             return Ok(None);
@@ -440,12 +440,12 @@ impl<T: Field> Nullable for Vec<T> {
         let mut elements = Self::with_capacity(count);
         for _ in 0..count {
             elements.push(if T::HOLDS_ARRAYS {
-                T::read_paced(r, form, pace).await?
+                T::read_paced(r, form, pacer).await?
             } else {
                 T::read(r, form)?
             });
-            if pace.is_due(ELEMENT_WORK_BYTES) {
-                pace.pause().await;
+            if pacer.is_due(ELEMENT_WORK_BYTES) {
+                pacer.pause().await;
             }
         }
         Ok(Some(elements))
@@ -472,9 +472,9 @@ impl<T: Nullable> Field for Option<T> {
         }
     }
 
-    async fn drop_paced_inner(self, found: &mut impl FnMut(i16), pace: &mut impl Pacer) {
+    async fn drop_paced_inner(self, found: &mut impl FnMut(i16), pacer: &mut impl Pacer) {
         if let Some(value) = self {
-            value.drop_paced_inner(found, pace).await;
+            value.drop_paced_inner(found, pacer).await;
         }
     }
 
@@ -490,8 +490,8 @@ impl<T: Nullable> Field for Option<T> {
 
     const HOLDS_ARRAYS: bool = T::HOLDS_ARRAYS;
 
-    async fn read_paced(r: &mut Reader, form: WireFormat, pace: &mut impl Pacer) -> Result<Self> {
-        T::read_nullable_paced(r, form, pace).await
+    async fn read_paced(r: &mut Reader, form: WireFormat, pacer: &mut impl Pacer) -> Result<Self> {
+        T::read_nullable_paced(r, form, pacer).await
     }
 
     #[inline]
@@ -499,18 +499,14 @@ impl<T: Nullable> Field for Option<T> {
         T::write_nullable(self.as_ref(), w, form);
     }
 
-    async fn write_paced(&self, w: &mut Writer, form: WireFormat, pace: &mut impl Pacer) {
+    async fn write_paced(&self, w: &mut Writer, form: WireFormat, pacer: &mut impl Pacer) {
         match self {
             Some(value) if T::HOLDS_ARRAYS => {
                 T::write_present(w);
-                value.write_paced(w, form, pace).await;
+                value.write_paced(w, form, pacer).await;
             }
             _ => self.write(w, form),
         }
-    }
-
-    fn is_null(&self) -> bool {
-        self.is_none()
     }
 }
 

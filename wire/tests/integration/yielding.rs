@@ -47,8 +47,8 @@ fn arrays_without_pauses<R: Request<Response: Sample>>(version: i16, text_bytes:
         }
         let (mut w, mut plain) = (Writer::new(), Writer::new());
         response.encode(&mut plain, version);
-        let written = count_pauses(async |pace| response.encode_paced(&mut w, version, pace).await);
-        let freed = count_pauses(async |pace| response.drop_paced(&mut drop, pace).await);
+        let written = count_pauses(async |pacer| response.encode_paced(&mut w, version, pacer).await);
+        let freed = count_pauses(async |pacer| response.drop_paced(&mut drop, pacer).await);
         if written.min(freed) < w.len() / BYTES_PER_PAUSE_MAX {
             found.push(format!("{:?} {array}", R::API_KEY));
         }
