@@ -23,6 +23,7 @@ use std::ops::{Bound, ControlFlow};
 use std::path::Path;
 use std::rc::Rc;
 
+use futures_util::future::LocalBoxFuture;
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::{Instant, YieldBudget};
 
@@ -50,19 +51,25 @@ use crate::writeback::scheduling::{CheckpointGoal, dirty_logs, for_each, needs_w
 /// # Errors
 /// [`StorageError::Poisoned`] if the commit log has failed. Data that failed to become durable may then be
 /// recovered only from the commit log. I/O errors are passed on.
-pub(crate) async fn checkpoint(inner: &Rc<StoreInner>, goal: CheckpointGoal) -> Result<(), StorageError> {
-    let had_synced = inner.has_synced_file_system.get();
-    let written = try_checkpoint(inner, goal).await;
-    if written.is_err()
-        && !had_synced
-        && inner.has_synced_file_system.get()
-        && inner.commit.poisoned().is_none()
-    {
-        // The first file system sync may report a failure from before this process started. The data is
-        // rewritten, and the next sync reports only on this process's writes.
-        return try_checkpoint(inner, goal).await;
-    }
-    written
+#[inline(never)]
+pub(crate) fn checkpoint(
+    inner: &Rc<StoreInner>,
+    goal: CheckpointGoal,
+) -> LocalBoxFuture<'_, Result<(), StorageError>> {
+    Box::pin(async move {
+        let had_synced = inner.has_synced_file_system.get();
+        let written = try_checkpoint(inner, goal).await;
+        if written.is_err()
+            && !had_synced
+            && inner.has_synced_file_system.get()
+            && inner.commit.poisoned().is_none()
+        {
+            // The first file system sync may report a failure from before this process started. The data is
+            // rewritten, and the next sync reports only on this process's writes.
+            return try_checkpoint(inner, goal).await;
+        }
+        written
+    })
 }
 
 async fn try_checkpoint(inner: &Rc<StoreInner>, goal: CheckpointGoal) -> Result<(), StorageError> {

@@ -14,6 +14,7 @@
 //! The [crate documentation](crate#terms) defines flushed, sealed, tail cache and the other terms.
 
 use bytes::Bytes;
+use futures_util::future::LocalBoxFuture;
 use wire::kafka::record_batch::BatchHeader;
 
 use crate::commit_log::format::{Entry, EntryKind};
@@ -130,18 +131,25 @@ impl Log {
     }
 
     /// Returns the first record below `up_to` whose timestamp is at least `timestamp` (`ListOffsets`).
-    pub async fn offset_for_timestamp(
+    #[inline(never)]
+    pub fn offset_for_timestamp(
         &self,
         timestamp: Timestamp,
         up_to: Offset,
-    ) -> Result<Option<TimestampedRecord>, ReadError> {
-        crate::read::time_search::first_at_or_after(self, timestamp, self.visible_limit(up_to)).await
+    ) -> LocalBoxFuture<'_, Result<Option<TimestampedRecord>, ReadError>> {
+        Box::pin(async move {
+            crate::read::time_search::first_at_or_after(self, timestamp, self.visible_limit(up_to)).await
+        })
     }
 
     /// Returns the first record below `up_to` that has the largest timestamp (`ListOffsets` with -3,
     /// KIP-734).
-    pub async fn max_timestamp(&self, up_to: Offset) -> Result<Option<TimestampedRecord>, ReadError> {
-        crate::read::time_search::newest(self, self.visible_limit(up_to)).await
+    #[inline(never)]
+    pub fn max_timestamp(
+        &self,
+        up_to: Offset,
+    ) -> LocalBoxFuture<'_, Result<Option<TimestampedRecord>, ReadError>> {
+        Box::pin(async move { crate::read::time_search::newest(self, self.visible_limit(up_to)).await })
     }
 
     /// Returns the end offset of a leader epoch (`OffsetForLeaderEpoch`).
@@ -224,8 +232,13 @@ impl Log {
     /// * [`StorageError::Fenced`] if `epoch` has been fenced.
     /// * [`StorageError::OffsetOutOfRange`] if `to` is below the log start offset or inside the batch that
     ///   contains it. Use [`Self::truncate_fully_and_start_at`] in that case.
-    pub async fn truncate(&self, to: Offset, epoch: LeaderEpoch) -> Result<Offset, StorageError> {
-        crate::truncate::truncate(self, to, epoch).await
+    #[inline(never)]
+    pub fn truncate(
+        &self,
+        to: Offset,
+        epoch: LeaderEpoch,
+    ) -> LocalBoxFuture<'_, Result<Offset, StorageError>> {
+        Box::pin(async move { crate::truncate::truncate(self, to, epoch).await })
     }
 
     /// Durably empties the log and restarts it at `start`, for a replica that shares no data with its leader.
@@ -233,12 +246,13 @@ impl Log {
     ///
     /// # Errors
     /// [`StorageError::Fenced`] if `epoch` has been fenced.
-    pub async fn truncate_fully_and_start_at(
+    #[inline(never)]
+    pub fn truncate_fully_and_start_at(
         &self,
         start: Offset,
         epoch: LeaderEpoch,
-    ) -> Result<(), StorageError> {
-        crate::truncate::truncate_fully_and_start_at(self, start, epoch).await
+    ) -> LocalBoxFuture<'_, Result<(), StorageError>> {
+        Box::pin(async move { crate::truncate::truncate_fully_and_start_at(self, start, epoch).await })
     }
 
     /// Durably records that `epoch` starts at the log end offset, without writing a record, and returns that
@@ -396,8 +410,12 @@ impl Log {
     }
 
     /// Deletes the oldest segments according to `retention.ms` and `retention.bytes`.
-    pub async fn apply_retention(&self, now: Timestamp) -> Result<RetentionOutcome, StorageError> {
-        crate::retention::apply(self, now).await
+    #[inline(never)]
+    pub fn apply_retention(
+        &self,
+        now: Timestamp,
+    ) -> LocalBoxFuture<'_, Result<RetentionOutcome, StorageError>> {
+        Box::pin(async move { crate::retention::apply(self, now).await })
     }
 
     /// Removes the state of idle producers, except those with an open transaction.

@@ -9,6 +9,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
+use futures_util::future::LocalBoxFuture;
 use reactor::File;
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::resource::ClientKey;
@@ -70,54 +71,57 @@ impl Store {
     /// # Errors
     /// Fails on corruption, on a log unknown to `catalog`, if required direct I/O is unsupported, and on I/O
     /// errors.
-    pub async fn open(
+    #[inline(never)]
+    pub fn open(
         options: StoreOptions,
         catalog: &Catalog,
-    ) -> Result<(Store, RecoveryReport), StorageError> {
-        let (recovered, report) = crate::recovery::recover(options, catalog).await?;
-        if let Some(commit_log_dir) =
-            recovered.options.commit_log_dir.as_ref().filter(|_| recovered.options.shard == 0)
-        {
-            crate::data_dir::owner::confirm(&recovered.options.data_dir, commit_log_dir).await?;
-        }
-        let logs: Vec<Rc<LogCell>> = recovered.logs.values().cloned().collect();
-        let lost = lost_segments::take_offline(&recovered.options, &logs).await;
-        let leftovers = recovered.leftovers.clone();
-        let file_system = crate::writeback::shared_sync::open(&recovered.options).await?;
-        let inner = Self::assemble(recovered, file_system);
-        let mut yield_budget = reactor::YieldBudget::every(LOGS_PER_STEP);
-        for cell in logs {
-            let is_dirty = {
-                let mut core = cell.core.borrow_mut();
-                core.bytes.attach(&inner.counters.stored_bytes);
-                inner.space.add_log(&core.name);
-                if core.config.compaction.is_some() {
-                    core.estimate_open_times(inner.age_clock.now());
-                }
-                let has_unfinalized = core.first_unfinalized() + 1 < core.segments.len();
-                core.changed
-                    || has_unfinalized
-                    || core.unsynced_from() < core.end_position()
-                    || !core.pending_deletion.is_empty()
-            };
-            if is_dirty {
-                inner.mark_dirty(&cell);
-                inner.schedule_deletion(&cell);
+    ) -> LocalBoxFuture<'_, Result<(Store, RecoveryReport), StorageError>> {
+        Box::pin(async move {
+            let (recovered, report) = crate::recovery::recover(options, catalog).await?;
+            if let Some(commit_log_dir) =
+                recovered.options.commit_log_dir.as_ref().filter(|_| recovered.options.shard == 0)
+            {
+                crate::data_dir::owner::confirm(&recovered.options.data_dir, commit_log_dir).await?;
             }
-            yield_budget.step().await;
-        }
-        inner.counters.offline_logs.set(lost.len() as u64);
-        crate::maintenance::start(&inner, leftovers).await?;
-        let watch = lost_segments::watch(Rc::clone(&inner), lost);
-        let watch = reactor::spawn(reactor::Priority::Background, "lost-segments", watch);
-        let progress = crate::recovery::progress_file::run(Rc::clone(&inner));
-        let progress = reactor::spawn(reactor::Priority::Background, "commit-log-progress", progress);
-        let compaction = crate::compaction::run(Rc::clone(&inner));
-        let compaction = reactor::spawn(reactor::Priority::Background, "compaction", compaction);
-        let freeing = crate::incremental_free::run(Rc::clone(&inner));
-        let freeing = reactor::spawn(reactor::Priority::Background, "incremental-free", freeing);
-        inner.tasks.borrow_mut().extend([watch, progress, compaction, freeing]);
-        Ok((Store { handle: Rc::new(Handle { inner }) }, report))
+            let logs: Vec<Rc<LogCell>> = recovered.logs.values().cloned().collect();
+            let lost = lost_segments::take_offline(&recovered.options, &logs).await;
+            let leftovers = recovered.leftovers.clone();
+            let file_system = crate::writeback::shared_sync::open(&recovered.options).await?;
+            let inner = Self::assemble(recovered, file_system);
+            let mut yield_budget = reactor::YieldBudget::every(LOGS_PER_STEP);
+            for cell in logs {
+                let is_dirty = {
+                    let mut core = cell.core.borrow_mut();
+                    core.bytes.attach(&inner.counters.stored_bytes);
+                    inner.space.add_log(&core.name);
+                    if core.config.compaction.is_some() {
+                        core.estimate_open_times(inner.age_clock.now());
+                    }
+                    let has_unfinalized = core.first_unfinalized() + 1 < core.segments.len();
+                    core.changed
+                        || has_unfinalized
+                        || core.unsynced_from() < core.end_position()
+                        || !core.pending_deletion.is_empty()
+                };
+                if is_dirty {
+                    inner.mark_dirty(&cell);
+                    inner.schedule_deletion(&cell);
+                }
+                yield_budget.step().await;
+            }
+            inner.counters.offline_logs.set(lost.len() as u64);
+            crate::maintenance::start(&inner, leftovers).await?;
+            let watch = lost_segments::watch(Rc::clone(&inner), lost);
+            let watch = reactor::spawn(reactor::Priority::Background, "lost-segments", watch);
+            let progress = crate::recovery::progress_file::run(Rc::clone(&inner));
+            let progress = reactor::spawn(reactor::Priority::Background, "commit-log-progress", progress);
+            let compaction = crate::compaction::run(Rc::clone(&inner));
+            let compaction = reactor::spawn(reactor::Priority::Background, "compaction", compaction);
+            let freeing = crate::incremental_free::run(Rc::clone(&inner));
+            let freeing = reactor::spawn(reactor::Priority::Background, "incremental-free", freeing);
+            inner.tasks.borrow_mut().extend([watch, progress, compaction, freeing]);
+            Ok((Store { handle: Rc::new(Handle { inner }) }, report))
+        })
     }
 
     fn assemble(recovered: Recovered, file_system: Option<File>) -> Rc<StoreInner> {
@@ -348,8 +352,9 @@ impl Store {
     }
 
     /// Freezes the store's files for a backup.
-    pub async fn freeze(&self) -> Result<crate::freeze::FrozenStore, StorageError> {
-        crate::freeze::FrozenStore::new(self.inner()).await
+    #[inline(never)]
+    pub fn freeze(&self) -> LocalBoxFuture<'_, Result<crate::freeze::FrozenStore, StorageError>> {
+        Box::pin(async move { crate::freeze::FrozenStore::new(self.inner()).await })
     }
 
     /// Rejects further appends, waits for the staged ones, writes data back to segments and takes a
@@ -373,35 +378,38 @@ impl Store {
         .await
     }
 
-    async fn shut_down(&self, goal: CheckpointGoal) -> Result<(), StorageError> {
-        let inner = self.inner();
-        let result = crate::maintenance::finish(inner, goal).await;
-        inner.closed.set(true);
-        inner.commit.stop();
-        inner.pressure.notify_one();
-        inner.growth.notify_one();
-        inner.cleaner.wake.notify_one();
-        inner.unlinked.wake.notify_one();
-        inner.index_memory.wake();
-        inner.closing.notify_all();
-        let cells: Vec<Rc<LogCell>> = inner.logs.borrow().values().cloned().collect();
-        for cell in &cells {
-            let health = &mut cell.core.borrow_mut().health;
-            if *health == Health::Serving {
-                *health = Health::Gone;
+    #[inline(never)]
+    fn shut_down(&self, goal: CheckpointGoal) -> LocalBoxFuture<'_, Result<(), StorageError>> {
+        Box::pin(async move {
+            let inner = self.inner();
+            let result = crate::maintenance::finish(inner, goal).await;
+            inner.closed.set(true);
+            inner.commit.stop();
+            inner.pressure.notify_one();
+            inner.growth.notify_one();
+            inner.cleaner.wake.notify_one();
+            inner.unlinked.wake.notify_one();
+            inner.index_memory.wake();
+            inner.closing.notify_all();
+            let cells: Vec<Rc<LogCell>> = inner.logs.borrow().values().cloned().collect();
+            for cell in &cells {
+                let health = &mut cell.core.borrow_mut().health;
+                if *health == Health::Serving {
+                    *health = Health::Gone;
+                }
             }
-        }
-        inner.commit.notify(&cells);
-        // No task may touch the data directory after this returns, since it may be removed. The logs are
-        // marked as gone by now, so any task that holds a lock releases it.
-        let tasks = std::mem::take(&mut *inner.tasks.borrow_mut());
-        for task in tasks {
-            task.await;
-        }
-        inner.commit.wait_stopped().await;
-        if inner.options.shard == 0 {
-            inner.age_clock.persist(&inner.options.data_dir, Duration::ZERO).await;
-        }
-        result
+            inner.commit.notify(&cells);
+            // No task may touch the data directory after this returns, since it may be removed. The logs are
+            // marked as gone by now, so any task that holds a lock releases it.
+            let tasks = std::mem::take(&mut *inner.tasks.borrow_mut());
+            for task in tasks {
+                task.await;
+            }
+            inner.commit.wait_stopped().await;
+            if inner.options.shard == 0 {
+                inner.age_clock.persist(&inner.options.data_dir, Duration::ZERO).await;
+            }
+            result
+        })
     }
 }

@@ -7,6 +7,7 @@ use std::ops::Range;
 use std::path::Path;
 
 use bytes::Bytes;
+use futures_util::future::LocalBoxFuture;
 use reactor::{File, OpenOptions};
 use wire::kafka::record_batch::{Batch, Batches};
 
@@ -40,24 +41,27 @@ impl Log {
     ///
     /// It may go beyond `up_to` within committed data, because compaction may have merged the batches around
     /// that offset.
-    pub async fn verify(&self, from: Offset, max_bytes: usize, up_to: Offset) -> VerifyOutcome {
-        let swaps = self.cell.core.borrow().swaps();
-        let verified = match self.verify_batches(from, max_bytes, up_to).await {
-            Ok(VerifyOutcome::HealthyBelow(next)) => self.verify_aborted(from..next).await,
-            Ok(other) => other,
-            Err(ReadError::Storage(cause)) if cause.is_corruption() => {
-                VerifyOutcome::CorruptBelow(Offset(from.0 + 1))
+    #[inline(never)]
+    pub fn verify(&self, from: Offset, max_bytes: usize, up_to: Offset) -> LocalBoxFuture<'_, VerifyOutcome> {
+        Box::pin(async move {
+            let swaps = self.cell.core.borrow().swaps();
+            let verified = match self.verify_batches(from, max_bytes, up_to).await {
+                Ok(VerifyOutcome::HealthyBelow(next)) => self.verify_aborted(from..next).await,
+                Ok(other) => other,
+                Err(ReadError::Storage(cause)) if cause.is_corruption() => {
+                    VerifyOutcome::CorruptBelow(Offset(from.0 + 1))
+                }
+                Err(_) => VerifyOutcome::Inconclusive,
+            };
+            // Files that were deleted or replaced in the meantime are not corrupt.
+            let has_changed =
+                self.is_gone() || from < self.start_offset() || self.cell.core.borrow().swaps() != swaps;
+            if has_changed && matches!(verified, VerifyOutcome::CorruptBelow(_)) {
+                VerifyOutcome::Inconclusive
+            } else {
+                verified
             }
-            Err(_) => VerifyOutcome::Inconclusive,
-        };
-        // Files that were deleted or replaced in the meantime are not corrupt.
-        let has_changed =
-            self.is_gone() || from < self.start_offset() || self.cell.core.borrow().swaps() != swaps;
-        if has_changed && matches!(verified, VerifyOutcome::CorruptBelow(_)) {
-            VerifyOutcome::Inconclusive
-        } else {
-            verified
-        }
+        })
     }
 
     async fn verify_batches(

@@ -715,7 +715,7 @@ impl GroupRuntime {
                 return Err(StageError { code: ErrorCode::NotLeaderOrFollower, batches_before });
             }
             let appender = AppendOptions {
-                origin: ClientKey::UNKNOWN,
+                client_key: ClientKey::UNKNOWN,
                 weight,
                 acks: Acks::All,
                 purpose: Purpose::Coordination,

@@ -120,7 +120,7 @@ pub async fn append<B: ExactSizeIterator<Item = (i32, Option<Bytes>)>>(
     let mut staged = Vec::with_capacity(topics.len());
     let is_large = request.frame_bytes > limits::PARKED_UNCHARGED_BYTES;
     let mut retained_bytes = topics.len() * size_of::<TopicSlots>();
-    let mut pace = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
+    let mut yield_budget = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
     for (mut topic, batches) in topics {
         let mut slots = Vec::with_capacity(batches.len());
         for (index, records) in batches {
@@ -130,7 +130,7 @@ pub async fn append<B: ExactSizeIterator<Item = (i32, Option<Bytes>)>>(
             retained_bytes += size_of::<(i32, Slot)>() + slot.retained_bytes();
             slots.push((index, slot));
             staging.validation.abandon_if_over_budget(|| permit.blocks_others());
-            pace.step().await;
+            yield_budget.step().await;
         }
         if let TopicKey::Name(name) = &topic {
             retained_bytes += name.len();
@@ -139,7 +139,7 @@ pub async fn append<B: ExactSizeIterator<Item = (i32, Option<Bytes>)>>(
             topic.detach();
         }
         staged.push(TopicSlots { topic, slots });
-        pace.step().await;
+        yield_budget.step().await;
     }
     staging.send_remote().await;
     let throttle = throttle::charge(context, Quota::ProducerByteRate, caller, request.quota_bytes).await;
@@ -151,7 +151,7 @@ pub async fn append<B: ExactSizeIterator<Item = (i32, Option<Bytes>)>>(
         topics: staged,
         pins_frame: !is_large,
         retained_bytes,
-        origin: caller.key,
+        client_key: caller.key,
         wait_cursor: (0, 0),
         in_flight: InFlight::new(staging.calls, std::mem::take(permit)),
     }
@@ -177,7 +177,7 @@ impl TopicKey {
 struct Staging<'a> {
     context: &'a Rc<Context>,
     acks: Option<Acks>,
-    origin: ClientKey,
+    client_key: ClientKey,
     connection: u64,
     oversize_policy: OversizePolicy,
     weight: Weight,
@@ -206,13 +206,13 @@ impl<'a> Staging<'a> {
         permit: &RequestPermit,
         request: &'a AppendRequest,
     ) -> Self {
-        let origin = caller.key;
+        let client_key = caller.key;
         let validation =
-            context.shard.validation_limiter.budget_for(origin, request.frame_bytes, request.arrived);
+            context.shard.validation_limiter.budget_for(client_key, request.frame_bytes, request.arrived);
         Staging {
             context,
             acks: request.acks,
-            origin,
+            client_key,
             connection: caller.peer.connection,
             oversize_policy: OversizePolicy::for_client(caller.session.software),
             weight: permit.weight,
@@ -241,8 +241,8 @@ impl<'a> Staging<'a> {
         let sequence = records.as_deref().and_then(BatchSequence::peek);
         let rejected_batches = &self.context.shard.rejected_batches;
         let connection = (self.context.shard.index, self.connection);
-        let origin = self.origin;
-        let stream_key = || (origin, ProduceStream::by_name(requested, connection));
+        let client_key = self.client_key;
+        let stream_key = || (client_key, ProduceStream::by_name(requested, connection));
         if let (Ok(target), Some(sequence)) = (&target, sequence)
             && !rejected_batches.is_empty()
             && rejected_batches.blocks(stream_key(), &sequence)
@@ -334,8 +334,8 @@ impl<'a> Staging<'a> {
         let Some(partition) = self.context.shard.partition(target.id) else {
             return Slot::failed(ErrorCode::NotLeaderOrFollower.into());
         };
-        let (origin, oversize_policy, weight) = (self.origin, self.oversize_policy, self.weight);
-        let source = BatchSource { stream, has_evicted: false, oversize_policy, origin, weight, acks };
+        let (client_key, oversize_policy, weight) = (self.client_key, self.oversize_policy, self.weight);
+        let source = BatchSource { stream, has_evicted: false, oversize_policy, client_key, weight, acks };
         match in_order::append(self.context, &partition, &prepared, source).await {
             Ok(appended) => {
                 record_append_metrics(self.context, &prepared, appended);
@@ -413,9 +413,9 @@ impl<'a> Staging<'a> {
             let (durable_tx, durable_rx) =
                 self.context.replica_manager.is_some().then(oneshot::channel).unzip();
             let (connection, oversize_policy) = (self.connection, self.oversize_policy);
-            let (origin, weight) = (self.origin, self.weight);
+            let (client_key, weight) = (self.client_key, self.weight);
             let (source_shard, has_evicted) =
-                (self.context.shard.index, self.context.shard.rejected_batches.has_evicted(self.origin));
+                (self.context.shard.index, self.context.shard.rejected_batches.has_evicted(self.client_key));
             let call = ProduceCall {
                 is_awaited: self.is_awaited,
                 cpu_meter: CpuMeter::current(),
@@ -423,7 +423,7 @@ impl<'a> Staging<'a> {
                 connection,
                 has_evicted,
                 oversize_policy,
-                origin,
+                client_key,
                 weight,
                 appends,
                 acks,

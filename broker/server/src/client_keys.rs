@@ -34,8 +34,8 @@ impl ClientKeyHasher {
 }
 
 /// Returns the scheduling group in which work for this client runs.
-pub fn scheduling_group_for(origin: ClientKey) -> SchedulingGroup {
-    let (name, address) = origin.client_buckets();
+pub fn scheduling_group_for(client_key: ClientKey) -> SchedulingGroup {
+    let (name, address) = client_key.client_buckets();
     SchedulingGroup::for_client(address as u16, name as u16)
 }
 

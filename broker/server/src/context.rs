@@ -24,6 +24,7 @@ use futures_util::future::{Either, select};
 use reactor::sync::Notify;
 use reactor::{Priority, SchedulingContext, YieldBudget};
 
+use crate::append;
 use crate::append::call::ProduceCall;
 use crate::client_keys::ClientKeyHasher;
 use crate::limits;
@@ -32,6 +33,7 @@ use crate::net::connections::Connections;
 use crate::net::unread::UnreadResponses;
 use crate::peer::Peer;
 use crate::replication::ReplicaManager;
+use crate::transactions::{calls, markers};
 
 /// The per-shard state that all connections and handlers of the shard share.
 pub struct Context {
@@ -204,13 +206,30 @@ impl Context {
     }
 }
 
+/// Starts the tasks that serve calls from other shards and nodes, and the one that sends transaction markers.
+pub fn spawn_mesh_servers(context: &Rc<Context>) {
+    reactor::spawn(Priority::Latency, "markers", markers::run_marker_sender(context.clone())).detach();
+    reactor::spawn(Priority::Latency, "calls-serve", calls::serve_peers(context.clone())).detach();
+    for calls in context.produce_mesh.incoming() {
+        reactor::spawn(
+            Priority::Latency,
+            "mesh-produce",
+            append::serve_produce_calls(context.clone(), calls.clone()),
+        )
+        .detach();
+    }
+    for calls in context.mesh.incoming() {
+        reactor::spawn(Priority::Latency, "mesh", serve_mesh_calls(context.clone(), calls.clone())).detach();
+    }
+}
+
 /// Serves the calls from one other shard until the mesh is closed.
-pub async fn serve_mesh_calls(context: Rc<Context>, calls: Receiver<MeshCall>) {
+async fn serve_mesh_calls(context: Rc<Context>, calls: Receiver<MeshCall>) {
     // Calls can arrive as fast as they are consumed, so yield periodically.
-    let mut pace = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
+    let mut yield_budget = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
     while let Ok(MeshCall { scheduling, work }) = calls.recv().await {
         reactor::spawn_with_context(scheduling, Priority::Latency, "mesh-call", work(context.clone()))
             .detach();
-        pace.step().await;
+        yield_budget.step().await;
     }
 }

@@ -96,10 +96,10 @@ pub async fn read<'a>(
     request: &ReadRequest,
 ) -> ReadResult {
     let (mut items, acl_edition) = (Vec::with_capacity(partitions.len()), context.shard.acl_edition());
-    let mut pace = YieldBudget::every(32);
+    let mut yield_budget = YieldBudget::every(32);
     for partition in partitions {
         items.push(resolve(context, caller, &partition, request));
-        pace.step().await;
+        yield_budget.step().await;
     }
     let mut bytes_max = request.bytes_max.min(context.config.network.fetch_max_bytes as usize);
     if let Some(quota) = throttle::client_quota(context, Quota::ConsumerByteRate, caller) {
@@ -262,14 +262,14 @@ type ShardReads = BTreeMap<ShardId, ShardRead>;
 
 async fn group_by_shard(items: &[ReadItem]) -> ShardReads {
     let mut shard_reads = ShardReads::new();
-    let mut pace = YieldBudget::every(64);
+    let mut yield_budget = YieldBudget::every(64);
     for (index, item) in items.iter().enumerate() {
         if let Ok((shard, spec)) = &item.target {
             let shard_read = shard_reads.entry(*shard).or_default();
             shard_read.indexes.push(index);
             shard_read.specs.push(*spec);
         }
-        pace.step().await;
+        yield_budget.step().await;
     }
     shard_reads
 }
@@ -314,10 +314,10 @@ async fn read_all(
     });
     let mut all_reads = pin!(join_all(reads));
     while reactor::timeout(limits::RECORD_PIN_TIMEOUT, all_reads.as_mut()).await.is_err() {
-        let mut pace = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
+        let mut yield_budget = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
         for index in 0..items.len() {
             outcomes.borrow_mut()[index].release_records();
-            pace.step().await;
+            yield_budget.step().await;
         }
     }
     if outcomes.borrow().iter().any(ReadOutcome::needs_reread) {
@@ -332,10 +332,10 @@ async fn read_all(
 
 /// Stores one shard's results at their request indexes. Items of a stopped shard keep their error outcomes.
 async fn store_outcomes(outcomes: &RefCell<Vec<ReadOutcome>>, indexes: &[usize], read: Vec<ReadOutcome>) {
-    let mut pace = YieldBudget::every(64);
+    let mut yield_budget = YieldBudget::every(64);
     for (index, outcome) in indexes.iter().zip(read) {
         outcomes.borrow_mut()[*index] = outcome;
-        pace.step().await;
+        yield_budget.step().await;
     }
 }
 
@@ -410,12 +410,12 @@ async fn wait_for_more(
 
 /// Omits records so that the total stays within `bytes_max`. The first partition with records is always kept.
 async fn trim(outcomes: &mut [ReadOutcome], bytes_max: usize) {
-    let (mut total, mut pace) = (0, YieldBudget::every(limits::PARTITIONS_PER_YIELD));
+    let (mut total, mut yield_budget) = (0, YieldBudget::every(limits::PARTITIONS_PER_YIELD));
     for outcome in outcomes {
         if total > 0 && total + outcome.bytes > bytes_max {
             // Dropping the records may close a file.
             outcome.omit_records();
-            pace.step().await;
+            yield_budget.step().await;
         }
         total += outcome.bytes;
     }

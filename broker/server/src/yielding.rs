@@ -13,9 +13,9 @@ pub async fn collect<T>(items: impl Iterator<Item = T>) -> Vec<T> {
 
 /// Calls `f` on each item, yielding periodically. Pass `drop` to free a long list incrementally.
 pub async fn for_each<T>(items: impl IntoIterator<Item = T>, mut f: impl FnMut(T)) {
-    let mut pace = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
+    let mut yield_budget = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
     for item in items {
         f(item);
-        pace.step().await;
+        yield_budget.step().await;
     }
 }

@@ -123,10 +123,10 @@ impl FetchProgress {
 
 /// Releases record data, yielding periodically, because dropping an outcome may close a file.
 async fn release_records(outcomes: &mut [ReadOutcome]) {
-    let mut pace = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
+    let mut yield_budget = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
     for outcome in outcomes.iter_mut().filter(|outcome| !outcome.parts.is_empty()) {
         outcome.release_records();
-        pace.step().await;
+        yield_budget.step().await;
     }
 }
 
@@ -168,9 +168,9 @@ impl Shard {
         let mut scarce_files = 0;
         let specs: Vec<&ReadSpec> = specs.into_iter().collect();
         let mut outcomes = Vec::with_capacity(specs.len());
-        let mut pace = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
+        let mut yield_budget = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
         for spec in &specs {
-            pace.step().await;
+            yield_budget.step().await;
             let Some(partition) = self.partition(spec.id) else {
                 outcomes.push(ReadOutcome::failed(ErrorCode::NotLeaderOrFollower));
                 continue;
@@ -348,7 +348,7 @@ impl Shard {
     /// marked immediately.
     async fn watch(&self, known_watermarks: impl ExactSizeIterator<Item = (&ReadSpec, i64)>) -> Watch {
         let watch = Watch::new(known_watermarks.len());
-        let mut pace = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
+        let mut yield_budget = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
         for (token, (spec, high_watermark)) in (0..).zip(known_watermarks) {
             match self.partition(spec.id) {
                 Some(partition) => {
@@ -362,7 +362,7 @@ impl Shard {
                 // A removed partition must be reported rather than waited for.
                 None => watch.mark(token),
             }
-            pace.step().await;
+            yield_budget.step().await;
         }
         watch
     }

@@ -100,7 +100,7 @@ pub struct Bounds {
 #[derive(Debug, Clone, Copy)]
 pub struct AppendOptions {
     /// The client to which scheduling and memory are charged.
-    pub origin: ClientKey,
+    pub client_key: ClientKey,
     /// Whether the client is a light or a heavy producer.
     pub weight: Weight,
     /// The acknowledgement level requested by the producer.
@@ -314,7 +314,7 @@ impl Partition {
         else {
             return Err(AppendError::NotLeader);
         };
-        let AppendOptions { origin, weight, acks, purpose } = options;
+        let AppendOptions { client_key, weight, acks, purpose } = options;
         if acks == Acks::All || self.status_is(|status| status.is_isolated.get()) {
             self.check_followers(false)?;
         }
@@ -323,7 +323,7 @@ impl Partition {
             header: &batch.header,
             client_header: &batch.original_header,
             purpose,
-            client: origin,
+            client: client_key,
             weight,
         };
         let staged = self
@@ -445,9 +445,9 @@ impl Partition {
     pub async fn reserve_append(
         &self,
         bytes: usize,
-        origin: ClientKey,
+        client_key: ClientKey,
     ) -> Option<storage::AppendReservation> {
-        self.log.reserve(bytes, Purpose::Coordination, origin).await.ok()
+        self.log.reserve(bytes, Purpose::Coordination, client_key).await.ok()
     }
 
     /// Converts a staging error. The log reports both a full disk and a lack of inodes as `NoSpace`, so this

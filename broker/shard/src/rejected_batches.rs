@@ -138,8 +138,8 @@ struct RejectedEntry {
 /// The hashes of a client's address and ID, in that order, so that the clients of one address sort together.
 type Client = (usize, usize);
 
-fn client(origin: ClientKey) -> Client {
-    let (name, address) = origin.client_buckets();
+fn client(client_key: ClientKey) -> Client {
+    let (name, address) = client_key.client_buckets();
     (address, name)
 }
 
@@ -176,12 +176,12 @@ impl RejectedBatches {
 
     /// Returns whether `batch` follows a rejected batch and must therefore be rejected too. The retry of the
     /// rejected batch itself is not blocked.
-    pub fn blocks(&self, (origin, stream): (ClientKey, ProduceStream), batch: &BatchSequence) -> bool {
+    pub fn blocks(&self, (client_key, stream): (ClientKey, ProduceStream), batch: &BatchSequence) -> bool {
         if is_injected(InjectedBug::RejectedBatchOvertaken) {
             return false;
         }
         let mut clients = self.by_client.borrow_mut();
-        let client_entries = clients.get_mut(&client(origin));
+        let client_entries = clients.get_mut(&client(client_key));
         let entry = client_entries.and_then(|entry| entry.entries.get_mut(&(stream, batch.producer)));
         let Some(entry) = entry.filter(|entry| batch.follows(&entry.batch)) else { return false };
         if entry.expires_at <= reactor::now() {
@@ -197,13 +197,13 @@ impl RejectedBatches {
     /// `after` is given, only later rejections count.
     pub fn contains(
         &self,
-        (origin, stream): (ClientKey, ProduceStream),
+        (client_key, stream): (ClientKey, ProduceStream),
         batch: &BatchSequence,
         after: Option<Instant>,
     ) -> bool {
         let clients = self.by_client.borrow();
         let entry = clients
-            .get(&client(origin))
+            .get(&client(client_key))
             .and_then(|entry| entry.entries.get(&(stream, batch.producer)))
             .filter(|entry| entry.batch.epoch == batch.epoch);
         entry.is_some_and(|entry| {
@@ -213,12 +213,12 @@ impl RejectedBatches {
     }
 
     /// Returns whether recent entries of this client were evicted because the table was full.
-    pub fn has_evicted(&self, origin: ClientKey) -> bool {
+    pub fn has_evicted(&self, client_key: ClientKey) -> bool {
         if self.is_empty() || is_injected(InjectedBug::RejectedBatchOvertaken) {
             return false;
         }
         let clients = self.by_client.borrow();
-        let expires_at = clients.get(&client(origin)).and_then(|entry| entry.evicted_until);
+        let expires_at = clients.get(&client(client_key)).and_then(|entry| entry.evicted_until);
         expires_at.is_some_and(|expires_at| expires_at > reactor::now())
     }
 
@@ -238,10 +238,10 @@ impl RejectedBatches {
         if self.blocks(source, &batch) {
             return;
         }
-        let (origin, stream) = source;
+        let (client_key, stream) = source;
         let expires_at = reactor::now() + REJECTED_BATCH_TTL;
         self.expires_at.set(self.expires_at.get().max(Some(expires_at)));
-        let (client, key) = (client(origin), (stream, batch.producer));
+        let (client, key) = (client(client_key), (stream, batch.producer));
         if let Some(entry) =
             self.by_client.borrow_mut().get_mut(&client).and_then(|entry| entry.entries.get_mut(&key))
         {
@@ -289,9 +289,9 @@ impl RejectedBatches {
 
     /// Records that `batch` was accepted or failed permanently. It no longer blocks its successors, but the
     /// first batch that it blocked takes its place.
-    pub fn resolve(&self, (origin, stream): (ClientKey, ProduceStream), batch: &BatchSequence) {
+    pub fn resolve(&self, (client_key, stream): (ClientKey, ProduceStream), batch: &BatchSequence) {
         let mut clients = self.by_client.borrow_mut();
-        let Some(entry) = clients.get_mut(&client(origin)) else { return };
+        let Some(entry) = clients.get_mut(&client(client_key)) else { return };
         let key = (stream, batch.producer);
         let Some(rejected) = entry.entries.get_mut(&key).filter(|rejected| !batch.follows(&rejected.batch))
         else {
@@ -302,16 +302,16 @@ impl RejectedBatches {
             return;
         }
         drop(clients);
-        self.remove((origin, stream), batch.producer);
+        self.remove((client_key, stream), batch.producer);
     }
 
     /// Removes the producer's entry, so that none of its batches is blocked.
-    pub fn remove(&self, (origin, stream): (ClientKey, ProduceStream), producer: ProducerId) {
+    pub fn remove(&self, (client_key, stream): (ClientKey, ProduceStream), producer: ProducerId) {
         let mut clients = self.by_client.borrow_mut();
-        let Some(entry) = clients.get_mut(&client(origin)) else { return };
+        let Some(entry) = clients.get_mut(&client(client_key)) else { return };
         self.count.set(self.count.get() - usize::from(entry.entries.remove(&(stream, producer)).is_some()));
         if entry.entries.is_empty() && entry.evicted_until.is_none() {
-            clients.remove(&client(origin));
+            clients.remove(&client(client_key));
         }
     }
 }

@@ -41,7 +41,7 @@ pub struct TxnContext {
     pub protocol: TxnProtocol,
     /// The client to charge if the transaction is not charged to one yet, encoded by
     /// [`reactor::resource::ClientKey::to_bits`].
-    pub origin: u32,
+    pub client_key: u32,
 }
 
 /// Asks a coordinator whether these partitions are part of the transaction. With [`TxnProtocol::V2`], the

@@ -158,11 +158,12 @@ fn shard_setups(
     let listeners = config.listeners.iter().zip(addresses);
     let brokers: Vec<Brokers> =
         listeners.map(|(listener, bound)| Brokers::new(ids, listener, bound)).collect();
-    let (commit_marks, claims) = (Arc::default(), Arc::default());
-    let origins = ClientKeyHasher::new(reactor::random_u64());
-    let lanes = mesh::<MeshCall>(count, limits::MESH_CALLS_MAX.count());
-    let produce_lanes = mesh::<ProduceCall>(count, limits::MESH_CALLS_MAX.count());
-    for (index, (lane, produce_lane)) in (0..count).zip(lanes.into_iter().zip(produce_lanes)) {
+    let (commit_activity, claims) = (Arc::default(), Arc::default());
+    let client_key_hasher = ClientKeyHasher::new(reactor::random_u64());
+    let mesh_ends = mesh::<MeshCall>(count, limits::MESH_CALLS_MAX.count());
+    let produce_mesh_ends = mesh::<ProduceCall>(count, limits::MESH_CALLS_MAX.count());
+    for (index, (mesh_end, produce_mesh_end)) in (0..count).zip(mesh_ends.into_iter().zip(produce_mesh_ends))
+    {
         let (stop_tx, stop) = bounded(1);
         let (listen_tx, listen_rx) = bounded(1);
         setups.push(ShardSetup {
@@ -175,14 +176,14 @@ fn shard_setups(
             image: Arc::clone(control.image()),
             updates: control.subscribe(ShardId(index)).ok_or(StartError::ShardExited)?,
             snapshot_requests: control.take_scrape_receiver(ShardId(index)).ok_or(StartError::ShardExited)?,
-            produce_lane,
-            lane,
+            produce_mesh_end,
+            mesh_end,
             addresses: addresses_of(addresses, ShardId(index)),
             brokers: brokers.clone(),
             security: security.to_vec(),
-            commit_marks: Arc::clone(&commit_marks),
+            commit_activity: Arc::clone(&commit_activity),
             claims: Arc::clone(&claims),
-            origins,
+            client_key_hasher,
             recovered: recovered_tx.clone(),
             listen: listen_rx,
             listening: listening_tx.clone(),

@@ -32,7 +32,7 @@ struct ShardParts<'a> {
     shard: &'a Shard,
     groups: &'a GroupRuntimes,
     transactions: &'a TransactionRuntimes,
-    streams: Option<&'a Rc<ReplicaManager>>,
+    replica_manager: Option<&'a Rc<ReplicaManager>>,
     /// The value of `offsets.topic.num.partitions`.
     offsets_partitions: i32,
 }
@@ -53,7 +53,7 @@ impl<'a> ShardParts<'a> {
             shard: &context.shard,
             groups: &context.groups,
             transactions: &context.transactions,
-            streams: context.replica_manager.as_ref(),
+            replica_manager: context.replica_manager.as_ref(),
             offsets_partitions,
         }
     }
@@ -81,7 +81,7 @@ pub(super) async fn apply_image_updates(context: Rc<Context>, updates: Receiver<
         }
         context.shard.set_image(update.image.clone());
         update_cleaner_config(&context);
-        context.replica_manager.as_ref().inspect(|streams| streams.on_new_image());
+        context.replica_manager.as_ref().inspect(|replica_manager| replica_manager.on_new_image());
         if update.changes.iter().any(|change| matches!(change, TopicChange::Removed(_))) {
             context.groups.on_topics_deleted();
         }
@@ -137,10 +137,10 @@ async fn reconcile_replicas(parts: ShardParts<'_>, image: &MetadataImage, topic:
             let epoch = storage::types::LeaderEpoch(leadership.epoch.0 - i32::from(forgets_epoch_bump));
             open_replica(shard, topic, partition, replica, Leadership { epoch, ..leadership });
         }
-        if let Some(streams) = parts.streams
+        if let Some(replica_manager) = parts.replica_manager
             && let Some(existing) = shard.partition(id)
         {
-            streams.update_replica(&existing, image, topic, partition);
+            replica_manager.update_replica(&existing, image, topic, partition);
         }
     }
 }
@@ -186,7 +186,10 @@ async fn remove_unassigned(
         if local_log(partition).is_some_and(|log| current.and_then(local_log) != Some(log)) {
             parts.stop_coordinator(before, partition.index);
             shard.remove(PartitionId { topic: before.id, index: partition.index });
-            parts.streams.zip(local_log(partition)).inspect(|(streams, log)| streams.remove_replica(*log));
+            parts
+                .replica_manager
+                .zip(local_log(partition))
+                .inspect(|(replica_manager, log)| replica_manager.remove_replica(*log));
         }
         // The metadata does not record where a lost replica's log is, so offer every removed log to the
         // store, which knows the ones it has.
@@ -228,7 +231,7 @@ fn start_coordinators(
     let logs = topic.partitions.iter().map(|partition| partition.replicas[0].log);
     // No version with cluster support lets clients add partitions to these topics, and in a cluster their log
     // IDs change.
-    let added = if parts.streams.is_some() {
+    let added = if parts.replica_manager.is_some() {
         PartitionsAdded::No
     } else {
         PartitionsAdded::detect(logs, configured_count)
@@ -289,7 +292,7 @@ mod tests {
             let transactions = &TransactionRuntimes::new(Rc::clone(&shard), &config.transaction);
             let parts = ShardParts {
                 transactions,
-                streams: None,
+                replica_manager: None,
                 shard: &shard,
                 groups: &groups,
                 offsets_partitions: 1,

@@ -25,14 +25,13 @@ use broker_model::metrics::SnapshotRequest;
 use broker_model::quota_buckets::QuotaBuckets;
 use broker_security::auth::crypto_pool::CryptoPool;
 use broker_security::auth::listener_security::ListenerSecurity;
-use broker_server::append::{self, call::ProduceCall};
+use broker_server::append::call::ProduceCall;
 use broker_server::client_keys::ClientKeyHasher;
 use broker_server::context::{self, Context, MeshCall, ShutdownSignal};
 use broker_server::net::admission::AcceptRateLimiter;
 use broker_server::net::unread::UnreadResponses;
 use broker_server::net::{listener, sweep};
 use broker_server::replication::ReplicaManager;
-use broker_server::transactions::{calls, markers};
 use broker_shard::budgets::connection_counts::ConnectionCounts;
 use broker_shard::mesh::{Mesh, MeshEnd};
 use broker_shard::partition::Role;
@@ -60,15 +59,15 @@ pub(super) struct ShardSetup {
     pub(super) updates: Receiver<ImageUpdate>,
     pub(super) snapshot_requests: Receiver<SnapshotRequest>,
     pub(super) backups: Option<Receiver<super::backups::BackupBarrier>>,
-    pub(super) produce_lane: MeshEnd<ProduceCall>,
-    pub(super) lane: MeshEnd<MeshCall>,
+    pub(super) produce_mesh_end: MeshEnd<ProduceCall>,
+    pub(super) mesh_end: MeshEnd<MeshCall>,
     pub(super) addresses: Vec<(ListenerId, SocketAddr)>,
     /// The brokers to advertise on each listener.
     pub(super) brokers: Vec<Brokers>,
     pub(super) security: Vec<Arc<ListenerSecurity>>,
-    pub(super) commit_marks: Arc<CommitActivity>,
+    pub(super) commit_activity: Arc<CommitActivity>,
     pub(super) claims: Arc<DiskClaims>,
-    pub(super) origins: ClientKeyHasher,
+    pub(super) client_key_hasher: ClientKeyHasher,
     pub(super) recovered: Sender<(ShardId, Result<ShardRecovery, StartError>)>,
     pub(super) listen: Receiver<()>,
     pub(super) listening: Sender<Result<(), StartError>>,
@@ -107,7 +106,7 @@ pub(super) async fn run(setup: ShardSetup) {
         replicas::apply_image_updates(context.clone(), updates.clone()),
     )
     .detach();
-    spawn_mesh_servers(&context);
+    context::spawn_mesh_servers(&context);
     reactor::spawn(Priority::Latency, "group-relocation", relocate_misplaced_groups(context.clone()))
         .detach();
     let observing = observe::serve_snapshots(context.clone(), snapshot_requests.clone());
@@ -146,13 +145,11 @@ pub(super) async fn run(setup: ShardSetup) {
     let rate_limiter = Rc::new(AcceptRateLimiter::for_shard(rate, context.mesh.shards()));
     let kafka = Rc::new(KafkaProtocol::new(&context, setup.brokers.clone()));
     for (id, listener) in &listeners {
-        let accepting =
-            listener::accept(context.clone(), *id, listener.clone(), rate_limiter.clone(), kafka.clone());
-        reactor::spawn(Priority::Latency, "accept", accepting).detach();
+        kafka.spawn_acceptor(context.clone(), *id, listener.clone(), rate_limiter.clone());
     }
     let _ = stop.recv().await;
-    if let Some(streams) = &context.replica_manager {
-        streams.hand_over().await;
+    if let Some(replica_manager) = &context.replica_manager {
+        replica_manager.hand_over().await;
     }
     shut_down(&context, &listeners).await;
     audit::flush_period(reactor::yield_if_needed).await;
@@ -180,7 +177,7 @@ async fn recover(setup: &ShardSetup) -> Result<(Rc<Context>, ShardRecovery), Sta
         );
     }
     let options = StoreOptions {
-        commit_activity: Arc::clone(&setup.commit_marks),
+        commit_activity: Arc::clone(&setup.commit_activity),
         claims: Arc::clone(&setup.claims),
         ..layout::store_options(config, &setup.data_dir, setup.index)
     };
@@ -189,23 +186,23 @@ async fn recover(setup: &ShardSetup) -> Result<(Rc<Context>, ShardRecovery), Sta
         ShardRecovery { report, sync: store.sync_probe(), commit_log_bytes: store.stats().ring_bytes };
     let frame_bytes_max = config.network.socket_request_max_bytes.unsigned_abs().into();
     let shard = Rc::new(Shard::new(setup.index, store, Arc::clone(image), frame_bytes_max));
-    let lane = Mesh::new(&setup.lane);
-    let streams = setup.cluster.clone().map(|(cluster, inbound)| {
+    let mesh = Mesh::new(&setup.mesh_end);
+    let replica_manager = setup.cluster.clone().map(|(cluster, inbound)| {
         ReplicaManager::start(Rc::clone(&shard), config, setup.control.clone(), cluster, inbound)
     });
     let context = Rc::new(Context {
-        replica_manager: streams,
+        replica_manager,
         transactions: TransactionRuntimes::new(Rc::clone(&shard), &config.transaction),
         groups: GroupRuntimes::new(runtimes::Shared::new(
             GroupPolicy::from(&config.group),
             config.group.bytes_max as usize,
-            lane.shards(),
+            mesh.shards(),
             Some(Rc::clone(&shard)),
         )),
         unread: Rc::new(UnreadResponses::new(Rc::clone(&shard.memory.unread))),
         shard,
-        produce_mesh: Mesh::new(&setup.produce_lane),
-        mesh: lane,
+        produce_mesh: Mesh::new(&setup.produce_mesh_end),
+        mesh,
         control: setup.control.clone(),
         config: Arc::clone(config),
         connection_counts: ConnectionCounts::default(),
@@ -213,7 +210,7 @@ async fn recover(setup: &ShardSetup) -> Result<(Rc<Context>, ShardRecovery), Sta
         bulk_sends: Rc::default(),
         bulk_receives: Rc::default(),
         quota_buckets: QuotaBuckets::default(),
-        client_keys: setup.origins,
+        client_keys: setup.client_key_hasher,
         listener_security: setup.security.clone(),
         crypto_pool: CryptoPool::for_shard(setup.index),
         stopping: ShutdownSignal::default(),
@@ -298,23 +295,6 @@ async fn run_retention(context: Rc<Context>) {
             }
             reactor::yield_if_needed().await;
         }
-    }
-}
-
-fn spawn_mesh_servers(context: &Rc<Context>) {
-    reactor::spawn(Priority::Latency, "markers", markers::run_marker_sender(context.clone())).detach();
-    reactor::spawn(Priority::Latency, "calls-serve", calls::serve_peers(context.clone())).detach();
-    for calls in context.produce_mesh.incoming() {
-        reactor::spawn(
-            Priority::Latency,
-            "mesh-produce",
-            append::serve_produce_calls(context.clone(), calls.clone()),
-        )
-        .detach();
-    }
-    for calls in context.mesh.incoming() {
-        reactor::spawn(Priority::Latency, "mesh", context::serve_mesh_calls(context.clone(), calls.clone()))
-            .detach();
     }
 }
 

@@ -46,8 +46,8 @@ pub fn contexts() -> Vec<Rc<Context>> {
 /// considers itself partitioned.
 pub fn connectivity_states() -> Vec<(Rc<Shard>, bool, bool)> {
     let state = |context: Rc<Context>| {
-        let streams = context.replica_manager.as_ref()?;
-        Some((context.shard.clone(), streams.is_metadata_current(), streams.is_isolated()))
+        let replica_manager = context.replica_manager.as_ref()?;
+        Some((context.shard.clone(), replica_manager.is_metadata_current(), replica_manager.is_isolated()))
     };
     SHARDS.with_borrow(|shards| shards.iter().filter_map(Weak::upgrade).filter_map(state).collect())
 }

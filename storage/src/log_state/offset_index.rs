@@ -338,8 +338,8 @@ mod tests {
                 continue;
             }
             let kept = rng.usize(..batches.len());
-            let cut = batches[kept];
-            index.truncate(cut.last_relative_offset, u64::from(cut.position));
+            let first_removed = batches[kept];
+            index.truncate(first_removed.last_relative_offset, u64::from(first_removed.position));
             let mut expected = OffsetIndex::new();
             for batch in &batches[..kept] {
                 expected.append(*batch, INTERVAL);
@@ -367,9 +367,9 @@ mod tests {
         assert_eq!(reason(&[(1, 1000)]), Err((0, "entry is outside the segment")));
         assert_eq!(reason(&[(10, 100)]), Err((0, "entry is outside the segment")));
         assert_eq!(reason(&[(u32::MAX, u32::MAX)]), Err((0, "entry is outside the segment")));
-        let cut = OffsetIndex::decode(&encode(&[(1, 100)])[..7], bounds);
+        let truncated = OffsetIndex::decode(&encode(&[(1, 100)])[..7], bounds);
         assert_eq!(
-            cut,
+            truncated,
             Err(Corrupt { structure: STRUCTURE, entry: 0, reason: "the last entry is truncated" })
         );
     }

@@ -348,12 +348,16 @@ mod tests {
             let mut rng = Rng::with_seed(seed);
             let (batches, mut index) = random_segment(&mut rng);
             let Some(last) = batches.last() else { continue };
-            let cut = rng.u64(..u64::from(last.relative_offset) + 2) as u32;
+            let truncate_at = rng.u64(..u64::from(last.relative_offset) + 2) as u32;
             let before = index.entries().to_vec();
-            index.truncate(cut);
-            let kept: Vec<_> = before.into_iter().filter(|entry| entry.relative_offset < cut).collect();
+            index.truncate(truncate_at);
+            let kept: Vec<_> =
+                before.into_iter().filter(|entry| entry.relative_offset < truncate_at).collect();
             assert_eq!(index.entries(), kept, "seed {seed}");
-            assert!(index.largest().is_none_or(|largest| largest.relative_offset < cut), "seed {seed}");
+            assert!(
+                index.largest().is_none_or(|largest| largest.relative_offset < truncate_at),
+                "seed {seed}"
+            );
         }
     }
 

@@ -489,11 +489,11 @@ fn producers_continue_after_truncation() {
         let mut rng = Rng::with_seed(seed);
         let mut written = Vec::new();
         let (mut state, end) = random_history(&mut rng, |batch, offset| written.push((*batch, offset)));
-        let cut = Offset(rng.u64(..=(end.0 as u64)) as i64);
-        state.truncate(cut);
+        let truncate_at = Offset(rng.u64(..=(end.0 as u64)) as i64);
+        state.truncate(truncate_at);
         let mut newest = HashMap::new();
         for (batch, offset) in &written {
-            if offset.0 + i64::from(batch.last_offset_delta) < cut.0 {
+            if offset.0 + i64::from(batch.last_offset_delta) < truncate_at.0 {
                 newest.insert(batch.id, *batch);
             }
         }

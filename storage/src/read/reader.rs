@@ -12,6 +12,7 @@ use std::cell::Cell;
 use std::ops::{ControlFlow, Range};
 use std::rc::Rc;
 
+use futures_util::future::LocalBoxFuture;
 use reactor::File;
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::resource::FairPermit;
@@ -135,49 +136,55 @@ pub(crate) async fn read(
 
 /// Reads from one segment. Returns `Continue` with the next offset if the read starts at an empty batch that
 /// should be skipped.
-async fn read_segment(
+#[inline(never)]
+fn read_segment(
     log: &Log,
     request: SegmentRequest,
-) -> Result<ControlFlow<LogRead, Offset>, StorageError> {
-    let (segment_id, mut permit) = (request.end.segment, ColdReadPermit::new(log));
-    let mut reader = SegmentReader::new(log, segment_id, request.end.position);
-    let mut cold = None;
-    if request.floor.is_none() {
-        if !log.store.cold.has_indexes(log, segment_id) {
-            permit.acquire().await;
+) -> LocalBoxFuture<'_, Result<ControlFlow<LogRead, Offset>, StorageError>> {
+    Box::pin(async move {
+        let (segment_id, mut permit) = (request.end.segment, ColdReadPermit::new(log));
+        let mut reader = SegmentReader::new(log, segment_id, request.end.position);
+        let mut cold = None;
+        if request.floor.is_none() {
+            if !log.store.cold.has_indexes(log, segment_id) {
+                permit.acquire().await;
+            }
+            cold = Some(cold_indexes::load(log, segment_id).await?);
         }
-        cold = Some(cold_indexes::load(log, segment_id).await?);
-    }
-    let Some((position, header)) = find_or_repair(log, &mut reader, request, &mut cold).await? else {
-        return Ok(ControlFlow::Break(LogRead::default()));
-    };
-    if header.next_offset() > request.limit.0 {
-        // The batch is not visible yet. Verify its CRC, in case the header is corrupt.
-        permit.acquire().await;
-        return reader.revalidate(position, &header).await.map(|()| ControlFlow::Break(LogRead::default()));
-    }
-    let may_skip = header.next_offset() < request.limit.0 && log.visibility == Visibility::Committed;
-    if header.is_empty_batch() && may_skip && !is_injected(InjectedBug::ReaderStuckAtEmptyBatch) {
-        // Verify the CRC first, since a corrupt header could cause records to be skipped.
-        reader.revalidate(position, &header).await?;
-        reactor::yield_if_needed().await;
-        return Ok(ControlFlow::Continue(Offset(header.next_offset())));
-    }
-    let found = FoundBatch { segment_id, position, size: header.size as u64, limit: request.limit };
-    let offsets = cold.as_ref().map(|cold| &cold.offsets);
-    let gather = |core: &LogCore, segment: &Segment, file: Option<&File>| {
-        gather(core, segment, found, request.max_bytes, offsets, file)
-    };
-    let gathered = with_file_if_needed(log, segment_id, gather).await?;
-    let has_more = gathered.has_more;
-    let read = validate(&mut permit, &mut reader, position, &header, gathered).await?;
-    let at = Some(ReadPosition::new(segment_id, position));
-    Ok(ControlFlow::Break(LogRead {
-        at,
-        first_batch_bytes: header.size,
-        has_more: has_more || read.has_more,
-        ..read
-    }))
+        let Some((position, header)) = find_or_repair(log, &mut reader, request, &mut cold).await? else {
+            return Ok(ControlFlow::Break(LogRead::default()));
+        };
+        if header.next_offset() > request.limit.0 {
+            // The batch is not visible yet. Verify its CRC, in case the header is corrupt.
+            permit.acquire().await;
+            return reader
+                .revalidate(position, &header)
+                .await
+                .map(|()| ControlFlow::Break(LogRead::default()));
+        }
+        let may_skip = header.next_offset() < request.limit.0 && log.visibility == Visibility::Committed;
+        if header.is_empty_batch() && may_skip && !is_injected(InjectedBug::ReaderStuckAtEmptyBatch) {
+            // Verify the CRC first, since a corrupt header could cause records to be skipped.
+            reader.revalidate(position, &header).await?;
+            reactor::yield_if_needed().await;
+            return Ok(ControlFlow::Continue(Offset(header.next_offset())));
+        }
+        let found = FoundBatch { segment_id, position, size: header.size as u64, limit: request.limit };
+        let offsets = cold.as_ref().map(|cold| &cold.offsets);
+        let gather = |core: &LogCore, segment: &Segment, file: Option<&File>| {
+            gather(core, segment, found, request.max_bytes, offsets, file)
+        };
+        let gathered = with_file_if_needed(log, segment_id, gather).await?;
+        let has_more = gathered.has_more;
+        let read = validate(&mut permit, &mut reader, position, &header, gathered).await?;
+        let at = Some(ReadPosition::new(segment_id, position));
+        Ok(ControlFlow::Break(LogRead {
+            at,
+            first_batch_bytes: header.size,
+            has_more: has_more || read.has_more,
+            ..read
+        }))
+    })
 }
 
 /// Locates the first batch of a read. If the lookup fails using index files, they may be corrupt, so it
@@ -255,29 +262,36 @@ pub(crate) async fn reread(
     })
 }
 
-async fn read_range(log: &Log, mut at: ReadPosition, range: Range<u64>) -> Result<LogRead, StorageError> {
-    let end = Cell::new(0);
-    let collect = |core: &LogCore, segment: &Segment, file: Option<&File>| {
-        end.set(core.flushed_bytes(segment));
-        parts(core, segment, range.clone(), range.end, file).map(LogRead::from_parts)
-    };
-    let read = with_file_if_needed(log, at.segment, collect).await?;
-    if read.parts.iter().any(|part| matches!(part, ReadPart::File { .. })) {
-        let (mut reader, mut permit) =
-            (SegmentReader::new(log, at.segment, end.get()), ColdReadPermit::new(log));
-        while at.validated_to < range.end {
-            at.validated_to = if let Some(checked) = reader.validated_range(at.validated_to) {
-                checked.to
-            } else {
-                permit.acquire().await;
-                let size = reader.validated_header(at.validated_to, None).await?.size;
-                permit.consume(size);
-                at.validated_to + size as u64
-            };
-            reactor::yield_if_needed().await;
+#[inline(never)]
+fn read_range(
+    log: &Log,
+    mut at: ReadPosition,
+    range: Range<u64>,
+) -> LocalBoxFuture<'_, Result<LogRead, StorageError>> {
+    Box::pin(async move {
+        let end = Cell::new(0);
+        let collect = |core: &LogCore, segment: &Segment, file: Option<&File>| {
+            end.set(core.flushed_bytes(segment));
+            parts(core, segment, range.clone(), range.end, file).map(LogRead::from_parts)
+        };
+        let read = with_file_if_needed(log, at.segment, collect).await?;
+        if read.parts.iter().any(|part| matches!(part, ReadPart::File { .. })) {
+            let (mut reader, mut permit) =
+                (SegmentReader::new(log, at.segment, end.get()), ColdReadPermit::new(log));
+            while at.validated_to < range.end {
+                at.validated_to = if let Some(checked) = reader.validated_range(at.validated_to) {
+                    checked.to
+                } else {
+                    permit.acquire().await;
+                    let size = reader.validated_header(at.validated_to, None).await?.size;
+                    permit.consume(size);
+                    at.validated_to + size as u64
+                };
+                reactor::yield_if_needed().await;
+            }
         }
-    }
-    Ok(LogRead { at: Some(at), ..read })
+        Ok(LogRead { at: Some(at), ..read })
+    })
 }
 
 fn plan(log: &Log, from: Offset, max_bytes: usize, up_to: Offset) -> Result<Plan, ReadError> {

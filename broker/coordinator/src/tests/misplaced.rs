@@ -309,7 +309,7 @@ async fn start_shards(
 }
 
 pub(super) const WRITER: AppendOptions = AppendOptions {
-    origin: ClientKey::UNKNOWN,
+    client_key: ClientKey::UNKNOWN,
     weight: Weight::Light,
     acks: Acks::All,
     purpose: Purpose::Data,

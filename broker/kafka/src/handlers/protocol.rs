@@ -1,8 +1,12 @@
 //! The per-shard state that only the Kafka protocol needs.
 
 use std::cell::RefCell;
+use std::rc::Rc;
 
 use broker_model::config::listener::ListenerId;
+use broker_server::net::admission::AcceptRateLimiter;
+use broker_server::net::listener;
+use reactor::{Priority, TcpListener};
 
 use super::Context;
 use super::brokers::Brokers;
@@ -22,6 +26,20 @@ impl KafkaProtocol {
         let slots = context.config.network.fetch_session_slots as usize / context.mesh.shards() as usize;
         let sessions = FetchSessions::new(slots, context.shard.memory.sessions.clone());
         KafkaProtocol { fetch_sessions: RefCell::new(sessions), advertised_brokers }
+    }
+
+    /// Starts a task that accepts and serves Kafka connections until `socket` is closed.
+    // Spawning the task here compiles the handlers in this crate and not in the caller's (decision 0037).
+    #[inline(never)]
+    pub fn spawn_acceptor(
+        self: &Rc<Self>,
+        context: Rc<Context>,
+        id: ListenerId,
+        socket: Rc<TcpListener>,
+        rate_limiter: Rc<Option<AcceptRateLimiter>>,
+    ) {
+        let accepting = listener::accept(context, id, socket, rate_limiter, self.clone());
+        reactor::spawn(Priority::Latency, "accept", accepting).detach();
     }
 
     /// Returns the brokers that are advertised on `listener`.

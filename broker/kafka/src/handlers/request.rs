@@ -149,7 +149,7 @@ impl IncomingRequest {
     /// Returns a control plane client whose commands are queued fairly on behalf of this request's client.
     pub fn control(&self, context: &Context) -> ControlClient {
         assert!(
-            !self.permit.has_response_turn(),
+            !self.permit.has_response_permit(),
             "{} must not wait for the control thread during its turn to build a large response",
             self.key
         );

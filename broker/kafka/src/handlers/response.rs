@@ -79,10 +79,10 @@ impl Response {
     async fn from_encoded_yielding(encoded: Encoded, external: &mut [Records]) -> Response {
         let mut response = Response::for_parts_of(&encoded, external);
         response.frame.reserve_records(external.iter().filter(|records| records.source.is_some()).count());
-        let mut pace = reactor::YieldBudget::every(limits::PARTITIONS_PER_YIELD);
+        let mut yield_budget = reactor::YieldBudget::every(limits::PARTITIONS_PER_YIELD);
         for part in encoded.parts() {
             response.add(part, external);
-            pace.step().await;
+            yield_budget.step().await;
         }
         response
     }

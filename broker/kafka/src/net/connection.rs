@@ -109,13 +109,13 @@ async fn read_requests(task: ReaderTask<'_>) {
     let peer = activity.peer();
     let mut reader = FrameReader::new(task.connection);
     // One receive can deliver many small requests that never block, so yield periodically.
-    let mut pace = YieldBudget::every(limits::FRAMES_PER_YIELD);
+    let mut yield_budget = YieldBudget::every(limits::FRAMES_PER_YIELD);
     let mut auth = match task.initial_auth(&mut reader).await {
         Ok(auth) => auth,
         Err(error) => return task.handle_read_error(&error).await,
     };
     loop {
-        pace.step().await;
+        yield_budget.step().await;
         queue.wait_unmuted_or_hangup(context, stream, &peer.liveness).await;
         let head = match reader.read_head(|| activity.frame_started()).await {
             Ok(head) => head,

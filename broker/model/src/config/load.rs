@@ -257,7 +257,7 @@ impl SettingsCollector {
             "security.inter.broker.protocol" if value.trim() != "PLAINTEXT" => "inter.broker.listener.name",
             other => other,
         };
-        if let Some((_, reason)) = REJECTED.iter().find(|(refused, _)| *refused == name) {
+        if let Some((_, reason)) = REJECTED.iter().find(|(rejected, _)| *rejected == name) {
             let off = value.trim().is_empty() || value.trim().eq_ignore_ascii_case("false");
             return if off {
                 Ok(())

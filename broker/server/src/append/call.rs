@@ -20,7 +20,7 @@ pub struct ProduceCall {
     pub(super) has_evicted: bool,
     /// What the client does with a batch that is rejected as too large.
     pub(super) oversize_policy: OversizePolicy,
-    pub(super) origin: ClientKey,
+    pub(super) client_key: ClientKey,
     pub(super) weight: Weight,
     /// Whether the request holds working memory or a large frame, for which others may be waiting.
     pub(super) is_awaited: bool,

@@ -25,7 +25,7 @@ pub(super) struct BatchSource {
     /// Whether the connection's shard has evicted some of this client's rejected batches.
     pub(super) has_evicted: bool,
     pub(super) oversize_policy: OversizePolicy,
-    pub(super) origin: ClientKey,
+    pub(super) client_key: ClientKey,
     pub(super) weight: Weight,
     pub(super) acks: Acks,
 }
@@ -41,7 +41,7 @@ pub(super) async fn append(
         return Err(AppendError::UnknownProducer);
     }
     let options = AppendOptions {
-        origin: source.origin,
+        client_key: source.client_key,
         weight: source.weight,
         acks: source.acks,
         purpose: Purpose::Data,
@@ -50,7 +50,7 @@ pub(super) async fn append(
         return partition.append(batch, options).await;
     };
     let rejected_batches = &context.shard.rejected_batches;
-    let stream_key = (source.origin, source.stream);
+    let stream_key = (source.client_key, source.stream);
     // In a cluster, even with a single replica left, earlier batches may have been accepted and then
     // truncated, or may still be pending on another leader. No local rejection records those cases.
     let may_have_gap = source.has_evicted
@@ -60,7 +60,7 @@ pub(super) async fn append(
             return Err(predecessor_rejected(context));
         }
         let is_first = sequence.sequence == Sequence::ZERO;
-        if !is_first && (may_have_gap || rejected_batches.has_evicted(source.origin)) {
+        if !is_first && (may_have_gap || rejected_batches.has_evicted(source.client_key)) {
             if context.replica_manager.is_none() {
                 return Err(AppendError::UnknownProducer);
             }
@@ -126,6 +126,6 @@ pub(super) async fn may_append_after_rejection(
 pub(super) fn record_missing_partition(context: &Context, source: BatchSource, batch: &PreparedBatch) {
     if let Some(sequence) = BatchSequence::from_header(&batch.original_header) {
         let cause = (ErrorCode::NotLeaderOrFollower, source.oversize_policy);
-        context.shard.rejected_batches.record((source.origin, source.stream), sequence, cause);
+        context.shard.rejected_batches.record((source.client_key, source.stream), sequence, cause);
     }
 }

@@ -30,7 +30,7 @@ pub struct Pending {
     pub(super) pins_frame: bool,
     /// The bytes of memory that `topics` occupies.
     pub(super) retained_bytes: usize,
-    pub(super) origin: ClientKey,
+    pub(super) client_key: ClientKey,
     /// The topic index and slot index at which [`Self::wait`] resumes.
     pub(super) wait_cursor: (usize, usize),
     pub(super) in_flight: InFlight,
@@ -89,7 +89,7 @@ impl Pending {
             return Ok(());
         }
         self.detach();
-        self.in_flight.park(&context.shard.memory.replicating, self.origin, self.retained_bytes)
+        self.in_flight.park(&context.shard.memory.replicating, self.client_key, self.retained_bytes)
     }
 
     /// Returns whether all local batches are durable. Commits complete in order, so checking the last batch
@@ -122,7 +122,7 @@ impl Pending {
             return;
         }
         self.in_flight.permit.release_frame();
-        let mut pace = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
+        let mut yield_budget = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
         while let Some(topic) = self.topics.get_mut(self.wait_cursor.0) {
             for (_, slot) in &mut topic.slots[self.wait_cursor.1..] {
                 if let Slot::Local { partition, appended } = slot {
@@ -130,10 +130,10 @@ impl Pending {
                     *slot = Slot::Done(outcome.map_err(|failed| PartitionError::from(&failed)));
                 }
                 self.wait_cursor.1 += 1;
-                pace.step().await;
+                yield_budget.step().await;
             }
             self.wait_cursor = (self.wait_cursor.0 + 1, 0);
-            pace.step().await;
+            yield_budget.step().await;
         }
     }
 
@@ -188,7 +188,7 @@ mod tests {
             topics,
             pins_frame: true,
             retained_bytes: 100,
-            origin: ClientKey::UNKNOWN,
+            client_key: ClientKey::UNKNOWN,
             wait_cursor: (0, 0),
             in_flight: InFlight::new(Vec::new(), RequestPermit::default()),
         };

@@ -46,7 +46,7 @@ impl SlowCalls {
     }
 
     fn push(self: &Rc<Self>, context: &Rc<Context>, call: ProduceCall) {
-        let (connection, group) = (call.connection, scheduling_group_for(call.origin));
+        let (connection, group) = (call.connection, scheduling_group_for(call.client_key));
         match self.by_connection.borrow_mut().entry(connection) {
             Entry::Occupied(calls) => return calls.into_mut().push_back(call),
             Entry::Vacant(entry) => entry.insert(VecDeque::from([call])),
@@ -56,9 +56,9 @@ impl SlowCalls {
     }
 
     async fn serve(self: Rc<Self>, context: Rc<Context>, connection: u64) {
-        let mut pace = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
+        let mut yield_budget = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
         while let Some(call) = self.next(connection) {
-            stage(&context, call, &mut pace).await;
+            stage(&context, call, &mut yield_budget).await;
         }
     }
 
@@ -76,7 +76,7 @@ impl SlowCalls {
 pub async fn serve_produce_calls(context: Rc<Context>, calls: Receiver<ProduceCall>) {
     let slow_calls = Rc::new(SlowCalls::default());
     // Yield across calls too, because the channel may hold many small ones.
-    let mut pace = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
+    let mut yield_budget = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
     while let Ok(call) = calls.recv().await {
         let has_large_append = |(id, _): &(PartitionId, PreparedBatch)| {
             context.shard.partition(*id).is_some_and(|partition| partition.log.is_staging_large_batch())
@@ -89,25 +89,25 @@ pub async fn serve_produce_calls(context: Rc<Context>, calls: Receiver<ProduceCa
             && !(context.shard.store.is_staging_large_batch() && call.appends.iter().any(has_large_append))
             && !(context.replica_manager.is_some() && call.appends.iter().any(is_paused));
         if is_short && !slow_calls.has(call.connection) {
-            stage(&context, call, &mut pace).await;
+            stage(&context, call, &mut yield_budget).await;
         } else {
             slow_calls.push(&context, call);
-            pace.step().await;
+            yield_budget.step().await;
         }
     }
 }
 
 /// Stages a call's batches. A separate task sends the results once they are acknowledged.
-async fn stage(context: &Rc<Context>, call: ProduceCall, pace: &mut YieldBudget) {
+async fn stage(context: &Rc<Context>, call: ProduceCall, yield_budget: &mut YieldBudget) {
     let _awaited = call.is_awaited.then(reactor::boost_priority);
     CpuMeter::set_current(call.cpu_meter);
-    let ProduceCall { source_shard, connection, has_evicted, oversize_policy, origin, weight, .. } = call;
+    let ProduceCall { source_shard, connection, has_evicted, oversize_policy, client_key, weight, .. } = call;
     let ProduceCall { appends, acks, mut result_tx, growth, durable_tx, .. } = call;
     let mut staged = Vec::with_capacity(appends.len());
     for (id, batch) in appends {
-        pace.step().await;
+        yield_budget.step().await;
         let stream = ProduceStream::by_id(id, (source_shard, connection));
-        let source = BatchSource { stream, has_evicted, oversize_policy, origin, weight, acks };
+        let source = BatchSource { stream, has_evicted, oversize_policy, client_key, weight, acks };
         let Some(partition) = context.shard.partition(id) else {
             in_order::record_missing_partition(context, source, &batch);
             staged.push(None);
@@ -133,32 +133,37 @@ async fn stage(context: &Rc<Context>, call: ProduceCall, pace: &mut YieldBudget)
         let _ = result_tx.send(staged.into_iter().map(outcome).collect());
         return;
     }
-    reactor::spawn_in_group(scheduling_group_for(origin), Priority::Latency, "produce-wait", async move {
-        let Some(durable_tx) = durable_tx else {
-            return drop(result_tx.send(wait_for_results(staged).await));
-        };
-        if let Some((partition, Ok(last))) = staged.iter().flatten().rfind(|(_, result)| result.is_ok()) {
-            // Any error is reported below.
-            let _ = partition.wait_for_acks(last.with_leader_acks()).await;
-        }
-        // From here on nothing is charged for this task if the client disconnects, so it must be canceled
-        // with the caller.
-        drop(durable_tx);
-        if let Either::Left((outcomes, _)) =
-            select(pin!(wait_for_results(staged)), result_tx.cancellation()).await
-        {
-            let _ = result_tx.send(outcomes);
-        }
-    })
+    reactor::spawn_in_group(
+        scheduling_group_for(client_key),
+        Priority::Latency,
+        "produce-wait",
+        async move {
+            let Some(durable_tx) = durable_tx else {
+                return drop(result_tx.send(wait_for_results(staged).await));
+            };
+            if let Some((partition, Ok(last))) = staged.iter().flatten().rfind(|(_, result)| result.is_ok()) {
+                // Any error is reported below.
+                let _ = partition.wait_for_acks(last.with_leader_acks()).await;
+            }
+            // From here on nothing is charged for this task if the client disconnects, so it must be canceled
+            // with the caller.
+            drop(durable_tx);
+            if let Either::Left((outcomes, _)) =
+                select(pin!(wait_for_results(staged)), result_tx.cancellation()).await
+            {
+                let _ = result_tx.send(outcomes);
+            }
+        },
+    )
     .detach();
 }
 
 async fn wait_for_results(staged: Vec<StageResult>) -> Vec<AppendResult> {
     let (mut outcomes, mut checks_left) =
         (Vec::with_capacity(staged.len()), limits::LEADERSHIP_CHECKS_PER_REQUEST);
-    let mut pace = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
+    let mut yield_budget = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
     for append in staged {
-        pace.step().await;
+        yield_budget.step().await;
         outcomes.push(match append {
             Some((partition, Ok(appended))) => AppendSuccess::wait(&partition, appended).await,
             Some((partition, Err(error))) => {

@@ -461,10 +461,10 @@ impl Connections {
         idle_max: Duration,
         mut on_closed: impl FnMut(&Activity, CloseReason, Duration),
     ) {
-        let (mut next, mut pace) = (0, YieldBudget::every(limits::CONNECTIONS_PER_YIELD));
+        let (mut next, mut yield_budget) = (0, YieldBudget::every(limits::CONNECTIONS_PER_YIELD));
         while let Some((id, activity)) = self.first_from(next) {
             next = id + 1;
-            pace.step().await;
+            yield_budget.step().await;
             let idle_for = activity.idle_time(reactor::now());
             let next_frame = activity.next_frame.get();
             let stuck = next_frame == NextFrame::Receiving
@@ -567,7 +567,7 @@ impl Connections {
         let shard_is_crowded = self.count() >= threshold.saturating_mul(limits::EVICTION_SHARD_FACTOR);
         let threshold = if shard_is_crowded { threshold.min(2) } else { threshold };
         let Some((largest, _)) = largest.filter(|(_, count)| *count >= threshold) else { return 0 };
-        let (mut candidates, mut next, mut pace) =
+        let (mut candidates, mut next, mut yield_budget) =
             (Vec::new(), 0, YieldBudget::every(limits::CONNECTIONS_PER_YIELD));
         while let Some((id, activity)) = self.first_from(next) {
             next = id + 1;
@@ -575,7 +575,7 @@ impl Connections {
                 let is_busy = activity.in_flight() > 0 || activity.sending.get();
                 candidates.push((is_busy, activity.last_active.get(), id));
             }
-            pace.step().await;
+            yield_budget.step().await;
         }
         let count = candidates.len().div_ceil(2).min(limits::EVICTION_BATCH_MAX);
         if count < candidates.len() {
@@ -587,7 +587,7 @@ impl Connections {
             if let Some(activity) = activity.filter(|activity| activity.close()) {
                 on_closed(&activity);
             }
-            pace.step().await;
+            yield_budget.step().await;
         }
         count
     }

@@ -194,11 +194,11 @@ fn check_leader(manager: &ReplicaManager, leader: &LeaderState) -> bool {
     let next = committed.map_or(end, |committed| Offset(committed.0 + 1).min(end));
     let stalled_for = time_behind(&leader.commit_target, committed, next);
     let followers = follower_health(leader, &views, stalled_for);
-    let in_doubt = manager
+    let is_isolated = manager
         .replica(log.id())
         .is_some_and(|replica| manager.may_be_replaced(&replica.metadata.borrow().0));
-    if (leader.status.isr_health.replace(followers), leader.status.is_isolated.replace(in_doubt))
-        != (followers, in_doubt)
+    if (leader.status.isr_health.replace(followers), leader.status.is_isolated.replace(is_isolated))
+        != (followers, is_isolated)
     {
         leader.partition.notify_status_changed();
     }

@@ -117,7 +117,7 @@ struct HostedReplica {
     /// epoch.
     session: Cell<Option<(u64, u64, LeaderEpoch)>>,
     /// The last epoch in which the replica started to lead.
-    led_epoch: Cell<Option<LeaderEpoch>>,
+    last_epoch_as_leader: Cell<Option<LeaderEpoch>>,
     /// Since when the partition has been known to have no leader.
     leaderless_since: Cell<Option<Instant>>,
     /// When the replica last stepped down as an unhealthy leader, and the backoff before it may do so again.
@@ -338,7 +338,7 @@ impl ReplicaManager {
         );
         let replica = existing.unwrap_or_else(|| {
             let (metadata, lock) = (RefCell::new(current.clone()), Semaphore::new(1));
-            let (min_isr, session, led_epoch, leaderless_since, last_step_down, cleaned, leader) =
+            let (min_isr, session, last_epoch_as_leader, leaderless_since, last_step_down, cleaned, leader) =
                 Default::default();
             let replica = Rc::new(HostedReplica {
                 partition: Rc::clone(partition),
@@ -348,7 +348,7 @@ impl ReplicaManager {
                 uncleanable_until: Cell::new(None),
                 lock,
                 session,
-                led_epoch,
+                last_epoch_as_leader,
                 leaderless_since,
                 last_step_down,
                 cleaned,
@@ -372,7 +372,7 @@ impl ReplicaManager {
         let leaderless_since = replica.leaderless_since.replace(
             metadata.leader.is_none().then(|| replica.leaderless_since.get().unwrap_or_else(reactor::now)),
         );
-        if role == Role::Leader && replica.led_epoch.replace(Some(epoch)) != Some(epoch) {
+        if role == Role::Leader && replica.last_epoch_as_leader.replace(Some(epoch)) != Some(epoch) {
             self.shard
                 .metrics
                 .elections_us

@@ -180,7 +180,7 @@ async fn send(context: &Rc<Context>, marker: Marker, markers: Vec<PendingMarker>
     let (image, mut by_leader, mut remaining) =
         (context.shard.image(), BTreeMap::<_, Vec<_>>::new(), Vec::new());
     let knows_all_topics =
-        context.replica_manager.as_ref().is_none_or(|streams| streams.is_metadata_current());
+        context.replica_manager.as_ref().is_none_or(|replica_manager| replica_manager.is_metadata_current());
     yielding::for_each(markers, |pending| match pending.locate(&image) {
         Some((topic, Some(leader))) => by_leader.entry(leader).or_default().push((topic, pending)),
         None if knows_all_topics => {}

@@ -73,7 +73,7 @@ impl TxnVerification {
         let Some(writer) = writer else { return Self::default() };
         let calls = by_shard.into_iter().map(|(shard, partitions)| async move {
             let txn = TxnContext {
-                origin: caller.key.to_bits(),
+                client_key: caller.key.to_bits(),
                 transactional_id: id.to_owned(),
                 producer: writer,
                 protocol: TxnProtocol::for_api_version(version, TXN_V2_MIN_VERSION),
@@ -167,7 +167,7 @@ async fn call_coordinator(owner: &Rc<Context>, request: VerifyRequest) -> Result
         let permit = owner
             .transactions
             .verifications
-            .acquire_many(ClientKey::from_bits(request.transaction.origin), 1)
+            .acquire_many(ClientKey::from_bits(request.transaction.client_key), 1)
             .await;
         let owner = Rc::clone(owner);
         // A call occupies its slot even if the caller times out, so it must keep its permit too.
@@ -203,7 +203,7 @@ pub(super) async fn handle_verification(
     };
     let result = reactor::timeout(
         VERIFICATION_TIMEOUT,
-        runtime.handle(&id, &request, ClientKey::from_bits(txn.origin)),
+        runtime.handle(&id, &request, ClientKey::from_bits(txn.client_key)),
     )
     .await;
     result.unwrap_or(Err(ErrorCode::CoordinatorNotAvailable)).map(|(_, stamp)| stamp)

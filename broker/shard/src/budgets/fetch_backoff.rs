@@ -28,8 +28,8 @@ pub struct BackoffGuard<'a> {
 
 impl FetchBackoff {
     /// Counts a fetch from this client as backing off until the guard is dropped.
-    pub fn enter(&self, origin: ClientKey) -> BackoffGuard<'_> {
-        let (address, mut counts) = (origin.client_buckets().1, self.counts.borrow_mut());
+    pub fn enter(&self, client_key: ClientKey) -> BackoffGuard<'_> {
+        let (address, mut counts) = (client_key.client_buckets().1, self.counts.borrow_mut());
         if counts.len() <= address {
             counts.resize(address + 1, 0);
         }
@@ -39,8 +39,8 @@ impl FetchBackoff {
     }
 
     /// Returns how long this client's fetch must back off after a read that took `read_time`.
-    pub fn delay(&self, origin: ClientKey, read_time: Duration) -> Duration {
-        let own_count = self.counts.borrow().get(origin.client_buckets().1).copied().unwrap_or(0);
+    pub fn delay(&self, client_key: ClientKey, read_time: Duration) -> Duration {
+        let own_count = self.counts.borrow().get(client_key.client_buckets().1).copied().unwrap_or(0);
         let addresses = self.addresses.get() + u32::from(own_count == 0);
         read_time.saturating_mul(
             limits::FETCH_BACKOFF_FACTOR.saturating_mul(own_count + 1).saturating_mul(addresses),

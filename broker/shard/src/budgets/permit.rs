@@ -33,7 +33,7 @@ pub struct RequestPermit {
     /// What the request retains after it has released `memory`, in a pool for which no task waits.
     retained: Option<Reservation>,
     /// The turn to build a large response.
-    response_turn: Option<Box<FairPermit>>,
+    response_permit: Option<Box<FairPermit>>,
     /// Set while the request has working memory. Only a few requests can, so others may be waiting for it.
     boost: Option<PriorityBoost>,
     /// Whether the request came from a light or a heavy producer.
@@ -64,14 +64,14 @@ impl RequestPermit {
     }
 
     /// Returns whether it is this request's turn to build a large response.
-    pub fn has_response_turn(&self) -> bool {
-        self.response_turn.is_some()
+    pub fn has_response_permit(&self) -> bool {
+        self.response_permit.is_some()
     }
 
     /// Returns whether the request holds anything for which other requests can wait. Such a permit must not be
     /// kept while waiting for a client.
     pub fn may_block_others(&self) -> bool {
-        self.memory.is_some() || self.has_response_turn()
+        self.memory.is_some() || self.has_response_permit()
     }
 
     /// Returns whether other requests are waiting for memory that this request holds.
@@ -109,15 +109,15 @@ impl RequestPermit {
     /// The intermediate data of such a response is many times its encoded size and is not charged, so a shard
     /// builds one at a time. The holder must not wait for the controller, for a client or for [`Self::grow`].
     pub async fn grow_for_large_response(&mut self, shard: &Shard, client: ClientKey) {
-        if self.response_turn.is_none() {
-            let turn = shard.large_responses.acquire_holding(client, Duration::ZERO, self.hold_class());
-            self.response_turn = Some(Box::new(Box::pin(turn).await));
+        if self.response_permit.is_none() {
+            let acquiring = shard.large_responses.acquire_holding(client, Duration::ZERO, self.hold_class());
+            self.response_permit = Some(Box::new(Box::pin(acquiring).await));
         }
     }
 
     /// Gives up the turn to build a large response, so that the request can wait for something else.
-    pub fn end_response_turn(&mut self) {
-        self.response_turn = None;
+    pub fn release_response_permit(&mut self) {
+        self.response_permit = None;
     }
 
     /// Charges `retained_bytes` to `pool`, which must be one for which no task waits, and releases everything
@@ -168,6 +168,6 @@ impl RequestPermit {
         if !is_injected(InjectedBug::ParkedKeepsFrame) {
             self.memory = None;
         }
-        (self.retained, self.response_turn, self.boost, self.frame_bytes) = (retained, None, None, 0);
+        (self.retained, self.response_permit, self.boost, self.frame_bytes) = (retained, None, None, 0);
     }
 }

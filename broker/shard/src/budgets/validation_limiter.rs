@@ -37,13 +37,13 @@ pub struct ValidationLimiter {
 /// Counts a request's frame bytes as long-waiting until dropped.
 struct WaitSlot<'a> {
     usage: &'a ClientUsage,
-    origin: ClientKey,
+    client_key: ClientKey,
     bytes: usize,
 }
 
 impl Drop for WaitSlot<'_> {
     fn drop(&mut self) {
-        self.usage.release(self.origin, self.bytes);
+        self.usage.release(self.client_key, self.bytes);
     }
 }
 
@@ -52,7 +52,7 @@ pub struct ValidationBudget<'a> {
     limiter: &'a ValidationLimiter,
     frame_bytes: usize,
     arrived: Instant,
-    origin: ClientKey,
+    client_key: ClientKey,
     gave_up: Cell<bool>,
     /// The time spent on batches that involve compression. `waited` is the part of it that was spent waiting
     /// for permits.
@@ -109,24 +109,24 @@ impl ValidationLimiter {
     /// Creates the validation budget for a request whose frame has `frame_bytes` bytes.
     pub fn budget_for(
         &self,
-        origin: ClientKey,
+        client_key: ClientKey,
         frame_bytes: usize,
         arrived: Instant,
     ) -> ValidationBudget<'_> {
         let (gave_up, spent, waited) = Default::default();
-        ValidationBudget { limiter: self, frame_bytes, arrived, origin, gave_up, spent, waited }
+        ValidationBudget { limiter: self, frame_bytes, arrived, client_key, gave_up, spent, waited }
     }
 
     /// Reserves a slot for a long wait. Returns `None` if the client has reached its limit.
-    fn try_wait_slot(&self, origin: ClientKey, frame_bytes: usize) -> Option<WaitSlot<'_>> {
+    fn try_wait_slot(&self, client_key: ClientKey, frame_bytes: usize) -> Option<WaitSlot<'_>> {
         let thresholds = [limits::FRAME_SMALL_BYTES, limits::FRAME_LARGE_BYTES];
         let usage = &self.waiting[thresholds.iter().filter(|bytes| frame_bytes > **bytes).count()];
         let bytes = frame_bytes.min(usage.limit());
-        if usage.used() > 0 && !usage.allows(origin, bytes, usage.limit()) {
+        if usage.used() > 0 && !usage.allows(client_key, bytes, usage.limit()) {
             return None;
         }
-        usage.charge(origin, bytes);
-        Some(WaitSlot { usage, origin, bytes })
+        usage.charge(client_key, bytes);
+        Some(WaitSlot { usage, client_key, bytes })
     }
 }
 
@@ -154,13 +154,13 @@ impl ValidationBudget<'_> {
     /// Returns whether the request can release its permit and queue again. Without a wait slot it would be
     /// rejected.
     pub fn may_wait(&self) -> bool {
-        self.limiter.try_wait_slot(self.origin, self.frame_bytes).is_some()
+        self.limiter.try_wait_slot(self.client_key, self.frame_bytes).is_some()
     }
 
     /// Returns a permit for work of the given size if one is available immediately.
     pub fn try_acquire(&self, size: WorkSize) -> Option<ValidationPermit> {
         let Some(semaphore) = self.semaphore(size) else { return Some(ValidationPermit::SMALL) };
-        semaphore.try_acquire(self.origin).map(|permit| ValidationPermit { size, permit: Some(permit) })
+        semaphore.try_acquire(self.client_key).map(|permit| ValidationPermit { size, permit: Some(permit) })
     }
 
     /// Waits for a permit for work of the given size. The caller must hold neither a permit nor decompressed
@@ -170,7 +170,7 @@ impl ValidationBudget<'_> {
             return Ok(permit);
         }
         let Some(semaphore) = self.semaphore(size) else { return Ok(ValidationPermit::SMALL) };
-        let permit = self.wait(size, semaphore.acquire(self.origin)).await?;
+        let permit = self.wait(size, semaphore.acquire(self.client_key)).await?;
         Ok(ValidationPermit { size, permit: Some(permit) })
     }
 
@@ -180,7 +180,7 @@ impl ValidationBudget<'_> {
         size: WorkSize,
         acquire: impl Future<Output = FairPermit>,
     ) -> Result<FairPermit, Overloaded> {
-        let slot = self.limiter.try_wait_slot(self.origin, self.frame_bytes);
+        let slot = self.limiter.try_wait_slot(self.client_key, self.frame_bytes);
         let timeout = match slot {
             Some(_) => limits::VALIDATION_WAIT_TIMEOUT,
             // Legitimate batches rarely expand a hundredfold, and every client's small requests need this
@@ -212,7 +212,7 @@ impl ValidationBudget<'_> {
 
     /// Reserves `bytes` for the growth of a recompressed batch, if they are available immediately.
     pub fn try_reserve_growth(&self, bytes: usize, size: WorkSize) -> Option<FairPermit> {
-        self.limiter.growth[usize::from(size == WorkSize::Large)].try_acquire_many(self.origin, bytes)
+        self.limiter.growth[usize::from(size == WorkSize::Large)].try_acquire_many(self.client_key, bytes)
     }
 
     /// Waits until `bytes` can be reserved for the growth of a recompressed batch. Holders of this budget go
@@ -220,7 +220,7 @@ impl ValidationBudget<'_> {
     pub async fn reserve_growth(&self, bytes: usize, size: WorkSize) -> Result<FairPermit, Overloaded> {
         self.wait(
             WorkSize::Medium,
-            self.limiter.growth[usize::from(size == WorkSize::Large)].acquire_many(self.origin, bytes),
+            self.limiter.growth[usize::from(size == WorkSize::Large)].acquire_many(self.client_key, bytes),
         )
         .await
     }
@@ -233,7 +233,7 @@ mod tests {
     use super::*;
 
     /// Builds a client key from numeric IDs for the connection, the client and the address.
-    fn origin(connection: u64, client: u64, address: u64) -> ClientKey {
+    fn client_key(connection: u64, client: u64, address: u64) -> ClientKey {
         ClientKey::new([connection, client, address])
     }
 
@@ -282,7 +282,7 @@ mod tests {
         let run = || async {
             let limiter = ValidationLimiter::new(FairSemaphore::new(1), [4 << 20; 3]);
             let new_budget = |connection, address| {
-                limiter.budget_for(origin(connection, address, address), 12_000, reactor::now())
+                limiter.budget_for(client_key(connection, address, address), 12_000, reactor::now())
             };
             let heavy: Vec<_> = (0..600).map(|connection| new_budget(connection, 1)).collect();
             let held = heavy[0].try_acquire(WorkSize::Large).unwrap();
@@ -310,7 +310,7 @@ mod tests {
         let run = || async {
             let limiter = ValidationLimiter::new(FairSemaphore::new(1), [4 << 20; 3]);
             let new_budget =
-                |address| limiter.budget_for(origin(address, address, address), 100, reactor::now());
+                |address| limiter.budget_for(client_key(address, address, address), 100, reactor::now());
             let (bombs, light) = (new_budget(1), new_budget(2));
             let held =
                 bombs.try_reserve_growth(limits::RECOMPRESS_GROWTH_BYTES_MAX, WorkSize::Large).unwrap();
@@ -344,7 +344,7 @@ mod tests {
     fn long_waiters_hold_at_most_half_of_the_memory() {
         let limiter = ValidationLimiter::new(FairSemaphore::new(1), [1000; 3]);
         let wait_slot =
-            |connection, bytes| limiter.try_wait_slot(origin(connection, connection, connection), bytes);
+            |connection, bytes| limiter.try_wait_slot(client_key(connection, connection, connection), bytes);
         let slots = (wait_slot(1, 250), wait_slot(2, 120));
         assert!(
             slots.0.is_some()

@@ -43,7 +43,7 @@ async fn append(partition: &Partition, acks: Acks) -> Result<AppendHandle, Appen
     let bytes = batch.build().unwrap();
     let header = BatchHeader::parse(&bytes).unwrap();
     let options =
-        AppendOptions { origin: ClientKey::UNKNOWN, weight: Weight::Light, acks, purpose: Purpose::Data };
+        AppendOptions { client_key: ClientKey::UNKNOWN, weight: Weight::Light, acks, purpose: Purpose::Data };
     let appended = partition
         .append(&PreparedBatch { bytes, header, original_header: header, append_time_ms: -1 }, options)
         .await?;

@@ -169,7 +169,7 @@ impl Partition {
         let parsed = batch.and_then(|bytes| Ok((BatchHeader::parse(&bytes)?, bytes)));
         let (header, bytes) = parsed.map_err(|_| AppendError::Stage(StageError::Invalid))?;
         let options = AppendOptions {
-            origin: ClientKey::UNKNOWN,
+            client_key: ClientKey::UNKNOWN,
             weight: Weight::Light,
             acks: Acks::All,
             purpose: Purpose::Coordination,

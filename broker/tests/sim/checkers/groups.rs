@@ -9,8 +9,8 @@ use crate::history::CommittedOffset;
 
 /// Checks a committed offset that a group has read. `found` is -1 if there was none.
 pub(crate) fn check_fetched(committed: &CommittedOffset, found: i64) -> Verdict {
-    let CommittedOffset { acked, sent, in_doubt: ref unanswered } = *committed;
-    let is_late = unanswered.iter().any(|(offset, _)| *offset == found);
+    let CommittedOffset { acked, sent, ref in_doubt } = *committed;
+    let is_late = in_doubt.iter().any(|(offset, _)| *offset == found);
     let min_expected = if acked == 0 { -1 } else { acked };
     if (found < min_expected && !is_late) || found > sent {
         return Err(format!(

@@ -36,7 +36,7 @@ pub(super) struct Inspector {
     /// Replicas that have seen their partition lose its leader, with the epoch and their log end offset.
     leaderless: BTreeMap<LogId, (LeaderEpoch, Offset)>,
     /// Replicas that have been leaders. `starts` holds the highest log start offset of any of them.
-    have_led: BTreeSet<LogId>,
+    seen_as_leader: BTreeSet<LogId>,
     starts: BTreeMap<PartitionId, Offset>,
     ends: BTreeMap<LogId, (usize, Offset)>,
     /// Partitions where an ISR member fell behind the log start offset and was reset. It may be elected
@@ -101,10 +101,10 @@ impl Inspector {
             .collect();
         for (_, replica) in &all {
             if replica.leadership().role == Role::Leader {
-                self.have_led.insert(replica.log.id());
+                self.seen_as_leader.insert(replica.log.id());
             }
             let start = self.starts.entry(replica.id).or_insert(Offset::ZERO);
-            if self.have_led.contains(&replica.log.id()) {
+            if self.seen_as_leader.contains(&replica.log.id()) {
                 *start = replica.log.start_offset().max(*start);
             }
         }

@@ -306,12 +306,12 @@ async fn filter_by_name(mut entries: Vec<DescribedConfig>, names: &[Str]) -> Vec
     let index_by_name: HashMap<&str, usize> =
         entries.iter().enumerate().map(|(index, entry)| (entry.name, index)).collect();
     let mut wanted = vec![false; entries.len()];
-    let mut pace = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
+    let mut yield_budget = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
     for name in names {
         if let Some(index) = index_by_name.get(name.as_str()) {
             wanted[*index] = true;
         }
-        pace.step().await;
+        yield_budget.step().await;
     }
     let mut wanted = wanted.into_iter();
     entries.retain(|_| wanted.next().unwrap_or(false));

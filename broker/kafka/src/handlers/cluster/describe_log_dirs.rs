@@ -51,9 +51,9 @@ pub async fn handle(
     let image = context.shard.image();
     let find = |id: PartitionId| image.operator_view().find(TopicRef::Id(id.topic), Operation::Describe).ok();
     let is_requested = |id: &PartitionId| requested.as_ref().is_none_or(|requested| requested.contains(id));
-    let mut pace = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
+    let mut yield_budget = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
     for (id, bytes) in sizes.into_iter().flatten() {
-        pace.step().await;
+        yield_budget.step().await;
         let Some(topic) = find(id) else { continue };
         if is_requested(&id) {
             topics.entry(topic.name.clone()).or_default().push(partition_result(id.index, bytes));
@@ -63,7 +63,7 @@ pub async fn handle(
     for (name, mut partitions) in topics {
         partitions.sort_unstable_by_key(|partition| partition.partition_index);
         described.push(DescribeLogDirsTopic { name, partitions });
-        pace.step().await;
+        yield_budget.step().await;
     }
     let dir = context.config.data_dir();
     let space = reactor::fs::space(dir).ok();
@@ -116,13 +116,13 @@ async fn requested_partitions(
     let view = image.operator_view();
     // Preallocate, because rehashing a large table would stall the shard.
     let mut partitions = HashSet::with_capacity(topics.iter().map(|topic| topic.partitions.len()).sum());
-    let mut pace = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
+    let mut yield_budget = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
     for requested in topics {
-        pace.step().await;
+        yield_budget.step().await;
         let Ok(topic) = view.find(TopicRef::Name(&requested.topic), Operation::Describe) else { continue };
         for index in &requested.partitions {
             partitions.insert(PartitionId { topic: topic.id, index: *index });
-            pace.step().await;
+            yield_budget.step().await;
         }
     }
     Some(partitions)

@@ -85,10 +85,10 @@ where
     // Abort if this node is partitioned: the write could not commit, and later requests on the connection
     // would be blocked.
     let partitioned = async {
-        let Some(streams) = &context.replica_manager else { return std::future::pending().await };
+        let Some(replica_manager) = &context.replica_manager else { return std::future::pending().await };
         loop {
-            streams.isolation_changed().await;
-            if streams.is_isolated() && locate_group(context, group).is_err() {
+            replica_manager.isolation_changed().await;
+            if replica_manager.is_isolated() && locate_group(context, group).is_err() {
                 return;
             }
         }

@@ -92,7 +92,8 @@ pub async fn handle(
     .await?;
     check_client_retries(context, request.session.software, &fetched)?;
     // The metadata strings are shared with the group until they are encoded.
-    if !request.permit.has_response_turn() && metadata_bytes(&fetched) > limits::SMALL_OFFSET_METADATA_BYTES {
+    if !request.permit.has_response_permit() && metadata_bytes(&fetched) > limits::SMALL_OFFSET_METADATA_BYTES
+    {
         request.grow_for_large_response(context).await?;
     }
     respond_yielding(request, fetch_response(version, fetched).await).await

@@ -79,9 +79,9 @@ impl Plan {
         let (topic, invalid) = (TopicRef::Name(&requested.name), topic_name::check(&requested.name).err());
         let denied = context.shard.image().view_for(&request.session).find(topic, Operation::Read).err();
         let mut partitions = Vec::with_capacity(requested.partition_indexes.len());
-        let mut pace = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
+        let mut yield_budget = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
         for index in requested.partition_indexes.iter().copied() {
-            pace.step().await;
+            yield_budget.step().await;
             let lookup = PartitionAccess { topic, index, operation: Operation::Read };
             let (code, message) = match (&invalid, context.resolve(&request.session, lookup)) {
                 (Some(invalid), _) => (ErrorCode::InvalidTopicException, Some(invalid.as_str())),

@@ -147,7 +147,7 @@ async fn build_response(
     let version = request.header.api_version;
     let mut external: Vec<Records> = Vec::with_capacity(outcomes.len());
     let mut partition_responses: Vec<PartitionData> = Vec::with_capacity(outcomes.len());
-    let (mut node_endpoints, mut pace) = (Vec::new(), YieldBudget::every(64));
+    let (mut node_endpoints, mut yield_budget) = (Vec::new(), YieldBudget::every(64));
     for ((key, _), (item, outcome)) in plan.partitions.iter().zip(items.iter().zip(outcomes)) {
         partition_responses.push(PartitionData {
             current_leader: item
@@ -164,7 +164,7 @@ async fn build_response(
                 .unwrap_or(-1),
             ..partition_data(key, item, outcome, isolation, &mut external)
         });
-        pace.step().await;
+        yield_budget.step().await;
     }
     let sessions = &request.protocol.fetch_sessions;
     let session_id = match plan.mode {
@@ -178,7 +178,7 @@ async fn build_response(
     let mut session = plan.session.take();
     let mut responses: Vec<FetchableTopicResponse> = Vec::new();
     for ((key, _), data) in plan.partitions.iter().zip(partition_responses) {
-        pace.step().await;
+        yield_budget.step().await;
         if session.as_mut().is_some_and(|session| !session.update_partition(key, &data)) {
             continue;
         }

@@ -62,7 +62,7 @@ struct CachedPartition {
 struct SessionSlot {
     epoch: i32,
     /// The client that created the session.
-    origin: ClientKey,
+    client_key: ClientKey,
     /// The connection that last used the session.
     connection: u64,
     /// When the session was last used.
@@ -163,10 +163,10 @@ impl FetchSessions {
         }
         session.rotation = Rotation::Unchanged;
         let mut partitions = Vec::with_capacity(session.partitions.len());
-        let mut pace = YieldBudget::every(64);
+        let mut yield_budget = YieldBudget::every(64);
         while let Some(next) = session.partition_at(partitions.len()) {
             partitions.push(next);
-            pace.step().await;
+            yield_budget.step().await;
         }
         Ok(FetchPlan { mode: SessionMode::Incremental(id), session: Some(session), partitions })
     }
@@ -207,7 +207,7 @@ impl FetchSessions {
         responses: &[PartitionData],
         version: i16,
         connection: u64,
-        origin: ClientKey,
+        client_key: ClientKey,
     ) -> i32 {
         let has_valid_name = |key: &FetchKey| key.name.len() <= TOPIC_NAME_BYTES_MAX;
         if plan.partitions.is_empty()
@@ -216,14 +216,14 @@ impl FetchSessions {
         {
             return 0;
         }
-        if !cache.borrow_mut().has_slot(origin) {
+        if !cache.borrow_mut().has_slot(client_key) {
             return 0;
         }
         let account = cache.borrow().account.clone();
         let bytes = session_bytes(plan.partitions.iter().map(|(key, _)| key));
-        let Some(charge) = account.try_reserve(origin, bytes) else { return 0 };
+        let Some(charge) = account.try_reserve(client_key, bytes) else { return 0 };
         let mut partitions = IndexMap::with_capacity(plan.partitions.len());
-        let mut pace = YieldBudget::every(32);
+        let mut yield_budget = YieldBudget::every(32);
         let mut topic = Str::default();
         for ((key, spec), response) in plan.partitions.iter().zip(responses) {
             if topic != key.name {
@@ -235,19 +235,26 @@ impl FetchSessions {
                 log_start_offset: response.log_start_offset,
             };
             partitions.insert(FetchKey { name: topic.clone(), ..*key }, cached);
-            pace.step().await;
+            yield_budget.step().await;
         }
         let session = Some(FetchSession { charge, partitions, first: 0, rotation: Rotation::Unchanged });
         let (uses_ids, last_used) = (version >= 13, reactor::now());
-        cache.borrow_mut().insert(SessionSlot { epoch: 1, origin, connection, last_used, uses_ids, session })
+        cache.borrow_mut().insert(SessionSlot {
+            epoch: 1,
+            client_key,
+            connection,
+            last_used,
+            uses_ids,
+            session,
+        })
     }
 
-    fn has_slot(&mut self, origin: ClientKey) -> bool {
-        self.sessions.len() < self.slots || self.evict(origin)
+    fn has_slot(&mut self, client_key: ClientKey) -> bool {
+        self.sessions.len() < self.slots || self.evict(client_key)
     }
 
     fn insert(&mut self, slot: SessionSlot) -> i32 {
-        if !self.has_slot(slot.origin) {
+        if !self.has_slot(slot.client_key) {
             return 0;
         }
         let mut id = 0;
@@ -260,11 +267,11 @@ impl FetchSessions {
 
     /// Frees a slot for a client by evicting an expired session, or else one from an address or client that
     /// has more sessions. Returns whether it did.
-    fn evict(&mut self, origin: ClientKey) -> bool {
+    fn evict(&mut self, client_key: ClientKey) -> bool {
         let now = reactor::now();
         let is_expired = |slot: &SessionSlot| now.since(slot.last_used).as_secs() >= EVICTION_SECONDS;
         let oldest = self.oldest(|_| true).filter(|(_, slot)| is_expired(slot)).map(|(id, _)| id);
-        let Some(id) = oldest.or_else(|| self.oldest_of_larger_owner(origin)) else { return false };
+        let Some(id) = oldest.or_else(|| self.oldest_of_larger_owner(client_key)) else { return false };
         self.sessions.remove(&id);
         true
     }
@@ -275,14 +282,14 @@ impl FetchSessions {
         candidates.min_by_key(|(_, slot)| slot.last_used).map(|(id, slot)| (*id, slot))
     }
 
-    fn oldest_of_larger_owner(&self, origin: ClientKey) -> Option<i32> {
-        let (client, address) = origin.client_buckets();
-        let owners = || self.sessions.values().map(|slot| slot.origin.client_buckets());
+    fn oldest_of_larger_owner(&self, client_key: ClientKey) -> Option<i32> {
+        let (client, address) = client_key.client_buckets();
+        let owners = || self.sessions.values().map(|slot| slot.client_key.client_buckets());
         let oldest = |client: Option<usize>, address: usize| {
             let matches_owner = |(owner_client, owner_address): (usize, usize)| {
                 owner_address == address && client.is_none_or(|client| client == owner_client)
             };
-            self.oldest(|slot| matches_owner(slot.origin.client_buckets())).map(|(id, _)| id)
+            self.oldest(|slot| matches_owner(slot.client_key.client_buckets())).map(|(id, _)| id)
         };
         if let Some(larger) = larger_owner(address, owners().map(|(_, address)| address)) {
             return oldest(None, larger);
@@ -349,9 +356,9 @@ impl FetchSession {
             return true;
         }
         let mut topic = Str::default();
-        let mut pace = YieldBudget::every(32);
+        let mut yield_budget = YieldBudget::every(32);
         for (key, spec) in requested {
-            pace.step().await;
+            yield_budget.step().await;
             if key.name.len() > TOPIC_NAME_BYTES_MAX {
                 return false;
             }
@@ -376,7 +383,7 @@ impl FetchSession {
                 if let Some(index) = self.partitions.get_index_of(&key) {
                     keep[index] = false;
                 }
-                pace.step().await;
+                yield_budget.step().await;
             }
         }
         // Remove in one pass, because each individual removal would shift the later entries.
@@ -431,7 +438,7 @@ async fn unique_partitions(request: &FetchRequest) -> Vec<(FetchKey, FetchSpec)>
     }
     let mut seen = SeenPartitions::new(request.topics.len(), partitions.len());
     let mut unique: Vec<(FetchKey, FetchSpec)> = Vec::with_capacity(partitions.len());
-    let mut pace = YieldBudget::every(64);
+    let mut yield_budget = YieldBudget::every(64);
     let mut partitions = partitions.into_iter();
     for topic in &request.topics {
         let topic_key = seen.topic_key(&topic.topic, topic.topic_id);
@@ -440,16 +447,16 @@ async fn unique_partitions(request: &FetchRequest) -> Vec<(FetchKey, FetchSpec)>
                 Some(index) => unique[index].1 = spec,
                 None => unique.push((key, spec)),
             }
-            pace.step().await;
+            yield_budget.step().await;
         }
-        pace.step().await;
+        yield_budget.step().await;
     }
     unique
 }
 
 async fn listed_partitions(request: &FetchRequest) -> Vec<(FetchKey, FetchSpec)> {
     let mut requested = Vec::with_capacity(request.topics.iter().map(|topic| topic.partitions.len()).sum());
-    let mut pace = YieldBudget::every(64);
+    let mut yield_budget = YieldBudget::every(64);
     for topic in &request.topics {
         for partition in &topic.partitions {
             let key = FetchKey {
@@ -464,7 +471,7 @@ async fn listed_partitions(request: &FetchRequest) -> Vec<(FetchKey, FetchSpec)>
                 last_fetched_epoch: partition.last_fetched_epoch,
             };
             requested.push((key, spec));
-            pace.step().await;
+            yield_budget.step().await;
         }
     }
     requested
@@ -484,10 +491,10 @@ mod tests {
 
     /// Creates up to `max` sessions for a client at an address, and returns how many succeeded.
     fn create_sessions(cache: &mut FetchSessions, client: u64, address: u64, max: usize) -> usize {
-        let origin = ClientKey::new([client, client, address]);
+        let client_key = ClientKey::new([client, client, address]);
         let slot = || SessionSlot {
             epoch: 1,
-            origin,
+            client_key,
             connection: 0,
             last_used: reactor::now(),
             uses_ids: true,

@@ -100,7 +100,7 @@ async fn find_duplicates(
     let partitions = topics.iter().map(|topic| topic.partitions.len()).sum();
     let mut seen = SeenPartitions::new(topics.len(), partitions);
     let (mut keyed, mut duplicates) = (Vec::with_capacity(topics.len()), HashSet::new());
-    let mut pace = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
+    let mut yield_budget = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
     for topic in topics {
         let topic_key = seen.topic_key(&topic.name, Uuid::ZERO);
         keyed.push((topic_key, topic));
@@ -109,9 +109,9 @@ async fn find_duplicates(
             if seen.insert(partition, 0).is_some() {
                 duplicates.insert(partition);
             }
-            pace.step().await;
+            yield_budget.step().await;
         }
-        pace.step().await;
+        yield_budget.step().await;
     }
     (keyed, duplicates)
 }

@@ -50,7 +50,7 @@ pub async fn handle(
     };
     let mut ends = query_partitions(context, requested, epoch_end).await.into_iter();
     let mut topics = Vec::with_capacity(body.topics.len());
-    let (mut checks_left, mut pace) =
+    let (mut checks_left, mut yield_budget) =
         (LEADERSHIP_CHECKS_PER_REQUEST, YieldBudget::every(PARTITIONS_PER_YIELD));
     for topic in &body.topics {
         let mut partitions = Vec::with_capacity(topic.partitions.len());
@@ -72,9 +72,9 @@ pub async fn handle(
                 leader_epoch,
                 end_offset,
             });
-            pace.step().await;
+            yield_budget.step().await;
         }
-        pace.step().await;
+        yield_budget.step().await;
         topics.push(OffsetForLeaderTopicResult { topic: topic.topic.clone(), partitions });
     }
     respond_yielding(request, OffsetForLeaderEpochResponse { topics, ..Default::default() }).await

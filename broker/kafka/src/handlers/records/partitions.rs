@@ -56,7 +56,7 @@ where
 {
     let mut results = Vec::with_capacity(requested.size_hint().0);
     let mut by_owner: BTreeMap<ShardId, Vec<(usize, PartitionId, A)>> = BTreeMap::new();
-    let mut pace = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
+    let mut yield_budget = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
     for item in requested {
         let index = results.len();
         results.push(Err(match item {
@@ -66,16 +66,16 @@ where
             }
             Err(code) => code,
         }));
-        pace.step().await;
+        yield_budget.step().await;
     }
     let calls = by_owner.into_iter().map(|(shard, requested)| {
         context.on_shard(shard, move |owner| async move {
             let mut found = Vec::with_capacity(requested.len());
-            let mut pace = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
+            let mut yield_budget = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
             for (index, id, argument) in requested {
                 let partition = owner.shard.partition(id).ok_or(ErrorCode::NotLeaderOrFollower);
                 found.push((index, partition.and_then(|partition| query(&partition, argument))));
-                pace.step().await;
+                yield_budget.step().await;
             }
             found
         })
@@ -83,7 +83,7 @@ where
     // Partitions of a stopped shard keep their `NOT_LEADER_OR_FOLLOWER` placeholder.
     for (index, result) in join_all(calls).await.into_iter().flatten().flatten() {
         results[index] = result;
-        pace.step().await;
+        yield_budget.step().await;
     }
     results
 }

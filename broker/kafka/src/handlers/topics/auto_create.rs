@@ -30,9 +30,9 @@ pub async fn missing<'a>(
         image.view_for(session).can_create(name, Operation::AutoCreate) && topic_name::check(name).is_ok()
     };
     let mut absent = BTreeSet::new();
-    let mut pace = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
+    let mut yield_budget = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
     for name in names {
-        pace.step().await;
+        yield_budget.step().await;
         if may_create(name) {
             absent.insert(name.detached());
         }
@@ -46,9 +46,9 @@ pub async fn ensure(context: &Context, control: &ControlClient, names: Vec<Str>)
     let commands = names.iter().cloned().map(EnsureTopic).collect();
     let Ok(outcomes) = control.propose(commands, Mode::Apply).await else { return };
     let log_limiter = &context.shard.log_limiter;
-    let mut pace = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
+    let mut yield_budget = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
     for (name, outcome) in names.iter().zip(outcomes) {
-        pace.step().await;
+        yield_budget.step().await;
         match outcome {
             Err(error) if error.code == ErrorCode::TopicAlreadyExists => {}
             _ if !log_limiter.allows() => {}

@@ -81,18 +81,18 @@ pub async fn handle(
 async fn requested_names(view: View<'_>, body: &DescribeTopicPartitionsRequest) -> Vec<Str> {
     let first_name = body.cursor.as_ref().map_or("", |cursor| cursor.topic_name.as_str());
     let mut names = BTreeSet::new();
-    let mut pace = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
+    let mut yield_budget = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
     for topic in view.iter_from(first_name).take_while(|_| body.topics.is_empty()) {
         names.extend(topic.map(|topic| topic.name.clone()));
         // A page cannot have more topics than partitions.
         if names.len() > PAGE_PARTITIONS_MAX as usize {
             break;
         }
-        pace.step().await;
+        yield_budget.step().await;
     }
     for topic in body.topics.iter().filter(|topic| topic.name.as_str() >= first_name) {
         names.insert(topic.name.clone());
-        pace.step().await;
+        yield_budget.step().await;
     }
     names.into_iter().collect()
 }

@@ -262,10 +262,10 @@ fn unknown_topic_code(name: &str) -> ErrorCode {
 
 async fn describe(brokers: &Brokers, image: &MetadataImage, topic: &Topic) -> MetadataResponseTopic {
     let mut partitions = Vec::with_capacity(topic.partitions.len());
-    let mut pace = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
+    let mut yield_budget = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
     for state in &topic.partitions {
         partitions.push(describe_partition(brokers, image, state));
-        pace.step().await;
+        yield_budget.step().await;
     }
     MetadataResponseTopic {
         error_code: 0,

@@ -100,7 +100,7 @@ pub async fn list(
     let Some((pattern, _list_permit)) = matching else {
         return respond_yielding(request, response).await;
     };
-    request.permit.end_response_turn();
+    request.permit.release_response_permit();
     let all = std::mem::take(&mut response.transaction_states);
     match request
         .wait_while_connected(Box::pin(

@@ -45,7 +45,7 @@ pub async fn handle(
     } = body;
     let txn =
         check_transactional_id(context, request, &transactional_id, Access::Write).map(|()| TxnContext {
-            origin: request.client_key(context).to_bits(),
+            client_key: request.client_key(context).to_bits(),
             transactional_id: transactional_id.to_string(),
             producer: TxnProducer { id: body.producer_id, epoch: body.producer_epoch },
             protocol: TxnProtocol::for_api_version(request.header.api_version, TXN_V2_MIN_VERSION),

@@ -32,11 +32,11 @@ pub(super) async fn build(
     let topics = batches.finish().await;
     let mut responses = Vec::with_capacity(topics.len());
     let (mut node_endpoints, mut messages_left) = (Vec::new(), limits::PRODUCE_ERROR_DETAILS_MAX);
-    let mut pace = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
+    let mut yield_budget = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
     for (topic, results) in topics {
         let mut partition_responses = Vec::with_capacity(results.len());
         for (index, result) in results {
-            pace.step().await;
+            yield_budget.step().await;
             let leader = result.as_ref().err().and_then(|error| error.leader.as_deref());
             let current_leader = leader
                 .filter(|_| version >= CURRENT_LEADER_MIN_VERSION)
@@ -50,7 +50,7 @@ pub(super) async fn build(
             TopicKey::Id(id) => (Str::default(), id),
         };
         responses.push(TopicProduceResponse { name, topic_id, partition_responses });
-        pace.step().await;
+        yield_budget.step().await;
     }
     ProduceResponse { responses, throttle_time_ms, node_endpoints }
 }
