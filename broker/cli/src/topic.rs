@@ -211,12 +211,16 @@ fn add_partitions(name: &str, added: i32) -> Result<(), CliError> {
         timeout_ms: TIMEOUT.as_millis() as i32,
         validate_only: false,
     };
-    let result = CliError::single_result(cluster.bootstrap().call(&request)?.results)?;
-    CliError::check(
-        || format!("cannot add partitions to topic {name}"),
-        result.error_code,
-        result.error_message.as_deref(),
-    )?;
+    let mut retry = RetryState::new(Some(RETRY_TIMEOUT));
+    loop {
+        let response = cluster.bootstrap().call(&request)?;
+        let result = CliError::single_result(response.results)?;
+        let context = || format!("cannot add partitions to topic {name}");
+        let outcome = CliError::check(context, result.error_code, result.error_message.as_deref());
+        if !retry.wait_if_throttled(outcome, response.throttle_time_ms)? {
+            break;
+        }
+    }
     output::print_message(&format!("{name} now has {count} partitions"))
 }
 
