@@ -7,7 +7,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 /// The oldest metadata version that this binary supports.
 pub const OLDEST: u8 = 2;
 /// The newest metadata version that this binary supports.
-pub const NEWEST: u8 = 6;
+pub const NEWEST: u8 = 7;
 
 /// The roles of a node in its cluster.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]

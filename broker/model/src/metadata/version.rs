@@ -10,6 +10,7 @@
 //! | 4 | SCRAM users; a standalone node adopts it with its first user |
 //! | 5 | ACLs, transactions, consumer groups; a standalone node adopts it with its first ACL |
 //! | 6 | `request_percentage` and `controller_mutation_rate`; a standalone node adopts it with the first |
+//! | 7 | new messages between nodes |
 
 use super::client_quotas::Quota;
 use super::image::{MetadataImage, Node};
