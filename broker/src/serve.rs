@@ -160,11 +160,11 @@ fn check(loaded: Result<LoadedConfig, ConfigError>) -> ExitCode {
         .map(|listener| {
             let (address, host, port) =
                 (listener.address, &listener.advertised_host, listener.advertised_port);
-            format!("listening on {address}, advertised as {host}:{port}")
+            format!("the broker would listen on {address}, advertised as {host}:{port}")
         })
         .collect();
     let text = format!(
-        "the configuration is valid: {}; data in {}",
+        "the configuration is valid: {}; it would store data in {}",
         listeners.join("; "),
         config.absolute_data_dir().display()
     );

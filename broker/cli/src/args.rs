@@ -17,7 +17,7 @@ use security::{SecurityArgs, UserCommand};
 
 static VERSION: LazyLock<String> = LazyLock::new(|| {
     format!(
-        "{} (data format {}), metadata version {NEWEST}",
+        "{} (data format {}), cluster version {NEWEST}",
         env!("CARGO_PKG_VERSION"),
         storage::FORMAT_VERSION
     )
@@ -274,6 +274,9 @@ pub enum ClusterCommand {
         /// Exit with 1 after this many seconds
         #[arg(long = "timeout", value_name = "SECONDS", default_value_t = 600)]
         timeout_seconds: u64,
+        /// Also wait until the cluster has at least N nodes, for example after starting a new one
+        #[arg(long, value_name = "N")]
+        nodes: Option<usize>,
     },
     /// Balance replicas and leaders across nodes with few reassignments, for example after adding a node
     Balance {
@@ -298,10 +301,10 @@ pub enum ClusterCommand {
         /// Node ID
         node: i32,
         /// Proceed even if this loses records that no other node has
-        #[arg(long)]
-        lose_them: bool,
+        #[arg(long, alias = "lose-them")]
+        allow_data_loss: bool,
     },
-    /// Upgrade the cluster to the newest metadata version that its nodes support; older binaries cannot be
+    /// Upgrade the cluster to the newest cluster version that its nodes support; older binaries cannot be
     /// used afterwards
     Upgrade,
     /// Add a node to the metadata quorum as an additional voter
@@ -321,6 +324,7 @@ Steps:
   3. Run it with --yes and --others on the node with the highest position.
   4. Start the surviving nodes, and start empty nodes to replace the lost ones.
 
+This command works on the local data directory and ignores the connection options.
 Records and recent changes to topics and settings may be lost. See docs/operations/disaster-recovery.md.")]
     Recover {
         /// Data directory of the surviving node

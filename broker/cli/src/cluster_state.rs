@@ -34,7 +34,7 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug, Default)]
 pub(super) struct ClusterState {
     id: String,
-    /// The cluster's metadata version.
+    /// The cluster version.
     pub(super) version: i16,
     /// The first broker ID of each node that runs with `listen=direct`.
     direct: BTreeSet<i32>,
@@ -62,7 +62,7 @@ pub(super) struct Node {
     pub(super) is_voter: bool,
     pub(super) is_voter_only: bool,
     pub(super) directory: Uuid,
-    /// The highest metadata version that the node supports, or 0 if unknown.
+    /// The highest cluster version that the node supports, or 0 if unknown.
     max_version: i16,
 }
 
@@ -142,7 +142,7 @@ impl ClusterState {
         node.checked_mul(IDS_PER_NODE as i32).filter(|first| self.direct.contains(first)).unwrap_or(node)
     }
 
-    /// Returns the highest metadata version that any node supports, if it is above the cluster's version.
+    /// Returns the highest cluster version that any node supports, if it is above the cluster's version.
     pub(super) fn newer_version(&self) -> Option<i16> {
         self.nodes.values().map(|node| node.max_version).max().filter(|newest| *newest > self.version)
     }
@@ -398,7 +398,7 @@ impl ClusterState {
 
     pub(super) fn print(&self, out: &mut impl Write) -> Result<(), CliError> {
         let version =
-            if self.nodes.len() > 1 { format!(", metadata version {}", self.version) } else { String::new() };
+            if self.nodes.len() > 1 { format!(", cluster version {}", self.version) } else { String::new() };
         writeln!(out, "cluster {}, {}{version}", self.id, pluralize(self.nodes.len(), "node"))?;
         let count = |predicate: &dyn Fn(&PartitionState) -> bool| {
             self.partitions.iter().filter(|partition| predicate(partition)).count()
@@ -419,7 +419,7 @@ impl ClusterState {
             );
             let rack = node.rack.as_ref().map(|rack| format!("; rack {rack}")).unwrap_or_default();
             let supports = if node.max_version > self.version {
-                format!("; supports metadata version {}", node.max_version)
+                format!("; supports cluster version {}", node.max_version)
             } else {
                 String::new()
             };

@@ -24,6 +24,8 @@ use super::{corruption, group_member, interrupt, json_record, note, output};
 use crate::args::ConsumeArgs;
 
 const FETCH_WAIT: Duration = Duration::from_millis(500);
+/// How long `--exit` retries unreadable records that no other replica can supply.
+const ONLY_REPLICA_TIMEOUT: Duration = Duration::from_secs(3);
 const FETCH_BYTES: i32 = 8 << 20;
 const PARTITION_BYTES: i32 = 1 << 20;
 /// Maximum decompressed size of one batch.
@@ -302,7 +304,14 @@ impl Fetcher {
                     let is_storage_error = code == ErrorCode::KafkaStorageError;
                     let cause =
                         if is_storage_error { corruption::diagnose(self, index, position)? } else { None };
-                    let retry = RetryState::new(self.retry_limit);
+                    let is_replicated = self.topic.partitions.iter().any(|partition| {
+                        partition.partition_index == index && partition.replica_nodes.len() > 1
+                    });
+                    let is_unrepairable = cause.is_some() && !is_replicated;
+                    let limit = self
+                        .retry_limit
+                        .map(|limit| if is_unrepairable { ONLY_REPLICA_TIMEOUT } else { limit });
+                    let retry = RetryState::new(limit);
                     self.failing.insert(index, FailingPartition { retry, cause });
                 }
                 if let Some(FailingPartition { retry, cause }) = self.failing.get_mut(&index) {

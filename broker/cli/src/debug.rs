@@ -68,7 +68,11 @@ pub(super) fn run(args: &DebugArgs) -> Result<(), CliError> {
     let mut bundle = Bundle::default();
     bundle.add("version.txt", || Ok(concat!(env!("CARGO_PKG_VERSION"), "\n").into()));
     bundle.add("log.txt", || {
-        args.log.as_deref().map_or_else(|| command_output("journalctl", &JOURNALCTL_ARGS), read_log_tail)
+        let journal = || {
+            command_output("journalctl", &JOURNALCTL_ARGS)
+                .map_err(|error| io::Error::other(format!("{error}; pass the broker's log file with --log")))
+        };
+        args.log.as_deref().map_or_else(journal, read_log_tail)
     });
     for (name, page) in [("metrics.txt", "/metrics"), ("health.txt", "/health/ready")] {
         bundle.add(name, || {
@@ -146,5 +150,5 @@ fn command_output(program: &str, args: &[&str]) -> io::Result<Vec<u8>> {
     stdout
         .ok()
         .filter(|stdout| !stdout.is_empty())
-        .ok_or_else(|| io::Error::other(format!("{program} produced no output; see --help")))
+        .ok_or_else(|| io::Error::other(format!("{program} is not installed or printed nothing")))
 }

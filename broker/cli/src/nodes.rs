@@ -39,9 +39,12 @@ pub(super) fn run(command: &ClusterCommand) -> Result<(), CliError> {
             }
             format!("node {node} can be stopped safely")
         }
-        ClusterCommand::Wait { timeout_seconds } => {
+        ClusterCommand::Wait { timeout_seconds, nodes } => {
             wait(server, *timeout_seconds, |state| {
-                state.worst_problem().or_else(|| state.operation_in_progress())
+                let joined = state.nodes.len();
+                let missing = nodes.filter(|expected| joined < *expected);
+                let missing = missing.map(|expected| format!("{joined} of {expected} nodes have joined"));
+                missing.or_else(|| state.worst_problem()).or_else(|| state.operation_in_progress())
             })?;
             HEALTHY_MESSAGE.to_owned()
         }
@@ -63,7 +66,9 @@ pub(super) fn run(command: &ClusterCommand) -> Result<(), CliError> {
              restart"
             )
         }
-        ClusterCommand::Replace { node, lose_them } => decommission::replace(server, *node, *lose_them)?,
+        ClusterCommand::Replace { node, allow_data_loss } => {
+            decommission::replace(server, *node, *allow_data_loss)?
+        }
         ClusterCommand::Upgrade => upgrade(server)?,
         ClusterCommand::Vote { node, stop } => change_voter(server, *node, *stop)?,
         ClusterCommand::Recover { data, lost, others, yes } => {
@@ -77,7 +82,7 @@ fn upgrade(server: &str) -> Result<String, CliError> {
     let state = ClusterState::fetch(server)?;
     let Some(version) = state.newer_version() else {
         return Ok(format!(
-            "nothing to upgrade: no live node supports a metadata version above {}",
+            "nothing to upgrade: no live node supports a cluster version above {}",
             state.version
         ));
     };
@@ -92,11 +97,11 @@ fn upgrade(server: &str) -> Result<String, CliError> {
         .as_deref()
         .map(|text| text.split_once(". ").map_or(text, |(_, reason)| reason));
     CliError::check(
-        || format!("cannot upgrade from metadata version {}", state.version),
+        || format!("cannot upgrade from cluster version {}", state.version),
         response.error_code,
         reason,
     )?;
-    Ok(format!("upgraded the cluster to metadata version {version}"))
+    Ok(format!("upgraded the cluster to cluster version {version}"))
 }
 
 fn change_voter(server: &str, node: i32, remove: bool) -> Result<String, CliError> {

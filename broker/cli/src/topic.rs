@@ -24,6 +24,7 @@ use crate::args::settings::ConfigTarget;
 use crate::args::{ConfirmArgs, TopicCommand};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
+const NOT_TRIMMABLE: &str = "the topic's cleanup.policy does not include delete";
 pub(super) const RESOURCE_TOPIC: i8 = 2;
 pub(super) const SOURCE_TOPIC: i8 = 1;
 
@@ -238,6 +239,7 @@ fn trim(
     if id.is_some_and(|id| id != topic_id) {
         return Err(recreated());
     }
+    check_trimmable(&mut cluster, name)?;
     let partitions = position::partitions(&topic, only)?;
     let starts = Position::Beginning.resolve(&mut cluster, &topic, &partitions)?;
     let new_starts = before.resolve(&mut cluster, &topic, only)?;
@@ -268,8 +270,7 @@ fn trim(
             .connection_to(leader)?
             .call(&DeleteRecordsRequest { topics, timeout_ms: TIMEOUT.as_millis() as i32 })?;
         for result in CliError::single_result(response.topics)?.partitions {
-            let hint = (result.error_code == ErrorCode::PolicyViolation.code())
-                .then_some("the topic's cleanup.policy does not include delete");
+            let hint = (result.error_code == ErrorCode::PolicyViolation.code()).then_some(NOT_TRIMMABLE);
             CliError::check(
                 || format!("cannot trim partition {}", result.partition_index),
                 result.error_code,
@@ -278,6 +279,19 @@ fn trim(
         }
     }
     output::print_message(&format!("deleted {records} from {name}"))
+}
+
+/// Fails if the topic's cleanup policy forbids deleting records. If the user may not read the policy, the
+/// broker still enforces it later.
+fn check_trimmable(cluster: &mut Cluster, name: &str) -> Result<(), CliError> {
+    let settings = config::describe(cluster, &config_target(name)).unwrap_or_default();
+    let policy = settings.iter().find(|setting| &*setting.name == "cleanup.policy");
+    match policy.and_then(|policy| policy.value.as_deref()) {
+        Some(policy) if !policy.contains("delete") => {
+            Err(CliError::Failed(format!("cannot trim topic {name}: {NOT_TRIMMABLE}")))
+        }
+        _ => Ok(()),
+    }
 }
 
 fn delete(names: &[String]) -> Result<(), CliError> {

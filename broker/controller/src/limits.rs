@@ -160,7 +160,7 @@ pub const ELECTION_GRACE_PERIOD_WITHOUT_MAJORITY: Duration = Duration::from_secs
 pub const FAILOVER_WAIT_TIMEOUT: Duration = Duration::from_millis(400);
 /// The smallest number of voters that tolerates a failure.
 pub const VOTERS_FOR_FAILOVER: usize = 3;
-/// How often nodes exchange their wall clock time and metadata version.
+/// How often nodes exchange their wall clock time and cluster version.
 pub const CLOCK_REPORT_INTERVAL: Duration = Duration::from_millis(400);
 /// A node counts as isolated if it receives no metadata for this long while another node is ahead of it.
 pub const METADATA_LAG_TIMEOUT: Duration = Duration::from_secs(1);

@@ -31,7 +31,7 @@ pub(super) struct Joined {
     /// Yields the version of the first image that contains the registration.
     registered: Receiver<u64>,
     roles: NodeRoles,
-    /// The highest metadata version that the node supports.
+    /// The highest cluster version that the node supports.
     max_version: u8,
 }
 

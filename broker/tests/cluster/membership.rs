@@ -137,7 +137,7 @@ fn every_disk_can_be_replaced_and_replaced_disk_is_rejected() {
     eventually("node 1 is fenced", || {
         cluster_command(&second, &["replace", "1"]).1.contains("only copy of records in single-0")
     });
-    cluster_command_ok(&second, &["replace", "1", "--lose-them"]);
+    cluster_command_ok(&second, &["replace", "1", "--allow-data-loss"]);
     first.wait_ready();
     cluster_command_ok(&first, &["wait"]);
     produce(&first, "single", 1, 1, &mut Vec::new());

@@ -355,7 +355,8 @@ fn check_validates_configuration_without_starting() {
     };
     let (code, printed) = check("num.partitons=3\nadvertised.listeners=PLAINTEXT://nowhere.invalid:9092");
     assert!(
-        code == 0 && printed.contains("the configuration is valid: listening on 127.0.0.1:9092"),
+        code == 0
+            && printed.contains("the configuration is valid: the broker would listen on 127.0.0.1:9092"),
         "{printed}"
     );
     assert!(printed.contains("num.partitons is ignored") && printed.contains("nowhere.invalid"), "{printed}");
@@ -433,6 +434,23 @@ fn topic_commands_retry_when_throttled() {
     assert!(broker.ok(&["topic", "add-partitions", "second", "1"], "").contains("now has 2 partitions"));
     assert!(broker.ok(&["topic", "delete", "second", "--yes"], "").contains("deleted second"));
     assert!(started.elapsed() >= Duration::from_secs(3), "the commands were not throttled");
+}
+
+#[test]
+fn trimming_a_compacted_topic_fails_before_the_preview() {
+    let broker = Broker::spawn(&["cores=1"]);
+    broker.ok(&["topic", "create", "t", "--config", "cleanup.policy=compact"], "");
+    let output = broker.run(&["topic", "trim", "t", "--before", "end", "--dry-run"], "");
+    assert_eq!((output.status.code(), output.stdout.as_slice()), (Some(1), &[][..]));
+    assert!(String::from_utf8(output.stderr).unwrap().contains("cleanup.policy"));
+}
+
+#[test]
+fn cluster_wait_waits_for_the_expected_number_of_nodes() {
+    let broker = Broker::spawn(&["cores=1"]);
+    broker.ok(&["cluster", "wait", "--nodes", "1"], "");
+    let (code, stderr) = broker.fails(&["cluster", "wait", "--nodes", "2", "--timeout", "0"]);
+    assert!(code == 1 && stderr.contains("1 of 2 nodes have joined"), "{stderr}");
 }
 
 /// Lists all paths under a directory recursively, in sorted order.

@@ -241,7 +241,8 @@ impl LocalNode {
                         "the nodes belong to different clusters: {ours} and {}",
                         theirs.escape_debug()
                     ),
-                    None => "one of the two nodes has not joined a cluster yet".to_owned(),
+                    None if ours.cluster_id().is_some() => "the peer has not joined a cluster yet".to_owned(),
+                    None => "this node has not joined a cluster yet".to_owned(),
                 });
             }
         };

@@ -97,7 +97,7 @@ pub(crate) fn check_disk_loss(
     lost.map_or(Ok(()), |partitions| {
         Err(format!(
             "node {node} may have the only copy of records in {partitions}: restore its disk, or accept \
-         the loss with `corelane cluster replace {node} --lose-them`"
+         the loss with `corelane cluster replace {node} --allow-data-loss`"
         ))
     })
 }

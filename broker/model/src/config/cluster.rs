@@ -31,9 +31,9 @@ pub struct ClusterConfig {
     pub voters: usize,
     /// How long a node may be unreachable before its replicas and its voter role move to other nodes.
     pub repair_delay: Duration,
-    /// The highest metadata version that this node supports.
+    /// The highest cluster version that this node supports.
     pub version: u8,
-    /// How long all nodes must have supported a newer metadata version before the cluster upgrades to it.
+    /// How long all nodes must have supported a newer cluster version before the cluster upgrades to it.
     pub upgrade_delay: Duration,
     /// The node roles that come from this node's own configuration.
     pub traits: NodeRoles,

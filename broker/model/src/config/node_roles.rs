@@ -1,12 +1,12 @@
-//! The startup properties that a node announces to its cluster: supported metadata versions and node roles.
+//! The startup properties that a node announces to its cluster: supported cluster versions and node roles.
 // The rkyv derive macro generates undocumented public types.
 #![allow(missing_docs)]
 
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// The oldest metadata version that this binary supports.
+/// The oldest cluster version that this binary supports.
 pub const OLDEST: u8 = 2;
-/// The newest metadata version that this binary supports.
+/// The newest cluster version that this binary supports.
 pub const NEWEST: u8 = 7;
 
 /// The roles of a node in its cluster.

@@ -143,7 +143,7 @@ async fn check_token(
 /// a password typed into the wrong field.
 fn failure_reason(context: &Context, user: &str, static_match: Option<bool>) -> String {
     if static_match.is_some() || context.shard.image().users().credentials(user).next().is_some() {
-        format!("invalid password for user {user} with this mechanism")
+        format!("invalid password for user {user}, or the user has no credentials for this SASL mechanism")
     } else {
         "unknown user".to_owned()
     }
