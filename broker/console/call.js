@@ -5,16 +5,44 @@
 export const POSITION_HINT = "beginning, end, an offset, -10, 2h, yesterday, 2026-01-31T08:30";
 
 /**
- * Server information and the user's credentials. Credentials are kept only in memory, so a reload logs out.
+ * Server information and the current login, which is a user name and a session token. The password is sent
+ * once and is never stored in the browser. The login survives a reload, but not the closing of the tab.
  */
-export const session = { about: null, login: null };
+export const session = {
+  about: null,
+  get login() {
+    return JSON.parse(sessionStorage.login ?? "null");
+  },
+};
+
+/** Checks credentials and starts a session. Throws if they are rejected. */
+export async function logIn(login) {
+  const { code, stderr, token } = await call({ login, remember: true });
+  if (code !== 0) throw new Error(stderr);
+  sessionStorage.login = JSON.stringify({ user: login.user, token });
+}
+
+export async function logOut() {
+  const body = JSON.stringify({ session: session.login?.token });
+  delete sessionStorage.login;
+  await fetch("console/logout", { method: "POST", headers: { "content-type": "application/json" }, body });
+}
+
+/** Fetches a JSON document from the admin port. Returns null if that fails. */
+export const fetchJson = (path) =>
+  fetch(path)
+    .then((response) => response.json())
+    .catch(() => null);
 
 /**
  * Runs a command and returns its exit code (null if it exceeded a limit), its standard error and the JSON
  * values that it printed. Throws if the HTTP request fails, but not if the command fails.
  */
-export async function runCommand(args, { input, id, signal } = {}) {
-  const body = JSON.stringify({ words: args.map(String), login: session.login, input, id });
+export const runCommand = (args, { input, id, signal } = {}) =>
+  call({ words: args.map(String), session: session.login?.token, input, id }, signal);
+
+async function call(request, signal) {
+  const body = JSON.stringify(request);
   const response = await fetch("console/call", {
     method: "POST",
     headers: { "content-type": "application/json" },
@@ -24,14 +52,18 @@ export async function runCommand(args, { input, id, signal } = {}) {
     throw new Error("Cannot reach the broker.");
   });
   const text = await response.text();
+  if (response.status === 401 && request.session === session.login?.token) {
+    delete sessionStorage.login;
+    dispatchEvent(new Event("loggedout"));
+  }
   if (!response.ok) throw new Error(text);
-  const [{ code, said }, ...values] = text
+  const [{ code, said, session: token }, ...values] = text
     .split("\n")
     .slice(0, -1)
     .map((line) => JSON.parse(line));
   const limitNotice =
     code === null ? "The command exceeded the console's time or size limit. Run it in a terminal instead." : "";
-  return { code, values, stderr: (said.replace(/^corelane: /gm, "") + limitNotice).trim() };
+  return { code, values, token, stderr: (said.replace(/^corelane: /gm, "") + limitNotice).trim() };
 }
 
 /** Returns the arguments for a command-line option, or none if its value is empty or false. */

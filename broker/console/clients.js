@@ -1,10 +1,13 @@
 // The Connections, Users and ACLs, and Quotas pages.
 
 import { action } from "./action.js";
-import { command, option } from "./call.js";
+import { command, option, session } from "./call.js";
 import { table, statusLabel } from "./view.js";
 
 const RESOURCES = { Topic: "--topic", Group: "--group", TransactionalId: "--transactional-id", Cluster: "--cluster" };
+const OPERATIONS = ["read", "write", "create", "delete", "alter", "describe", "describe-configs", "alter-configs", "idempotent-write", "cluster-action", "all"];
+const NO_AUTHORIZER =
+  "Authorization is not enabled, so every client may do everything. To use ACLs, set authorizer.class.name as described in docs/operations/security.md.";
 const resourceArgs = (entry) => [
   ...option(RESOURCES[entry.resource], entry.resource === "Cluster" || entry.name),
   ...option("--prefix", entry.prefix),
@@ -53,19 +56,14 @@ export function users() {
     fields: [
       { name: "user", label: "User", placeholder: "* matches all users", required: true },
       { name: "permission", label: "Permission", choices: ["allow", "deny"] },
-      {
-        name: "operations",
-        label: "Operations",
-        placeholder: "read,write,create,delete,alter,describe or all",
-        required: true,
-      },
+      { name: "operation", label: "Operations", checkboxes: OPERATIONS },
       { name: "resource", label: "Resource", choices: Object.keys(RESOURCES) },
       { name: "name", label: "Resource name", placeholder: "* matches all resources" },
       { name: "prefix", label: "Prefix match", type: "checkbox" },
       { name: "host", label: "Host", placeholder: "any" },
     ],
     args: (form) =>
-      command(`acl ${form.permission}`, [form.user, form.operations.replaceAll(" ", "")], resourceArgs(form)),
+      command(`acl ${form.permission}`, [form.user, OPERATIONS.filter((name) => form[`operation_${name}`]).join()], resourceArgs(form)),
   });
   const patternLabel = (acl) => acl.name + (acl.prefix ? "…" : "");
   const aclActions = (acl) =>
@@ -95,11 +93,11 @@ export function users() {
       "host",
       { title: "Actions", show: aclActions },
     ],
-    { tools: [add] },
+    session.about.authorizer ? { tools: [add] } : { empty: NO_AUTHORIZER },
   );
   async function refresh(read) {
     list.show(...(await read(["user", "list"])));
-    acls.show(...(await read(["acl", "list"])));
+    acls.show(session.about.authorizer ? (await read(["acl", "list"]))[0] : []);
   }
   return { title: "Users and ACLs", parts: [list, acls], refresh };
 }

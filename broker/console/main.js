@@ -1,14 +1,17 @@
 // Routing, login and periodic refresh.
 //
 // A page is a function that takes the remaining segments of the route and returns `{title, tools, parts,
-// refresh(read), isPaused()}`. `read(args)` runs a command, returns the JSON values that it printed, and
-// displays its errors and warnings above the page.
+// refresh(read), isPaused(), showsHealth}`. `read(args)` runs a command, returns the JSON values that it
+// printed, and displays its errors and warnings above the page. Health problems are displayed there too, unless
+// the page shows them itself.
 
-import { runCommand, session } from "./call.js";
+import { fetchJson, logIn, logOut, runCommand, session } from "./call.js";
 import { connections, quotas, users } from "./clients.js";
 import { groups, transactions } from "./groups.js";
-import { nodes, settings } from "./nodes.js";
+import { healthPanel } from "./health.js";
+import { nodes } from "./nodes.js";
 import { overview } from "./overview.js";
+import { settings } from "./settings.js";
 import { topics } from "./topics.js";
 import { route, field, h, formValues } from "./view.js";
 
@@ -17,6 +20,7 @@ const PAGES = { overview, topics, groups, transactions, connections, users, quot
 const [main, nav, pause, theme, logout, about] = ["main", "nav", "#pause", "#theme", "#logout", "#about"].map((item) =>
   document.querySelector(item),
 );
+const banner = healthPanel({ linksToOverview: true });
 let [inFlight, timer, current] = [];
 
 function showPage() {
@@ -35,6 +39,7 @@ function showPage() {
   for (const item of nav.children) item.ariaCurrent = item.hash === route(name) ? "page" : null;
   main.replaceChildren(
     h("div", { class: "bar" }, heading, page.tools ?? []),
+    ...(needsLogin || page.showsHealth ? [] : [banner]),
     current.errorBox,
     current.noticeBox,
     ...page.parts,
@@ -57,13 +62,17 @@ async function refresh() {
     performance.now(),
   ];
   const [errors, notices] = [new Set(), new Set()];
-  async function read(args) {
+  async function read(args, { showsProblems = false } = {}) {
     const { code, stderr, values } = await runCommand(args, { signal });
     if (code !== 0 && !values.length) throw new Error(stderr);
-    (code === 0 ? notices : errors).add(stderr);
+    if (!showsProblems) (code === 0 ? notices : errors).add(stderr);
+    else notices.add(stderr.split("\n").filter((line) => !values[0].problems.includes(line)).join("\n"));
     return values;
   }
-  await page.refresh?.(read).catch((error) => errors.add(error.message));
+  await Promise.all([
+    page.refresh?.(read).catch((error) => errors.add(error.message)),
+    banner.isConnected && fetchJson("console/health").then(banner.show),
+  ]);
   if (signal.aborted) return;
   for (const [node, messages] of [
     [errorBox, errors],
@@ -94,17 +103,9 @@ function login() {
     { name: "mechanism", label: "Mechanism", choices: session.about.mechanisms },
   ];
   const form = h("form", { class: "stack" }, fields.map(field), h("button", { type: "submit" }, "Log in"));
-  form.onsubmit = async (event) => {
+  form.onsubmit = (event) => {
     event.preventDefault();
-    session.login = formValues(form);
-    // Validate the credentials with a cheap command. The session keeps them only if it succeeds.
-    const check = runCommand(["topic", "list", "--count", 0]).catch((error) => ({ stderr: error.message }));
-    const credentials = session.login;
-    session.login = null;
-    const { code, stderr } = await check;
-    if (code !== 0) return void (current.errorBox.textContent = stderr);
-    session.login = credentials;
-    showPage();
+    logIn(formValues(form)).then(showPage, (error) => (current.errorBox.textContent = error.message));
   };
   return { title: "Log in", parts: [h("section", { class: "login" }, form)], isPaused: () => true };
 }
@@ -116,7 +117,7 @@ theme.onclick = () => {
   localStorage.theme = style.colorScheme = isDark ? "light" : "dark";
 };
 pause.onclick = () => (pause.ariaPressed = pause.ariaPressed !== "true");
-logout.onclick = () => location.reload();
+logout.onclick = () => logOut().finally(() => location.reload());
 nav.append(
   ...Object.keys(PAGES).map((name) =>
     h("a", { href: route(name) }, name === "users" ? "Users and ACLs" : name[0].toUpperCase() + name.slice(1)),
@@ -124,5 +125,6 @@ nav.append(
 );
 session.about = await (await fetch("console/about")).json();
 addEventListener("hashchange", showPage);
+addEventListener("loggedout", showPage);
 addEventListener("changed", refreshNow);
 showPage();

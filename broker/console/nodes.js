@@ -1,17 +1,20 @@
-// The Nodes page with its replica map, and the settings table.
+// The Nodes page with its replica map.
 
 import { action } from "./action.js";
 import { command } from "./call.js";
-import { h, link, table, statusLabel } from "./view.js";
+import { healthPanel, stateLabel } from "./health.js";
+import { LEADERS_COLUMN, h, link, table } from "./view.js";
 
 /** Maximum number of replicas drawn per topic and node. */
 const REPLICAS_DRAWN_MAX = 64;
-const STATES = { lagging: "out of sync", leader: "leader", follower: "follower" };
+const STATES = { lagging: "out of sync", leader: "leader", follower: "follower", unknown: "unknown" };
 
 /** Draws one marker for each replica that `node` hosts among `partitions`. */
-function replicas(partitions, node) {
-  const stateOf = (partition) =>
-    partition.leader === node ? "leader" : partition.in_sync.includes(node) ? "follower" : "lagging";
+function replicas({ partitions, isKnown }, node) {
+  function stateOf(partition) {
+    if (!isKnown) return "unknown";
+    return partition.leader === node ? "leader" : partition.in_sync.includes(node) ? "follower" : "lagging";
+  }
   const byState = Object.groupBy(
     partitions.filter((partition) => partition.replicas.includes(node)),
     stateOf,
@@ -36,18 +39,14 @@ function replicas(partitions, node) {
 }
 
 export function nodes() {
-  const state = {
-    key: "up",
-    title: "State",
-    show: (row) => statusLabel(row.up, (row.up ? "up" : "down") + (row.leaving ? ", decommissioning" : "")),
-  };
+  const state = { key: "state", show: (row) => stateLabel(row.state, row.leaving ? ", decommissioning" : "") };
   const list = table("All nodes", [
     "node",
     state,
     "address",
     "role",
     "rack",
-    { key: "leads", bar: true },
+    LEADERS_COLUMN,
     "replicas",
     "in_sync",
   ]);
@@ -58,14 +57,16 @@ export function nodes() {
     args: (_, previewRows) => command("cluster balance", [], previewRows ? [] : "--dry-run"),
     preview: ["topic", "partition", "replicas", "new_replicas"],
   });
-  const map = h("div");
+  const [map, health] = [h("div"), healthPanel()];
   async function refresh(read) {
-    const [{ nodes, partitions }] = await read(["cluster", "status"]);
+    const [status] = await read(["cluster", "status"], { showsProblems: true });
+    const { nodes, partitions, controller } = status;
+    health.show(status);
     list.show(nodes);
     const ids = nodes.map((row) => row.node);
     if (map.dataset.nodes !== ids.join()) {
       map.dataset.nodes = ids.join();
-      const columns = ids.map((id) => ({ title: `Node ${id}`, show: (row) => replicas(row.partitions, id) }));
+      const columns = ids.map((id) => ({ title: `Node ${id}`, show: (row) => replicas(row, id) }));
       map.replaceChildren(
         table("Replica map", [{ key: "topic", show: (row) => link("topics", row.topic) }, ...columns], {
           tools: legend,
@@ -76,6 +77,7 @@ export function nodes() {
     const topics = [...Map.groupBy(partitions, (partition) => partition.topic)].map(([topic, partitions]) => ({
       topic,
       partitions,
+      isKnown: controller !== null,
       underReplicated: partitions.some(underReplicated),
     }));
     map.firstChild.show(
@@ -84,27 +86,5 @@ export function nodes() {
       ),
     );
   }
-  return { title: "Nodes", tools: [balance], parts: [list, map], refresh };
+  return { title: "Nodes", tools: [balance], parts: [health, list, map], refresh, showsHealth: true };
 }
-
-/** Returns the settings table for the scope that `scopeArgs` selects: a topic, or the cluster if empty. */
-export function settingsPanel(scopeArgs) {
-  let rows = [];
-  const actions = ({ setting, changeable, from }) => [
-    changeable &&
-      action("Change", `Change ${setting}`, {
-        fields: () => [{ name: "value", label: "Value", value: rows.find((row) => row.setting === setting).value }],
-        args: (form) => command("config set", [`${setting}=${form.value}`], scopeArgs),
-      }),
-    from === (scopeArgs.length ? "topic" : "cluster") &&
-      action("Unset", `Unset ${setting}`, { args: () => command("config unset", [setting], scopeArgs) }),
-  ];
-  const list = table("All settings", ["setting", "value", "from", { title: "Actions", show: actions }]);
-  async function refresh(read) {
-    [rows] = await read(command("config get", [], "--all", scopeArgs));
-    list.show(rows.sort((a, b) => (a.from === "default") - (b.from === "default")));
-  }
-  return { parts: [list], refresh };
-}
-
-export const settings = () => ({ title: "Settings", ...settingsPanel([]) });

@@ -1,87 +1,84 @@
-// The Overview page: cluster state from `corelane status`, and this node's rates, computed from consecutive
-// scrapes of its metrics.
+// The Overview page: the cluster's state from `corelane status`, and its history from the node that serves the
+// console.
 
-import { chart, count, duration, h, usageBar, size, sum, table, tiles, statusLabel } from "./view.js";
+import { fetchJson } from "./call.js";
+import { healthLabel, healthPanel, stateLabel } from "./health.js";
+import { LEADERS_COLUMN, RATE_COLUMNS, chart, count, duration, h, link, patch, size, table, tiles, usageBar } from "./view.js";
 
-const history = { traffic: [], records: [], produce: [], disk: [] };
-
-async function scrape() {
-  const lines = (await (await fetch("metrics")).text()).split("\n").filter((line) => line.startsWith("corelane_"));
-  return new Map(
-    lines.map((line) => [
-      line.slice("corelane_".length, line.lastIndexOf(" ")),
-      Number(line.slice(line.lastIndexOf(" "))),
-    ]),
-  );
-}
-
-/** Estimates p50 and p99, in milliseconds, from the increase of a histogram's buckets between two scrapes. */
-function quantiles(deltas, name, label = "") {
-  const cumulative = new Map();
-  for (const [series, delta] of deltas.filter(
-    ([series]) => series.startsWith(`${name}_bucket`) && series.includes(label),
-  )) {
-    const bound = Number(series.match(/le="([^"]+)"/)[1].replace("Inf", "Infinity"));
-    cumulative.set(bound, (cumulative.get(bound) ?? 0) + delta);
-  }
-  const buckets = [[0, 0], ...[...cumulative].sort(([a], [b]) => a - b)];
-  return [0.5, 0.99].map((quantile) => {
-    const rank = quantile * buckets.at(-1)[1];
-    if (!rank) return null;
-    const index = buckets.findIndex(([, count]) => count >= rank);
-    const [[low, lowCount], [high, highCount]] = [buckets[index - 1], buckets[index]];
-    return 1000 * (high === Infinity ? low : low + ((high - low) * (rank - lowCount)) / (highCount - lowCount));
-  });
+/** Returns a section with one bar for each core, grouped by node. */
+function coreLoads() {
+  const rows = h("div", { class: "cores" });
+  const node = h("section", { hidden: true }, h("h2", {}, "Load per core"), rows);
+  const core = ({ shard, load }) =>
+    h("small", {}, `Shard ${shard}`, usageBar(load, 1), h("b", {}, ` ${Math.round(100 * load)}%`));
+  node.show = (cores = []) => {
+    node.hidden = !cores.length;
+    const byNode = [...Map.groupBy(cores, (row) => row.node)];
+    patch(rows, byNode.map(([id, own]) => h("div", { class: "bar" }, h("span", {}, `Node ${id}`), own.map(core))));
+  };
+  return node;
 }
 
 export function overview() {
-  const summary = tiles();
-  const traffic = chart("Throughput (this node)", ["in", "out"], (rate) => `${size(rate)}/s`, history.traffic);
-  const records = chart("Record rate (this node)", ["in"], (rate) => `${count(rate)}/s`, history.records);
-  const produce = chart("Produce latency", ["p50", "p99"], duration, history.produce);
-  const disk = chart("fsync latency", ["p50", "p99"], duration, history.disk);
+  const [summary, health, cores] = [tiles(), healthPanel(), coreLoads()];
+  // Each chart selects its values from a sample of console/history.
+  const charts = [
+    [chart("Throughput", ["in", "out"], (rate) => `${size(rate)}/s`), (sample) => sample.slice(1, 3)],
+    [chart("Record rate", ["in"], (rate) => `${count(rate)}/s`), (sample) => [sample[3]]],
+    [chart("Produce latency", ["p50", "p99"], duration), (sample) => sample[4] ?? []],
+    [chart("fsync latency", ["p50", "p99"], duration), (sample) => sample[5] ?? []],
+  ];
+  const partial = h(
+    "p",
+    { class: "notice", hidden: true },
+    "The charts cover only this node until the cluster has been upgraded to cluster version 7.",
+  );
   const diskUsage = ({ free_bytes, disk_bytes }) =>
     disk_bytes
       ? [`${size(free_bytes)} free of ${size(disk_bytes)}`, usageBar(disk_bytes - free_bytes, disk_bytes)]
       : "–";
   const brokers = table("Brokers", [
     "broker",
+    { key: "state", show: (row) => stateLabel(row.state) },
     "address",
-    { key: "leads", bar: true },
+    LEADERS_COLUMN,
     { key: "records_bytes", title: "Data" },
     { key: "free_bytes", title: "Disk", show: diskUsage },
   ]);
-  let previous;
-  async function refresh(read) {
-    const [[status], metrics] = await Promise.all([read(["status"]), scrape().catch(() => new Map())]);
-    const issue = [
-      [status.leaderless, "Offline partitions"],
-      [metrics.get("nodes_fenced"), "Node down"],
-      [status.problems.length || !metrics.get("ready"), "Unhealthy"],
-      [status.under_replicated, "Under-replicated"],
-    ].find(([applies]) => applies)?.[1];
-    summary.show({
-      State: statusLabel(!issue, issue ?? "Healthy"),
-      Topics: count(status.topics),
-      Partitions: count(status.partitions),
-      Groups: count(status.groups),
-      Uptime: duration(1000 * (metrics.get("uptime_seconds") ?? 0)),
+  const busiest = table("Busiest topics", [{ key: "topic", show: (row) => link("topics", row.topic) }, ...RATE_COLUMNS], {
+    empty: "No traffic in the last few seconds.",
+  });
+  async function refreshCharts() {
+    const history = await fetchJson("console/history");
+    partial.hidden = history?.includes_peers ?? true;
+    for (const [node, select] of charts)
+      node.show((history?.samples ?? []).map((sample) => ({ at: sample[0], values: select(sample) })));
+  }
+  async function refreshStatus(read) {
+    const [status] = await read(["status"], { showsProblems: true }).catch((error) => {
+      // Do not leave an earlier verdict on display.
+      summary.show({ Health: "Unknown" });
+      health.show(null);
+      throw error;
     });
+    const internal = status.internal_partitions > 0 && h("small", {}, ` + ${count(status.internal_partitions)} internal`);
+    summary.show({
+      Health: healthLabel(status.health),
+      "Brokers up": `${status.brokers.filter((row) => row.state === "up").length} of ${status.brokers.length}`,
+      Topics: count(status.topics),
+      Partitions: [count(status.partitions), internal],
+      Groups: count(status.groups),
+    });
+    health.show(status);
     brokers.show(status.brokers);
-    const seconds = metrics.get("uptime_seconds") - previous?.get("uptime_seconds");
-    if (seconds > 0) {
-      const deltas = [...metrics].map(([series, value]) => [series, Math.max(0, value - (previous.get(series) ?? 0))]);
-      const rate = (name) => sum(deltas, ([series, delta]) => (series.startsWith(name) ? delta : 0)) / seconds;
-      traffic.add(rate("appended_bytes_total"), rate("fetch_read_bytes_total"));
-      records.add(rate("appended_records_total"));
-      produce.add(...quantiles(deltas, "request_latency_seconds", 'api="Produce"'));
-      disk.add(...quantiles(deltas, "commit_latency_seconds"));
-    }
-    previous = metrics;
+    cores.show(status.cores);
+    busiest.hidden = !status.busiest_topics;
+    busiest.show(status.busiest_topics ?? []);
   }
   return {
     title: "Overview",
-    parts: [summary, h("div", { class: "charts" }, traffic, records, produce, disk), brokers],
-    refresh,
+    parts: [summary, health, partial, h("div", { class: "charts" }, charts.map(([node]) => node)), brokers, h("div", { class: "charts" }, busiest, cores)],
+    refresh: (read) => Promise.all([refreshStatus(read), refreshCharts()]),
+    showsHealth: true,
   };
 }

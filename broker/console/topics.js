@@ -2,15 +2,28 @@
 
 import { action } from "./action.js";
 import { POSITION_HINT, command, option } from "./call.js";
-import { settingsPanel } from "./nodes.js";
 import { records } from "./records.js";
-import { route, count, h, link, size, sum, table, tiles, statusLabel } from "./view.js";
+import { quantityField, quantityValue, settingsPanel } from "./settings.js";
+import { RATE_COLUMNS, route, count, h, link, size, sum, table, tiles, statusLabel } from "./view.js";
 
 /** Number of topics whose offsets and sizes are loaded until the user asks for all of them. */
 const INITIAL_TOPICS_MAX = 500;
 
 /** Repeats option `name` for each non-empty line of a text area. */
 const optionPerLine = (name, lines) => lines.split("\n").flatMap((line) => option(name, line.trim()));
+
+/** The retention fields of the form that creates a topic. */
+const RETENTION = [
+  ["retention_time", "Retention time", "retention.ms"],
+  ["retention_size", "Retention size per partition", "retention.bytes"],
+];
+
+/** Summarizes the replication state of a topic's partitions. */
+function replication({ leaderless, under_replicated }) {
+  if (leaderless == null) return "unknown";
+  if (leaderless) return statusLabel(false, `${count(leaderless)} without a leader`);
+  return under_replicated ? h("span", { class: "warning" }, `${count(under_replicated)} under-replicated`) : statusLabel(true, "in sync");
+}
 
 export function topics(name, tab) {
   if (name) return topic(name, tab);
@@ -24,8 +37,10 @@ export function topics(name, tab) {
     { key: "topic", show: (row) => link("topics", row.topic) },
     "partitions",
     "replicas",
+    { key: "under_replicated", title: "State", show: replication },
     "records",
-    { key: "size_bytes", bar: true },
+    "size_bytes",
+    ...RATE_COLUMNS,
   ];
   const list = table("All topics", columns, { tools: [loadAll], onfilter: (text) => reload(text, limit) });
   const create = action("Create", "Create a topic", {
@@ -33,7 +48,8 @@ export function topics(name, tab) {
       { name: "topic", label: "Name", required: true },
       { name: "partitions", label: "Partitions", type: "number", min: 1, placeholder: "broker default" },
       { name: "replicas", label: "Replication factor", type: "number", min: 1, placeholder: "broker default" },
-      { name: "settings", label: "Settings (one per line)", lines: 2, placeholder: "retention.ms=86400000" },
+      ...RETENTION.map((names) => quantityField(...names)),
+      { name: "settings", label: "Other settings (one per line)", lines: 2, placeholder: "cleanup.policy=compact" },
     ],
     args: (form) =>
       command(
@@ -41,6 +57,10 @@ export function topics(name, tab) {
         [form.topic],
         option("--partitions", form.partitions),
         option("--replicas", form.replicas),
+        ...RETENTION.map(([name, , setting]) => {
+          const value = quantityValue(form, name, setting);
+          return option("--config", value && `${setting}=${value}`);
+        }),
         optionPerLine("--config", form.settings),
       ),
   });
@@ -54,16 +74,19 @@ export function topics(name, tab) {
 
 function partitions() {
   const inSync = (row) =>
-    statusLabel(row.in_sync.length === row.replicas.length, `${row.in_sync.length} of ${row.replicas.length}`);
-  const leader = { key: "leader", show: (row) => row.leader ?? statusLabel(false, "none") };
+    row.in_sync
+      ? statusLabel(row.in_sync.length === row.replicas.length, `${row.in_sync.length} of ${row.replicas.length}`)
+      : "unknown";
+  const leader = { key: "leader", show: (row) => row.leader ?? (row.in_sync ? statusLabel(false, "none") : "unknown") };
   const list = table("Partitions", [
     "partition",
     "start",
     "end",
-    { key: "size_bytes", bar: true },
+    "size_bytes",
     leader,
     "replicas",
     { key: "in_sync", show: inSync },
+    ...RATE_COLUMNS,
   ]);
   return { parts: [list], refresh: (_, topic) => list.show(topic.partitions) };
 }
@@ -79,9 +102,12 @@ function topic(name, requestedTab) {
     const [topic] = await read(command("topic describe", [name]));
     const total = (key) =>
       topic.partitions.some((row) => row[key] == null) ? null : sum(topic.partitions, (row) => row[key]);
+    const rate = (key) => (total(key) == null ? "–" : `${size(total(key))}/s`);
     summary.show({
       Records: count(total("end") && total("end") - total("start")),
       Size: size(total("size_bytes")),
+      In: rate("in_byte_rate"),
+      Out: rate("out_byte_rate"),
       Partitions: count(topic.partitions.length),
       "Replication factor": count(topic.partitions[0].replicas.length),
     });

@@ -10,12 +10,19 @@ const COLUMN_TITLES = {
   from: "Source",
   in_sync: "In-sync replicas",
   instance_id: "Instance ID",
-  leads: "Leader partitions",
   new_position: "New offset",
   new_start: "New start offset",
   position: "Committed offset",
   start: "Start offset",
 };
+/** The columns for the traffic of a topic or partition. */
+export const RATE_COLUMNS = [
+  { key: "in_byte_rate", title: "In" },
+  { key: "records_per_second", title: "Records/s" },
+  { key: "out_byte_rate", title: "Out" },
+];
+/** The column for the number of partitions that a broker leads, which includes those of internal topics. */
+export const LEADERS_COLUMN = { key: "leads", title: "Leaders (with internal topics)", bar: true };
 const numberFormat = new Intl.NumberFormat("en", { maximumFractionDigits: 1 });
 const compareText = new Intl.Collator("en", { numeric: true }).compare;
 
@@ -84,10 +91,15 @@ export function tiles() {
 }
 
 /**
- * Returns a labeled form control: a select if `choices` is set, a text area if `lines` is set, otherwise an
- * input.
+ * Returns a labeled form control: a select if `choices` is set, a text area if `lines` is set, a group of
+ * checkboxes named `NAME_OPTION` if `checkboxes` is set, otherwise an input. `units` adds a select named
+ * `NAME_unit` with `unit` selected, and `help` adds an explanation.
  */
-export function field({ label, choices, lines, value, ...rest }) {
+export function field({ label, choices, lines, value, checkboxes, units, unit, help, ...rest }) {
+  if (checkboxes) {
+    const box = (option) => field({ name: `${rest.name}_${option}`, label: option, type: "checkbox" });
+    return h("fieldset", { class: "bar" }, h("legend", {}, label), checkboxes.map(box));
+  }
   const options = (choices ?? []).map((choice) => h("option", {}, choice));
   const control = h(
     choices ? "select" : lines ? "textarea" : "input",
@@ -95,7 +107,14 @@ export function field({ label, choices, lines, value, ...rest }) {
     options,
   );
   if (value != null) control.value = value;
-  return h("label", {}, rest.type === "checkbox" ? [control, label] : [label, control]);
+  let node = h("label", {}, rest.type === "checkbox" ? [control, label] : [label, control]);
+  if (units) {
+    const select = field({ name: `${rest.name}_unit`, label: "Unit", choices: units, value: unit });
+    select.oninput = () => (control.disabled = select.control.value === "unlimited");
+    select.oninput();
+    node = h("div", { class: "bar" }, node, select);
+  }
+  return help ? h("div", { class: "stack" }, h("small", {}, help), node) : node;
 }
 
 export const formValues = (form) =>
@@ -230,24 +249,26 @@ export function table(title, columns, { empty = "No entries.", tools = [], onfil
 
 /**
  * Returns a time series chart with one or two lines. `add(...values)` appends a sample, with null for a
- * missing value. The caller owns `samples`, so that the history survives navigation.
+ * missing value, and `show(samples)` replaces all samples. The caller owns `samples`, so that the history
+ * survives navigation.
  */
-export function chart(title, names, format, samples) {
+export function chart(title, names, format, samples = []) {
   const [header, plot] = [h("div", { class: "bar" }), h("div")];
   function draw() {
     const last = samples.at(-1) ?? { at: 0, values: [] };
     const span = Math.max(2000, last.at - (samples[0]?.at ?? 0));
     const top = Math.max(0, ...samples.flatMap((sample) => sample.values));
-    const line = (_, series) => {
-      const known = samples.filter(({ values }) => values[series] != null);
-      const points = known.map(
-        ({ at, values }) => `${100 - (100 * (last.at - at)) / span},${100 - (100 * values[series]) / (top || 1)}`,
-      );
-      return h("polyline", {
-        class: `series-${series}`,
-        points: [samples.length > 1 ? points[0] : points[0]?.replace("100", "0"), ...points].join(" "),
-      });
-    };
+    // A line is interrupted where values are missing.
+    function lines(_, series) {
+      const runs = [[]];
+      for (const { at, values } of samples) {
+        if (values[series] == null) runs.push([]);
+        else runs.at(-1).push(`${100 - (100 * (last.at - at)) / span},${100 - (100 * values[series]) / (top || 1)}`);
+      }
+      // The first point is repeated, so that a run of one point is drawn as a dot.
+      const line = (points) => h("polyline", { class: `series-${series}`, points: [points[0], ...points].join(" ") });
+      return runs.filter((points) => points.length).map(line);
+    }
     const legend = (name, index) =>
       h(
         "b",
@@ -266,7 +287,7 @@ export function chart(title, names, format, samples) {
           role: "img",
           "aria-label": `${title}: maximum ${format(top)}`,
         },
-        names.map(line),
+        names.flatMap(lines),
       ),
       h("small", { class: "axis" }, h("span", {}, `${duration(span)} ago`), h("span", {}, "now")),
     );
@@ -274,6 +295,10 @@ export function chart(title, names, format, samples) {
   const node = h("section", {}, header, plot);
   node.add = (...values) => {
     addSample(samples, values);
+    draw();
+  };
+  node.show = (newSamples) => {
+    samples = newSamples;
     draw();
   };
   draw();

@@ -72,8 +72,7 @@ impl Broker {
         let admin =
             config.admin_address.map(|address| check::wait_for_admin(address, timeout)).transpose()?;
         let console = Console::new(&config, &addresses).map_err(StartError::Security)?;
-        let mut admin =
-            admin.map(|port| port.with_console(console, config.operation.lag_series_max as usize));
+        let mut admin = admin.map(|port| port.with_console(console).with_series_limits(&config.operation));
         let (dir, is_standalone) = (config.data_dir().to_path_buf(), config.cluster.is_none());
         if let Some(port) = admin.as_mut().filter(|_| !is_standalone) {
             port.serve_while_joining()

@@ -5,6 +5,40 @@
 groups:
   - name: corelane
     rules:
+      # A node that is cut off from the others reports an outage even if they are fine, so the rules about the
+      # whole cluster use the best value of any node.
+      - alert: CorelaneClusterUnavailable
+        expr: min by (job) (corelane_cluster_health) == 2
+        for: 30s
+        labels: { severity: critical }
+        annotations:
+          summary: 'Cluster {{ $labels.job }} is unavailable'
+          description: 'Some or all partitions cannot be read or written. Run `corelane status` for the reasons. See docs/operations/disaster-recovery.md.'
+
+      - alert: CorelaneClusterDegraded
+        expr: min by (job) (corelane_cluster_health) == 1
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: 'Cluster {{ $labels.job }} is degraded'
+          description: 'Clients are served, but something needs attention. Run `corelane status` for the reasons. See docs/operations/monitoring.md.'
+
+      - alert: CorelaneConfigDrift
+        expr: max by (job, setting) (corelane_config_drift) == 1
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: '{{ $labels.setting }} differs between the nodes of {{ $labels.job }}'
+          description: 'Security or durability depends on which node a client reaches. `corelane status` shows the values. Give all nodes the same value.'
+
+      - alert: CorelaneCorruptData
+        expr: max by (job) (corelane_cluster_problems{reason="corrupt_data"}) > 0
+        for: 30s
+        labels: { severity: warning }
+        annotations:
+          summary: 'A node in {{ $labels.job }} has corrupt or missing data'
+          description: '`corelane status` lists the partitions and files. See docs/operations/disaster-recovery.md.'
+
       - alert: CorelaneDown
         expr: up{job=~"corelane.*"} == 0
         for: 1m
@@ -38,7 +72,7 @@ groups:
           description: 'Segment files are missing or have had I/O errors. `corelane status` lists the partitions. See docs/operations/disaster-recovery.md.'
 
       - alert: CorelanePartitionsLeaderless
-        expr: max by (job) (corelane_partitions_leaderless) > 0
+        expr: min by (job) (corelane_partitions_leaderless) > 0
         for: 30s
         labels: { severity: critical }
         annotations:
@@ -54,7 +88,7 @@ groups:
           description: 'The controller considers a node down. Find it with `corelane cluster status`, then start or replace it. Do not stop another node in the meantime.'
 
       - alert: CorelaneUnderReplicated
-        expr: max by (job) (corelane_partitions_under_replicated) > 0
+        expr: min by (job) (corelane_partitions_under_replicated) > 0
         for: 15m
         labels: { severity: warning }
         annotations:

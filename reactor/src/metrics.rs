@@ -64,10 +64,12 @@ impl Drop for GaugeGuard<'_> {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 #[allow(missing_docs, reason = "the variants are section headings")]
 pub enum Section {
+    Cluster,
     Node,
     Requests,
     Connections,
     Traffic,
+    Topics,
     CommitLog,
     Storage,
     Cores,

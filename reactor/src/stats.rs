@@ -44,6 +44,11 @@ crate::metrics! {
     pub struct Stats of (reactor: &Reactor) counted in reactor.counters, {
         /// Polls that took longer than a millisecond, by task name.
         long_polls: Vec<LongPolls> = reactor.counters.long_polls.borrow().values().cloned().collect();
+        cpu_us: u64 = reactor.counters.cpu.get().map_or(0, |(_, used)| used.as_micros() as u64)
+            => Cores ByShard "corelane_reactor_cpu_seconds_total"
+            "CPU time of the shard's thread; its rate is the load of that core"
+            "its rate approaches 1: the core is saturated. Far above the other shards: one partition or client \
+             is hot";
         tasks: usize = reactor.tasks_live() => Cores ByShard "corelane_reactor_tasks"
             "live tasks: two per connection, plus a few system tasks"
             "grows without bound";

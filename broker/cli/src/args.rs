@@ -73,7 +73,7 @@ pub enum Command {
     Quota(CommandGroup<settings::QuotaCommand>),
     /// List client connections
     Connection(CommandGroup<ConnectionCommand>),
-    /// Show a summary of brokers, topics, groups, disk usage and storage problems
+    /// Show health, traffic, brokers and disk usage; exits with 1 if degraded and with 4 if unavailable
     Status(ServerArgs),
     /// Check cluster health, and balance, remove or replace nodes
     Cluster(CommandGroup<ClusterCommand>),
@@ -261,7 +261,8 @@ pub struct HealthArgs {
 /// Subcommands of `corelane cluster`.
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommand {
-    /// Show node and replication status; exits with 1 unless all nodes are up and all replicas are in sync
+    /// Show node and replication status; exits with 1 if the cluster is degraded and with 4 if it is unavailable
+    #[command(visible_alias = "health")]
     Status,
     /// Check whether a node can be stopped safely; exits with 1 if the quorum or a partition would become
     /// unavailable

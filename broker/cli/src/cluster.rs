@@ -1,10 +1,12 @@
 //! A client's view of a cluster: its metadata and lazily opened broker connections.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use wire::kafka::create_topics::{CreatableTopic, CreateTopicsRequest};
+use wire::kafka::describe_cluster::{DescribeClusterRequest, NodeStatus};
 use wire::kafka::describe_log_dirs::{DescribeLogDirsRequest, DescribeLogDirsResult};
 use wire::kafka::find_coordinator::FindCoordinatorRequest;
 use wire::kafka::metadata::{MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseTopic};
@@ -114,7 +116,14 @@ impl Cluster {
             allow_auto_topic_creation: missing == IfMissing::Create,
             ..Default::default()
         };
-        let response = self.bootstrap.call(&request)?;
+        let response = match self.bootstrap.call(&request) {
+            // A node without a controller sends metadata only on a new connection, and closes older ones.
+            Err(CliError::Unreachable { address, error }) if error.kind() == ErrorKind::UnexpectedEof => {
+                self.bootstrap = Connection::open(&address)?;
+                self.bootstrap.call(&request)?
+            }
+            response => response?,
+        };
         for broker in &response.brokers {
             self.addresses.insert(broker.node_id, format!("{}:{}", &*broker.host, broker.port));
         }
@@ -190,7 +199,7 @@ impl Cluster {
         if !connection.supports::<DescribeLogDirsRequest>() {
             return Ok(Vec::new());
         }
-        let response = connection.call(&DescribeLogDirsRequest { topics: None })?;
+        let response = connection.call(&DescribeLogDirsRequest::default())?;
         CliError::check(
             || format!("cannot describe the log directories of broker {node}"),
             response.error_code,
@@ -220,13 +229,20 @@ impl Cluster {
                 self.reached.insert(address.to_owned());
                 Ok(connection)
             }
-            Err(CliError::Unreachable { address, error })
-                if !self.reached.contains(&address)
-                    && !self.addresses.values().any(|advertised| self.reached.contains(advertised)) =>
-            {
-                Err(CliError::Advertised { server: self.bootstrap.address().to_owned(), address, error })
+            Err(error) if !self.addresses.values().any(|advertised| self.reached.contains(advertised)) => {
+                Err(self.blame_advertised_address(error))
             }
             Err(error) => Err(error),
+        }
+    }
+
+    /// Attributes a failure to connect to an advertised address to the broker's configuration.
+    pub(super) fn blame_advertised_address(&self, error: CliError) -> CliError {
+        match error {
+            CliError::Unreachable { address, error } if !self.reached.contains(&address) => {
+                CliError::Advertised { server: self.bootstrap.address().to_owned(), address, error }
+            }
+            other => other,
         }
     }
 
@@ -240,4 +256,14 @@ impl Cluster {
         }
         self.connections.get_mut(&id).ok_or_else(|| CliError::Protocol(format!("broker {id} has no address")))
     }
+}
+
+/// Returns the status of the node behind a connection, or `None` if it is Kafka or an older Corelane.
+pub(super) fn node_status(connection: &mut Connection) -> Result<Option<NodeStatus>, CliError> {
+    if !connection.supports::<DescribeClusterRequest>() {
+        return Ok(None);
+    }
+    let status =
+        connection.call(&DescribeClusterRequest { include_status: true, ..Default::default() })?.status;
+    Ok((status.node_id >= 0).then_some(status))
 }

@@ -1,12 +1,14 @@
 //! A snapshot of cluster health as a client sees it: node liveness, replica state, and whether a node can be
 //! stopped safely.
 
-use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
+use std::panic::resume_unwind;
+use std::thread;
 use std::time::Duration;
 
 use broker_model::config::broker_ids::IDS_PER_NODE;
+use broker_model::health::{Facts, NodeFacts, NodeState, PartitionFacts, PartitionTallies, StorageFaults};
 use broker_model::metadata::topic_name::OFFSETS_TOPIC;
 use broker_model::metadata::version;
 use serde_json::{Value, json};
@@ -16,10 +18,10 @@ use wire::kafka::describe_quorum::{
     DescribeQuorumRequest, QuorumPartition, QuorumPartitionResult, QuorumTopic,
 };
 use wire::kafka::list_partition_reassignments::ListPartitionReassignmentsRequest;
-use wire::kafka::metadata::MetadataResponseTopic;
+use wire::kafka::metadata::{MetadataResponseBroker, MetadataResponseTopic};
 use wire::kafka::{Str, Uuid};
 
-use super::cluster::{Cluster, IfMissing};
+use super::cluster::{Cluster, IfMissing, node_status};
 use super::connection::Connection;
 use super::corruption;
 use super::error::CliError;
@@ -33,16 +35,39 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The state of a cluster at one point in time.
 #[derive(Debug, Default)]
 pub(super) struct ClusterState {
-    id: String,
+    pub(super) id: String,
     /// The cluster version.
     pub(super) version: i16,
     /// The first broker ID of each node that runs with `listen=direct`.
     direct: BTreeSet<i32>,
     controller: Option<i32>,
     pub(super) nodes: BTreeMap<i32, Node>,
+    /// The brokers in order of ID. A fenced node is represented by its first broker.
+    pub(super) brokers: Vec<Broker>,
     pub(super) partitions: Vec<PartitionState>,
     /// Number of partitions that are being reassigned.
     reassigning: usize,
+    /// Why the state is incomplete, if ACLs hide a part of it.
+    denied: Option<String>,
+    /// The error if no node could be reached at its advertised address, although the bootstrap server responded.
+    advertised_failure: Option<CliError>,
+}
+
+/// A broker: a node or, with `listen=direct`, one of its shards.
+#[derive(Debug)]
+pub(super) struct Broker {
+    pub(super) id: i32,
+    pub(super) node: i32,
+    pub(super) address: String,
+    pub(super) is_fenced: bool,
+}
+
+/// A node's response to being asked directly.
+struct Probe {
+    /// `None` if the node does not describe the quorum to this user.
+    quorum: Option<QuorumPartitionResult>,
+    has_controller: bool,
+    rejects_writes: bool,
 }
 
 #[derive(Debug, Default)]
@@ -53,6 +78,8 @@ pub(super) struct Node {
     pub(super) rack: Option<String>,
     /// Whether the node responded to this command.
     is_reachable: bool,
+    /// Whether the metadata lists the node as a live broker.
+    is_listed: bool,
     is_leaving: bool,
     lacks_disk: bool,
     /// Whether the node's disk is full or has failed. Such a node remains in the ISR of idle partitions.
@@ -71,7 +98,10 @@ pub(super) struct Node {
 pub(super) struct PartitionState {
     pub(super) topic: String,
     pub(super) index: i32,
+    pub(super) is_internal: bool,
+    /// The leader's node, or -1 if there is no leader or its node is not up.
     leader: i32,
+    pub(super) leader_broker: Option<i32>,
     /// The nodes with a replica, preferred leader first.
     pub(super) replicas: Vec<i32>,
     /// The ISR members whose nodes are up.
@@ -82,53 +112,84 @@ pub(super) struct PartitionState {
     min_isr: usize,
 }
 
+impl Node {
+    /// Returns "up", "down", or "out" for a node that is running but is fenced or has no controller.
+    pub(super) fn liveness(&self) -> &'static str {
+        match self {
+            Self { is_up: true, lacks_disk: false, .. } => "up",
+            Self { is_reachable: true, lacks_disk: false, .. } => "out",
+            Self { .. } => "down",
+        }
+    }
+}
+
+impl Probe {
+    fn fetch(address: &str) -> Result<Self, CliError> {
+        let mut connection = Connection::open_with_timeout(address, NODE_TIMEOUT)?;
+        let quorum = describe_quorum(&mut connection)?;
+        let has_controller = match &quorum {
+            Some(quorum) => quorum.leader_id >= 0,
+            None => node_status(&mut connection)?.is_none_or(|status| status.has_controller),
+        };
+        let request = DescribeLogDirsRequest { topics: Some(Vec::new()), ..Default::default() };
+        let dirs = connection.call(&request).unwrap_or_default().results;
+        let rejects_writes =
+            dirs.iter().any(|dir| dir.error_code != 0 && !corruption::is_nested_failure(dir, &dirs));
+        Ok(Self { quorum, has_controller, rejects_writes })
+    }
+
+    /// Orders nodes by how current their metadata is. Older binaries report fewer fields, so the cluster version
+    /// breaks ties.
+    fn rank(&self) -> impl Ord + use<> {
+        (
+            self.has_controller,
+            self.quorum.as_ref().map(|quorum| (quorum.high_watermark, quorum.cluster_version)),
+        )
+    }
+}
+
 impl ClusterState {
     /// Queries every node directly, because a node that has just failed or is partitioned is not fenced yet.
     /// Returns the address of the node with the newest metadata.
     fn probe_nodes(&mut self, seed: &mut Cluster) -> Result<Option<String>, CliError> {
-        let topic = QuorumTopic {
-            topic_name: Str::from_static("__cluster_metadata"),
-            partitions: vec![QuorumPartition { partition_index: 0 }],
-        };
-        let request = DescribeQuorumRequest { topics: vec![topic] };
-        let quorum_at = |connection: &mut Connection| {
-            connection
-                .call(&request)
-                .ok()?
-                .topics
-                .pop()?
-                .partitions
-                .pop()
-                .filter(|quorum| quorum.error_code == 0)
-        };
-        let members = quorum_at(seed.bootstrap())
+        let metadata = seed.metadata(Some(&[]), IfMissing::Fail)?;
+        let members = describe_quorum(seed.bootstrap())?
             .into_iter()
             .flat_map(|quorum| quorum.current_voters.into_iter().chain(quorum.observers));
         self.direct = members.filter(|member| member.is_direct).map(|member| member.replica_id).collect();
-        let mut newest: Option<(String, QuorumPartitionResult)> = None;
-        for broker in seed.metadata(Some(&[]), IfMissing::Fail)?.brokers {
-            let (id, address) = (self.node(broker.node_id), format!("{}:{}", &*broker.host, broker.port));
-            let Entry::Vacant(node) = self.nodes.entry(id) else { continue };
-            let node = node.insert(Node::default());
-            (node.address, node.rack) = (Some(address.clone()), broker.rack.as_deref().map(str::to_owned));
-            let Ok(mut connection) = Connection::open_with_timeout(&address, NODE_TIMEOUT) else { continue };
-            let Some(quorum) = quorum_at(&mut connection) else { continue };
-            let dirs = connection
-                .call(&DescribeLogDirsRequest { topics: Some(Vec::new()) })
-                .unwrap_or_default()
-                .results;
-            node.rejects_writes =
-                dirs.iter().any(|dir| dir.error_code != 0 && !corruption::is_nested_failure(dir, &dirs));
-            (node.is_reachable, node.is_up) = (true, quorum.leader_id >= 0);
-            self.controller =
-                self.controller.or((quorum.leader_id >= 0).then(|| self.node(quorum.leader_id)));
-            // Older binaries report fewer fields, so break ties by version.
-            let rank = |quorum: &QuorumPartitionResult| (quorum.high_watermark, quorum.cluster_version);
-            if newest.as_ref().is_none_or(|(_, known)| rank(known) < rank(&quorum)) {
-                newest = Some((address, quorum));
+        let mut addresses = BTreeMap::new();
+        for broker in &metadata.brokers {
+            let (id, rack) = (self.node(broker.node_id), broker.rack.as_deref().map(str::to_owned));
+            let address = addresses.entry(id).or_insert_with(|| format!("{}:{}", &*broker.host, broker.port));
+            self.nodes.entry(id).or_insert(Node { address: Some(address.clone()), rack, ..Node::default() });
+        }
+        // Ask all nodes at once, so that the timeouts of several dead nodes do not add up.
+        let probes: Vec<_> = thread::scope(|scope| {
+            let threads: Vec<_> =
+                addresses.values().map(|address| scope.spawn(|| Probe::fetch(address))).collect();
+            threads
+                .into_iter()
+                .map(|thread| thread.join().unwrap_or_else(|panic| resume_unwind(panic)))
+                .collect()
+        });
+        let (mut newest, mut failure): (Option<(String, Probe)>, _) = (None, None);
+        for ((id, address), probe) in addresses.into_iter().zip(probes) {
+            let Ok(probe) = probe.map_err(|error| failure = Some(error)) else { continue };
+            let node = self.nodes.entry(id).or_default();
+            (node.is_reachable, node.is_up, node.rejects_writes) =
+                (true, probe.has_controller, probe.rejects_writes);
+            if newest.as_ref().is_none_or(|(_, known)| known.rank() < probe.rank()) {
+                newest = Some((address, probe));
             }
         }
-        Ok(newest.inspect(|(_, quorum)| self.apply_quorum(quorum)).map(|(address, _)| address))
+        let Some((address, Probe { quorum, has_controller, .. })) = newest else {
+            self.advertised_failure = failure.map(|error| seed.blame_advertised_address(error));
+            return Ok(None);
+        };
+        let controller = quorum.as_ref().map_or(metadata.controller_id, |quorum| quorum.leader_id);
+        self.controller = has_controller.then(|| self.node(controller));
+        quorum.inspect(|quorum| self.apply_quorum(quorum));
+        Ok(Some(address))
     }
 
     /// Returns the node ID for a broker ID.
@@ -149,18 +210,39 @@ impl ClusterState {
 
     /// Fetches the full cluster state.
     pub(super) fn fetch(server: &str) -> Result<Self, CliError> {
-        Self::fetch_with(server, |_, _| true)
+        let state = Self::fetch_with(server, |_, _| true)?;
+        state.check_complete().map(|()| state)
+    }
+
+    /// Fails if ACLs hide a part of the cluster from this user.
+    pub(super) fn check_complete(&self) -> Result<(), CliError> {
+        self.denied.clone().map_or(Ok(()), |reason| Err(CliError::AccessDenied(reason)))
+    }
+
+    /// Records a permission error instead of returning it.
+    fn tolerate_denial<T: Default>(&mut self, result: Result<T, CliError>) -> Result<T, CliError> {
+        result.or_else(|error| match error {
+            CliError::AccessDenied(reason) => {
+                self.denied = Some(reason);
+                Ok(T::default())
+            }
+            other => Err(other),
+        })
     }
 
     /// Fetches enough state to report current health, but not to predict the effect of stopping a node.
     /// Fetching `min.insync.replicas` is the slowest step, so it is done only for under-replicated topics.
+    ///
+    /// The state may be [incomplete](Self::check_complete).
     pub(super) fn fetch_for_status(server: &str) -> Result<Self, CliError> {
-        Self::fetch_with(server, |state, topic| {
-            topic.partitions.iter().any(|partition| {
-                partition.isr_nodes.iter().filter(|id| state.is_up(state.node(**id))).count()
-                    < partition.replica_nodes.len()
-            })
-        })
+        let mut state = Self::fetch_with(server, |state, topic| {
+            state.has_controller()
+                && topic.partitions.iter().any(|partition| {
+                    partition.isr_nodes.iter().filter(|id| state.is_up(state.node(**id))).count()
+                        < partition.replica_nodes.len()
+                })
+        })?;
+        state.advertised_failure.take().map_or(Ok(state), Err)
     }
 
     fn fetch_with(
@@ -173,22 +255,20 @@ impl ClusterState {
         let moving = cluster
             .bootstrap()
             .call(&ListPartitionReassignmentsRequest { topics: None, ..Default::default() })?;
-        permissions::check(moving.error_code)?;
+        state.tolerate_denial(permissions::check(moving.error_code))?;
         let moving = moving.topics.iter().flat_map(|topic| {
             topic.partitions.iter().map(|partition| ((&*topic.name, partition.partition_index), partition))
         });
         let moving: BTreeMap<_, _> = moving.collect();
         state.reassigning = moving.len();
         let metadata = cluster.metadata(None, IfMissing::Fail)?;
-        permissions::check_none_hidden(&mut cluster, &metadata.topics)?;
+        state.tolerate_denial(permissions::check_none_hidden(&mut cluster, &metadata.topics))?;
         metadata.cluster_id.as_deref().unwrap_or("(no ID)").clone_into(&mut state.id);
-        let live: BTreeSet<i32> = metadata.brokers.iter().map(|broker| state.node(broker.node_id)).collect();
-        for (id, node) in &mut state.nodes {
-            node.is_up &= live.contains(id);
-        }
+        state.apply_brokers(&metadata.brokers);
         for topics in metadata.topics.chunks(TOPICS_PER_REQUEST) {
             let min_isr =
-                fetch_min_isr(&mut cluster, topics.iter().filter(|topic| needs_min_isr(&state, topic)))?;
+                fetch_min_isr(&mut cluster, topics.iter().filter(|topic| needs_min_isr(&state, topic)));
+            let min_isr = state.tolerate_denial(min_isr)?;
             for topic in topics {
                 let name = topic.name.as_deref().unwrap_or_default();
                 for partition in &topic.partitions {
@@ -204,12 +284,13 @@ impl ClusterState {
                         .flat_map(|reassignment| &reassignment.adding_replicas);
                     let is_added = adding
                         .any(|id| partition.replica_nodes.contains(id) && !partition.isr_nodes.contains(id));
+                    let leader_broker = Some(partition.leader_id).filter(|id| state.is_up(state.node(*id)));
                     state.partitions.push(PartitionState {
                         topic: name.to_owned(),
                         index: partition.partition_index,
-                        leader: Some(state.node(partition.leader_id))
-                            .filter(|id| state.is_up(*id))
-                            .unwrap_or(-1),
+                        is_internal: topic.is_internal,
+                        leader: leader_broker.map_or(-1, |id| state.node(id)),
+                        leader_broker,
                         expected_isr: partition.replica_nodes.len() - usize::from(is_added),
                         replicas: partition.replica_nodes.iter().map(|id| state.node(*id)).collect(),
                         in_sync,
@@ -223,6 +304,25 @@ impl ClusterState {
         Ok(state)
     }
 
+    fn apply_brokers(&mut self, listed: &[MetadataResponseBroker]) {
+        for broker in listed {
+            let (id, node) = (broker.node_id, self.node(broker.node_id));
+            self.nodes.entry(node).and_modify(|node| node.is_listed = true);
+            self.brokers.push(Broker {
+                id,
+                node,
+                address: format!("{}:{}", &*broker.host, broker.port),
+                is_fenced: false,
+            });
+        }
+        self.nodes.values_mut().for_each(|node| node.is_up &= node.is_listed);
+        for (id, node) in self.nodes.iter().filter(|(_, node)| !node.is_listed) {
+            let address = node.address.clone().unwrap_or_else(|| "an unknown address".to_owned());
+            self.brokers.push(Broker { id: self.broker(*id), node: *id, address, is_fenced: true });
+        }
+        self.brokers.sort_by_key(|broker| broker.id);
+    }
+
     fn apply_quorum(&mut self, quorum: &QuorumPartitionResult) {
         let members = || {
             quorum
@@ -234,6 +334,10 @@ impl ClusterState {
         self.version = quorum.cluster_version.max(version::OLDEST.into());
         let known: Vec<i32> = members().map(|(member, _)| self.node(member.replica_id)).collect();
         for ((member, is_voter), id) in members().zip(&known) {
+            // The quorum of a Kafka cluster includes controllers that are not brokers.
+            if quorum.cluster_version == 0 && member.address.is_empty() && !self.nodes.contains_key(id) {
+                continue;
+            }
             let node = self.nodes.entry(*id).or_default();
             (node.is_voter_only, node.directory, node.max_version) =
                 (member.is_voter_only, member.replica_directory_id, member.max_cluster_version);
@@ -296,32 +400,56 @@ impl ClusterState {
         })
     }
 
-    /// Returns the most severe health problem, or `None` if the cluster is healthy.
-    pub(super) fn worst_problem(&self) -> Option<String> {
-        if self.controller.is_none() {
-            return Some(
-                "no controller: a majority of the voters must be up and able to reach each other".to_owned(),
-            );
-        }
-        let down =
-            || self.nodes.iter().find(|(_, node)| !node.is_up).map(|(id, _)| format!("node {id} is down"));
-        let describe = |prefix: &str, predicate: &dyn Fn(&PartitionState) -> bool| {
-            self.describe_matching(predicate).map(|partitions| format!("{prefix} {partitions}"))
+    pub(super) fn has_controller(&self) -> bool {
+        self.controller.is_some()
+    }
+
+    /// Returns the first broker ID of the controller.
+    pub(super) fn controller_broker(&self) -> Option<i32> {
+        self.controller.map(|node| self.broker(node))
+    }
+
+    /// Returns the facts about nodes and replicas. A [survey](super::survey) adds corruption and settings.
+    pub(super) fn facts(&self) -> Facts {
+        let node_facts = |(id, node): (&i32, &Node)| NodeFacts {
+            id: *id,
+            state: match node {
+                Node { is_up: true, .. } => NodeState::Up,
+                Node { is_reachable: true, .. } => NodeState::Out,
+                Node { is_listed: true, address: Some(address), .. } if self.has_controller() => {
+                    NodeState::Unreachable(address.clone())
+                }
+                Node { .. } => NodeState::Down,
+            },
+            storage: StorageFaults {
+                rejects_writes: node.rejects_writes.then(|| "see `corelane status` for the cause".to_owned()),
+                ..StorageFaults::default()
+            },
+            settings: Vec::new(),
         };
-        describe("no leader for", &|partition| partition.leader < 0)
-            .or_else(|| {
-                describe("acks=all writes are rejected (below min.insync.replicas) by", &|partition| {
-                    partition.in_sync.len() < partition.min_isr
-                })
-            })
-            .or_else(down)
-            .or_else(|| {
-                let (id, _) = self.nodes.iter().find(|(_, node)| node.rejects_writes)?;
-                Some(format!("node {id} is rejecting writes; run `corelane status` for details"))
-            })
-            .or_else(|| {
-                describe("under-replicated:", &|partition| partition.in_sync.len() < partition.expected_isr)
-            })
+        let accepts_writes = |id: &&i32| self.nodes.get(id).is_some_and(|node| !node.rejects_writes);
+        let mut partitions = PartitionTallies::default();
+        for partition in &self.partitions {
+            let facts = PartitionFacts {
+                has_leader: partition.leader >= 0,
+                in_sync: partition.in_sync.len(),
+                writable: partition.in_sync.iter().filter(accepts_writes).count(),
+                expected_isr: partition.expected_isr,
+                min_isr: partition.min_isr,
+            };
+            partitions.add(&partition.topic, partition.index, facts);
+        }
+        Facts {
+            has_controller: self.has_controller(),
+            nodes: self.nodes.iter().map(node_facts).collect(),
+            partitions,
+        }
+    }
+
+    /// Returns the most severe problem with nodes or replicas. Configuration drift is not one, because it is
+    /// expected between the steps of a rolling restart.
+    pub(super) fn worst_problem(&self) -> Option<String> {
+        self.facts().assess().problems.into_iter().next().map(|problem| problem.text)
     }
 
     /// Returns the reason why stopping node `id` is unsafe, or `None` if it is safe. At least half of each
@@ -380,18 +508,19 @@ impl ClusterState {
                 "address": node.address,
                 "rack": node.rack,
                 "up": node.is_up,
+                "state": node.liveness(),
                 "leaving": node.is_leaving,
                 "role": self.role(*id),
-                "leads": self.partitions.iter().filter(|partition| partition.leader == *id).count(),
+                "leads": self.has_controller().then(|| self.partitions.iter().filter(|partition| partition.leader == *id).count()),
                 "replicas": self.partitions.iter().filter(|partition| partition.replicas.contains(id)).count(),
-                "in_sync": self.partitions.iter().filter(|partition| partition.in_sync.contains(id)).count(),
+                "in_sync": self.has_controller().then(|| self.partitions.iter().filter(|partition| partition.in_sync.contains(id)).count()),
             })
         });
         let partitions = self.partitions.iter().map(|partition| {
             let leader = (partition.leader >= 0).then_some(partition.leader);
             json!({ "topic": partition.topic, "partition": partition.index, "leader": leader, "replicas": partition.replicas, "in_sync": partition.in_sync })
         });
-        let mut status = json!({ "cluster": self.id, "version": self.version, "problem": self.worst_problem(), "moving": self.reassigning });
+        let mut status = json!({ "cluster": self.id, "version": self.version, "controller": self.controller, "moving": self.reassigning });
         (status["nodes"], status["partitions"]) = (nodes.collect(), partitions.collect());
         status
     }
@@ -405,13 +534,13 @@ impl ClusterState {
         };
         for (id, node) in &self.nodes {
             let role = self.role(*id);
-            let (liveness, detail) = match node {
-                Node { lacks_disk: true, .. } => ("DOWN", "; awaiting disk replacement"),
+            let liveness = if node.is_up { "up".to_owned() } else { node.liveness().to_uppercase() };
+            let detail = match node {
+                Node { lacks_disk: true, .. } => "; awaiting disk replacement",
                 Node { is_up: false, is_reachable: true, .. } => {
-                    ("OUT", "; running, but fenced or without a controller")
+                    "; running, but fenced or without a controller"
                 }
-                Node { is_up: false, .. } => ("DOWN", ""),
-                Node { .. } => ("up", ""),
+                Node { .. } => "",
             };
             let (address, leaving) = (
                 node.address.as_deref().unwrap_or("-"),
@@ -424,27 +553,44 @@ impl ClusterState {
                 String::new()
             };
             let voter_only = if node.is_voter_only { "; voter only" } else { "" };
-            let (leads, in_sync) = (
-                count(&|partition| partition.leader == *id),
-                count(&|partition| partition.in_sync.contains(id)),
-            );
+            let replicas = if self.has_controller() {
+                let leads = count(&|partition| partition.leader == *id);
+                format!("leader of {leads}, in ISR of {}", count(&|partition| partition.in_sync.contains(id)))
+            } else {
+                format!("replica of {}", count(&|partition| partition.replicas.contains(id)))
+            };
             writeln!(
                 out,
-                "{id:>3}  {address:<21}  {liveness:<4}  {role:<10}  leader of {leads}, in ISR of \
-                 {in_sync}{rack}{voter_only}{supports}{detail}{leaving}"
+                "{id:>3}  {address:<21}  {liveness:<4}  {role:<10}  {replicas}{rack}{voter_only}{supports}{detail}{leaving}"
             )?;
+        }
+        let (partitions, tallies) = (pluralize(self.partitions.len(), "partition"), self.facts().partitions);
+        if !self.has_controller() {
+            return Ok(writeln!(out, "{partitions}: leaders and ISRs are unknown without a controller")?);
         }
         Ok(writeln!(
             out,
-            "{}: {} without a leader, {} under-replicated, {} below min.insync.replicas, {} being \
+            "{partitions}: {} without a leader, {} under-replicated, {} below min.insync.replicas, {} being \
              reassigned",
-            pluralize(self.partitions.len(), "partition"),
-            count(&|partition| partition.leader < 0),
-            count(&|partition| partition.in_sync.len() < partition.expected_isr),
-            count(&|partition| partition.in_sync.len() < partition.min_isr),
+            tallies.leaderless.count,
+            tallies.under_replicated.count,
+            tallies.below_min_isr.count,
             self.reassigning,
         )?)
     }
+}
+
+/// Returns a node's view of the metadata quorum, or `None` if it does not describe the quorum to this user.
+fn describe_quorum(connection: &mut Connection) -> Result<Option<QuorumPartitionResult>, CliError> {
+    if !connection.supports::<DescribeQuorumRequest>() {
+        return Ok(None);
+    }
+    let topic = QuorumTopic {
+        topic_name: Str::from_static("__cluster_metadata"),
+        partitions: vec![QuorumPartition { partition_index: 0 }],
+    };
+    let topic = connection.call(&DescribeQuorumRequest { topics: vec![topic] })?.topics.pop();
+    Ok(topic.and_then(|mut topic| topic.partitions.pop()).filter(|quorum| quorum.error_code == 0))
 }
 
 /// Fetches `min.insync.replicas` by topic, omitting topics that have been deleted in the meantime. For the
@@ -483,7 +629,9 @@ mod tests {
         let partitions = vec![PartitionState {
             topic: "t".to_owned(),
             index: 0,
+            is_internal: false,
             leader: 4,
+            leader_broker: Some(4),
             expected_isr: replicas,
             replicas: vec![0; replicas],
             in_sync,

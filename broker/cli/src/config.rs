@@ -1,5 +1,7 @@
 //! `corelane config`: shows and changes broker, topic and group settings (KIP-226, KIP-339).
 
+use broker_model::config::definition::{Check, Kind};
+use broker_model::config::topic_config;
 use serde_json::{Value, json};
 use wire::kafka::describe_configs::{
     DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult as Setting,
@@ -55,8 +57,11 @@ pub(super) fn describe(cluster: &mut Cluster, target: &ConfigTarget) -> Result<V
     };
     let resource_name = broker.map_or(name, |id| id.to_string()).into();
     let resources = vec![DescribeConfigsResource { resource_type, resource_name, configuration_keys: None }];
-    let response =
-        connection_for(cluster, broker)?.call(&DescribeConfigsRequest { resources, ..Default::default() })?;
+    let response = connection_for(cluster, broker)?.call(&DescribeConfigsRequest {
+        resources,
+        include_documentation: true,
+        ..Default::default()
+    })?;
     let mut result = CliError::single_result(response.results)?;
     CliError::check(
         || format!("cannot describe the settings of {label}"),
@@ -77,7 +82,21 @@ pub(super) fn row(setting: &Setting) -> Value {
         8 => "group",
         _ => "unknown",
     };
-    json!({ "setting": &*setting.name, "value": setting.value.as_deref(), "from": from, "changeable": !setting.read_only })
+    let definition = topic_config::find(&setting.name).or_else(|| broker_model::config::find(&setting.name));
+    let choices = definition.and_then(|definition| match (definition.kind, definition.check) {
+        (Kind::Boolean, _) => Some(&["true", "false"][..]),
+        (_, Check::OneOf(words)) => Some(words),
+        _ => None,
+    });
+    json!({
+        "setting": &*setting.name,
+        "value": setting.value.as_deref(),
+        "from": from,
+        "changeable": !setting.read_only,
+        "sensitive": setting.is_sensitive,
+        "choices": choices,
+        "description": setting.documentation.as_deref(),
+    })
 }
 
 /// Sets and unsets settings in one atomic request.

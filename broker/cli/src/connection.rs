@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{TcpStream, ToSocketAddrs as _};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use broker_security::auth::pem;
@@ -26,6 +27,13 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 const INTERRUPT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long to wait for a response before printing the reason for the delay, if one was given.
 const SLOW_NOTICE_DELAY: Duration = Duration::from_millis(500);
+
+static HAS_ANY_BROKER_RESPONDED: AtomicBool = AtomicBool::new(false);
+
+/// Returns whether this process has had a response from a broker, which shows that `--server` is correct.
+pub(super) fn has_any_broker_responded() -> bool {
+    HAS_ANY_BROKER_RESPONDED.load(Ordering::Relaxed)
+}
 
 /// An open connection to a broker.
 #[derive(Debug)]
@@ -97,6 +105,7 @@ impl Connection {
         CliError::check(|| "cannot negotiate API versions".to_owned(), response.error_code, None)?;
         let versions = response.api_keys.iter().map(|api| (api.api_key, (api.min_version, api.max_version)));
         connection.versions = versions.collect();
+        HAS_ANY_BROKER_RESPONDED.store(true, Ordering::Relaxed);
         connection.authenticate()?;
         Ok(connection)
     }

@@ -2,6 +2,7 @@
 
 use std::io;
 
+use broker_model::health::Verdict;
 use wire::kafka::{DecodeError, ErrorCode};
 
 use super::interrupt;
@@ -10,7 +11,7 @@ use super::interrupt;
 #[derive(Debug, thiserror::Error)]
 pub enum CliError {
     /// The connection could not be established, or it broke.
-    #[error("{}; check that the broker is running and that --server is correct", self.cause())]
+    #[error("{}; {}", self.cause(), advice_for_unreachable())]
     Unreachable {
         /// The broker's address.
         address: String,
@@ -57,6 +58,14 @@ pub enum CliError {
     /// The operation failed, or a check found a problem.
     #[error("{0}")]
     Failed(String),
+    /// The cluster is degraded or unavailable.
+    #[error("{problem}")]
+    Unhealthy {
+        /// The health verdict.
+        verdict: Verdict,
+        /// One of the reasons for it.
+        problem: String,
+    },
     /// The command was interrupted by Ctrl-C or SIGTERM.
     #[error("interrupted")]
     Interrupted,
@@ -75,7 +84,9 @@ impl CliError {
     /// Returns the process exit code for this error.
     pub fn exit_code(&self) -> u8 {
         match self {
-            Self::Rejected { .. }
+            Self::Unhealthy { verdict: Verdict::Unavailable, .. } => 4,
+            Self::Unhealthy { .. }
+            | Self::Rejected { .. }
             | Self::Protocol(_)
             | Self::Failed(_)
             | Self::AccessDenied(_)
@@ -141,6 +152,14 @@ impl From<io::Error> for CliError {
 impl From<DecodeError> for CliError {
     fn from(error: DecodeError) -> Self {
         Self::Protocol(error.to_string())
+    }
+}
+
+fn advice_for_unreachable() -> &'static str {
+    if super::connection::has_any_broker_responded() {
+        "that broker may be down; see `corelane status`"
+    } else {
+        "check that the broker is running and that --server is correct"
     }
 }
 

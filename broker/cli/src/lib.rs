@@ -4,8 +4,8 @@
 //! The commands use the Kafka protocol over blocking sockets, so they also work against Kafka and show
 //! exactly what a client sees.
 //!
-//! Exit codes: 0 success, 1 error from the broker or the system, 2 usage error, 3 no broker reachable, 130
-//! after Ctrl-C, and 143 after SIGTERM.
+//! Exit codes: 0 success, 1 error from the broker or the system, 2 usage error, 3 no broker reachable, 4
+//! cluster unavailable, 130 after Ctrl-C, and 143 after SIGTERM.
 #![forbid(unsafe_code)]
 
 mod acl;
@@ -36,6 +36,7 @@ mod json_record;
 mod nodes;
 mod offsets;
 mod output;
+mod partition_figures;
 mod partitioner;
 mod permissions;
 mod position;
@@ -44,6 +45,7 @@ mod progress;
 mod quota;
 mod retry;
 mod status;
+mod survey;
 mod topic;
 mod transactions;
 mod user;

@@ -23,14 +23,7 @@ const HEALTHY_MESSAGE: &str = "all nodes are up and all replicas are in sync";
 pub(super) fn run(command: &ClusterCommand) -> Result<(), CliError> {
     let server = client_settings::server();
     let message = match command {
-        ClusterCommand::Status => {
-            let state = ClusterState::fetch_for_status(server)?;
-            let (mut text, problem) = (Vec::new(), state.worst_problem());
-            state.print(&mut text)?;
-            let verdict = if problem.is_none() { format!("{HEALTHY_MESSAGE}\n") } else { String::new() };
-            output::print(&state.json(), |_| String::from_utf8_lossy(&text).into_owned() + &verdict)?;
-            return problem.map_or(Ok(()), |problem| Err(CliError::Failed(problem)));
-        }
+        ClusterCommand::Status => return super::survey::cluster_status(),
         ClusterCommand::MayStop { node } => {
             let state = ClusterState::fetch(server)?;
             state.check_node(*node)?;

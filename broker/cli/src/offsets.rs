@@ -22,6 +22,7 @@ pub(super) type Offsets = BTreeMap<(Str, i32), i64>;
 
 /// The start and end offsets of partitions. Partitions whose leaders did not respond are omitted, because
 /// partial results matter most during an outage.
+#[derive(Default)]
 pub(super) struct Bounds {
     pub(super) starts: Offsets,
     pub(super) ends: Offsets,

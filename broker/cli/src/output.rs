@@ -164,6 +164,7 @@ fn heading(key: &str) -> String {
         "position" => "current_offset",
         "new_position" => "new_offset",
         "in_sync" => "isr",
+        "records_per_second" => "records/s",
         _ => ["_bytes", "_byte_rate", "_ms"].iter().find_map(|unit| key.strip_suffix(unit)).unwrap_or(key),
     };
     name.replace('_', "-").to_uppercase()

@@ -10,13 +10,12 @@ use wire::kafka::create_partitions::{CreatePartitionsRequest, CreatePartitionsTo
 use wire::kafka::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
 use wire::kafka::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
 use wire::kafka::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
-use wire::kafka::describe_log_dirs::{DescribableLogDirTopic, DescribeLogDirsRequest};
-use wire::kafka::metadata::MetadataResponseTopic;
+use wire::kafka::metadata::{MetadataResponsePartition, MetadataResponseTopic};
 use wire::kafka::{ErrorCode, Request as _, Str};
 
 use super::cluster::{Cluster, IfMissing};
 use super::error::CliError;
-use super::offsets::{Bounds, TOPICS_PER_REQUEST};
+use super::partition_figures::PartitionFigures;
 use super::position::{self, Position, Target};
 use super::retry::{RETRY_TIMEOUT, RetryState};
 use super::{config, note, output};
@@ -104,74 +103,67 @@ fn config_target(name: &str) -> ConfigTarget {
 }
 
 fn list(cluster: &mut Cluster, topics: &[MetadataResponseTopic]) -> Result<(), CliError> {
-    let (bounds, sizes) = (Bounds::fetch(cluster, topics), sizes(cluster, topics)?);
+    const COLUMNS: [&str; 9] = [
+        "topic",
+        "partitions",
+        "replicas",
+        "records",
+        "size_bytes",
+        "in_byte_rate",
+        "records_per_second",
+        "out_byte_rate",
+        "under_replicated",
+    ];
+    let figures = PartitionFigures::fetch(cluster, topics)?;
     let row = |topic: &MetadataResponseTopic| {
         let keys = || topic.partitions.iter().map(|partition| (name_of(topic), partition.partition_index));
-        json!({
+        let count = |matches: fn(&&MetadataResponsePartition) -> bool| {
+            figures.is_current.then(|| topic.partitions.iter().filter(matches).count())
+        };
+        let row = json!({
             "topic": &*name_of(topic),
             "partitions": topic.partitions.len(),
             "replicas": topic.partitions.first().map(|first| first.replica_nodes.len()),
-            "records": keys().map(|key| bounds.lag(&key, 0)).sum::<Option<i64>>(),
-            "size_bytes": keys().map(|key| sizes.get(&key)).sum::<Option<i64>>(),
-        })
+            "records": keys().map(|key| figures.bounds.lag(&key, 0)).sum::<Option<i64>>(),
+            "leaderless": count(|partition| partition.leader_id < 0),
+            "under_replicated": count(|partition| partition.isr_nodes.len() < partition.replica_nodes.len()),
+        });
+        figures.add_usage(row, keys())
     };
-    output::list(
-        topics.iter().map(row).collect(),
-        &["topic", "partitions", "replicas", "records", "size_bytes"],
-    )
-}
-
-/// Returns the size in bytes of each partition's largest replica, as far as the brokers report it to this
-/// user.
-fn sizes(
-    cluster: &mut Cluster,
-    topics: &[MetadataResponseTopic],
-) -> Result<BTreeMap<(Str, i32), i64>, CliError> {
-    let requested = topics.iter().map(|topic| DescribableLogDirTopic {
-        topic: name_of(topic),
-        partitions: topic.partitions.iter().map(|partition| partition.partition_index).collect(),
-    });
-    let request =
-        DescribeLogDirsRequest { topics: (topics.len() <= TOPICS_PER_REQUEST).then(|| requested.collect()) };
-    let mut sizes = BTreeMap::new();
-    for broker in cluster.brokers()? {
-        let dirs = cluster
-            .connection_to(broker)
-            .and_then(|broker| broker.call(&request))
-            .unwrap_or_default()
-            .results;
-        for topic in dirs.into_iter().flat_map(|dir| dir.topics) {
-            for partition in topic.partitions {
-                let bytes = sizes.entry((topic.name.clone(), partition.partition_index)).or_insert(0);
-                *bytes = partition.partition_size.max(*bytes);
-            }
-        }
-    }
-    Ok(sizes)
+    output::list(topics.iter().map(row).collect(), &COLUMNS)
 }
 
 fn describe(name: &str) -> Result<(), CliError> {
-    const COLUMNS: [&str; 8] =
-        ["partition", "start", "end", "size_bytes", "leader", "epoch", "replicas", "in_sync"];
+    const COLUMNS: [&str; 10] = [
+        "partition",
+        "start",
+        "end",
+        "size_bytes",
+        "leader",
+        "epoch",
+        "replicas",
+        "in_sync",
+        "in_byte_rate",
+        "out_byte_rate",
+    ];
     let mut cluster = Cluster::connect_default()?;
     let found =
         cluster.metadata(Some(&[name]), IfMissing::Fail)?.topics.pop().filter(|topic| topic.error_code == 0);
     let mut topic = found.map_or_else(|| cluster.topic(name, IfMissing::Fail), Ok)?;
     topic.partitions.sort_by_key(|partition| partition.partition_index);
-    let topics = std::slice::from_ref(&topic);
-    let (bounds, sizes) = (Bounds::fetch(&mut cluster, topics), sizes(&mut cluster, topics)?);
+    let figures = PartitionFigures::fetch(&mut cluster, std::slice::from_ref(&topic))?;
     let partitions = topic.partitions.iter().map(|partition| {
         let key = (name_of(&topic), partition.partition_index);
-        json!({
+        let row = json!({
             "partition": key.1,
-            "start": bounds.starts.get(&key),
-            "end": bounds.ends.get(&key),
-            "size_bytes": sizes.get(&key),
-            "leader": (partition.leader_id >= 0).then_some(partition.leader_id),
+            "start": figures.bounds.starts.get(&key),
+            "end": figures.bounds.ends.get(&key),
+            "leader": (figures.is_current && partition.leader_id >= 0).then_some(partition.leader_id),
             "epoch": partition.leader_epoch,
             "replicas": partition.replica_nodes,
-            "in_sync": partition.isr_nodes,
-        })
+            "in_sync": figures.is_current.then_some(&partition.isr_nodes),
+        });
+        figures.add_usage(row, std::iter::once(key))
     });
     let settings = match config::describe(&mut cluster, &config_target(name)) {
         Err(CliError::Rejected { code, .. }) if code == ErrorCode::TopicAuthorizationFailed.code() => {

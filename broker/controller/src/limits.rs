@@ -99,6 +99,10 @@ pub const CONSOLE_CALLS_MAX: usize = 4;
 /// The time limit for a console command, including its wait for a permit. It is shorter than
 /// [`ADMIN_FIRST_REQUEST_TIMEOUT`].
 pub const CONSOLE_CALL_TIMEOUT: Duration = Duration::from_secs(8);
+/// The maximum number of console login sessions.
+pub const CONSOLE_SESSIONS_MAX: usize = 256;
+/// A console login session ends when it has not been used for this long.
+pub const CONSOLE_SESSION_IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The memory limit of a console command.
 pub const CONSOLE_MEMORY_BYTES_MAX: u64 = 256 << 20;
 /// The limit on a console command's standard output.

@@ -1,7 +1,9 @@
 //! Identifiers, configuration, cluster metadata and the pure Raft and ISR state machines of the broker.
 #![forbid(unsafe_code)]
 
+pub mod activity;
 pub mod config;
+pub mod health;
 pub mod ids;
 pub mod isr;
 pub mod limits;

@@ -14,6 +14,8 @@ use storage::StoreStats;
 use wire::kafka::ApiKey;
 use wire::kafka::Str;
 
+use crate::activity::{ClusterReport, PartitionScan};
+
 /// The number of histogram buckets. Bucket `n` counts the values below `2^n` that no lower bucket counts, and
 /// the last bucket counts the rest.
 pub const HISTOGRAM_BUCKETS: usize = 24;
@@ -379,6 +381,10 @@ pub struct ShardSnapshot {
     pub groups: u64,
     /// The lags of those groups, as computed a few seconds ago.
     pub lags: std::sync::Arc<ConsumerLags>,
+    /// The sizes and traffic of the shard's partitions, as scanned a few seconds ago.
+    pub partition_scan: std::sync::Arc<PartitionScan>,
+    /// The node's view of the cluster. Only one shard has it.
+    pub cluster: Option<std::sync::Arc<ClusterReport>>,
 }
 
 /// A request for a shard's snapshot: the channel on which to send it.

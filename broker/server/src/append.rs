@@ -17,6 +17,7 @@ mod result;
 
 use std::rc::Rc;
 
+use broker_model::activity::Traffic;
 use broker_model::config::store::RecordValidation;
 use broker_model::ids::ShardId;
 use broker_model::metadata::client_quotas::Quota;
@@ -338,7 +339,7 @@ impl<'a> Staging<'a> {
         let source = BatchSource { stream, has_evicted: false, oversize_policy, client_key, weight, acks };
         match in_order::append(self.context, &partition, &prepared, source).await {
             Ok(appended) => {
-                record_append_metrics(self.context, &prepared, appended);
+                record_append_metrics(self.context, &partition, &prepared, appended);
                 Slot::Local { partition, appended }
             }
             Err(error) => {
@@ -470,11 +471,18 @@ impl Slot {
 }
 
 /// Updates the append metrics. Duplicates are not counted.
-fn record_append_metrics(context: &Context, batch: &PreparedBatch, appended: AppendHandle) {
+fn record_append_metrics(
+    context: &Context,
+    partition: &Partition,
+    batch: &PreparedBatch,
+    appended: AppendHandle,
+) {
     if !appended.is_duplicate {
         let metrics = &context.shard.metrics;
+        let (records_in, bytes_in) = (batch.header.record_count.max(0) as u64, batch.bytes.len() as u64);
         metrics.appended_batches.add(1);
-        metrics.appended_records.add(batch.header.record_count.max(0) as u64);
-        metrics.appended_bytes.add(batch.bytes.len() as u64);
+        metrics.appended_records.add(records_in);
+        metrics.appended_bytes.add(bytes_in);
+        partition.traffic.add(Traffic { bytes_in, records_in, bytes_out: 0 });
     }
 }

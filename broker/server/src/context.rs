@@ -28,6 +28,7 @@ use crate::append;
 use crate::append::call::ProduceCall;
 use crate::client_keys::ClientKeyHasher;
 use crate::limits;
+use crate::monitor::Monitor;
 use crate::net::bulk::BulkLimiter;
 use crate::net::connections::Connections;
 use crate::net::unread::UnreadResponses;
@@ -73,6 +74,8 @@ pub struct Context {
     pub listener_security: Vec<Arc<ListenerSecurity>>,
     /// Runs signature checks and password hashing off the reactor thread.
     pub crypto_pool: CryptoPool,
+    /// The latest health and activity figures.
+    pub monitor: Monitor,
 }
 
 /// A shard's graceful shutdown state, which tasks can wait on.

@@ -12,6 +12,7 @@ pub mod auth;
 pub mod client_keys;
 pub mod context;
 pub mod limits;
+pub mod monitor;
 pub mod net;
 pub mod peer;
 pub mod read;

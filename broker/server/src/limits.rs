@@ -105,6 +105,19 @@ pub const BIND_RETRY_INTERVAL: Duration = Duration::from_millis(5);
 pub const ADDRESS_ASSIGNMENT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum number of error messages, and separately of invalid records, in one produce response.
 pub const PRODUCE_ERROR_DETAILS_MAX: usize = 100;
+/// How often a node assesses the health of the cluster.
+pub const HEALTH_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a health check waits for the local shards, and for the reports of the other nodes.
+pub const NODE_REPORT_TIMEOUT: Duration = Duration::from_secs(1);
+/// A node that is not fenced counts as unresponsive once its last report is this old.
+pub const NODE_REPORT_AGE_MAX: Duration = Duration::from_secs(5);
+/// The shortest interval over which rates, latencies and core loads are measured.
+pub const ACTIVITY_INTERVAL: Duration = Duration::from_secs(5);
+/// The number of activity samples that a node keeps, which covers an hour.
+pub const HISTORY_SAMPLES_MAX: usize = 720;
+/// The additional pause between two scans of a shard's partitions, per partition. It bounds the share of the
+/// CPU time that the scans take.
+pub const PARTITION_SCAN_PAUSE: Duration = Duration::from_micros(100);
 /// The maximum interval between sweeps for idle connections.
 pub const IDLE_SWEEP_MAX: Duration = Duration::from_secs(5);
 /// The minimum interval between sweeps for idle connections, which applies with a short idle timeout.

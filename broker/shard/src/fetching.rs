@@ -12,6 +12,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use async_channel::Sender;
+use broker_model::activity::Traffic;
 use broker_model::ids::ShardId;
 use futures_channel::oneshot;
 use futures_util::future::{Either, select};
@@ -22,7 +23,7 @@ use storage::{ReadPart, Watch};
 use wire::kafka::error_code::ErrorCode;
 
 use super::budgets::part_lists::MinimumRead;
-use super::partition::{ReadOutcome, ReadSpec};
+use super::partition::{Partition, ReadOutcome, ReadSpec};
 use super::shard::Shard;
 use crate::limits;
 
@@ -207,7 +208,7 @@ impl Shard {
             let is_scarce = |part: &ReadPart| matches!(part, ReadPart::File { file, .. } if file.uses_scarce_descriptor());
             scarce_files += usize::from(outcome.parts.iter().any(is_scarce));
             self.charge_parts(spec, &mut outcome, &mut uncharged);
-            self.record_read_metrics(&outcome.parts);
+            self.record_read_metrics(&partition, &outcome.parts);
             has_records |= outcome.bytes > 0;
             remaining = remaining.saturating_sub(outcome.bytes);
             outcomes.push(outcome);
@@ -243,7 +244,7 @@ impl Shard {
         *uncharged = minimum.parts.saturating_sub(outcome.parts.len());
     }
 
-    fn record_read_metrics(&self, parts: &[ReadPart]) {
+    fn record_read_metrics(&self, partition: &Partition, parts: &[ReadPart]) {
         let (mut memory, mut file) = (0, 0);
         for part in parts {
             match part {
@@ -256,6 +257,7 @@ impl Shard {
             reads.add(1);
             self.metrics.read_memory_bytes.add(memory);
             self.metrics.read_file_bytes.add(file);
+            partition.traffic.add(Traffic { bytes_out: memory + file, ..Traffic::default() });
         }
     }
 

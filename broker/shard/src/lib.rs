@@ -12,6 +12,7 @@ pub mod mesh;
 pub mod partition;
 pub mod rejected_batches;
 pub mod shard;
+pub mod traffic;
 pub mod transactions;
 pub mod validate;
 

@@ -31,6 +31,7 @@ use wire::kafka::error_code::ErrorCode;
 
 use super::error_codes::{AppendError, storage_error_code};
 use super::leader_status::{AppendMode, IsrHealth, LeaderStatus};
+use super::traffic::TrafficMeter;
 use super::transactions::TxnProducer;
 use super::validate::PreparedBatch;
 use super::{Acks, PartitionId};
@@ -45,6 +46,8 @@ pub struct Partition {
     pub id: PartitionId,
     /// The partition's log.
     pub log: Log,
+    /// What clients have produced to and fetched from this replica.
+    pub traffic: TrafficMeter,
     store: Store,
     config: RefCell<Arc<TopicConfig>>,
     leadership: Cell<Leadership>,
@@ -149,6 +152,7 @@ impl Partition {
         Partition {
             id,
             log,
+            traffic: TrafficMeter::default(),
             store,
             config: RefCell::new(config),
             leadership: Cell::new(leadership),

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use broker_model::activity::Rates;
 use broker_model::config::running::DynamicSettings;
 use broker_model::config::topic_config::TopicConfig;
 use broker_model::ids::ShardId;
@@ -188,11 +189,11 @@ impl Shard {
         }
     }
 
-    /// Returns the log size of every partition on this shard, in bytes.
-    pub async fn log_sizes(&self) -> Vec<(PartitionId, u64)> {
+    /// Returns the log size in bytes and the recent rates of every partition on this shard.
+    pub async fn log_sizes(&self) -> Vec<(PartitionId, u64, Rates)> {
         let mut sizes = Vec::with_capacity(self.partition_count());
         while let Some(partition) = self.partition_at(sizes.len()) {
-            sizes.push((partition.id, partition.log.size_bytes()));
+            sizes.push((partition.id, partition.log.size_bytes(), partition.traffic.rates()));
             reactor::yield_if_needed().await;
         }
         sizes

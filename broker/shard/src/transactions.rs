@@ -9,6 +9,7 @@
 // The rkyv derives generate undocumented types.
 #![allow(missing_docs)]
 
+use broker_model::activity::NodeReport;
 use rkyv::{Archive, Deserialize, Serialize};
 use wire::kafka::record_batch::BatchHeader;
 
@@ -97,6 +98,8 @@ pub enum ShardRequest {
     /// Requests consumer lag for metrics. Each entry is a topic ID, a partition index and a group's committed
     /// offset.
     Lag(Vec<([u8; 16], i32, i64)>),
+    /// Requests the node's health, settings and activity. Requires cluster version 7.
+    NodeReport,
 }
 
 /// The response to a [`ShardRequest`].
@@ -111,6 +114,8 @@ pub enum ShardResponse {
     /// The distance from each committed offset to the high watermark. `Retry` for a partition that the shard
     /// does not have.
     Lag(Vec<Option<u64>>),
+    /// The report is boxed because the size of this enum is part of the format that older nodes read.
+    NodeReport(Box<NodeReport>),
 }
 
 impl TxnProducer {

@@ -73,6 +73,8 @@ fn snapshot(context: &Context, lags: Arc<ConsumerLags>) -> ShardSnapshot {
         partitions: shard.partition_count() as u64,
         groups: context.groups.group_count() as u64,
         lags,
+        partition_scan: context.monitor.partition_scan(),
+        cluster: context.monitor.cluster_report(),
     }
 }
 

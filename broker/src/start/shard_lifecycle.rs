@@ -28,6 +28,7 @@ use broker_security::auth::listener_security::ListenerSecurity;
 use broker_server::append::call::ProduceCall;
 use broker_server::client_keys::ClientKeyHasher;
 use broker_server::context::{self, Context, MeshCall, ShutdownSignal};
+use broker_server::monitor::{self, Monitor};
 use broker_server::net::admission::AcceptRateLimiter;
 use broker_server::net::unread::UnreadResponses;
 use broker_server::net::{listener, sweep};
@@ -129,6 +130,7 @@ pub(super) async fn run(setup: ShardSetup) {
     if listen.recv().await.is_err() {
         return;
     }
+    monitor::spawn(&context);
     let listeners = match bind_all(&setup.addresses) {
         Ok(listeners) => listeners,
         Err(error) => {
@@ -214,6 +216,7 @@ async fn recover(setup: &ShardSetup) -> Result<(Rc<Context>, ShardRecovery), Sta
         listener_security: setup.security.clone(),
         crypto_pool: CryptoPool::for_shard(setup.index),
         stopping: ShutdownSignal::default(),
+        monitor: Monitor::default(),
     });
     replicas::apply_initial_image(&context, image).await;
     Ok((context, recovery))

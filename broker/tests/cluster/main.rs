@@ -209,7 +209,7 @@ fn cli_reports_down_nodes_and_which_may_stop() {
         ["nodes_fenced", "partitions_under_replicated", "partitions_leaderless"]
             .map(|name| support::metrics::sum(&first, &format!("corelane_{name}")) as i32)
     };
-    assert_eq!(gauges(), [0; 3]);
+    eventually("the metrics show no problem", || gauges() == [0; 3]);
 
     third.kill();
     assert_eq!(

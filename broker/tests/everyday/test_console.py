@@ -7,8 +7,9 @@ import shutil
 import statistics
 import subprocess
 import unittest
+import urllib.request
 
-from harness import BINARY, SECRET, SETTINGS, TARGET, BrokerTestCase, Node
+from harness import BINARY, SECRET, SETTINGS, TARGET, BrokerTestCase, Node, eventually
 from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 from playwright.sync_api import expect, sync_playwright
@@ -75,7 +76,13 @@ class Console(BrokerTestCase):
         self.press(button)
         dialog = self.page.get_by_role("dialog")
         for name, text in fields.items():
-            dialog.locator(f"[name={name}]").fill(text)
+            control = dialog.locator(f"[name={name}]")
+            if text is True:
+                control.check()
+            elif name.endswith("_unit"):
+                control.select_option(text)
+            else:
+                control.fill(text)
         submit = dialog.locator("[type=submit]")
         if "Preview changes" in submit.inner_text():
             submit.click()
@@ -113,6 +120,8 @@ class Console(BrokerTestCase):
         self.log_in("pat", "wrong")
         self.check_accessibility("login")
         self.log_in("pat")
+        expect(self.page.locator("section", has_text="Busiest topics")).to_contain_text("orders")
+        expect(self.page.locator(".cores .usage-bar")).to_have_count(3)
         expect(self.page.locator("section", has_text="Produce latency").locator("b").first).to_contain_text("s")
         for variant, width in (("light", 1280), ("dark-phone", 340)):
             self.page.set_viewport_size({"width": width, "height": 860})
@@ -132,12 +141,84 @@ class Console(BrokerTestCase):
         expect(self.page.get_by_role("img", name="6 out of sync")).to_be_visible()
         self.check_accessibility("node-down")
 
+    def test_every_page_shows_the_verdict_during_an_outage(self):
+        nodes = self.spawn_cluster({"cores": 1, "console.listener.name": "PLAINTEXT"}, {"min.insync.replicas": 3})
+        await_ready(nodes)
+        cli_json_lines(nodes[0], "topic create orders -p 6 -c min.insync.replicas=2")
+        cli_json_lines(nodes[0], "group reset billing -t orders --to 0 -y")
+        self.open_console(nodes[0])
+        self.assert_shows("min.insync.replicas is 2 on nodes 1, 2 but 3 on node 3")
+        self.check_accessibility("drift")
+
+        def leader_counts(page):
+            self.navigate(page)
+            table = self.page.locator("table", has_text="Leaders")
+            column = [text.startswith("Leaders") for text in table.locator("th").all_inner_texts()].index(True)
+            return table.locator(f"td:nth-child({column + 1})").all_inner_texts()
+
+        eventually(lambda: leader_counts("overview") == leader_counts("nodes"))
+        for victim, verdict, topic_state in ((2, "degraded", "6 under-replicated"), (1, "unavailable", "unknown")):
+            nodes[victim].broker.kill9()
+            for page in ("overview", "nodes", "topics/orders/partitions", "groups", "topics"):
+                self.navigate(page)
+                expect(self.page.locator(".health")).to_contain_text(f"The cluster is {verdict}")
+                for node in range(victim, 3):
+                    expect(self.page.locator(".health")).to_contain_text(f"node {node + 1} is down")
+                expect(self.page.locator("body")).not_to_contain_text("--server")
+                self.check_accessibility(f"{verdict}-{page}")
+            expect(self.page.locator("tbody tr")).to_contain_text(topic_state)
+        self.assertEqual([leader_counts("overview"), leader_counts("nodes")], [["–"] * 3] * 2)
+
+    def test_default_broker_shows_history_readable_settings_and_no_errors(self):
+        node = self.start_node({"console.listener.name": "PLAINTEXT"})
+        cli_json_lines(node, "produce orders", "a\n" * 100)
+        history = f"http://{admin_address(node)}/console/history"
+        eventually(lambda: len(json.load(urllib.request.urlopen(history))["samples"]) > 1)
+        self.open_console(node)
+        self.navigate("overview")
+        points = self.page.locator("section", has_text="Record rate").locator("polyline").get_attribute("points")
+        self.assertGreater(len(set(points.split())), 1, "the chart must start with the earlier samples")
+        self.navigate("users")
+        self.assert_shows("Authorization is not enabled")
+        self.assertEqual(self.page.locator(".error").text_content(), "")
+        self.navigate("topics/orders/settings")
+        for setting, text in (("retention.ms", "7 days"), ("segment.bytes", "GiB"), ("flush.ms", "unlimited")):
+            row = self.page.locator("tbody tr", has=self.page.get_by_role("button", name=f"Change {setting}"))
+            expect(row).to_contain_text(text)
+            expect(row.locator("small")).not_to_be_empty()
+        self.press("Change retention.ms")
+        self.check_accessibility("dialog-retention")
+
+    def test_session_survives_a_reload_without_storing_the_password(self):
+        node = self.start_node({})
+        self.open_console(node)
+        self.log_in("pat")
+        self.page.reload()
+        self.assert_shows("Brokers up")
+        stored = self.page.evaluate("JSON.stringify([sessionStorage, localStorage, document.cookie])")
+        self.assertNotIn(SECRET, stored)
+        token = self.page.evaluate("JSON.parse(sessionStorage.login).token")
+
+        def status_with_token():
+            conn = http.client.HTTPConnection(admin_address(node))
+            body = json.dumps({"words": ["topic", "list"], "session": token})
+            conn.request("POST", "/console/call", body, {"content-type": "application/json"})
+            return conn.getresponse().status
+
+        self.assertEqual(status_with_token(), 200)
+        self.press("Log out")
+        self.assert_shows("Password or token")
+        self.assertEqual(status_with_token(), 401)
+
     def test_every_button_has_the_effect_of_its_command(self):
         node = self.start_node(WITH_ACLS)
         self.open_console(node)
         self.log_in("pat")
         self.navigate("topics")
-        self.run_action("Create", topic="orders", partitions="1", settings="retention.ms=-1")
+        self.run_action("Create", topic="orders", partitions="1", retention_time="1.5", settings="segment.ms=9000000")
+        self.assertEqual(
+            [item["value"] for item in cli_json(node, "topic describe orders")["settings"]], ["129600000", "9000000"]
+        )
         self.page.get_by_role("link", name="orders").click()
         command_line = self.run_action("Produce", key=MARKUP, value='{"n":12345678901234567890}', headers="a=b")
         script = f'corelane() {{ {BINARY} "$@"; }}; ' + command_line.replace(
@@ -161,7 +242,10 @@ class Console(BrokerTestCase):
         ):
             self.navigate(page)
             self.page.get_by_role("searchbox").fill(key)
-            for verb, fields, expected in (("Change", {"value": "9000000"}, "9000000"), ("Unset", {}, "-1")):
+            for verb, fields, expected in (
+                ("Change", {"value_unit": "MiB", "value": "9"}, "9437184"),
+                ("Unset", {}, "-1"),
+            ):
                 self.run_action(f"{verb} {key}", **fields)
                 self.assertEqual(cli_json(node, f"config get {key} {scope}")[0]["value"], expected)
         subprocess.run(
@@ -183,7 +267,13 @@ class Console(BrokerTestCase):
             ("users", "Create", {"user": "bob", "outcome": "not be shown again"}, "user list", 2),
             ("users", "Reset password for bob", {"outcome": "not be shown again"}, "user list", 2),
             ("users", "Delete user bob", {}, "user list", 1),
-            ("users", "Add", {"user": "paul", "operations": "read, delete", "name": "orders"}, "acl list", 2),
+            (
+                "users",
+                "Add",
+                {"user": "paul", "operation_read": True, "operation_delete": True, "name": "orders"},
+                "acl list",
+                2,
+            ),
             ("users", "Delete ACL: Allow paul Delete", {}, "acl list", 1),
             ("nodes", "Balance", {"outcome": "is balanced"}, "topic list orders", 1),
         ):

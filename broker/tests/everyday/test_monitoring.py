@@ -28,8 +28,10 @@ class Monitoring(BrokerTestCase):
             (MONITORING_DIR / "prometheus.yml")
             .read_text()
             .replace("15s", "500ms")
-            .replace('["127.0.0.1:9644"]', json.dumps(list(map(admin_address, nodes))))
+            .replace('["127.0.0.1:9644"]', json.dumps(list(map(admin_address, nodes[1:]))))
         )
+        # The first node is a cluster of its own, so it needs its own job.
+        settings += f"  - job_name: corelane-standalone\n    static_configs: [targets: ['{admin_address(nodes[0])}']]\n"
         args = [
             "--config.file",
             write_file("prometheus.yml", settings),
@@ -67,11 +69,13 @@ class Monitoring(BrokerTestCase):
         standalone = self.start_node(
             {"log.dirs": disk / "data", "commit.log.bytes": 32 << 20, "cores": 1, "ssl.keystore.location": pem}
         )
-        nodes = self.spawn_cluster({"cores": 1}, {})
+        nodes = self.spawn_cluster({"cores": 1}, {"delete.topic.enable": "false"})
         await_ready(nodes)
         self.start_prometheus([standalone, *nodes])
-        # The state of the test machine alone can trigger these alerts.
-        self.assertLessEqual(self.fired(), {"DiskFilling", "DiskSlow", "Down", "NodeFenced"})
+        # The state of the test machine alone can trigger these alerts, besides those for the drift.
+        self.assertLessEqual(
+            self.fired() - {"ConfigDrift", "ClusterDegraded"}, {"DiskFilling", "DiskSlow", "Down", "NodeFenced"}
+        )
 
         cli_json_lines(nodes[0], "topic create wide -p 3")
         cli_json_lines(nodes[0], "topic create single -p 3 -r 1")
@@ -93,6 +97,7 @@ class Monitoring(BrokerTestCase):
         self.assertIn(
             "not supported on cluster nodes", run_cli("backup", "create", "none", "--data", nodes[0].broker.data)[1]
         )
+        eventually(lambda: self.query('rate(corelane_topic_appended_records_total{topic="wide"}[5m]) > 0'))
         for panel in json.loads((MONITORING_DIR / "dashboard.json").read_text())["panels"]:
             for target in panel["targets"]:
                 self.assertTrue(

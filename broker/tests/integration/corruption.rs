@@ -405,6 +405,10 @@ fn partition_is_offline_until_missing_segment_is_restored() {
     let status = corelane(broker, &["status"]).output().unwrap();
     let output = String::from_utf8(status.stderr).unwrap();
     assert!(!status.status.success() && output.contains(&format!("partition {TOPIC}-0")), "{output}");
+    assert!(status.status.code() == Some(1) && output.contains("disaster-recovery.md"), "{output}");
+    crate::support::admin::eventually("the metric is degraded", || {
+        sum(broker, "corelane_cluster_health") as i32 == 1
+    });
     // A read that failed on the missing file must not keep `status` failing after the repair.
     let mut consumer = corelane(broker, &["consume", TOPIC, "--partition", "0", "--exit"]);
     let mut consumer = consumer.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();

@@ -13,6 +13,7 @@ mod corruption;
 mod data_dirs;
 mod failing_disk;
 mod failover;
+mod health;
 mod librdkafka;
 mod listen;
 mod loadgen;

@@ -712,7 +712,7 @@ fn append_errors_include_log_start_offset() {
 
 #[test]
 fn describe_log_dirs_reports_disk_space() {
-    let response = Client::new().call(5, &DescribeLogDirsRequest { topics: None });
+    let response = Client::new().call(5, &DescribeLogDirsRequest::default());
     let dir = &response.results[0];
     assert!(dir.usable_bytes > 0, "{dir:?}");
     assert!(dir.total_bytes >= dir.usable_bytes, "{dir:?}");

@@ -139,7 +139,7 @@ fn imports_of(crate_name: &str, all: &[(String, String)]) -> Imports {
 /// The layers of the model crate's top-level modules, lowest first. A module must not import from a higher
 /// layer. Between crates, Cargo enforces the layering.
 const MODEL_LAYERS: [&[&str]; 4] = [
-    &["lib", "ids", "metrics"],
+    &["lib", "ids", "metrics", "health", "activity"],
     &["config", "limits"],
     &["session", "quorum", "isr"],
     &["metadata", "quota_buckets"],

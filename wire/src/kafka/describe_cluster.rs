@@ -1,6 +1,6 @@
 //! `DescribeCluster` (key 60): describes the brokers and the controller (KIP-700).
 
-use super::types::Str;
+use super::types::{Float64, Str};
 
 messages! {
     api DescribeCluster: DescribeClusterRequest -> DescribeClusterResponse, versions 0-2;
@@ -15,6 +15,8 @@ messages! {
         /// Corelane extension: also lists client connections. Pass 0 for the first page, or the
         /// `connections_next` of the previous response.
         connections_from: i64 [0+ tag 10000] = -1,
+        /// Corelane extension: also reports the status of the node.
+        include_status: bool [0+ tag 10001],
     }
 
     /// The `DescribeCluster` response.
@@ -33,6 +35,34 @@ messages! {
         connections: Vec<DescribedConnection> [0+ tag 10000],
         /// Corelane extension: the cursor for the next page of connections, or -1 if there is none.
         connections_next: i64 [0+ tag 10001] = -1,
+        /// Corelane extension: the status of the node, if requested.
+        status: NodeStatus [0+ tag 10002],
+    }
+
+    /// The health and recent activity of the node that responds.
+    struct NodeStatus {
+        /// The node ID, or -1 if there is no status.
+        node_id: i32 [0+] = -1,
+        /// Whether the node is in contact with a controller. If not, its metadata may be stale.
+        has_controller: bool [0+],
+        /// The health of the cluster as the node sees it: 0 healthy, 1 degraded, 2 unavailable.
+        verdict: i8 [0+],
+        /// The reasons for the verdict, without topic names.
+        reasons: Vec<Str> [0+],
+        /// The bytes produced per second. The rates and loads require Describe on the cluster.
+        bytes_in_rate: Float64 [0+],
+        records_in_rate: Float64 [0+],
+        bytes_out_rate: Float64 [0+],
+        /// The load of each shard's core, from 0 to 1.
+        core_loads: Vec<Float64> [0+],
+        /// The settings that must be the same on all nodes. They require `DescribeConfigs` on the cluster.
+        settings: Vec<SharedSetting> [0+],
+    }
+
+    /// A setting that must be the same on all nodes.
+    struct SharedSetting {
+        name: Str [0+],
+        value: Str [0+],
     }
 
     /// The description of one client connection.

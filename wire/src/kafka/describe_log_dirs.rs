@@ -1,6 +1,6 @@
 //! `DescribeLogDirs` (key 35): reports disk usage by log directory and partition (KIP-113).
 
-use super::types::Str;
+use super::types::{Float64, Str};
 
 messages! {
     api DescribeLogDirs: DescribeLogDirsRequest -> DescribeLogDirsResponse, versions 1-5;
@@ -10,6 +10,8 @@ messages! {
     struct DescribeLogDirsRequest {
         /// The partitions to describe, or null for all.
         topics: Option<Vec<DescribableLogDirTopic>> [0+],
+        /// Corelane extension: also reports the rates of the partitions whose topics the client may describe.
+        include_rates: bool [2+ tag 10000 ignorable],
     }
 
     /// The requested partitions of one topic.
@@ -48,5 +50,11 @@ messages! {
         partition_size: i64 [0+],
         offset_lag: i64 [0+],
         is_future_key: bool [0+],
+        /// Corelane extension: the bytes per second that clients have recently produced to this replica.
+        bytes_in_rate: Float64 [2+ tag 10000],
+        /// Corelane extension: the records per second that clients have recently produced to this replica.
+        records_in_rate: Float64 [2+ tag 10001],
+        /// Corelane extension: the bytes per second that clients have recently fetched from this replica.
+        bytes_out_rate: Float64 [2+ tag 10002],
     }
 }

@@ -154,7 +154,7 @@ fn describe_log_dirs_5_reports_cordoned_directories() {
         partition_index: 3,
         partition_size: 77,
         offset_lag: 1,
-        is_future_key: false,
+        ..Default::default()
     };
     let response = DescribeLogDirsResponse {
         throttle_time_ms: 9,

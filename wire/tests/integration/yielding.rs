@@ -60,9 +60,18 @@ fn arrays_without_pauses<R: Request<Response: Sample>>(version: i16, text_bytes:
 
 #[test]
 fn every_large_response_yields() {
-    // Tagged fields are written without pauses. These hold features, connections and nodes, which the broker
+    // Tagged fields are written without pauses. These hold features, connections, nodes and their status, which the broker
     // limits.
-    let tagged = ["ApiVersions 1", "ApiVersions 2", "DescribeCluster 1", "Fetch 3", "Produce 3"];
+    let tagged = [
+        "ApiVersions 1",
+        "ApiVersions 2",
+        "DescribeCluster 1",
+        "DescribeCluster 2",
+        "DescribeCluster 3",
+        "DescribeCluster 4",
+        "Fetch 3",
+        "Produce 3",
+    ];
     let mut found = Vec::new();
     macro_rules! each {
         ($module:ident $request:ident $response:ident) => {

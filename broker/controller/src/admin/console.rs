@@ -1,12 +1,18 @@
 //! The web console: its static files and one endpoint that runs a `corelane` command (decision 0030).
 //!
-//! Each command runs in its own process as an ordinary client, so the console has no privileges, keeps no
-//! session and cannot crash the broker. `broker/cli/src/console_call.rs` decides which commands may run. This
+//! Each command runs in its own process as an ordinary client, so the console has no privileges and
+//! cannot crash the broker. `broker/cli/src/console_call.rs` decides which commands may run. This
 //! module controls who may call, and limits time and output size.
 //!
 //! `POST /console/call` takes `{"words":[…],"login":{"mechanism","user","password"},"input":"…","id":7}`. The
 //! response is one line `{"code":0,"said":"…"}` with the exit code (null if the command was aborted) and
 //! standard error, followed by the command's standard output.
+//!
+//! With `"remember":true`, a call only checks its `login`, and the response line has a `session` token if that
+//! succeeds. Later calls can pass this `session` instead of `login`, until `POST /console/logout` ends it.
+//!
+//! `GET /console/health` and `GET /console/history` return what this node knows about the whole cluster. They
+//! need no login, because they reveal no more than `/metrics` does.
 
 use std::collections::VecDeque;
 use std::io;
@@ -23,6 +29,8 @@ use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
+use broker_model::activity::{ClusterReport, HistorySample, Rates};
+use broker_model::config::authorizer::Authorizer;
 use broker_model::config::listener::Addresses;
 use broker_model::config::operation::ConsoleAccess;
 use broker_model::config::security::SecuritySettings;
@@ -33,7 +41,10 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout, timeout_at};
 
+use super::AdminState;
 use super::listener::PeerInfo;
+use super::observer::cluster_report;
+use super::sessions::Sessions;
 use crate::limits::{
     CONSOLE_CALL_TIMEOUT, CONSOLE_CALLS_MAX, CONSOLE_INPUT_BYTES_MAX, CONSOLE_OUTPUT_BYTES_MAX,
 };
@@ -48,7 +59,7 @@ const PAGE: &str = include_str!("../../../console/index.html");
 const FILES: &[(&str, &str, &str)] = files! {
     "image/svg+xml": "icon.svg";
     "text/css": "style.css";
-    "text/javascript": "main.js", "call.js", "view.js", "action.js", "overview.js", "topics.js", "records.js", "groups.js", "nodes.js", "clients.js";
+    "text/javascript": "main.js", "call.js", "view.js", "action.js", "overview.js", "topics.js", "records.js", "groups.js", "nodes.js", "settings.js", "health.js", "clients.js";
 };
 const SECURITY_HEADERS: [(&str, &str); 3] = [
     (
@@ -58,6 +69,8 @@ const SECURITY_HEADERS: [(&str, &str); 3] = [
     ("x-content-type-options", "nosniff"),
     ("cache-control", "no-store"),
 ];
+/// A command that succeeds for every authenticated user.
+const LOGIN_CHECK: [&str; 4] = ["topic", "list", "--count", "0"];
 const RECENT_IDS_MAX: usize = 1024;
 /// The output size up to which a response holds no permit, and the limit on the standard error that is
 /// returned.
@@ -72,6 +85,8 @@ pub struct Console {
     address_map: Vec<(String, String)>,
     tls: Option<SecuritySettings>,
     mechanisms: Vec<String>,
+    has_authorizer: bool,
+    sessions: Mutex<Sessions>,
     permits: Arc<Semaphore>,
     /// The ids of recent calls, for deduplication: a browser resends a request when its connection breaks.
     recent_ids: Mutex<VecDeque<u64>>,
@@ -127,13 +142,26 @@ impl Console {
                 .cloned()
                 .collect(),
             tls: listener.protocol.has_tls().then_some(settings),
+            has_authorizer: matches!(Authorizer::from_settings(&config.settings), Ok(Some(_))),
+            sessions: Mutex::default(),
             recent_ids: Mutex::default(),
             permits: Arc::new(Semaphore::new(CONSOLE_CALLS_MAX)),
         })
     }
 
-    pub(super) fn routes(self) -> Router {
-        let about = json!({ "server": self.address_map[0].0, "mechanisms": self.mechanisms, "version": env!("CARGO_PKG_VERSION") });
+    pub(super) fn routes(self, node: Arc<AdminState>) -> Router {
+        let about = json!({
+            "server": self.address_map[0].0,
+            "mechanisms": self.mechanisms,
+            "authorizer": self.has_authorizer,
+            "version": env!("CARGO_PKG_VERSION"),
+        });
+        let from_report = |describe: fn(&ClusterReport) -> Value| {
+            let node = Arc::clone(&node);
+            get(async move || {
+                cluster_report(&node.observe().await.shards).map_or(Value::Null, describe).to_string()
+            })
+        };
         let (console, about) = (Arc::new(self), about.to_string());
         let file = |router: Router<_>, &(path, kind, text): &(&'static str, &'static str, &'static str)| {
             router.route(path, get(async move || ([(header::CONTENT_TYPE, kind)], text)))
@@ -141,6 +169,9 @@ impl Console {
         let files = FILES.iter().chain(&[("/", "text/html; charset=utf-8", PAGE)]).fold(Router::new(), file);
         files
             .route("/console/about", get(move || std::future::ready(about.clone())))
+            .route("/console/health", from_report(describe_health))
+            .route("/console/history", from_report(describe_history))
+            .route("/console/logout", post(log_out).layer(DefaultBodyLimit::max(SMALL_OUTPUT_BYTES)))
             .route("/console/call", post(call).layer(DefaultBodyLimit::max(CONSOLE_INPUT_BYTES_MAX)))
             .route_layer(from_fn_with_state(Arc::clone(&console), guard))
             .with_state(console)
@@ -241,9 +272,18 @@ async fn call(State(console): State<Arc<Console>>, body: Bytes) -> Response {
         return (StatusCode::SERVICE_UNAVAILABLE, "The console is busy; the command was not run.\n")
             .into_response();
     };
-    let Ok(call) = serde_json::from_slice::<Value>(&body) else {
-        return (StatusCode::BAD_REQUEST, "The request body is not valid JSON.\n").into_response();
+    let Ok(mut call @ Value::Object(_)) = serde_json::from_slice::<Value>(&body) else {
+        return (StatusCode::BAD_REQUEST, "The request body is not a JSON object.\n").into_response();
     };
+    let starts_session = call["remember"] == true;
+    if starts_session {
+        call["words"] = json!(LOGIN_CHECK);
+    } else if let Some(token) = call["session"].as_str() {
+        let Some(login) = console.sessions.lock().await.resume(token, Instant::now()) else {
+            return (StatusCode::UNAUTHORIZED, "The session has ended. Log in again.\n").into_response();
+        };
+        call["login"] = login;
+    }
     if let Some(id) = call["id"].as_u64() {
         let mut recent_ids = console.recent_ids.lock().await;
         if recent_ids.contains(&id) {
@@ -261,11 +301,36 @@ async fn call(State(console): State<Arc<Console>>, body: Bytes) -> Response {
         Ok(code) => {
             stderr_bytes.truncate(SMALL_OUTPUT_BYTES);
             let permit = (bytes.len() > SMALL_OUTPUT_BYTES).then_some(permit);
-            let header_line = json!({ "code": code, "said": String::from_utf8_lossy(&stderr_bytes) });
+            let mut header_line = json!({ "code": code, "said": String::from_utf8_lossy(&stderr_bytes) });
+            if starts_session && code == Some(0) && !console.mechanisms.is_empty() {
+                header_line["session"] =
+                    console.sessions.lock().await.start(&call["login"], Instant::now()).ok().into();
+            }
             bytes.splice(..0, format!("{header_line}\n").into_bytes());
             Bytes::from_owner(ResponseBody { bytes, _permit: permit }).into_response()
         }
         Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, format!("Failed to run the command: {error}\n"))
             .into_response(),
     }
+}
+
+async fn log_out(State(console): State<Arc<Console>>, body: Bytes) {
+    let call = serde_json::from_slice::<Value>(&body).unwrap_or_default();
+    console.sessions.lock().await.end(call["session"].as_str().unwrap_or_default());
+}
+
+fn describe_health(report: &ClusterReport) -> Value {
+    json!({ "health": report.health.verdict().name(), "problems": report.health.public_reasons() })
+}
+
+/// Lists each sample as its time, the three rates, and the p50 and p99 of the produce and fsync latencies.
+fn describe_history(report: &ClusterReport) -> Value {
+    let round = |value: f32| (f64::from(value) * 100.0).round() / 100.0;
+    let sample = |sample: &HistorySample| {
+        let Rates { bytes_in, records_in, bytes_out } = sample.rates;
+        let [produce, fsync] = [sample.produce_latency_ms, sample.fsync_latency_ms]
+            .map(|latency| latency.map(|both| both.map(round)));
+        json!([sample.at_ms, round(bytes_in), round(bytes_out), round(records_in), produce, fsync])
+    };
+    json!({ "includes_peers": report.includes_peers, "samples": report.history.iter().map(sample).collect::<Value>() })
 }

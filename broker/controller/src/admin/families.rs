@@ -4,8 +4,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use broker_model::metadata::image::MetadataImage;
-use broker_model::metadata::partition::Partition;
 use broker_model::metrics::{
     CloseReason, ConsumerLags, CountersSnapshot, HISTOGRAM_BUCKETS, HistogramSnapshot, MemoryUse,
     ShardSnapshot,
@@ -16,6 +14,7 @@ use storage::CommitStats;
 use wire::kafka::{ApiKey, ErrorCode};
 
 use super::PublishedState;
+use super::cluster_families::TopicSeries;
 use super::observer::ShardView;
 use super::process::ProcessStats;
 
@@ -28,6 +27,7 @@ pub(super) struct Scrape {
     pub(super) is_ready: bool,
     pub(super) process: ProcessStats,
     pub(super) lags: ConsumerLags,
+    pub(super) topics: TopicSeries,
 }
 
 pub(super) type Labels = Vec<(&'static str, String)>;
@@ -101,38 +101,11 @@ pub(super) const FAMILIES: &[Family] = &[
         metric: Metric {
             section: Section::Node,
             name: "corelane_nodes_fenced",
-            help: "cluster nodes that are fenced (considered down)",
+            help: "cluster nodes that the controller has fenced; stale while there is no controller",
             alert_hint: "above 0 for longer than a restart takes: run `corelane cluster status`",
         },
         read: Reader::Integer(|scrape| {
             unlabeled(scrape.published.image.nodes().filter(|node| node.is_fenced).count() as u64)
-        }),
-    },
-    Family {
-        metric: Metric {
-            section: Section::Node,
-            name: "corelane_partitions_under_replicated",
-            help: "partitions in the cluster with a replica that is down or out of sync",
-            alert_hint: "above 0 while no node is down or has just returned: a disk or the network is slow",
-        },
-        read: Reader::Integer(|scrape| {
-            count_partitions(scrape, |image, partition| {
-                !partition
-                    .replicas
-                    .iter()
-                    .all(|replica| replica.is_adding || (replica.in_sync && image.is_live(replica.node)))
-            })
-        }),
-    },
-    Family {
-        metric: Metric {
-            section: Section::Node,
-            name: "corelane_partitions_leaderless",
-            help: "partitions in the cluster without a live leader",
-            alert_hint: "above 0 for ten seconds: page the on-call engineer and start the nodes that are down",
-        },
-        read: Reader::Integer(|scrape| {
-            count_partitions(scrape, |image, partition| image.live_leader(partition).is_none())
         }),
     },
     Family {
@@ -488,21 +461,6 @@ pub(super) const FAMILIES: &[Family] = &[
         read: Reader::Float(|scrape| unlabeled(scrape.process.started_at)),
     },
 ];
-
-/// Counts the partitions that match `predicate`. A single node reports 0 without scanning them.
-fn count_partitions(scrape: &Scrape, predicate: fn(&MetadataImage, &Partition) -> bool) -> Series<u64> {
-    let image = &scrape.published.image;
-    if image.nodes().len() < 2 {
-        return unlabeled(0);
-    }
-    unlabeled(
-        image
-            .topics()
-            .flat_map(|topic| &topic.partitions)
-            .filter(|partition| predicate(image, partition))
-            .count() as u64,
-    )
-}
 
 /// Returns a single series without labels.
 pub(super) fn unlabeled<V>(value: V) -> Series<V> {

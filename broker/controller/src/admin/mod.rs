@@ -12,6 +12,7 @@
 //! * `/health/live`: 200 unless a shard has been unresponsive for so long that a restart is needed.
 //! * `/health/ready`: 200 if clients are being served; otherwise 503 with one line per reason.
 
+mod cluster_families;
 mod console;
 mod families;
 mod joining;
@@ -19,6 +20,7 @@ mod listener;
 mod observer;
 mod open_metrics;
 mod process;
+mod sessions;
 
 use std::io;
 use std::net::SocketAddr;
@@ -33,6 +35,7 @@ use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use broker_model::config::operation::OperationSettings;
 use broker_model::metadata::image::MetadataImage;
 use broker_model::metrics::{ConsumerLags, SnapshotRequest};
 use futures_util::future::select;
@@ -93,6 +96,7 @@ pub struct AdminPort {
     address: SocketAddr,
     console: Option<Console>,
     lag_series_max: usize,
+    topic_series_max: usize,
     joining: Option<joining::PlaceholderGuard>,
 }
 
@@ -105,13 +109,21 @@ impl AdminPort {
         let listener = std::net::TcpListener::bind(address)?;
         listener.set_nonblocking(true)?;
         let address = listener.local_addr()?;
-        Ok(Self { listener, address, console: None, lag_series_max: 0, joining: None })
+        Ok(Self { listener, address, console: None, lag_series_max: 0, topic_series_max: 0, joining: None })
     }
 
-    /// Enables the console and up to `lag_series_max` consumer lag series.
+    /// Enables the console.
     #[must_use]
-    pub fn with_console(self, console: Console, lag_series_max: usize) -> Self {
-        Self { console: Some(console), lag_series_max, ..self }
+    pub fn with_console(self, console: Console) -> Self {
+        Self { console: Some(console), ..self }
+    }
+
+    /// Enables the metrics by group and by topic, up to the configured numbers of series.
+    #[must_use]
+    pub fn with_series_limits(self, settings: &OperationSettings) -> Self {
+        let (lag_series_max, topic_series_max) =
+            (settings.lag_series_max as usize, settings.topic_series_max as usize);
+        Self { lag_series_max, topic_series_max, ..self }
     }
 
     /// Starts a placeholder server that reports that the node is waiting for its cluster, until the real one
@@ -169,13 +181,14 @@ impl AdminPort {
             observer,
             published,
             lag_series_max: self.lag_series_max,
+            topic_series_max: self.topic_series_max,
         });
         let router = Router::new()
             .route("/metrics", get(metrics))
             .route("/health/live", get(live))
             .route("/health/ready", get(ready))
-            .with_state(node)
-            .merge(self.console.map(Console::routes).unwrap_or_default())
+            .with_state(Arc::clone(&node))
+            .merge(self.console.map(|console| console.routes(node)).unwrap_or_default())
             .layer(axum::middleware::from_fn(listener::abort_on_eviction));
         if let Err(error) =
             axum::serve(listener, router.into_make_service_with_connect_info::<PeerInfo>()).await
@@ -192,6 +205,7 @@ struct AdminState {
     phase: PhaseCell,
     observer: Observer,
     lag_series_max: usize,
+    topic_series_max: usize,
     published: watch::Receiver<PublishedState>,
 }
 
@@ -237,8 +251,17 @@ async fn metrics(State(node): State<Arc<AdminState>>, headers: HeaderMap) -> Res
             lags.add(Some((Some(lag), group, topic)), node.lag_series_max);
         }
     }
+    let topics = cluster_families::TopicSeries::select(&shards, &published.image, node.topic_series_max);
     let accepted = headers.get(header::ACCEPT).and_then(|value| value.to_str().ok()).unwrap_or_default();
-    match open_metrics::render(families::Scrape { uptime, shards, published, is_ready, process, lags }) {
+    match open_metrics::render(families::Scrape {
+        uptime,
+        shards,
+        published,
+        is_ready,
+        process,
+        lags,
+        topics,
+    }) {
         Ok(page) if accepted.contains("application/openmetrics-text") => {
             ([(header::CONTENT_TYPE, OPEN_METRICS)], page).into_response()
         }

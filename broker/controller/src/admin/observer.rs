@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use async_channel::Sender;
+use broker_model::activity::ClusterReport;
 use broker_model::metrics::{ShardSnapshot, SnapshotRequest};
 use futures_util::future::join_all;
 use tokio::sync::Mutex;
@@ -20,6 +21,11 @@ pub(super) struct ShardView {
     pub(super) unresponsive_for: Duration,
     /// The shard's most recent snapshot.
     pub(super) last: ShardSnapshot,
+}
+
+/// Returns the node's view of the cluster, unless it has none yet or the shard that maintains it is stuck.
+pub(super) fn cluster_report(shards: &[ShardView]) -> Option<&ClusterReport> {
+    shards.iter().filter(|shard| shard.responded).find_map(|shard| shard.last.cluster.as_deref())
 }
 
 /// Scrapes the shards and caches their last snapshots.

@@ -13,6 +13,7 @@ use prometheus_client::registry::{Registry, Unit};
 use reactor::metrics::{Aggregation, Metric, ShardMetric};
 use storage::StoreStats;
 
+use super::cluster_families::CLUSTER_FAMILIES;
 use super::families::{FAMILIES, Family, Reader, Scrape, Series, by_shard, sum, unlabeled};
 
 /// One microsecond in seconds.
@@ -52,7 +53,7 @@ pub(super) fn to_prometheus_text(page: &str) -> String {
 impl Collector for Scrape {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let mut page = PageEncoder(encoder);
-        for Family { metric, read } in FAMILIES {
+        for Family { metric, read } in FAMILIES.iter().chain(CLUSTER_FAMILIES) {
             match read {
                 Reader::Integer(read) => page.integers(metric, read(self))?,
                 Reader::Float(read) => page.numbers(metric, read(self))?,
@@ -166,7 +167,8 @@ mod tests {
     const TABLE_HEAD: &str = "| metric | meaning | when to worry |\n|---|---|---|\n";
 
     fn all_metrics() -> Vec<Metric> {
-        let mut metrics: Vec<Metric> = FAMILIES.iter().map(|family| family.metric).collect();
+        let mut metrics: Vec<Metric> =
+            FAMILIES.iter().chain(CLUSTER_FAMILIES).map(|family| family.metric).collect();
         metrics.extend(CountersSnapshot::METRICS.iter().map(|shard_metric| shard_metric.metric));
         metrics.extend(StoreStats::METRICS.iter().map(|shard_metric| shard_metric.metric));
         metrics.extend(reactor::Stats::METRICS.iter().map(|shard_metric| shard_metric.metric));
@@ -175,6 +177,8 @@ mod tests {
 
     fn heading(section: Section) -> &'static str {
         match section {
+            Section::Cluster => "The cluster",
+            Section::Topics => "Topics",
             Section::Node => "The node",
             Section::Requests => "Requests",
             Section::Connections => "Connections and memory for clients",

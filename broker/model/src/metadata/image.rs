@@ -51,6 +51,17 @@ impl Topic {
     pub fn partition(&self, index: i32) -> Option<&Partition> {
         usize::try_from(index).ok().and_then(|index| self.partitions.get(index))
     }
+
+    /// Returns the `min.insync.replicas` that applies to one of the topic's partitions, capped at its number of
+    /// replicas.
+    pub fn min_isr(&self, partition: &Partition) -> usize {
+        // `__consumer_offsets` ignores the broker's default for `min.insync.replicas`. With a default of 2
+        // and one replica left, no group could load and no consumer could make progress.
+        let is_enforced =
+            *self.name != *topic_name::OFFSETS_TOPIC || self.overrides.contains_key("min.insync.replicas");
+        if is_enforced { self.config.min_insync_replicas.max(1) as usize } else { 1 }
+            .min(partition.effective_replica_count())
+    }
 }
 
 /// The metadata of a node.

@@ -14,6 +14,7 @@ pub mod internal_topic;
 pub mod partition;
 pub mod reassignment;
 pub mod records;
+pub mod shared_settings;
 pub mod snapshot;
 pub mod topic_name;
 pub mod users;

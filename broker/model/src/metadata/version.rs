@@ -23,6 +23,8 @@ use crate::ids::NodeId;
 pub const WITH_CONSUMER_GROUPS: u8 = 5;
 /// The first version with [`Traits`].
 pub const WITH_NODE_ROLES: u8 = 3;
+/// The first version in which nodes ask each other for their health, settings and activity.
+pub const WITH_NODE_REPORTS: u8 = 7;
 /// The first version with SCRAM users.
 pub const WITH_USERS: u8 = 4;
 /// The first version with ACLs.

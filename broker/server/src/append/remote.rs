@@ -114,10 +114,9 @@ async fn stage(context: &Rc<Context>, call: ProduceCall, yield_budget: &mut Yiel
             continue;
         };
         let appended = in_order::append(context, &partition, &batch, source).await;
-        staged.push(Some((
-            partition,
-            appended.inspect(|appended| record_append_metrics(context, &batch, *appended)),
-        )));
+        let appended =
+            appended.inspect(|appended| record_append_metrics(context, &partition, &batch, *appended));
+        staged.push(Some((partition, appended)));
     }
     // This task also serves other clients.
     CpuMeter::set_current(None);

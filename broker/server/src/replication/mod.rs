@@ -38,7 +38,7 @@ use broker_model::config::BrokerConfig;
 use broker_model::ids::{NodeId, ShardId};
 use broker_model::metadata::image::{MetadataImage, Topic};
 use broker_model::metadata::partition as described;
-use broker_model::metadata::topic_name::{OFFSETS_TOPIC, is_coordinator_topic};
+use broker_model::metadata::topic_name::is_coordinator_topic;
 use broker_shard::leader_status::{ChangedLogs, CorruptLogs};
 use broker_shard::partition::{Leadership, Partition, Role};
 use broker_shard::shard::Shard;
@@ -310,12 +310,7 @@ impl ReplicaManager {
         metadata: &described::Partition,
     ) {
         let (log, is_internal) = (partition.log.id(), is_coordinator_topic(&topic.name));
-        // `__consumer_offsets` ignores the broker's default for `min.insync.replicas`. With a default of 2
-        // and one replica left, no group could load and no consumer could make progress.
-        let enforces_min_isr =
-            *topic.name != *OFFSETS_TOPIC || topic.overrides.contains_key("min.insync.replicas");
-        let min_isr = if enforces_min_isr { topic.config.min_insync_replicas.max(1) as usize } else { 1 }
-            .min(metadata.effective_replica_count());
+        let min_isr = topic.min_isr(metadata);
         let existing = self.replica(log);
         if metadata.is_unreplicated() {
             return self.remove_replica(log);

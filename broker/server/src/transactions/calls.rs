@@ -55,5 +55,9 @@ async fn serve(context: Rc<Context>, version: u64, call: ShardRequest) -> ShardR
             ShardResponse::MarkerResults(Box::pin(markers::write(&context, request)).await)
         }
         ShardRequest::Lag(offsets) => ShardResponse::Lag(lag::local_lags(&context, &offsets)),
+        ShardRequest::NodeReport => context
+            .monitor
+            .node_report()
+            .map_or(ShardResponse::Retry, |report| ShardResponse::NodeReport(Box::new(report))),
     }
 }

@@ -66,6 +66,9 @@ pub async fn handle(
             Err(denied) => response.error_code = denied.code.code(),
         }
     }
+    if body.include_status {
+        response.status = super::node_status::describe(context, request).await;
+    }
     respond(request, &response)
 }
 

@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::path::Path;
 use std::rc::Rc;
 
+use broker_model::activity::Rates;
 use broker_model::config::absolute_path;
 use broker_model::metadata::view::{Operation, TopicRef};
 use broker_shard::PartitionId;
@@ -21,6 +22,7 @@ use wire::kafka::describe_log_dirs::{
     DescribeLogDirsPartition, DescribeLogDirsRequest, DescribeLogDirsResponse, DescribeLogDirsResult,
     DescribeLogDirsTopic,
 };
+use wire::kafka::types::Float64;
 use wire::kafka::{ErrorCode, Str};
 
 use crate::handlers::brokers::AsBroker as _;
@@ -52,11 +54,16 @@ pub async fn handle(
     let find = |id: PartitionId| image.operator_view().find(TopicRef::Id(id.topic), Operation::Describe).ok();
     let is_requested = |id: &PartitionId| requested.as_ref().is_none_or(|requested| requested.contains(id));
     let mut yield_budget = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
-    for (id, bytes) in sizes.into_iter().flatten() {
+    let view = image.view_for(&request.session).unaudited();
+    for (id, bytes, rates) in sizes.into_iter().flatten() {
         yield_budget.step().await;
         let Some(topic) = find(id) else { continue };
         if is_requested(&id) {
-            topics.entry(topic.name.clone()).or_default().push(partition_result(id.index, bytes));
+            let shows_rates =
+                body.include_rates && view.find(TopicRef::Id(id.topic), Operation::Describe).is_ok();
+            let result =
+                partition_result(id.index, bytes, if shows_rates { rates } else { Rates::default() });
+            topics.entry(topic.name.clone()).or_default().push(result);
         }
     }
     let mut described = Vec::with_capacity(topics.len());
@@ -77,7 +84,8 @@ pub async fn handle(
     };
     let failed = failed.into_iter().flatten().filter(|(id, _)| is_requested(id)).filter_map(|(id, file)| {
         let name = find(id)?.name.clone();
-        let topic = DescribeLogDirsTopic { name, partitions: vec![partition_result(id.index, 0)] };
+        let topic =
+            DescribeLogDirsTopic { name, partitions: vec![partition_result(id.index, 0, Rates::default())] };
         Some(failed_log_dir(&file, vec![topic]))
     });
     let without_inodes = few_inodes.contains(&true).then(|| failed_log_dir(&dir.join("topics"), Vec::new()));
@@ -85,12 +93,15 @@ pub async fn handle(
     respond_yielding(request, DescribeLogDirsResponse { results, ..Default::default() }).await
 }
 
-fn partition_result(index: i32, bytes: u64) -> DescribeLogDirsPartition {
+fn partition_result(index: i32, bytes: u64, rates: Rates) -> DescribeLogDirsPartition {
     DescribeLogDirsPartition {
         partition_index: index,
         partition_size: bytes as i64,
         offset_lag: 0,
         is_future_key: false,
+        bytes_in_rate: Float64(rates.bytes_in.into()),
+        records_in_rate: Float64(rates.records_in.into()),
+        bytes_out_rate: Float64(rates.bytes_out.into()),
     }
 }
 

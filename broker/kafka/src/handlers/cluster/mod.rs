@@ -9,6 +9,7 @@ pub mod describe_configs;
 pub mod describe_log_dirs;
 pub mod features;
 pub mod list_config_resources;
+mod node_status;
 pub mod quorum;
 pub mod streamed_configs;
 pub mod voters;

@@ -1,0 +1,35 @@
+// Displays the cluster's health verdict and its reasons.
+
+import { h, patch, route } from "./view.js";
+
+const CLASSES = { healthy: "good", degraded: "warning", unavailable: "bad" };
+const capitalize = (text) => text[0].toUpperCase() + text.slice(1);
+
+export const healthLabel = (health) => h("span", { class: CLASSES[health] }, capitalize(health));
+
+/**
+ * Returns a panel that is hidden while the cluster is healthy. `show(status)` takes the `health` and `problems`
+ * that `corelane status` prints, or null if they are unknown.
+ */
+export function healthPanel({ linksToOverview = false } = {}) {
+  const node = h("section", { class: "health", role: "status", hidden: true });
+  node.show = (status) => {
+    node.hidden = !status || status.health === "healthy";
+    if (node.hidden) return node.replaceChildren();
+    node.dataset.health = status.health;
+    const details = linksToOverview && h("a", { href: route("overview") }, "Details");
+    patch(node, [
+      h("div", { class: "bar" }, h("h2", { class: CLASSES[status.health] }, `The cluster is ${status.health}`), details),
+      h("ul", {}, status.problems.map((problem) => h("li", {}, problem))),
+    ]);
+  };
+  return node;
+}
+
+/** Returns the label for a node whose `state` is up, down or out. */
+export const stateLabel = (state, suffix = "") =>
+  h(
+    "span",
+    { class: { up: "good", out: "warning", down: "bad" }[state] },
+    (state === "out" ? "running, not in service" : state) + suffix,
+  );

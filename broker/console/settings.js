@@ -1,0 +1,87 @@
+// The settings table of a topic or of the cluster, and the form fields for durations and sizes.
+
+import { action } from "./action.js";
+import { command } from "./call.js";
+import { h, table } from "./view.js";
+
+const LONG_MAX = "9223372036854775807";
+const UNLIMITED = "unlimited";
+/** The units of settings whose names end in each suffix, largest first. */
+const UNITS = {
+  ms: { days: 864e5, hours: 36e5, minutes: 6e4, seconds: 1e3, ms: 1 },
+  bytes: { TiB: 2 ** 40, GiB: 2 ** 30, MiB: 2 ** 20, KiB: 2 ** 10, bytes: 1 },
+};
+
+const unitsOf = (setting) => UNITS[setting.match(/\.(ms|bytes)(\.max|\.min)?$/)?.[1]];
+
+/** Returns the value that turns off a setting's limit, if it has one. */
+function unlimitedValue(setting) {
+  if (/^(log\.)?retention\.(ms|bytes)$/.test(setting)) return "-1";
+  return /flush\.|max\.compaction\.lag|timestamp\.(before|after)\.max/.test(setting) ? LONG_MAX : undefined;
+}
+
+/** Splits a value into an amount and the largest unit that expresses it exactly. */
+function withUnit(setting, value) {
+  if (value === LONG_MAX || value === unlimitedValue(setting)) return ["", UNLIMITED];
+  const [number, units] = [Number(value), Object.entries(unitsOf(setting) ?? {})];
+  if (!Number.isSafeInteger(number) || number <= 0) return [value, units.at(-1)?.[0]];
+  const [unit, factor] = units.find(([, factor]) => number % factor === 0) ?? [undefined, 1];
+  return [number / factor, unit];
+}
+
+function readable({ setting, value, sensitive }) {
+  if (sensitive) return "hidden";
+  if (value == null || value === "") return "not set";
+  const [amount, unit] = withUnit(setting, value);
+  if (unit === UNLIMITED) return unit;
+  if (!unit || amount < 0) return value;
+  return `${amount.toLocaleString("en")} ${amount === 1 && unit !== "ms" ? unit.replace(/s$/, "") : unit}`;
+}
+
+/** Returns the form field for a duration or size: an amount and its unit. Without a `value`, it is optional. */
+export function quantityField(name, label, setting, value) {
+  const [amount, unit] = value == null ? ["", "days" in unitsOf(setting) ? "days" : "GiB"] : withUnit(setting, value);
+  const units = [...Object.keys(unitsOf(setting)), ...(unlimitedValue(setting) || unit === UNLIMITED ? [UNLIMITED] : [])];
+  const optional = value == null && { placeholder: "broker default", required: false };
+  return { name, label, type: "number", step: "any", value: amount, units, unit, required: true, ...optional };
+}
+
+/** Returns the raw value that a `quantityField` holds, or an empty string if it is empty. */
+export function quantityValue(form, name, setting) {
+  const [amount, unit] = [form[name], form[`${name}_unit`]];
+  if (unit === UNLIMITED) return unlimitedValue(setting) ?? LONG_MAX;
+  return amount === "" ? "" : BigInt(Math.round(amount * unitsOf(setting)[unit])).toString();
+}
+
+/** Returns the settings table for the scope that `scopeArgs` selects: a topic, or the cluster if empty. */
+export function settingsPanel(scopeArgs) {
+  let rows = [];
+  function fields(setting) {
+    const { value, choices, description } = rows.find((row) => row.setting === setting);
+    const field = unitsOf(setting) ? quantityField("value", "Value", setting, value ?? "") : { name: "value", label: "Value", value, choices };
+    return [{ ...field, help: description }];
+  }
+  const valueOf = (form, setting) => (unitsOf(setting) ? quantityValue(form, "value", setting) : form.value);
+  const actions = ({ setting, changeable, from }) => [
+    changeable &&
+      action("Change", `Change ${setting}`, {
+        fields: () => fields(setting),
+        args: (form) => command("config set", [`${setting}=${valueOf(form, setting)}`], scopeArgs),
+      }),
+    from === (scopeArgs.length ? "topic" : "cluster") &&
+      action("Unset", `Unset ${setting}`, { args: () => command("config unset", [setting], scopeArgs) }),
+  ];
+  const list = table("All settings", [
+    { key: "setting", show: (row) => h("div", { class: "described" }, row.setting, h("small", {}, row.description)) },
+    { key: "value", show: (row) => h("span", { title: row.value }, readable(row)) },
+    "from",
+    { title: "Actions", show: actions },
+  ]);
+  async function refresh(read) {
+    [rows] = await read(command("config get", [], "--all", scopeArgs));
+    list.show(rows.sort((a, b) => (a.from === "default") - (b.from === "default")));
+  }
+  return { parts: [list], refresh };
+}
+
+export const settings = () => ({ title: "Settings", ...settingsPanel([]) });

@@ -1,0 +1,43 @@
+//! The Corelane extension of `DescribeCluster` that reports a node's health verdict, activity and shared
+//! settings (decision 0044).
+
+use std::rc::Rc;
+
+use broker_model::health::Verdict;
+use broker_model::metadata::shared_settings::shared_settings;
+use broker_model::metadata::view::Access;
+use broker_server::monitor::MONITOR_SHARD;
+use wire::kafka::Str;
+use wire::kafka::describe_cluster::{NodeStatus, SharedSetting};
+use wire::kafka::types::Float64;
+
+use crate::handlers::{Context, IncomingRequest};
+
+/// Returns the node's status. Every client gets the verdict; the other fields depend on its permissions.
+pub(super) async fn describe(context: &Rc<Context>, request: &IncomingRequest) -> NodeStatus {
+    let read =
+        |owner: Rc<Context>| async move { (owner.monitor.node_report(), owner.monitor.cluster_report()) };
+    let (node, cluster) = context.on_shard_uncounted(MONITOR_SHARD, read).await.unwrap_or_default();
+    let image = context.shard.image();
+    let may = |access| image.view_for(&request.session).unaudited().authorize_cluster(access).is_ok();
+    let mut status = NodeStatus {
+        node_id: image.local_node().0,
+        has_controller: !context.is_isolated()
+            && context.replica_manager.as_ref().is_none_or(|manager| manager.controller().is_some()),
+        verdict: cluster.as_ref().map_or(Verdict::Unavailable, |cluster| cluster.health.verdict()) as i8,
+        reasons: cluster.iter().flat_map(|cluster| cluster.health.public_reasons()).map(Str::from).collect(),
+        ..Default::default()
+    };
+    if let Some(activity) = node.filter(|_| may(Access::Describe)).map(|node| node.activity) {
+        status.bytes_in_rate = Float64(activity.rates.bytes_in.into());
+        status.records_in_rate = Float64(activity.rates.records_in.into());
+        status.bytes_out_rate = Float64(activity.rates.bytes_out.into());
+        status.core_loads = activity.core_loads.into_iter().map(|load| Float64(load.into())).collect();
+    }
+    if may(Access::DescribeConfigs) {
+        let setting =
+            |(name, value): (String, String)| SharedSetting { name: name.into(), value: value.into() };
+        status.settings = shared_settings(&context.config, &image).into_iter().map(setting).collect();
+    }
+    status
+}

@@ -1,0 +1,248 @@
+//! Keeps a node's view of the cluster's health and activity up to date (decision 0044).
+//!
+//! Every shard periodically scans its own partitions. The first shard also combines the state of all shards
+//! into a [`NodeReport`], fetches the reports of the other nodes, and publishes a [`ClusterReport`]. Metrics and
+//! requests only read the latest results, so they cause no work.
+
+mod local;
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, VecDeque};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use broker_controller::cluster::messages::QuorumStatus;
+use broker_model::activity::{ClusterReport, HistorySample, NodeReport, PartitionScan};
+use broker_model::health::{Facts, NodeFacts, NodeState, PartitionFacts, PartitionTallies};
+use broker_model::ids::{NodeId, ShardId};
+use broker_model::metadata::image::{MetadataImage, Node};
+use broker_model::metadata::version::WITH_NODE_REPORTS;
+use broker_shard::traffic::PartitionScanner;
+use broker_shard::transactions::{ShardRequest, ShardResponse};
+use futures_util::future::join_all;
+use reactor::{Instant, Priority, YieldBudget};
+use tracing::warn;
+
+use crate::context::Context;
+use crate::limits::{
+    ACTIVITY_INTERVAL, HEALTH_CHECK_INTERVAL, HISTORY_SAMPLES_MAX, NODE_REPORT_AGE_MAX, NODE_REPORT_TIMEOUT,
+    PARTITION_SCAN_PAUSE, PARTITIONS_PER_YIELD,
+};
+use local::LocalReporter;
+
+/// The shard that publishes the reports.
+pub const MONITOR_SHARD: ShardId = ShardId(0);
+
+/// The latest results of a shard's monitoring tasks.
+#[derive(Debug, Default)]
+pub struct Monitor {
+    scan: RefCell<Arc<PartitionScan>>,
+    node: RefCell<Option<NodeReport>>,
+    cluster: RefCell<Option<Arc<ClusterReport>>>,
+}
+
+impl Monitor {
+    /// Returns the latest scan of this shard's partitions.
+    pub fn partition_scan(&self) -> Arc<PartitionScan> {
+        self.scan.borrow().clone()
+    }
+
+    /// Returns this node's report. Only [`MONITOR_SHARD`] has one, and only while all shards respond.
+    pub fn node_report(&self) -> Option<NodeReport> {
+        self.node.borrow().clone()
+    }
+
+    /// Returns the latest view of the cluster. Only [`MONITOR_SHARD`] has one.
+    pub fn cluster_report(&self) -> Option<Arc<ClusterReport>> {
+        self.cluster.borrow().clone()
+    }
+}
+
+/// Starts the monitoring tasks of a shard.
+pub fn spawn(context: &Rc<Context>) {
+    reactor::spawn(Priority::Background, "partition-scan", scan_partitions(Rc::clone(context))).detach();
+    if context.shard.index == MONITOR_SHARD {
+        reactor::spawn(Priority::Background, "health", watch_cluster(Rc::clone(context))).detach();
+    }
+}
+
+async fn scan_partitions(context: Rc<Context>) {
+    let (mut scanner, mut started_at) = (PartitionScanner::default(), reactor::now());
+    loop {
+        let elapsed = std::mem::replace(&mut started_at, reactor::now()).elapsed();
+        let scan = scanner.scan(&context.shard, elapsed).await;
+        let pause = ACTIVITY_INTERVAL + PARTITION_SCAN_PAUSE * scan.sizes.len() as u32;
+        context.monitor.scan.replace(Arc::new(scan));
+        reactor::sleep(pause).await;
+    }
+}
+
+async fn watch_cluster(context: Rc<Context>) {
+    let (mut local, mut watcher) = (LocalReporter::default(), ClusterWatcher::default());
+    let mut sampled_at = reactor::now();
+    loop {
+        let is_sample_due = sampled_at.elapsed() >= ACTIVITY_INTERVAL;
+        let own = reactor::timeout(NODE_REPORT_TIMEOUT, local.report(&context, is_sample_due)).await;
+        context.monitor.node.replace(own.ok().flatten());
+        watcher.collect_reports(&context).await;
+        let quorum = match &context.replica_manager {
+            Some(replica_manager) => replica_manager.cluster().status().await,
+            None => None,
+        };
+        if context.replica_manager.is_some() && quorum.is_none() {
+            return;
+        }
+        let facts = watcher.facts(&context.shard.image(), quorum.as_ref()).await;
+        let includes_peers = quorum.is_none() || context.shard.image().cluster_version() >= WITH_NODE_REPORTS;
+        if is_sample_due {
+            sampled_at = reactor::now();
+            watcher.record_history();
+            watcher.log_drift(&context, &facts);
+        }
+        context.monitor.cluster.replace(Some(Arc::new(ClusterReport {
+            health: facts.assess(),
+            facts,
+            history: Arc::clone(&watcher.history),
+            includes_peers,
+        })));
+        reactor::sleep(HEALTH_CHECK_INTERVAL).await;
+    }
+}
+
+/// The state that is carried from one health check to the next.
+#[derive(Default)]
+struct ClusterWatcher {
+    /// The latest report of each node that is being asked for one, and when it arrived. Until the first one
+    /// does, the entry holds an empty report and the time of the first request.
+    reports: BTreeMap<NodeId, (Instant, NodeReport)>,
+    /// The last partition tallies, and the inputs that they were counted from.
+    tallies: Option<(TallyInputs, PartitionTallies)>,
+    history: Arc<VecDeque<HistorySample>>,
+    /// The number of consecutive samples in which each setting has differed between nodes.
+    drift_samples: BTreeMap<String, u64>,
+}
+
+#[derive(PartialEq, Eq)]
+struct TallyInputs {
+    image_version: u64,
+    /// Whether each node that is up accepts writes.
+    accepts_writes: BTreeMap<NodeId, bool>,
+}
+
+impl ClusterWatcher {
+    async fn collect_reports(&mut self, context: &Context) {
+        let (local, nodes) = {
+            let image = context.shard.image();
+            let has_reports = image.cluster_version() >= WITH_NODE_REPORTS;
+            let is_asked = |node: &&Node| node.id == image.local_node() || has_reports && !node.is_fenced;
+            (image.local_node(), image.nodes().filter(is_asked).map(|node| node.id).collect::<Vec<_>>())
+        };
+        let fetch = async |node: NodeId| {
+            let Some(replica_manager) = context.replica_manager.as_ref().filter(|_| node != local) else {
+                return context.monitor.node_report();
+            };
+            let call = replica_manager.call((node, MONITOR_SHARD), ShardRequest::NodeReport);
+            match reactor::timeout(NODE_REPORT_TIMEOUT, call).await {
+                Ok(ShardResponse::NodeReport(report)) => Some(*report),
+                _ => None,
+            }
+        };
+        let responses = join_all(nodes.iter().map(|node| fetch(*node))).await;
+        let mut previous = std::mem::take(&mut self.reports);
+        for (node, response) in nodes.into_iter().zip(responses) {
+            let latest = response.map(|report| (reactor::now(), report)).or_else(|| previous.remove(&node));
+            self.reports.insert(node, latest.unwrap_or_else(|| (reactor::now(), NodeReport::default())));
+        }
+    }
+
+    /// Combines the metadata, the quorum's state and the reports. `quorum` is `None` on a standalone node.
+    async fn facts(&mut self, image: &MetadataImage, quorum: Option<&QuorumStatus>) -> Facts {
+        let has_controller = quorum.is_none_or(|quorum| quorum.controller.is_some() && !quorum.is_stalled);
+        let is_running = |id: NodeId| {
+            quorum.is_none_or(|quorum| quorum.nodes.iter().any(|node| node.id == id && node.recently_heard))
+        };
+        let (mut nodes, mut accepts_writes) = (Vec::new(), BTreeMap::new());
+        for node in image.nodes() {
+            let is_up = has_controller && !node.is_fenced;
+            if !is_up && !is_running(node.id) {
+                self.reports.remove(&node.id);
+            }
+            let report = self.reports.get(&node.id);
+            let state = match report {
+                _ if !is_up && is_running(node.id) => NodeState::Out,
+                _ if !is_up => NodeState::Down,
+                Some((at, _)) if at.elapsed() >= NODE_REPORT_AGE_MAX => NodeState::Unresponsive,
+                _ => NodeState::Up,
+            };
+            let NodeReport { storage, settings, .. } =
+                report.map(|(_, report)| report.clone()).unwrap_or_default();
+            accepts_writes.extend(is_up.then_some((node.id, storage.rejects_writes.is_none())));
+            nodes.push(NodeFacts { id: node.id.0, state, storage, settings });
+        }
+        let inputs = TallyInputs { image_version: image.version(), accepts_writes };
+        let partitions = match self.tallies.take() {
+            Some((counted_from, tallies)) if counted_from == inputs => tallies,
+            _ => tally_partitions(image, &inputs.accepts_writes).await,
+        };
+        self.tallies = Some((inputs, partitions.clone()));
+        Facts { has_controller, nodes, partitions }
+    }
+
+    fn record_history(&mut self) {
+        let current = self.reports.values().filter(|(at, _)| at.elapsed() < NODE_REPORT_AGE_MAX);
+        let sample =
+            HistorySample::new(reactor::wall_clock_ms(), current.map(|(_, report)| &report.activity));
+        let history = Arc::make_mut(&mut self.history);
+        if history.len() == HISTORY_SAMPLES_MAX {
+            history.pop_front();
+        }
+        history.push_back(sample);
+    }
+
+    /// Logs each setting once, when it differs in a second consecutive sample. A dynamic change reaches the
+    /// nodes at different times, so it can differ in one.
+    fn log_drift(&mut self, context: &Context, facts: &Facts) {
+        let previous = std::mem::take(&mut self.drift_samples);
+        for setting in facts.drift().into_iter().map(|drift| drift.setting) {
+            let samples = previous.get(setting).map_or(1, |samples| samples + 1);
+            if samples == 2 && context.shard.log_limiter.allows() {
+                warn!(setting, "configuration differs between nodes; see corelane cluster status");
+            }
+            self.drift_samples.insert(setting.to_owned(), samples);
+        }
+    }
+}
+
+/// Counts the partitions with each kind of problem. `accepts_writes` has an entry for each node that is up.
+async fn tally_partitions(
+    image: &MetadataImage,
+    accepts_writes: &BTreeMap<NodeId, bool>,
+) -> PartitionTallies {
+    let (mut tallies, mut budget) = (PartitionTallies::default(), YieldBudget::every(PARTITIONS_PER_YIELD));
+    // The partitions of a standalone node can have no problem unless it rejects writes.
+    if image.nodes().len() == 1 && accepts_writes.values().eq([&true]) {
+        return tallies;
+    }
+    for (topic, partition) in image.partitions() {
+        let in_sync = || {
+            let members = partition.replicas.iter().filter(|replica| replica.in_sync);
+            members.filter_map(|replica| accepts_writes.get(&replica.node))
+        };
+        let facts = PartitionFacts {
+            has_leader: partition
+                .leader_replica()
+                .is_some_and(|leader| accepts_writes.contains_key(&leader.node)),
+            in_sync: in_sync().count(),
+            writable: in_sync().filter(|accepts| **accepts).count(),
+            expected_isr: partition
+                .replicas
+                .iter()
+                .filter(|replica| replica.in_sync || !replica.is_adding)
+                .count(),
+            min_isr: topic.min_isr(partition),
+        };
+        tallies.add(&topic.name, partition.index, facts);
+        budget.step().await;
+    }
+    tallies
+}

@@ -1,0 +1,93 @@
+//! Combines the state of this node's shards into its [`NodeReport`].
+
+use std::rc::Rc;
+
+use broker_model::activity::{Activity, LatencyBuckets, NodeReport, Traffic};
+use broker_model::health::StorageFaults;
+use broker_model::ids::ShardId;
+use broker_model::metadata::shared_settings::shared_settings;
+use futures_util::future::join_all;
+use reactor::Instant;
+use wire::kafka::ApiKey;
+
+use crate::context::Context;
+
+/// Produces this node's reports.
+#[derive(Default)]
+pub(super) struct LocalReporter {
+    /// When the current sampling interval started, and each shard's counters at that time.
+    baseline: Option<(Instant, Vec<ShardCounters>)>,
+    /// The activity during the last complete interval.
+    activity: Activity,
+}
+
+/// The counters of one shard since startup.
+struct ShardCounters {
+    traffic: Traffic,
+    cpu_us: u64,
+    produce_latency: LatencyBuckets,
+    fsync_latency: LatencyBuckets,
+}
+
+impl LocalReporter {
+    /// Asks every shard for its state, and starts a new sampling interval if `is_sample_due`. Returns `None` if
+    /// a shard has exited.
+    pub(super) async fn report(&mut self, context: &Rc<Context>, is_sample_due: bool) -> Option<NodeReport> {
+        let calls = (0..context.mesh.shards()).map(|shard| {
+            context.on_shard_uncounted(ShardId(shard), |owner| async move { read_shard(&owner) })
+        });
+        let (mut counters, mut storage) = (Vec::new(), StorageFaults::default());
+        for response in join_all(calls).await {
+            let (shard_counters, faults) = response.ok()?;
+            counters.push(shard_counters);
+            storage.merge(&faults);
+        }
+        if let Some((started_at, before)) = self.baseline.take_if(|_| is_sample_due) {
+            self.activity = activity_since(started_at, &before, &counters);
+        }
+        self.baseline.get_or_insert((reactor::now(), counters));
+        let settings = shared_settings(&context.config, &context.shard.image());
+        Some(NodeReport { storage, settings, activity: self.activity.clone() })
+    }
+}
+
+fn read_shard(context: &Context) -> (ShardCounters, StorageFaults) {
+    let (metrics, store) = (context.shard.metrics.snapshot(), context.shard.store.stats());
+    let produce = metrics.latencies.iter().find(|(key, _)| *key == ApiKey::Produce);
+    let counters = ShardCounters {
+        traffic: Traffic {
+            bytes_in: metrics.appended_bytes,
+            records_in: metrics.appended_records,
+            bytes_out: metrics.read_memory_bytes.wrapping_add(metrics.read_file_bytes),
+        },
+        cpu_us: reactor::stats().cpu_us,
+        produce_latency: produce.map(|(_, latency)| latency.buckets).unwrap_or_default(),
+        fsync_latency: store.commits.latency_us_log2,
+    };
+    let rejection =
+        store.poisoned.then_some("its disk has failed").or(store.no_space.then_some("its disk is full"));
+    let faults = StorageFaults {
+        rejects_writes: rejection.map(str::to_owned),
+        is_low_on_inodes: store.low_inodes,
+        corrupt: context.monitor.partition_scan().corrupt.clone(),
+    };
+    (counters, faults)
+}
+
+fn activity_since(started_at: Instant, before: &[ShardCounters], after: &[ShardCounters]) -> Activity {
+    let (mut activity, elapsed) = (Activity::default(), started_at.elapsed());
+    for (before, after) in before.iter().zip(after) {
+        activity.rates += after.traffic.rates_since(before.traffic, elapsed);
+        let cpu_us = after.cpu_us.saturating_sub(before.cpu_us);
+        activity.core_loads.push((cpu_us as f32 / elapsed.as_micros().max(1) as f32).min(1.0));
+        add_increase(&mut activity.produce_latency, &before.produce_latency, &after.produce_latency);
+        add_increase(&mut activity.fsync_latency, &before.fsync_latency, &after.fsync_latency);
+    }
+    activity
+}
+
+fn add_increase(sum: &mut LatencyBuckets, before: &LatencyBuckets, after: &LatencyBuckets) {
+    for (sum, (before, after)) in sum.iter_mut().zip(before.iter().zip(after)) {
+        *sum += after.saturating_sub(*before);
+    }
+}

@@ -1,0 +1,83 @@
+//! Counts the traffic of each partition, and scans a shard's partitions for their rates, sizes and storage
+//! faults (decision 0044).
+//!
+//! A produce or fetch only adds to counters in the partition that it already holds. All other work happens in
+//! the scan, which yields.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use broker_model::activity::{PartitionScan, Rates, Traffic};
+use reactor::YieldBudget;
+use wire::kafka::Uuid;
+
+use crate::limits;
+use crate::shard::Shard;
+
+/// The traffic of one partition replica.
+#[derive(Debug, Default)]
+pub struct TrafficMeter {
+    since_scan: Cell<Traffic>,
+    rates: Cell<Rates>,
+}
+
+/// Scans the partitions of one shard.
+#[derive(Debug, Default)]
+pub struct PartitionScanner {
+    /// The traffic since startup of each topic that has had any. It is kept by topic, so that a topic's
+    /// counters do not decrease when one of its replicas leaves the shard.
+    totals: BTreeMap<Uuid, Traffic>,
+}
+
+impl TrafficMeter {
+    /// Counts records that a client has produced or fetched.
+    #[inline]
+    pub fn add(&self, traffic: Traffic) {
+        let mut sum = self.since_scan.get();
+        sum += traffic;
+        self.since_scan.set(sum);
+    }
+
+    /// Returns the rates between the last two scans.
+    pub fn rates(&self) -> Rates {
+        self.rates.get()
+    }
+}
+
+impl PartitionScanner {
+    /// Scans all partitions and updates their rates. `elapsed` is the time since the previous scan started.
+    pub async fn scan(&mut self, shard: &Shard, elapsed: Duration) -> PartitionScan {
+        let mut scan =
+            PartitionScan { sizes: Vec::with_capacity(shard.partition_count()), ..PartitionScan::default() };
+        let mut budget = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
+        // A partition that takes over the slot of a removed one may be skipped until the next scan.
+        while let Some(partition) = shard.partition_at(scan.sizes.len()) {
+            let traffic = partition.traffic.since_scan.take();
+            partition.traffic.rates.set(traffic.rates_since(Traffic::default(), elapsed));
+            if traffic != Traffic::default() {
+                *self.totals.entry(partition.id.topic).or_default() += traffic;
+            }
+            scan.sizes.push((partition.id.topic, partition.log.size_bytes()));
+            if partition.failed_file().is_some() {
+                scan.corrupt.add(|| partition.log.name().to_string());
+            }
+            budget.step().await;
+        }
+        scan.traffic.reserve_exact(self.totals.len());
+        let mut deleted = Vec::new();
+        for (topic, total) in &self.totals {
+            if shard.has_topic("", topic) {
+                scan.traffic.push((*topic, *total));
+            } else {
+                deleted.push(*topic);
+            }
+            budget.step().await;
+        }
+        for topic in deleted {
+            self.totals.remove(&topic);
+            budget.step().await;
+        }
+        scan
+    }
+}
