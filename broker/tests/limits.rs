@@ -353,6 +353,30 @@ fn slow_senders_that_fill_memory_do_not_block_other_addresses() {
 }
 
 #[test]
+fn slow_but_steady_producers_are_not_evicted() {
+    let broker = Broker::spawn(&["cores=1"]);
+    let topic = Admin::new(&broker).create("slow", 1);
+    let frame = frame::request(9, 7, None, &produce_request(&topic, 0, 900_000)).into_contiguous();
+    // Together the requests exceed their address's share of the memory, so some of them must wait.
+    std::thread::scope(|scope| {
+        for _ in 0..40 {
+            scope.spawn(|| {
+                let mut stream = connect(&broker);
+                let (fast, slow) = frame.split_at(frame.len() - 60_000);
+                stream.write_all(fast).unwrap();
+                for part in slow.chunks(2_000) {
+                    std::thread::sleep(Duration::from_millis(100));
+                    stream.write_all(part).unwrap();
+                }
+                let response = receive::<ProduceRequest>(&mut stream, 9).unwrap();
+                assert_eq!(response.responses[0].partition_responses[0].error_code, 0);
+            });
+        }
+    });
+    assert!(metrics::sum(&broker, "corelane_request_memory_evictions_total") < 1.0);
+}
+
+#[test]
 fn length_prefix_alone_reserves_no_request_memory() {
     let broker = Broker::spawn(&["cores=1"]);
     let topic = Admin::new(&broker).create("large", 4);

@@ -19,8 +19,8 @@ pub const REJECTED_BATCH_TTL: Duration = Duration::from_secs(120);
 /// defaults for the other fields of [`Budgets`].
 const WRITE_BYTES_MAX: [Knob; 3] = [
     Knob::new("WRITE_SMALL_BYTES_MAX", 4 * MIB, 32 * KIB..256 * KIB),
-    Knob::new("WRITE_MEDIUM_BYTES_MAX", 24 * MIB, 64 * KIB..2 * MIB),
-    Knob::new("WRITE_LARGE_BYTES_MAX", 16 * MIB, 0..4 * MIB),
+    Knob::new("WRITE_MEDIUM_BYTES_MAX", 32 * MIB, 64 * KIB..2 * MIB),
+    Knob::new("WRITE_LARGE_BYTES_MAX", 80 * MIB, 0..4 * MIB),
 ];
 const READ_BYTES_MAX: [Knob; 3] = [
     Knob::new("READ_SMALL_BYTES_MAX", 2 * MIB, 32 * KIB..128 * KIB),
@@ -163,7 +163,7 @@ pub const FRAME_BUFFER_BYTES: usize = 1 << 20;
 pub const FRAME_BUFFERS_BYTES_MAX: u64 = 10 << 20;
 /// The number of free frame buffers that a shard keeps ready once it has received two large frames.
 pub const FRAME_BUFFERS_READY: usize = 2;
-/// The minimum bytes that a frame must deliver per [`FRAME_STALL_TIMEOUT`] while others wait.
+/// The minimum bytes that a frame without records must deliver per [`FRAME_STALL_TIMEOUT`] while others wait.
 pub const FRAME_CHUNK_BYTES: usize = 64 << 10;
 /// The bytes of a frame that are received at a time, and charged at a time when memory is plentiful.
 pub const FRAME_RECEIVE_BYTES: usize = 256 << 10;

@@ -313,6 +313,12 @@ impl TcpStream {
         self.socket.transferred_bytes()
     }
 
+    /// Returns how long ago data last arrived, even if no receive has completed since, or `None` if that is
+    /// unknown. Costs one system call.
+    pub fn receive_idle_time(&self) -> Option<std::time::Duration> {
+        self.socket.receive_idle_time()
+    }
+
     /// Returns the bytes that were sent but not yet acknowledged by the peer. Costs up to two system calls.
     pub fn unacknowledged_bytes(&self) -> u64 {
         self.socket.unacknowledged_bytes()

@@ -104,6 +104,24 @@ impl Socket {
         if is_in_flight { u64::from(bytes.unsigned_abs()) } else { 0 }
     }
 
+    /// Returns how long ago the kernel last received data, or `None` if that is unknown.
+    pub(crate) fn receive_idle_time(&self) -> Option<std::time::Duration> {
+        // SAFETY: `tcp_info` consists of integers, for which zero is a valid value.
+        let mut info: libc::tcp_info = unsafe { std::mem::zeroed() };
+        let mut bytes = size_of::<libc::tcp_info>() as libc::socklen_t;
+        // SAFETY: The kernel writes at most `bytes` bytes to `info`, and both pointers outlive the call.
+        let result = unsafe {
+            libc::getsockopt(
+                self.raw(),
+                libc::IPPROTO_TCP,
+                libc::TCP_INFO,
+                (&raw mut info).cast(),
+                &raw mut bytes,
+            )
+        };
+        (result == 0).then(|| std::time::Duration::from_millis(info.tcpi_last_data_recv.into()))
+    }
+
     /// Aborts the connection by connecting to `AF_UNSPEC`. This takes effect immediately, even if the
     /// descriptor has other holders.
     pub(crate) fn reset(&self) -> io::Result<()> {

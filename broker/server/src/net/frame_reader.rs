@@ -25,6 +25,8 @@ use crate::net::connections::Activity;
 use crate::net::pending::PendingBytes;
 use crate::net::protocol::Protocol;
 
+const BUFFER_GROWTH_FACTOR: usize = 16;
+
 /// A request frame and its memory charge.
 pub struct Frame {
     /// The frame's bytes, without its prefix.
@@ -211,13 +213,15 @@ impl<P: Protocol> FrameReader<P> {
         self.block = (!block.is_empty()).then_some(block);
     }
 
-    /// Ensures that `body`, part of a frame of `len` bytes, has space for `additional` more. The buffer at
-    /// most doubles beyond what is needed, because the frame may never complete.
+    /// Ensures that `body`, part of a frame of `len` bytes, has space for `additional` more. The frame may
+    /// never complete, so the buffer grows by a bounded factor. The factor is large because each step copies
+    /// the data to new pages, whereas pages that are never written use no memory.
     async fn grow_buffer(body: PoolBuffer, additional: usize, len: usize) -> PoolBuffer {
         if body.capacity() - body.len() >= additional {
             return body;
         }
-        let mut larger = PoolBuffer::plain(len.min((body.len() + additional).max(2 * body.len())));
+        let mut larger =
+            PoolBuffer::plain(len.min((body.len() + additional).max(BUFFER_GROWTH_FACTOR * body.len())));
         for part in body.chunks(limits::FRAME_RECEIVE_BYTES) {
             larger.extend_from_slice(part);
             reactor::yield_if_needed().await;

@@ -6,13 +6,13 @@
 //!
 //! # Stalled frames
 //!
-//! While others wait for its memory, a partial frame must deliver one chunk per
-//! [`limits::FRAME_STALL_TIMEOUT`]. The connections that have stalled longest are closed until the waiters
-//! fit.
+//! While others wait for memory, the connections whose partial frames have stalled longest are closed until
+//! the waiters fit.
 //!
-//! A chunk is 64 KiB, or 1/32 of a frame above 2 MiB. A slow link may not sustain that rate for a 100 MB
-//! frame, but otherwise the waiters would be blocked for the whole transfer. The broker cannot tell a slow
-//! client from a hostile one, and tolerates both as long as memory is not contended.
+//! A write request is stalled only if no data at all has arrived for [`limits::FRAME_STALL_TIMEOUT`]. An
+//! evicted producer sends its request again, so evicting slow but steady producers would make them evict each
+//! other forever. Requests of the other classes are small in ordinary use. They must deliver one chunk per
+//! timeout, where a chunk is 64 KiB, or 1/32 of a frame above 2 MiB.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -208,7 +208,10 @@ impl RequestBudget {
             reader.checks.update(|checks| checks.saturating_add(1));
             let is_stalled = now.since(since) >= limits::FRAME_STALL_TIMEOUT
                 && reader.checks.get() >= limits::FRAME_STALL_CHECKS_MIN;
-            is_stalled.then_some((since, reader.held.get()?, reader))
+            let (class, holding) = reader.held.get().filter(|_| is_stalled)?;
+            let is_sending = class == RequestClass::Write
+                && reader.stream.receive_idle_time().is_some_and(|idle| idle < limits::FRAME_STALL_TIMEOUT);
+            (!is_sending).then_some((since, (class, holding), reader))
         });
         let mut stalled: Vec<_> = stalled.collect();
         stalled.sort_by_key(|(since, ..)| *since);
