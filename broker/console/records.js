@@ -1,11 +1,18 @@
-// The record browser of a topic. Shows the latest records or those from a given offset or time, optionally
-// filtered by key.
+// The record browser of a topic. It searches all partitions with `corelane search`, one page at a time. The
+// search is part of the URL, so it can be bookmarked and shared.
 
 import { closeButton, dialog } from "./action.js";
 import { POSITION_HINT, command, commandLine, option } from "./call.js";
-import { field, h, table, formValues } from "./view.js";
+import { count, field, h, route, table, formValues } from "./view.js";
 
-const RECORDS_MAX = 200;
+/** The number of matches that one press of Search or Load more adds. */
+const PAGE_RECORDS = 200;
+/** Beyond these limits, Load more replaces the loaded records instead of adding to them. */
+const [LOADED_RECORDS_MAX, LOADED_BYTES_MAX] = [2000, 32 << 20];
+/** How long one command searches before the page shows its progress. */
+const STEP_MS = 1000;
+const HEADERS_SHOWN_MAX = 200;
+const [NEWEST, OLDEST, COMMITTED] = ["Newest first", "Oldest first", "Committed only"];
 const PREVIEW_BYTES_MAX = 200;
 const DETAIL_BYTES_MAX = 1 << 18;
 const FORMAT_FIELD = { name: "format", label: "Show as", choices: ["Text", "JSON", "Hex"] };
@@ -42,13 +49,30 @@ function formatField(record, name, format, maxLength) {
 
 const time = (ms) => (ms < 0 ? null : new Date(ms).toJSON()?.replace("T", " ").slice(0, -1));
 
+const searchRoute = (topic, query) =>
+  route("topics", topic, "records", new URLSearchParams(Object.entries(query).filter(([, value]) => value)).toString());
+
+/** Saves the exact bytes of a record's value as a file. */
+function download(record) {
+  const bytes = record.value ?? Uint8Array.from(atob(record.value_base64), (char) => char.charCodeAt(0));
+  const href = URL.createObjectURL(new Blob([bytes], { type: "application/octet-stream" }));
+  h("a", { href, download: `${record.topic}-${record.partition}-${record.offset}` }).click();
+  URL.revokeObjectURL(href);
+}
+
+/** Returns a button that copies text. Browsers offer the clipboard only over HTTPS and on localhost. */
+function copyButton(name, text) {
+  const onclick = ({ target }) => navigator.clipboard.writeText(text).then(() => (target.textContent = "Copied"));
+  return navigator.clipboard && text != null ? h("button", { type: "button", onclick }, name) : null;
+}
+
 function showRecord(record, format) {
   const [choice, parts] = [field({ ...FORMAT_FIELD, value: format }), h("div", { class: "stack" })];
   choice.oninput = () => {
     const sections = [
       ["Key", record, "key"],
       ["Value", record, "value"],
-      ...record.headers.slice(0, RECORDS_MAX).map((header) => [`Header ${header.key}`, header, "value"]),
+      ...record.headers.slice(0, HEADERS_SHOWN_MAX).map((header) => [`Header ${header.key}`, header, "value"]),
     ];
     parts.replaceChildren(
       ...sections.map(([title, source, name]) => {
@@ -62,53 +86,89 @@ function showRecord(record, format) {
       }),
     );
   };
-  dialog(`Offset ${record.offset} of partition ${record.partition}`, choice, parts, h("div", {}, closeButton("Close")));
+  const { topic, partition, offset } = record;
+  const href = searchRoute(topic, { partition: String(partition), from: String(offset), until: String(offset + 1) });
+  dialog(
+    `Record at offset ${offset} in partition ${partition}`,
+    choice,
+    parts,
+    h(
+      "div",
+      { class: "bar" },
+      closeButton("Close"),
+      copyButton("Copy value", record.value),
+      record.value !== null && h("button", { type: "button", onclick: () => download(record) }, "Download value"),
+      h("a", { href }, "Link to this record"),
+    ),
+  );
   choice.oninput();
 }
 
-export function records(name) {
+/** Returns the search form, filled in from the URL. */
+function searchForm(...buttons) {
   const fields = [
-    {
-      name: "from",
-      label: "From offset or time",
-      placeholder: "latest, or 17, 2h, today",
-      title: POSITION_HINT,
-      size: 26,
-    },
-    { name: "key", label: "Key", placeholder: "any", size: 12 },
+    { name: "value", label: "Value contains", placeholder: "any", size: 22 },
+    { name: "key", label: "Key", placeholder: "any", size: 10 },
+    { name: "header", label: "Header", placeholder: "name=value", size: 12 },
+    { name: "from", label: "From", placeholder: "17, 2h, today", title: POSITION_HINT, size: 14 },
+    { name: "until", label: "Until", placeholder: "end", title: POSITION_HINT, size: 14 },
     { name: "partition", label: "Partition", type: "number", min: 0, max: 999999, placeholder: "all" },
+    { name: "order", label: "Order", choices: [NEWEST, OLDEST] },
+    { name: "isolation", label: "Transactions", choices: ["All records", COMMITTED] },
     FORMAT_FIELD,
   ];
-  const follow = h("button", { type: "button", "aria-pressed": "false" }, "Follow");
-  const [form, commandText] = [
-    h("form", { class: "bar" }, fields.map(field), h("button", { type: "submit" }, "Search"), follow),
-    h("pre"),
-  ];
+  const saved = new URLSearchParams(new URLSearchParams(`query=${location.hash.split("/")[4] ?? ""}`).get("query"));
+  const controls = fields.map((spec) => field({ ...spec, value: saved.get(spec.name) }));
+  const form = h("form", { class: "bar" }, controls, h("button", { type: "submit" }, "Search"), buttons);
+  // A user who enters a start expects to see the records that follow it.
+  form.elements.from.oninput = ({ target }) => (form.elements.order.value = target.value ? OLDEST : NEWEST);
+  return form;
+}
+
+function searchCommand(topic, query, ...options) {
+  // In follow mode, a filter must not scan the whole topic at every refresh.
+  const isFiltered = query.value || query.key || query.header;
+  return command(
+    "search",
+    [topic],
+    ...["value", "key", "header", "until", "partition"].map((name) => option(`--${name}`, query[name])),
+    option("--from", query.following && isFiltered ? "1m" : query.from),
+    option("--newest-first", query.order !== OLDEST),
+    option("--committed", query.isolation === COMMITTED),
+    ...options,
+  );
+}
+
+function recordTable(format) {
   const code = (key, placeholder) => ({
     key,
     show: (row) => (row[key] === null ? h("small", {}, placeholder) : h("code", {}, row[key])),
   });
-  const openButton = ({ record }) =>
+  const openButton = ({ record }) => [
     h(
       "button",
       {
         "aria-label": `Open offset ${record.offset} of partition ${record.partition}`,
-        onclick: () => showRecord(record, formValues(form).format),
+        onclick: () => showRecord(record, format()),
       },
       "Open",
-    );
-  const list = table("Records", [
-    { title: "Record", show: openButton },
-    { key: "time", title: "Time (UTC)" },
-    "partition",
-    "offset",
-    code("key", "null"),
-    code("value", "tombstone"),
-  ]);
-  let [query, found] = [formValues(form), []];
+    ),
+    record.transaction && h("span", { class: "bad" }, record.transaction),
+  ];
+  const columns = [{ title: "Record", show: openButton }, { key: "time", title: "Time (UTC)" }, "partition", "offset"];
+  return table("Records", [...columns, code("key", "null"), code("value", "tombstone")], { empty: "No records." });
+}
+
+export function records(name) {
+  const follow = h("button", { type: "button", "aria-pressed": "false" }, "Follow");
+  const [more, stop] = ["Load more", "Stop"].map((text) => h("button", { type: "button", hidden: true }, text));
+  const [form, commandText, status] = [searchForm(follow), h("pre"), h("small", { role: "status" })];
+  const format = () => form.elements.format.value;
+  const list = recordTable(format);
+  let [query, found, progress, isContinuing, isStopped] = [formValues(form), [], null, false, false];
+
   function draw() {
-    const format = formValues(form).format;
-    const preview = (record, name) => formatField(record, name, format, PREVIEW_BYTES_MAX);
+    const preview = (record, name) => formatField(record, name, format(), PREVIEW_BYTES_MAX);
     list.show(
       found.map((record) => ({
         ...record,
@@ -120,30 +180,55 @@ export function records(name) {
     );
   }
   function search(following) {
-    if (following) form.elements.from.value = "";
+    const { from, until, order } = form.elements;
+    if (following) [from.value, until.value, order.value] = ["", "", NEWEST];
+    history.replaceState(null, "", searchRoute(name, formValues(form)));
     [query, follow.ariaPressed] = [{ ...formValues(form), following }, following];
     dispatchEvent(new Event("changed"));
     return false;
   }
   form.onsubmit = () => search(false);
   follow.onclick = () => (query.following ? (follow.ariaPressed = query.following = false) : search(true));
+  stop.onclick = () => (isStopped = true);
+  more.onclick = () => {
+    isContinuing = true;
+    dispatchEvent(new Event("changed"));
+  };
   form.elements.format.oninput = draw;
-  async function refresh(read, topic) {
-    const isNewest = !query.from && (query.following || !query.key);
-    const newest = query.key ? "1m" : -Math.ceil(RECORDS_MAX / (query.partition ? 1 : topic.partitions.length));
-    const rangeArgs = isNewest ? option("--from", newest) : [...option("--from", query.from), "--count", RECORDS_MAX];
-    const args = command(
-      "consume",
-      [name],
-      "--exit",
-      rangeArgs,
-      option("--key", query.key),
-      option("--partition", query.partition),
-    );
-    commandText.textContent = commandLine(args);
-    found = await read(args);
-    found.sort((a, b) => (isNewest ? -1 : 1) * (a.timestamp - b.timestamp || a.offset - b.offset));
+
+  /** Runs one step of the search, and returns the number of records that it found. */
+  async function step(read, wanted) {
+    const limits = ["--count", wanted, "--time-limit-ms", STEP_MS];
+    const values = await read(searchCommand(name, query, limits, option("--cursor", progress.cursor)));
+    const summary = values.pop()?.search;
+    if (!summary) throw new Error("The search did not finish. Search again, or select one partition.");
+    found.push(...values);
+    const [scanned, matched] = ["scanned", "matched"].map((key) => progress[key] + summary[key]);
+    progress = { scanned, matched, cursor: summary.cursor, bytes: progress.bytes + JSON.stringify(values).length };
+    const earlier = matched > found.length ? ` The first ${count(matched - found.length)} are no longer shown.` : "";
+    const total = count(scanned + summary.remaining);
+    status.textContent = `Searched ${count(scanned)} of ${total} records and found ${count(matched)}.${earlier}`;
     draw();
+    return values.length;
   }
-  return { parts: [h("section", {}, form, commandText), list], refresh, isPaused: () => !query.following };
+  async function refresh(read) {
+    if (!isContinuing) [found, progress] = [[], { scanned: 0, matched: 0, bytes: 0 }];
+    if (found.length >= LOADED_RECORDS_MAX || progress.bytes >= LOADED_BYTES_MAX) [found, progress.bytes] = [[], 0];
+    commandText.textContent = commandLine(searchCommand(name, query));
+    [isContinuing, isStopped, more.hidden] = [false, false, true];
+    try {
+      let wanted = PAGE_RECORDS - (await step(read, PAGE_RECORDS));
+      while (wanted > 0 && progress.cursor && progress.bytes < LOADED_BYTES_MAX && !isStopped && !query.following) {
+        stop.hidden = false;
+        wanted -= await step(read, wanted);
+      }
+    } finally {
+      [stop.hidden, more.hidden] = [true, !progress.cursor || query.following];
+    }
+  }
+  return {
+    parts: [h("section", {}, form, commandText, h("div", { class: "bar" }, status, stop, more)), list],
+    refresh,
+    isPaused: () => !query.following,
+  };
 }

@@ -4,11 +4,11 @@
 use std::process::ExitCode;
 
 use broker::serve;
-use broker_cli::args::{Args, Command};
+use broker_cli::args::{Args, Command, compat};
 use clap::Parser as _;
 
 fn main() -> ExitCode {
-    let Args { command, serve, json } = Args::parse();
+    let Args { command, serve, json } = Args::parse_from(compat::normalize(std::env::args_os()));
     match command.unwrap_or(Command::Serve(serve)) {
         Command::Serve(mut serve) => {
             serve.set.extend(json.then(|| "log.format=json".to_owned()));

@@ -1,8 +1,10 @@
 //! Command-line arguments of `corelane`. Without a subcommand, the binary starts the broker.
 
 pub mod acl;
+pub mod compat;
 pub mod groups;
 pub mod host;
+pub mod records;
 pub mod security;
 pub mod settings;
 
@@ -11,8 +13,9 @@ use std::sync::LazyLock;
 
 use broker_model::config::Sources;
 use broker_model::config::node_roles::NEWEST;
-use clap::{Args as ClapArgs, Parser, Subcommand, ValueEnum};
+use clap::{Args as ClapArgs, Parser, Subcommand};
 
+use records::{ConsumeArgs, ProduceArgs, SearchArgs};
 use security::{SecurityArgs, UserCommand};
 
 static VERSION: LazyLock<String> = LazyLock::new(|| {
@@ -62,6 +65,8 @@ pub enum Command {
     Produce(ProduceArgs),
     /// Consume records from a topic and print them
     Consume(ConsumeArgs),
+    /// Find records by value, key or header in all partitions of a topic, ordered by time
+    Search(SearchArgs),
     /// List, describe and delete consumer groups, and reset their offsets
     Group(CommandGroup<groups::GroupCommand>),
     /// List, describe and abort transactions
@@ -91,6 +96,8 @@ pub enum Command {
     Backup(host::BackupCommand),
     /// Collect logs, metrics, settings and host information into a support bundle, without secrets or records
     Debug(host::DebugArgs),
+    /// Print the version
+    Version,
     /// Generate a shell completion script
     #[command(after_help = "Example:\n  source <(corelane completions bash)")]
     Completions {
@@ -130,6 +137,7 @@ impl Command {
             | Self::Health(_)
             | Self::Context(_)
             | Self::Backup(_)
+            | Self::Version
             | Self::Completions { .. }
             | Self::Man { .. }
             | Self::ConfigDocs
@@ -137,6 +145,7 @@ impl Command {
             | Self::Cluster(CommandGroup { verb: ClusterCommand::Recover { .. }, .. }) => None,
             Self::Produce(ProduceArgs { server, .. })
             | Self::Consume(ConsumeArgs { server, .. })
+            | Self::Search(SearchArgs { server, .. })
             | Self::Debug(host::DebugArgs { server, .. })
             | Self::Status(server)
             | Self::Topic(CommandGroup { server, .. })
@@ -228,7 +237,7 @@ pub struct ServerArgs {
     /// Bootstrap server (Corelane or Kafka); a comma-separated list is tried in order [default: from the
     /// current context, or 127.0.0.1:9092]
     #[arg(long, short = 's', global = true, value_name = "HOST:PORT", env = "CORELANE_BOOTSTRAP")]
-    #[arg(visible_alias = "bootstrap-server", help_heading = "Server")]
+    #[arg(visible_aliases = ["bootstrap-server", "brokers"], visible_short_alias = 'b', help_heading = "Server")]
     pub server: Option<String>,
     /// Use the server and credentials saved in this context
     #[arg(long, global = true, value_name = "NAME", env = "CORELANE_CONTEXT", help_heading = "Server")]
@@ -346,23 +355,11 @@ Records and recent changes to topics and settings may be lost. See docs/operatio
 /// Subcommands of `corelane topic`.
 #[derive(Debug, Subcommand)]
 pub enum TopicCommand {
-    /// Create a topic
+    /// Create topics
     #[command(
-        after_help = "Example:\n  corelane topic create orders --partitions 6 --config retention.ms=86400000"
+        after_help = "Example:\n  corelane topic create orders --partitions 6 --config retention.ms=7d"
     )]
-    Create {
-        /// Topic name
-        name: String,
-        /// Number of partitions [default: the broker's num.partitions]
-        #[arg(long, short, default_value_t = -1, allow_negative_numbers = true, hide_default_value = true)]
-        partitions: i32,
-        /// Replication factor [default: the broker's default.replication.factor]
-        #[arg(long, short, default_value_t = -1, allow_negative_numbers = true, hide_default_value = true)]
-        replicas: i16,
-        /// Topic setting, such as retention.ms=86400000 (repeatable)
-        #[arg(long = "config", short, value_name = "KEY=VALUE")]
-        configs: Vec<String>,
-    },
+    Create(CreateTopicArgs),
     /// List topics with their partitions, record counts and sizes; prints only names when piped
     #[command(visible_alias = "ls")]
     List {
@@ -372,10 +369,10 @@ pub enum TopicCommand {
         #[arg(long, short = 'n', value_name = "N")]
         count: Option<usize>,
         /// Include internal topics
-        #[arg(long)]
+        #[arg(long, short)]
         internal: bool,
         /// Print all columns even when piped
-        #[arg(long, short)]
+        #[arg(long, short, alias = "detailed", short_alias = 'd')]
         long: bool,
     },
     /// Show a topic's partitions, offsets and setting overrides
@@ -385,6 +382,7 @@ pub enum TopicCommand {
     },
     /// Change a topic's settings
     #[command(
+        alias = "alter-config",
         after_help = "Example:\n  corelane topic alter orders --config retention.ms=3600000 --unset retention.bytes"
     )]
     Alter {
@@ -392,9 +390,10 @@ pub enum TopicCommand {
         name: String,
         /// Setting to change (repeatable)
         #[arg(long = "config", short, value_name = "KEY=VALUE", required_unless_present = "unset")]
+        #[arg(aliases = ["set", "add-config"])]
         configs: Vec<String>,
         /// Setting to reset to its default (repeatable)
-        #[arg(long, value_name = "KEY")]
+        #[arg(long, short = 'd', aliases = ["delete", "delete-config"], value_name = "KEY")]
         unset: Vec<String>,
     },
     /// Add partitions to a topic; this changes which partition each key maps to
@@ -402,11 +401,15 @@ pub enum TopicCommand {
         /// Topic name
         name: String,
         /// Number of partitions to add
-        #[arg(value_parser = clap::value_parser!(i32).range(1..))]
-        count: i32,
+        #[arg(value_parser = clap::value_parser!(i32).range(1..), required_unless_present = "num")]
+        count: Option<i32>,
+        /// The spelling of COUNT in rpk
+        #[arg(long, short, hide = true, value_parser = clap::value_parser!(i32).range(1..), conflicts_with = "count")]
+        num: Option<i32>,
     },
     /// Delete the oldest records of a topic
     #[command(
+        alias = "trim-prefix",
         after_help = "Examples:\n  corelane topic trim orders --before 7d --dry-run\n  corelane topic trim orders --before end --yes"
     )]
     Trim {
@@ -414,7 +417,7 @@ pub enum TopicCommand {
         name: String,
         /// Delete records before this position: an offset, -N to keep the last N per partition, a time (see
         /// consume --help), or end
-        #[arg(long, value_name = "POSITION", allow_hyphen_values = true)]
+        #[arg(long, short = 'o', alias = "offset", value_name = "POSITION", allow_hyphen_values = true)]
         before: String,
         /// Trim only this partition
         #[arg(long, short)]
@@ -435,7 +438,34 @@ pub enum TopicCommand {
         /// Skip the confirmation prompt
         #[arg(long, short)]
         yes: bool,
+        /// Succeed if a topic does not exist
+        #[arg(long)]
+        if_exists: bool,
     },
+}
+
+/// Options of `corelane topic create`.
+#[derive(Debug, ClapArgs)]
+pub struct CreateTopicArgs {
+    /// Topic names
+    #[arg(required = true)]
+    pub names: Vec<String>,
+    /// Number of partitions [default: the broker's num.partitions]
+    #[arg(long, short, default_value_t = -1, allow_negative_numbers = true, hide_default_value = true)]
+    pub partitions: i32,
+    /// Replication factor [default: the broker's default.replication.factor]
+    #[arg(long, short, default_value_t = -1, allow_negative_numbers = true, hide_default_value = true)]
+    #[arg(visible_alias = "replication-factor")]
+    pub replicas: i16,
+    /// Topic setting, such as retention.ms=7d or retention.bytes=10GiB (repeatable)
+    #[arg(long = "config", short, alias = "topic-config", value_name = "KEY=VALUE")]
+    pub configs: Vec<String>,
+    /// Succeed if a topic already exists
+    #[arg(long)]
+    pub if_not_exists: bool,
+    /// Validate the request without creating the topics
+    #[arg(long, short, alias = "dry")]
+    pub dry_run: bool,
 }
 
 /// Confirmation options for commands that preview their changes.
@@ -445,120 +475,8 @@ pub struct ConfirmArgs {
     #[arg(long)]
     pub dry_run: bool,
     /// Skip the confirmation prompt
-    #[arg(long, short, conflicts_with = "dry_run")]
+    #[arg(long, short, aliases = ["execute", "no-confirm"], conflicts_with = "dry_run")]
     pub yes: bool,
-}
-
-/// The acknowledgement level of produce requests.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Acks {
-    /// Wait until the record is committed: on disk on a majority of the ISR and on at least
-    /// min.insync.replicas replicas (Kafka waits for the entire ISR)
-    All,
-    /// Wait for the leader only
-    #[value(name = "1")]
-    Leader,
-    /// Do not wait for an acknowledgement
-    #[value(name = "0")]
-    None,
-}
-
-/// Options of `corelane produce`.
-#[derive(Debug, Clone, ClapArgs)]
-#[command(after_help = "Examples:
-  echo hello | corelane produce orders
-  corelane produce orders --key-separator : < pairs.txt      parse lines such as customer-7:{\"total\":12}
-  corelane produce scans --whole --header type=pdf *.pdf     send each file as one record
-  corelane consume a --exit --committed --json | corelane produce b --json-lines")]
-pub struct ProduceArgs {
-    /// Topic name; the topic is created if the broker allows automatic creation
-    pub topic: String,
-    /// Files to read instead of standard input
-    #[arg(value_name = "FILE")]
-    pub files: Vec<PathBuf>,
-    /// Parse each line as a JSON object with value and optional key, headers and timestamp, as printed by
-    /// consume --json
-    #[arg(long, conflicts_with_all = ["key_separator", "whole", "key"])]
-    pub json_lines: bool,
-    /// Use this key for all records
-    #[arg(long, group = "keyed")]
-    pub key: Option<String>,
-    /// Split each line into key and value at this separator; to set a fixed key, use --key
-    #[arg(long, short, value_name = "TEXT", group = "keyed")]
-    pub key_separator: Option<String>,
-    /// Send empty values as null (tombstones), which delete their key in a compacted topic
-    #[arg(long, requires = "keyed")]
-    pub tombstones: bool,
-    /// Send all of standard input, or each file, as a single record
-    #[arg(long, conflicts_with = "key_separator")]
-    pub whole: bool,
-    /// Add a header to every record (repeatable)
-    #[arg(long = "header", short = 'H', value_name = "NAME=VALUE")]
-    pub headers: Vec<String>,
-    /// Send all records to this partition [default: by key hash, or round-robin without a key]
-    #[arg(long, short)]
-    pub partition: Option<i32>,
-    /// Acknowledgement level
-    #[arg(long, value_enum, default_value = "all")]
-    pub acks: Acks,
-    /// Compression codec: none, gzip, snappy, lz4 or zstd
-    #[arg(long, short = 'z', default_value = "none", value_name = "CODEC")]
-    pub compression: String,
-    /// Connection options.
-    #[command(flatten)]
-    pub server: ServerArgs,
-}
-
-/// Options of `corelane consume`.
-#[derive(Debug, Clone, ClapArgs)]
-#[command(after_help = "\
-Format: %v value, %k key, %t topic, %p partition, %o offset, %T timestamp in ms, %h headers, \\n \\t \\\\ %%
-
-Times are relative (90s, 30m, 2h or 3d ago) or absolute in UTC (today, yesterday, 2026-01-31 or 2026-01-31T08:30).
-
-Examples:
-  corelane consume orders                          print all records, then wait for new ones
-  corelane consume orders --from end               print only new records
-  corelane consume orders --from 2h                print the last two hours, then wait for new records
-  corelane consume orders --exit                   print all records, then exit
-  corelane consume orders --group billing          join a group and resume from its committed offsets
-  corelane consume orders --count 10 --format '%p/%o %k = %v\\n'")]
-pub struct ConsumeArgs {
-    /// Topic name
-    pub topic: String,
-    /// Where to start: beginning, end, an offset, -N for the last N records of each partition, or a time
-    #[arg(long, short, default_value = "beginning", allow_hyphen_values = true)]
-    pub from: String,
-    /// Same as --from beginning, for compatibility with kafka-console-consumer
-    #[arg(long, hide = true, conflicts_with = "from")]
-    pub from_beginning: bool,
-    /// Consume only this partition
-    #[arg(long, short, conflicts_with = "group")]
-    pub partition: Option<i32>,
-    /// Print only records with this key (filtered on the client, so all records are fetched)
-    #[arg(long, conflicts_with = "group")]
-    pub key: Option<String>,
-    /// Read only committed records: skip those of open and aborted transactions
-    #[arg(long)]
-    pub committed: bool,
-    /// Exit after N records
-    #[arg(long, short = 'n', value_name = "N")]
-    pub count: Option<u64>,
-    /// Exit after reaching the current end of each partition
-    #[arg(long, short)]
-    pub exit: bool,
-    /// Consume as a member of this group; --from applies to partitions without a committed offset
-    #[arg(long, short)]
-    pub group: Option<String>,
-    /// Output format for each record
-    #[arg(long, default_value = "%v\\n", hide_default_value = true)]
-    pub format: String,
-    /// Text to print for a null key or value [default: empty]
-    #[arg(long, default_value = "", hide_default_value = true, value_name = "TEXT")]
-    pub null: String,
-    /// Connection options.
-    #[command(flatten)]
-    pub server: ServerArgs,
 }
 
 #[cfg(test)]

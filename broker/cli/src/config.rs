@@ -15,7 +15,7 @@ use super::connection::Connection;
 use super::error::CliError;
 use super::output;
 use super::topic::{RESOURCE_TOPIC, SOURCE_TOPIC};
-use crate::args::settings::{ConfigCommand, ConfigTarget};
+use crate::args::settings::{ConfigCommand, ConfigTarget, bytes_per_unit};
 
 pub(super) const RESOURCE_BROKER: i8 = 4;
 const RESOURCE_GROUP: i8 = 32;
@@ -132,10 +132,24 @@ pub(super) fn alter(target: &ConfigTarget, pairs: &[String], unset: &[String]) -
     output::print_message(&format!("updated {keys} for {label}"))
 }
 
-pub(super) fn parse_key_value(text: &str) -> Result<(&str, &str), CliError> {
+/// Splits a `key=value` argument. If the key ends in `.ms` or `.bytes`, the value may have a unit, as in `7d` or
+/// `10GiB`, and is converted to a plain number.
+pub(super) fn parse_key_value(text: &str) -> Result<(&str, String), CliError> {
     let invalid =
         || CliError::Usage(format!("{text}: expected key=value, for example retention.ms=86400000"));
-    text.split_once('=').ok_or_else(invalid)
+    let (key, value) = text.split_once('=').ok_or_else(invalid)?;
+    let (number, unit) = value.split_at(value.find(char::is_alphabetic).unwrap_or(value.len()));
+    let factor = match (key.rsplit('.').next(), unit) {
+        (Some("ms"), "ms") => Some(1),
+        (Some("ms"), "s") => Some(1_000),
+        (Some("ms"), "m" | "min") => Some(60_000),
+        (Some("ms"), "h") => Some(3_600_000),
+        (Some("ms"), "d") => Some(86_400_000),
+        (Some("bytes"), unit) => bytes_per_unit(unit),
+        _ => None,
+    };
+    let converted = factor.and_then(|factor| number.trim().parse::<u64>().ok()?.checked_mul(factor));
+    Ok((key, converted.map_or_else(|| value.to_owned(), |number| number.to_string())))
 }
 
 /// Returns the target's resource type, its resource name, and a label for messages.

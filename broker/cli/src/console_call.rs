@@ -74,6 +74,7 @@ fn is_allowed_in_console(command: &Command) -> bool {
         | C::Quota(_)
         | C::Connection(_)
         | C::Acl(_)
+        | C::Search(_)
         | C::Status(_) => true,
         C::Cluster(noun) => matches!(
             noun.verb,
@@ -92,6 +93,7 @@ fn is_allowed_in_console(command: &Command) -> bool {
         | C::Debug(_)
         | C::Completions { .. }
         | C::Man { .. }
+        | C::Version
         | C::ConfigDocs
         | C::ConsoleCall => false,
     }

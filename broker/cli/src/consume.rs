@@ -1,99 +1,97 @@
-//! `corelane consume`: prints the records of a topic.
+//! `corelane consume`: prints the records of topics.
 //!
 //! The command tracks the next offset to print for each partition, and resumes from there after a broker
 //! outage.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::io::Write;
+use std::rc::Rc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use wire::kafka::fetch::{AbortedTransaction, FetchPartition, FetchRequest, FetchTopic, PartitionData};
+use wire::kafka::ErrorCode;
+use wire::kafka::fetch::PartitionData;
 use wire::kafka::metadata::MetadataResponseTopic;
-use wire::kafka::record::Records;
-use wire::kafka::record_batch::Batches;
-use wire::kafka::{self, ErrorCode, Str};
 
 use super::cluster::{Cluster, IfMissing};
 use super::error::CliError;
+use super::fetch::{self, Fetch, PARTITION_BYTES};
 use super::format::Format;
 use super::offsets::{LATEST, offsets};
 use super::position::{Position, partitions};
 use super::retry::{RETRY_TIMEOUT, RetryState};
 use super::{corruption, group_member, interrupt, json_record, note, output};
-use crate::args::ConsumeArgs;
+use crate::args::records::ConsumeArgs;
 
-const FETCH_WAIT: Duration = Duration::from_millis(500);
+/// How long one round of fetches waits for new records, in total.
+pub(super) const FETCH_WAIT: Duration = Duration::from_millis(500);
 /// How long `--exit` retries unreadable records that no other replica can supply.
 const ONLY_REPLICA_TIMEOUT: Duration = Duration::from_secs(3);
-const FETCH_BYTES: i32 = 8 << 20;
-const PARTITION_BYTES: i32 = 1 << 20;
-/// Maximum decompressed size of one batch.
-const BATCH_BYTES_MAX: usize = 256 << 20;
-/// The last `Fetch` version that identifies topics by name rather than by ID.
-const VERSION_WITH_NAMES: i16 = 12;
 
 /// Runs `corelane consume`.
 pub(super) fn run(args: &ConsumeArgs) -> Result<(), CliError> {
     let format = Format::parse(&args.format, &args.null)?;
-    let from = Position::parse(&args.from)?;
-    interrupt::install()?;
-    let mut cluster = Cluster::connect_default()?;
-    let topic = cluster.topic(&args.topic, IfMissing::Fail)?;
-    let printer = Printer { format, topic: args.topic.clone(), remaining: args.count, key: args.key.clone() };
-    // With `--exit`, the command must terminate, so it does not wait forever for a broker that is down.
-    let retry_limit = args.exit.then_some(RETRY_TIMEOUT);
-    let mut fetcher = Fetcher {
-        cluster,
-        topic,
-        positions: BTreeMap::new(),
-        printer,
-        retry_limit,
-        only_committed: args.committed,
-        failing: BTreeMap::new(),
+    let (from, exit) = match args.from.strip_suffix(":end") {
+        Some("" | "@") => (Position::Beginning, true),
+        Some(from) => (Position::parse(from)?, true),
+        None => (Position::parse(&args.from)?, args.exit),
     };
-    if let Some(group) = &args.group {
-        return group_member::run(fetcher, group, from, args.exit);
+    if args.group.is_some() && args.topics.len() > 1 {
+        return Err(CliError::Usage("--group takes only one topic; run one command per topic".to_owned()));
     }
-    let partitions = partitions(&fetcher.topic, args.partition)?;
-    fetcher.positions = from.resolve(&mut fetcher.cluster, &fetcher.topic, &partitions)?;
-    for warning in from.warnings(&fetcher.positions) {
-        note(&warning);
-    }
-    let ends = if args.exit { Some(offsets(&mut fetcher.cluster, &fetcher.topic, LATEST)?) } else { None };
-    let mut retry = RetryState::new(retry_limit);
-    while !fetcher.printer.is_done() && !ends.as_ref().is_some_and(|ends| fetcher.reached(ends)) {
-        interrupt::check()?;
-        if let Some(ends) = &ends {
-            // Drop finished partitions, whose leaders would hold the fetch for the full wait time and delay
-            // the others.
-            fetcher.positions.retain(|index, position| {
-                ends.binary_search_by_key(index, |end| end.0).is_ok_and(|found| *position < ends[found].1)
-            });
+    interrupt::install()?;
+    // With `--exit`, the command must terminate, so it does not wait forever for a broker that is down.
+    let retry_limit = exit.then_some(RETRY_TIMEOUT);
+    let remaining = Rc::new(Cell::new(args.count.filter(|count| *count > 0)));
+    let mut fetchers = Vec::new();
+    for name in &args.topics {
+        let mut cluster = Cluster::connect_default()?;
+        let topic = cluster.topic(name, IfMissing::Fail)?;
+        let (format, remaining, key) = (format.clone(), Rc::clone(&remaining), args.key.clone());
+        let mut fetcher = Fetcher {
+            cluster,
+            topic,
+            positions: BTreeMap::new(),
+            printer: Printer { format, topic: name.clone(), remaining, key },
+            retry_limit,
+            only_committed: args.committed || args.isolation_level.as_deref() == Some("read_committed"),
+            failing: BTreeMap::new(),
+        };
+        if let Some(group) = &args.group {
+            return group_member::run(fetcher, group, from, exit);
         }
-        match fetcher.poll() {
-            Ok(()) => retry.reset(),
-            Err(error) if error.is_transient() => {
-                retry.back_off(error)?;
-                fetcher.reconnect()?;
+        let partitions = partitions(&fetcher.topic, args.partition)?;
+        fetcher.positions = from.resolve(&mut fetcher.cluster, &fetcher.topic, &partitions)?;
+        for warning in from.warnings(&fetcher.positions) {
+            note(&warning);
+        }
+        let ends = if exit { Some(offsets(&mut fetcher.cluster, &fetcher.topic, LATEST)?) } else { None };
+        fetchers.push((fetcher, ends, RetryState::new(retry_limit)));
+    }
+    loop {
+        fetchers.retain(|(fetcher, ends, _)| {
+            !fetcher.printer.is_done() && !ends.as_ref().is_some_and(|ends| fetcher.reached(ends))
+        });
+        let Some(wait) = FETCH_WAIT.checked_div(fetchers.len() as u32) else { return Ok(()) };
+        for (fetcher, ends, retry) in &mut fetchers {
+            interrupt::check()?;
+            if let Some(ends) = ends {
+                // Drop finished partitions, whose leaders would hold the fetch for the full wait time and
+                // delay the others.
+                fetcher.positions.retain(|index, position| {
+                    ends.binary_search_by_key(index, |end| end.0).is_ok_and(|found| *position < ends[found].1)
+                });
             }
-            Err(error) => return Err(error),
+            match fetcher.poll(wait) {
+                Ok(()) => retry.reset(),
+                Err(error) if error.is_transient() => {
+                    retry.back_off(error)?;
+                    fetcher.reconnect()?;
+                }
+                Err(error) => return Err(error),
+            }
         }
     }
-    Ok(())
-}
-
-/// Groups partitions by their leader's broker ID.
-fn by_leader(
-    topic: &MetadataResponseTopic,
-    partitions: impl Iterator<Item = i32>,
-) -> BTreeMap<i32, Vec<i32>> {
-    let mut leaders: BTreeMap<i32, Vec<i32>> = BTreeMap::new();
-    for partition in partitions {
-        let metadata = topic.partitions.iter().find(|entry| entry.partition_index == partition);
-        leaders.entry(metadata.map_or(-1, |entry| entry.leader_id)).or_default().push(partition);
-    }
-    leaders
 }
 
 /// Prints records until the requested count is reached.
@@ -101,8 +99,8 @@ fn by_leader(
 pub(super) struct Printer {
     format: Format,
     topic: String,
-    /// Number of records still to print, or `None` for no limit.
-    remaining: Option<u64>,
+    /// Number of records still to print from all topics, or `None` for no limit.
+    remaining: Rc<Cell<Option<u64>>>,
     /// If set, only records with this key are printed.
     key: Option<String>,
 }
@@ -115,42 +113,20 @@ impl Printer {
 
     /// Returns whether the requested number of records has been printed.
     pub(super) fn is_done(&self) -> bool {
-        self.remaining == Some(0)
+        self.remaining.get() == Some(0)
     }
 
     /// Prints a partition's records starting at offset `from`, and returns the next offset to fetch.
-    fn print(
-        &mut self,
-        partition: i32,
-        from: i64,
-        bytes: Bytes,
-        mut aborted: Vec<AbortedTransaction>,
-    ) -> Result<i64, CliError> {
+    fn print(&mut self, from: i64, data: PartitionData) -> Result<i64, CliError> {
         let mut out = std::io::stdout().lock();
-        let invalid_batch = |error: wire::kafka::record_batch::BatchError| {
-            CliError::Protocol(format!("invalid batch in partition {partition}: {error}"))
-        };
-        let (mut next, mut aborted_producers) = (from, BTreeSet::new());
-        aborted.sort_by_key(|transaction| std::cmp::Reverse(transaction.first_offset));
-        for batch in Batches::new(bytes) {
-            let batch = batch.map_err(invalid_batch)?;
-            batch.header.verify_crc(&batch.bytes).map_err(invalid_batch)?;
-            let control = batch.header.attributes.is_control();
-            while let Some(transaction) =
-                aborted.pop_if(|each| each.first_offset < batch.header.next_offset())
-            {
-                aborted_producers.insert(transaction.producer_id);
-            }
-            if control {
-                aborted_producers.remove(&batch.header.producer_id);
-            }
-            let is_aborted = batch.header.attributes.is_transactional()
-                && aborted_producers.contains(&batch.header.producer_id);
-            for record in Records::new(&batch, BATCH_BYTES_MAX).map_err(invalid_batch)? {
-                let record = record.map_err(invalid_batch)?;
+        let (partition, mut next) = (data.partition_index, from);
+        for batch in fetch::batches(data) {
+            let batch = batch?;
+            for record in batch.records()? {
+                let record = record?;
                 let is_wanted =
                     self.key.as_ref().is_none_or(|key| record.key.as_deref() == Some(key.as_bytes()));
-                if control || is_aborted || !is_wanted || record.offset < next {
+                if batch.is_aborted || !is_wanted || record.offset < next {
                     continue;
                 }
                 if self.is_done() {
@@ -162,11 +138,11 @@ impl Printer {
                 } else {
                     self.format.print(&mut out, &self.topic, partition, &record)?;
                 }
-                self.remaining = self.remaining.map(|remaining| remaining - 1);
+                self.remaining.set(self.remaining.get().map(|remaining| remaining - 1));
                 next = record.offset.saturating_add(1);
             }
             if !self.is_done() {
-                next = next.max(batch.header.next_offset());
+                next = next.max(batch.next_offset());
             }
         }
         out.flush()?;
@@ -221,16 +197,17 @@ impl Fetcher {
         Ok(())
     }
 
-    /// Sends one fetch with a short wait to each leader, and prints the returned records.
-    pub(super) fn poll(&mut self) -> Result<(), CliError> {
-        let leaders = by_leader(&self.topic, self.positions.keys().copied());
-        let wait = FETCH_WAIT / leaders.len().max(1) as u32;
-        for (leader, partitions) in leaders {
-            let request = self.request(&partitions, wait, PARTITION_BYTES);
-            let response =
-                self.cluster.connection_to(leader)?.call_with_max_version(&request, VERSION_WITH_NAMES)?;
-            CliError::check(|| "fetch failed".to_owned(), response.error_code, None)?;
-            for partition in response.responses.into_iter().flat_map(|topic| topic.partitions) {
+    /// Sends one fetch to each leader, waiting up to `wait` in total, and prints the returned records.
+    pub(super) fn poll(&mut self, wait: Duration) -> Result<(), CliError> {
+        let mut leaders = BTreeMap::<i32, Vec<_>>::new();
+        for (&partition, &offset) in &self.positions {
+            leaders.entry(fetch::leader_of(&self.topic, partition)).or_default().push((partition, offset));
+        }
+        let wait = wait / leaders.len().max(1) as u32;
+        for (leader, positions) in leaders {
+            let (topic, read_committed) = (&self.printer.topic, self.only_committed);
+            let request = Fetch { topic, positions, wait, partition_bytes: PARTITION_BYTES, read_committed };
+            for partition in request.send(&mut self.cluster, leader)? {
                 self.handle_partition(partition)?;
             }
         }
@@ -239,38 +216,15 @@ impl Fetcher {
 
     /// Returns whether a fetch succeeds at `offset`, which must be below the partition's end offset.
     pub(super) fn is_readable(&mut self, index: i32, offset: i64) -> Result<bool, CliError> {
-        let Some((leader, _)) = by_leader(&self.topic, std::iter::once(index)).pop_first() else {
-            return Ok(false);
+        let request = Fetch {
+            topic: &self.printer.topic,
+            positions: vec![(index, offset)],
+            wait: Duration::ZERO,
+            partition_bytes: 1,
+            read_committed: self.only_committed,
         };
-        let previous = self.positions.insert(index, offset);
-        let request = self.request(&[index], Duration::ZERO, 1);
-        self.positions.extend(previous.map(|previous| (index, previous)));
-        let response =
-            self.cluster.connection_to(leader)?.call_with_max_version(&request, VERSION_WITH_NAMES)?;
-        let mut partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
-        Ok(partitions.all(|partition| partition.error_code == 0))
-    }
-
-    fn request(&self, partitions: &[i32], wait: Duration, bytes_max: i32) -> FetchRequest {
-        let partition = |index: &i32| FetchPartition {
-            partition: *index,
-            fetch_offset: self.positions.get(index).copied().unwrap_or(0),
-            partition_max_bytes: bytes_max,
-            ..Default::default()
-        };
-        let topic = FetchTopic {
-            topic: Str::from(self.printer.topic.as_str()),
-            partitions: partitions.iter().map(partition).collect(),
-            ..Default::default()
-        };
-        FetchRequest {
-            max_wait_ms: wait.as_millis() as i32,
-            min_bytes: 1,
-            isolation_level: self.only_committed.into(),
-            max_bytes: FETCH_BYTES,
-            topics: vec![topic],
-            ..Default::default()
-        }
+        let partitions = request.send(&mut self.cluster, fetch::leader_of(&self.topic, index))?;
+        Ok(partitions.iter().all(|partition| partition.error_code == 0))
     }
 
     fn handle_partition(&mut self, data: PartitionData) -> Result<(), CliError> {
@@ -278,17 +232,7 @@ impl Fetcher {
         let Some(position) = self.positions.get(&index).copied() else { return Ok(()) };
         match ErrorCode::from_code(data.error_code) {
             Some(ErrorCode::None) => {
-                let kafka::Records::Bytes(parts) = data.records else { return Ok(()) };
-                let bytes = match <[Bytes; 1]>::try_from(parts) {
-                    Ok([bytes]) => bytes,
-                    Err(parts) => Bytes::from(parts.concat()),
-                };
-                let next = self.printer.print(
-                    index,
-                    position,
-                    bytes,
-                    data.aborted_transactions.unwrap_or_default(),
-                )?;
+                let next = self.printer.print(position, data)?;
                 self.positions.insert(index, next);
                 if let Some(mut failing) = self.failing.remove(&index) {
                     failing.retry.reset();

@@ -92,7 +92,7 @@ fn placeholder(letter: Option<char>) -> Result<Part, CliError> {
         Some('o') => Part::Offset,
         Some('k') => Part::Key,
         Some('v' | 's') => Part::Value,
-        Some('T') => Part::Timestamp,
+        Some('T' | 'd') => Part::Timestamp,
         Some('h') => Part::Headers,
         Some('%') => Part::Text(b"%".to_vec()),
         other => {

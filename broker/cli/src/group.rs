@@ -22,7 +22,7 @@ use super::cluster::{Cluster, CoordinatorType, IfMissing};
 use super::connection::Connection;
 use super::error::CliError;
 use super::offsets::{Bounds, Offsets, TOPICS_PER_REQUEST};
-use super::position::Target;
+use super::position::{Position, Target};
 use super::retry::with_retries;
 use super::topic::pluralize;
 use super::{note, output, progress};
@@ -135,7 +135,9 @@ fn describe(cluster: &mut Cluster, id: &str) -> Result<(), CliError> {
 }
 
 fn reset(cluster: &mut Cluster, args: &ResetArgs) -> Result<(), CliError> {
-    let (id, to) = (args.group.as_str(), Target::parse(&args.to)?);
+    let (id, target) = (args.group.as_str(), &args.target);
+    let to =
+        Target::parse(target.to.as_deref().unwrap_or(if target.to_earliest { "beginning" } else { "end" }))?;
     let (members, committed) = match find(cluster, id)? {
         Some(group) => (group.members.len(), group.committed),
         None if args.topic.is_empty() => return Err(not_found(id)),
@@ -156,7 +158,16 @@ fn reset(cluster: &mut Cluster, args: &ResetArgs) -> Result<(), CliError> {
     let mut new_offsets = Vec::new();
     for name in topics {
         let topic = cluster.topic(&name, IfMissing::Fail)?;
-        let positions = to.resolve(cluster, &topic, args.partition)?;
+        let mut positions = to.resolve(cluster, &topic, args.partition)?;
+        if let Some(shift) = target.shift_by {
+            // `positions` holds the end offsets. Partitions without a committed offset have nothing to shift.
+            let starts = Target::Uniform(Position::Beginning).resolve(cluster, &topic, args.partition)?;
+            positions.retain(|index, end| {
+                let shifted =
+                    committed.get(&(name.clone(), *index)).map(|offset| offset.saturating_add(shift));
+                shifted.map(|shifted| *end = shifted.max(starts[index]).min(*end)).is_some()
+            });
+        }
         new_offsets.extend(positions.into_iter().map(|(index, offset)| ((name.clone(), index), offset)));
     }
     let rows = new_offsets.iter().map(|(partition, offset)| {

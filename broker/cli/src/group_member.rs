@@ -22,7 +22,7 @@ use wire::kafka::{ErrorCode, Str};
 
 use super::assignment;
 use super::connection::Connection;
-use super::consume::Fetcher;
+use super::consume::{FETCH_WAIT, Fetcher};
 use super::error::CliError;
 use super::interrupt;
 use super::offsets::{LATEST, offsets};
@@ -124,7 +124,7 @@ impl Member {
                 if fetcher.positions.is_empty() {
                     std::thread::sleep(COORDINATOR_BACKOFF);
                 } else {
-                    fetcher.poll()?;
+                    fetcher.poll(FETCH_WAIT)?;
                 }
                 let commit_error = self.commit(&fetcher.positions)?;
                 let is_committed = commit_error.is_none();

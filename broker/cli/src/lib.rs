@@ -26,6 +26,7 @@ mod corruption;
 mod debug;
 mod decommission;
 mod error;
+mod fetch;
 mod format;
 mod group;
 mod group_member;
@@ -44,6 +45,7 @@ mod produce;
 mod progress;
 mod quota;
 mod retry;
+mod search;
 mod status;
 mod survey;
 mod topic;
@@ -94,6 +96,8 @@ fn execute(command: &Command) -> Result<(), CliError> {
         Command::Cluster(args) => nodes::run(&args.verb),
         Command::Produce(args) => produce::run(args),
         Command::Consume(args) => consume::run(args),
+        Command::Search(args) => search::run(args),
+        Command::Version => output::print_message(Args::command().render_long_version().trim_end()),
         Command::Status(_) => status::run(),
         Command::Health(args) => health::run(args),
         Command::Context(subcommand) => context::run(subcommand),

@@ -16,6 +16,8 @@ pub(super) const EARLIEST: i64 = -2;
 pub(super) const LATEST: i64 = -1;
 /// Maximum number of topics in one request.
 pub(super) const TOPICS_PER_REQUEST: usize = 2_000;
+const READ_UNCOMMITTED: i8 = 0;
+const READ_COMMITTED: i8 = 1;
 
 /// Offsets by topic and partition.
 pub(super) type Offsets = BTreeMap<(Str, i32), i64>;
@@ -30,8 +32,8 @@ pub(super) struct Bounds {
 
 impl Bounds {
     pub(super) fn fetch(cluster: &mut Cluster, topics: &[MetadataResponseTopic]) -> Self {
-        let (starts, _) = list_offsets(cluster, topics, EARLIEST);
-        let (ends, outcome) = list_offsets(cluster, topics, LATEST);
+        let (starts, _) = list_offsets(cluster, topics, EARLIEST, READ_UNCOMMITTED);
+        let (ends, outcome) = list_offsets(cluster, topics, LATEST, READ_UNCOMMITTED);
         if let Err(error) = outcome {
             super::note(&error.cause());
         }
@@ -52,7 +54,16 @@ pub(super) fn offsets(
     topic: &MetadataResponseTopic,
     timestamp: i64,
 ) -> Result<Vec<(i32, i64)>, CliError> {
-    let (found, outcome) = list_offsets(cluster, std::slice::from_ref(topic), timestamp);
+    let (found, outcome) = list_offsets(cluster, std::slice::from_ref(topic), timestamp, READ_UNCOMMITTED);
+    outcome.map(|()| found.into_iter().map(|((_, index), offset)| (index, offset)).collect())
+}
+
+/// Fetches the last stable offset of each partition of a topic. Below it, all transactions are complete.
+pub(super) fn last_stable_offsets(
+    cluster: &mut Cluster,
+    topic: &MetadataResponseTopic,
+) -> Result<BTreeMap<i32, i64>, CliError> {
+    let (found, outcome) = list_offsets(cluster, std::slice::from_ref(topic), LATEST, READ_COMMITTED);
     outcome.map(|()| found.into_iter().map(|((_, index), offset)| (index, offset)).collect())
 }
 
@@ -61,6 +72,7 @@ fn list_offsets(
     cluster: &mut Cluster,
     topics: &[MetadataResponseTopic],
     timestamp: i64,
+    isolation_level: i8,
 ) -> (Offsets, Result<(), CliError>) {
     let check = |name: &Str, index, code| {
         CliError::check(|| format!("cannot fetch the offsets of partition {index} of {name}"), code, None)
@@ -86,8 +98,12 @@ fn list_offsets(
     }
     for (leader, topics) in by_leader {
         for topics in topics.chunks(TOPICS_PER_REQUEST) {
-            let request =
-                ListOffsetsRequest { replica_id: -1, topics: topics.to_vec(), ..Default::default() };
+            let request = ListOffsetsRequest {
+                replica_id: -1,
+                isolation_level,
+                topics: topics.to_vec(),
+                ..Default::default()
+            };
             let response = match cluster.connection_to(leader).and_then(|leader| leader.call(&request)) {
                 Ok(response) => response,
                 Err(error) => {

@@ -36,20 +36,18 @@ impl Position {
         match (text, text.parse::<i64>()) {
             ("today", _) => Ok(Self::Time(today * DAY_SECONDS * 1000)),
             ("yesterday", _) => Ok(Self::Time((today - 1) * DAY_SECONDS * 1000)),
-            ("beginning" | "earliest", _) => Ok(Self::Beginning),
+            ("beginning" | "earliest" | "start", _) => Ok(Self::Beginning),
             ("end" | "latest", _) => Ok(Self::End),
             (_, Ok(offset)) if offset < 0 => Ok(Self::Last(offset.saturating_neg())),
             // Reject a leading `+`, which users would expect to mean a relative shift.
             (_, Ok(offset)) if !text.starts_with('+') => Ok(Self::Offset(offset)),
-            _ => parse_relative_time(text, now).or_else(|| parse_datetime(text)).map(Self::Time).ok_or_else(
-                || {
-                    CliError::Usage(format!(
-                        "invalid position '{text}': expected beginning, end, an offset, -N for the last N \
+            _ => parse_time(text, now).map(Self::Time).ok_or_else(|| {
+                CliError::Usage(format!(
+                    "invalid position '{text}': expected beginning, end, an offset, -N for the last N \
                      records, or a time such as 2h (ago), yesterday, 2026-01-31 or 2026-01-31T08:30 \
                      (UTC)"
-                    ))
-                },
-            ),
+                ))
+            }),
         }
     }
 
@@ -195,6 +193,18 @@ pub(super) fn now_ms() -> i64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as i64
 }
 
+/// Parses a relative or absolute time into a timestamp in milliseconds. As in rpk, a time may start with `@`,
+/// which also allows `@-2h` and Unix timestamps in seconds or, with 13 digits, in milliseconds.
+fn parse_time(text: &str, now: Duration) -> Option<i64> {
+    let Some(rest) = text.strip_prefix('@') else {
+        return parse_relative_time(text, now).or_else(|| parse_datetime(text));
+    };
+    match rest.parse::<i64>() {
+        Ok(unix) if unix >= 0 => Some(if rest.len() >= 13 { unix } else { unix * 1000 }),
+        _ => parse_relative_time(rest.trim_start_matches('-'), now).or_else(|| parse_datetime(rest)),
+    }
+}
+
 /// Parses a relative time such as `90s`, `30m`, `2h` or `3d` into a timestamp that long before `now`.
 fn parse_relative_time(text: &str, now: Duration) -> Option<i64> {
     let unit = match text.chars().next_back()? {
@@ -208,14 +218,14 @@ fn parse_relative_time(text: &str, now: Duration) -> Option<i64> {
     Some((now.as_millis() as i64).saturating_sub(i64::from(seconds) * unit * 1000).max(0))
 }
 
-/// Parses a UTC date such as `2026-01-31`, optionally followed by `T08:30` or `T08:30:15` and by `Z`, into a
+/// Parses a UTC date such as `2026-01-31`, optionally followed by `T08:30` or `T08:30:15.250` and by `Z`, into a
 /// timestamp.
 fn parse_datetime(text: &str) -> Option<i64> {
     let text = text.strip_suffix('Z').unwrap_or(text);
     let (date, time) = text.split_once('T').unwrap_or((text, "00:00"));
     let time = if time.matches(':').count() == 1 { format!("{time}:00") } else { time.to_owned() };
     // Unlike `DateTime::from_str`, `strptime` accepts fields without a leading zero, as in `2026-1-5T8:30`.
-    let datetime = DateTime::strptime("%Y-%m-%dT%H:%M:%S", format!("{date}T{time}")).ok()?;
+    let datetime = DateTime::strptime("%Y-%m-%dT%H:%M:%S%.f", format!("{date}T{time}")).ok()?;
     let since_epoch = datetime.duration_since(jiff::civil::datetime(1970, 1, 1, 0, 0, 0, 0));
     i64::try_from(since_epoch.as_millis()).ok().filter(|ms| *ms >= 0)
 }
@@ -247,6 +257,10 @@ mod tests {
         assert_eq!(parse_datetime("2026-01-31T08:30"), Some(1_769_848_200_000));
         assert_eq!(parse_datetime("2026-1-31T8:30"), Some(1_769_848_200_000));
         assert_eq!(parse_datetime("9999-12-31T23:59:59"), Some(253_402_300_799_000));
+        assert_eq!(parse_datetime("2024-03-01T00:00:00.250"), Some(1_709_251_200_250));
+        for text in ["@880", "@0000000880000", "@-2m", "@1970-01-01T00:14:40Z"] {
+            assert_eq!(parse_time(text, Duration::from_secs(1000)), Some(880_000), "{text}");
+        }
         assert_eq!(parse_datetime("1969-12-31"), None);
     }
 

@@ -28,7 +28,7 @@ use super::position::{now_ms, partitions};
 use super::retry::{RETRY_TIMEOUT, RetryState};
 use super::topic::pluralize;
 use super::{interrupt, json_record, note, output, progress};
-use crate::args::{Acks, ProduceArgs};
+use crate::args::records::{Acks, ProduceArgs};
 
 /// Size at which a batch is flushed. It is below the brokers' default `message.max.bytes`.
 const BATCH_BYTES: usize = 512 << 10;
@@ -85,9 +85,9 @@ pub(super) fn run(args: &ProduceArgs) -> Result<(), CliError> {
     outcome
 }
 
-/// Parses a `--header` argument of the form `name=value`.
+/// Parses a `--header` argument of the form `name=value`, or rpk's `name:value`.
 fn parse_header(text: &str) -> Result<(&str, Option<&[u8]>), CliError> {
-    match text.split_once('=') {
+    match text.split_once('=').or_else(|| text.split_once(':')) {
         Some((name, value)) if !name.is_empty() => Ok((name, Some(value.as_bytes()))),
         _ => Err(CliError::Usage(format!("--header {text}: expected name=value"))),
     }

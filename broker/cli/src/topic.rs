@@ -20,7 +20,7 @@ use super::position::{self, Position, Target};
 use super::retry::{RETRY_TIMEOUT, RetryState};
 use super::{config, note, output};
 use crate::args::settings::ConfigTarget;
-use crate::args::{ConfirmArgs, TopicCommand};
+use crate::args::{ConfirmArgs, CreateTopicArgs, TopicCommand};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 const NOT_TRIMMABLE: &str = "the topic's cleanup.policy does not include delete";
@@ -30,8 +30,9 @@ pub(super) const SOURCE_TOPIC: i8 = 1;
 /// Runs a `corelane topic` subcommand.
 pub(super) fn run(command: &TopicCommand) -> Result<(), CliError> {
     match command {
-        TopicCommand::Create { name, partitions, replicas, configs } => {
-            create(name, *partitions, *replicas, configs)
+        TopicCommand::Create(args) => {
+            let mut cluster = Cluster::connect_default()?;
+            args.names.iter().try_for_each(|name| create(&mut cluster, name, args))
         }
         TopicCommand::List { text, count, internal, long } => {
             let mut cluster = Cluster::connect_default()?;
@@ -49,48 +50,53 @@ pub(super) fn run(command: &TopicCommand) -> Result<(), CliError> {
         }
         TopicCommand::Describe { name } => describe(name),
         TopicCommand::Alter { name, configs, unset } => config::alter(&config_target(name), configs, unset),
-        TopicCommand::AddPartitions { name, count } => add_partitions(name, *count),
+        TopicCommand::AddPartitions { name, count, num } => {
+            add_partitions(name, count.or(*num).unwrap_or_default())
+        }
         TopicCommand::Trim { name, before, partition, id, consent } => {
             trim(name, id.as_deref(), &Target::parse(before)?, *partition, *consent)
         }
-        TopicCommand::Delete { names, yes } => {
+        TopicCommand::Delete { names, yes, if_exists } => {
             output::confirm(*yes, &format!("Delete {} and all records?", names.join(", ")))?;
-            delete(names)
+            delete(names, *if_exists)
         }
     }
 }
 
-fn create(name: &str, partitions: i32, replicas: i16, configs: &[String]) -> Result<(), CliError> {
+fn create(cluster: &mut Cluster, name: &str, args: &CreateTopicArgs) -> Result<(), CliError> {
     let config = |text: &String| {
         let (key, value) = config::parse_key_value(text)?;
         Ok(CreatableTopicConfig { name: Str::from(key), value: Some(Str::from(value)) })
     };
     let topic = CreatableTopic {
         name: Str::from(name),
-        num_partitions: partitions,
-        replication_factor: replicas,
-        configs: configs.iter().map(config).collect::<Result<_, CliError>>()?,
+        num_partitions: args.partitions,
+        replication_factor: args.replicas,
+        configs: args.configs.iter().map(config).collect::<Result<_, CliError>>()?,
         ..Default::default()
     };
     let request = CreateTopicsRequest {
         topics: vec![topic],
         timeout_ms: TIMEOUT.as_millis() as i32,
-        ..Default::default()
+        validate_only: args.dry_run,
     };
-    let mut cluster = Cluster::connect_default()?;
     let mut retry = RetryState::new(Some(RETRY_TIMEOUT));
     let result = loop {
         let response = cluster.bootstrap().call(&request)?;
         let result = CliError::single_result(response.topics)?;
+        if args.if_not_exists && result.error_code == ErrorCode::TopicAlreadyExists.code() {
+            return output::print_message(&format!("{name} already exists"));
+        }
         let context = || format!("cannot create topic {name}");
         let outcome = CliError::check(context, result.error_code, result.error_message.as_deref());
         if !retry.wait_if_throttled(outcome, response.throttle_time_ms)? {
             break result;
         }
     };
+    let verb = if args.dry_run { "would create" } else { "created" };
     output::print_message(&match result.num_partitions {
-        count @ 1.. => format!("created {name} with {}", pluralize(count as usize, "partition")),
-        _ => format!("created {name}"),
+        count @ 1.. => format!("{verb} {name} with {}", pluralize(count as usize, "partition")),
+        _ => format!("{verb} {name}"),
     })
 }
 
@@ -286,7 +292,7 @@ fn check_trimmable(cluster: &mut Cluster, name: &str) -> Result<(), CliError> {
     }
 }
 
-fn delete(names: &[String]) -> Result<(), CliError> {
+fn delete(names: &[String], if_exists: bool) -> Result<(), CliError> {
     let mut cluster = Cluster::connect_default()?;
     let mut names: Vec<_> = names.iter().map(|name| Str::from(name.as_str())).collect();
     let mut retry = RetryState::new(Some(RETRY_TIMEOUT));
@@ -301,6 +307,9 @@ fn delete(names: &[String]) -> Result<(), CliError> {
             let context = || format!("cannot delete topic {name}");
             match CliError::check(context, result.error_code, unknown.or(result.error_message.as_deref())) {
                 Ok(()) => output::print_message(&format!("deleted {name}"))?,
+                Err(_) if if_exists && unknown.is_some() => {
+                    output::print_message(&format!("{name} does not exist"))?;
+                }
                 Err(error) if result.error_code == ErrorCode::ThrottlingQuotaExceeded.code() => {
                     names.push(Str::from(name));
                     throttled = throttled.and(Err(error));

@@ -298,11 +298,11 @@ class Console(BrokerTestCase):
             self.assert_shows(text)
         self.check_accessibility("record")
         self.press("Close")
-        with self.page.expect_response(lambda response: "consume" in (response.request.post_data or "")):
+        with self.page.expect_response(lambda response: "search" in (response.request.post_data or "")):
             self.press("Follow")
         self.press("Pause")
         cli_json_lines(
-            node, "produce orders -k :", "".join(f"key-{number % 10}:late-{number}.\n" for number in range(60))
+            node, "produce orders -K :", "".join(f"key-{number % 10}:late-{number}.\n" for number in range(60))
         )
         self.page.wait_for_timeout(2500)
         expect(rows).to_have_count(2)
@@ -314,6 +314,38 @@ class Console(BrokerTestCase):
             self.page.locator("[name=key]").fill(key)
             self.press("Search")
             expect(rows).to_have_count(count)
+
+    def test_search_covers_all_partitions_and_survives_a_reload(self):
+        node = self.start_node({"console.listener.name": "PLAINTEXT"})
+        cli_json_lines(node, "topic create orders -p 3")
+        lines = (
+            {"key": f"k{n}", "value": f"order-{n}.", "headers": {"shop": f"s{n % 500}"}, "timestamp": 10**12 + n}
+            for n in range(2000)
+        )
+        cli_json_lines(node, "produce orders --json-lines", "\n".join(map(json.dumps, lines)))
+        self.open_console(node)
+        self.assert_shows("Overview")
+        self.navigate("topics/orders")
+        rows = self.page.locator("tbody tr")
+        self.assert_shows("Searched 200 of 2,000 records and found 200.")
+        expect(rows.first).to_contain_text("order-1999.")
+        expect(rows.last).to_contain_text("order-1950.")
+        self.press("Load more")
+        self.assert_shows("Searched 400 of 2,000 records and found 400.")
+        self.page.locator("[name=header]").fill("shop=s7")
+        self.press("Search")
+        expect(rows).to_have_count(4)
+        self.page.locator("[name=value]").fill("order-7.")
+        self.press("Search")
+        self.page.reload()
+        self.assert_shows("Searched 2,000 of 2,000 records and found 1.")
+        self.press("Open")
+        with self.page.expect_download() as download:
+            self.press("Download value")
+        self.assertEqual(download.value.path().read_text(), "order-7.")
+        self.page.get_by_role("link", name="Link to this record").click()
+        self.assert_shows("Searched 1 of 1 records and found 1.")
+        expect(rows.first).to_contain_text("order-7.")
 
     def test_console_rejects_unauthenticated_calls_cross_site_requests_and_file_access(self):
         def call(node, line, **headers):

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::support::Broker;
+use crate::support::records::{TIMEOUT, client_config};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_corelane");
 
@@ -115,7 +116,7 @@ fn quick_start_commands_work() {
         broker.ok(&["topic", "create", "orders", "-p", "3"], ""),
         "created orders with 3 partitions\n"
     );
-    broker.ok(&["produce", "orders", "-k", ":"], "a:1\nb:2\na:3\n");
+    broker.ok(&["produce", "orders", "-K", ":"], "a:1\nb:2\na:3\n");
     let printed = broker.ok(&["consume", "orders", "--exit", "--format", "%k=%v\\n"], "");
     let mut lines: Vec<_> = printed.lines().collect();
     assert!(lines.iter().position(|line| *line == "a=1") < lines.iter().position(|line| *line == "a=3"));
@@ -175,7 +176,7 @@ fn group_resumes_from_committed_offsets() {
 fn warns_about_missing_keys_and_out_of_range_offsets() {
     let broker = Broker::spawn(&[]);
     let output =
-        broker.run(&["produce", "t", "-k", ":", "--tombstones", "-H", "from=me"], "a:1\nplain\nb:\n");
+        broker.run(&["produce", "t", "-K", ":", "--tombstones", "-H", "from=me"], "a:1\nplain\nb:\n");
     let stderr = String::from_utf8(output.stderr).unwrap();
     assert!(stderr.contains(r#"key separator ":" not found in "plain""#), "{stderr}");
     assert!(stderr.ends_with("sent 3 records to t, 1 without a key\n"), "{stderr}");
@@ -451,6 +452,97 @@ fn cluster_wait_waits_for_the_expected_number_of_nodes() {
     broker.ok(&["cluster", "wait", "--nodes", "1"], "");
     let (code, stderr) = broker.fails(&["cluster", "wait", "--nodes", "2", "--timeout", "0"]);
     assert!(code == 1 && stderr.contains("1 of 2 nodes have joined"), "{stderr}");
+}
+
+#[test]
+fn options_of_rpk_and_kafka_tools_are_accepted() {
+    let broker = Broker::spawn(&["cores=1"]);
+    let run = |line: &str, input: &str| broker.ok(&line.split(' ').collect::<Vec<_>>(), input);
+    run("topic create a b --replication-factor 1 -c retention.ms=7d", "");
+    assert_eq!(run("topic create --topic a --if-not-exists", ""), "a already exists\n");
+    run("topic create never -d", "");
+    assert_eq!(run("topic list", ""), "a\nb\n");
+    run("topic alter-config a -s retention.bytes=2GiB", "");
+    let settings = run("config get --topic a retention.ms retention.bytes --json", "");
+    assert!(settings.contains("604800000") && settings.contains("2147483648"), "{settings}");
+
+    run("topic produce a -k user1 -H from:me", "{\"id\":\"user1\"}\nsecond\n");
+    run("produce --topic b", "other\n");
+    assert_eq!(run("topic consume a -f %k|%v|%h -o start -n 1", ""), "user1|{\"id\":\"user1\"}|from=me");
+    assert_eq!(run("consume a b -o -1:end", ""), "second\nother\n");
+
+    run("consume --topic a --group g --from-beginning --max-messages 2", "");
+    run("group reset --group g --all-topics --shift-by -1 --execute", "");
+    assert_eq!(run("consume a -g g -e", ""), "second\n");
+    run("group reset g --shift-by -100 --yes", "");
+    assert_eq!(run("consume a -g g -e", "").lines().count(), 2);
+    run("topic delete b never --if-exists", "");
+    assert_eq!(run(&format!("topic list -b {}", broker.bootstrap()), ""), "a\n");
+    assert!(run("version", "").starts_with("corelane "));
+}
+
+#[test]
+fn search_merges_partitions_by_time_and_pages_in_both_directions() {
+    let broker = Broker::spawn(&["cores=1"]);
+    broker.ok(&["topic", "create", "t", "-p", "5"], "");
+    let line = |n: u64| {
+        let (headers, timestamp) =
+            (serde_json::json!({ "shop": format!("s{}", n % 100) }), 1_700_000_000_000 + n);
+        let record = serde_json::json!({ "key": format!("k{n}"), "value": format!("Order {n}."), "headers": headers, "timestamp": timestamp });
+        format!("{record}\n")
+    };
+    broker.ok(&["produce", "t", "--json-lines"], &(0..3000).map(line).collect::<String>());
+    // Follows the cursor to the end, and returns the numbers of the matching records.
+    let search = |options: &[&str]| {
+        let (mut found, mut cursor) = (Vec::new(), None::<String>);
+        loop {
+            let resume = cursor.iter().flat_map(|cursor| ["--cursor", cursor]);
+            let arguments: Vec<_> =
+                ["search", "t", "--json"].iter().chain(options).copied().chain(resume).collect();
+            let mut lines: Vec<serde_json::Value> =
+                broker.ok(&arguments, "").lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+            cursor = lines.pop().unwrap()["search"]["cursor"].as_str().map(str::to_owned);
+            found.extend(
+                lines.iter().map(|record| record["key"].as_str().unwrap()[1..].parse::<u64>().unwrap()),
+            );
+            if cursor.is_none() {
+                return found;
+            }
+        }
+    };
+    assert_eq!(search(&["-n", "700"]), (0..3000).collect::<Vec<_>>());
+    assert_eq!(search(&["-n", "700", "--newest-first"]), (0..3000).rev().collect::<Vec<_>>());
+    assert_eq!(search(&["--value", "Order 1234."]), [1234]);
+    assert_eq!(search(&["--value", "order 12.", "-i", "--newest-first", "--time-limit-ms", "0"]), [12]);
+    assert_eq!(search(&["--value", "r 2.7\\.", "--regex", "-H", "shop=s17"]), [217]);
+    assert_eq!(search(&["-k", "k5", "-H", "shop"]), [5]);
+    assert_eq!(search(&["--from", "@1700000000010", "--until", "@1700000000013"]), [10, 11, 12]);
+    assert_eq!(broker.fails(&["search", "t", "--cursor", "9:0-5"]).0, 2);
+}
+
+#[test]
+fn search_marks_or_skips_aborted_and_pending_records() {
+    use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
+
+    let broker = Broker::spawn(&["cores=1", "transaction.state.log.num.partitions=1"]);
+    broker.ok(&["topic", "create", "t", "-p", "1"], "");
+    let producer: BaseProducer =
+        client_config(broker.bootstrap(), &[("transactional.id", "x")]).create().unwrap();
+    producer.init_transactions(TIMEOUT).unwrap();
+    for value in ["aborted", "committed", "pending"] {
+        producer.begin_transaction().unwrap();
+        producer.send(BaseRecord::<(), _>::to("t").payload(value)).unwrap();
+        producer.flush(TIMEOUT).unwrap();
+        match value {
+            "aborted" => producer.abort_transaction(TIMEOUT).unwrap(),
+            "committed" => producer.commit_transaction(TIMEOUT).unwrap(),
+            _ => {}
+        }
+    }
+    assert_eq!(broker.ok(&["search", "t", "--committed", "-f", "%v;"], ""), "committed;");
+    let output = broker.ok(&["search", "t", "--json"], "");
+    let state = |line| serde_json::from_str::<serde_json::Value>(line).unwrap()["transaction"].to_string();
+    assert_eq!(output.lines().take(3).map(state).collect::<Vec<_>>(), ["\"aborted\"", "null", "\"pending\""]);
 }
 
 /// Lists all paths under a directory recursively, in sorted order.

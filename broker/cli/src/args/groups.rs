@@ -18,7 +18,9 @@ pub enum GroupCommand {
     /// Reset the committed offsets of a group; its consumers must be stopped
     #[command(after_help = "Examples:
   corelane group reset billing --to yesterday --dry-run
-  corelane group reset billing --to end --topic orders --yes")]
+  corelane group reset billing --to end --topic orders --yes
+  corelane group reset billing --shift-by -100")]
+    #[command(aliases = ["seek", "reset-offsets"])]
     Reset(ResetArgs),
     /// Delete empty groups and their committed offsets
     #[command(visible_alias = "rm")]
@@ -37,19 +39,40 @@ pub enum GroupCommand {
 pub struct ResetArgs {
     /// Group ID
     pub group: String,
-    /// New position: beginning, end, an offset, -N for the last N records of each partition, or a time (see
-    /// consume --help)
-    #[arg(long, value_name = "POSITION", allow_hyphen_values = true)]
-    pub to: String,
+    /// The new offsets.
+    #[command(flatten)]
+    pub target: ResetTargetArgs,
     /// Reset only this topic (repeatable) [default: all topics with committed offsets]
-    #[arg(long, short, value_name = "NAME")]
+    #[arg(long, short, alias = "topics", value_name = "NAME", value_delimiter = ',')]
     pub topic: Vec<String>,
+    /// The spelling of the default in kafka-consumer-groups
+    #[arg(long, hide = true, conflicts_with = "topic")]
+    pub all_topics: bool,
     /// Reset only this partition
     #[arg(long, short, requires = "topic")]
     pub partition: Option<i32>,
     /// Confirmation options.
     #[command(flatten)]
     pub consent: ConfirmArgs,
+}
+
+/// The new offsets of `corelane group reset`.
+#[derive(Debug, Args)]
+#[group(required = true, multiple = false)]
+pub struct ResetTargetArgs {
+    /// New position: beginning, end, an offset, -N for the last N records of each partition, or a time (see
+    /// consume --help)
+    #[arg(long, aliases = ["to-offset", "to-datetime"], value_name = "POSITION", allow_hyphen_values = true)]
+    pub to: Option<String>,
+    /// Move each committed offset by N, which may be negative
+    #[arg(long, value_name = "N", allow_negative_numbers = true)]
+    pub shift_by: Option<i64>,
+    /// Same as --to beginning
+    #[arg(long)]
+    pub to_earliest: bool,
+    /// Same as --to end
+    #[arg(long)]
+    pub to_latest: bool,
 }
 
 /// Subcommands of `corelane transactions`.

@@ -101,16 +101,23 @@ fn parse_rate(text: &str) -> Result<f64, &'static str> {
     const INVALID_RATE: &str = "expected a rate such as 500000, 10MB/s or 1GiB/s";
     let text = text.strip_suffix("/s").unwrap_or(text);
     let (number, unit) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
-    let unit: u32 = match unit {
+    let unit = bytes_per_unit(unit).ok_or(INVALID_RATE)?;
+    let rate = number.trim().parse().map(|number: f64| (number * unit as f64).round());
+    rate.ok().filter(|rate| *rate >= 1.0).ok_or(INVALID_RATE)
+}
+
+/// Returns the size of a unit such as `MB` or `GiB` in bytes.
+pub fn bytes_per_unit(unit: &str) -> Option<u64> {
+    Some(match unit {
         "" | "B" => 1,
         "kB" | "KB" => 1_000,
         "MB" => 1_000_000,
         "GB" => 1_000_000_000,
+        "TB" => 1_000_000_000_000,
         "KiB" => 1 << 10,
         "MiB" => 1 << 20,
         "GiB" => 1 << 30,
-        _ => return Err(INVALID_RATE),
-    };
-    let rate = number.trim().parse().map(|number: f64| (number * f64::from(unit)).round());
-    rate.ok().filter(|rate| *rate >= 1.0).ok_or(INVALID_RATE)
+        "TiB" => 1 << 40,
+        _ => return None,
+    })
 }

@@ -1,0 +1,205 @@
+//! Arguments of `corelane produce`, `consume` and `search`. Short options have the same meaning as in rpk.
+
+use std::path::PathBuf;
+
+use clap::{Args, ValueEnum};
+
+use super::ServerArgs;
+
+/// The acknowledgement level of produce requests.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Acks {
+    /// Wait until the record is committed: on disk on a majority of the ISR and on at least
+    /// min.insync.replicas replicas (Kafka waits for the entire ISR)
+    #[value(alias = "-1")]
+    All,
+    /// Wait for the leader only
+    #[value(name = "1")]
+    Leader,
+    /// Do not wait for an acknowledgement
+    #[value(name = "0")]
+    None,
+}
+
+/// Options of `corelane produce`.
+#[derive(Debug, Clone, Args)]
+#[command(after_help = "Examples:
+  echo hello | corelane produce orders
+  corelane produce orders --key-separator : < pairs.txt      parse lines such as customer-7:{\"total\":12}
+  corelane produce scans --whole --header type=pdf *.pdf     send each file as one record
+  corelane consume a --exit --committed --json | corelane produce b --json-lines")]
+pub struct ProduceArgs {
+    /// Topic name; the topic is created if the broker allows automatic creation
+    pub topic: String,
+    /// Files to read instead of standard input
+    #[arg(value_name = "FILE")]
+    pub files: Vec<PathBuf>,
+    /// Parse each line as a JSON object with value and optional key, headers and timestamp, as printed by
+    /// consume --json
+    #[arg(long, conflicts_with_all = ["key_separator", "whole", "key"])]
+    pub json_lines: bool,
+    /// Use this key for all records
+    #[arg(long, short, group = "keyed")]
+    pub key: Option<String>,
+    /// Split each line into key and value at this separator
+    #[arg(long, short = 'K', value_name = "TEXT", group = "keyed")]
+    pub key_separator: Option<String>,
+    /// Send empty values as null (tombstones), which delete their key in a compacted topic
+    #[arg(long, short = 'Z', alias = "tombstone", requires = "keyed")]
+    pub tombstones: bool,
+    /// Send all of standard input, or each file, as a single record
+    #[arg(long, conflicts_with = "key_separator")]
+    pub whole: bool,
+    /// Add a header to every record (repeatable)
+    #[arg(long = "header", short = 'H', value_name = "NAME=VALUE")]
+    pub headers: Vec<String>,
+    /// Send all records to this partition [default: by key hash, or round-robin without a key]
+    #[arg(long, short)]
+    pub partition: Option<i32>,
+    /// Acknowledgement level
+    #[arg(
+        long,
+        alias = "request-required-acks",
+        value_enum,
+        default_value = "all",
+        allow_hyphen_values = true
+    )]
+    pub acks: Acks,
+    /// Compression codec: none, gzip, snappy, lz4 or zstd
+    #[arg(long, short = 'z', alias = "compression-codec", default_value = "none", value_name = "CODEC")]
+    pub compression: String,
+    /// Connection options.
+    #[command(flatten)]
+    pub server: ServerArgs,
+}
+
+/// Options of `corelane consume`.
+#[derive(Debug, Clone, Args)]
+#[command(after_help = "\
+Format: %v value, %k key, %t topic, %p partition, %o offset, %T timestamp in ms, %h headers, \\n \\t \\\\ %%
+
+Times are relative (90s, 30m, 2h or 3d ago) or absolute in UTC (today, yesterday, 2026-01-31 or 2026-01-31T08:30).
+
+Examples:
+  corelane consume orders                          print all records, then wait for new ones
+  corelane consume orders --from end               print only new records
+  corelane consume orders --from 2h                print the last two hours, then wait for new records
+  corelane consume orders --exit                   print all records, then exit
+  corelane consume orders --group billing          join a group and resume from its committed offsets
+  corelane consume orders --count 10 --format '%p/%o %k = %v\\n'")]
+pub struct ConsumeArgs {
+    /// Topic names; --group takes only one
+    #[arg(required = true)]
+    pub topics: Vec<String>,
+    /// Where to start: beginning, end, an offset, -N for the last N records of each partition, or a time;
+    /// append :end for the effect of --exit
+    #[arg(
+        long,
+        short = 'o',
+        visible_alias = "offset",
+        default_value = "beginning",
+        allow_hyphen_values = true
+    )]
+    pub from: String,
+    /// Same as --from beginning, for compatibility with kafka-console-consumer
+    #[arg(long, hide = true, conflicts_with = "from")]
+    pub from_beginning: bool,
+    /// Consume only this partition
+    #[arg(long, short, alias = "partitions", conflicts_with = "group")]
+    pub partition: Option<i32>,
+    /// Print only records with this key (filtered on the client, so all records are fetched)
+    #[arg(long, conflicts_with = "group")]
+    pub key: Option<String>,
+    /// Read only committed records: skip those of open and aborted transactions
+    #[arg(long, alias = "read-committed")]
+    pub committed: bool,
+    /// The spelling of --committed in kafka-console-consumer
+    #[arg(long, hide = true, conflicts_with = "committed", value_parser = ["read_committed", "read_uncommitted"])]
+    pub isolation_level: Option<String>,
+    /// Exit after N records; 0 means no limit
+    #[arg(long, short = 'n', aliases = ["num", "max-messages"], value_name = "N")]
+    pub count: Option<u64>,
+    /// Exit after reaching the current end of each partition
+    #[arg(long, short)]
+    pub exit: bool,
+    /// Consume as a member of this group; --from applies to partitions without a committed offset
+    #[arg(long, short)]
+    pub group: Option<String>,
+    /// Output format for each record
+    #[arg(long, short, default_value = "%v\\n", hide_default_value = true)]
+    pub format: String,
+    /// Text to print for a null key or value [default: empty]
+    #[arg(long, default_value = "", hide_default_value = true, value_name = "TEXT")]
+    pub null: String,
+    /// Connection options.
+    #[command(flatten)]
+    pub server: ServerArgs,
+}
+
+/// Options of `corelane search`.
+#[derive(Debug, Clone, Args)]
+#[allow(clippy::struct_excessive_bools, reason = "the flags are independent")]
+#[command(after_help = "\
+The search reads the records and filters them in this process, so narrow it with --from on a large topic.
+See consume --help for the syntax of times and of --format.
+
+Examples:
+  corelane search orders --value '\"order_id\": 1234'
+  corelane search orders --header trace-id=4bf92f35 --from 2h
+  corelane search orders --newest-first --count 20")]
+pub struct SearchArgs {
+    /// Topic name
+    pub topic: String,
+    /// Match records whose value contains this text
+    #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
+    pub value: Option<String>,
+    /// Treat --value as a regular expression
+    #[arg(long, requires = "value")]
+    pub regex: bool,
+    /// Ignore case in --value
+    #[arg(long, short, requires = "value")]
+    pub ignore_case: bool,
+    /// Match records with exactly this key
+    #[arg(long, short)]
+    pub key: Option<String>,
+    /// Match records that have this header, optionally with exactly this value (repeatable)
+    #[arg(long = "header", short = 'H', value_name = "NAME[=VALUE]")]
+    pub headers: Vec<String>,
+    /// Start of the range to search: beginning, an offset, -N for the last N records of each partition, or a
+    /// time
+    #[arg(
+        long,
+        short = 'o',
+        value_name = "POSITION",
+        default_value = "beginning",
+        allow_hyphen_values = true
+    )]
+    pub from: String,
+    /// End of the range to search, exclusive
+    #[arg(long, value_name = "POSITION", default_value = "end", allow_hyphen_values = true)]
+    pub until: String,
+    /// Search only this partition
+    #[arg(long, short)]
+    pub partition: Option<i32>,
+    /// Search backward from the end of the range
+    #[arg(long)]
+    pub newest_first: bool,
+    /// Skip the records of open and aborted transactions
+    #[arg(long, alias = "read-committed")]
+    pub committed: bool,
+    /// Stop after N matches; 0 means no limit
+    #[arg(long, short = 'n', value_name = "N", default_value_t = 100)]
+    pub count: u64,
+    /// Stop after about this many milliseconds or 4 MiB of output
+    #[arg(long, value_name = "MS")]
+    pub time_limit_ms: Option<u32>,
+    /// Continue a search that stopped early; the cursor replaces --from, --until and --partition
+    #[arg(long)]
+    pub cursor: Option<String>,
+    /// Output format for each record
+    #[arg(long, short, default_value = "%p/%o %k %v\\n")]
+    pub format: String,
+    /// Connection options.
+    #[command(flatten)]
+    pub server: ServerArgs,
+}
