@@ -4,39 +4,118 @@ use std::ffi::OsString;
 
 /// Returns the command line, including the program name, in Corelane's own spelling.
 ///
-/// - `topic produce` and `topic consume` (rpk) become `produce` and `consume`.
-/// - `--topic NAME` and `--group ID` (Kafka's tools) become the positional argument.
-/// - In `topic alter`, `-s KEY=VALUE` (rpk) becomes `--config KEY=VALUE`. An address never contains `=`, so
-///   `-s HOST:PORT` still selects the server.
+/// Kafka's tools name their subject with an option, such as `--topic orders`, where Corelane takes a
+/// positional argument. rpk has `produce` and `consume` under `topic`.
 pub fn normalize(arguments: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
-    let mut arguments: Vec<_> = arguments.into_iter().collect();
-    let word = |arguments: &[OsString], index: usize| {
-        arguments.get(index).and_then(|word| word.to_str()).unwrap_or_default().to_owned()
-    };
-    if word(&arguments, 1) == "topic" && ["produce", "consume"].contains(&word(&arguments, 2).as_str()) {
-        arguments.remove(1);
+    let mut words: Vec<_> = arguments.into_iter().collect();
+    let literal = words.split_off(words.iter().position(|word| word == "--").unwrap_or(words.len()));
+    if word(&words, 1) == "topic" && ["produce", "consume"].contains(&word(&words, 2)) {
+        words.remove(1);
     }
-    let command = word(&arguments, 1);
-    let name_options: &[&str] = match command.as_str() {
-        "topic" | "produce" | "consume" | "search" => &["--topic", "-t"],
-        "group" => &["--group"],
-        _ => return arguments,
-    };
-    let is_alter = command == "topic" && word(&arguments, 2).starts_with("alter");
-    let mut index = 2;
-    while index < arguments.len() && arguments[index] != "--" {
-        let (current, next) = (word(&arguments, index), word(&arguments, index + 1));
-        let (option, inline) = current.split_once('=').map_or((&*current, None), |(a, b)| (a, Some(b)));
-        if name_options.contains(&option) && (inline.is_some() || !next.is_empty()) {
-            arguments.drain(index..=index + usize::from(inline.is_none()));
+    match word(&words, 1) {
+        "produce" | "consume" | "search" => {
             // The topic of `produce` precedes its files.
-            arguments.insert(if command == "produce" { 2 } else { index }, inline.unwrap_or(&next).into());
-        } else if is_alter && current == "-s" && next.contains('=') {
-            arguments[index] = "--config".into();
+            let topics = take(&mut words, &["--topic", "-t"]);
+            words.splice(2..2, topics.into_iter().map(OsString::from));
         }
-        index += 1;
+        "topic" => {
+            let topics = take(&mut words, &["--topic", "-t"]);
+            insert_after_subcommand(&mut words, topics);
+            // In rpk, `-s` is `--set` here. An address never contains `=`, so `-s HOST:PORT` keeps its meaning.
+            for index in 3..words.len() {
+                if word(&words, 2).starts_with("alter")
+                    && words[index] == "-s"
+                    && word(&words, index + 1).contains('=')
+                {
+                    words[index] = "--config".into();
+                }
+            }
+        }
+        "group" => {
+            let groups = take(&mut words, &["--group"]);
+            insert_after_subcommand(&mut words, groups);
+        }
+        "config" => normalize_config(&mut words),
+        "acl" => normalize_acl(&mut words),
+        _ => {}
     }
-    arguments
+    words.extend(literal);
+    words
+}
+
+/// Rewrites the options of `kafka-configs.sh`.
+fn normalize_config(words: &mut Vec<OsString>) {
+    let mut rewritten = words.clone();
+    let target = match (
+        &take(&mut rewritten, &["--entity-type"])[..],
+        &take(&mut rewritten, &["--entity-name"])[..],
+    ) {
+        ([], []) => None,
+        ([kind], []) if kind == "brokers" => None,
+        ([kind], [name]) => Some(format!("--{}={name}", kind.trim_end_matches('s'))),
+        // Any other combination has no equivalent, and the parser reports the unknown option.
+        _ => return,
+    };
+    rewritten.retain(|word| word != "--entity-default");
+    let option = if word(words, 2) == "unset" { "--delete-config" } else { "--add-config" };
+    let lists = take(&mut rewritten, &[option]);
+    // Commas separate the entries, except within the brackets of a list value such as `[compact,delete]`.
+    let mut is_in_brackets = false;
+    let mut is_separator = |char: char| {
+        is_in_brackets = char == '[' || (is_in_brackets && char != ']');
+        char == ',' && !is_in_brackets
+    };
+    for list in &lists {
+        rewritten.extend(list.split(&mut is_separator).map(|entry| entry.replace(['[', ']'], "").into()));
+    }
+    rewritten.extend(target.map(OsString::from));
+    *words = rewritten;
+}
+
+/// Rewrites the options of `kafka-acls.sh`. `--allow-principal` and `--deny-principal` are accepted only with the
+/// matching subcommand, so that they cannot create a rule with the opposite effect.
+fn normalize_acl(words: &mut Vec<OsString>) {
+    let mut rewritten = words.clone();
+    let option = match word(words, 2) {
+        "allow" => "--allow-principal",
+        "deny" => "--deny-principal",
+        _ => "--principal",
+    };
+    let [principal] = &take(&mut rewritten, &[option])[..] else { return };
+    let operations = take(&mut rewritten, &["--operation"]).join(",");
+    let user = principal.strip_prefix("User:").unwrap_or(principal);
+    let positional = [user, &operations].into_iter().filter(|word| !word.is_empty());
+    insert_after_subcommand(&mut rewritten, positional);
+    *words = rewritten;
+}
+
+/// Inserts the first positional arguments of a command such as `topic create`. If connection options precede
+/// the subcommand, its position is unknown and the arguments go last.
+fn insert_after_subcommand(words: &mut Vec<OsString>, values: impl IntoIterator<Item = impl Into<OsString>>) {
+    let index = if word(words, 2).starts_with('-') { words.len() } else { words.len().min(3) };
+    words.splice(index..index, values.into_iter().map(Into::into));
+}
+
+fn word(words: &[OsString], index: usize) -> &str {
+    words.get(index).and_then(|word| word.to_str()).unwrap_or_default()
+}
+
+/// Removes each occurrence of the options, as `--name value` or `--name=value`, and returns the values.
+fn take(words: &mut Vec<OsString>, options: &[&str]) -> Vec<String> {
+    let (mut values, mut index) = (Vec::new(), 2);
+    while index < words.len() {
+        let (option, value, len) = match word(words, index).split_once('=') {
+            Some((option, value)) => (option, value, 1),
+            None => (word(words, index), word(words, index + 1), 2),
+        };
+        if options.contains(&option) && !value.is_empty() && !value.starts_with('-') {
+            values.push(value.to_owned());
+            words.drain(index..index + len);
+        } else {
+            index += 1;
+        }
+    }
+    values
 }
 
 #[cfg(test)]
@@ -51,6 +130,16 @@ mod tests {
             ("consume --topic=a --group g", "consume a --group g"),
             ("topic create --topic a -p 2", "topic create a -p 2"),
             ("group reset --group g --topic a", "group reset g --topic a"),
+            (
+                "config set --entity-type topics --entity-name a --add-config x=[1,2],y=3",
+                "config set x=1,2 y=3 --topic=a",
+            ),
+            ("config get --entity-type topics", "config get --entity-type topics"),
+            (
+                "acl allow --allow-principal User:pat --operation Read --operation Write --topic a",
+                "acl allow pat Read,Write --topic a",
+            ),
+            ("acl allow --deny-principal User:pat", "acl allow --deny-principal User:pat"),
             ("topic alter a -s k=v -s host:1", "topic alter a --config k=v -s host:1"),
             ("topic delete -- --topic a", "topic delete -- --topic a"),
             ("acl list --topic a", "acl list --topic a"),
