@@ -258,7 +258,8 @@ fn banner_items(broker: &Broker, config: &BrokerConfig) -> Vec<String> {
     if let Some(address) = broker.admin_address.filter(|_| config.operation.console != ConsoleAccess::Off) {
         let host =
             if address.ip().is_unspecified() { format!("localhost:{}", address.port()) } else { admin };
-        items.push(format!("console at http://{host}"));
+        let scheme = if config.operation.admin_uses_https() { "https" } else { "http" };
+        items.push(format!("console at {scheme}://{host}"));
     }
     let direct = if config.store.o_direct { "" } else { " (storage.o_direct=false: for evaluation only)" };
     let volatile = if config.store.volatile { " (storage.volatile=true: for evaluation only)" } else { "" };

@@ -36,7 +36,7 @@ use broker_server::net::listener;
 use reactor::{Builder, JoinHandle};
 
 use crate::limits;
-use bring_up::{Spawner, Started, bring_up};
+use bring_up::{Spawner, Started, bring_up, load_security};
 use error::StartError;
 pub use shard_lifecycle::ShardRecovery;
 use shard_lifecycle::ShardSetup;
@@ -71,7 +71,9 @@ impl Broker {
             .map_err(|(address, error)| StartError::Listen { address, error })?;
         let admin =
             config.admin_address.map(|address| check::wait_for_admin(address, timeout)).transpose()?;
-        let console = Console::new(&config, &addresses).map_err(StartError::Security)?;
+        let security = load_security(&config)?;
+        let admin = admin.map(|port| port.with_tls(security.get(config.listeners.len()).cloned()));
+        let console = Console::new(&config, &addresses, &security).map_err(StartError::Security)?;
         let mut admin = admin.map(|port| port.with_console(console).with_series_limits(&config.operation));
         let (dir, is_standalone) = (config.data_dir().to_path_buf(), config.cluster.is_none());
         if let Some(port) = admin.as_mut().filter(|_| !is_standalone) {
@@ -85,7 +87,7 @@ impl Broker {
         let mut threads =
             SystemThreads { cpus, spin, shards: Vec::new(), admin, control: None, backups: Vec::new() };
         let result = Builder::new("start").run(move || async move {
-            let up = bring_up(config, addresses.clone(), shards, &mut threads).await?;
+            let up = bring_up(config, addresses.clone(), security, shards, &mut threads).await?;
             threads.set_phase(Phase::Serving);
             backups::listen(
                 &dir,
@@ -102,7 +104,7 @@ impl Broker {
     pub fn check(config: &BrokerConfig) -> Result<Vec<String>, StartError> {
         let addresses = all_addresses(config, shard_count(config))?;
         check::check_directories(config)?;
-        ListenerSecurity::for_all_listeners(config).map_err(StartError::Security)?;
+        let security = ListenerSecurity::for_all_listeners(config).map_err(StartError::Security)?;
         let mut warnings = Self::warnings(config);
         let owned_config = config.clone();
         let inspect = move || async move {
@@ -119,7 +121,7 @@ impl Broker {
              read; make a backup first"
             ));
         }
-        Console::new(config, &addresses).map_err(StartError::Security)?;
+        Console::new(config, &addresses, &security).map_err(StartError::Security)?;
         let taken = check::addresses_in_use(&addresses, config.admin_address)?;
         let taken: Vec<String> = taken.iter().map(ToString::to_string).collect();
         match holder {

@@ -1,16 +1,17 @@
-//! Scrapes a broker's metrics endpoint over plain HTTP and parses the Prometheus or `OpenMetrics` text
+//! Scrapes a broker's metrics endpoint over HTTP or HTTPS and parses the Prometheus or `OpenMetrics` text
 //! format.
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
-use crate::client::ClientError;
+use crate::client::{ClientError, Tls};
 use crate::limits::{METRICS_BYTES_MAX, METRICS_SAMPLES_MAX, METRICS_TIMEOUT};
 use crate::process::Usage;
 
 /// The URL of a metrics endpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct MetricsUrl {
+    is_https: bool,
     host: String,
     path: String,
 }
@@ -19,24 +20,29 @@ impl FromStr for MetricsUrl {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let rest = text.strip_prefix("http://").ok_or("expected http://HOST:PORT[/PATH]")?;
+        let expected = "expected http://HOST:PORT[/PATH] or https://HOST:PORT[/PATH]";
+        let (is_https, rest) = match text.split_once("://") {
+            Some((scheme @ ("http" | "https"), rest)) => (scheme == "https", rest),
+            _ => return Err(expected.to_owned()),
+        };
         let (host, path) = match rest.split_once('/') {
             Some((host, path)) if !path.is_empty() => (host, format!("/{path}")),
             Some((host, _)) => (host, "/metrics".to_owned()),
             None => (rest, "/metrics".to_owned()),
         };
         if host.is_empty() {
-            return Err("expected http://HOST:PORT[/PATH]".to_owned());
+            return Err(expected.to_owned());
         }
         let has_port = host.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
-        let host = if has_port { host.to_owned() } else { format!("{host}:80") };
-        Ok(Self { host, path })
+        let host =
+            if has_port { host.to_owned() } else { format!("{host}:{}", if is_https { 443 } else { 80 }) };
+        Ok(Self { is_https, host, path })
     }
 }
 
 impl std::fmt::Display for MetricsUrl {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "http://{}{}", self.host, self.path)
+        write!(f, "{}://{}{}", if self.is_https { "https" } else { "http" }, self.host, self.path)
     }
 }
 
@@ -45,25 +51,24 @@ impl std::fmt::Display for MetricsUrl {
 pub(crate) struct Scrape(pub(crate) BTreeMap<String, f64>);
 
 impl MetricsUrl {
-    /// Fetches and parses the metrics.
+    /// Fetches and parses the metrics. An HTTPS endpoint is verified against the system trust store.
     pub(crate) fn scrape(&self) -> Result<Scrape, ClientError> {
-        let body = self.get().map_err(|error| ClientError::Local {
+        let tls = self.is_https.then(|| Tls::new(None, None, None)).transpose()?;
+        let body = self.get(tls).map_err(|error| ClientError::Local {
             context: format!("cannot read metrics at {self}"),
-            cause: error.into_io(),
+            cause: wire_tls::explain::explain_io_error(error.into_io()),
         })?;
         Ok(Scrape::parse(&body))
     }
 
-    fn get(&self) -> Result<String, ureq::Error> {
-        let mut response = ureq::get(self.to_string())
-            .header("Accept", "text/plain")
-            .config()
+    fn get(&self, tls: Option<Tls>) -> Result<String, ureq::Error> {
+        let config = ureq::Agent::config_builder()
             .proxy(None)
             .timeout_connect(Some(METRICS_TIMEOUT))
             .timeout_recv_response(Some(METRICS_TIMEOUT))
-            .timeout_recv_body(Some(METRICS_TIMEOUT))
-            .build()
-            .call()?;
+            .timeout_recv_body(Some(METRICS_TIMEOUT));
+        let agent = wire_tls::https::agent(config.build(), tls.map(|tls| tls.config));
+        let mut response = agent.get(self.to_string()).header("Accept", "text/plain").call()?;
         response.body_mut().with_config().limit(METRICS_BYTES_MAX).read_to_string()
     }
 }
@@ -163,10 +168,11 @@ mod tests {
             ("http://a:1/", "http://a:1/metrics"),
             ("http://a/x/y", "http://a:80/x/y"),
             ("http://[::1]:9/m", "http://[::1]:9/m"),
+            ("https://a", "https://a:443/metrics"),
         ] {
             assert_eq!(text.parse::<MetricsUrl>().unwrap().to_string(), expected);
         }
-        assert!("https://a".parse::<MetricsUrl>().is_err() && "http://".parse::<MetricsUrl>().is_err());
+        assert!("ftp://a".parse::<MetricsUrl>().is_err() && "http://".parse::<MetricsUrl>().is_err());
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Wire protocols: Kafka messages and record batches, SCRAM, and TLS certificate verification.
+//! Wire protocols: Kafka messages, record batches and SCRAM.
 //!
 //! This crate does no I/O, reads no clock and never panics on untrusted input: decoding returns either a
 //! value or an error. Decoded values are [`bytes::Bytes`] slices of their frame, so a message allocates only
@@ -8,4 +8,3 @@
 pub mod kafka;
 pub mod limits;
 pub mod scram;
-pub mod trust;

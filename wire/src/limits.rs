@@ -115,7 +115,3 @@ pub const REWRITE_ZSTD_TABLE_LOG: u32 = 15;
 /// The record bytes buffered before a rewrite starts compressing. For a smaller batch, the codec learns the
 /// total size in advance.
 pub const REWRITE_BUFFER_BYTES: usize = 256 << 10;
-
-/// The maximum number of intermediate certificates in a peer's chain. Path building may try every order of
-/// them.
-pub const INTERMEDIATES_MAX: usize = 5;

@@ -256,7 +256,7 @@ pub struct HealthArgs {
     /// Check readiness (the broker is serving clients) instead of liveness
     #[arg(long)]
     pub ready: bool,
-    /// Address of the broker's admin port (admin.listener)
+    /// Address of the broker's admin port (admin.listener); prefix it with https:// if the port uses TLS
     #[arg(
         long,
         short,
@@ -265,6 +265,9 @@ pub struct HealthArgs {
         default_value = "127.0.0.1:9644"
     )]
     pub admin: String,
+    /// TLS options for an HTTPS admin port.
+    #[command(flatten)]
+    pub security: SecurityArgs,
 }
 
 /// Subcommands of `corelane cluster`.

@@ -6,12 +6,12 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
-use broker_security::auth::pem;
-use rustls::client::WantsClientCert;
 use rustls::pki_types::CertificateDer;
-use rustls::{ClientConfig, ClientConnection, ConfigBuilder, StreamOwned};
-use wire::trust::{self, HostnameVerification, TrustStore};
+use rustls::{ClientConfig, ClientConnection, StreamOwned};
+use wire_tls::explain;
+use wire_tls::trust::{self, HostnameVerification, TrustStore};
 
+use super::client_properties::ClientProperties;
 use super::error::CliError;
 use crate::args::ServerArgs;
 use crate::args::security::SecurityArgs;
@@ -52,24 +52,26 @@ pub(super) fn init(args: &ServerArgs) -> Result<(), CliError> {
 
 /// Builds the connection settings, reading the files that `args` names.
 pub(super) fn load(server: &str, args: &SecurityArgs) -> Result<ClientSettings, CliError> {
-    if args.tls_key.is_some() && args.tls_cert.is_none() {
-        return Err(CliError::Usage("--tls-key requires --tls-cert".to_owned()));
-    }
-    let tls = (args.tls || args.tls_ca.is_some() || args.tls_cert.is_some())
-        .then(|| tls_config(args))
-        .transpose()?;
-    let credentials = match (&args.sasl_user, &args.sasl_password_file) {
-        (Some(user), Some(file)) => Some(Credentials {
-            mechanism: args.sasl_mechanism.as_deref().unwrap_or(wire::scram::Hash::Sha256.name()).to_owned(),
-            user: user.clone(),
-            password: read_password(file)?,
-        }),
-        (None, None) => None,
+    let properties = ClientProperties::load(args)?;
+    let tls = properties.uses_tls.then(|| properties.tls_config()).transpose()?;
+    let login = match (&args.sasl_user, &args.sasl_password_file) {
+        (Some(user), Some(file)) => Some((user.clone(), read_password(file)?)),
+        (None, None) => properties.uses_sasl.then(|| properties.login()).transpose()?,
         _ => {
             return Err(CliError::Usage(
                 "--sasl-user and --sasl-password-file must be used together".to_owned(),
             ));
         }
+    };
+    let credentials = match login {
+        Some((user, password)) => {
+            let mechanism = match &args.sasl_mechanism {
+                Some(mechanism) => mechanism,
+                None => properties.mechanism()?.unwrap_or(wire::scram::Hash::Sha256.name()),
+            };
+            Some(Credentials { mechanism: mechanism.to_owned(), user, password })
+        }
+        None => None,
     };
     Ok(ClientSettings { server: server.to_owned(), tls, credentials, address_overrides: Vec::new() })
 }
@@ -90,16 +92,12 @@ pub(super) fn connect_address(address: &str) -> &str {
     entry.map_or(address, |(_, bound)| bound)
 }
 
-/// Starts a TLS client configuration that trusts the given certificates, or the system trust store if `None`.
-pub(super) fn tls_builder(
-    trusted: Option<Vec<CertificateDer<'static>>>,
-) -> io::Result<ConfigBuilder<ClientConfig, WantsClientCert>> {
+/// Returns a TLS configuration that trusts the given certificates and presents none.
+pub(super) fn tls_trusting(trusted: Vec<CertificateDer<'static>>) -> io::Result<Arc<ClientConfig>> {
     let builder = ClientConfig::builder_with_provider(trust::provider().into());
     let builder = builder.with_safe_default_protocol_versions().map_err(io::Error::other)?;
-    Ok(builder.dangerous().with_custom_certificate_verifier(TrustStore::new(
-        trusted.unwrap_or_else(pem::system_roots),
-        HostnameVerification::Enabled,
-    )))
+    let verifier = TrustStore::new(trusted).server_verifier(HostnameVerification::Enabled);
+    Ok(builder.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth().into())
 }
 
 pub(super) fn credentials() -> Option<&'static Credentials> {
@@ -116,22 +114,14 @@ pub(super) fn read_password(file: &Path) -> Result<String, CliError> {
         .ok_or_else(|| cannot_use(file, "the first line must contain the password"))
 }
 
-fn tls_config(args: &SecurityArgs) -> Result<Arc<ClientConfig>, CliError> {
-    let trusted = args.tls_ca.as_deref().map(|file| parse_pem_file(file, pem::certificates)).transpose()?;
-    let builder = tls_builder(trusted)?;
-    let Some(cert_file) = &args.tls_cert else { return Ok(builder.with_no_client_auth().into()) };
-    let (chain, key) = (
-        parse_pem_file(cert_file, pem::certificates)?,
-        parse_pem_file(args.tls_key.as_ref().unwrap_or(cert_file), pem::key)?,
-    );
-    builder
-        .with_client_auth_cert(chain, key)
-        .map(Arc::new)
-        .map_err(|error| cannot_use(cert_file, &pem::explain(&error)))
-}
-
-fn parse_pem_file<T>(file: &Path, parse: fn(&[u8]) -> Result<T, String>) -> Result<T, CliError> {
-    pem::read(file).and_then(|text| parse(&text)).map_err(|reason| cannot_use(file, &reason))
+/// Explains a TLS error, and names the option that helps if the server's certificate is not trusted.
+pub(super) fn explain_tls_error(error: io::Error) -> String {
+    let hint = if explain::is_untrusted(&error) {
+        "; pass --tls-ca with the certificate of the broker or its CA"
+    } else {
+        ""
+    };
+    format!("{}{hint}", explain::explain_io_error(error))
 }
 
 fn cannot_use(file: &Path, reason: &str) -> CliError {

@@ -7,7 +7,6 @@ use std::net::{TcpStream, ToSocketAddrs as _};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use broker_security::auth::pem;
 use wire::kafka::api_versions::ApiVersionsRequest;
 use wire::kafka::sasl_authenticate::SaslAuthenticateRequest;
 use wire::kafka::sasl_handshake::SaslHandshakeRequest;
@@ -278,7 +277,7 @@ impl Connection {
                 return CliError::AccessDenied(format!(
                     "TLS error with {}: {}",
                     self.address,
-                    pem::explain_io_error(error)
+                    client_settings::explain_tls_error(error)
                 ));
             }
             io::ErrorKind::UnexpectedEof if self.client.stream().is_handshaking() => io::Error::new(

@@ -43,12 +43,12 @@ pub(super) fn run() -> Result<(), CliError> {
         .map(Into::into);
     let tls = endpoint["trusted"]
         .is_array()
-        .then(|| client_settings::tls_builder(Some(trusted.collect())))
+        .then(|| client_settings::tls_trusting(trusted.collect()))
         .transpose()?;
     let address_overrides = endpoint["detours"].as_array().into_iter().flatten();
     client_settings::install(ClientSettings {
         server: text(&endpoint["detours"][0][0]),
-        tls: tls.map(|tls| tls.with_no_client_auth().into()),
+        tls,
         credentials: login.map(|login| Credentials {
             mechanism: text(&login["mechanism"]),
             user: text(&login["user"]),

@@ -33,6 +33,7 @@ pub(super) fn run(command: &ContextCommand) -> Result<(), CliError> {
                 "tls_ca": absolute_path(&security.tls_ca),
                 "tls_cert": absolute_path(&security.tls_cert),
                 "tls_key": absolute_path(&security.tls_key),
+                "command_config": absolute_path(&security.command_config),
                 "sasl_user": security.sasl_user,
                 "sasl_password_file": absolute_path(&security.sasl_password_file),
                 "sasl_mechanism": security.sasl_mechanism,
@@ -87,6 +88,7 @@ pub(super) fn resolve(args: &ServerArgs) -> Result<(Option<String>, SecurityArgs
         tls_ca: explicit.tls_ca.or(path("tls_ca")),
         tls_key: explicit.tls_key.or(path("tls_key").filter(|_| explicit.tls_cert.is_none())),
         tls_cert: explicit.tls_cert.or(path("tls_cert")),
+        command_config: explicit.command_config.or(path("command_config")),
         sasl_password_file: explicit
             .sasl_password_file
             .or(path("sasl_password_file").filter(|_| explicit.sasl_user.is_none())),

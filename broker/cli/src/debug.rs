@@ -57,6 +57,7 @@ struct Bundle {
 }
 
 pub(super) fn run(args: &DebugArgs) -> Result<(), CliError> {
+    let admin = health::AdminClient::new(&args.admin, &super::context::resolve(&args.server)?.1)?;
     let seconds = now_ms() as u64 / 1000;
     let path = args.archive.clone().unwrap_or_else(|| format!("corelane-debug-{seconds}.tar.gz").into());
     let file = File::options()
@@ -75,9 +76,7 @@ pub(super) fn run(args: &DebugArgs) -> Result<(), CliError> {
         args.log.as_deref().map_or_else(journal, read_log_tail)
     });
     for (name, page) in [("metrics.txt", "/metrics"), ("health.txt", "/health/ready")] {
-        bundle.add(name, || {
-            health::http_get(&args.admin, page).map(|(_, body)| body.into()).map_err(ureq::Error::into_io)
-        });
+        bundle.add(name, || admin.get(page).map(|(_, body)| body.into()).map_err(ureq::Error::into_io));
     }
     for name in PROC_FILES {
         bundle.add(&format!("host/{}", name.replace('/', "-")), || {

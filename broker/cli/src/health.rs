@@ -1,11 +1,17 @@
-//! `corelane health`: queries the admin port over HTTP, for containers and supervisors that only check an
-//! exit code.
+//! `corelane health`: queries the admin port over HTTP or HTTPS, for containers and supervisors that only
+//! check an exit code.
 
 use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
+use broker_model::config::operation::strip_https;
+use wire_tls::https;
+
+use super::client_properties::ClientProperties;
+use super::client_settings::explain_tls_error;
 use super::error::CliError;
 use crate::args::HealthArgs;
+use crate::args::security::SecurityArgs;
 
 /// Timeout for connecting, and for receiving each of the response headers and the body.
 const IO_TIMEOUT: Duration = Duration::from_secs(5);
@@ -27,40 +33,70 @@ pub(super) fn run(args: &HealthArgs) -> Result<(), CliError> {
     }
     let (path, success_message) =
         if args.ready { ("/health/ready", "ready: serving clients") } else { ("/health/live", "alive") };
-    match http_get(address, path) {
+    match AdminClient::new(address, &args.security)?.get(path) {
         Ok((200, body)) => {
             let body = join_lines(&body);
             let detail = body.strip_prefix("ok; ").map_or_else(String::new, |detail| format!("; {detail}"));
             super::output::print_message(&format!("{success_message}{detail}"))
         }
         Ok((503, problems)) => Err(CliError::Failed(join_lines(&problems))),
+        Err(ureq::Error::Io(error)) if error.kind() == io::ErrorKind::InvalidData => {
+            Err(CliError::Failed(format!("TLS error with {address}: {}", explain_tls_error(error))))
+        }
         Err(error) if !is_other_protocol(&error) => Err(CliError::Failed(format!(
             "cannot reach the admin port at {address} ({}); check that the broker is running and that \
              --admin is correct",
             error.into_io()
         ))),
         _ => Err(CliError::Failed(format!(
-            "{address} is not a Corelane admin port; set --admin to the address in admin.listener"
+            "{address} is not a Corelane admin port; set --admin to the address in admin.listener, \
+             including https:// if it has that prefix"
         ))),
     }
 }
 
-/// Sends a GET request and returns the status code and body. An empty host (all interfaces) is reached
-/// through `localhost`. Proxy settings in the environment are ignored.
-pub(super) fn http_get(address: &str, path: &str) -> Result<(u16, String), ureq::Error> {
-    let default_host = if address.starts_with(':') { "localhost" } else { "" };
-    let mut response = ureq::get(format!("http://{default_host}{address}{path}"))
-        .config()
-        .proxy(None)
-        .max_redirects(0)
-        .http_status_as_error(false)
-        .timeout_connect(Some(IO_TIMEOUT))
-        .timeout_recv_response(Some(IO_TIMEOUT))
-        .timeout_recv_body(Some(IO_TIMEOUT))
-        .build()
-        .call()?;
-    let body = response.body_mut().with_config().limit(RESPONSE_BYTES_MAX).read_to_vec()?;
-    Ok((response.status().as_u16(), String::from_utf8_lossy(&body).into_owned()))
+/// An HTTP client for one admin port. Proxy settings in the environment are ignored.
+pub(super) struct AdminClient {
+    agent: ureq::Agent,
+    base_url: String,
+}
+
+impl AdminClient {
+    /// Creates a client for `address`, which has the form of `admin.listener`.
+    ///
+    /// An address that stands for all interfaces, as in a container's environment, reaches this machine. No
+    /// certificate names such an address, so any trusted certificate is accepted for it.
+    pub(super) fn new(address: &str, security: &SecurityArgs) -> Result<Self, CliError> {
+        let (scheme, address, tls) = match strip_https(address) {
+            Some(address) => {
+                let mut properties = ClientProperties::load(security)?;
+                if [":", "0.0.0.0:", "[::]:"].iter().any(|wildcard| address.starts_with(wildcard)) {
+                    properties.disable_hostname_verification();
+                }
+                ("https", address, Some(properties.tls_config()?))
+            }
+            None => ("http", address.strip_prefix("http://").unwrap_or(address), None),
+        };
+        let config = ureq::Agent::config_builder()
+            .proxy(None)
+            .max_redirects(0)
+            .http_status_as_error(false)
+            .timeout_connect(Some(IO_TIMEOUT))
+            .timeout_recv_response(Some(IO_TIMEOUT))
+            .timeout_recv_body(Some(IO_TIMEOUT));
+        let default_host = if address.starts_with(':') { "localhost" } else { "" };
+        Ok(Self {
+            agent: https::agent(config.build(), tls),
+            base_url: format!("{scheme}://{default_host}{address}"),
+        })
+    }
+
+    /// Sends a GET request and returns the status code and body.
+    pub(super) fn get(&self, path: &str) -> Result<(u16, String), ureq::Error> {
+        let mut response = self.agent.get(format!("{}{path}", self.base_url)).call()?;
+        let body = response.body_mut().with_config().limit(RESPONSE_BYTES_MAX).read_to_vec()?;
+        Ok((response.status().as_u16(), String::from_utf8_lossy(&body).into_owned()))
+    }
 }
 
 /// Returns whether the server accepted the connection, but closed it or responded with something other than
@@ -91,7 +127,7 @@ mod tests {
             BufReader::new(&stream).lines().find(|line| line.as_ref().unwrap().is_empty());
             stream.write_all(response.as_bytes()).unwrap();
         });
-        http_get(&address, "/health/live")
+        AdminClient::new(&address, &SecurityArgs::default()).unwrap().get("/health/live")
     }
 
     #[test]

@@ -13,6 +13,7 @@ pub mod args;
 mod assignment;
 pub mod backup;
 mod balance;
+mod client_properties;
 mod client_settings;
 mod clients;
 mod cluster;

@@ -95,6 +95,8 @@ pub const PRODUCE_PARK_DELAY: Duration = Duration::from_millis(100);
 pub const LISTED_CLIENT_ID_CHARS_MAX: usize = 64;
 /// The maximum number of frames in one authentication.
 pub const AUTH_FRAMES_MAX: usize = 8;
+/// The maximum number of entries in a configuration change that may include a keystore reload.
+pub const RELOAD_ENTRIES_MAX: usize = 64;
 const _: () = assert!(PARKED_UNCHARGED_BYTES <= FRAME_SMALL_BYTES);
 const _: () =
     assert!(FRAME_SMALL_BYTES < FRAME_LARGE_BYTES && FRAME_LARGE_BYTES < FRAME_WITHOUT_RECORDS_BYTES_MAX);

@@ -18,8 +18,6 @@ pub const CRYPTO_QUEUE_MAX: usize = 1024;
 pub const SHARDS_PER_CRYPTO_THREAD: usize = 4;
 /// How often certificate and key files are checked for changes.
 pub const CERTIFICATE_RELOAD_INTERVAL: Duration = Duration::from_secs(2);
-/// The maximum size of a certificate file, a key file or a JWKS document.
-pub const KEYS_BYTES_MAX: u64 = 1 << 20;
 /// The minimum interval between JWKS fetches that are triggered by tokens with unknown keys.
 pub const JWKS_FETCH_INTERVAL_MIN: Duration = Duration::from_secs(10);
 /// The timeout for a JWKS fetch.

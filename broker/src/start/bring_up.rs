@@ -76,6 +76,13 @@ struct StartupChannels {
     listening: Receiver<Result<(), StartError>>,
 }
 
+/// Loads the certificates and SASL settings of all listeners, and starts to reload them periodically.
+pub(super) fn load_security(config: &BrokerConfig) -> Result<Vec<Arc<ListenerSecurity>>, StartError> {
+    let security = ListenerSecurity::for_all_listeners(config).map_err(StartError::Security)?;
+    security.iter().try_for_each(ListenerSecurity::spawn_reloader).map_err(StartError::Reactor)?;
+    Ok(security)
+}
+
 /// Starts a broker and returns once clients can connect at `addresses`, which has one entry per listener. It
 /// can run on any reactor, but blocks that reactor while opening the metadata log.
 ///
@@ -84,11 +91,10 @@ struct StartupChannels {
 pub(super) async fn bring_up(
     mut config: BrokerConfig,
     addresses: Vec<Addresses>,
+    security: Vec<Arc<ListenerSecurity>>,
     shards: u32,
     spawner: &mut impl Spawner,
 ) -> Result<Started, StartError> {
-    let security = ListenerSecurity::for_all_listeners(&config).map_err(StartError::Security)?;
-    security.iter().try_for_each(ListenerSecurity::spawn_reloader).map_err(StartError::Reactor)?;
     let mut data_dir = open_directories(&mut config).await?;
     let dir = data_dir.path().join("metadata");
     let (config, mut control, joined) = if config.cluster.is_some() {

@@ -8,7 +8,7 @@ use std::rc::{Rc, Weak};
 use broker_controller::ControlPlane;
 use reactor::sync::Notify;
 
-use super::bring_up::{Spawner, Started, bring_up};
+use super::bring_up::{Spawner, Started, bring_up, load_security};
 use super::error::StartError;
 use super::shard_lifecycle::{self, ShardRecovery, ShardSetup};
 pub use broker_controller::cluster::vote_checker::{reset_votes, take_voter};
@@ -140,7 +140,8 @@ impl Broker {
         let running = Rc::new(Running::default());
         let mut threads = SimulatedThreads(running.clone());
         let addresses = super::listener_addresses(&config, &config.listeners[0], address, shards)?;
-        let started = bring_up(config, vec![addresses], shards, &mut threads).await?;
+        let security = load_security(&config)?;
+        let started = bring_up(config, vec![addresses], security, shards, &mut threads).await?;
         Ok(Broker { started, running })
     }
 

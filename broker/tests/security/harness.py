@@ -167,7 +167,8 @@ class Node:
             self.broker.set_up()
         else:
             self.broker = brokers.Corelane(WORK, port, BINARY)
-            lines += f"log.dirs={overrides.get('log.dirs', self.broker.data)}\nadmin.listener=127.0.0.1:{port + 5}\ncores={overrides.get('cores', 2)}\nstorage.volatile=true\nlog.level=debug\n"
+            lines += f"log.dirs={overrides.get('log.dirs', self.broker.data)}\ncores={overrides.get('cores', 2)}\nstorage.volatile=true\nlog.level=debug\n"
+            lines = f"admin.listener=127.0.0.1:{port + 5}\n{lines}"
             self.options = ["--config", write_file(f"{port}.properties", lines)]
             self.broker.command = lambda: [BINARY, *self.options]
 

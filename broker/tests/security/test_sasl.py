@@ -341,7 +341,7 @@ class Sasl(BrokerTestCase):
             ("SASL_SSL", [*tls, *ann, CA_CERT], 1, "invalid credentials"),
             ("SASL_SSL", tls, 1, "requires authentication"),
             ("SSL", [], 3, "pass --tls-ca"),
-            ("SSL", ["--tls-ca", "signer.crt"], 1, "not signed by a trusted CA"),
+            ("SSL", ["--tls-ca", "signer.crt"], 1, "not signed by a trusted CA; pass --tls-ca"),
             ("PLAINTEXT", tls, 3, "does this listener use TLS"),
             ("PLAINTEXT", [*ann, PASSWORD_FILE], 1, "does not use SASL"),
         ):

@@ -105,11 +105,22 @@ class Tls(BrokerTestCase):
     def test_insecure_or_unsupported_settings_fail_at_startup(self):
         openssl("pkcs12", "-export", "-in", BROKER_PEM, "-out", "own.p12", "-passout", "pass:x")
         openssl("pkey", "-in", BROKER_PEM, "-out", "locked.key", "-aes128", "-passout", "pass:x")
+        bearer = "listener.name.sasl_ssl.oauthbearer.sasl.jaas.config"
         for settings, expected in (
             ({"ssl.keystore.location": None}, "TLS requires a PEM file"),
-            ({"ssl.keystore.location": WORK / "own.p12"}, "openssl pkcs12"),
-            ({"ssl.keystore.type": "JKS"}, "keytool"),
-            ({"ssl.key.location": WORK / "locked.key"}, "openssl pkey"),
+            ({"ssl.keystore.location": WORK / "own.p12", "ssl.keystore.password": SECRET}, "password is wrong"),
+            ({"ssl.keystore.type": "PKCS11"}, "allowed: PEM, PKCS12, JKS"),
+            ({"ssl.key.location": WORK / "locked.key"}, "password is wrong or not set"),
+            ({"ssl.keystore.location": certificate("short", key="rsa:1024")}, "reissue it with `openssl req"),
+            ({"ssl.cipher.suites": "TLS_RSA_WITH_AES_128_CBC_SHA"}, "must include one of"),
+            ({"listener.name.ssl.ssl.cipher.suite": "x"}, "could allow unauthorized access"),
+            ({"ssl.engine.factory.class": "shop.Factory"}, "not supported"),
+            ({"ssl.trustmanager.algorithm": "Spiffe"}, "not supported"),
+            ({"sasl.oauthbearer.jwt.validator.class": "shop.Validator"}, "custom Java classes"),
+            ({bearer: "shop.LdapLoginModule required;"}, "custom login modules"),
+            ({bearer: "OAuthBearerLoginModule required unsecuredValidatorRequiredScope=a;"}, "not supported"),
+            ({bearer: 'OAuthBearerLoginModule required ssl.truststore.location="nowhere";'}, "No such file"),
+            ({"admin.ssl.client.auth": "required"}, "starts with https://"),
             ({"ssl.enabled.protocols": "TLSv1.1"}, "TLSv1.2"),
             ({**MUTUAL, "ssl.truststore.location": None}, "CA certificates for clients"),
             ({"listener.name.tls.ssl.client.auth": "required"}, "no listener with this name"),

@@ -15,6 +15,7 @@
   {{- if kindIs "map" $value }}{{ fail (printf "settings.%s: when using --set, escape each dot in a setting name as \\." $key) }}{{ end }}
   {{- $_ := set $settings $key (kindIs "slice" $value | ternary (join "," $value) $value) }}
 {{- end }}
+{{- $scheme := get $settings "admin.listener" | toString | hasPrefix "https://" | ternary "HTTPS" "HTTP" }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -88,9 +89,9 @@ spec:
             {{- range $index, $secret := .Values.mountSecrets }}
             - {name: secret-{{ $index }}, mountPath: /etc/corelane/{{ $secret }}, readOnly: true}
             {{- end }}
-          startupProbe: {httpGet: {path: /health/live, port: admin}, periodSeconds: 2, failureThreshold: 43200}
-          livenessProbe: {httpGet: {path: /health/live, port: admin}, timeoutSeconds: 5}
-          readinessProbe: {httpGet: {path: /health/ready, port: admin}, periodSeconds: 2, timeoutSeconds: 5}
+          startupProbe: {httpGet: {path: /health/live, port: admin, scheme: {{ $scheme }}}, periodSeconds: 2, failureThreshold: 43200}
+          livenessProbe: {httpGet: {path: /health/live, port: admin, scheme: {{ $scheme }}}, timeoutSeconds: 5}
+          readinessProbe: {httpGet: {path: /health/ready, port: admin, scheme: {{ $scheme }}}, periodSeconds: 2, timeoutSeconds: 5}
           {{- if gt $nodes 1 }}
           lifecycle:
             # A restarted pod is ready before its replicas are back in the ISR, so readiness alone does not make

@@ -29,7 +29,7 @@ pub(crate) struct OutputArgs {
     #[arg(long, global = true)]
     pub(crate) pid: Option<u32>,
     /// The broker's metrics endpoint, scraped before and after the run. Without --pid, it is also the source
-    /// of the broker's CPU time and memory.
+    /// of the broker's CPU time and memory. For HTTPS with a private CA, set `SSL_CERT_FILE`.
     #[arg(long, global = true, value_name = "URL")]
     pub(crate) metrics: Option<MetricsUrl>,
     /// Attach a note to the run, such as the disk model or the broker configuration.

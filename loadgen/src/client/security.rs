@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rustls::ClientConfig;
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use wire::trust::{self, HostnameVerification, TrustStore};
+use rustls::pki_types::ServerName;
+use wire_tls::keystore::{self, Keystore};
+use wire_tls::trust::{self, HostnameVerification, TrustStore};
 
 use super::error::ClientError;
 use super::sasl::Credentials;
@@ -52,22 +52,20 @@ impl Tls {
         client_cert: Option<ClientCertificate<'_>>,
         name: Option<&str>,
     ) -> Result<Self, ClientError> {
-        let trusted =
-            ca.map_or_else(|| Ok(rustls_native_certs::load_native_certs().certs), load_certificates)?;
+        let trusted = ca.map_or_else(|| Ok(trust::system_roots()), |ca| load(ca, Keystore::trusted))?;
         let builder = ClientConfig::builder_with_provider(trust::provider().into());
         let builder = builder.with_safe_default_protocol_versions();
         let builder =
             builder.map_err(|error| ClientError::Usage(format!("cannot configure TLS: {error}")))?;
-        let builder = builder
-            .dangerous()
-            .with_custom_certificate_verifier(TrustStore::new(trusted, HostnameVerification::Enabled));
+        let builder = builder.dangerous().with_custom_certificate_verifier(
+            TrustStore::new(trusted).server_verifier(HostnameVerification::Enabled),
+        );
         let config = match client_cert {
             None => builder.with_no_client_auth(),
             Some(ClientCertificate { chain, key }) => {
-                let private_key =
-                    PrivateKeyDer::from_pem_file(key).map_err(|error| invalid_file(key, &error))?;
-                let built = builder.with_client_auth_cert(load_certificates(chain)?, private_key);
-                built.map_err(|error| invalid_file(chain, &error))?
+                let private_key = load(key, |store| store.private_key(None))?;
+                let identity = keystore::identity(load(chain, Keystore::chain)?, private_key);
+                builder.with_client_cert_resolver(identity.map_err(|error| invalid_file(chain, &error))?)
             }
         };
         let parse = |name: &str| {
@@ -79,11 +77,9 @@ impl Tls {
     }
 }
 
-fn load_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, ClientError> {
-    let pem_items = CertificateDer::pem_file_iter(path).map_err(|error| invalid_file(path, &error))?;
-    let all: Result<Vec<_>, _> = pem_items.collect();
-    let all = all.map_err(|error| invalid_file(path, &error))?;
-    if all.is_empty() { Err(invalid_file(path, &"no PEM certificate found")) } else { Ok(all) }
+fn load<T>(path: &Path, extract: fn(&Keystore) -> Result<T, String>) -> Result<T, ClientError> {
+    let store = keystore::read(path).and_then(|bytes| Keystore::open(&bytes, None));
+    store.and_then(|store| extract(&store)).map_err(|reason| invalid_file(path, &reason))
 }
 
 fn invalid_file(path: &Path, reason: &dyn std::fmt::Display) -> ClientError {

@@ -208,10 +208,7 @@ fn describe_tls_error(error: &rustls::Error) -> String {
             "received an invalid TLS message; check that this port uses TLS".to_owned()
         }
         rustls::Error::AlertReceived(alert) => format!("the broker sent a TLS alert ({alert:?})"),
-        other if other.to_string().contains("CaUsedAsEndEntity") => {
-            "the broker's certificate is self-signed; pass it with --tls-ca".to_owned()
-        }
-        other => other.to_string(),
+        other => wire_tls::explain::explain(other),
     }
 }
 
@@ -242,7 +239,7 @@ mod tests {
 
     /// Accepts one TLS client and echoes its data, `LARGE` bytes at a time, until it disconnects.
     fn echo(certificate: &str) -> (SocketAddr, JoinHandle<()>) {
-        let provider = Arc::new(wire::trust::provider());
+        let provider = Arc::new(wire_tls::trust::provider());
         let builder =
             ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
         let chain =

@@ -78,7 +78,7 @@ pub struct DebugArgs {
     /// Broker log file [default: the systemd journal of the corelane unit]
     #[arg(long, value_name = "FILE")]
     pub log: Option<PathBuf>,
-    /// Address of the broker's admin port
+    /// Address of the broker's admin port; prefix it with https:// if the port uses TLS
     #[arg(
         long,
         short,

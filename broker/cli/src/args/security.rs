@@ -12,7 +12,7 @@ pub struct SecurityArgs {
     /// Connect with TLS, verifying the broker against the system trust store
     #[arg(long, global = true, help_heading = HEADING, env = "CORELANE_TLS")]
     pub tls: bool,
-    /// Connect with TLS, verifying the broker against the CA certificates in this PEM file
+    /// Connect with TLS, verifying the broker against the certificates in this PEM or JKS file
     #[arg(long, global = true, help_heading = HEADING, value_name = "FILE", env = "CORELANE_TLS_CA")]
     pub tls_ca: Option<PathBuf>,
     /// Client certificate for mTLS (PEM)
@@ -21,6 +21,10 @@ pub struct SecurityArgs {
     /// Private key for --tls-cert, if it is in a separate file
     #[arg(long, global = true, help_heading = HEADING, value_name = "FILE", env = "CORELANE_TLS_KEY")]
     pub tls_key: Option<PathBuf>,
+    /// Kafka client properties file with security.protocol, ssl.* and sasl.* settings, such as a keystore and
+    /// its password; the other options override it
+    #[arg(long, global = true, help_heading = HEADING, value_name = "FILE")]
+    pub command_config: Option<PathBuf>,
     /// SASL user name
     #[arg(long, global = true, help_heading = HEADING, value_name = "USER", env = "CORELANE_SASL_USER")]
     pub sasl_user: Option<String>,

@@ -33,9 +33,9 @@ use broker_model::activity::{ClusterReport, HistorySample, Rates};
 use broker_model::config::authorizer::Authorizer;
 use broker_model::config::listener::Addresses;
 use broker_model::config::operation::ConsoleAccess;
-use broker_model::config::security::SecuritySettings;
 use broker_model::config::{BrokerConfig, ConfigError};
-use broker_security::auth::certificates::trusted_for_listener;
+use broker_security::auth::certificates::Certificates;
+use broker_security::auth::listener_security::ListenerSecurity;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
@@ -83,7 +83,7 @@ pub struct Console {
     access: ConsoleAccess,
     /// Maps each advertised address to the address that is reachable locally. They differ in a container.
     address_map: Vec<(String, String)>,
-    tls: Option<SecuritySettings>,
+    security: Arc<ListenerSecurity>,
     mechanisms: Vec<String>,
     has_authorizer: bool,
     sessions: Mutex<Sessions>,
@@ -106,8 +106,12 @@ impl AsRef<[u8]> for ResponseBody {
 }
 
 impl Console {
-    /// Creates the console. `addresses` holds the bound addresses of each listener.
-    pub fn new(config: &BrokerConfig, addresses: &[Addresses]) -> Result<Self, ConfigError> {
+    /// Creates the console. `addresses` and `security` have one entry for each listener.
+    pub fn new(
+        config: &BrokerConfig,
+        addresses: &[Addresses],
+        security: &[Arc<ListenerSecurity>],
+    ) -> Result<Self, ConfigError> {
         let listeners = &config.listeners;
         let index = match &config.operation.console_listener {
             None => listeners.iter().position(|listener| listener.protocol.has_sasl()).unwrap_or(0),
@@ -131,17 +135,11 @@ impl Console {
             let host = if bound.ip().is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { bound.ip() };
             (format!("{}:{port}", listener.advertised_host), SocketAddr::new(host, bound.port()).to_string())
         };
-        let settings = config.settings.for_listener(&listener.name, None).read()?;
         Ok(Self {
             access: config.operation.console,
             address_map: (0..).zip([shared].into_iter().chain(of_shards)).map(mapping).collect(),
-            mechanisms: settings
-                .mechanisms
-                .iter()
-                .filter(|_| listener.protocol.has_sasl())
-                .cloned()
-                .collect(),
-            tls: listener.protocol.has_tls().then_some(settings),
+            mechanisms: security[index].mechanisms.iter().map(|enabled| enabled.name.clone()).collect(),
+            security: Arc::clone(&security[index]),
             has_authorizer: matches!(Authorizer::from_settings(&config.settings), Ok(Some(_))),
             sessions: Mutex::default(),
             recent_ids: Mutex::default(),
@@ -184,16 +182,11 @@ impl Console {
         stdout_bytes: &mut Vec<u8>,
         stderr_bytes: &mut Vec<u8>,
     ) -> io::Result<Option<i32>> {
-        let trusted = match self.tls.clone() {
-            Some(settings) => {
-                let certificates =
-                    tokio::task::spawn_blocking(move || trusted_for_listener(&settings)).await?;
-                let certificates =
-                    certificates.map_err(|(setting, _)| io::Error::other(format!("cannot use {setting}")))?;
-                certificates.iter().map(|certificate| BASE64_STANDARD.encode(certificate)).collect()
-            }
-            None => Value::Null,
-        };
+        let security = Arc::clone(&self.security);
+        let read = move || security.certificates.as_ref().map(Certificates::trusted_by_local_client);
+        let trusted = tokio::task::spawn_blocking(read).await?.map_or(Value::Null, |certificates| {
+            certificates.iter().map(|certificate| BASE64_STANDARD.encode(certificate)).collect()
+        });
         let header_line = json!({ "way": { "detours": self.address_map, "trusted": trusted }, "call": call });
         let input = format!("{header_line}\n{}", call["input"].as_str().unwrap_or_default());
         // Run this same binary, even if its file has been replaced.

@@ -2,10 +2,12 @@
 //! peers or for `cluster replace`.
 
 use std::io;
+use std::sync::Arc;
 
 use axum::Router;
 use axum::http::header;
 use axum::routing::get;
+use broker_security::auth::listener_security::ListenerSecurity;
 use tokio::sync::oneshot;
 
 use super::listener::BoundedListener;
@@ -18,7 +20,10 @@ const METRICS: &str = "# HELP corelane_ready 1 while `/health/ready` returns 200
 /// Keeps the placeholder server running until it is dropped.
 pub(super) type PlaceholderGuard = oneshot::Sender<()>;
 
-pub(super) fn spawn_placeholder(listener: std::net::TcpListener) -> io::Result<PlaceholderGuard> {
+pub(super) fn spawn_placeholder(
+    listener: std::net::TcpListener,
+    tls: Option<Arc<ListenerSecurity>>,
+) -> io::Result<PlaceholderGuard> {
     let (guard, mut stopped) = oneshot::channel();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let serve = async move {
@@ -31,7 +36,7 @@ pub(super) fn spawn_placeholder(listener: std::net::TcpListener) -> io::Result<P
             .route("/health/live", get(async || health(std::iter::empty())))
             .fallback(async || health(std::iter::once(WAITING_MESSAGE.to_owned())));
         let listener =
-            BoundedListener::new(tokio::net::TcpListener::from_std(listener)?, ADMIN_CONNECTIONS_MAX);
+            BoundedListener::new(tokio::net::TcpListener::from_std(listener)?, tls, ADMIN_CONNECTIONS_MAX);
         axum::serve(listener, router).with_graceful_shutdown(async { drop(stopped.await) }).await
     };
     std::thread::Builder::new().name("admin".to_owned()).spawn(move || runtime.block_on(serve))?;

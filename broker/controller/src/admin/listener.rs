@@ -10,7 +10,7 @@ use std::net::{IpAddr, Shutdown, SocketAddr};
 use std::os::fd::AsFd as _;
 use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use axum::extract::connect_info::Connected;
@@ -19,12 +19,14 @@ use axum::http::StatusCode;
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use axum::serve::{IncomingStream, Listener};
+use broker_security::auth::listener_security::ListenerSecurity;
 use futures_util::future::{Either, select};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
 use tokio::time::{Instant, Sleep, sleep};
 
+use super::stream::Stream;
 use crate::limits::{ADMIN_CONNECTION_AGE_MAX, ADMIN_FIRST_REQUEST_TIMEOUT};
 
 /// The pause after `accept` fails.
@@ -40,6 +42,8 @@ const SLOW_EVICTION_WINDOW: Duration = Duration::from_millis(500);
 #[derive(Debug)]
 pub(super) struct BoundedListener {
     listener: TcpListener,
+    /// The TLS configuration, or `None` for plain HTTP.
+    tls: Option<Arc<ListenerSecurity>>,
     table: Arc<ConnectionTable>,
     next_id: u64,
     /// When an eviction was last slow. Evicting an idle connection is immediate.
@@ -68,9 +72,13 @@ struct ConnectionEntry {
 }
 
 impl BoundedListener {
-    pub(super) fn new(listener: TcpListener, connections_max: usize) -> Self {
+    pub(super) fn new(
+        listener: TcpListener,
+        tls: Option<Arc<ListenerSecurity>>,
+        connections_max: usize,
+    ) -> Self {
         let table = ConnectionTable { open: Mutex::default(), max: connections_max, closed: Notify::new() };
-        Self { listener, table: Arc::new(table), next_id: 0, last_slow_eviction: None }
+        Self { listener, tls, table: Arc::new(table), next_id: 0, last_slow_eviction: None }
     }
 
     fn admit(&mut self, stream: TcpStream, from: IpAddr) -> io::Result<Connection> {
@@ -89,7 +97,7 @@ impl BoundedListener {
         self.table.open().insert(id, entry);
         let deadline = Box::pin(sleep(ADMIN_FIRST_REQUEST_TIMEOUT));
         Ok(Connection {
-            stream,
+            stream: Stream::new(stream, self.tls.as_ref().and_then(|tls| tls.certificates.as_ref())),
             id,
             opened: Instant::now(),
             deadline,
@@ -203,9 +211,8 @@ impl ConnectionTable {
 }
 
 /// A connection that fails at its deadline and leaves the table when it is dropped.
-#[derive(Debug)]
 pub(super) struct Connection {
-    stream: TcpStream,
+    stream: Stream,
     id: u64,
     opened: Instant,
     deadline: Pin<Box<Sleep>>,
@@ -229,6 +236,18 @@ impl Connection {
             Poll::Pending => Ok(()),
         }
     }
+
+    /// Applies the deadline to a flush or shutdown. With TLS, these wait for a client that does not read.
+    fn check_age_while_pending(
+        &mut self,
+        outcome: Poll<io::Result<()>>,
+        context: &mut Context<'_>,
+    ) -> Poll<io::Result<()>> {
+        if outcome.is_pending() {
+            self.check_age(context)?;
+        }
+        outcome
+    }
 }
 
 impl AsyncRead for Connection {
@@ -239,7 +258,7 @@ impl AsyncRead for Connection {
     ) -> Poll<io::Result<()>> {
         self.check_age(context)?;
         let before = into.filled().len();
-        let read = Pin::new(&mut self.stream).poll_read(context, into);
+        let read = ready!(self.stream.poll_open(context))?.poll_read(context, into);
         if into.filled().len() > before {
             // Give an accepted request time to finish: a browser that gets no response resends the request,
             // even if it took effect.
@@ -274,7 +293,7 @@ impl AsyncWrite for Connection {
         parts: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         self.check_age(context)?;
-        let written = Pin::new(&mut self.stream).poll_write_vectored(context, parts);
+        let written = ready!(self.stream.poll_open(context))?.poll_write_vectored(context, parts);
         if matches!(written, Poll::Ready(Ok(_))) {
             // The client has completed a request and may send more.
             let deadline = self.deadline.deadline().max(self.opened + ADMIN_CONNECTION_AGE_MAX);
@@ -286,10 +305,12 @@ impl AsyncWrite for Connection {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(context)
+        let flushed = self.stream.open().map_or(Poll::Ready(Ok(())), |stream| stream.poll_flush(context));
+        self.check_age_while_pending(flushed, context)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(context)
+        let closed = self.stream.open().map_or(Poll::Ready(Ok(())), |stream| stream.poll_shutdown(context));
+        self.check_age_while_pending(closed, context)
     }
 }

@@ -1,5 +1,5 @@
-//! The admin port, which serves metrics and health checks over HTTP. It has its own thread, so health checks
-//! work even while the control thread is busy.
+//! The admin port, which serves metrics and health checks over HTTP or HTTPS. It has its own thread, so
+//! health checks work even while the control thread is busy.
 //!
 //! The data path never waits for it. For each HTTP request it sends an [`SnapshotRequest`](broker_model::metrics::SnapshotRequest) to every
 //! shard and waits at most [`ADMIN_SHARD_TIMEOUT`]. A stuck shard is reported as such, with its last known
@@ -21,6 +21,7 @@ mod observer;
 mod open_metrics;
 mod process;
 mod sessions;
+mod stream;
 
 use std::io;
 use std::net::SocketAddr;
@@ -38,6 +39,7 @@ use axum::routing::get;
 use broker_model::config::operation::OperationSettings;
 use broker_model::metadata::image::MetadataImage;
 use broker_model::metrics::{ConsumerLags, SnapshotRequest};
+use broker_security::auth::listener_security::ListenerSecurity;
 use futures_util::future::select;
 use tokio::sync::watch;
 use tracing::warn;
@@ -94,6 +96,7 @@ pub(super) struct PublishedState {
 pub struct AdminPort {
     listener: std::net::TcpListener,
     address: SocketAddr,
+    tls: Option<Arc<ListenerSecurity>>,
     console: Option<Console>,
     lag_series_max: usize,
     topic_series_max: usize,
@@ -109,7 +112,21 @@ impl AdminPort {
         let listener = std::net::TcpListener::bind(address)?;
         listener.set_nonblocking(true)?;
         let address = listener.local_addr()?;
-        Ok(Self { listener, address, console: None, lag_series_max: 0, topic_series_max: 0, joining: None })
+        Ok(Self {
+            listener,
+            address,
+            tls: None,
+            console: None,
+            lag_series_max: 0,
+            topic_series_max: 0,
+            joining: None,
+        })
+    }
+
+    /// Serves HTTPS with the certificates of `tls`, or plain HTTP if it is `None`.
+    #[must_use]
+    pub fn with_tls(self, tls: Option<Arc<ListenerSecurity>>) -> Self {
+        Self { tls, ..self }
     }
 
     /// Enables the console.
@@ -132,7 +149,7 @@ impl AdminPort {
     /// # Errors
     /// Fails if the thread cannot be spawned.
     pub fn serve_while_joining(&mut self) -> io::Result<()> {
-        self.joining = Some(joining::spawn_placeholder(self.listener.try_clone()?)?);
+        self.joining = Some(joining::spawn_placeholder(self.listener.try_clone()?, self.tls.clone())?);
         Ok(())
     }
 
@@ -168,7 +185,7 @@ impl AdminPort {
     ) {
         drop(self.joining);
         let listener = match tokio::net::TcpListener::from_std(self.listener) {
-            Ok(listener) => BoundedListener::new(listener, ADMIN_CONNECTIONS_MAX),
+            Ok(listener) => BoundedListener::new(listener, self.tls, ADMIN_CONNECTIONS_MAX),
             Err(error) => {
                 warn!(address = %self.address, %error, "failed to start the admin port");
                 return;

@@ -29,7 +29,6 @@ use broker_model::quorum::{Index, Member};
 use broker_security::auth::certificates::Certificates;
 use broker_security::auth::crypto_pool::CryptoPool;
 use broker_security::auth::listener_security::ListenerSecurity;
-use broker_security::auth::pem::explain_io_error;
 use broker_security::transport::Transport;
 use broker_security::transport::handshake::tls_handshake;
 use bytes::Bytes;
@@ -38,6 +37,7 @@ use reactor::{Instant, Priority, TcpStream};
 use rkyv::{Archive, Deserialize, Serialize};
 use sha2::Sha256;
 use tracing::error;
+use wire_tls::explain::explain_io_error;
 
 use super::frame::{self, malformed};
 use crate::limits::{HANDSHAKE_BYTES_MAX, HANDSHAKE_TIMEOUT, HANDSHAKES_MAX, PEER_ERROR_LOG_INTERVAL};

@@ -193,7 +193,7 @@ impl Resource<'_> {
         if matches!(self, Self::Broker(_)) && name.starts_with("listener.name.") {
             let text = format!(
                 "Cannot update these configs dynamically: [{name}]. To rotate certificates, replace \
-                 their files."
+                 their files, which are reloaded automatically."
             );
             return Err(CommandError::new(ErrorCode::InvalidRequest, text));
         }

@@ -276,7 +276,7 @@ impl SettingsCollector {
             }
             if name.contains("client.auth")
                 || name.starts_with("authorizer.")
-                || name.ends_with("jwt.validator.class") && !value.contains("org.apache.kafka.")
+                || security::is_unknown_setting(name)
             {
                 return Err(ConfigError(format!(
                     "{key} (from {source}): unknown security setting; ignoring it could allow \

@@ -32,7 +32,8 @@ settings! {
     pub struct OperationSettings in OPERATION {
         /// The host:port of the HTTP admin port, which serves metrics and health checks. An empty host binds
         /// to all interfaces, port 0 picks a free port, and the value "none" disables the admin port. Metrics
-        /// and health checks require no authentication.
+        /// and health checks require no authentication. With the prefix https://, the port uses TLS with the
+        /// ssl settings, which can be overridden as in admin.ssl.keystore.location.
         "admin.listener" => admin_listener: String = Some("127.0.0.1:9644"), check: Check::NotEmpty;
         /// Who can access the web console on the admin port. loopback: only browsers on this machine or
         /// tunneled to it. open: anyone who can reach the port; they act as a local client, with the
@@ -57,7 +58,17 @@ settings! {
     }
 }
 
+/// Returns the `host:port` of an `admin.listener` value that selects HTTPS.
+pub fn strip_https(admin_listener: &str) -> Option<&str> {
+    admin_listener.strip_prefix("https://")
+}
+
 impl OperationSettings {
+    /// Returns whether the admin port uses TLS.
+    pub fn admin_uses_https(&self) -> bool {
+        strip_https(&self.admin_listener).is_some()
+    }
+
     /// Resolves the address of the admin port. Returns `None` if the port is disabled.
     ///
     /// # Errors
@@ -66,12 +77,15 @@ impl OperationSettings {
         if self.admin_listener.eq_ignore_ascii_case("none") {
             return Ok(None);
         }
-        let invalid = |error: &dyn fmt::Display| format!("{error}; expected host:port or none");
-        if let Some(port) = self.admin_listener.strip_prefix(':') {
+        let invalid =
+            |error: &dyn fmt::Display| format!("{error}; expected host:port, https://host:port or none");
+        let plain = self.admin_listener.strip_prefix("http://").unwrap_or(&self.admin_listener);
+        let address = strip_https(&self.admin_listener).unwrap_or(plain);
+        if let Some(port) = address.strip_prefix(':') {
             let port = port.parse::<u16>().map_err(|error| invalid(&error))?;
             return Ok(Some(SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), port)));
         }
-        let found = self.admin_listener.to_socket_addrs();
+        let found = address.to_socket_addrs();
         let address = found.map_err(|error| invalid(&error))?.next();
         address.map(Some).ok_or_else(|| "cannot resolve this host".to_owned())
     }

@@ -2,9 +2,10 @@
 //!
 //! A setting applies to all listeners by default. With the prefix `listener.name.<name>.` it applies to one
 //! listener, and with `listener.name.<name>.<mechanism>.` to one SASL mechanism of that listener (KIP-103,
-//! KIP-226).
+//! KIP-226). An `ssl.*` setting with the prefix `admin.` applies to the admin port.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::fmt;
 
 use super::definition::{Check, Definition, Kind, Setting, choice, settings};
@@ -25,26 +26,34 @@ choice! {
 settings! {
     /// TLS and SASL settings.
     pub struct SecuritySettings in SECURITY {
-        /// A PEM file with the listener's certificate chain and private key. Like the other TLS files, it is
-        /// reloaded every two seconds. Any setting in this table can be overridden for one listener with the
-        /// prefix listener.name.NAME.; see docs/operations/security.md.
+        /// A PEM, PKCS12 or JKS file with the listener's certificate chain and private key. Like the other
+        /// TLS files, it is reloaded every two seconds. Any setting in this table can be overridden for one
+        /// listener with the prefix listener.name.NAME., and an ssl setting for the admin port with the
+        /// prefix admin.; see docs/operations/security.md.
         "ssl.keystore.location" => keystore_file: Option<String> = None;
+        /// The password of a PKCS12 or JKS keystore.
+        "ssl.keystore.password" => keystore_password: Option<Password> = None;
+        /// The password of an encrypted private key. Defaults to ssl.keystore.password.
+        "ssl.key.password" => key_password: Option<Password> = None;
         /// A PEM file with the private key, if the key is not in ssl.keystore.location.
         "ssl.key.location" => key_file: Option<String> = None;
         /// The certificate chain as inline PEM, instead of a file.
         "ssl.keystore.certificate.chain" => chain: Option<Password> = None;
         /// The private key as inline PEM, instead of a file.
         "ssl.keystore.key" => private_key: Option<Password> = None;
-        /// The key store format. Only PEM is supported; for JKS and PKCS12, the startup error shows the
-        /// commands to convert the file.
-        "ssl.keystore.type" => keystore_type: String = Some("PEM");
-        /// A PEM file with the CA certificates used to verify clients and other nodes. If not set, nodes
-        /// verify each other against the system trust store.
+        /// The keystore format: PEM, PKCS12 or JKS. It is detected from the content, so it need not be set.
+        "ssl.keystore.type" => keystore_type: Option<String> = None;
+        /// A PEM, PKCS12 or JKS file with the certificates used to verify clients and other nodes. A
+        /// certificate that is not a CA certificate trusts only itself. If not set, nodes verify each other
+        /// against the system trust store.
         "ssl.truststore.location" => truststore_file: Option<String> = None;
-        /// The trusted CA certificates as inline PEM, instead of a file.
+        /// The password of a PKCS12 or JKS truststore. A JKS file can be read without it, but its integrity
+        /// is then not checked.
+        "ssl.truststore.password" => truststore_password: Option<Password> = None;
+        /// The trusted certificates as inline PEM, instead of a file.
         "ssl.truststore.certificates" => trusted: Option<Password> = None;
-        /// The trust store format. Only PEM is supported.
-        "ssl.truststore.type" => truststore_type: String = Some("PEM");
+        /// The truststore format: PEM, PKCS12 or JKS. It is detected from the content, so it need not be set.
+        "ssl.truststore.type" => truststore_type: Option<String> = None;
         /// Whether clients must present a certificate (mTLS). As in Kafka, this applies to a SASL_SSL
         /// listener only when set with that listener's prefix.
         "ssl.client.auth" => client_auth: ClientAuth = Some("none"), check: Check::OneOf(ClientAuth::WORDS);
@@ -59,10 +68,20 @@ settings! {
         "ssl.cipher.suites" => cipher_suites: Vec<String> = None;
         /// Set to an empty string to disable host name verification of other nodes' certificates.
         "ssl.endpoint.identification.algorithm" => identification: String = Some("https");
+        /// The Java key manager. No effect: the JDK's algorithms are accepted, and others are rejected.
+        "ssl.keymanager.algorithm" => key_manager: Option<String> = None;
+        /// The Java trust manager. No effect: the JDK's algorithms are accepted, and others are rejected.
+        "ssl.trustmanager.algorithm" => trust_manager: Option<String> = None;
+        /// The Java TLS provider. No effect: the JDK's provider is accepted, and others are rejected.
+        "ssl.provider" => tls_provider: Option<String> = None;
+        /// The Java TLS engine factory. No effect: Kafka's default class is accepted, and custom classes are
+        /// rejected.
+        "ssl.engine.factory.class" => engine_factory: Option<String> = None;
         /// The enabled SASL mechanisms: any of SCRAM-SHA-256, SCRAM-SHA-512, PLAIN and OAUTHBEARER.
         "sasl.enabled.mechanisms" => mechanisms: Vec<String> = Some("SCRAM-SHA-256,SCRAM-SHA-512");
         /// Static users for SASL/PLAIN, in addition to the SCRAM users, in Kafka's JAAS format. For example,
-        /// PlainLoginModule required user_alice="secret"; defines the user alice.
+        /// PlainLoginModule required user_alice="secret"; defines the user alice. The ssl options of an
+        /// OAuthBearerLoginModule apply to the JWKS endpoint.
         "sasl.jaas.config" => jaas: Option<Password> = None;
         /// The URL of the JWKS used to verify OAuth/OIDC tokens. The scheme may be https, http or file.
         "sasl.oauthbearer.jwks.endpoint.url" => keys_url: Option<String> = None;
@@ -86,6 +105,9 @@ settings! {
         /// The SASL server callback handler class. No effect: Kafka's built-in classes are accepted for
         /// compatibility, and custom classes are rejected.
         "sasl.server.callback.handler.class" => callback_handler: Option<String> = None;
+        /// The token validator class. No effect: Kafka's built-in classes are accepted for compatibility, and
+        /// custom classes are rejected.
+        "sasl.oauthbearer.jwt.validator.class" => token_validator: Option<String> = None;
         /// The principal builder class. No effect: Kafka's default class is accepted for compatibility, and
         /// custom classes are rejected.
         "principal.builder.class" => principal_builder: Option<String> = None;
@@ -113,6 +135,75 @@ impl Setting for Password {
     }
 }
 
+impl SecuritySettings {
+    /// Reads the settings of a TLS client from its properties or JAAS options. Other keys are ignored.
+    pub fn from_properties(properties: &BTreeMap<String, String>) -> Result<Self, SettingError> {
+        let text = |name: &'static str| {
+            let default = super::find(name)?.default;
+            let value = properties.get(name).map(|value| value.trim());
+            value.filter(|value| !value.is_empty() || default.is_some()).or(default).map(Cow::Borrowed)
+        };
+        Self::read(text).map_err(|invalid| (invalid.name, invalid.reason))
+    }
+}
+
+/// The name under which [`Settings::for_listener`] finds the settings of the admin port. No listener can have
+/// this name.
+pub const ADMIN_PORT: &str = "admin port";
+
+/// The `ssl.*` and `sasl.*` settings that can be ignored without admitting anyone whom Kafka would reject. An
+/// entry that ends with a dot is a prefix.
+const HARMLESS: &[&str] = &[
+    // Outgoing logins. Nodes authenticate to each other with the cluster secret instead.
+    "sasl.client.callback.handler.class",
+    "sasl.login.",
+    "sasl.mechanism",
+    "sasl.mechanism.",
+    "sasl.oauthbearer.assertion.",
+    "sasl.oauthbearer.client.credentials.",
+    "sasl.oauthbearer.header.urlencode",
+    "sasl.oauthbearer.jwt.retriever.class",
+    "sasl.oauthbearer.scope",
+    "sasl.oauthbearer.token.endpoint.url",
+    // Enabling GSSAPI stops the start.
+    "sasl.kerberos.",
+    // Only Java plugins can see a token's scope.
+    "sasl.oauthbearer.scope.claim.name",
+    // Corelane has its own retry interval, and a much smaller size limit.
+    "sasl.oauthbearer.jwks.endpoint.retry.",
+    "sasl.server.max.receive.size",
+    // These restrict replacing a keystore through AlterConfigs, which is not possible.
+    "ssl.allow.dn.changes",
+    "ssl.allow.san.changes",
+    // `ssl.enabled.protocols` selects the versions, and the kernel supplies randomness.
+    "ssl.protocol",
+    "ssl.secure.random.implementation",
+    // The start scripts of Kafka's container images read these. A missing keystore stops the start.
+    "ssl.key.credentials",
+    "ssl.keystore.credentials",
+    "ssl.keystore.filename",
+    "ssl.truststore.credentials",
+    "ssl.truststore.filename",
+];
+
+/// Returns whether `key` is an `ssl.*` or `sasl.*` setting, with or without a prefix, that is neither
+/// implemented nor known to be harmless. It may be a misspelled restriction, so it must not be ignored.
+pub fn is_unknown_setting(key: &str) -> bool {
+    // The rest of the listener's name and the mechanism can also contain `ssl.`, so try each suffix.
+    let names: Vec<&str> =
+        match key.strip_prefix("listener.name.").or(key.strip_prefix("admin.").and(Some(key))) {
+            Some(rest) => rest.match_indices('.').map(|(dot, _)| &rest[dot + 1..]).collect(),
+            None => vec![key],
+        };
+    let is_known = |name: &&str| {
+        super::find(name).is_some()
+            || *name == "num.network.threads"
+            || HARMLESS.iter().any(|known| name == known || known.ends_with('.') && name.starts_with(known))
+    };
+    names.iter().any(|name| name.starts_with("ssl.") || name.starts_with("sasl."))
+        && !names.iter().any(is_known)
+}
+
 const HIDDEN: &str = "[hidden]";
 const MECHANISMS: [&str; 5] = ["plain", "scram_sha_256", "scram_sha_512", "oauthbearer", "gssapi"];
 
@@ -130,9 +221,13 @@ fn normalize(name: &str) -> String {
 }
 
 /// Splits a `listener.name.<prefix>.<setting>` key into the normalized prefix and the setting's definition.
-/// Returns `None` if the key is not a per-listener security setting.
+/// The prefix of an `admin.ssl.*` key is [`ADMIN_PORT`]. Returns `None` if the key is neither.
 pub(super) fn parse_listener_override(key: &str) -> Option<(String, &'static Definition)> {
     let key = normalize(key);
+    if let Some(name) = key.strip_prefix("admin_").filter(|name| name.starts_with("ssl_")) {
+        let definition = SECURITY.iter().find(|definition| normalize(definition.name) == name)?;
+        return Some((ADMIN_PORT.to_owned(), definition));
+    }
     let rest = key.strip_prefix("listener_name_")?;
     SECURITY.iter().find_map(|definition| {
         Some((rest.strip_suffix(&normalize(definition.name))?.strip_suffix('_')?.to_owned(), definition))
@@ -150,6 +245,25 @@ impl Settings {
         }
     }
 
+    /// Returns whether `key` is a keystore or truststore setting that already has `value`. Setting it again
+    /// is Kafka's way to reload the file.
+    pub fn is_store_reload(&self, key: &str, value: &str) -> bool {
+        parse_listener_override(key).is_some_and(|(prefix, Definition { name, .. })| {
+            let current = self.for_listener(&prefix, None).text(name).map(str::to_owned);
+            match *name {
+                "ssl.keystore.type" | "ssl.truststore.type" if current.is_none() => true,
+                "ssl.key.password"
+                | "ssl.keystore.password"
+                | "ssl.keystore.location"
+                | "ssl.keystore.type"
+                | "ssl.truststore.password"
+                | "ssl.truststore.location"
+                | "ssl.truststore.type" => current.as_deref() == Some(value.trim()),
+                _ => false,
+            }
+        })
+    }
+
     /// Checks that every override prefix matches exactly one listener. A misspelled prefix could otherwise
     /// leave a listener unprotected.
     pub(super) fn check_prefixes<'a>(
@@ -162,6 +276,14 @@ impl Settings {
             .map(|name| normalize(name))
             .collect();
         for ((prefix, name), (_, source)) in &self.listener_overrides {
+            let source = source.as_ref().map(ToString::to_string).unwrap_or_default();
+            if prefix == ADMIN_PORT {
+                if self.text("admin.listener").and_then(super::operation::strip_https).is_some() {
+                    continue;
+                }
+                let reason = "the admin port uses TLS only if admin.listener starts with https://";
+                return Err(ConfigError(format!("admin.{name} (from {source}): {reason}")));
+            }
             let is_per_mechanism = name.starts_with("sasl.") && *name != "sasl.enabled.mechanisms"
                 || *name == "connections.max.reauth.ms";
             let matches_prefix = |listener: &String| {
@@ -177,7 +299,6 @@ impl Settings {
                  equal; rename one of them"
                 }
             };
-            let source = source.as_ref().map(ToString::to_string).unwrap_or_default();
             return Err(ConfigError(format!("listener.name.{prefix}.{name} (from {source}): {reason}")));
         }
         Ok(())
@@ -219,10 +340,46 @@ impl ListenerSettings<'_> {
         let source =
             self.find_override(name).map_or(self.settings.source(name), |(_, source)| source.as_ref());
         let source = source.map_or_else(|| "default".to_owned(), ToString::to_string);
+        let kind = if self.name == ADMIN_PORT { "the" } else { "listener" };
         ConfigError(format!(
-            "{name}={} (from {source}), for listener {}: {reason}",
+            "{name}={} (from {source}), for {kind} {}: {reason}",
             if is_secret { HIDDEN } else { value },
             self.name
         ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_implemented_or_harmless_security_settings_are_known() {
+        for prefix in ["", "listener.name.ssl.", "listener.name.sasl.ssl.plain."] {
+            for name in ["ssl.cipher.suite", "ssl.crl.location", "sasl.oauthbearer.expected.issuers"] {
+                assert!(is_unknown_setting(&format!("{prefix}{name}")), "{prefix}{name}");
+            }
+            for name in ["ssl.protocol", "ssl.cipher.suites", "sasl.login.class", "max.connections"] {
+                assert!(!is_unknown_setting(&format!("{prefix}{name}")), "{prefix}{name}");
+            }
+        }
+        assert!(is_unknown_setting("admin.ssl.keystore.locaton"));
+        assert!(!is_unknown_setting("zookeeper.ssl.protocol"));
+    }
+
+    #[test]
+    fn only_unchanged_store_settings_count_as_a_reload() {
+        let mut settings = Settings::default();
+        settings.set("ssl.keystore.location", "all.pem", None).unwrap();
+        settings.set("listener.name.b.ssl.keystore.location", "b.pem", None).unwrap();
+        let is_reload = |(key, value)| settings.is_store_reload(&format!("listener.name.{key}"), value);
+        let unchanged = [("a.ssl.keystore.location", "all.pem"), ("b.ssl.keystore.location", "b.pem")];
+        assert_eq!(unchanged.map(is_reload), [true; 2]);
+        let others = [
+            ("b.ssl.keystore.location", "all.pem"),
+            ("a.ssl.truststore.location", "all.pem"),
+            ("a.ssl.client.auth", "none"),
+        ];
+        assert_eq!(others.map(is_reload), [false; 3]);
     }
 }

@@ -3,9 +3,9 @@
 
 use std::fmt::Write as _;
 
-use x509_cert::Certificate;
+use wire_tls::certificate::Certificate;
 use x509_cert::attr::AttributeTypeAndValue;
-use x509_cert::der::{Any, Decode as _, Encode as _, Tag, Tagged as _};
+use x509_cert::der::{Any, Encode as _, Tag, Tagged as _};
 
 const KEYWORDS: [(&str, &str); 9] = [
     ("2.5.4.3", "CN"),
@@ -21,7 +21,7 @@ const KEYWORDS: [(&str, &str); 9] = [
 
 /// Returns the subject of a DER certificate, or `None` if it cannot be parsed.
 pub(super) fn subject(certificate: &[u8]) -> Option<String> {
-    let subject = Certificate::from_der(certificate).ok()?.tbs_certificate.subject;
+    let subject = Certificate::parse(certificate)?.subject()?;
     let names = subject
         .0
         .iter()
@@ -68,14 +68,14 @@ fn escaped(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use crate::auth::pem;
+    use wire_tls::keystore::Keystore;
 
     #[test]
     fn unusual_subjects_match_java_formatting() {
         let file = include_str!("fixtures/subjects.pem");
         let expected: Vec<&str> =
             file.lines().filter_map(|line| line.strip_prefix("java: [")?.strip_suffix(']')).collect();
-        let certificates = pem::certificates(file.as_bytes()).unwrap();
+        let certificates = Keystore::open(file.as_bytes(), None).unwrap().trusted().unwrap();
         assert_eq!(
             certificates.iter().map(|certificate| super::subject(certificate).unwrap()).collect::<Vec<_>>(),
             expected

@@ -7,16 +7,17 @@ use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use broker_model::config::security::SecuritySettings;
 use reactor::BlockingThread;
 use ring::signature::{self, RsaPublicKeyComponents, UnparsedPublicKey};
 use serde_json::Value;
 use tracing::warn;
-use ureq::tls::{Certificate, RootCerts, TlsConfig};
+use wire_tls::explain::explain_io_error;
+use wire_tls::limits::KEYS_BYTES_MAX;
+use wire_tls::{https, keystore};
 
-use super::pem;
-use crate::limits::{
-    CRYPTO_QUEUE_MAX, JWKS_FETCH_INTERVAL_MIN, JWKS_FETCH_TIMEOUT, KEYS_BYTES_MAX, KEYS_TRIED_MAX,
-};
+use super::tls_settings;
+use crate::limits::{CRYPTO_QUEUE_MAX, JWKS_FETCH_INTERVAL_MIN, JWKS_FETCH_TIMEOUT, KEYS_TRIED_MAX};
 
 /// A dedicated thread, so that a slow JWKS endpoint delays nothing else.
 static THREAD: BlockingThread = BlockingThread::new("jwks", CRYPTO_QUEUE_MAX);
@@ -24,6 +25,8 @@ static THREAD: BlockingThread = BlockingThread::new("jwks", CRYPTO_QUEUE_MAX);
 /// A JWKS location and its cached keys.
 pub struct KeySource {
     url: String,
+    /// The TLS settings for the endpoint. Its truststore is read again for each fetch.
+    tls: SecuritySettings,
     refresh_interval: Duration,
     keys: Mutex<Arc<KeySet>>,
     /// When a fetch was last attempted, and whether it succeeded. The lock is held during a fetch.
@@ -37,9 +40,9 @@ pub struct KeySet(Vec<Value>);
 impl KeySource {
     /// Opens a key source. A file must exist. An HTTP endpoint is not contacted yet, so the broker can start
     /// while it is down.
-    pub(super) fn open(url: &str, refresh_interval: Duration) -> Result<Self, String> {
+    pub(super) fn open(url: &str, tls: SecuritySettings, refresh_interval: Duration) -> Result<Self, String> {
         let keys = match url.split_once(':') {
-            Some(("file", _)) => fetch(url)?,
+            Some(("file", _)) => fetch(url, &tls)?,
             Some((_, rest)) if rest.contains('@') => {
                 return Err(
                     "the URL must not contain credentials, because clients can read this setting".to_owned()
@@ -54,6 +57,7 @@ impl KeySource {
         };
         Ok(Self {
             url: url.to_owned(),
+            tls,
             refresh_interval,
             keys: Mutex::new(keys.into()),
             last_attempt: Mutex::default(),
@@ -91,7 +95,7 @@ impl KeySource {
         }) {
             return;
         }
-        let fetched = fetch(&self.url);
+        let fetched = fetch(&self.url, &self.tls);
         *last_attempt = Some((Instant::now(), fetched.is_ok()));
         match fetched {
             Ok(keys) => *lock(&self.keys) = keys.into(),
@@ -104,21 +108,16 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn fetch(url: &str) -> Result<KeySet, String> {
+fn fetch(url: &str, tls: &SecuritySettings) -> Result<KeySet, String> {
     if let Some(path) = url.strip_prefix("file:") {
-        return KeySet::parse(&pem::read(Path::new(path))?);
+        return KeySet::parse(&keystore::read(Path::new(path))?);
     }
-    let roots: Vec<_> =
-        pem::system_roots().iter().map(|certificate| Certificate::from_der(certificate).to_owned()).collect();
-    let provider = Arc::new(wire::trust::provider());
-    let tls = TlsConfig::builder()
-        .root_certs(RootCerts::new_with_certs(&roots))
-        .unversioned_rustls_crypto_provider(provider);
-    let config = ureq::Agent::config_builder().tls_config(tls.build()).https_only(url.starts_with("https:"));
-    let response = config.timeout_global(Some(JWKS_FETCH_TIMEOUT)).build().new_agent().get(url).call();
-    let body = response
+    let tls = tls_settings::client_config(tls).map_err(|(setting, reason)| format!("{setting}: {reason}"))?;
+    let config = ureq::Agent::config_builder().https_only(url.starts_with("https:"));
+    let agent = https::agent(config.timeout_global(Some(JWKS_FETCH_TIMEOUT)).build(), Some(tls));
+    let body = (agent.get(url).call())
         .and_then(|mut response| response.body_mut().with_config().limit(KEYS_BYTES_MAX).read_to_vec());
-    KeySet::parse(&body.map_err(|error| error.to_string())?)
+    KeySet::parse(&body.map_err(|error| explain_io_error(error.into_io()).to_string())?)
 }
 
 impl KeySet {

@@ -6,15 +6,17 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use broker_model::config::listener::{Listener, ListenerId};
-use broker_model::config::security::{ClientAuth, SecuritySettings, SettingError};
+use broker_model::config::security::{self, ADMIN_PORT, ClientAuth, SecuritySettings, SettingError};
 use broker_model::config::{BrokerConfig, ConfigError};
 use tracing::{info, warn};
 use wire::scram::Hash;
 
 use super::certificates::Certificates;
+use super::jaas::{JaasEntry, LoginModule};
 use super::jwks::KeySource;
 use super::oauth::TokenValidator;
 use super::plain::StaticUsers;
+use super::tls_settings;
 use crate::limits::CERTIFICATE_RELOAD_INTERVAL;
 
 /// The TLS and SASL configuration of one listener.
@@ -59,11 +61,33 @@ impl std::fmt::Debug for ListenerSecurity {
 }
 
 impl ListenerSecurity {
-    /// Builds the security configuration of every listener. Reads their certificate and key files.
+    /// Builds the security configuration of every listener, in order, followed by that of the admin port if
+    /// it uses HTTPS. Reads their certificate and key files.
     pub fn for_all_listeners(config: &BrokerConfig) -> Result<Vec<Arc<Self>>, ConfigError> {
         (0..config.listeners.len())
-            .map(|index| Self::for_listener(config, ListenerId(index)).map(Arc::new))
+            .map(|index| Self::for_listener(config, ListenerId(index)))
+            .chain(config.operation.admin_uses_https().then(|| Self::for_admin_port(config)))
+            .map(|security| security.map(Arc::new))
             .collect()
+    }
+
+    fn for_admin_port(config: &BrokerConfig) -> Result<Self, ConfigError> {
+        let scoped = config.settings.for_listener(ADMIN_PORT, None);
+        let (mut settings, mut warnings) = (scoped.read()?, Vec::new());
+        // Browsers and health probes usually have no certificate, so this must be asked for explicitly.
+        if !scoped.has_override("ssl.client.auth") {
+            settings.client_auth = ClientAuth::None;
+        }
+        let certificates = open_certificates("the admin port", settings, false, &mut warnings)
+            .map_err(|fault| scoped.config_error(fault))?;
+        Ok(Self {
+            listener: ADMIN_PORT.to_owned(),
+            certificates: Some(certificates),
+            mechanisms: Vec::new(),
+            failure_delay: Duration::ZERO,
+            is_open: false,
+            warnings,
+        })
     }
 
     fn for_listener(config: &BrokerConfig, id: ListenerId) -> Result<Self, ConfigError> {
@@ -94,9 +118,7 @@ impl ListenerSecurity {
                 .config_error(("sasl.enabled.mechanisms", "at least one mechanism is required".to_owned())));
         }
         let is_default = |class: &String| class.ends_with(".DefaultKafkaPrincipalBuilder");
-        if (protocol.has_tls() || protocol.has_sasl())
-            && !settings.principal_builder.as_ref().is_none_or(is_default)
-        {
+        if !settings.principal_builder.as_ref().is_none_or(is_default) {
             return Err(scoped.config_error(("principal.builder.class", JAVA_CLASS_UNSUPPORTED.to_owned())));
         }
         let is_exposed = !address.ip().is_loopback();
@@ -123,14 +145,9 @@ impl ListenerSecurity {
         }
         let failure_delay = Duration::from_millis(settings.failure_delay_ms.into());
         let is_inter_node = config.cluster.as_ref().is_some_and(|cluster| cluster.listener == id);
+        let open = || open_certificates(&format!("listener {name}"), settings, is_inter_node, &mut warnings);
         let certificates =
-            protocol.has_tls().then(|| Certificates::open(settings, is_inter_node)).transpose();
-        let certificates = certificates.map_err(|fault| scoped.config_error(fault))?;
-        if certificates.as_ref().is_some_and(|own| own.seconds_until_expiry() == 0) {
-            warnings.push(format!(
-                "a certificate of listener {name} has expired or is not yet valid; clients will reject it"
-            ));
-        }
+            protocol.has_tls().then(open).transpose().map_err(|fault| scoped.config_error(fault))?;
         Ok(Self { listener: name.clone(), certificates, mechanisms, failure_delay, is_open, warnings })
     }
 
@@ -163,21 +180,17 @@ impl EnabledMechanism {
         settings: SecuritySettings,
         warnings: &mut Vec<String>,
     ) -> Result<Self, SettingError> {
-        if settings
-            .callback_handler
-            .is_some_and(|class| !class.starts_with("org.apache.kafka.common.security."))
-        {
-            return Err(("sasl.server.callback.handler.class", JAVA_CLASS_UNSUPPORTED.to_owned()));
-        }
-        let mechanism = match name {
-            "PLAIN" => {
-                let users =
-                    settings.jaas.map_or(Some(StaticUsers::default()), |jaas| StaticUsers::parse(&jaas.0));
-                Mechanism::Plain(users.ok_or((
-                    "sasl.jaas.config",
-                    "expected the form: PlainLoginModule required user_NAME=\"PASSWORD\" ... ;".to_owned(),
-                ))?)
+        for (setting, class) in [
+            ("sasl.server.callback.handler.class", &settings.callback_handler),
+            ("sasl.oauthbearer.jwt.validator.class", &settings.token_validator),
+        ] {
+            if class.as_ref().is_some_and(|class| !class.starts_with("org.apache.kafka.common.security.")) {
+                return Err((setting, JAVA_CLASS_UNSUPPORTED.to_owned()));
             }
+        }
+        let jaas = settings.jaas.as_ref().map(JaasEntry::parse).transpose()?;
+        let mechanism = match name {
+            "PLAIN" => Mechanism::Plain(StaticUsers::from_jaas(jaas)),
             "OAUTHBEARER" => {
                 let url = settings.keys_url.unwrap_or_default();
                 if url.starts_with("http:") {
@@ -187,7 +200,8 @@ impl EnabledMechanism {
                             .to_owned(),
                     );
                 }
-                let keys = KeySource::open(&url, Duration::from_millis(settings.keys_refresh_ms));
+                let tls = jwks_tls_settings(jaas).map_err(|reason| ("sasl.jaas.config", reason))?;
+                let keys = KeySource::open(&url, tls, Duration::from_millis(settings.keys_refresh_ms));
                 let validator = TokenValidator {
                     issuer: settings.issuer,
                     audiences: settings.audiences,
@@ -210,6 +224,50 @@ impl EnabledMechanism {
         let lifetime = Duration::from_millis(settings.reauth_ms).min(Duration::from_secs(i32::MAX as u64));
         Ok(Self { name: name.to_owned(), mechanism, lifetime: Some(lifetime).filter(|time| !time.is_zero()) })
     }
+}
+
+fn open_certificates(
+    owner: &str,
+    settings: SecuritySettings,
+    is_inter_node: bool,
+    warnings: &mut Vec<String>,
+) -> Result<Certificates, SettingError> {
+    let unsupported = tls_settings::unsupported_protocols(&settings).join(", ");
+    if !unsupported.is_empty() {
+        warnings.push(format!(
+            "{owner} does not offer these unsupported TLS versions and cipher suites: {unsupported}"
+        ));
+    }
+    let certificates = Certificates::open(settings, is_inter_node)?;
+    if certificates.seconds_until_expiry() == 0 {
+        warnings.push(format!(
+            "a certificate of {owner} has expired or is not yet valid; clients will reject it"
+        ));
+    }
+    Ok(certificates)
+}
+
+/// Returns the TLS settings for the JWKS endpoint. As in Kafka, they are the `ssl.*` options of the
+/// `OAuthBearerLoginModule`, not the listener's own settings.
+fn jwks_tls_settings(jaas: Option<JaasEntry>) -> Result<SecuritySettings, String> {
+    let entry = jaas.filter(|entry| entry.module == LoginModule::OAuthBearer);
+    let options = entry.map(|entry| entry.options).unwrap_or_default();
+    // These prefixes configure Kafka's unsecured validator and Strimzi's validator.
+    let restricts_tokens = |name: &str| name.starts_with("unsecuredValidator") || name.starts_with("oauth.");
+    if let Some(name) =
+        options.keys().find(|name| restricts_tokens(name) || security::is_unknown_setting(name))
+    {
+        return Err(format!(
+            "the option {name} is not supported, and ignoring it could allow unauthorized access; use the \
+             sasl.oauthbearer.* settings"
+        ));
+    }
+    let in_option = |(name, reason)| format!("option {name}: {reason}");
+    let settings = SecuritySettings::from_properties(&options).map_err(in_option)?;
+    if options.keys().any(|name| name.starts_with("ssl.")) {
+        tls_settings::client_config(&settings).map_err(in_option)?;
+    }
+    Ok(settings)
 }
 
 fn reload_loop(security: &Weak<ListenerSecurity>) {

@@ -1,6 +1,8 @@
 //! `ssl.principal.mapping.rules` (KIP-371): maps a certificate's subject to a user name.
 
-use regex::Regex;
+use fancy_regex::{Captures, Regex};
+
+use super::java_regex;
 
 /// An ordered list of mapping rules. The first match wins.
 pub(super) struct MappingRules(Vec<Rule>);
@@ -8,11 +10,16 @@ pub(super) struct MappingRules(Vec<Rule>);
 enum Rule {
     /// Uses the subject unchanged.
     Default,
-    Replace {
-        pattern: Regex,
-        replacement: String,
-        case: fn(&str) -> String,
-    },
+    Replace(Box<Replacement>),
+}
+
+struct Replacement {
+    /// The pattern, anchored at both ends. It decides whether the rule applies.
+    whole: Regex,
+    pattern: Regex,
+    /// The replacement text in Java's syntax.
+    template: String,
+    case: fn(&str) -> String,
 }
 
 impl MappingRules {
@@ -20,11 +27,11 @@ impl MappingRules {
     /// optional `L` or `U`.
     pub(super) fn parse(mut text: &str) -> Result<Self, String> {
         let regex = |pattern: &str| Regex::new(pattern).map_err(|error| error.to_string().replace('\n', " "));
-        let grammar = regex(r"^\s*(?:DEFAULT|RULE:((?:\\.|[^\\/])*)/((?:\\.|[^\\/])*)/([LU]?))\s*(?:,|$)")?;
-        let special = regex(r"\\(.)|\$([0-9])")?;
+        let grammar =
+            regex(r"^\s*(?:DEFAULT|RULE:((?:\\.|[^\\/])*)/((?:\\.|[^\\/])*)/([LU]?))\s*(?:,[,\s]*|$)")?;
         let mut rules = Vec::new();
-        while rules.is_empty() || !text.trim().is_empty() {
-            let found = grammar.captures(text).ok_or(
+        while rules.is_empty() || !text.is_empty() {
+            let found = grammar.captures(text).ok().flatten().ok_or(
                 "each rule must be DEFAULT or RULE:pattern/replacement/, optionally followed by L or U",
             )?;
             text = &text[found[0].len()..];
@@ -32,34 +39,29 @@ impl MappingRules {
                 rules.push(Rule::Default);
                 continue;
             };
-            // In Java, `$1x` means group 1 followed by `x`, so group references need braces here.
-            let replacement =
-                special.replace_all(&found[2], |captures: &regex::Captures<'_>| match captures.get(1) {
-                    Some(escaped) => escaped.as_str().replace('$', "$$"),
-                    None => format!("${{{}}}", &captures[2]),
-                });
-            let case = match &found[3] {
-                "L" => str::to_lowercase,
-                "U" => str::to_uppercase,
-                _ => str::to_owned,
-            };
-            regex(pattern.as_str())?;
-            rules.push(Rule::Replace {
-                pattern: regex(&format!("^(?:{})$", pattern.as_str()))?,
-                replacement: replacement.into_owned(),
-                case,
-            });
+            let pattern = java_regex::translate(pattern.as_str())?;
+            rules.push(Rule::Replace(Box::new(Replacement {
+                pattern: regex(&pattern)?,
+                whole: regex(&format!(r"\A(?:{pattern})\z"))?,
+                template: found[2].to_owned(),
+                case: match &found[3] {
+                    "L" => str::to_lowercase,
+                    "U" => str::to_uppercase,
+                    _ => str::to_owned,
+                },
+            })));
         }
         Ok(Self(rules))
     }
 
-    /// Returns the user name for `subject`, or `None` if no rule matches. Also returns `None` if case folding
-    /// would turn a non-ASCII character into an ASCII one, such as the Kelvin sign into `k`.
+    /// Returns the user name for `subject`, or `None` if no rule matches or a rule backtracks too much. Also
+    /// returns `None` if case folding would turn a non-ASCII character into an ASCII one, such as the Kelvin
+    /// sign into `k`.
     pub(super) fn apply(&self, subject: &str) -> Option<String> {
         for rule in &self.0 {
-            let Rule::Replace { pattern, replacement, case } = rule else { return Some(subject.to_owned()) };
-            if pattern.is_match(subject) {
-                let name = pattern.replace(subject, replacement);
+            let Rule::Replace(rule) = rule else { return Some(subject.to_owned()) };
+            if rule.whole.is_match(subject).ok()? {
+                let (name, case) = (rule.replace_all(subject)?, rule.case);
                 let is_disguised = name.chars().any(|c| !c.is_ascii() && case(&c.to_string()).is_ascii());
                 // These two characters match `k` and `s` under `(?i)`.
                 return (!is_disguised && !subject.contains(['\u{212a}', '\u{17f}'])).then(|| case(&name));
@@ -67,6 +69,50 @@ impl MappingRules {
         }
         None
     }
+}
+
+impl Replacement {
+    /// Replaces every match of the unanchored pattern, as Kafka does with Java's `replaceAll`. Unlike in
+    /// Rust, an empty match may directly follow another match.
+    fn replace_all(&self, subject: &str) -> Option<String> {
+        let (mut name, mut copied, mut position) = (String::new(), 0, 0);
+        while let Some(found) = self.pattern.captures_from_pos(subject, position).ok()? {
+            let range = found.get(0)?.range();
+            name += &subject[copied..range.start];
+            expand(&self.template, &found, &mut name)?;
+            (copied, position) = (range.end, range.end);
+            if range.is_empty() {
+                let Some(next) = subject[position..].chars().next() else { break };
+                position += next.len_utf8();
+            }
+        }
+        Some(name + &subject[copied..])
+    }
+}
+
+/// Appends `template` to `name`, resolving backslash escapes, `$1` and `${group}`. As in Kafka, a reference
+/// takes as many digits as name an existing group, and is literal text if there is no such group.
+fn expand(template: &str, found: &Captures<'_, str>, name: &mut String) -> Option<()> {
+    let mut chars = template.chars();
+    while let Some(next) = chars.next() {
+        let rest = chars.as_str();
+        let digits = rest.bytes().take_while(u8::is_ascii_digit).count();
+        let number = (1..=digits).rev().find_map(|length| {
+            rest[..length].parse().ok().filter(|group| *group < found.len()).map(|group| (group, length))
+        });
+        let named = rest.strip_prefix('{').and_then(|rest| rest.split_once('}'));
+        let (group, rest) = match (next, number, named) {
+            ('$', Some((group, length)), _) => (found.get(group), &rest[length..]),
+            ('$', _, Some((group, rest))) => (found.name(group), rest),
+            _ => {
+                name.push(if next == '\\' { chars.next()? } else { next });
+                continue;
+            }
+        };
+        name.push_str(group.map_or("", |group| group.as_str()));
+        chars = rest.chars();
+    }
+    Some(())
 }
 
 #[cfg(test)]
@@ -84,6 +130,22 @@ mod tests {
         assert_eq!(MappingRules::parse(&format!("{text},DEFAULT")).unwrap().apply("O=x").unwrap(), "O=x");
         for broken in ["", "default", "RULE:a/b", "RULE:a/b/X", "RULE:(/b/", "RULE:a)|(b/c/"] {
             assert!(MappingRules::parse(broken).is_err(), "{broken}");
+        }
+    }
+
+    #[test]
+    fn replacement_follows_kafka() {
+        for (rule, expected) in [
+            (r"RULE:^CN=([\w-.]+),.*$/$1/L", "order-api.prod"),
+            (r"RULE:^CN=(?<name>\w+).*/${name}$10$2/", "OrderOrder0$2"),
+            (r"RULE:CN=(.*?),O=(.*?)/$1@/", "Order-API.prod@shop"),
+            (r"RULE:.*/x/", "xx"),
+            (r"RULE:^CN=(?!Order).*/a/,,RULE:^.*$/b/,", "b"),
+        ] {
+            assert_eq!(
+                MappingRules::parse(rule).unwrap().apply("CN=Order-API.prod,O=shop").unwrap(),
+                expected
+            );
         }
     }
 }

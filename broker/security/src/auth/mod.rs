@@ -6,9 +6,11 @@
 pub mod certificates;
 pub mod crypto_pool;
 mod distinguished_name;
+pub mod jaas;
+mod java_regex;
 pub mod jwks;
 pub mod listener_security;
 mod mapping_rules;
 pub mod oauth;
-pub mod pem;
 pub mod plain;
+pub mod tls_settings;

@@ -2,36 +2,23 @@
 
 use std::collections::BTreeMap;
 
-use regex::Regex;
 use sha2::{Digest as _, Sha256};
 use subtle::ConstantTimeEq as _;
 
+use super::jaas::{JaasEntry, LoginModule};
+
 /// The statically configured users. Passwords are stored as hashes, so that comparing them reveals nothing
 /// about their length.
-#[derive(Default)]
 pub struct StaticUsers(BTreeMap<String, [u8; 32]>);
 
 impl StaticUsers {
-    /// Parses a JAAS entry such as `Module required user_alice="secret" user_bob="other";`. Returns `None` if
-    /// it is malformed.
-    pub(super) fn parse(jaas: &str) -> Option<Self> {
-        let head = Regex::new(r"^\s*[\w.$]+\s+(?i:required|requisite|sufficient|optional)\b").ok()?;
-        let word = r#"("(?:\\.|[^"\\])*"|'(?:\\.|[^'\\])*'|[^\s"'=;]+)"#;
-        let (option, escape) =
-            (Regex::new(&format!(r"^\s*{word}\s*=\s*{word}")).ok()?, Regex::new(r"\\(.)").ok()?);
-        let unquote = |word: &str| match word.strip_prefix(['"', '\'']) {
-            Some(quoted) => escape.replace_all(&quoted[..quoted.len() - 1], "$1").into_owned(),
-            None => word.to_owned(),
+    /// Takes the users from the `user_NAME="PASSWORD"` options of a `PlainLoginModule`.
+    pub(super) fn from_jaas(entry: Option<JaasEntry>) -> Self {
+        let entry = entry.filter(|entry| entry.module == LoginModule::Plain);
+        let user = |(name, password): (String, String)| {
+            Some((name.strip_prefix("user_")?.to_owned(), Sha256::digest(password).into()))
         };
-        let (mut rest, mut users) = (&jaas[head.find(jaas)?.end()..], BTreeMap::new());
-        while rest.trim() != ";" {
-            let found = option.captures(rest)?;
-            if let Some(user) = unquote(&found[1]).strip_prefix("user_") {
-                users.insert(user.to_owned(), Sha256::digest(unquote(&found[2])).into());
-            }
-            rest = &rest[found[0].len()..];
-        }
-        Some(Self(users))
+        Self(entry.into_iter().flat_map(|entry| entry.options).filter_map(user).collect())
     }
 
     /// Returns whether `password` is correct for `user`, or `None` if the user is not configured.
@@ -56,20 +43,28 @@ pub fn parse(message: &[u8]) -> Result<(&str, &str), &'static str> {
 
 #[cfg(test)]
 mod tests {
+    use broker_model::config::security::Password;
+
     use super::*;
+
+    fn users(jaas: &str) -> StaticUsers {
+        StaticUsers::from_jaas(Some(JaasEntry::parse(&Password(jaas.to_owned())).unwrap()))
+    }
 
     #[test]
     fn users_are_parsed_from_user_prefixed_options() {
-        let jaas = r#"a.PlainLoginModule required username="x" password="y" user_ann="a \"b\";" user_bob = 'c' "user_d@e"=f ;"#;
-        let users = StaticUsers::parse(jaas).unwrap();
+        let jaas = r#"PlainLoginModule required username="x" password="y" user_ann="a \"b\";" user_bob = 'c' "user_d@e"=f ;"#;
+        let users = users(jaas);
         let attempts = [("ann", "a \"b\";"), ("bob", "c"), ("d@e", "f"), ("ann", "c"), ("x", "y")];
         assert_eq!(
             attempts.map(|(user, password)| users.check(user, password)),
             [Some(true), Some(true), Some(true), Some(false), None]
         );
-        for broken in ["", "M required", "M user_a=b;", "M required user_a=\"b;", "M required a=b; c"] {
-            assert!(StaticUsers::parse(broken).is_none(), "{broken}");
-        }
+    }
+
+    #[test]
+    fn other_login_modules_define_no_users() {
+        assert_eq!(users("ScramLoginModule required user_a=b;").check("a", "b"), None);
     }
 
     #[test]

@@ -7,11 +7,11 @@ use std::rc::Rc;
 use reactor::TcpStream;
 use rustls::Connection;
 use rustls::pki_types::CertificateDer;
+use wire_tls::explain::explain_io_error;
 
 use super::Transport;
 use super::tls::{Tls, TlsSession};
 use crate::auth::crypto_pool::CryptoPool;
-use crate::auth::pem::explain_io_error;
 
 /// Performs a TLS handshake. Returns the transport and the peer's verified certificate, if it presented one.
 ///

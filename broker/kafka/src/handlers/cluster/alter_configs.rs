@@ -3,7 +3,9 @@
 use std::rc::Rc;
 
 use broker_controller::command::Mode;
-use broker_controller::commands::alter_configs::{AlterConfigs, ConfigChange, ConfigOperation};
+use broker_controller::commands::alter_configs::{
+    AlterConfigs, ConfigChange, ConfigOperation, RESOURCE_BROKER,
+};
 use wire::kafka::Str;
 use wire::kafka::alter_configs::{self, AlterConfigsRequest, AlterConfigsResponse};
 use wire::kafka::incremental_alter_configs::{
@@ -12,6 +14,7 @@ use wire::kafka::incremental_alter_configs::{
 
 use crate::handlers::response::{Response, respond_yielding};
 use crate::handlers::{Context, IncomingRequest, RequestError, yielding};
+use crate::limits::RELOAD_ENTRIES_MAX;
 
 /// Handles an `IncrementalAlterConfigs` request.
 pub async fn handle_incremental(
@@ -76,12 +79,40 @@ struct ResourceResult {
     resource_name: Str,
 }
 
+/// Removes the entries that only ask this node to reload a keystore or truststore, which it does by itself.
+///
+/// The controller cannot recognize them, because it does not know this node's file names. It still authorizes
+/// the remaining change, even if that is empty.
+fn without_reloads(context: &Context, mut alter: AlterConfigs) -> AlterConfigs {
+    let node = alter.resource_name.parse().ok().and_then(|id| context.shard.image().locate_broker(id));
+    if alter.resource_type != RESOURCE_BROKER
+        || node.is_none_or(|(node, _)| node.0 != context.config.server.node_id)
+    {
+        return alter;
+    }
+    let is_reload = |name: &Str, value: &Option<Str>| {
+        value.as_ref().is_some_and(|value| context.config.settings.is_store_reload(name, value))
+    };
+    // Longer lists are left to the controller, so that this does not need to yield.
+    match &mut alter.change {
+        ConfigChange::Incremental(all) if all.len() <= RELOAD_ENTRIES_MAX => {
+            all.retain(|entry| entry.operation != 0 || !is_reload(&entry.name, &entry.value));
+        }
+        ConfigChange::Replace(all) if all.len() <= RELOAD_ENTRIES_MAX => {
+            all.retain(|(name, value)| !is_reload(name, value));
+        }
+        _ => {}
+    }
+    alter
+}
+
 async fn alter(
     context: &Rc<Context>,
     request: &IncomingRequest,
     changes: Vec<AlterConfigs>,
     validate_only: bool,
 ) -> Result<Vec<ResourceResult>, RequestError> {
+    let changes = yielding::collect(changes.into_iter().map(|change| without_reloads(context, change))).await;
     let mode = if validate_only { Mode::ValidateOnly } else { Mode::Apply };
     let resources: Vec<(i8, Str)> =
         yielding::collect(changes.iter().map(|change| (change.resource_type, change.resource_name.clone())))
