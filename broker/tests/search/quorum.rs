@@ -109,6 +109,9 @@ impl Quorum {
                     self.committed
                 ));
             }
+            if let Some(index) = raft.conflicting_index() {
+                return Err(format!("a leader contradicts entry {index} of {id:?}"));
+            }
             self.committed.extend(entries.iter().skip(self.committed.len()).cloned());
             if raft.is_leader() && *self.leaders[raft.term() as usize].get_or_insert(id) != id {
                 return Err(format!("two leaders in term {}", raft.term()));

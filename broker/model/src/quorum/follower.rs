@@ -10,8 +10,8 @@ impl Raft {
     fn accept_leader(&mut self, from: Member) -> Index {
         assert!(self.leader().is_none_or(|known| known == from), "two leaders in term {}", self.vote.term);
         let known = if let Role::Follower { match_index, .. } = self.role { match_index } else { 0 };
-        // Every leader has all committed entries.
-        let match_index = known.max(self.commit);
+        // Every leader should have all committed entries, but that is checked for those still in the log.
+        let match_index = known.max(self.log.base.last.index);
         self.role = Role::Follower { leader: Some(from), match_index };
         match_index
     }
@@ -25,8 +25,12 @@ impl Raft {
     ) {
         let match_index = self.accept_leader(from);
         if prev.index > match_index && self.log.position(prev.index) != Some(prev) {
+            if prev.index <= self.commit {
+                self.conflicting_index = Some(prev.index);
+                return;
+            }
             let last = self.log.last().index;
-            let retry_index = if prev.index > last { last } else { match_index };
+            let retry_index = if prev.index > last { last } else { match_index.max(self.commit) };
             self.send(from, MessageBody::AppendRejected { index: prev.index, retry_index });
             // The acknowledgment of a snapshot may have been lost, and the leader may have a newer snapshot
             // by now.
@@ -44,8 +48,12 @@ impl Raft {
         }
         let end = prev.index + entries.len() as u64;
         for (index, entry) in (prev.index + 1..).zip(entries).filter(|(index, _)| *index > match_index) {
-            match self.log.position(index) {
-                Some(existing) if existing.term == entry.term => continue,
+            match self.log.entries_after(index - 1).first() {
+                Some(existing) if *existing == entry => continue,
+                Some(existing) if existing.term == entry.term || index <= self.commit => {
+                    self.conflicting_index = Some(index);
+                    return;
+                }
                 Some(_) => {
                     self.log.truncate_from(index);
                     self.disk.truncate_after(index - 1);
@@ -64,6 +72,10 @@ impl Raft {
             return;
         }
         if index > match_index && self.log.position(index) != Some(base.last) {
+            if index <= self.commit {
+                self.conflicting_index = Some(index);
+                return;
+            }
             self.voters = base.voters.clone();
             self.log = Log { base, entries: Vec::new() };
             self.disk.truncate_after(0);

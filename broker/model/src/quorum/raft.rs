@@ -19,6 +19,8 @@ pub struct Raft {
     pub(super) members: Vec<Member>,
     pub(super) role: Role,
     pub(super) disk: WriteProgress,
+    /// See [`Self::conflicting_index`].
+    pub(super) conflicting_index: Option<Index>,
     outbox: Vec<(Member, Message)>,
 }
 
@@ -107,6 +109,7 @@ impl Raft {
             members: Vec::new(),
             role: Role::UNATTACHED,
             disk,
+            conflicting_index: None,
             outbox: Vec::new(),
         }
     }
@@ -155,6 +158,13 @@ impl Raft {
         } else {
             self.commit.min(self.disk.synced.1)
         }
+    }
+
+    /// Returns the index of a local entry that a leader has contradicted although Raft rules that out. It
+    /// means that a voter has lost writes, as when its disk is restored from a snapshot. The member must then
+    /// stop, because it may have the only copy of committed entries.
+    pub fn conflicting_index(&self) -> Option<Index> {
+        self.conflicting_index
     }
 
     /// Returns the position of the last log entry.
