@@ -317,6 +317,13 @@ pub enum ClusterCommand {
         #[arg(long, alias = "lose-them")]
         allow_data_loss: bool,
     },
+    /// Elect a leader for every partition that has none from the replicas that are up, instead of waiting for
+    /// nodes that are down; acknowledged records may be lost
+    ElectUnclean {
+        /// Perform the elections; without this flag, only list the partitions
+        #[arg(long)]
+        yes: bool,
+    },
     /// Upgrade the cluster to the newest cluster version that its nodes support; older binaries cannot be
     /// used afterwards
     Upgrade,

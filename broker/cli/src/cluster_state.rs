@@ -100,7 +100,7 @@ pub(super) struct PartitionState {
     pub(super) index: i32,
     pub(super) is_internal: bool,
     /// The leader's node, or -1 if there is no leader or its node is not up.
-    leader: i32,
+    pub(super) leader: i32,
     pub(super) leader_broker: Option<i32>,
     /// The nodes with a replica, preferred leader first.
     pub(super) replicas: Vec<i32>,

@@ -1,4 +1,5 @@
-//! `corelane cluster remove`, `replace` and `recover`: decommissioning nodes and recovering from lost disks.
+//! `corelane cluster remove`, `replace`, `elect-unclean` and `recover`: decommissioning nodes and recovering
+//! from lost ones.
 
 use std::path::Path;
 
@@ -6,6 +7,8 @@ use broker_controller::recovery::{self, RecoveryPlan};
 use broker_model::ids::NodeId;
 use broker_model::metadata::topic_name::OFFSETS_TOPIC;
 use broker_model::quorum::LogPosition;
+use wire::kafka::ErrorCode;
+use wire::kafka::elect_leaders::ElectLeadersRequest;
 use wire::kafka::unregister_broker::{KEEP, REMOVE, REPLACE, REPLACE_AND_LOSE, UnregisterBrokerRequest};
 
 use super::cluster_state::ClusterState;
@@ -13,6 +16,9 @@ use super::connection::Connection;
 use super::error::CliError;
 use super::output;
 use super::topic::pluralize;
+
+/// The `election_type` of an unclean election.
+const UNCLEAN: i8 = 1;
 
 /// Starts removing a node. Returns the addresses of the other live nodes, which can be polled until the
 /// removal completes.
@@ -36,6 +42,50 @@ pub(super) fn replace(server: &str, node: i32, allow_data_loss: bool) -> Result<
         "marked the disk of node {node} as lost; start a node with an empty data directory at the \
          same address or with node.id={node}, then run `corelane cluster wait`"
     ))
+}
+
+/// Runs an unclean election for every partition without a leader, or only lists those partitions unless
+/// `is_confirmed` is set.
+pub(super) fn elect_unclean(server: &str, is_confirmed: bool) -> Result<String, CliError> {
+    let state = ClusterState::fetch(server)?;
+    let leaderless: Vec<_> = state.partitions.iter().filter(|partition| partition.leader < 0).collect();
+    if leaderless.is_empty() {
+        return Ok("every partition has a leader".to_owned());
+    }
+    if !is_confirmed {
+        for partition in &leaderless {
+            output::print_message(&format!("{}-{} has no leader", partition.topic, partition.index))?;
+        }
+        return Err(CliError::Failed(format!(
+            "no changes were made; with --yes, {} may lose records that only nodes that are down have",
+            pluralize(leaderless.len(), "partition")
+        )));
+    }
+    let request =
+        ElectLeadersRequest { election_type: UNCLEAN, topic_partitions: None, ..Default::default() };
+    let response = Connection::open(server)?.call(&request)?;
+    CliError::check(|| "cannot elect leaders".to_owned(), response.error_code, None)?;
+    let (mut elected, mut failed) = (0, 0);
+    for topic in &response.replica_election_results {
+        for result in &topic.partition_result {
+            if [ErrorCode::None.code(), ErrorCode::ElectionNotNeeded.code()].contains(&result.error_code) {
+                elected += 1;
+            } else {
+                let reason = result.error_message.as_deref().unwrap_or_default();
+                output::print_message(&format!(
+                    "{}-{} has no leader: {reason}",
+                    topic.topic, result.partition_id
+                ))?;
+                failed += 1;
+            }
+        }
+    }
+    let summary = format!("elected a leader for {}", pluralize(elected, "partition"));
+    if failed == 0 {
+        Ok(summary)
+    } else {
+        Err(CliError::Failed(format!("{summary}, but not for {failed} more")))
+    }
 }
 
 fn unregister(server: &str, node: i32, retirement: i8, failure: &str) -> Result<ClusterState, CliError> {

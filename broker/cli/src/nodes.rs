@@ -62,6 +62,7 @@ pub(super) fn run(command: &ClusterCommand) -> Result<(), CliError> {
         ClusterCommand::Replace { node, allow_data_loss } => {
             decommission::replace(server, *node, *allow_data_loss)?
         }
+        ClusterCommand::ElectUnclean { yes } => decommission::elect_unclean(server, *yes)?,
         ClusterCommand::Upgrade => upgrade(server)?,
         ClusterCommand::Vote { node, stop } => change_voter(server, *node, *stop)?,
         ClusterCommand::Recover { data, lost, others, yes } => {
