@@ -79,6 +79,15 @@ groups:
           summary: '{{ $value }} partitions in {{ $labels.job }} have no leader'
           description: 'These partitions are unavailable. Run `corelane cluster status` and start the nodes that are down. See docs/operations/disaster-recovery.md.'
 
+      # This fires until the node restarts. A rate would miss a truncation before the first scrape.
+      - alert: CorelaneCommittedRecordsTruncated
+        expr: corelane_committed_records_truncated_total > 0
+        for: 0s
+        labels: { severity: critical }
+        annotations:
+          summary: '{{ $labels.instance }} has truncated {{ $value }} committed records'
+          description: 'A new leader lacked acknowledged records. The node saved them in its data directory, under truncated/. See "Recover truncated records" in docs/operations/disaster-recovery.md.'
+
       - alert: CorelaneNodeFenced
         expr: max by (job) (corelane_nodes_fenced) > 0
         for: 5m

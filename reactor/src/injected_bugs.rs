@@ -241,6 +241,8 @@ pub enum InjectedBug {
     /// A produce request keeps waiting after leadership is lost, and is acknowledged for whatever record ends
     /// up at its offset.
     AckAfterTruncation,
+    /// An election relies on a restarted replica, which may have lost records while it was down.
+    RestartedReplicaTrusted,
     /// A voter forgets its vote on restart.
     VoteForgotten,
     /// Shards receive metadata that is durable on their node but not committed.

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use broker_model::ids::NodeId;
 use broker_model::isr::election::{Election, ElectionReport, ElectionResult};
 use broker_model::isr::leader::DurableState;
 use broker_model::metadata::image::MetadataImage;
@@ -14,11 +15,12 @@ use broker_model::metadata::records::Record;
 use reactor::Instant;
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use storage::types::{LeaderEpoch, LogId, Offset};
+use tracing::warn;
 
 use crate::cluster::messages::ReplicaReport;
 use crate::limits::{
     ELECTION_GRACE_PERIOD, ELECTION_GRACE_PERIOD_WITHOUT_MAJORITY, ELECTION_REPORT_INTERVAL,
-    PARTITIONS_PER_CHANGE,
+    PARTITIONS_PER_CHANGE, PEER_ERROR_LOG_INTERVAL,
 };
 
 /// A report is dropped after this many repeat intervals without a repeat.
@@ -29,6 +31,10 @@ const REPEATS_MISSED_MAX: u32 = 10;
 pub(super) struct Elections {
     reports: BTreeMap<LogId, ReceivedReport>,
     is_due: bool,
+    /// The incarnation of each node as of the last check.
+    incarnations: BTreeMap<NodeId, Option<u64>>,
+    /// When the elections were last searched for one that is waiting.
+    waiting_checked_at: Option<Instant>,
 }
 
 struct ReceivedReport {
@@ -60,6 +66,7 @@ impl Elections {
 
     /// Drops obsolete reports and checks whether an election can be decided, which needs the proposal lease.
     pub(super) fn check(&mut self, image: &MetadataImage) {
+        self.drop_reports_of_restarted_nodes(image);
         self.reports.retain(|log, ReceivedReport { report, last_seen, .. }| {
             let is_open = |partition: &Partition| {
                 partition.leader.is_none() && partition.epoch_bump_version == report.epoch_bump_version
@@ -72,6 +79,41 @@ impl Elections {
         });
         let mut open = self.reports.keys().filter_map(|log| image.partition_of(*log));
         self.is_due = open.any(|(_, partition)| self.winner(image, partition).is_some());
+        self.log_waiting_election(image);
+    }
+
+    /// Drops the reports of processes that have ended, because their replicas may have lost records since.
+    fn drop_reports_of_restarted_nodes(&mut self, image: &MetadataImage) {
+        for node in image.nodes().map(|node| node.id) {
+            let incarnation = image.incarnation_of(node);
+            if self.incarnations.insert(node, incarnation).is_some_and(|before| before != incarnation) {
+                let log_on_node = |log| Some(image.partition_of(log)?.1.replica_on(node)?.log);
+                self.reports.retain(|log, _| log_on_node(*log) != Some(*log));
+            }
+        }
+    }
+
+    /// Periodically logs one election that has enough live replicas, but too few confirmed ones.
+    fn log_waiting_election(&mut self, image: &MetadataImage) {
+        if self.waiting_checked_at.is_some_and(|at| at.elapsed() < PEER_ERROR_LOG_INTERVAL) {
+            return;
+        }
+        self.waiting_checked_at = Some(reactor::now());
+        let waiting = self.reports.iter().find_map(|(log, ReceivedReport { report, first_seen, .. })| {
+            let is_overdue =
+                !report.is_confirmed && first_seen.elapsed() >= ELECTION_GRACE_PERIOD_WITHOUT_MAJORITY;
+            let (topic, partition) = is_overdue.then(|| image.partition_of(*log))??;
+            let down =
+                partition.replicas.iter().find(|replica| replica.in_sync && !image.is_live(replica.node))?;
+            partition.can_elect(|replica| image.is_live(replica.node)).then_some((
+                topic,
+                partition.index,
+                down.node,
+            ))
+        });
+        if let Some((topic, partition, node)) = waiting {
+            warn!(topic = %topic.name, partition, %node, "a leader election is waiting for a node that is down, because the other replicas have restarted");
+        }
     }
 
     pub(super) fn is_due(&self) -> bool {
@@ -113,6 +155,7 @@ impl Elections {
             partition.isr().filter(|_| partition.leader.is_none())?,
             partition.epoch_bump_version,
         );
+        partition.lost_replicas.iter().filter(|lost| lost.in_sync).for_each(|_| election.add_lost_member());
         let (mut first_report, mut is_incomplete, mut report_count) = (reactor::now(), false, 0);
         for replica in
             partition.replicas.iter().filter(|replica| replica.in_sync && image.is_live(replica.node))
@@ -123,23 +166,19 @@ impl Elections {
                 .filter(|received| received.report.epoch_bump_version <= partition.epoch_bump_version);
             is_incomplete |= received
                 .is_none_or(|received| received.report.epoch_bump_version < partition.epoch_bump_version);
-            if let Some(ReceivedReport {
-                report:
-                    ReplicaReport {
-                        epoch_bump_version: closed_at,
-                        log_state: Some((marker_epoch, start, end)),
-                        ..
-                    },
-                first_seen: since,
-                ..
-            }) = received
-            {
-                let synced = DurableState { marker_epoch: LeaderEpoch(*marker_epoch), end: Offset(*end) };
-                election.report(
-                    replica.log,
-                    ElectionReport { image_version: *closed_at, durable: synced, start: Offset(*start) },
-                );
-                (first_report, report_count) = (first_report.min(*since), report_count + 1);
+            let Some(ReceivedReport { report, first_seen, .. }) = received else { continue };
+            let ReplicaReport { epoch_bump_version: image_version, is_confirmed, is_candidate, .. } = *report;
+            let Some((marker_epoch, start, end)) = report.log_state else {
+                election.add_lost_member();
+                continue;
+            };
+            let durable = DurableState { marker_epoch: LeaderEpoch(marker_epoch), end: Offset(end) };
+            election.report(
+                replica.log,
+                ElectionReport { image_version, durable, start: Offset(start), is_confirmed, is_candidate },
+            );
+            if is_candidate {
+                (first_report, report_count) = (first_report.min(*first_seen), report_count + 1);
             }
         }
         // Prefer the preferred leader. Otherwise rotate by partition index, to spread a failed node's

@@ -163,6 +163,10 @@ reactor::metrics! {
              records or the leader could not read them"
             "grows steadily: check the follower's log for replication errors, and this node's log for \
              read errors";
+        committed_records_truncated: Counter => Node Summed "corelane_committed_records_truncated_total"
+            "committed records that replicas on this node truncated because their leader lacks them"
+            "above 0: acknowledged records were lost; [recover \
+             them](../operations/disaster-recovery.md#recover-truncated-records)";
         transactions_open: Gauge => Requests Summed "corelane_transactions_open"
             "open transactions that this node coordinates"
             "stays above the number of producers: transaction markers are not being delivered \

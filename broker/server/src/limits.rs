@@ -63,6 +63,14 @@ pub const FOLLOWER_STARTUP_GRACE_PERIOD: Duration = Duration::from_secs(30);
 pub const HANDOVER_RETRY_DELAY: Duration = Duration::from_secs(10);
 /// How long a leader that stepped down because it is unhealthy abstains from the election.
 pub const ELECTION_ABSTAIN_DURATION: Duration = Duration::from_secs(2);
+/// The disk space per shard for copies of truncated records that may have been committed.
+pub const TRUNCATED_BYTES_MAX: Knob = Knob::new("TRUNCATED_BYTES_MAX", 1 << 30, 100_000..1_000_000);
+/// Each such copy counts as this many bytes more than its size, which bounds the number of files.
+pub const TRUNCATED_FILE_OVERHEAD_BYTES: u64 = 64 << 10;
+/// How long such a copy is protected from being deleted in favor of new ones.
+pub const TRUNCATED_RETENTION: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+/// The maximum number of such copies that a shard writes at a time.
+pub const TRUNCATED_WRITES_MAX: u64 = 16;
 /// The maximum backoff before an unhealthy leader steps down again. The other replicas may be no healthier.
 pub const STEP_DOWN_BACKOFF_MAX: Duration = Duration::from_secs(300);
 /// The size at which the queued remote batches of a produce request are sent to their owners without waiting

@@ -220,6 +220,34 @@ fn records_acked_after_unclean_election_survive_return_of_old_leader() {
 }
 
 #[test]
+fn unclean_election_command_reports_and_saves_the_records_that_it_loses() {
+    let [first, mut second, mut third] = start_cluster(&["min.insync.replicas=1"]);
+    Admin::new(&first).try_create(&NewTopic::new(TOPIC, 1, TopicReplication::Variable(&[&[3, 2]]))).unwrap();
+    let mut sent = Vec::new();
+    produce(&first, TOPIC, 1, 10, &mut sent);
+    second.stop();
+    produce(&first, TOPIC, 1, 100, &mut Vec::new());
+    third.stop();
+    second.restart();
+    eventually("the partition is listed", || {
+        let (code, output) = cluster_command(&first, &["elect-unclean"]);
+        code == 1 && output.contains("orders-0 has no leader") && output.contains("no changes were made")
+    });
+    assert!(
+        cluster_command_ok(&first, &["elect-unclean", "--yes"]).contains("elected a leader for 1 partition")
+    );
+    third.restart();
+    third.await_log("truncating committed records that the leader lacks");
+    assert!((sum(&third, "corelane_committed_records_truncated_total") - 100.0).abs() < 0.5);
+    let saved = std::fs::read(segment_of(&third, "*/truncated/*")).unwrap();
+    let batches = wire::kafka::record_batch::Batches::new(saved.into()).map(|batch| batch.unwrap().header);
+    let offsets = batches.flat_map(|header| header.base_offset..header.next_offset());
+    assert_eq!(Vec::from_iter(offsets), Vec::from_iter(10..110));
+    cluster_command_ok(&first, &["wait"]);
+    assert_topic_contains(first.bootstrap(), TOPIC, 1, &sent);
+}
+
+#[test]
 fn recovery_requires_newest_surviving_metadata() {
     let mut nodes: [Broker; 4] = start_cluster(&[]);
     nodes[2].stop();

@@ -110,6 +110,19 @@ class Monitoring(BrokerTestCase):
                     target,
                 )
 
+        # An unclean election loses the records that the second node missed.
+        cli_json_lines(nodes[0], "topic create pair -p 3 -r 2 --config min.insync.replicas=1")
+        nodes[1].broker.stop()
+        for partition in range(3):
+            cli_json_lines(nodes[0], f"produce pair -p {partition}", "x")
+        nodes[0].broker.stop()
+        nodes[1].broker.spawn()
+        await_ready(nodes[1:])
+        elect = ["cluster", "elect-unclean", "--yes", "-s", nodes[1].address("PLAINTEXT")]
+        eventually(lambda: re.search("elected a leader for [1-9]", run_cli(*elect)[1]))
+        nodes[0].broker.spawn()
+        self.await_alerts("CommittedRecordsTruncated")
+
         nodes[2].broker.stop()
         while "Restarts" not in self.fired():
             self.assertLess(standalone.log_text().count("is ready"), 20)

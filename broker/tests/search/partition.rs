@@ -1,4 +1,5 @@
-//! A model of one partition on three or four nodes, with zombie leaders, crashes, lost disks and ISR changes.
+//! A model of one partition on three or four nodes, with zombie leaders, crashes, lost disks, disks that
+//! are restored from a snapshot, and ISR changes.
 //!
 //! The controller's state is global, as the quorum guarantees. Followers sync immediately, and their reports
 //! arrive immediately.
@@ -23,6 +24,8 @@ enum Fault {
     EmptyDiskLeavesIsr,
     TruncationForgetsMarker,
     UnknownEpochStays,
+    KeepsReportAfterRestart,
+    MarkerConfirmsReplica,
 }
 
 /// The remaining budget of events, and the model's options.
@@ -33,6 +36,8 @@ struct Bounds {
     records: u8,
     crashes: u8,
     wipes: u8,
+    /// How many times a replica's disk is copied. The replica may restart from that copy at any later time.
+    snapshots: u8,
     changes: u8,
     min_isr: usize,
     /// Whether a leader's append becomes durable in a separate step, rather than immediately.
@@ -47,6 +52,7 @@ const SMALL: Bounds = Bounds {
     records: 1,
     crashes: 0,
     wipes: 0,
+    snapshots: 0,
     changes: 0,
     min_isr: 1,
     separate_sync: false,
@@ -66,6 +72,8 @@ struct Replica {
     fence: LeaderEpoch,
     tracker: Option<IsrTracker>,
     session: Option<(LeaderEpoch, SendCursor)>,
+    /// Only a restored replica is unconfirmed here. Other restarts would merely rule out some elections.
+    is_confirmed: bool,
 }
 
 impl Replica {
@@ -80,6 +88,7 @@ impl Replica {
             fence,
             tracker: None,
             session: None,
+            is_confirmed: true,
         }
     }
 
@@ -135,6 +144,8 @@ struct Partition {
     /// The leader of that epoch, and whether it has started leading.
     elected: Option<(LogId, bool)>,
     committed: Vec<u8>,
+    /// The index of a replica, and the state in which it would restart from its snapshot.
+    snapshot: Option<(usize, Replica)>,
     bounds: Bounds,
 }
 
@@ -146,6 +157,8 @@ enum Step {
     Replicate(usize, usize),
     Crash(usize),
     LoseDisk(usize),
+    TakeSnapshot(usize),
+    RestoreSnapshot,
     RequestIsrChange(usize, IsrChange),
     CommitIsrChange,
     LearnIsr(usize),
@@ -165,8 +178,16 @@ impl Partition {
     fn new(count: usize, members: usize, bounds: Bounds) -> Self {
         let (epoch, isr) = (LeaderEpoch(1), Isr::new(0, (0..members as u64).map(LogId)).unwrap());
         let replicas = (0..count).map(|id| Replica::new(id, epoch)).collect();
-        let mut first =
-            Self { replicas, epoch, isr, election: None, elected: None, committed: Vec::new(), bounds };
+        let mut first = Self {
+            replicas,
+            epoch,
+            isr,
+            election: None,
+            elected: None,
+            committed: Vec::new(),
+            snapshot: None,
+            bounds,
+        };
         first.lead(0);
         first
     }
@@ -222,6 +243,7 @@ impl Partition {
         let replica = &mut self.replicas[index];
         replica.begin_epoch(self.epoch);
         replica.marker_epoch = self.epoch;
+        replica.is_confirmed = true;
         replica.tracker = Some(IsrTracker::new(
             replica.id,
             self.epoch,
@@ -237,12 +259,14 @@ impl Partition {
         (self.election, self.elected) = (Some(Election::new(self.isr.clone(), self.epoch.0 as u64)), None);
     }
 
-    fn report(&mut self, index: usize) {
+    fn report(&mut self, index: usize, is_candidate: bool) {
         let replica = &self.replicas[index];
         let report = ElectionReport {
             image_version: replica.fence.0 as u64,
             durable: replica.on_disk(),
             start: Offset::ZERO,
+            is_confirmed: replica.is_confirmed,
+            is_candidate,
         };
         self.election.as_mut().unwrap().report(replica.id, report);
     }
@@ -292,6 +316,9 @@ impl Partition {
                 None => {}
             }
             follower.session = Some((epoch, cursor));
+            let is_caught_up = leader.has_all_acknowledged(follower.id, cursor.next())
+                || fault == Some(Fault::MarkerConfirmsReplica);
+            follower.is_confirmed |= follower.marker_epoch == epoch && is_caught_up;
             return Ok(());
         }
         let leader_history =
@@ -403,6 +430,25 @@ impl Partition {
         }
     }
 
+    fn take_snapshot(&mut self, index: usize) {
+        self.bounds.snapshots -= 1;
+        let mut copy = self.replicas[index].clone();
+        copy.records.truncate(copy.synced);
+        (copy.tracker, copy.session, copy.fence, copy.is_confirmed) = (None, None, LeaderEpoch::NONE, false);
+        self.snapshot = Some((index, copy));
+    }
+
+    /// Restarts a replica from its snapshot. Its node registers first, which gives it the current metadata,
+    /// ends its leadership and invalidates its report.
+    fn restore_snapshot(&mut self) {
+        let (index, copy) = self.snapshot.take().unwrap();
+        self.elected.take_if(|(log, _)| *log == copy.id);
+        self.replicas[index] = Replica { fence: self.epoch, ..copy };
+        if self.election.is_some() && !self.has_fault(Fault::KeepsReportAfterRestart) {
+            self.election = Some(Election::new(self.isr.clone(), self.epoch.0 as u64));
+        }
+    }
+
     fn controller_steps(&self, out: &mut Transitions<Self>) {
         for log in self.winners() {
             self.push_step(Step::Elect(log), out, |next| next.elect(log));
@@ -413,14 +459,20 @@ impl Partition {
         if self.bounds.stepwise_election {
             return self.push_infallible_step(Step::BumpEpoch, out, Self::bump_epoch);
         }
-        for reporters in (1..1_u32 << self.replicas.len())
-            .filter(|reporters| reporters.count_ones() as usize == self.isr.election_quorum())
-        {
+        // One more report matters only if a replica is unconfirmed. It may come from one that cannot lead.
+        let (count, quorum) = (self.replicas.len(), self.isr.election_quorum());
+        let is_any_unconfirmed = self.replicas.iter().any(|replica| !replica.is_confirmed);
+        let of_size =
+            move |size: usize| (1..1_u32 << count).filter(move |set| set.count_ones() as usize == size);
+        let larger = of_size(quorum + 1).filter(|_| is_any_unconfirmed).flat_map(|reporters| {
+            (0..count).map(Some).chain([None]).map(move |stopping| (reporters, stopping))
+        });
+        for (reporters, stopping) in of_size(quorum).map(|reporters| (reporters, None)).chain(larger) {
             let mut bumped = self.clone();
             bumped.bump_epoch();
-            for index in (0..self.replicas.len()).filter(|index| reporters >> index & 1 == 1) {
+            for index in (0..count).filter(|index| reporters >> index & 1 == 1) {
                 bumped.replicas[index].fence_before(bumped.epoch);
-                bumped.report(index);
+                bumped.report(index, stopping != Some(index));
             }
             for log in bumped.winners() {
                 let index = self.replicas.iter().position(|replica| replica.id == log).unwrap();
@@ -452,17 +504,25 @@ impl Model for Partition {
             if self.bounds.wipes > 0 {
                 self.push_infallible_step(Step::LoseDisk(index), &mut out, |next| next.wipe(index));
             }
+            if self.bounds.snapshots > 0 {
+                self.push_infallible_step(Step::TakeSnapshot(index), &mut out, |next| {
+                    next.take_snapshot(index)
+                });
+            }
             if self.bounds.stepwise_election && replica.fence < self.epoch {
                 self.push_infallible_step(Step::LearnEpochBump(index), &mut out, |next| {
                     next.replicas[index].fence_before(self.epoch);
                 });
             }
             if self.election.is_some() {
-                self.push_infallible_step(Step::Report(index), &mut out, |next| next.report(index));
+                self.push_infallible_step(Step::Report(index), &mut out, |next| next.report(index, true));
             }
             if self.elected == Some((replica.id, false)) && replica.fence == self.epoch {
                 self.push_infallible_step(Step::BecomeLeader(index), &mut out, |next| next.lead(index));
             }
+        }
+        if self.snapshot.is_some() {
+            self.push_infallible_step(Step::RestoreSnapshot, &mut out, Self::restore_snapshot);
         }
         self.controller_steps(&mut out);
         out
@@ -482,6 +542,22 @@ fn acknowledged_records_are_never_lost() {
     ));
     assert_safe(&Partition::new(3, 3, Bounds { epoch: 2, changes: 2, ..SMALL }));
     assert_safe(&Partition::new(3, 3, Bounds { records: 2, ..SMALL }));
+}
+
+/// An ISR of one has no other copy of its records, so `min.insync.replicas` is 2.
+const RESTORED: Bounds = Bounds { epoch: 2, snapshots: 1, min_isr: 2, ..SMALL };
+
+#[test]
+fn restored_snapshot_loses_records_only_if_restarted_replicas_are_trusted() {
+    for model in [
+        Partition::new(3, 2, Bounds { changes: 1, ..RESTORED }),
+        Partition::new(3, 3, Bounds { changes: 1, ..RESTORED }),
+        Partition::new(3, 3, Bounds { epoch: 3, ..RESTORED }),
+        Partition::new(2, 2, Bounds { stepwise_election: true, ..RESTORED }),
+    ] {
+        assert_violated(Some(InjectedBug::RestartedReplicaTrusted), &model);
+        assert_safe(&model);
+    }
 }
 
 #[test]
@@ -523,6 +599,8 @@ fn each_storage_or_controller_fault_is_detected() {
         (Fault::EmptyDiskLeavesIsr, Bounds { wipes: 1, ..SMALL }),
         (Fault::TruncationForgetsMarker, Bounds { epoch: 5, records: 2, ..SMALL }),
         (Fault::UnknownEpochStays, Bounds { epoch: 5, records: 2, ..SMALL }),
+        (Fault::KeepsReportAfterRestart, Bounds { stepwise_election: true, ..RESTORED }),
+        (Fault::MarkerConfirmsReplica, RESTORED),
     ] {
         print!("{fault:?}, ");
         assert_violated(None, &Partition::new(3, 3, Bounds { fault: Some(fault), ..bounds }));
@@ -542,4 +620,13 @@ fn partition_is_safe_in_large_state_spaces() {
     assert_safe(&Partition::new(3, 3, Bounds { epoch: 2, wipes: 1, changes: 2, min_isr: 2, ..SMALL }));
     // A fourth member joins, as in a reassignment.
     assert_safe(&Partition::new(4, 3, Bounds { epoch: 2, changes: 2, ..SMALL }));
+}
+
+#[test]
+#[ignore = "takes minutes; run with .ci/long search"]
+fn restored_snapshot_is_safe_in_large_state_spaces() {
+    assert_safe(&Partition::new(3, 3, Bounds { stepwise_election: true, ..RESTORED }));
+    assert_safe(&Partition::new(3, 3, Bounds { epoch: 3, records: 2, ..RESTORED }));
+    assert_safe(&Partition::new(3, 3, Bounds { changes: 2, ..RESTORED }));
+    assert_safe(&Partition::new(4, 4, RESTORED));
 }

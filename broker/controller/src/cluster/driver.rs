@@ -14,11 +14,12 @@ use async_channel::{Receiver, Sender};
 use broker_model::config::cluster::NODES_MAX;
 use broker_model::ids::NodeId;
 use broker_model::metadata::records::registration::{DiskProgress, Registrations};
+use broker_model::metadata::version::WITH_REPLICA_CONFIRMATION;
 use broker_model::quorum::{self, Index, LogPosition, Member, Message, Raft, Term, TimedRaft};
 use broker_security::transport::Transport;
 use bytes::Bytes;
 use reactor::{Instant, TcpListener};
-use tracing::{info, warn};
+use tracing::{error, info, warn};
 
 use super::clocks::ClockSkew;
 use super::handshake::LocalNode;
@@ -134,6 +135,13 @@ impl QuorumDriver {
             if self.local.is_exiting() {
                 return std::future::pending().await;
             }
+            if let Some(index) = self.timed.raft.conflicting_index() {
+                error!(
+                    index,
+                    "the controller's metadata conflicts with this node's committed metadata; exiting"
+                );
+                reactor::process::exit_fatal().await;
+            }
             self.flush();
             let due = self.timed.next_tick().map_or(self.tick_at, |due| due.min(self.tick_at));
             match reactor::timeout(due.since(reactor::now()), requests.recv()).await {
@@ -192,6 +200,10 @@ impl QuorumDriver {
             }
             ClusterRequest::Dial { from, to: (node, shard), kind, reply } => {
                 self.links.dial(from, node, shard, kind, reply);
+            }
+            ClusterRequest::ElectionReports(reports) if self.nodes.version < WITH_REPLICA_CONFIRMATION => {
+                let reports = reports.into_iter().map(Into::into).collect();
+                self.send_to_controller(PeerMessage::LegacyElectionReports(reports));
             }
             ClusterRequest::ElectionReports(reports) => {
                 self.send_to_controller(PeerMessage::ElectionReports(reports));
@@ -301,6 +313,9 @@ impl QuorumDriver {
                 }
             }
             PeerMessage::ElectionReports(reports) => self.emit(ClusterEvent::ElectionReports(reports)),
+            PeerMessage::LegacyElectionReports(reports) => {
+                self.emit(ClusterEvent::ElectionReports(reports.into_iter().map(Into::into).collect()));
+            }
         }
     }
 

@@ -179,9 +179,33 @@ pub struct ReplicaReport {
     pub log: u64,
     /// The image version of the epoch bump that the replica has applied.
     pub epoch_bump_version: u64,
-    /// The marker epoch, log start offset and log end offset. `None` if the replica is stopping or corrupt,
-    /// and the election should not wait for it.
+    /// The marker epoch, log start offset and log end offset. `None` if the replica's files have failed, and
+    /// the election should not wait for it.
     pub log_state: Option<(i32, i64, i64)>,
+    /// Whether the replica has caught up with a leader, or been one, since its process started.
+    pub is_confirmed: bool,
+    /// Whether the replica is able to lead.
+    pub is_candidate: bool,
+}
+
+/// A [`ReplicaReport`] as it is sent below cluster version 7. Only candidates have a `log_state`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct LegacyReplicaReport {
+    log: u64,
+    epoch_bump_version: u64,
+    log_state: Option<(i32, i64, i64)>,
+}
+
+impl From<ReplicaReport> for LegacyReplicaReport {
+    fn from(ReplicaReport { log, epoch_bump_version, log_state, is_candidate, .. }: ReplicaReport) -> Self {
+        Self { log, epoch_bump_version, log_state: log_state.filter(|_| is_candidate) }
+    }
+}
+
+impl From<LegacyReplicaReport> for ReplicaReport {
+    fn from(LegacyReplicaReport { log, epoch_bump_version, log_state }: LegacyReplicaReport) -> Self {
+        Self { log, epoch_bump_version, log_state, is_confirmed: true, is_candidate: log_state.is_some() }
+    }
 }
 
 /// A message between nodes. Any message may be lost.
@@ -195,11 +219,13 @@ pub enum PeerMessage {
     LeaseGranted(LogPosition),
     /// Forwards [`ClusterRequest::Propose`] to the controller.
     Propose { after: LogPosition, batches: Option<Bytes> },
-    /// Forwards election reports to the controller.
-    ElectionReports(Vec<ReplicaReport>),
+    /// Forwards election reports to the controller, below cluster version 7.
+    LegacyElectionReports(Vec<LegacyReplicaReport>),
     /// The image version that the sender's shards have applied, and the progress of its disk. The frame body
     /// carries its wall clock.
     Status(u64, DiskProgress),
     /// Announces changed registrations.
     Registrations(Registrations),
+    /// Forwards election reports to the controller.
+    ElectionReports(Vec<ReplicaReport>),
 }

@@ -2,6 +2,11 @@
 //!
 //! Planned and unplanned leader changes take the same steps: the leader epoch is bumped, ISR members report
 //! the state of their logs, and the controller picks the new leader.
+//!
+//! A replica can lose records while its process is down without being able to tell, for example because its
+//! disk was restored from a snapshot. After a restart it is therefore *unconfirmed* until it has caught up
+//! with a leader or become one. An election that has too few confirmed replicas needs one report more, so
+//! that it is safe whichever one of them has lost records (decision 0042).
 
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use storage::types::{LogId, Offset};
@@ -20,6 +25,11 @@ pub struct ElectionReport {
     pub durable: DurableState,
     /// The replica's log start offset.
     pub start: Offset,
+    /// Whether the replica is known to have everything that it ever acknowledged.
+    pub is_confirmed: bool,
+    /// Whether the replica is able to lead. One that is not, for example because it is shutting down, can
+    /// still show that the winner has all of its records.
+    pub is_candidate: bool,
 }
 
 /// The outcome of an election.
@@ -39,13 +49,20 @@ pub struct Election {
     epoch_bump_version: u64,
     /// One entry per ISR member, in the order of [`Isr::members`].
     reports: Vec<Option<ElectionReport>>,
+    /// The number of members that are known to have lost records, and will never report.
+    lost_members: usize,
 }
 
 impl Election {
     /// Starts an election among `isr`. `epoch_bump_version` is the image version that ended the previous
     /// leadership.
     pub fn new(isr: Isr, epoch_bump_version: u64) -> Self {
-        Self { reports: vec![None; isr.members().len()], isr, epoch_bump_version }
+        Self { reports: vec![None; isr.members().len()], isr, epoch_bump_version, lost_members: 0 }
+    }
+
+    /// Stops waiting for one more member, whose records are known to be lost. Call this once for each.
+    pub fn add_lost_member(&mut self) {
+        self.lost_members += 1;
     }
 
     /// Records the report of replica `log` and returns whether it counts.
@@ -67,14 +84,84 @@ impl Election {
         let reports = || {
             self.isr.members().iter().zip(&self.reports).filter_map(|(log, report)| Some((*log, (*report)?)))
         };
-        if reports().count() < self.isr.election_quorum() {
+        let (candidates, quorum) =
+            (|| reports().filter(|(_, report)| report.is_candidate), self.isr.election_quorum());
+        if candidates().count() < quorum {
             return None;
         }
         let (log, best) =
-            reports().max_by_key(|(log, report)| (report.durable, std::cmp::Reverse(rank(*log))))?;
+            candidates().max_by_key(|(log, report)| (report.durable, std::cmp::Reverse(rank(*log))))?;
+        let covered = || reports().map(|(_, report)| report).filter(|report| report.durable <= best.durable);
+        let able_to_report = self.isr.members().len().saturating_sub(self.lost_members);
+        let is_safe = covered().filter(|report| report.is_confirmed).count() >= quorum
+            || covered().count() >= able_to_report.min(quorum + 1)
+            || is_injected(InjectedBug::RestartedReplicaTrusted);
         // A start offset beyond the committed records was never acknowledged to a client, so it can be
         // capped.
-        let start = reports().map(|(_, report)| report.start).max()?.min(best.durable.end);
-        Some(ElectionResult { log, start })
+        let start = covered().map(|report| report.start).max()?.min(best.durable.end);
+        is_safe.then_some(ElectionResult { log, start })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use storage::types::LeaderEpoch;
+
+    use super::*;
+
+    const fn confirmed(end: i64) -> ElectionReport {
+        let durable = DurableState { marker_epoch: LeaderEpoch(1), end: Offset(end) };
+        ElectionReport {
+            image_version: 1,
+            durable,
+            start: Offset::ZERO,
+            is_confirmed: true,
+            is_candidate: true,
+        }
+    }
+
+    const fn restarted(end: i64) -> ElectionReport {
+        ElectionReport { is_confirmed: false, ..confirmed(end) }
+    }
+
+    const fn stopping(end: i64) -> ElectionReport {
+        ElectionReport { is_candidate: false, ..confirmed(end) }
+    }
+
+    /// Returns the index of the winning report in an ISR of `members`, of which `lost` are lost.
+    fn winner(members: u64, lost: usize, reports: &[ElectionReport]) -> Option<u64> {
+        let mut election = Election::new(Isr::new(0, (0..members).map(LogId)).unwrap(), 1);
+        (0..lost).for_each(|_| election.add_lost_member());
+        (0..).zip(reports).for_each(|(log, report)| assert!(election.report(LogId(log), *report)));
+        election.winner(|log| log).map(|result| result.log.0)
+    }
+
+    #[test]
+    fn half_of_the_isr_suffices_if_it_is_confirmed() {
+        assert_eq!(winner(2, 0, &[confirmed(5)]), Some(0));
+        assert_eq!(winner(3, 0, &[confirmed(5), confirmed(6)]), Some(1));
+    }
+
+    #[test]
+    fn unconfirmed_replicas_need_one_report_more() {
+        assert_eq!(winner(2, 0, &[restarted(5)]), None);
+        assert_eq!(winner(3, 0, &[restarted(5), confirmed(5)]), None);
+        assert_eq!(winner(3, 0, &[restarted(5), restarted(5), restarted(6)]), Some(2));
+        assert_eq!(winner(5, 0, &[restarted(5); 3]), None);
+        assert_eq!(winner(5, 0, &[restarted(5); 4]), Some(0));
+    }
+
+    #[test]
+    fn election_does_not_wait_for_members_that_cannot_exist() {
+        assert_eq!(winner(1, 0, &[restarted(5)]), Some(0));
+        assert_eq!(winner(3, 1, &[restarted(5), restarted(6)]), Some(1));
+        assert_eq!(winner(3, 2, &[restarted(5)]), None);
+    }
+
+    #[test]
+    fn stopping_replica_counts_only_if_the_winner_has_its_records() {
+        assert_eq!(winner(2, 0, &[stopping(5), restarted(5)]), Some(1));
+        assert_eq!(winner(2, 0, &[stopping(6), restarted(5)]), None);
+        assert_eq!(winner(2, 0, &[stopping(6), confirmed(5)]), Some(1));
     }
 }

@@ -183,6 +183,12 @@ impl IsrTracker {
         }
     }
 
+    /// Returns whether a follower that has the marker and the records below `end` has everything that this
+    /// leader relies on it for. That may not be so if it has lost records while it was down.
+    pub fn has_all_acknowledged(&self, log: LogId, end: Offset) -> bool {
+        Some(end) >= self.durable_end(log)
+    }
+
     fn durable_end(&self, log: LogId) -> Option<Offset> {
         self.durable_ends.iter().find(|(id, _)| *id == log).map(|(_, end)| *end)
     }

@@ -15,7 +15,7 @@
 //!
 //! - A replica that has applied an epoch bump never accepts data from an older epoch, even after a restart
 //!   (`Log::fence`).
-//! - Leadership ends when the leader's process ends.
+//! - Leadership ends when the leader's process ends, and so does the validity of its election reports.
 //! - A replica that is recreated on an empty disk gets a new log id. The ISR lists log ids (`LogId`) rather
 //!   than nodes, so the empty replica is not mistaken for the member whose data was lost.
 

@@ -10,7 +10,7 @@
 //! | 4 | SCRAM users; a standalone node adopts it with its first user |
 //! | 5 | ACLs, transactions, consumer groups; a standalone node adopts it with its first ACL |
 //! | 6 | `request_percentage` and `controller_mutation_rate`; a standalone node adopts it with the first |
-//! | 7 | new messages between nodes |
+//! | 7 | election reports and replication requests for unconfirmed replicas |
 
 use super::client_quotas::Quota;
 use super::image::{MetadataImage, Node};
@@ -35,6 +35,8 @@ pub const FEATURE: &str = "corelane.version";
 pub const WITH_TRANSACTIONS: u8 = 5;
 /// The first version with the quotas `request_percentage` and `controller_mutation_rate`.
 pub const WITH_REQUEST_QUOTAS: u8 = 6;
+/// The first version in which elections distinguish [unconfirmed](crate::isr::election) replicas.
+pub const WITH_REPLICA_CONFIRMATION: u8 = 7;
 
 impl Quota {
     /// Returns the lowest cluster version that supports this quota type.

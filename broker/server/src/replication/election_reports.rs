@@ -2,14 +2,14 @@
 //! log state to the controller.
 //!
 //! The replica has applied the epoch bump, so it accepts nothing more from the old leader. Everything that it
-//! accepted earlier is durable before it reports.
+//! accepted earlier is durable before it reports as a candidate.
 
 use std::ops::Bound;
 use std::rc::Rc;
 
 use broker_controller::cluster::messages::ReplicaReport;
 use reactor::YieldBudget;
-use storage::types::LeaderEpoch;
+use storage::types::{LeaderEpoch, Offset};
 
 use super::{HostedReplica, ReplicaManager};
 use crate::limits::{
@@ -55,24 +55,24 @@ pub(super) async fn run(manager: Rc<ReplicaManager>) {
 async fn build_report(manager: &ReplicaManager, replica: &HostedReplica) -> ReplicaReport {
     // Read this before any await: the report is for this epoch bump, even if another follows.
     let (epoch_bump_version, log) = (replica.metadata.borrow().0.epoch_bump_version, &replica.partition.log);
+    let report = |is_candidate, end: Offset| {
+        let marker_epoch = log.latest_marked_epoch().unwrap_or(LeaderEpoch::NONE);
+        // An offline log has no state to report, because it would merely look short.
+        let log_state = (!log.is_offline()).then(|| (marker_epoch.0, log.start_offset().0, end.0));
+        let is_confirmed = replica.is_confirmed.get();
+        ReplicaReport { log: log.id().0, epoch_bump_version, log_state, is_confirmed, is_candidate }
+    };
     // Abstain without touching the disk, which may be hung.
     if replica.stepped_down_within(ELECTION_ABSTAIN_DURATION) || defers_to_healthy_replicas(replica) {
-        return ReplicaReport { log: log.id().0, epoch_bump_version, log_state: None };
+        return report(false, log.end_offset());
     }
     let _guard = replica.lock.acquire(1).await;
-    let is_flushed = replica.flush().await.is_ok();
-    // A corrupt log must abstain, because it would merely look short.
-    let is_healthy = is_flushed
+    let is_healthy = replica.flush().await.is_ok()
         && !log.is_offline()
         && !log.is_gone()
         && !manager.shard.store.is_poisoned()
         && !manager.is_stopping.get();
-    let log_state = (
-        log.latest_marked_epoch().unwrap_or(LeaderEpoch::NONE).0,
-        log.start_offset().0,
-        log.flushed_offset().0,
-    );
-    ReplicaReport { log: log.id().0, epoch_bump_version, log_state: is_healthy.then_some(log_state) }
+    report(is_healthy, if is_healthy { log.flushed_offset() } else { log.end_offset() })
 }
 
 /// Returns whether a corrupt replica should abstain so that a healthy one wins. If elected, it would only

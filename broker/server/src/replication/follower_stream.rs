@@ -25,7 +25,7 @@ use tracing::warn;
 use wire::kafka::record_batch::Batches;
 
 use super::protocol::{FollowerFrame, Item, LeaderFrame, ReplicaRequest, ReplicaResponse};
-use super::{HostedReplica, ReplicaManager};
+use super::{HostedReplica, ReplicaManager, truncated_records};
 use crate::limits::{
     COMPACTION_REPORT_INTERVAL, IMAGE_WAIT_TIMEOUT, PARTITIONS_PER_YIELD, PEER_FRAME_BYTES_MAX,
 };
@@ -81,7 +81,11 @@ impl FollowerSession {
     }
 
     /// Executes a request that waits for the disk.
-    async fn execute(&self, request: ReplicaRequest) -> Result<ReplicaResponse, StorageError> {
+    async fn execute(
+        &self,
+        manager: &Rc<ReplicaManager>,
+        request: ReplicaRequest,
+    ) -> Result<ReplicaResponse, StorageError> {
         let (_guard, log, epoch) =
             (self.replica.lock.acquire(1).await, &self.replica.partition.log, self.key.2);
         self.replica.flush().await?;
@@ -115,7 +119,13 @@ impl FollowerSession {
                 }
                 return Ok(ReplicaResponse::LogStart(log.delete_records(Offset(start)).await?.0));
             }
-            // Only an unclean election truncates below the high watermark. Start over then: compaction may
+            // Saving may take longer than the leader waits for a response, so have it retry instead.
+            ReplicaRequest::Truncate(at) | ReplicaRequest::Reset(at)
+                if !truncated_records::save_before_truncation(manager, &self.replica, Offset(at)) =>
+            {
+                return Ok(ReplicaResponse::Rejected);
+            }
+            // Only data loss leads to a truncation below the high watermark. Start over then: compaction may
             // have removed older records in favor of those being truncated, and the log no longer knows which
             // transactions their markers ended.
             ReplicaRequest::Truncate(at)
@@ -133,10 +143,12 @@ impl FollowerSession {
             | ReplicaRequest::ConfirmLeader(_)
             | ReplicaRequest::ProducerState(..)
             | ReplicaRequest::Cleaned(_)
+            | ReplicaRequest::CaughtUp
             | ReplicaRequest::Checkpoint => {
                 unreachable!("these requests do not wait for the disk")
             }
         }
+        manager.truncated_records.forget(log.id());
         Ok(ReplicaResponse::Truncated { start: log.start_offset().0, end: log.end_offset().0 })
     }
 
@@ -265,6 +277,10 @@ impl FollowerStream {
                 session.replica.partition.advance_high_watermark(Offset(offset));
                 None
             }
+            ReplicaRequest::CaughtUp => {
+                session.replica.is_confirmed.set(true);
+                None
+            }
             ReplicaRequest::Cleaned(below) => {
                 session.replica.partition.log.set_cleaned_on_all_replicas(Offset(below));
                 let mut sessions = self.cleaned.borrow_mut();
@@ -325,7 +341,7 @@ impl FollowerStream {
     fn spawn_request(&self, session: FollowerSession, request: ReplicaRequest) -> PendingResponse {
         let manager = Rc::clone(&self.manager);
         let task = async move {
-            let result = session.execute(request).await;
+            let result = session.execute(&manager, request).await;
             if let Some(error) = result
                 .as_ref()
                 .err()

@@ -76,6 +76,8 @@ pub(super) struct FollowerProgress {
     pub(super) has_marker: Cell<bool>,
     /// The follower's durable end offset. `None` until it has synced the marker.
     pub(super) end: Cell<Option<Offset>>,
+    /// Whether the follower has been told in this session that it has caught up.
+    pub(super) sent_caught_up: Cell<bool>,
     pub(super) start: Cell<Offset>,
     /// Whether the follower's log is empty and may end inside a batch. It would then be reset to the start of
     /// that batch, so its log start offset does not count yet.
@@ -251,6 +253,7 @@ fn start_replication(
         state: Cell::new(SessionState::Closed(now)),
         has_marker: Cell::new(false),
         end: Cell::new(None),
+        sent_caught_up: Cell::new(false),
         start: Cell::new(Offset::ZERO),
         is_start_tentative: Cell::new(false),
         sent_offsets: Cell::new((Offset::ZERO, Offset::ZERO)),
@@ -269,6 +272,7 @@ fn start_replication(
     let others =
         metadata.replicas.iter().map(|replica| replica.log).zip(peers).filter(|(log, _)| *log != local_log);
     status.is_hidden.set(false);
+    replica.is_confirmed.set(true);
     let leader = Rc::new(LeaderState {
         partition: Rc::clone(&replica.partition),
         status,

@@ -10,6 +10,7 @@
 //! - [`leader_state`] holds the state of one leadership.
 //! - [`isr_maintenance`] checks the leaders that are not idle.
 //! - [`election_reports`] takes part in leader elections.
+//! - [`truncated_records`] saves records that may have been committed before a follower truncates them.
 //! - [`compaction_progress`] tracks how far each replica has compacted.
 
 mod compaction_progress;
@@ -23,6 +24,7 @@ mod leader_stream;
 mod protocol;
 pub mod rpc;
 mod session;
+mod truncated_records;
 mod verification;
 
 use std::cell::{Cell, RefCell};
@@ -39,6 +41,7 @@ use broker_model::ids::{NodeId, ShardId};
 use broker_model::metadata::image::{MetadataImage, Topic};
 use broker_model::metadata::partition as described;
 use broker_model::metadata::topic_name::is_coordinator_topic;
+use broker_model::metadata::version::WITH_REPLICA_CONFIRMATION;
 use broker_shard::leader_status::{ChangedLogs, CorruptLogs};
 use broker_shard::partition::{Leadership, Partition, Role};
 use broker_shard::shard::Shard;
@@ -66,6 +69,10 @@ pub struct ReplicaManager {
     leaders_return_after: Duration,
     /// The first log id that was allocated after this process started.
     first_new_log: LogId,
+    /// Whether replicas that existed before this process started begin as unconfirmed. Below the cluster
+    /// version that introduced this, no leader would ever confirm them.
+    requires_confirmation: bool,
+    truncated_records: truncated_records::TruncatedRecords,
     /// This shard's replicas of replicated partitions, by log id.
     replicas: RefCell<BTreeMap<LogId, Rc<HostedReplica>>>,
     outgoing: RefCell<BTreeMap<Peer, Rc<LeaderStream>>>,
@@ -109,6 +116,9 @@ struct HostedReplica {
     min_isr: Cell<usize>,
     /// Whether the partition belongs to a coordinator's topic.
     is_internal: bool,
+    /// Whether the replica is known to have everything that it ever acknowledged. See
+    /// [`broker_model::isr::election`].
+    is_confirmed: Cell<bool>,
     /// The log's `uncleanable_until` when it was last checked, used to detect new compaction failures.
     uncleanable_until: Cell<Option<Instant>>,
     /// Serializes truncation, marker writes, log start changes and reports of the log's state.
@@ -174,6 +184,8 @@ impl ReplicaManager {
     ) -> Rc<Self> {
         let manager = Rc::new(Self {
             first_new_log: shard.image().next_log(),
+            requires_confirmation: shard.image().cluster_version() >= WITH_REPLICA_CONFIRMATION,
+            truncated_records: truncated_records::TruncatedRecords::new(config.data_dir(), shard.index),
             shard,
             cluster,
             control,
@@ -340,6 +352,7 @@ impl ReplicaManager {
                 metadata,
                 min_isr,
                 is_internal,
+                is_confirmed: Cell::new(log >= self.first_new_log || !self.requires_confirmation),
                 uncleanable_until: Cell::new(None),
                 lock,
                 session,
@@ -392,6 +405,7 @@ impl ReplicaManager {
         let replica = self.replicas.borrow_mut().remove(&log);
         self.compacted.borrow_mut().remove(&log);
         self.damaged.borrow_mut().remove(&log);
+        self.truncated_records.forget(log);
         replica.inspect(|replica| self.drop_stale_leadership(replica));
     }
 

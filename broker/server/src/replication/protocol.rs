@@ -57,6 +57,9 @@ pub(super) enum ReplicaRequest {
     /// Every replica has compacted below this offset. After the first such request, the follower reports its
     /// own progress.
     Cleaned(i64),
+    /// The session has sent the marker and every record that the follower has acknowledged to this leader.
+    /// Requires cluster version 7.
+    CaughtUp,
 }
 
 /// A response from the follower. It reports only durable state.

@@ -9,6 +9,7 @@ use broker_controller::cluster::frame::malformed;
 use broker_model::isr::divergence::{Divergence, EpochHistory, find_divergence};
 use broker_model::isr::in_sync::IsrChange;
 use broker_model::isr::send_cursor::{SendCursor, SendItem};
+use broker_model::metadata::version::WITH_REPLICA_CONFIRMATION;
 use bytes::Bytes;
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use storage::ReadError;
@@ -168,6 +169,15 @@ fn replicate_from_memory(
         None => {}
     }
     push_offsets(leader, follower, next, frame);
+    if follower.has_marker.get()
+        && !follower.sent_caught_up.get()
+        && leader.tracker.borrow().has_all_acknowledged(follower.log, next)
+    {
+        follower.sent_caught_up.set(true);
+        if manager.shard.image().cluster_version() >= WITH_REPLICA_CONFIRMATION {
+            frame.push_request(follower, ReplicaRequest::CaughtUp);
+        }
+    }
     if let Some(cleaned) =
         leader.cleaned.get().filter(|cleaned| follower.sent_cleaned.replace(Some(*cleaned)) != Some(*cleaned))
     {
@@ -406,6 +416,7 @@ pub(super) fn handle_response(
     match (response, follower.state.get()) {
         (_, SessionState::Closed(_)) => return Ok(false),
         (ReplicaResponse::LogState { start, end, epochs }, SessionState::Opening) => {
+            check_for_lost_records(manager, leader, follower, Offset(end));
             match plan_truncation(leader, follower, start, end, &epochs)? {
                 Divergence::Truncate(at)
                     if at.0 == end
@@ -473,6 +484,24 @@ pub(super) fn handle_response(
     Ok(true)
 }
 
+/// Forgets the progress of a follower whose log ends before what it has acknowledged, so that it does not
+/// pass for a successor until it has caught up again.
+fn check_for_lost_records(
+    manager: &ReplicaManager,
+    leader: &LeaderState,
+    follower: &FollowerProgress,
+    end: Offset,
+) {
+    let log = &leader.partition.log;
+    if let Some(acknowledged) = follower.end.get().filter(|known| *known > end.max(log.start_offset())) {
+        follower.end.set(None);
+        if manager.shard.log_limiter.allows() {
+            let node = follower.peer.0;
+            warn!(partition = %log.name(), %node, %acknowledged, %end, "a follower has lost records that it had acknowledged");
+        }
+    }
+}
+
 /// Starts replicating to a follower whose log now matches the leader's and has these start and end offsets.
 fn start_replicating(leader: &LeaderState, follower: &FollowerProgress, start: i64, end: i64) {
     follower.is_start_tentative.set(start == end && end < leader.partition.log.end_offset().0);
@@ -490,6 +519,7 @@ fn start_replicating(leader: &LeaderState, follower: &FollowerProgress, start: i
         require_producer_state(leader, follower);
     }
     follower.sent_cleaned.set(None);
+    follower.sent_caught_up.set(false);
     follower.is_offline.set(false);
     follower.start.set(Offset(start));
     follower.check_sent.set(follower.check_confirmed.get());

@@ -2,6 +2,7 @@
 //! client.
 
 mod healthy_leader;
+mod lost_data;
 mod slow_follower;
 mod transactions;
 

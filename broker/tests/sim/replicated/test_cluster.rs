@@ -10,7 +10,7 @@ use broker::start::simulated::{self, Broker};
 use broker_controller::recovery;
 use broker_model::ids::NodeId;
 use reactor::injected_bugs::InjectedBug;
-use reactor::sim::{MachineId, Options, Simulation};
+use reactor::sim::{DetachedDisk, MachineId, Options, Simulation};
 use reactor::{OpenOptions, blocking, sleep};
 
 use super::faults::{NodeOptions, address, config};
@@ -101,6 +101,33 @@ impl TestCluster {
     pub(super) async fn apply(&self, apply: impl FnOnce(&Simulation, &[MachineId]) + 'static) {
         self.pending_action.replace(Some(Box::new(apply)));
         sleep(Duration::from_micros(1)).await;
+    }
+
+    /// Like [`Self::apply`], but returns the closure's result.
+    pub(super) async fn query<T: 'static>(
+        &self,
+        query: impl FnOnce(&Simulation, &[MachineId]) -> T + 'static,
+    ) -> T {
+        let (sender, receiver) = async_channel::bounded(1);
+        self.apply(move |sim, machines| drop(sender.try_send(query(sim, machines)))).await;
+        receiver.recv().await.unwrap()
+    }
+
+    /// Makes elections rely on restarted replicas, as they do below cluster version 7. This exposes bugs in
+    /// which a leader steps down in favor of a follower that has just returned.
+    pub(super) async fn trust_restarted_replicas(&self) {
+        self.apply(|sim, _| sim.inject_bug(InjectedBug::RestartedReplicaTrusted)).await;
+    }
+
+    /// Returns an atomic snapshot of a node's disk.
+    pub(super) async fn snapshot(&self, node: usize) -> DetachedDisk {
+        self.query(move |sim, machines| sim.clone_disk(machines[node])).await
+    }
+
+    /// Replaces the disk of a node that is down. The node may thereby forget a vote.
+    pub(super) async fn restore(&self, node: usize, snapshot: DetachedDisk) {
+        simulated::reset_votes();
+        self.apply(move |sim, machines| drop(sim.put_disk(machines[node], snapshot))).await;
     }
 
     /// Runs `work` on a new client machine with a different address.

@@ -76,7 +76,10 @@ fn records_survive_follower_disk_stall() {
 #[test]
 fn records_survive_follower_restart() {
     let keeps_records = |injected| {
-        records_survive_fault(injected, 24, async |cluster, [_, follower]| cluster.stop(follower).await)
+        records_survive_fault(injected, 24, async |cluster, [_, follower]| {
+            cluster.trust_restarted_replicas().await;
+            cluster.stop(follower).await;
+        })
     };
     assert_eq!([None, Some(InjectedBug::ResignsToReturnedFollower)].map(keeps_records), [true, false]);
 }
@@ -116,6 +119,7 @@ fn records_survive_follower_restart_with_full_leader_disk() {
     let keeps_records = |injected| {
         run_case(injected, &[("min.insync.replicas", "2")], async |cluster| {
             let [leader_node, follower] = reassign_to_two().await;
+            cluster.trust_restarted_replicas().await;
             cluster.stop(follower).await;
             cluster
                 .apply(move |sim, machines| {
@@ -140,6 +144,7 @@ fn records_survive_leader_stop_before_follower_reaches_epoch_start() {
     let keeps_records = |injected| {
         run_case(injected, &[("min.insync.replicas", "2")], async |cluster| {
             let [leader_node, follower] = reassign_to_two().await;
+            cluster.trust_restarted_replicas().await;
             cluster.stop(follower).await;
             for at in 0..24 {
                 if at == 20 {

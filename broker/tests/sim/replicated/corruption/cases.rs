@@ -251,6 +251,7 @@ fn coordinator_that_resigns_while_loading_releases_memory() {
 fn corrupt_leader_replicates_to_returning_follower_before_stepping_down() {
     for bug in [InjectedBug::CorruptLeaderResignsEarly, InjectedBug::ResignsToStartingFollower] {
         assert_fails_only_with(bug, 3, async |cluster| {
+            cluster.trust_restarted_replicas().await;
             let target = TargetPartition::populated(&cluster, Kind::Records, &[1, 2]).await;
             corrupt_leader(&cluster, &target).await;
             target.set_config(MIN_ISR, "2").await;
