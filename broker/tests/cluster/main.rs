@@ -191,6 +191,8 @@ fn no_loss_or_duplicates_when_any_node_is_killed_paused_or_stopped() {
     nodes.iter_mut().for_each(Broker::kill);
     nodes[1..].iter_mut().for_each(|node| node.relaunch(Duration::ZERO));
     nodes[1..].iter().for_each(Broker::wait_ready);
+    // The restarted replicas wait for node 1 until it is declared lost.
+    eventually("the disk is declared lost", || cluster_command(&nodes[1], &["replace", "1"]).0 == 0);
     assert_topic_contains(nodes[1].bootstrap(), TOPIC, PARTITIONS, &sent);
 }
 

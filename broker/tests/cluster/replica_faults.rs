@@ -116,6 +116,9 @@ fn follower_corrupt_at_truncation_point_is_rebuilt() {
     std::fs::write(&segment, bytes).unwrap();
     nodes[3..].iter_mut().for_each(|node| node.relaunch(std::time::Duration::ZERO));
     nodes[3..].iter().for_each(Broker::wait_ready);
+    eventually("the restarted replicas have a leader", || {
+        cluster_command(&nodes[1], &["elect-unclean", "--yes"]).1.contains("elected a leader for 1 partition")
+    });
     produce(&nodes[1], TOPIC, 1, 10, &mut sent);
     nodes[0].restart();
     eventually("the replica is rebuilt", || !std::path::Path::new(&segment).exists());

@@ -179,7 +179,7 @@ pub struct ReplicaReport {
     pub log: u64,
     /// The image version of the epoch bump that the replica has applied.
     pub epoch_bump_version: u64,
-    /// The marker epoch, log start offset and log end offset. `None` if the replica's files have failed, and
+    /// The marker epoch, log start offset and log end offset. `None` if the replica has lost records, and
     /// the election should not wait for it.
     pub log_state: Option<(i32, i64, i64)>,
     /// Whether the replica has caught up with a leader, or been one, since its process started.

@@ -55,10 +55,12 @@ pub(super) async fn run(manager: Rc<ReplicaManager>) {
 async fn build_report(manager: &ReplicaManager, replica: &HostedReplica) -> ReplicaReport {
     // Read this before any await: the report is for this epoch bump, even if another follows.
     let (epoch_bump_version, log) = (replica.metadata.borrow().0.epoch_bump_version, &replica.partition.log);
-    let report = |is_candidate, end: Offset| {
+    let report = |is_candidate: bool, end: Offset| {
         let marker_epoch = log.latest_marked_epoch().unwrap_or(LeaderEpoch::NONE);
-        // An offline log has no state to report, because it would merely look short.
-        let log_state = (!log.is_offline()).then(|| (marker_epoch.0, log.start_offset().0, end.0));
+        // An offline log would merely look short, and no other replica could catch up with a corrupt one.
+        let has_lost_records =
+            log.is_offline() || (!is_candidate && replica.partition.retains_corrupt_records());
+        let log_state = (!has_lost_records).then(|| (marker_epoch.0, log.start_offset().0, end.0));
         let is_confirmed = replica.is_confirmed.get();
         ReplicaReport { log: log.id().0, epoch_bump_version, log_state, is_confirmed, is_candidate }
     };
