@@ -278,7 +278,7 @@ impl FollowerStream {
                 None
             }
             ReplicaRequest::CaughtUp => {
-                session.replica.is_confirmed.set(true);
+                session.replica.confirm(session.key.2);
                 None
             }
             ReplicaRequest::Cleaned(below) => {

@@ -272,7 +272,7 @@ fn start_replication(
     let others =
         metadata.replicas.iter().map(|replica| replica.log).zip(peers).filter(|(log, _)| *log != local_log);
     status.is_hidden.set(false);
-    replica.is_confirmed.set(true);
+    replica.confirm(epoch);
     let leader = Rc::new(LeaderState {
         partition: Rc::clone(&replica.partition),
         status,

@@ -116,9 +116,8 @@ struct HostedReplica {
     min_isr: Cell<usize>,
     /// Whether the partition belongs to a coordinator's topic.
     is_internal: bool,
-    /// Whether the replica is known to have everything that it ever acknowledged. See
-    /// [`broker_model::isr::election`].
-    is_confirmed: Cell<bool>,
+    /// The epoch whose marker [confirms](Self::is_confirmed) the replica, once that is known.
+    confirming_epoch: Cell<Option<LeaderEpoch>>,
     /// The log's `uncleanable_until` when it was last checked, used to detect new compaction failures.
     uncleanable_until: Cell<Option<Instant>>,
     /// Serializes truncation, marker writes, log start changes and reports of the log's state.
@@ -141,6 +140,18 @@ struct HostedReplica {
 impl HostedReplica {
     fn has_role(&self, role: Role, epoch: LeaderEpoch) -> bool {
         self.partition.leadership() == (Leadership { role, epoch })
+    }
+
+    /// Returns whether the replica is known to have everything that it ever acknowledged. See
+    /// [`broker_model::isr::election`].
+    fn is_confirmed(&self) -> bool {
+        let marker_epoch = self.partition.log.latest_marked_epoch().unwrap_or(LeaderEpoch::NONE);
+        self.confirming_epoch.get().is_some_and(|epoch| marker_epoch >= epoch)
+    }
+
+    /// Records that the replica has caught up in `epoch`, except possibly for the marker.
+    fn confirm(&self, epoch: LeaderEpoch) {
+        self.confirming_epoch.set(self.confirming_epoch.get().or(Some(epoch)));
     }
 
     /// Records a step-down unless the backoff forbids it. Returns whether the replica has stepped down just
@@ -352,7 +363,9 @@ impl ReplicaManager {
                 metadata,
                 min_isr,
                 is_internal,
-                is_confirmed: Cell::new(log >= self.first_new_log || !self.requires_confirmation),
+                confirming_epoch: Cell::new(
+                    (log >= self.first_new_log || !self.requires_confirmation).then_some(LeaderEpoch::NONE),
+                ),
                 uncleanable_until: Cell::new(None),
                 lock,
                 session,

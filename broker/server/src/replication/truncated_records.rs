@@ -60,7 +60,7 @@ pub(super) fn save_before_truncation(
         return true;
     }
     let committed = (log.high_watermark().0 - offsets.start.0).max(0) as u64;
-    if committed == 0 && replica.is_confirmed.get() {
+    if committed == 0 && replica.is_confirmed() {
         if manager.shard.log_limiter.allows() {
             info!(partition = %log.name(), from = %offsets.start, to = %offsets.end, "truncating uncommitted records");
         }
