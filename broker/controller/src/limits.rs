@@ -61,7 +61,7 @@ pub const CONFIGURED_GROUP_ID_BYTES_MAX: usize = 1 << 10;
 pub const CLIENT_ID_BYTES_MAX: usize = 1 << 10;
 /// The maximum number of entities with quotas.
 pub const QUOTA_ENTITIES_MAX: usize = 10_000;
-/// The maximum number of SCRAM users, which together take at most 16 MiB.
+/// The maximum number of SCRAM users, which together take at most 32 MiB.
 pub const USERS_MAX: usize = 10_000;
 /// The total size limit for ACLs, as counted by `Acl::bytes`. It allows 100,000 ACLs with 39 bytes of strings
 /// each. One response can list them all.

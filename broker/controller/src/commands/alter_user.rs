@@ -99,11 +99,12 @@ impl SaltedPassword {
         if iterations > ITERATIONS_MAX {
             return Err(unacceptable("Too many iterations"));
         }
-        if !(1..=SALT_BYTES_MAX).contains(&self.salt.len()) || self.salted.len() != hash.output_len() {
-            return Err(unacceptable(format!(
-                "The salt must be 1 to {SALT_BYTES_MAX} bytes long, and the salted password {} bytes",
-                hash.output_len()
-            )));
+        if self.salt.len() > SALT_BYTES_MAX {
+            return Err(unacceptable(format!("The salt may be at most {SALT_BYTES_MAX} bytes long")));
+        }
+        // As in Kafka, any other length is accepted: the salted password is only used as an HMAC key.
+        if self.salted.is_empty() {
+            return Err(unacceptable("The salted password must not be empty"));
         }
         Ok(Credential::new(hash, &self.salt, iterations, &self.salted))
     }
