@@ -37,8 +37,9 @@ WORKDIR /var/lib/corelane
 # A new volume inherits the owner of its mount point in the image. Without this directory, root would own it.
 RUN mkdir --mode 700 data
 VOLUME /var/lib/corelane/data
-ENV CORELANE_LOG_DIRS=/var/lib/corelane/data \
-    CORELANE_LISTENERS=PLAINTEXT://:9092 \
+# Variables override a configuration file and KAFKA_* variables, so set neither listeners nor log.dirs here. The
+# default data directory, ./data, is the volume.
+ENV CORELANE_DEFAULT_LISTENERS=PLAINTEXT://:9092 \
     CORELANE_ADMIN_LISTENER=0.0.0.0:9644 \
     CORELANE_LOG_FORMAT=json
 EXPOSE 9092 9644

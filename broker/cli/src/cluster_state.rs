@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use broker_model::config::broker_ids::IDS_PER_NODE;
 use broker_model::health::{Facts, NodeFacts, NodeState, PartitionFacts, PartitionTallies, StorageFaults};
-use broker_model::metadata::topic_name::OFFSETS_TOPIC;
 use broker_model::metadata::version;
 use serde_json::{Value, json};
 use wire::kafka::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
@@ -26,7 +25,7 @@ use super::connection::Connection;
 use super::corruption;
 use super::error::CliError;
 use super::permissions;
-use super::topic::{RESOURCE_TOPIC, SOURCE_TOPIC, pluralize};
+use super::topic::{RESOURCE_TOPIC, pluralize};
 
 const TOPICS_PER_REQUEST: usize = 1_000;
 /// A node that does not respond within this time is considered down.
@@ -593,8 +592,7 @@ fn describe_quorum(connection: &mut Connection) -> Result<Option<QuorumPartition
     Ok(topic.and_then(|mut topic| topic.partitions.pop()).filter(|quorum| quorum.error_code == 0))
 }
 
-/// Fetches `min.insync.replicas` by topic, omitting topics that have been deleted in the meantime. For the
-/// offsets topic, only a topic-level override counts.
+/// Fetches `min.insync.replicas` by topic, omitting topics that have been deleted in the meantime.
 fn fetch_min_isr<'a>(
     cluster: &mut Cluster,
     topics: impl Iterator<Item = &'a MetadataResponseTopic>,
@@ -608,12 +606,7 @@ fn fetch_min_isr<'a>(
     let results = cluster.bootstrap().call(&request)?.results;
     results.iter().try_for_each(|result| permissions::check(result.error_code))?;
     let found = results.iter().filter_map(|result| {
-        let name = &result.resource_name;
-        let config = result
-            .configs
-            .first()
-            .filter(|config| config.config_source == SOURCE_TOPIC || **name != *OFFSETS_TOPIC)?;
-        Some((name.to_string(), config.value.as_deref()?.parse().ok()?))
+        Some((result.resource_name.to_string(), result.configs.first()?.value.as_deref()?.parse().ok()?))
     });
     Ok(found.collect())
 }

@@ -66,6 +66,7 @@ fn describe_record(image: &MetadataImage, record: &Record) -> Option<String> {
         Record::LostDisk { node } => format!("declared the disk of node {node} lost"),
         Record::RemoveNode { node } => format!("removed node {node}"),
         Record::Cluster { .. }
+        | Record::InitialVersion { .. }
         | Record::Node { .. }
         | Record::Shards { .. }
         | Record::NextLogId { .. }

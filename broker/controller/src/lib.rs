@@ -12,6 +12,7 @@
 
 pub mod admin;
 mod audit_summary;
+mod bootstrap_user;
 pub mod cluster;
 pub mod command;
 pub mod commands;
@@ -42,6 +43,7 @@ use broker_model::ids::{NodeId, ShardId};
 use broker_model::metadata::acls::audit;
 use broker_model::metadata::image::{InconsistentMetadata, LocalContext, MetadataImage, TopicChange};
 use broker_model::metadata::records::{EndpointRecord, Record};
+use broker_model::metadata::version::WITH_USERS;
 use broker_model::metrics::SnapshotRequest;
 use broker_model::session::Session;
 use futures_util::future::Either;
@@ -476,5 +478,10 @@ fn node_records(config: &BrokerConfig, image: &MetadataImage) -> Result<Vec<Reco
     if !is_unchanged {
         startup_records.push(Record::Node { node: node.0, rack, endpoints });
     }
+    let user_records = bootstrap_user::records(config, image).map_err(ControlError::Io)?;
+    if !user_records.is_empty() && image.cluster_version() < WITH_USERS {
+        startup_records.push(Record::Version { version: WITH_USERS });
+    }
+    startup_records.extend(user_records);
     Ok(startup_records)
 }

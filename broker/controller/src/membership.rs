@@ -22,7 +22,7 @@ use broker_model::quorum::{
 
 use super::controller::{ClusterState, RecoveredState};
 use super::metadata_log::{LogContents, MetadataBatch, MetadataLog, decode_batches};
-use super::{ControlError, ControlPlane, open_log};
+use super::{ControlError, ControlPlane, bootstrap_user, open_log};
 use crate::cluster::messages::{ClusterEvent, ClusterRequest, QuorumInit};
 use crate::cluster::{ClusterClient, DataDirOrigin};
 
@@ -272,7 +272,8 @@ impl Membership {
             stored,
         })));
         let (registered, version) = bounded(1);
-        let registration = vec![node, Record::Shards { node: identity.member.node.0, count: shards }];
+        let mut registration = vec![node, Record::Shards { node: identity.member.node.0, count: shards }];
+        registration.extend(bootstrap_user::records(&config, &image).map_err(ControlError::Io)?);
         let in_cluster = ClusterState::new(
             cluster,
             events,

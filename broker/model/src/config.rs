@@ -1,22 +1,27 @@
 //! Broker configuration: Kafka's properties plus Corelane-specific ones.
 //!
 //! Sources in increasing order of precedence: defaults, the `--config` file, environment variables, `--set`,
-//! and dedicated flags such as `--cores`. As in Kafka, an unknown key only causes a warning. An invalid value
-//! aborts startup with an error that names the key, the value, its source and the allowed values. Values that
-//! select an unimplemented feature are rejected explicitly, so that operators never rely on a guarantee that
-//! the broker does not provide.
+//! and dedicated flags such as `--cores`. As in Kafka, an unknown key only causes a warning, unless it looks
+//! like a security or durability setting ([`kafka_settings`]). An invalid value aborts startup with an error
+//! that names the key, the value, its source and the allowed values. Values that select an unimplemented
+//! feature are rejected explicitly, so that operators never rely on a guarantee that the broker does not
+//! provide.
 //!
 //! [`Settings`] stores the raw strings and their sources, for `DescribeConfigs` and for topic defaults.
 //! [`BrokerConfig`] holds the typed startup values, and [`running`] holds the values that can be updated
 //! dynamically.
 
 pub mod authorizer;
+pub mod bootstrap_user;
 pub mod broker_ids;
 pub mod cluster;
 pub mod definition;
 pub mod document;
+mod environment;
 pub mod group;
 pub mod group_config;
+mod jaas_file;
+pub mod kafka_settings;
 pub mod listener;
 pub mod load;
 pub mod log;
@@ -24,12 +29,14 @@ pub mod network;
 pub mod node_roles;
 pub mod operation;
 pub mod properties;
+mod providers;
 pub mod resource;
 pub mod running;
 pub mod security;
 pub mod server;
 pub mod store;
 pub mod topic_config;
+mod topology;
 pub mod transaction;
 
 use std::borrow::Cow;
@@ -39,8 +46,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use bootstrap_user::BootstrapUser;
 use broker_ids::DIRECT_NODE_MAX;
-use definition::{Definition, InvalidValue};
+use definition::{Definition, InvalidValue, Kind, elements};
 use group::GroupSettings;
 use listener::{Listener, ListenerId, Protocol};
 use log::LogSettings;
@@ -88,6 +96,26 @@ pub enum Source {
     Set,
     /// A dedicated flag, such as `--cores`.
     Flag(&'static str),
+    /// A value that a config provider or a secret file supplied, at the request of the inner source. It may
+    /// be a secret, so error messages do not show it.
+    Provider(Box<Source>),
+}
+
+impl Source {
+    fn through_provider(self) -> Self {
+        Self::Provider(Box::new(self))
+    }
+
+    fn is_provider(&self) -> bool {
+        matches!(self, Self::Provider(_))
+    }
+
+    fn is_environment(&self) -> bool {
+        match self {
+            Self::Provider(inner) => inner.is_environment(),
+            other => matches!(other, Self::Environment(_)),
+        }
+    }
 }
 
 impl fmt::Display for Source {
@@ -97,7 +125,23 @@ impl fmt::Display for Source {
             Self::Environment(name) => write!(f, "environment variable {name}"),
             Self::Set => f.write_str("--set"),
             Self::Flag(flag) => f.write_str(flag),
+            Self::Provider(inner) => inner.fmt(f),
         }
+    }
+}
+
+/// A key and its value as a source gives them. The key need not be a known setting.
+#[derive(Clone)]
+struct Entry {
+    key: String,
+    value: String,
+    source: Source,
+}
+
+impl Entry {
+    /// Builds an error that names the key and its source, but not the value.
+    fn error(&self, reason: &str) -> ConfigError {
+        ConfigError(format!("{} (from {}): {reason}", self.key, self.source))
     }
 }
 
@@ -133,6 +177,15 @@ impl Settings {
         self.values.get(name).and_then(|(_, source)| source.as_ref())
     }
 
+    /// Returns whether a setting's value must not be shown to clients: it is a password, or a config provider
+    /// supplied it for a TLS or SASL setting that takes free text, such as a URL with credentials.
+    pub fn is_sensitive(&self, definition: &Definition) -> bool {
+        definition.kind == Kind::Password
+            || self.source(definition.name).is_some_and(Source::is_provider)
+                && matches!(definition.kind, Kind::String | Kind::List)
+                && security::SECURITY.iter().any(|other| other.name == definition.name)
+    }
+
     /// Validates and stores a value. Unknown keys are silently ignored. Used by tests and flags;
     /// configuration files go through [`load`].
     ///
@@ -155,6 +208,29 @@ impl Settings {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct ConfigError(pub String);
+
+impl ConfigError {
+    /// Builds the error for an invalid value. `source` is `None` for a default.
+    fn invalid(name: &str, value: &str, source: Option<&Source>, reason: &str) -> Self {
+        let (value, reason) = redact(value, source, reason);
+        let source = source.map_or_else(|| "default".to_owned(), ToString::to_string);
+        Self(format!("{name}={value} (from {source}): {reason}"))
+    }
+}
+
+/// Returns a value and the reason why it is invalid as they may be shown. A value that a config provider
+/// supplied is hidden, also where the reason quotes it or one of its elements.
+fn redact<'a>(value: &'a str, source: Option<&Source>, reason: &str) -> (&'a str, String) {
+    if !source.is_some_and(Source::is_provider) {
+        return (value, reason.to_owned());
+    }
+    // A shorter text is no secret, and would match unrelated parts of the reason.
+    let secrets = elements(value).filter(|element| element.len() >= 4);
+    (
+        security::HIDDEN,
+        secrets.fold(reason.to_owned(), |reason, secret| reason.replace(secret, security::HIDDEN)),
+    )
+}
 
 /// The validated, typed broker configuration.
 #[derive(Debug, Clone, PartialEq)]
@@ -181,6 +257,8 @@ pub struct BrokerConfig {
     pub listeners: Vec<Listener>,
     /// Cluster membership settings, or `None` for a standalone node.
     pub cluster: Option<cluster::ClusterConfig>,
+    /// The SCRAM user to create at startup if the cluster has none.
+    pub bootstrap_user: Option<BootstrapUser>,
     /// `false` from a node's first start in a cluster until its shards have created their files. The cluster
     /// may already have topics during that time.
     pub has_served: bool,
@@ -199,13 +277,7 @@ impl BrokerConfig {
             |invalid: InvalidValue| invalid_setting(&settings, invalid.name, &invalid.value, &invalid.reason);
         let server = ServerSettings::read(lookup).map_err(to_error)?;
         let network = NetworkSettings::read(lookup).map_err(to_error)?;
-        let mut log = LogSettings::read(lookup).map_err(to_error)?;
-        // A standalone node ignores the configured replication factor, so that topic creation still works
-        // with a configuration copied from a cluster. `load` warns about this.
-        let configured = settings
-            .explicit("default.replication.factor")
-            .map_or(log::CLUSTER_REPLICATION_FACTOR, |_| log.default_replication_factor);
-        log.default_replication_factor = if server.cluster.is_empty() { 1 } else { configured };
+        let log = LogSettings::read(lookup).map_err(to_error)?;
         let transaction = TransactionSettings::read(lookup).map_err(to_error)?;
         let group = GroupSettings::read(lookup).map_err(to_error)?;
         let store = StoreSettings::read(lookup).map_err(to_error)?;
@@ -232,7 +304,7 @@ impl BrokerConfig {
             let name = find(&format!("group.{name}")).map_or(name, |definition| definition.name);
             return Err(invalid_setting(&settings, name, settings.text(name).unwrap_or_default(), &reason));
         }
-        if !group.protocols.iter().any(|protocol| protocol == group::CLASSIC) {
+        if !group.has_protocol(group::CLASSIC) {
             let reason = "the classic protocol must be enabled";
             return Err(invalid_setting(&settings, "group.coordinator.rebalance.protocols", "", reason));
         }
@@ -253,15 +325,15 @@ impl BrokerConfig {
             );
             return Err(invalid_setting(&settings, "node.id", &server.node_id.to_string(), &reason));
         }
-        authorizer::Authorizer::from_settings(&settings).map_err(|(name, reason)| {
+        let setting_error = |(name, reason): security::SettingError| {
             invalid_setting(&settings, name, settings.text(name).unwrap_or(""), &reason)
-        })?;
-        let cluster =
-            cluster::ClusterConfig::from_settings(&server, &listeners).map_err(|(name, reason)| {
-                invalid_setting(&settings, name, settings.text(name).unwrap_or(""), &reason)
-            })?;
+        };
+        authorizer::Authorizer::from_settings(&settings).map_err(setting_error)?;
+        let bootstrap_user = BootstrapUser::from_settings(&settings).map_err(setting_error)?;
+        let cluster = cluster::ClusterConfig::from_settings(&server, &listeners).map_err(setting_error)?;
         Ok(Self {
             cluster,
+            bootstrap_user,
             has_served: true,
             server,
             network,
@@ -292,9 +364,12 @@ impl BrokerConfig {
     }
 
     /// Returns whether other cluster nodes may connect on the given listener. If either that listener or the
-    /// inter-broker listener uses TLS or SASL, only the inter-broker listener is allowed.
+    /// inter-broker listener uses TLS or SASL, or is reserved for nodes, only the inter-broker listener is
+    /// allowed.
     pub fn accepts_peers_on(&self, listener: ListenerId) -> bool {
-        let is_plain = |id: ListenerId| self.listeners[id.0].protocol == Protocol::Plaintext;
+        let is_plain = |id: ListenerId| {
+            self.listeners[id.0].protocol == Protocol::Plaintext && !self.listeners[id.0].is_peer_only
+        };
         self.cluster.as_ref().is_some_and(|cluster| {
             cluster.listener == listener || is_plain(cluster.listener) && is_plain(listener)
         })
@@ -325,8 +400,7 @@ pub fn absolute_path(path: &Path) -> PathBuf {
 
 /// Builds the error for an invalid setting, including where its value came from.
 fn invalid_setting(settings: &Settings, name: &str, value: &str, reason: &str) -> ConfigError {
-    let source = settings.source(name).map_or_else(|| "default".to_owned(), ToString::to_string);
-    ConfigError(format!("{name}={value} (from {source}): {reason}"))
+    ConfigError::invalid(name, value, settings.source(name), reason)
 }
 
 #[cfg(test)]

@@ -113,7 +113,8 @@ pub(super) async fn run(setup: ShardSetup) {
     let observing = observe::serve_snapshots(context.clone(), snapshot_requests.clone());
     reactor::spawn(Priority::Latency, "observe", observing).detach();
     reactor::spawn(Priority::Background, "stalls", observe::log_stalls(context.clone())).detach();
-    let idle = Duration::from_millis(context.config.network.connections_max_idle_ms.max(1) as u64);
+    let idle_ms = u64::try_from(context.config.network.connections_max_idle_ms);
+    let idle = idle_ms.map_or(Duration::MAX, Duration::from_millis);
     let sweeping = sweep::run(context.clone(), idle);
     reactor::spawn(Priority::Background, "idle-sweep", sweeping).detach();
     reactor::spawn(Priority::Background, "retention", run_retention(context.clone())).detach();

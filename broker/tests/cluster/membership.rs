@@ -163,7 +163,8 @@ fn every_disk_can_be_replaced_and_replaced_disk_is_rejected() {
 
 #[test]
 fn stale_data_dir_is_rejected_and_last_node_recovers_cluster() {
-    let [mut first, mut second, mut third] = start_cluster(&[]);
+    // The last node must accept writes alone.
+    let [mut first, mut second, mut third] = start_cluster(&["min.insync.replicas=1"]);
     let backup = second.data_dir().with_extension("backup");
     second.stop();
     copy(&second.data_dir(), &backup);

@@ -367,8 +367,7 @@ fn check_validates_configuration_without_starting() {
         let (code, printed) = check(invalid);
         assert!(code == 78 && printed.starts_with("corelane: "), "{invalid}: {code}: {printed}");
     }
-    let (code, printed) =
-        check("cores=1000\nfree.bytes.min=9000000000000000000\ndefault.replication.factor=3");
+    let (code, printed) = check("cores=1000\nfree.bytes.min=9000000000000000000\nmin.insync.replicas=2");
     assert_eq!(code, 0, "{printed}");
     for warning in ["cores=1000, but", "free.bytes.min=9000000000000000000, but", "this is a standalone node"]
     {

@@ -119,7 +119,8 @@ impl Broker {
         Self::launch(port, None, &[], &[&[list.as_str(), "cores=1"], settings].concat())
     }
 
-    fn launch(port: u16, data: Option<&Path>, env: &[(&'static str, &Path)], settings: &[&str]) -> Self {
+    /// Launches a broker on `port` without waiting for it to become ready.
+    pub fn launch(port: u16, data: Option<&Path>, env: &[(&'static str, &Path)], settings: &[&str]) -> Self {
         let mut process = Process {
             dir: tempfile::Builder::new().prefix("corelane-test-").tempdir().unwrap(),
             data: data.map(Path::to_path_buf),

@@ -114,7 +114,10 @@ impl Console {
     ) -> Result<Self, ConfigError> {
         let listeners = &config.listeners;
         let index = match &config.operation.console_listener {
-            None => listeners.iter().position(|listener| listener.protocol.has_sasl()).unwrap_or(0),
+            None => listeners
+                .iter()
+                .position(|listener| listener.protocol.has_sasl() && !listener.is_peer_only)
+                .unwrap_or(0),
             Some(name) => listeners
                 .iter()
                 .position(|listener| listener.name.eq_ignore_ascii_case(name))

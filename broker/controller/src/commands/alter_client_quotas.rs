@@ -1,7 +1,7 @@
 //! Changes client quotas (`AlterClientQuotas`, KIP-546).
 //!
-//! Quotas can be set on users, client ids and pairs of both. IP quotas are rejected, because the broker would
-//! not enforce them.
+//! Quotas can be set on users, client ids and pairs of both. Setting an IP quota fails, because the broker
+//! would not enforce them.
 
 use std::hash::Hash;
 
@@ -42,6 +42,9 @@ impl Command for AlterClientQuotas {
 
     fn decide(&self, context: &mut CommandContext<'_>) -> DecisionResult<()> {
         let image = context.image;
+        if self.only_removes_ip_quota() {
+            return Ok(Decision { records: Vec::new(), response: () });
+        }
         let entity = parse_entity(&self.entity)?;
         let (mut records, mut version) = (Vec::new(), image.cluster_version());
         for (index, (name, value)) in self.operations.iter().enumerate() {
@@ -80,6 +83,14 @@ impl Command for AlterClientQuotas {
             return Err(CommandError::new(ErrorCode::PolicyViolation, message));
         }
         Ok(Decision { records, response: () })
+    }
+}
+
+impl AlterClientQuotas {
+    /// Returns whether the command only removes the quota of an IP address, which none has.
+    fn only_removes_ip_quota(&self) -> bool {
+        matches!(self.entity.as_slice(), [(kind, _)] if *kind == IP)
+            && matches!(self.operations.as_slice(), [(name, None)] if *name == "connection_creation_rate")
     }
 }
 

@@ -6,8 +6,9 @@ use std::hash::Hash;
 use broker_model::config::definition::{Definition, Kind, Scope};
 use broker_model::config::resource::ResourceType;
 use broker_model::config::topic_config::{self, Overrides};
-use broker_model::config::{self, definition, group_config};
+use broker_model::config::{self, definition, group_config, kafka_settings};
 use broker_model::ids::NodeId;
+use broker_model::metadata::describe;
 use broker_model::metadata::image::{MetadataImage, Topic};
 use broker_model::metadata::records::Record;
 use broker_model::metadata::view::{Access, AccessError, Operation, TopicRef};
@@ -79,14 +80,20 @@ impl Command for AlterConfigs {
             }
             ConfigChange::Replace(configs) => context.charge_values(configs.iter().map(|(_, value)| value)),
         }
+        let kind = ResourceType::from_code(self.resource_type);
+        context.view().authorize_config(kind, &self.resource_name, Access::AlterConfigs)?;
+        if self.is_unsupported_but_satisfied(kind) {
+            return Ok(Decision { records: Vec::new(), response: () });
+        }
         let resource = find_resource(context, self)?;
         let current = resource.overrides(context.image);
-        let updated = match &self.change {
+        let mut updated = match &self.change {
             ConfigChange::Incremental(operations) => {
                 apply_operations(&resource, context.image, &current, operations)?
             }
             ConfigChange::Replace(configs) => replace_all(&resource, configs)?,
         };
+        updated.retain(|name, value| !resource.has_read_only_value(context, name, value));
         for (name, value) in &updated {
             if current.get(name) != Some(value) {
                 resource.check(name, value)?;
@@ -115,6 +122,25 @@ impl Command for AlterConfigs {
     }
 }
 
+impl AlterConfigs {
+    /// Returns whether the resource cannot be changed, but already is as the request wants it: without any
+    /// overrides, or at the current log level.
+    fn is_unsupported_but_satisfied(&self, kind: Option<ResourceType>) -> bool {
+        let is_logger = kind == Some(ResourceType::BrokerLogger);
+        let is_satisfied = |operation: &ConfigOperation| match operation.operation {
+            0 if is_logger => describe::loggers().iter().any(|logger| {
+                operation.name == logger.name && operation.value.as_deref() == logger.value.as_deref()
+            }),
+            other => other == 1,
+        };
+        (is_logger || kind == Some(ResourceType::ClientMetrics))
+            && match &self.change {
+                ConfigChange::Incremental(operations) => operations.iter().all(is_satisfied),
+                ConfigChange::Replace(configs) => configs.is_empty(),
+            }
+    }
+}
+
 /// The resource whose configuration changes.
 enum Resource<'a> {
     Topic(&'a Topic),
@@ -128,9 +154,7 @@ fn find_resource<'a>(
 ) -> Result<Resource<'a>, CommandError> {
     let name = alter.resource_name.as_str();
     let invalid = |text: String| Err(CommandError::new(ErrorCode::InvalidRequest, text));
-    let kind = ResourceType::from_code(alter.resource_type);
-    context.view().authorize_config(kind, name, Access::AlterConfigs)?;
-    match kind {
+    match ResourceType::from_code(alter.resource_type) {
         Some(ResourceType::Topic) => match context.view().find(TopicRef::Name(name), Operation::AlterConfigs)
         {
             Ok(topic) => Ok(Resource::Topic(topic)),
@@ -199,12 +223,23 @@ impl Resource<'_> {
         }
         let (kind, found) = match self {
             Self::Topic(_) => ("topic", topic_config::find(name)),
-            Self::Broker(_) => ("broker", config::find(name)),
+            Self::Broker(_) => ("broker", config::find(name).or_else(|| kafka_settings::find_tuning(name))),
             Self::Group(_) => ("group", group_config::find(name)),
         };
         found.ok_or_else(|| {
             CommandError::new(ErrorCode::InvalidConfig, format!("Unknown {kind} config name: {name}"))
         })
+    }
+
+    /// Returns whether `name` is a read-only broker setting that already has this value, so that there is
+    /// nothing to change. Only this node's settings are known, and secrets cannot be guessed this way.
+    fn has_read_only_value(&self, context: &CommandContext<'_>, name: &str, value: &str) -> bool {
+        let (Self::Broker(node), Some(definition)) = (self, config::find(name)) else { return false };
+        let settings = context.image.settings();
+        node.map_or(context.config.cluster.is_none(), |node| node == context.image.local_node())
+            && definition.scope == Scope::ReadOnly
+            && !settings.is_sensitive(definition)
+            && settings.text(name).is_some_and(|text| definition.canonical(text) == value)
     }
 
     fn check(&self, name: &str, value: &str) -> Result<(), CommandError> {
@@ -214,6 +249,12 @@ impl Resource<'_> {
             return Err(CommandError::new(ErrorCode::InvalidRequest, text));
         }
         check_size(definition, value)?;
+        // Resolving placeholders for a client would let it read the broker's files and environment.
+        if value.contains("${") {
+            let text =
+                format!("The value of {name} has a placeholder, but config providers apply only at startup.");
+            return Err(CommandError::new(ErrorCode::InvalidConfig, text));
+        }
         let (checked, code) = match self {
             Self::Topic(_) => (definition.check(value), ErrorCode::InvalidConfig),
             Self::Broker(_) => (definition.check(value), ErrorCode::InvalidRequest),

@@ -15,7 +15,7 @@ use broker_model::ids::NodeId;
 use broker_model::metadata::image::{InconsistentMetadata, MetadataImage};
 use broker_model::metadata::records::Record;
 use broker_model::metadata::records::local::{InitialNode, LocalRecord};
-use broker_model::metadata::version::{NodeRoles, OLDEST};
+use broker_model::metadata::version::{NodeRoles, OLDEST, WITH_MIN_ISR_DEFAULT, WITH_USERS};
 use broker_model::quorum::{Entry, EntryBody, Index, LogPosition, Message, MessageBody, RaftWrite};
 use bytes::{Buf as _, Bytes};
 use futures_util::future::{Either, select};
@@ -25,6 +25,7 @@ use tracing::{error, info, warn};
 use wire::kafka::ErrorCode;
 
 use super::{Controller, DISK_FULL_MESSAGE, Proposal, Round, exit_if_indeterminate, yield_now};
+use crate::bootstrap_user;
 use crate::cluster::messages::{
     ClusterEvent, ClusterRequest, ControllerState, DeferredResponse, NodeSummary,
 };
@@ -347,6 +348,7 @@ impl ClusterController {
         let (configured, version) = self.configured_roles_and_version();
         if image.registrations().is_none() {
             records.extend((version > OLDEST).then_some(Record::Version { version }));
+            records.extend((version >= WITH_MIN_ISR_DEFAULT).then_some(Record::InitialVersion { version }));
             records
                 .extend(bootstrap.registrations().nodes.into_iter().map(Box::new).map(Record::Registration));
             let unknown = bootstrap.initial_nodes.iter().filter(|initial| image.node(initial.node).is_none());
@@ -357,7 +359,11 @@ impl ClusterController {
             }
         }
         records.push(self.state.registrar.registration_record(image, after.index));
-        records.extend(self.state.registration.0.iter().cloned());
+        // Another node may have created the bootstrap user since this node prepared its records.
+        let cluster_version = if image.registrations().is_none() { version } else { image.cluster_version() };
+        let creates_user = bootstrap_user::is_needed(image) && cluster_version >= WITH_USERS;
+        let prepared = self.state.registration.0.iter();
+        records.extend(prepared.filter(|record| creates_user || !matches!(record, Record::User(_))).cloned());
         let (node, current) =
             (image.local_node().0, image.node(image.local_node()).map(|node| node.roles).unwrap_or_default());
         let roles = NodeRoles { voter_override: current.voter_override, ..configured };

@@ -253,6 +253,7 @@ mod tests {
         let ports = |mode, advertised_port| {
             let bound = Addresses::new(([127, 0, 0, 1], 9092).into(), mode, 3).unwrap();
             let listener = Listener {
+                is_peer_only: false,
                 name: "PLAINTEXT".to_owned(),
                 protocol: broker_model::config::listener::Protocol::Plaintext,
                 address: bound.shared,

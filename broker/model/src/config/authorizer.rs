@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use super::Settings;
 use super::definition::settings;
-use super::security::SettingError;
+use super::security::{Password, SettingError};
 
 settings! {
     /// Authorization settings.
@@ -20,14 +20,23 @@ settings! {
         /// Whether everyone may access a resource that has no ACLs. This includes the cluster resource, and
         /// therefore the management of ACLs and users.
         "allow.everyone.if.no.acl.found" => allow_if_no_acl_found: bool = Some("false");
+        /// A SCRAM user that this node creates at startup if the cluster has no SCRAM users, so that
+        /// authentication can be required from the first start. With an authorizer, the user must be listed
+        /// in super.users. The setting has no effect once any user exists.
+        "bootstrap.user.name" => bootstrap_user: Option<String> = None;
+        /// A file whose first line is the initial password of the bootstrap user.
+        "bootstrap.user.password.file" => bootstrap_password_file: Option<String> = None;
+        /// The initial password of the bootstrap user, instead of a file.
+        "bootstrap.user.password" => bootstrap_password: Option<Password> = None;
     }
 }
 
-/// Accepted authorizer class names. The last one is from Kafka before 4.0 and has the same semantics.
-const CLASSES: [&str; 3] = [
+/// Accepted authorizer class names. The last two are from Kafka before 4.0 and have the same semantics.
+const CLASSES: [&str; 4] = [
     "StandardAuthorizer",
     "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
     "kafka.security.authorizer.AclAuthorizer",
+    "kafka.security.auth.SimpleAclAuthorizer",
 ];
 
 /// The prefix of a user principal.

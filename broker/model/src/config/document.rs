@@ -1,10 +1,11 @@
-//! Generates docs/reference/configuration.md from the setting tables, so that the page always matches the code.
+//! Generates docs/reference/configuration.md from the setting tables, so that the page always matches the
+//! code.
 
 use std::fmt::Write as _;
 
 use super::definition::{Definition, Scope};
+use super::environment::env_var_name;
 use super::group_config::GROUP_CONFIG;
-use super::load::env_var_name;
 use super::sections;
 use super::topic_config::TOPIC;
 
@@ -18,17 +19,18 @@ Settings use Kafka's property names. They are read from these sources, in increa
 1. The defaults listed below.
 2. A properties file: `corelane --config server.properties`.
 3. Environment variables: `CORELANE_` followed by the name in upper case, with `_` in place of `.`. For example,
-   `log.dirs` is `CORELANE_LOG_DIRS`.
+   `log.dirs` is `CORELANE_LOG_DIRS`. [Kafka's variables](#kafkas-environment-variables) work too.
 4. The repeatable `--set` option: `corelane --set num.partitions=3`.
 5. Dedicated flags: `--data` sets `log.dirs`, `--listen` sets `listeners`, and `--cores` sets `cores`.
 
 Settings are validated at startup:
 
 - An invalid value stops the broker with an error that names the key, the value, its source and the allowed values.
-- An unknown key causes a warning. The topic-level names `retention.ms`, `retention.bytes` and `cleanup.policy` are
-  rejected instead; in the broker configuration they need the prefix `log.`.
+- An unknown key causes a warning. It stops the broker if it looks like a security, replication or retention setting,
+  such as `min.in.sync.replicas` or the topic-level name `retention.ms`.
 - Kafka settings that do not apply to Corelane, such as `num.io.threads`, are accepted and listed in a single warning.
-- Unimplemented features are rejected: tiered storage, and the modes `durability=replicated` and `durability=memory`,
+- Unimplemented features are rejected: Java plugins, delegation tokens, tiered storage, and the modes
+  `durability=replicated` and `durability=memory`,
   which would acknowledge records before they are synced to disk. Replication itself is supported; see
   [the cluster guide](../operations/cluster.md).
 
@@ -44,6 +46,41 @@ The *update mode* column shows how a setting can be changed:
 These commands send `IncrementalAlterConfigs`, so `kafka-configs.sh --alter` works too. Dynamic changes are durable, are
 in effect when the request completes, and override the startup configuration.
 
+## Config providers
+
+A value in any source can refer to an environment variable, a key in a properties file, or a whole file in a directory:
+
+```properties
+config.providers=env,file,dir
+config.providers.env.class=org.apache.kafka.common.config.provider.EnvVarConfigProvider
+config.providers.env.param.allowlist.pattern=BROKER_.*
+config.providers.file.class=org.apache.kafka.common.config.provider.FileConfigProvider
+config.providers.file.param.allowed.paths=/etc/corelane
+config.providers.dir.class=org.apache.kafka.common.config.provider.DirectoryConfigProvider
+config.providers.dir.param.allowed.paths=/run/secrets
+
+broker.rack=${env:BROKER_ZONE}
+sasl.jaas.config=${file:/etc/corelane/secrets.properties:jaas}
+bootstrap.user.password=${dir:/run/secrets:admin-password}
+```
+
+- The package of a class and the `param` lines are optional. Without a parameter, a provider can read anything.
+- Placeholders are resolved once, at startup. One that cannot be resolved stops the broker, and dynamic configs cannot
+  contain any. If a value must contain `${` and `}` literally, supply it through a provider.
+- The directory provider removes line breaks at the end of the file.
+- Error messages hide resolved values. DescribeConfigs hides passwords, and resolved text in TLS and SASL settings.
+
+## Kafka's environment variables
+
+The broker reads the variables of the Apache, Confluent and Bitnami images, which start with `KAFKA_` or `KAFKA_CFG_`.
+They override the file, and `CORELANE_` variables override them. Because clients use `KAFKA_` too, these variables are read
+only if one starts with `KAFKA_CFG_`, or sets the listeners, the advertised address, the node ID, `process.roles` or the
+authorizer. The following applies with any of the prefixes:
+
+- `___` stands for `-`, and `__` for `_`.
+- `SSL_KEYSTORE_FILENAME`, `SSL_KEYSTORE_CREDENTIALS` and their counterparts name files in `/etc/kafka/secrets`.
+- If `OPTS` sets `java.security.auth.login.config`, the SASL/PLAIN users are read from that JAAS file.
+
 ## Multiple listeners
 
 Clients inside and outside a network often need different addresses for the same broker. A node opens every named
@@ -57,6 +94,11 @@ listener.security.protocol.map=INTERNAL:PLAINTEXT,EXTERNAL:PLAINTEXT
 ```
 
 An empty host or `[::]` binds to all IPv4 and IPv6 interfaces. Connection limits apply to all listeners combined.
+
+If `listeners` is not set, the node opens each advertised port on all interfaces, as Kafka's images do. When
+`advertised.listeners` does not come from the environment, there are two exceptions: a loopback address is bound as
+such, and a sole `PLAINTEXT` entry only renames the default listener. The key `default.listeners` replaces that default;
+the container image sets it to `PLAINTEXT://:9092`.
 
 ## Listen modes
 

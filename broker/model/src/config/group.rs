@@ -1,6 +1,6 @@
 //! Consumer group and committed offset settings.
 
-use crate::config::definition::{Check, Unsupported, settings};
+use crate::config::definition::{Check, settings};
 
 /// The classic rebalance protocol, which every group client supports.
 pub(super) const CLASSIC: &str = "classic";
@@ -28,12 +28,10 @@ settings! {
         /// create more groups once its groups use as much memory as remains free. State that a group already
         /// holds is never rejected.
         "groups.bytes" => bytes_max: u64 = Some("25165824"), check: Check::AtLeast(1_048_576);
-        /// The enabled rebalance protocols. Must include classic.
+        /// The enabled rebalance protocols. Must include classic. The streams and share protocols are not
+        /// implemented; listing them causes a warning.
         "group.coordinator.rebalance.protocols" => protocols: Vec<String> = Some("classic,consumer"),
-            check: Check::EachOf(PROTOCOLS), unsupported: &[
-                Unsupported { value: "streams", reason: "only the classic and consumer protocols are implemented" },
-                Unsupported { value: "share", reason: "only the classic and consumer protocols are implemented" },
-            ];
+            check: Check::EachOf(PROTOCOLS);
         /// The session timeout for groups that use the consumer protocol. A member that sends no heartbeat
         /// for this long is removed.
         "group.consumer.session.timeout.ms" => consumer_session_ms: i32 = Some("45000"),
@@ -129,7 +127,24 @@ impl Timing {
 impl GroupSettings {
     /// Returns whether the consumer protocol (KIP-848) is enabled.
     pub fn is_consumer_protocol_enabled(&self) -> bool {
-        self.protocols.iter().any(|protocol| protocol == CONSUMER)
+        self.has_protocol(CONSUMER)
+    }
+
+    pub(super) fn has_protocol(&self, name: &str) -> bool {
+        self.protocols.iter().any(|protocol| protocol == name)
+    }
+
+    /// Returns a warning if a rebalance protocol is enabled that is not implemented.
+    pub(super) fn warning(&self) -> Option<String> {
+        let missing: Vec<&str> =
+            ["streams", "share"].into_iter().filter(|name| self.has_protocol(name)).collect();
+        (!missing.is_empty()).then(|| {
+            format!(
+                "these protocols in group.coordinator.rebalance.protocols are not implemented, so clients \
+                 cannot use them: {}",
+                missing.join(", ")
+            )
+        })
     }
 
     /// Returns the session timeout, heartbeat interval and assignment interval of the consumer protocol.

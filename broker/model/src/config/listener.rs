@@ -56,6 +56,8 @@ pub struct Listener {
     pub advertised_host: String,
     /// The port advertised to clients; 0 means the port that was actually bound.
     pub advertised_port: u16,
+    /// Whether this is a controller listener, which accepts other nodes but no clients.
+    pub is_peer_only: bool,
 }
 
 /// The socket addresses that a node binds for one listener.
@@ -141,7 +143,8 @@ struct Endpoint {
     port: u16,
 }
 
-/// Builds the node's listeners from its settings. Controller listeners are skipped.
+/// Builds the node's listeners from its settings. Controller listeners are skipped, except that one
+/// comes last if it is the inter-broker listener.
 ///
 /// # Errors
 /// Fails if an address cannot be parsed or resolved, a name is duplicated, a security protocol is unknown, or
@@ -170,7 +173,15 @@ pub fn listeners(settings: &ServerSettings) -> Result<Vec<Listener>, ListenerErr
             return Err(listener_error(setting, &source.text, &reason));
         }
         let address = resolve(&endpoint)?;
-        listeners.push(Listener { name: endpoint.name, protocol, address, advertised_host, advertised_port });
+        let name = endpoint.name;
+        listeners.push(Listener {
+            name,
+            protocol,
+            address,
+            advertised_host,
+            advertised_port,
+            is_peer_only: false,
+        });
     }
     if let Some(unmatched) =
         advertised.iter().find(|endpoint| listeners.iter().all(|known| known.name != endpoint.name))
@@ -185,6 +196,12 @@ pub fn listeners(settings: &ServerSettings) -> Result<Vec<Listener>, ListenerErr
         return Err(listener_error("listeners", "", "at least one client listener is required"));
     }
     if let Some(name) = &settings.inter_broker_listener
+        && controllers.first().is_some_and(|controller| controller.eq_ignore_ascii_case(name))
+        && !settings.cluster.is_empty()
+    {
+        listeners.extend(controller_listener(settings));
+    }
+    if let Some(name) = &settings.inter_broker_listener
         && !listeners.iter().any(|known| known.name.eq_ignore_ascii_case(name))
     {
         return Err(listener_error(
@@ -194,6 +211,26 @@ pub fn listeners(settings: &ServerSettings) -> Result<Vec<Listener>, ListenerErr
         ));
     }
     Ok(listeners)
+}
+
+/// Returns the first of the controller listeners, or `None` if there is none or it is invalid.
+pub(super) fn controller_listener(settings: &ServerSettings) -> Option<Listener> {
+    let name = settings.controller_listener_names.first()?;
+    let mut endpoints = settings.listeners.iter().filter_map(|text| parse_endpoint(text));
+    let endpoint = endpoints.find(|endpoint| endpoint.name.eq_ignore_ascii_case(name))?;
+    let protocol = match mapped_protocol(&endpoint, &settings.protocol_map) {
+        Some(protocol) => Protocol::read(Some(&protocol)).ok()?,
+        // As in Kafka, a controller listener needs no entry in the map.
+        None => Protocol::Plaintext,
+    };
+    Some(Listener {
+        protocol,
+        address: resolve(&endpoint).ok()?,
+        advertised_host: default_host(&endpoint.host),
+        advertised_port: endpoint.port,
+        is_peer_only: true,
+        name: endpoint.name,
+    })
 }
 
 fn listener_error(setting: &'static str, value: &str, reason: &str) -> ListenerError {
@@ -233,13 +270,17 @@ fn parse_endpoint(text: &str) -> Option<Endpoint> {
     Some(Endpoint { text, name, host: bare_host.to_owned(), port })
 }
 
-fn security_protocol(endpoint: &Endpoint, map: &[String]) -> Result<Protocol, ListenerError> {
-    let protocol = map.iter().find_map(|entry| {
+/// Returns the name of the security protocol that `map` assigns to a listener, in upper case.
+fn mapped_protocol(endpoint: &Endpoint, map: &[String]) -> Option<String> {
+    map.iter().find_map(|entry| {
         let (name, protocol) = entry.split_once(':')?;
-        name.trim().eq_ignore_ascii_case(&endpoint.name).then(|| protocol.trim())
-    });
+        name.trim().eq_ignore_ascii_case(&endpoint.name).then(|| protocol.trim().to_ascii_uppercase())
+    })
+}
+
+fn security_protocol(endpoint: &Endpoint, map: &[String]) -> Result<Protocol, ListenerError> {
     let map_setting = "listener.security.protocol.map";
-    let Some(protocol_name) = protocol else {
+    let Some(protocol_name) = &mapped_protocol(endpoint, map) else {
         let (name, likely) =
             (&endpoint.name, Protocol::read(Some(&endpoint.name)).unwrap_or(Protocol::Plaintext));
         let advice =

@@ -1,111 +1,45 @@
 //! Loads settings from the properties file, the environment and the command line, in increasing order of
 //! precedence.
 //!
-//! The environment variable for a setting is its name in upper case, with the prefix `CORELANE_` and with `_`
-//! in place of `.` and `-`. For example, `CORELANE_LOG_DIRS` sets `log.dirs`. Variables are matched against
-//! the names of known settings, so the mapping is unambiguous.
+//! Loading has three steps. The sources are read into a list of entries. Each entry is then stored as a
+//! setting, with its placeholders resolved, or classified as unused. Finally, the settings that Kafka
+//! expresses differently are derived: aliases, default listeners and the cluster.
 
 use std::borrow::Cow;
-use std::path::PathBuf;
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
 
+use super::definition::elements;
+use super::kafka_settings::{self, Unused};
 use super::operation::OperationSettings;
-use super::{BrokerConfig, ConfigError, Settings, Source, find, properties, sections, security};
-use crate::config::definition::Definition;
+use super::providers::{self, Providers};
+use super::topology::{self, Topology};
+use super::{BrokerConfig, ConfigError, Entry, Settings, Source, environment, find, properties, security};
 
-/// Environment variables that have the `CORELANE_` prefix but are not broker settings.
-const OTHER_VARIABLES: &[&str] = &[
-    "CORELANE_CONFIG",
-    "CORELANE_LOG",
-    "CORELANE_BOOTSTRAP",
-    "CORELANE_CONTEXT",
-    "CORELANE_TLS",
-    "CORELANE_TLS_CA",
-    "CORELANE_TLS_CERT",
-    "CORELANE_TLS_KEY",
-    "CORELANE_SASL_USER",
-    "CORELANE_SASL_PASSWORD_FILE",
-    "CORELANE_SASL_MECHANISM",
+/// Kafka's other names for settings. As in Kafka, the setting's own name wins regardless of order.
+const ALIASES: [(&str, &str); 3] = [
+    ("log.dir", "log.dirs"),
+    ("broker.id", "node.id"),
+    ("security.inter.broker.protocol", "inter.broker.listener.name"),
 ];
 
-/// Maximum size of a properties file.
-const FILE_BYTES_MAX: u64 = 4 << 20;
+/// The listeners to open if none are configured or derived. The container image sets this instead of
+/// `listeners`, which would override the user's configuration.
+const DEFAULT_LISTENERS: &str = "default.listeners";
 
-/// Kafka settings that are accepted but ignored. A trailing `*` matches any suffix.
-pub static IGNORED: &[&str] = &[
+/// Keys, other than [`ALIASES`], that are not settings but from which settings are derived.
+const INPUTS: [&str; 9] = [
+    DEFAULT_LISTENERS,
     "advertised.host.name",
-    "alter.config.policy.class.name",
-    "auto.leader.rebalance.enable",
-    "background.threads",
-    "broker.heartbeat.interval.ms",
-    "broker.id.generation.enable",
-    "broker.session.timeout.ms",
-    "controlled.shutdown.*",
-    "controller.*",
-    "create.topic.policy.class.name",
-    "delete.records.purgatory.purge.interval.requests",
-    "fetch.purgatory.purge.interval.requests",
-    "group.consumer.assignor.offload.enable",
-    "group.consumer.regex.refresh.interval.ms",
-    "group.coordinator.append.linger.ms",
-    "group.coordinator.threads",
-    "group.share.*",
-    "group.streams.*",
-    "initial.broker.registration.timeout.ms",
-    "inter.broker.protocol.version",
-    "kafka.*",
-    "leader.imbalance.per.broker.percentage",
-    "log.cleaner.io.buffer.*",
-    "log.cleaner.threads",
-    "log.dir.failure.timeout.ms",
-    "log.flush.offset.checkpoint.interval.ms",
-    "log.flush.scheduler.interval.ms",
-    "log.flush.start.offset.checkpoint.interval.ms",
-    "log.initial.task.delay.ms",
-    "log.message.downconversion.enable",
-    "log.message.format.version",
-    "log.roll.jitter.*",
-    "metadata.*",
-    "metric.reporters",
-    "metrics.*",
-    "num.io.threads",
-    "num.network.threads",
-    "num.recovery.threads.per.data.dir",
-    "num.replica.alter.log.dirs.threads",
-    "num.replica.fetchers",
-    "offsets.commit.timeout.ms",
-    "offsets.load.buffer.size",
-    "offsets.topic.compression.codec",
-    "process.roles",
-    "producer.purgatory.purge.interval.requests",
-    "queued.max.request.bytes",
-    "queued.max.requests",
-    "quota.*",
-    "remote.log.*",
-    "replica.*",
-    "request.timeout.ms",
-    "sasl.*",
-    "security.*",
-    "server.max.startup.time.ms",
-    "share.coordinator.*",
-    "socket.connection.setup.timeout.*",
-    "socket.listen.backlog.size",
-    "socket.receive.buffer.bytes",
-    "socket.send.buffer.bytes",
-    "ssl.*",
-    "telemetry.*",
-    "transaction.*",
-    "unstable.*",
-    "zookeeper.*",
+    "advertised.port",
+    "host.name",
+    "port",
+    topology::ROLES,
+    topology::VOTERS,
+    topology::BOOTSTRAP_SERVERS,
+    topology::ZOOKEEPER,
 ];
-
-/// Settings that enable a missing feature or data guarantee, each with the error message. Any value other
-/// than empty or `false` is rejected.
-static REJECTED: &[(&str, &str)] =
-    &[("remote.log.storage.system.enable", "tiered storage is not implemented")];
-
-/// Settings whose values above 1 apply only in a cluster.
-static REPLICATION_SETTINGS: &[&str] =
-    &["default.replication.factor", "offsets.topic.replication.factor", "min.insync.replicas"];
 
 /// The sources that settings are loaded from.
 #[derive(Debug, Default, Clone)]
@@ -133,15 +67,24 @@ impl Sources {
     /// Reads all sources and validates the resulting configuration.
     ///
     /// # Errors
-    /// Fails if the properties file cannot be read or a value is invalid.
+    /// Fails if a file cannot be read, a placeholder cannot be resolved, or a value is invalid.
     pub fn load(&self) -> Result<LoadedConfig, ConfigError> {
-        let collector = self.collect();
-        let mut warnings = collector.warnings();
-        warnings.extend(super::authorizer::warning(&collector.settings).map(str::to_owned));
-        match collector.error {
-            Some(error) => Err(error),
-            None => Ok(LoadedConfig { config: BrokerConfig::new(collector.settings)?, warnings }),
+        let mut collector = self.collect();
+        if let Some(error) = collector.error {
+            return Err(error);
         }
+        collector.apply_aliases()?;
+        collector.derive_listeners()?;
+        collector.derive_cluster()?;
+        let SettingsCollector { settings, mut warnings, ignored, .. } = collector;
+        if !ignored.is_empty() {
+            let keys = ignored.join(", ");
+            warnings.push(format!("these Kafka settings do not apply to Corelane and are ignored: {keys}"));
+        }
+        warnings.extend(super::authorizer::warning(&settings).map(str::to_owned));
+        let config = BrokerConfig::new(settings)?;
+        warnings.extend(config.group.warning());
+        Ok(LoadedConfig { config, warnings })
     }
 
     /// Returns the logging and admin settings on a best-effort basis, so that a configuration error can be
@@ -153,343 +96,245 @@ impl Sources {
 
     fn collect(&self) -> SettingsCollector {
         let mut collector = SettingsCollector::default();
-        if let Some(path) = &self.file {
-            let entries = read_file(path).unwrap_or_else(|error| {
-                collector.record_error(error);
-                Vec::new()
-            });
-            for entry in entries {
-                let source = Source::File { path: path.clone(), line: entry.line };
-                collector.put(&entry.key, &entry.value, source);
+        let entries = self.entries(&mut collector);
+        let providers = collector.or_default(Providers::new(&entries, &self.environment));
+        // An overridden entry is not examined. An empty value does not override a setting that has no
+        // default.
+        let counts = |(_, entry): &(usize, &Entry)| {
+            !entry.value.trim().is_empty() || find(&entry.key).is_none_or(|setting| setting.default.is_some())
+        };
+        let last_by_key: BTreeMap<&str, usize> = entries
+            .iter()
+            .enumerate()
+            .filter(counts)
+            .map(|(index, entry)| (entry.key.as_str(), index))
+            .collect();
+        for (index, entry) in entries.iter().enumerate() {
+            if last_by_key.get(entry.key.as_str()) == Some(&index) {
+                let outcome = collector.put(entry, &providers);
+                collector.or_default(outcome);
             }
         }
-        self.read_environment(&mut collector);
-        for text in &self.set {
-            match text.split_once('=') {
-                Some((key, value)) => collector.put(key.trim(), value, Source::Set),
-                None => collector.record_error(ConfigError(format!(
-                    "--set {text}: expected key=value, for example num.partitions=3"
-                ))),
-            }
-        }
-        for (flag, key, value) in &self.flags {
-            collector.put(key, value, Source::Flag(flag));
+        if let Some(text) = self.set.iter().find(|text| !text.contains('=')) {
+            let message = format!("--set {text}: expected key=value, for example num.partitions=3");
+            collector.error.get_or_insert(ConfigError(message));
         }
         collector
     }
 
-    fn read_environment(&self, collector: &mut SettingsCollector) {
-        for (variable, value) in &self.environment {
-            if !variable.starts_with("CORELANE_") || OTHER_VARIABLES.contains(&variable.as_str()) {
-                continue;
-            }
-            let definitions = sections().into_iter().flat_map(|(_, table)| table);
-            let mut names = definitions.map(|definition| definition.name).chain(TOPIC_RETENTION_SETTINGS);
-            let listener_override = variable
-                .strip_prefix("CORELANE_")
-                .filter(|key| security::parse_listener_override(key).is_some());
-            match names.find(|name| env_var_name(name) == *variable).or(listener_override) {
-                Some(name) => collector.put(name, value, Source::Environment(variable.clone())),
-                None if is_kubernetes_service_variable(variable, value) => {}
-                None => collector.unknown.push(format!("environment variable {variable}")),
-            }
-        }
+    /// Returns the entries of all sources, in increasing order of precedence.
+    fn entries(&self, collector: &mut SettingsCollector) -> Vec<Entry> {
+        let file = collector.or_default(self.file.as_deref().map(read_file).transpose());
+        let environment = collector.or_default(environment::read(&self.environment));
+        collector.warnings.extend(environment.warnings);
+        let entry =
+            |key: &str, value: &str, source| Entry { key: key.to_owned(), value: value.to_owned(), source };
+        let pairs = self.set.iter().filter_map(|text| text.split_once('='));
+        let set = pairs.map(|(key, value)| entry(key.trim(), value, Source::Set));
+        let flags = self.flags.iter().map(|(flag, key, value)| entry(key, value, Source::Flag(flag)));
+        let read = [environment.jaas_entries, file.unwrap_or_default(), environment.entries];
+        read.into_iter().flatten().chain(set).chain(flags).collect()
     }
 }
 
-/// Topic-level retention settings that are rejected in the broker configuration. Ignoring them would leave
-/// the defaults in effect, which could delete records that the operator meant to keep.
-const TOPIC_RETENTION_SETTINGS: [&str; 3] = ["retention.ms", "retention.bytes", "cleanup.policy"];
-
-/// Returns whether the variable looks like one that Kubernetes injects into every pod for each Service, named
-/// after that Service.
-fn is_kubernetes_service_variable(variable: &str, value: &str) -> bool {
-    let is_address = value.starts_with("tcp://") || value.starts_with("udp://");
-    let is_port = |rest: &str| rest.starts_with(|first: char| first.is_ascii_digit());
-    variable.ends_with("_SERVICE_HOST")
-        || variable.contains("_SERVICE_PORT")
-        || variable.ends_with("_PORT") && is_address
-        || variable.split_once("_PORT_").is_some_and(|(_, rest)| is_port(rest))
-}
-
-/// Returns the name of the environment variable for a setting.
-pub fn env_var_name(name: &str) -> String {
-    format!("CORELANE_{}", name.to_ascii_uppercase().replace(['.', '-'], "_"))
-}
-
-fn read_file(path: &PathBuf) -> Result<Vec<properties::Property>, ConfigError> {
-    let file_error = |reason: String| ConfigError(format!("--config {}: {reason}", path.display()));
-    let size = std::fs::metadata(path).map_err(|error| file_error(error.to_string()))?.len();
-    if size > FILE_BYTES_MAX {
-        return Err(file_error(format!("the file is too large ({size} bytes)")));
-    }
-    let bytes = std::fs::read(path).map_err(|error| file_error(error.to_string()))?;
-    let text = String::from_utf8(bytes).map_err(|_| file_error("the file is not valid UTF-8".to_owned()))?;
-    properties::parse(&text).map_err(|error| file_error(error.to_string()))
+fn read_file(path: &Path) -> Result<Vec<Entry>, ConfigError> {
+    let properties = properties::read(path)
+        .map_err(|reason| ConfigError(format!("--config {}: {reason}", path.display())))?;
+    let entry = |properties::Property { key, value, line }| Entry {
+        key,
+        value,
+        source: Source::File { path: path.to_owned(), line },
+    };
+    Ok(properties.into_iter().map(entry).collect())
 }
 
 /// Accumulates settings, warnings and the first error while the sources are read.
 #[derive(Default)]
 struct SettingsCollector {
     settings: Settings,
-    unknown: Vec<String>,
+    /// The non-empty entries for [`ALIASES`] and [`INPUTS`], with their placeholders resolved.
+    inputs: BTreeMap<String, Entry>,
+    /// The keys of Kafka settings that have no effect.
     ignored: Vec<String>,
+    warnings: Vec<String>,
     /// The first error encountered.
     error: Option<ConfigError>,
 }
 
 impl SettingsCollector {
-    fn record_error(&mut self, error: ConfigError) {
-        self.error.get_or_insert(error);
+    /// Returns the value of `result`, or records its error so that reading can continue.
+    fn or_default<T: Default>(&mut self, result: Result<T, ConfigError>) -> T {
+        result.unwrap_or_else(|error| {
+            self.error.get_or_insert(error);
+            T::default()
+        })
     }
 
-    fn put(&mut self, key: &str, value: &str, source: Source) {
-        if let Err(error) = self.try_put(key, value, source) {
-            self.record_error(error);
+    fn put(&mut self, entry: &Entry, providers: &Providers<'_>) -> Result<(), ConfigError> {
+        let key = entry.key.as_str();
+        if find(key).is_some() || security::parse_listener_override(key).is_some() {
+            return self.set(key, &providers.resolve(entry)?);
         }
-    }
-
-    fn try_put(&mut self, key: &str, value: &str, source: Source) -> Result<(), ConfigError> {
-        // Resolve Kafka's aliases and pre-3.0 names.
-        let name = match key {
-            "log.dir" => "log.dirs",
-            "broker.id" => "node.id",
-            "security.inter.broker.protocol" if value.trim() != "PLAINTEXT" => "inter.broker.listener.name",
-            other => other,
-        };
-        if let Some((_, reason)) = REJECTED.iter().find(|(rejected, _)| *rejected == name) {
-            let off = value.trim().is_empty() || value.trim().eq_ignore_ascii_case("false");
-            return if off {
-                Ok(())
-            } else {
-                Err(ConfigError(format!("{key}={value} (from {source}): {reason}")))
-            };
-        }
-        let listener_override = security::parse_listener_override(name).map(|(_, definition)| definition);
-        let Some(definition) = find(name).or(listener_override) else {
-            if TOPIC_RETENTION_SETTINGS.contains(&name) {
-                let shown = format!("{key}={} (from {source})", value.trim());
-                return Err(ConfigError(format!(
-                    "{shown}: this is a topic-level setting; use log.{name} to set the default for \
-                     all topics"
-                )));
+        if INPUTS.contains(&key) || ALIASES.iter().any(|(alias, _)| *alias == key) {
+            let entry = providers.resolve(entry)?;
+            if !entry.value.trim().is_empty() {
+                self.ignored.extend((key != DEFAULT_LISTENERS).then(|| key.to_owned()));
+                self.inputs.insert(key.to_owned(), entry);
             }
-            if name.contains("client.auth")
-                || name.starts_with("authorizer.")
-                || security::is_unknown_setting(name)
-            {
-                return Err(ConfigError(format!(
-                    "{key} (from {source}): unknown security setting; ignoring it could allow \
-                     unauthorized access"
-                )));
-            }
-            // This may be a line of a PEM key whose continuation backslashes are missing, so report only its
-            // location.
-            if !key.contains('.')
-                && key.contains(|char: char| char.is_ascii_uppercase() || "+/".contains(char))
-            {
-                self.unknown.push(format!("in {source}"));
-                return Ok(());
-            }
-            let ignored = IGNORED.iter().any(|pattern| matches(pattern, name));
-            let list = if ignored { &mut self.ignored } else { &mut self.unknown };
-            list.push(key.to_owned());
-            return Ok(());
-        };
-        if value.trim().is_empty() && definition.default.is_none() && listener_override.is_none() {
             return Ok(());
         }
-        let shown = format!("{key}={} (from {source})", value.trim());
-        self.settings
-            .set(name, value, Some(source))
-            .map_err(|invalid| invalid_value(definition, &shown, &invalid.reason))
+        if providers::is_provider_setting(key) {
+            return Ok(());
+        }
+        // This may be a line of a PEM key whose continuation backslashes are missing, so report only its
+        // location.
+        let may_be_secret =
+            !key.contains('.') && key.contains(|char: char| char.is_ascii_uppercase() || "+/".contains(char));
+        let name = match &entry.source {
+            Source::Environment(_) => entry.source.to_string(),
+            source if may_be_secret => format!("in {source}"),
+            _ => key.to_owned(),
+        };
+        match kafka_settings::classify(key, &entry.value).map_err(|reason| entry.error(&reason))? {
+            Unused::Ignored => self.ignored.push(key.to_owned()),
+            Unused::Unknown => {
+                self.warnings.push(format!("unknown setting {name} is ignored; check its spelling"));
+            }
+        }
+        Ok(())
     }
 
-    fn warnings(&self) -> Vec<String> {
-        let mut warnings: Vec<_> = self
-            .unknown
-            .iter()
-            .map(|key| format!("unknown setting {key} is ignored; check its spelling"))
+    /// Stores the value of `entry` as the setting `name`.
+    fn set(&mut self, name: &str, entry: &Entry) -> Result<(), ConfigError> {
+        let value = entry.value.trim();
+        if value.is_empty() && find(name).is_some_and(|definition| definition.default.is_none()) {
+            return Ok(());
+        }
+        self.settings.set(name, value, Some(entry.source.clone())).map_err(|invalid| {
+            let reason = format!("{}; allowed: {}", invalid.reason, invalid.allowed);
+            ConfigError::invalid(&entry.key, value, Some(&entry.source), &reason)
+        })
+    }
+
+    /// Returns an input, and removes it from the settings that are reported as ignored.
+    fn take(&mut self, key: &str) -> Option<Entry> {
+        self.ignored.retain(|ignored| ignored != key);
+        self.inputs.remove(key)
+    }
+
+    fn apply_aliases(&mut self) -> Result<(), ConfigError> {
+        for (alias, name) in ALIASES {
+            let Some(entry) = self.take(alias) else { continue };
+            let value = entry.value.trim();
+            match (alias, self.settings.explicit(name)) {
+                // These are Kafka's defaults. The first asks for a generated ID.
+                ("broker.id", _) if value == "-1" => {}
+                ("security.inter.broker.protocol", _) if value == "PLAINTEXT" => {}
+                (_, None) => self.set(name, &entry)?,
+                (_, Some(winner)) if winner == value => {}
+                // Earlier versions used whichever of the two came last.
+                ("log.dir", Some(winner)) if has_data(value) && !has_data(winner) => {
+                    return Err(entry.error(
+                        "this directory contains data, but log.dirs takes precedence; remove one of the two",
+                    ));
+                }
+                _ => self.warnings.push(format!("{alias} is ignored because {name} is set")),
+            }
+        }
+        Ok(())
+    }
+
+    /// Derives `listeners` from the advertised addresses if it is not set, as Kafka's container images do.
+    fn derive_listeners(&mut self) -> Result<(), ConfigError> {
+        if self.settings.explicit("advertised.listeners").is_none() {
+            self.translate_host_name()?;
+        }
+        if self.settings.explicit("listeners").is_some() {
+            return Ok(());
+        }
+        let advertised = self.settings.explicit("advertised.listeners").unwrap_or_default();
+        let source = self.settings.source("advertised.listeners");
+        let is_container = source.is_some_and(Source::is_environment);
+        let endpoints: Vec<_> = elements(advertised)
+            .filter_map(|endpoint| endpoint.split_once("://"))
+            .filter_map(|(name, address)| Some((name, address.rsplit_once(':')?)))
             .collect();
-        if !self.ignored.is_empty() {
-            warnings.push(format!(
-                "these Kafka settings do not apply to Corelane and are ignored: {}",
-                self.ignored.join(", ")
-            ));
+        // Advertising the default listener under another address does not expose it to the network.
+        let names_default = |(name, _): &(&str, _)| name.eq_ignore_ascii_case("PLAINTEXT");
+        if let Some(source) = source.filter(|_| is_container || !endpoints.iter().all(names_default)) {
+            // In a container, clients of `localhost` arrive through a published port on another interface.
+            let listener = |(name, (host, port)): &(&str, (&str, &str))| {
+                let host = if is_loopback(host) && !is_container { host } else { "" };
+                format!("{name}://{host}:{port}")
+            };
+            let value = endpoints.iter().map(listener).collect::<Vec<_>>().join(",");
+            let entry = Entry { key: "advertised.listeners".to_owned(), value, source: source.clone() };
+            return if entry.value.is_empty() { Ok(()) } else { self.set("listeners", &entry) };
         }
-        let is_above_one = |name: &&str| self.settings.explicit(name).is_some_and(|text| text != "1");
-        let replicas: Vec<&str> =
-            REPLICATION_SETTINGS.iter().copied().filter(|name| is_above_one(name)).collect();
-        if !replicas.is_empty() && self.settings.explicit("cluster").is_none_or(str::is_empty) {
-            let names = replicas.join(", ");
-            warnings.push(format!(
-                "this is a standalone node, so every topic has a single replica and these settings \
-                 are ignored: {names}"
-            ));
+        let is_remote = endpoints.iter().any(|(_, (host, _))| !is_loopback(host));
+        if let Some(entry) = self.take(DEFAULT_LISTENERS) {
+            self.set("listeners", &entry)?;
+        } else if is_remote {
+            self.warnings.push(
+                "listeners is not set, so only local clients can connect; set listeners=PLAINTEXT://:9092 to \
+                 accept clients at the advertised address"
+                    .to_owned(),
+            );
         }
-        warnings
+        Ok(())
+    }
+
+    /// Translates `advertised.host.name` and its companions, which Kafka had before 3.0, into listeners.
+    fn translate_host_name(&mut self) -> Result<(), ConfigError> {
+        let Some(entry) = self.take("advertised.host.name") else { return Ok(()) };
+        let mut text = |key, default: &str| self.take(key).map_or(default.to_owned(), |entry| entry.value);
+        let (host, port) = (text("host.name", ""), text("port", "9092"));
+        let advertised_port = text("advertised.port", &port);
+        let listener = |host: &str, port: &str| Entry {
+            value: format!("PLAINTEXT://{}:{}", host.trim(), port.trim()),
+            ..entry.clone()
+        };
+        self.set("advertised.listeners", &listener(&entry.value, &advertised_port))?;
+        if self.settings.explicit("listeners").is_none() && entry.source.is_environment() {
+            self.set("listeners", &listener(&host, &port))?;
+        }
+        Ok(())
+    }
+
+    fn derive_cluster(&mut self) -> Result<(), ConfigError> {
+        // Kafka's images supply this name. Without it, the controller listener would serve clients.
+        if let Some(roles) = self.inputs.get(topology::ROLES)
+            && self.settings.explicit("controller.listener.names").is_none()
+        {
+            self.set(
+                "controller.listener.names",
+                &Entry { value: "CONTROLLER".to_owned(), ..roles.clone() },
+            )?;
+        }
+        let input = |key| self.inputs.get(key);
+        let topology = Topology {
+            roles: input(topology::ROLES),
+            quorum: input(topology::VOTERS).or(input(topology::BOOTSTRAP_SERVERS)),
+            zookeeper: input(topology::ZOOKEEPER),
+        };
+        if topology.apply(&mut self.settings, &mut self.warnings)? {
+            let used = [topology::ROLES, topology::VOTERS, topology::BOOTSTRAP_SERVERS];
+            self.ignored.retain(|key| !used.contains(&key.as_str()));
+        }
+        Ok(())
     }
 }
 
-fn invalid_value(definition: &Definition, shown: &str, reason: &str) -> ConfigError {
-    ConfigError(format!("{shown}: {reason}; allowed: {}", definition.allowed()))
+fn is_loopback(host: &str) -> bool {
+    host == "localhost" || host.trim_matches(['[', ']']).parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
 }
 
-fn matches(pattern: &str, key: &str) -> bool {
-    pattern.strip_suffix('*').map_or(pattern == key, |prefix| key.starts_with(prefix))
+/// Returns whether `dir` is a Corelane data directory.
+fn has_data(dir: &str) -> bool {
+    Path::new(dir).join("format").exists()
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::config::operation::LogFormat;
-    use std::io::Write as _;
-
-    fn file(text: &str) -> tempfile::NamedTempFile {
-        let mut file = tempfile::NamedTempFile::new().unwrap();
-        file.write_all(text.as_bytes()).unwrap();
-        file
-    }
-
-    #[test]
-    fn later_sources_take_precedence() {
-        let file = file("num.partitions=2\nnode.id=2\nlog.dirs=/file\ncores=1\n");
-        let sources = Sources {
-            file: Some(file.path().to_owned()),
-            environment: vec![
-                ("CORELANE_NODE_ID".into(), "3".into()),
-                ("CORELANE_LOG_DIRS".into(), "/environment".into()),
-                ("CORELANE_CORES".into(), "2".into()),
-                ("CORELANE_STORAGE_O_DIRECT".into(), "false".into()),
-                ("HOME".into(), "/".into()),
-            ],
-            set: vec!["log.dirs=/set".into(), "cores=3".into()],
-            flags: vec![("--cores", "cores", "4".into())],
-        };
-        let loaded = sources.load().unwrap();
-        assert_eq!(loaded.config.log.num_partitions, 2);
-        assert_eq!(loaded.config.server.node_id, 3);
-        assert_eq!(loaded.config.server.data_dirs, ["/set"]);
-        assert_eq!(loaded.config.server.cores, Some(4));
-        assert!(!loaded.config.store.o_direct);
-        assert!(loaded.warnings.is_empty());
-        assert_eq!(loaded.config.settings.source("cores"), Some(&Source::Flag("--cores")));
-    }
-
-    #[test]
-    fn log_format_is_available_despite_invalid_configuration() {
-        let set = |texts: &[&str]| Sources {
-            set: texts.iter().map(|text| (*text).to_owned()).collect(),
-            ..Sources::default()
-        };
-        let sources = set(&["num.partitions=0", "nonsense", "log.format=json"]);
-        assert!(sources.load().unwrap_err().to_string().starts_with("num.partitions=0 (from --set)"));
-        assert_eq!(sources.operation().unwrap().log_format, LogFormat::Json);
-        assert_eq!(set(&["log.format=xml"]).operation().unwrap().log_format, LogFormat::Text);
-    }
-
-    #[test]
-    fn kubernetes_service_variables_are_ignored() {
-        let warns = |variable: &str, value: &str| {
-            let environment = vec![(variable.to_owned(), value.to_owned())];
-            !Sources { environment, ..Sources::default() }.load().unwrap().warnings.is_empty()
-        };
-        for (variable, value) in [
-            ("CORELANE_SERVICE_HOST", "10.0.0.7"),
-            ("CORELANE_SERVICE_PORT", "9092"),
-            ("CORELANE_SERVICE_PORT_KAFKA", "9092"),
-            ("CORELANE_PORT", "tcp://10.0.0.7:9092"),
-            ("CORELANE_PORT_9092_TCP", "tcp://10.0.0.7:9092"),
-            ("CORELANE_PORT_9092_TCP_ADDR", "10.0.0.7"),
-            ("CORELANE_ADMIN_PORT_9644_TCP_PROTO", "tcp"),
-        ] {
-            assert!(!warns(variable, value), "{variable}");
-        }
-        assert!(warns("CORELANE_PORT", "9092"), "this is probably meant as the listener port");
-        assert!(warns("CORELANE_NUM_PARTITONS", "3"));
-    }
-
-    #[test]
-    fn topic_level_retention_setting_is_rejected() {
-        let properties = file("retention.ms=-1\n");
-        let rejected =
-            Sources { file: Some(properties.path().into()), ..Sources::default() }.load().err().unwrap();
-        assert!(rejected.0.ends_with("use log.retention.ms to set the default for all topics"), "{rejected}");
-    }
-
-    #[test]
-    fn unknown_keys_warn_and_ignored_kafka_keys_share_one_warning() {
-        let file =
-            file("num.partitons=2\nnum.io.threads=8\nprocess.roles=broker\nreplica.fetch.max.bytes=1\n");
-        let sources = Sources {
-            file: Some(file.path().to_owned()),
-            environment: vec![("CORELANE_NUM_PARTITONS".into(), "3".into())],
-            ..Sources::default()
-        };
-        let warnings = sources.load().unwrap().warnings;
-        assert_eq!(warnings[0], "unknown setting num.partitons is ignored; check its spelling");
-        assert!(warnings[1].starts_with("unknown setting environment variable CORELANE_NUM_PARTITONS"));
-        assert_eq!(
-            warnings[2],
-            "these Kafka settings do not apply to Corelane and are ignored: num.io.threads, \
-             process.roles, replica.fetch.max.bytes"
-        );
-    }
-
-    #[test]
-    fn standalone_node_accepts_cluster_config_with_warning() {
-        let file = file("broker.id=3\nlog.dir=/d\ndefault.replication.factor=3\nmin.insync.replicas=2\n");
-        let LoadedConfig { config, warnings } =
-            Sources { file: Some(file.path().to_owned()), ..Sources::default() }.load().unwrap();
-        assert_eq!((config.server.node_id, config.log.default_replication_factor), (3, 1));
-        let [warning] = warnings.as_slice() else { panic!("{warnings:?}") };
-        assert!(
-            warning.ends_with("these settings are ignored: default.replication.factor, min.insync.replicas")
-        );
-    }
-
-    #[test]
-    fn invalid_value_error_names_key_value_source_and_allowed_values() {
-        let file = file("# one\nnum.partitions=abc\n");
-        let text = |sources: Sources| sources.load().unwrap_err().to_string();
-        let from_file = text(Sources { file: Some(file.path().to_owned()), ..Sources::default() });
-        assert_eq!(
-            from_file,
-            format!(
-                "num.partitions=abc (from {} line 2): Not a number of type INT; allowed: an integer \
-                 from 1 to 2147483647",
-                file.path().display()
-            )
-        );
-        let set = |value: &str| text(Sources { set: vec![value.into()], ..Sources::default() });
-        assert!(set("durability=memory").contains("memory is not supported yet"));
-        assert!(
-            set("durability=memory")
-                .ends_with("records are always synced to disk, use fsync; allowed: one of fsync")
-        );
-        assert!(set("record.validation=none").ends_with("allowed: one of full, header"));
-        assert!(set("cores").starts_with("--set cores: expected key=value"));
-        assert!(set("authorizer.class.name=x.Y").contains("custom Java authorizers are not supported"));
-        assert!(set("authorizer.class=StandardAuthorizer").contains("could allow unauthorized access"));
-    }
-
-    #[test]
-    fn unreadable_file_error_names_the_path() {
-        let sources = Sources { file: Some("/nowhere/server.properties".into()), ..Sources::default() };
-        let text = sources.load().unwrap_err().to_string();
-        assert!(text.starts_with("--config /nowhere/server.properties: No such file"), "{text}");
-    }
-
-    #[test]
-    fn environment_variable_names_are_unique() {
-        let mut names: Vec<_> = sections()
-            .into_iter()
-            .flat_map(|(_, t)| t)
-            .map(|definition| env_var_name(definition.name))
-            .collect();
-        let total = names.len();
-        names.sort_unstable();
-        names.dedup();
-        assert_eq!(names.len(), total);
-    }
-}
+mod kafka_setups;
+#[cfg(test)]
+mod tests;

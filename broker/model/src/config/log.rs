@@ -13,9 +13,6 @@ pub(crate) const UNSUPPORTED_DURABILITY: &[Unsupported] = &[
 
 pub(crate) const CLEANUP_POLICIES: &[&str] = &["compact", "delete"];
 
-/// The default replication factor in a cluster.
-pub(super) const CLUSTER_REPLICATION_FACTOR: i16 = 3;
-
 choice! {
     /// The durability that an acknowledgement guarantees.
     pub enum Durability {
@@ -61,9 +58,9 @@ settings! {
     pub struct LogSettings in LOG {
         /// The default number of partitions for new topics.
         "num.partitions" => num_partitions: i32 = Some("1"), check: Check::AtLeast(1);
-        /// The default replication factor for new topics, capped at the number of nodes. If not set, it is 3
-        /// in a cluster and 1 on a standalone node.
-        "default.replication.factor" => default_replication_factor: i16 = Some("1"), check: Check::AtLeast(1);
+        /// The default replication factor for new topics, capped at the number of nodes. A standalone node
+        /// does not start if this is set above 1.
+        "default.replication.factor" => default_replication_factor: i16 = Some("3"), check: Check::AtLeast(1);
         /// Whether a topic is created automatically when a client first uses it.
         "auto.create.topics.enable" => auto_create_topics: bool = Some("true");
         /// Whether topics can be deleted.
@@ -144,7 +141,8 @@ settings! {
             scope: Scope::ClusterWide;
         /// The minimum number of replicas that must have synced a record to disk before an acks=all write is
         /// acknowledged, capped at the topic's replication factor. A majority of the ISR is always required
-        /// as well. Unlike Kafka, the leader does not wait for the entire ISR.
+        /// as well. Unlike Kafka, the leader does not wait for the entire ISR. If not set at any level, it is
+        /// 2 for topics with three or more replicas, unless the cluster was created before cluster version 7.
         "min.insync.replicas" => min_insync_replicas: i32 = Some("1"), check: Check::AtLeast(1),
             scope: Scope::ClusterWide;
         /// Whether an out-of-sync replica may become leader after too few ISR members have been available for

@@ -8,8 +8,9 @@ use crate::config::definition::{Check, Scope, settings};
 settings! {
     /// Connection, request and fetch settings.
     pub struct NetworkSettings in NETWORK {
-        /// How long a connection may be idle before the broker closes it.
-        "connections.max.idle.ms" => connections_max_idle_ms: i64 = Some("600000"), check: Check::AtLeast(1);
+        /// How long a connection may be idle before the broker closes it. As in Kafka, a negative value
+        /// means no limit.
+        "connections.max.idle.ms" => connections_max_idle_ms: i64 = Some("600000");
         /// The maximum number of open connections on the node. Further connections wait until others close;
         /// on the inter-broker listener they are closed instead.
         "max.connections" => max_connections: i32 = Some("2147483647"), check: Check::AtLeast(0);

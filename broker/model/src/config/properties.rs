@@ -3,7 +3,15 @@
 //! Lines end in LF, CR or CRLF. A line whose first non-blank character is `#` or `!` is a comment. A trailing
 //! backslash continues the entry on the next line, whose leading whitespace is dropped. The key ends at the
 //! first unescaped `=`, `:` or whitespace. `\t`, `\n`, `\r`, `\f` and `\uXXXX` have their Java meaning, and
-//! any other escaped character stands for itself. The input is UTF-8, as in Java 9 and later.
+//! any other escaped character stands for itself. A file is read as UTF-8, or as ISO 8859-1, which Kafka
+//! always uses, if it is not valid UTF-8.
+
+use std::fs::File;
+use std::io::Read as _;
+use std::path::Path;
+
+/// The maximum size of a properties file, or of a file that holds a secret.
+const FILE_BYTES_MAX: u64 = 4 << 20;
 
 /// One key-value entry. If a key appears more than once, the last entry wins.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,6 +38,27 @@ pub struct BadEscape {
 /// Fails if a `\u` escape is malformed.
 pub fn parse(text: &str) -> Result<Vec<Property>, BadEscape> {
     logical_lines(text).into_iter().map(|(line, entry)| split(&entry, line)).collect()
+}
+
+/// Reads and parses a properties file. The error is the reason, without the path.
+pub(super) fn read(path: &Path) -> Result<Vec<Property>, String> {
+    parse(&read_text(path)?).map_err(|error| error.to_string())
+}
+
+/// Reads a file that holds one value, without the line break that editors append. The error is the reason,
+/// without the path.
+pub(super) fn read_secret(path: &Path) -> Result<String, String> {
+    Ok(read_text(path)?.trim_end_matches(['\r', '\n']).to_owned())
+}
+
+fn read_text(path: &Path) -> Result<String, String> {
+    let mut bytes = Vec::new();
+    let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
+    if read.map_err(|error| error.to_string())? as u64 > FILE_BYTES_MAX {
+        return Err(format!("the file is larger than {FILE_BYTES_MAX} bytes"));
+    }
+    Ok(String::from_utf8(bytes)
+        .unwrap_or_else(|error| error.as_bytes().iter().copied().map(char::from).collect()))
 }
 
 /// Joins continuation lines and drops comments and blank lines. Returns each entry with its line number.

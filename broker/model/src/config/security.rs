@@ -178,12 +178,6 @@ const HARMLESS: &[&str] = &[
     // `ssl.enabled.protocols` selects the versions, and the kernel supplies randomness.
     "ssl.protocol",
     "ssl.secure.random.implementation",
-    // The start scripts of Kafka's container images read these. A missing keystore stops the start.
-    "ssl.key.credentials",
-    "ssl.keystore.credentials",
-    "ssl.keystore.filename",
-    "ssl.truststore.credentials",
-    "ssl.truststore.filename",
 ];
 
 /// Returns whether `key` is an `ssl.*` or `sasl.*` setting, with or without a prefix, that is neither
@@ -204,7 +198,7 @@ pub fn is_unknown_setting(key: &str) -> bool {
         && !names.iter().any(is_known)
 }
 
-const HIDDEN: &str = "[hidden]";
+pub(super) const HIDDEN: &str = "[hidden]";
 const MECHANISMS: [&str; 5] = ["plain", "scram_sha_256", "scram_sha_512", "oauthbearer", "gssapi"];
 
 /// A view of the security settings in effect for one listener, or for one of its SASL mechanisms.
@@ -339,6 +333,7 @@ impl ListenerSettings<'_> {
             || value.contains("://") && value.contains('@');
         let source =
             self.find_override(name).map_or(self.settings.source(name), |(_, source)| source.as_ref());
+        let (value, reason) = super::redact(value, source, &reason);
         let source = source.map_or_else(|| "default".to_owned(), ToString::to_string);
         let kind = if self.name == ADMIN_PORT { "the" } else { "listener" };
         ConfigError(format!(

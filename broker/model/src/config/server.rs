@@ -31,8 +31,8 @@ settings! {
         "node.id" => node_id: i32 = Some("1"), check: Check::AtLeast(0);
         /// All nodes of the cluster, including this one, as a comma-separated list of host or host:port. When
         /// the cluster is bootstrapped, every node must have the same list, in any order. The port defaults
-        /// to that of this node's inter-broker listener. If not set, the node runs standalone. See
-        /// docs/operations/cluster.md.
+        /// to that of this node's inter-broker listener. If not set, it is derived from
+        /// controller.quorum.voters, or else the node runs standalone. See docs/operations/cluster.md.
         "cluster" => cluster: Vec<String> = None;
         /// A file with the shared secret that cluster nodes use to authenticate each other. It must be at
         /// least 16 bytes long and identical on all nodes. If not set, any connection from an address in the
@@ -67,7 +67,7 @@ settings! {
         "broker.rack" => rack: Option<String> = None;
         /// A comma-separated list of listeners, as name://host:port. An empty host binds to all IPv4 and IPv6
         /// interfaces. The name selects the security protocol (PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL)
-        /// through listener.security.protocol.map.
+        /// through listener.security.protocol.map. If not set, it may be derived from advertised.listeners.
         "listeners" => listeners: Vec<String> = Some("PLAINTEXT://127.0.0.1:9092"), check: Check::NotEmpty;
         /// The addresses advertised to clients, if they differ from listeners. Each listener advertises the
         /// entry with the same name. An empty host means the machine's host name.
@@ -77,11 +77,12 @@ settings! {
             Some("PLAINTEXT:PLAINTEXT,SSL:SSL,SASL_PLAINTEXT:SASL_PLAINTEXT,SASL_SSL:SASL_SSL");
         /// The name of the listener used for traffic between cluster nodes. Defaults to the first listener.
         "inter.broker.listener.name" => inter_broker_listener: Option<String> = None;
-        /// The names of Kafka's controller listeners. Corelane has no separate controller port, so it does
-        /// not open these listeners.
+        /// The names of Kafka's controller listeners. Corelane opens the first one only if it is the
+        /// inter-broker listener, as in a cluster that is derived from controller.quorum.voters. It then
+        /// accepts nodes but no clients.
         "controller.listener.names" => controller_listener_names: Vec<String> = None;
-        /// The data directory; log.dir is an alias. Only one directory is supported. A relative path is
-        /// resolved against the working directory.
+        /// The data directory; log.dir is used if this is not set. Only one directory is supported. A
+        /// relative path is resolved against the working directory.
         "log.dirs" => data_dirs: Vec<String> = Some("./data"), check: Check::NotEmpty;
         /// The number of CPU cores to use; each core runs one shard. Defaults to all cores available to the
         /// process. The value can be changed between restarts.

@@ -19,6 +19,7 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use crate::config::Settings;
 use crate::config::definition::{
@@ -68,7 +69,8 @@ settings! {
             check: Check::AtLeast(0), synonyms: &[Synonym::same("message.max.bytes")];
         /// The minimum number of replicas that must have synced a record to disk before an acks=all write is
         /// acknowledged, capped at the topic's replication factor. A majority of the ISR is always required
-        /// as well. Unlike Kafka, the leader does not wait for the entire ISR.
+        /// as well. Unlike Kafka, the leader does not wait for the entire ISR. If not set at any level, it is
+        /// 2 for topics with three or more replicas, unless the cluster was created before cluster version 7.
         "min.insync.replicas" => min_insync_replicas: i32 = Some("1"), scope: Scope::Topic,
             check: Check::AtLeast(1), synonyms: &[Synonym::same("min.insync.replicas")];
         /// The compression for stored batches. producer keeps batches as they were sent, unless some
@@ -168,6 +170,11 @@ settings! {
 }
 
 impl TopicConfig {
+    /// Returns a copy with a different `min.insync.replicas`.
+    pub(crate) fn with_min_isr(&self, min_insync_replicas: i32) -> Arc<Self> {
+        Arc::new(Self { min_insync_replicas, ..self.clone() })
+    }
+
     /// Returns whether `cleanup.policy` includes `compact`.
     pub fn is_compacted(&self) -> bool {
         self.cleanup_policy.iter().any(|policy| policy == "compact")

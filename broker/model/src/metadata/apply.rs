@@ -22,6 +22,7 @@ use crate::config::{self, group_config};
 use crate::ids::{NodeId, ShardSlot};
 use crate::metadata::client_quotas::{EntityPart, Quota, QuotaEntity};
 use crate::metadata::image::{InconsistentMetadata, MetadataImage, Topic, TopicChange};
+use crate::metadata::min_isr::REPLICATED_MIN_ISR;
 use crate::metadata::partition::{Partition, Replica};
 use crate::metadata::records::Record;
 use crate::metadata::{accounting, topic_name};
@@ -80,7 +81,7 @@ impl MetadataImage {
             let mut remaining = self.ordered.range(from..);
             for (_, topic) in remaining.by_ref().take(max_topics) {
                 // This cannot fail: the topic and broker settings were validated when they were set.
-                if let Ok(config) = builder.resolve(&topic.overrides)
+                if let Ok(config) = builder.resolve(topic)
                     && config != topic.config
                 {
                     builder.store_topic(Topic { config, ..topic.as_ref().clone() });
@@ -267,6 +268,7 @@ impl ImageBuilder {
                 self.set_reassignment(Uuid(*topic), *index, from, to)?;
             }
             Record::Version { version } => self.set_cluster_version(*version)?,
+            Record::InitialVersion { version } => self.image.initial_version = Some(*version),
             Record::Roles { node, roles } => self.set_roles(NodeId(*node), *roles)?,
             Record::User(user) => {
                 self.image
@@ -451,7 +453,7 @@ impl ImageBuilder {
         self.new_names.clear();
         for id in std::mem::take(&mut self.order) {
             if let Some(mut topic) = self.touched.remove(&id) {
-                topic.config = self.resolve(&topic.overrides)?;
+                topic.config = self.resolve(&topic)?;
                 self.store_topic(topic);
             }
         }
@@ -481,13 +483,21 @@ impl ImageBuilder {
         }
     }
 
-    /// Resolves a topic's effective configuration. Topics without overrides share one instance.
-    fn resolve(&self, overrides: &Overrides) -> Result<Arc<TopicConfig>, InconsistentMetadata> {
-        if overrides.is_empty() {
-            return Ok(Arc::clone(&self.image.default_config));
+    /// Resolves a topic's effective configuration. Topics without overrides share their instances.
+    fn resolve(&self, topic: &Topic) -> Result<Arc<TopicConfig>, InconsistentMetadata> {
+        let min_isr = self.image.derived_min_isr_of(topic);
+        match min_isr {
+            None if topic.overrides.is_empty() => Ok(Arc::clone(&self.image.default_config)),
+            Some(REPLICATED_MIN_ISR) if topic.overrides.is_empty() => {
+                Ok(Arc::clone(&self.image.replicated_config))
+            }
+            _ => {
+                let resolved = self.image.with_layers(&topic.overrides, |layers| layers.resolve());
+                let mut config = resolved.map_err(|invalid| InconsistentMetadata(invalid.to_string()))?;
+                config.min_insync_replicas = min_isr.unwrap_or(config.min_insync_replicas);
+                Ok(Arc::new(config))
+            }
         }
-        let resolved = self.image.with_layers(overrides, |layers| layers.resolve());
-        resolved.map(Arc::new).map_err(|invalid| InconsistentMetadata(invalid.to_string()))
     }
 
     /// Recomputes the defaults after a broker configuration change and marks all topics as stale.
@@ -495,6 +505,7 @@ impl ImageBuilder {
         let fresh = self.image.with_layers(&Overrides::new(), |layers| layers.resolve());
         self.image.default_config =
             Arc::new(fresh.map_err(|invalid| InconsistentMetadata(invalid.to_string()))?);
+        self.image.replicated_config = self.image.default_config.with_min_isr(REPLICATED_MIN_ISR);
         let running = self.image.with_layers(&Overrides::new(), DynamicSettings::resolve);
         self.image.running = Arc::new(running.map_err(|invalid| InconsistentMetadata(invalid.to_string()))?);
         self.image.stale_from = self.image.ordered.keys().next().cloned();

@@ -3,11 +3,13 @@
 use tracing::level_filters::LevelFilter;
 
 use crate::config;
-use crate::config::definition::{Definition, Kind, Scope, Synonym};
+use crate::config::definition::{Definition, Scope, Synonym};
 use crate::config::group_config::GROUP_CONFIG;
+use crate::config::kafka_settings::TUNING;
 use crate::config::topic_config::{self, Candidate, ConfigSource, Overrides, TOPIC};
 use crate::ids::NodeId;
 use crate::metadata::image::MetadataImage;
+use crate::metadata::min_isr::MIN_ISR;
 
 /// One configuration entry of a resource.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -41,11 +43,18 @@ pub struct DescribedSynonym {
     pub source: ConfigSource,
 }
 
-/// Describes all settings of a topic that has these overrides.
-pub fn topic(image: &MetadataImage, overrides: &Overrides) -> Vec<DescribedConfig> {
+/// Describes all settings of a topic that has these overrides. `min_isr` is the result of
+/// [`MetadataImage::derived_min_isr`] for the topic.
+pub fn topic(image: &MetadataImage, overrides: &Overrides, min_isr: Option<i32>) -> Vec<DescribedConfig> {
     image.with_layers(overrides, |layers| {
         let describe = |definition: &'static Definition| {
-            let candidates = layers.candidates(definition);
+            let candidates = match min_isr.filter(|_| definition.name == MIN_ISR) {
+                Some(value) => {
+                    let text = Some(value.to_string());
+                    vec![Candidate { name: MIN_ISR, text, scale: 1, source: ConfigSource::Default }]
+                }
+                None => layers.candidates(definition),
+            };
             let first = candidates.first();
             let value = first.and_then(Candidate::scaled).map(std::borrow::Cow::into_owned);
             let source = first.map_or(ConfigSource::Default, |first| first.source);
@@ -74,19 +83,51 @@ fn default_name(definition: &Definition) -> Option<&'static str> {
 }
 
 /// Describes all settings of broker `node`. For `None` (the cluster-wide default), describes only the
-/// dynamically set values, as Kafka does.
+/// dynamically set values, as Kafka does. Kafka's tuning settings are described only if they are set.
 pub fn broker(image: &MetadataImage, node: Option<NodeId>) -> Vec<DescribedConfig> {
     let definitions = config::sections().into_iter().flat_map(|(_, table)| table);
     let describe = |definition: &'static Definition| {
         let synonyms = broker_synonyms(image, node, definition);
         let first = synonyms.first().cloned();
-        if node.is_none() && first.is_none() {
+        if first.is_none() && (node.is_none() || config::find(definition.name).is_none()) {
             return None;
         }
         let source = first.as_ref().map_or(ConfigSource::Default, |first| first.source);
-        Some(config_entry(definition, first.and_then(|first| first.value), source, synonyms))
+        let entry = config_entry(definition, first.and_then(|first| first.value), source, synonyms);
+        Some(if image.settings().is_sensitive(definition) { hide_value(entry) } else { entry })
     };
-    definitions.filter_map(describe).collect()
+    definitions.chain(TUNING).filter_map(describe).collect()
+}
+
+/// Returns the value that is in effect for a broker setting whose value in `source` is `text`. Tools copy
+/// these values into requests, so they must not be ones that the cluster would not use.
+fn effective_value(
+    image: &MetadataImage,
+    name: &str,
+    source: ConfigSource,
+    text: Option<String>,
+) -> Option<String> {
+    let capped = |text: &str| {
+        let nodes = image.assignable_nodes().count().max(1);
+        text.parse::<usize>().map_or(nodes, |factor| factor.min(nodes))
+    };
+    let default_min_isr = |factor_setting| {
+        let replicas = capped(image.settings().text(factor_setting)?);
+        image.derived_min_isr("", replicas, &Overrides::new())
+    };
+    match (name, source) {
+        (_, _) if name.ends_with(".replication.factor") => text.map(|text| capped(&text).to_string()),
+        // The number of cores that "all" resolved to is otherwise not visible to clients.
+        ("cores", ConfigSource::Default) => Some(image.shards().to_string()),
+        (MIN_ISR, ConfigSource::Default) => {
+            default_min_isr("default.replication.factor").map(|value| value.to_string()).or(text)
+        }
+        ("transaction.state.log.min.isr", ConfigSource::Default) => {
+            let derived = default_min_isr("transaction.state.log.replication.factor");
+            Some(derived.unwrap_or(image.default_config().min_insync_replicas).to_string())
+        }
+        _ => text,
+    }
 }
 
 /// Returns the values of a broker setting in order of precedence, starting with its own and including
@@ -105,11 +146,10 @@ fn broker_synonyms(
         ConfigSource::Cluster => dynamic_value(None, name),
         _ if node.is_none() => None,
         ConfigSource::Broker => dynamic_value(node, name),
-        ConfigSource::Static => image.settings().explicit(name).map(str::to_owned),
-        // Report the number of cores that "all" resolved to, which is otherwise not visible to clients.
-        _ if name == "cores" && node == Some(image.local_node()) => Some(image.shards().to_string()),
-        _ if name == definition.name => definition.default.map(str::to_owned),
-        _ => config::find(name)?.default.map(str::to_owned),
+        ConfigSource::Static => {
+            effective_value(image, name, source, image.settings().explicit(name).map(str::to_owned))
+        }
+        _ => effective_value(image, name, source, config::find(name)?.default.map(str::to_owned)),
     };
     let sources = [ConfigSource::Broker, ConfigSource::Cluster, ConfigSource::Static, ConfigSource::Default];
     let candidates =
@@ -167,20 +207,23 @@ fn config_entry(
     definition: &'static Definition,
     value: Option<String>,
     source: ConfigSource,
-    mut synonyms: Vec<DescribedSynonym>,
+    synonyms: Vec<DescribedSynonym>,
 ) -> DescribedConfig {
-    let sensitive = definition.kind == Kind::Password;
-    synonyms.iter_mut().filter(|_| sensitive).for_each(|synonym| synonym.value = None);
     DescribedConfig {
         name: definition.name,
-        value: value.filter(|_| !sensitive),
+        value,
         source,
         read_only: definition.scope == Scope::ReadOnly,
-        sensitive,
+        sensitive: false,
         synonyms,
         kind: definition.kind.code(),
         documentation: definition.doc.trim(),
     }
+}
+
+fn hide_value(mut entry: DescribedConfig) -> DescribedConfig {
+    entry.synonyms.iter_mut().for_each(|synonym| synonym.value = None);
+    DescribedConfig { value: None, sensitive: true, ..entry }
 }
 
 #[cfg(test)]
@@ -212,7 +255,7 @@ mod tests {
     #[test]
     fn topic_config_reports_source_and_synonyms() {
         let overrides = Overrides::from([("retention.ms".to_owned(), "5".to_owned())]);
-        let all = topic(&image(), &overrides);
+        let all = topic(&image(), &overrides, None);
         assert_eq!(all.len(), TOPIC.len());
         let retention = find_config(&all, "retention.ms");
         assert_eq!((retention.value.as_deref(), retention.source), (Some("5"), ConfigSource::Topic));
@@ -221,11 +264,23 @@ mod tests {
         assert_eq!(names, [("retention.ms", Some("5")), ("log.retention.hours", Some("1"))]);
         let policy = &find_config(&all, "cleanup.policy").synonyms[0];
         assert_eq!((policy.name, policy.source), ("log.cleanup.policy", ConfigSource::Default));
-        let all = topic(&image(), &Overrides::new());
+        let all = topic(&image(), &Overrides::new(), None);
         assert_eq!(find_config(&all, "retention.ms").value.as_deref(), Some("3600000"));
         assert_eq!(find_config(&all, "retention.ms").source, ConfigSource::Static);
         assert_eq!(find_config(&all, "segment.bytes").source, ConfigSource::Broker);
         assert!(!find_config(&all, "segment.bytes").read_only);
+    }
+
+    #[test]
+    fn replication_factors_are_capped_at_the_number_of_nodes() {
+        let mut image = image();
+        for (node, expected) in [(1, "1"), (2, "2"), (3, "3"), (4, "3")] {
+            image = image.apply(&[Record::Node { node, rack: None, endpoints: Vec::new() }]).unwrap().image;
+            let all = broker(&image, Some(NodeId(1)));
+            for name in ["default.replication.factor", "offsets.topic.replication.factor"] {
+                assert_eq!(find_config(&all, name).value.as_deref(), Some(expected), "{name}");
+            }
+        }
     }
 
     #[test]

@@ -22,6 +22,7 @@ use crate::config::topic_config::{Layers, Overrides, TopicConfig};
 use crate::ids::{NodeId, ShardId, ShardSlot};
 use crate::metadata::acls::Acls;
 use crate::metadata::client_quotas::ClientQuotas;
+use crate::metadata::min_isr::REPLICATED_MIN_ISR;
 use crate::metadata::partition::{Partition, Replica};
 use crate::metadata::records::EndpointRecord;
 use crate::metadata::records::registration::{NodeRegistration, Registrations};
@@ -55,12 +56,7 @@ impl Topic {
     /// Returns the `min.insync.replicas` that applies to one of the topic's partitions, capped at its number of
     /// replicas.
     pub fn min_isr(&self, partition: &Partition) -> usize {
-        // `__consumer_offsets` ignores the broker's default for `min.insync.replicas`. With a default of 2
-        // and one replica left, no group could load and no consumer could make progress.
-        let is_enforced =
-            *self.name != *topic_name::OFFSETS_TOPIC || self.overrides.contains_key("min.insync.replicas");
-        if is_enforced { self.config.min_insync_replicas.max(1) as usize } else { 1 }
-            .min(partition.effective_replica_count())
+        (self.config.min_insync_replicas.max(1) as usize).min(partition.effective_replica_count())
     }
 }
 
@@ -149,6 +145,8 @@ pub struct MetadataImage {
     pub(super) local: LocalContext,
     pub(super) cluster_id: Str,
     pub(super) cluster_version: u8,
+    /// See [`Record::InitialVersion`](super::records::Record::InitialVersion).
+    pub(super) initial_version: Option<u8>,
     pub(super) nodes: BTreeMap<NodeId, Node>,
     pub(super) by_name: HashTrieMapSync<Str, Arc<Topic>>,
     pub(super) by_id: HashTrieMapSync<Uuid, Arc<Topic>>,
@@ -166,6 +164,8 @@ pub struct MetadataImage {
     pub(super) acls: Acls,
     /// The configuration of topics without overrides.
     pub(super) default_config: Arc<TopicConfig>,
+    /// Like `default_config`, for topics whose replication factor raises their default `min.insync.replicas`.
+    pub(super) replicated_config: Arc<TopicConfig>,
     /// The first topic, in name order, that may not reflect the latest broker configuration change yet.
     pub(super) stale_from: Option<Str>,
     pub(super) next_log: LogId,
@@ -207,6 +207,7 @@ impl MetadataImage {
             local,
             cluster_id: Str::default(),
             cluster_version: version::OLDEST,
+            initial_version: None,
             nodes: BTreeMap::new(),
             by_name: HashTrieMapSync::new_sync(),
             by_id: HashTrieMapSync::new_sync(),
@@ -220,6 +221,7 @@ impl MetadataImage {
             client_quotas: Arc::default(),
             users: Users::default(),
             acls: Acls::new(authorizer),
+            replicated_config: default_config.with_min_isr(REPLICATED_MIN_ISR),
             default_config: Arc::new(default_config),
             stale_from: None,
             next_log: LogId(1),

@@ -200,6 +200,12 @@ pub enum Record {
     Acl(Box<acl::Acl>),
     /// Removes an existing ACL.
     RemoveAcl(Box<acl::Acl>),
+    /// Records the cluster version at which the cluster was created, which determines its defaults. Clusters
+    /// that were created before version 7 have no such record.
+    InitialVersion {
+        /// The version, which never changes.
+        version: u8,
+    },
 }
 
 impl Record {
@@ -235,6 +241,7 @@ impl Record {
             | Self::RemoveNode { .. }
             | Self::Reassignment { .. }
             | Self::Version { .. }
+            | Self::InitialVersion { .. }
             | Self::Roles { .. }
             | Self::ProducerIds { .. } => 0,
             Self::User(user) => user.bytes(),

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 
 use super::describe;
 use super::image::MetadataImage;
+use super::min_isr::REPLICAS_MIN;
 use crate::config::authorizer::{Authorizer, USER_PREFIX};
 use crate::config::topic_config::{self, Overrides};
 use crate::config::{self, BrokerConfig};
@@ -48,7 +49,10 @@ pub fn shared_settings(config: &BrokerConfig, image: &MetadataImage) -> Vec<(Str
     for definition in STATIC.into_iter().filter_map(config::find) {
         add(definition.name, definition.canonical(config.settings.text(definition.name).unwrap_or_default()));
     }
-    for default in describe::topic(image, &Overrides::new()) {
+    // An unset `min.insync.replicas` differs from 1 only for replicated topics, so describe one of those.
+    let no_overrides = Overrides::new();
+    let min_isr = image.derived_min_isr("", REPLICAS_MIN, &no_overrides);
+    for default in describe::topic(image, &no_overrides, min_isr) {
         if let Some(definition) =
             topic_config::find(default.name).filter(|_| TOPIC_DEFAULTS.contains(&default.name))
         {

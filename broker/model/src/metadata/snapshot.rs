@@ -12,6 +12,7 @@ impl MetadataImage {
         // Omit the version record at the oldest version, so that older programs can still read the snapshot.
         let version = self.cluster_version;
         records.extend((version > version::OLDEST).then_some(Record::Version { version }));
+        records.extend(self.initial_version.map(|version| Record::InitialVersion { version }));
         for node in self.nodes.values() {
             records.extend(node.registration.clone().map(Box::new).map(Record::Registration));
             let rack = node.rack.as_ref().map(|rack| rack.as_str().to_owned());

@@ -10,7 +10,7 @@
 //! | 4 | SCRAM users; a standalone node adopts it with its first user |
 //! | 5 | ACLs, transactions, consumer groups; a standalone node adopts it with its first ACL |
 //! | 6 | `request_percentage` and `controller_mutation_rate`; a standalone node adopts it with the first |
-//! | 7 | election reports and replication requests for unconfirmed replicas |
+//! | 7 | election reports and replication requests for unconfirmed replicas; the initial version; subnet ACLs, with which a standalone node adopts it |
 
 use super::client_quotas::Quota;
 use super::image::{MetadataImage, Node};
@@ -37,6 +37,11 @@ pub const WITH_TRANSACTIONS: u8 = 5;
 pub const WITH_REQUEST_QUOTAS: u8 = 6;
 /// The first version in which elections distinguish [unconfirmed](crate::isr::election) replicas.
 pub const WITH_REPLICA_CONFIRMATION: u8 = 7;
+/// The first version with ACLs for subnets. An older node would store them but never apply them.
+pub const WITH_SUBNET_ACLS: u8 = 7;
+/// The first version at which a new cluster records its version and gets the [`min_isr`](super::min_isr)
+/// default of 2.
+pub const WITH_MIN_ISR_DEFAULT: u8 = 7;
 
 impl Quota {
     /// Returns the lowest cluster version that supports this quota type.
@@ -58,6 +63,7 @@ impl Record {
             Self::Roles { .. } => WITH_NODE_ROLES,
             Self::User(_) => WITH_USERS,
             Self::Acl(_) | Self::RemoveAcl(_) => WITH_ACLS,
+            Self::InitialVersion { .. } => WITH_MIN_ISR_DEFAULT,
             _ => OLDEST,
         }
     }

@@ -91,7 +91,7 @@ impl ListenerSecurity {
     }
 
     fn for_listener(config: &BrokerConfig, id: ListenerId) -> Result<Self, ConfigError> {
-        let Listener { name, protocol, address, .. } = &config.listeners[id.0];
+        let Listener { name, protocol, address, is_peer_only, .. } = &config.listeners[id.0];
         let scoped = config.settings.for_listener(name, None);
         let (mut settings, mut warnings, mut mechanisms) = (scoped.read()?, Vec::new(), Vec::new());
         if protocol.has_tls()
@@ -121,7 +121,7 @@ impl ListenerSecurity {
         if !settings.principal_builder.as_ref().is_none_or(is_default) {
             return Err(scoped.config_error(("principal.builder.class", JAVA_CLASS_UNSUPPORTED.to_owned())));
         }
-        let is_exposed = !address.ip().is_loopback();
+        let is_exposed = !address.ip().is_loopback() && !is_peer_only;
         let is_open = is_exposed
             && !protocol.has_sasl()
             && !(protocol.has_tls() && settings.client_auth == ClientAuth::Required);

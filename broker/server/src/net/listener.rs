@@ -29,8 +29,8 @@ use crate::net::protocol::Protocol;
 /// Waits up to `timeout` for each address. The kernel tears down the `io_uring` instances of a killed
 /// process, and their sockets, only after the process has exited. A broker that restarts immediately
 /// therefore finds its port in use for milliseconds, or for seconds on a busy machine. A machine that is
-/// still booting may also lack some of its addresses. The wait ends early if `is_responsive` finds a live process
-/// at the address.
+/// still booting may also lack some of its addresses. The wait ends early if `is_responsive` finds a live
+/// process at the address.
 ///
 /// # Errors
 /// Returns the address that could not be bound, with the cause.
@@ -224,8 +224,8 @@ async fn admit(
     Some((admission::acquire(context, priority, may_wait).await?, wait))
 }
 
-/// Hands a rejected connection to the cluster layer, because connection limits apply only to clients. The
-/// cluster layer closes it unless the peer is a node.
+/// Hands a connection that may not be a client to the cluster layer, because a connection limit rejected it
+/// or its listener is reserved for nodes. The cluster layer closes it unless the peer is a node.
 fn pass_to_cluster(context: &Context, listener: ListenerId, stream: Rc<TcpStream>) {
     if let Some(replica_manager) = &context.replica_manager
         && context.config.accepts_peers_on(listener)
@@ -258,6 +258,10 @@ pub async fn accept<P: Protocol>(
                         "accept failed"
                     );
                 }
+                reactor::yield_if_needed().await;
+            }
+            Ok((stream, _)) if context.config.listeners[id.0].is_peer_only => {
+                pass_to_cluster(&context, id, stream.into());
                 reactor::yield_if_needed().await;
             }
             Ok((stream, peer)) => {

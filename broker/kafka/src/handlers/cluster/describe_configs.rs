@@ -13,7 +13,7 @@ use broker_model::config::listener::ListenerId;
 use broker_model::config::resource::ResourceType;
 use broker_model::config::topic_config::Overrides;
 use broker_model::metadata::describe::{self, DescribedConfig};
-use broker_model::metadata::image::MetadataImage;
+use broker_model::metadata::image::{MetadataImage, Topic};
 use broker_model::metadata::topic_name;
 use broker_model::metadata::view::{Access, Operation, TopicRef, View};
 use broker_model::metrics::ErrorCounts;
@@ -114,9 +114,12 @@ pub struct ConfigDescriber {
     brokers: Vec<i32>,
     /// How many more bytes the response may contain.
     remaining_bytes: usize,
-    /// The overrides and result of the previous topic, cached because most topics have no overrides.
-    last_topic: Option<(Arc<Overrides>, Vec<DescribeConfigsResourceResult>)>,
+    /// The inputs and result of the previous topic, cached because most topics have no overrides.
+    last_topic: Option<(TopicInputs, Vec<DescribeConfigsResourceResult>)>,
 }
+
+/// What the description of a topic depends on: its overrides and its derived `min.insync.replicas`.
+type TopicInputs = (Arc<Overrides>, Option<i32>);
 
 /// The result of the first pass over all resources.
 struct Measured {
@@ -207,11 +210,12 @@ impl ConfigDescriber {
         allowed.map_err(|denied| (denied.code, denied.message.to_owned()))?;
         let entries = match kind {
             Some(ResourceType::Topic) => {
-                let overrides = topic_overrides(image.view_for(&self.session), name)?.clone();
+                let topic = find_topic(image.view_for(&self.session), name)?;
+                let (overrides, min_isr) = (Arc::clone(&topic.overrides), image.derived_min_isr_of(topic));
                 if keys.is_empty() {
-                    return Ok(self.all_topic_configs(image, &overrides));
+                    return Ok(self.all_topic_configs(image, (overrides, min_isr)));
                 }
-                describe::topic(image, &overrides)
+                describe::topic(image, &overrides, min_isr)
             }
             Some(ResourceType::Broker) => self.broker(image, name)?,
             Some(ResourceType::BrokerLogger) if name.is_empty() => {
@@ -238,15 +242,16 @@ impl ConfigDescriber {
     fn all_topic_configs(
         &mut self,
         image: &MetadataImage,
-        overrides: &Arc<Overrides>,
+        inputs: TopicInputs,
     ) -> Vec<DescribeConfigsResourceResult> {
-        if let Some((cached_overrides, last_topic)) = &mut self.last_topic
-            && cached_overrides == overrides
+        if let Some((cached_inputs, last_topic)) = &mut self.last_topic
+            && *cached_inputs == inputs
         {
             return std::mem::take(last_topic);
         }
-        self.last_topic = Some((Arc::clone(overrides), Vec::new()));
-        describe::topic(image, overrides).into_iter().map(|entry| self.to_result(entry)).collect()
+        let entries = describe::topic(image, &inputs.0, inputs.1);
+        self.last_topic = Some((inputs, Vec::new()));
+        entries.into_iter().map(|entry| self.to_result(entry)).collect()
     }
 
     /// Describes a broker. Settings belong to the node, so any of its brokers reports all of them.
@@ -289,12 +294,12 @@ impl ConfigDescriber {
     }
 }
 
-fn topic_overrides<'a>(view: View<'a>, name: &str) -> Result<&'a Arc<Overrides>, ResourceError> {
+fn find_topic<'a>(view: View<'a>, name: &str) -> Result<&'a Topic, ResourceError> {
     topic_name::check(name).map_err(|message| (ErrorCode::InvalidTopicException, message))?;
     let topic = view
         .find(TopicRef::Name(name), Operation::DescribeConfigs)
         .map_err(|denied| (denied.code, String::new()))?;
-    Ok(&topic.overrides)
+    Ok(topic)
 }
 
 /// Keeps only the entries in `names`, or all if `names` is empty. Yields periodically, because the list can

@@ -85,7 +85,9 @@ fn created_result(
             ..Default::default()
         };
     }
-    let mut entries = describe::topic(&image, &created.overrides);
+    let min_isr =
+        image.derived_min_isr(&created.name, created.replication_factor as usize, &created.overrides);
+    let mut entries = describe::topic(&image, &created.overrides, min_isr);
     entries.sort_unstable_by_key(|entry| entry.name);
     let configs = entries.into_iter().map(|entry| CreatableTopicConfigs {
         name: Str::from_static(entry.name),

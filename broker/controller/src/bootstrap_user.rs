@@ -1,0 +1,32 @@
+//! Creates the configured bootstrap user with the records that a node writes at startup.
+
+use std::io;
+
+use broker_model::config::BrokerConfig;
+use broker_model::metadata::image::MetadataImage;
+use broker_model::metadata::records::Record;
+use broker_model::metadata::users::Users;
+use reactor::blocking::random_bytes;
+use wire::scram::{Credential, Hash, ITERATIONS_MIN, SALT_BYTES, to_alphanumeric};
+
+/// Returns whether the bootstrap user may be created. Once any user exists, the configuration must neither
+/// restore an old password nor a user that was deleted.
+pub(super) fn is_needed(image: &MetadataImage) -> bool {
+    image.users().count() == 0
+}
+
+/// Returns the records that create the bootstrap user for both SCRAM mechanisms. They are empty if none is
+/// configured or [needed](is_needed).
+pub(super) fn records(config: &BrokerConfig, image: &MetadataImage) -> io::Result<Vec<Record>> {
+    let Some(user) = config.bootstrap_user.as_ref().filter(|_| is_needed(image)) else {
+        return Ok(Vec::new());
+    };
+    let secret = random_bytes()?;
+    let record = |hash: Hash| {
+        let salt = to_alphanumeric(&random_bytes::<SALT_BYTES>()?).into_bytes();
+        let salted = hash.salt_password(&user.password.0, &salt, ITERATIONS_MIN);
+        let credential = Credential::new(hash, &salt, ITERATIONS_MIN, &salted);
+        Ok(Users::default().record(&user.name, hash, Some(credential), secret))
+    };
+    Hash::ALL.into_iter().map(record).collect()
+}

@@ -1,0 +1,133 @@
+//! Translates environment variables into settings, following the conventions of Kafka's container images.
+//!
+//! After the prefix, a name is lowercased, and `___` becomes `-`, `__` becomes `_`, and `_` becomes `.`. The
+//! name of a known setting is also recognized with a single `_` for each of these characters.
+//!
+//! Variables with the prefix `KAFKA_` are read only in an environment that was written for a broker, because
+//! Kafka clients use that prefix too.
+
+use std::path::Path;
+
+use super::{ConfigError, Entry, Source, jaas_file, properties, sections};
+
+/// The prefixes of variables, in increasing order of precedence. Bitnami's image adds `CFG_`.
+const PREFIXES: [&str; 4] = ["KAFKA_", "KAFKA_CFG_", "CORELANE_", "CORELANE_CFG_"];
+
+/// Environment variables that have the `CORELANE_` prefix but are not broker settings.
+const OTHER_VARIABLES: &[&str] = &[
+    "CORELANE_CONFIG",
+    "CORELANE_LOG",
+    "CORELANE_BOOTSTRAP",
+    "CORELANE_CONTEXT",
+    "CORELANE_TLS",
+    "CORELANE_TLS_CA",
+    "CORELANE_TLS_CERT",
+    "CORELANE_TLS_KEY",
+    "CORELANE_SASL_USER",
+    "CORELANE_SASL_PASSWORD_FILE",
+    "CORELANE_SASL_MECHANISM",
+];
+
+/// Variables that only a broker's environment has, in addition to those that start with `KAFKA_CFG_`.
+const BROKER_VARIABLES: [&str; 7] = [
+    "KAFKA_LISTENERS",
+    "KAFKA_ADVERTISED_LISTENERS",
+    "KAFKA_ADVERTISED_HOST_NAME",
+    "KAFKA_PROCESS_ROLES",
+    "KAFKA_NODE_ID",
+    "KAFKA_BROKER_ID",
+    "KAFKA_AUTHORIZER_CLASS_NAME",
+];
+
+/// The directory in which the images of Apache Kafka and Confluent expect keystores and password files.
+const SECRETS_DIR: &str = "/etc/kafka/secrets";
+
+/// The settings that an environment defines.
+#[derive(Default)]
+pub(super) struct EnvironmentSettings {
+    /// The settings from variables, in increasing order of precedence.
+    pub(super) entries: Vec<Entry>,
+    /// The settings from the JAAS file that `KAFKA_OPTS` names. Every other source overrides them.
+    pub(super) jaas_entries: Vec<Entry>,
+    pub(super) warnings: Vec<String>,
+}
+
+/// Returns the name of the environment variable for a setting.
+pub(super) fn env_var_name(name: &str) -> String {
+    format!("CORELANE_{}", name.to_ascii_uppercase().replace(['.', '-'], "_"))
+}
+
+/// Translates the variables of an environment.
+///
+/// # Errors
+/// Fails if a file that a variable names cannot be read.
+pub(super) fn read(environment: &[(String, String)]) -> Result<EnvironmentSettings, ConfigError> {
+    let is_for_kafka_broker = environment
+        .iter()
+        .any(|(name, _)| name.starts_with("KAFKA_CFG_") || BROKER_VARIABLES.contains(&name.as_str()));
+    let mut variables: Vec<_> = environment
+        .iter()
+        .filter(|(name, value)| {
+            !OTHER_VARIABLES.contains(&name.as_str()) && !is_kubernetes_service_variable(name, value)
+        })
+        .filter_map(|(name, value)| {
+            Some((PREFIXES.iter().rposition(|prefix| name.starts_with(prefix))?, name, value))
+        })
+        .collect();
+    variables.sort();
+    let mut settings = EnvironmentSettings::default();
+    for (rank, variable, value) in variables {
+        let (key, is_kafka) = (key_for(&variable[PREFIXES[rank].len()..]), variable.starts_with("KAFKA_"));
+        if is_kafka && !is_for_kafka_broker {
+            if super::find(&key).is_some() {
+                let name = env_var_name(&key);
+                settings.warnings.push(format!("{variable} is ignored; to use it, rename it to {name}"));
+            }
+            continue;
+        }
+        // Kafka's images create a cluster with this ID, whereas `cluster.id` waits for an existing one.
+        let key = if is_kafka && key == "cluster.id" { "kraft.cluster.id".to_owned() } else { key };
+        let entry = Entry { key, value: value.clone(), source: Source::Environment(variable.clone()) };
+        if entry.key == "opts" {
+            settings.jaas_entries.extend(jaas_file::entries(&entry)?);
+        }
+        settings.entries.push(resolve_secret_file(entry)?);
+    }
+    Ok(settings)
+}
+
+/// Returns the key for the name of a variable without its prefix.
+fn key_for(name: &str) -> String {
+    let key = name.to_ascii_lowercase().replace('_', ".").replace("...", "-").replace("..", "_");
+    let variable = env_var_name(&key);
+    let mut known = sections().into_iter().flat_map(|(_, table)| table).map(|definition| definition.name);
+    known.find(|name| env_var_name(name) == variable).map_or(key, str::to_owned)
+}
+
+/// Translates a variable that names a file in [`SECRETS_DIR`], such as `KAFKA_SSL_KEYSTORE_FILENAME` or
+/// `KAFKA_SSL_KEYSTORE_CREDENTIALS`. Any other entry is returned unchanged.
+fn resolve_secret_file(entry: Entry) -> Result<Entry, ConfigError> {
+    let path = Path::new(SECRETS_DIR).join(&entry.value);
+    match entry.key.rsplit_once('.') {
+        Some((store @ ("ssl.keystore" | "ssl.truststore"), "filename")) => {
+            Ok(Entry { key: format!("{store}.location"), value: path.display().to_string(), ..entry })
+        }
+        Some((store @ ("ssl.keystore" | "ssl.truststore" | "ssl.key"), "credentials")) => {
+            let value = properties::read_secret(&path)
+                .map_err(|reason| entry.error(&format!("cannot read {}: {reason}", path.display())))?;
+            Ok(Entry { key: format!("{store}.password"), value, source: entry.source.through_provider() })
+        }
+        _ => Ok(entry),
+    }
+}
+
+/// Returns whether the variable looks like one that Kubernetes injects into every pod for each Service, named
+/// after that Service.
+fn is_kubernetes_service_variable(variable: &str, value: &str) -> bool {
+    let is_address = value.starts_with("tcp://") || value.starts_with("udp://");
+    let is_port = |rest: &str| rest.starts_with(|first: char| first.is_ascii_digit());
+    variable.ends_with("_SERVICE_HOST")
+        || variable.contains("_SERVICE_PORT")
+        || variable.ends_with("_PORT") && is_address
+        || variable.split_once("_PORT_").is_some_and(|(_, rest)| is_port(rest))
+}
