@@ -60,7 +60,7 @@ export function users() {
       { name: "resource", label: "Resource", choices: Object.keys(RESOURCES) },
       { name: "name", label: "Resource name", placeholder: "* matches all resources" },
       { name: "prefix", label: "Prefix match", type: "checkbox" },
-      { name: "host", label: "Host", placeholder: "any" },
+      { name: "host", label: "Host", placeholder: "any; or an IP address or subnet" },
     ],
     args: (form) =>
       command(`acl ${form.permission}`, [form.user, OPERATIONS.filter((name) => form[`operation_${name}`]).join()], resourceArgs(form)),

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use broker_model::config::authorizer::USER_PREFIX;
 use broker_model::metadata::acls::filter::{ANY, MATCH};
+use broker_model::metadata::acls::host::Host;
 use broker_model::metadata::records::acl::{Access, Acl, CLUSTER, Pattern, Permission, Resource, WILDCARD};
 use wire::kafka::create_acls::{AclCreation, CreateAclsRequest};
 use wire::kafka::delete_acls::{DeleteAclsFilter, DeleteAclsRequest};
@@ -14,7 +15,7 @@ use wire::kafka::{ErrorCode, Str};
 use super::connection::Connection;
 use super::error::CliError;
 use super::{client_settings, output};
-use crate::args::acl::{AclCommand, ResourceArgs, RuleArgs, parse_host};
+use crate::args::acl::{AclCommand, ResourceArgs, RuleArgs};
 
 pub(super) fn run(command: &AclCommand) -> Result<(), CliError> {
     let open = || Connection::open(client_settings::server());
@@ -153,7 +154,7 @@ fn delete(connection: &mut Connection, rule: &RuleArgs, permission: Permission) 
             && acl.permission == permission
             && (!rule.prefix && named.is_empty() || named.contains(&(acl.resource, &acl.name, acl.pattern)))
             && (rule.operations.is_empty() || rule.operations.contains(&acl.access))
-            && (rule.host.is_none() || rule.host == parse_host(&acl.host).ok())
+            && rule.host.as_deref().is_none_or(|host| host.parse::<Host>() == acl.host.parse())
     };
     let acls: Vec<_> = find(connection, &rule.on)?.into_iter().filter(matches_rule).collect();
     if acls.is_empty() {

@@ -1,6 +1,7 @@
 //! Tests of the control plane from the shards' perspective: through its client and its images.
 
 mod bounds;
+mod compatibility;
 
 use std::future::Future;
 use std::path::Path;

@@ -88,6 +88,16 @@ class Acls(BrokerTestCase):
         for epoch, hijacker in enumerate(hijackers, 4):
             self.assertEqual(parse_fetch(hijacker.exchange(fetch(session, epoch))), (TOPIC_AUTHORIZATION_FAILED, False))
 
+    def test_subnet_deny_applies_only_to_its_addresses(self):
+        node = self.start_node(ENFORCED)
+        node.cli("produce", "t", stdin="precious")
+        acl(node, "allow pat read --topic t --host 127.0.0.0/8")
+        acl(node, "deny pat read --topic t --host ::ffff:127.0.1.0/120")
+        code_from = lambda source: parse_fetch(authenticated(node, source=source).exchange(fetch()))[0]
+        self.assertEqual([code_from("127.0.0.255"), code_from("127.0.1.7")], [0, TOPIC_AUTHORIZATION_FAILED])
+        acl(node, "delete --deny pat --host 127.0.1.0/24")
+        self.assertEqual(code_from("127.0.1.7"), 0)
+
     def test_internal_topics_are_auto_created_only_for_authorized_clients(self):
         node = self.start_node(ENFORCED | {"transaction.state.log.min.isr": 1})
         find_coordinator_requests = [request(10, 1, string("x") + kind) for kind in (b"\0", b"\1")]
@@ -207,7 +217,7 @@ class Acls(BrokerTestCase):
         codes = [
             code
             for part in range(21)
-            for code in create_acls(conn, [(f"{number:<4000}", f"User:{part}", "*", 3) for number in range(200)])
+            for code in create_acls(conn, [(f"{number}", f"User:{part:<4000}", "*", 3) for number in range(200)])
         ]
         self.assertEqual((set(codes[:4000]), codes[-1]), ({0}, POLICY_VIOLATION))
         for operation, code in ((1, POLICY_VIOLATION), (0, INVALID_REQUEST)):
@@ -256,13 +266,13 @@ class Acls(BrokerTestCase):
             run_cli("acl", "allow", "pat", "all", "--cluster", "-s", node.address("PLAINTEXT")), 1, "cluster upgrade"
         )
 
-    def test_security_guide_sets_up_tls_scram_and_acls_in_five_commands(self):
+    def test_security_guide_sets_up_tls_scram_and_acls_from_the_first_start(self):
         page = (pathlib.Path(__file__).parents[3] / "docs/operations/security.md").read_text()
         address, work_dir = f"127.0.0.1:{free_port()}", WORK / "page"
         before, start, after, trial = re.findall(
             r"```sh\n(.*?)```", page.replace("127.0.0.1:9092", address).replace("\\\n", ""), re.S
         )[:4]
-        self.assertEqual((before + start + after).count("\n"), 5)
+        self.assertEqual((before + start + after).count("\n"), 6)
         work_dir.mkdir()
         env = {"PATH": f"{pathlib.Path(BINARY).parent}:{os.environ['PATH']}", "CORELANE_CORES": "1"}
         shell = {
@@ -271,18 +281,18 @@ class Acls(BrokerTestCase):
             "text": True,
             "env": env | {"CORELANE_ADMIN_LISTENER": "none", "CORELANE_STORAGE_VOLATILE": "true"},
         }
-        for serve, lines in ((f"corelane --listen {address}", before), (start, after + trial)):
-            with subprocess.Popen(f"exec {serve}", **shell, stdout=subprocess.PIPE, stderr=subprocess.STDOUT) as broker:
-                try:
-                    self.assertTrue(any("is ready" in line for line in broker.stdout))
-                    result = subprocess.run(
-                        f'set -e; corelane() {{ command corelane "$@" -s {address}; }}\n{lines}',
-                        **shell,
-                        capture_output=True,
-                        timeout=90,
-                    )
-                finally:
-                    broker.terminate()
+        subprocess.run(before, **shell, capture_output=True, check=True)
+        with subprocess.Popen(f"exec {start}", **shell, stdout=subprocess.PIPE, stderr=subprocess.STDOUT) as broker:
+            try:
+                self.assertTrue(any("is ready" in line for line in broker.stdout))
+                result = subprocess.run(
+                    f'set -e; corelane() {{ command corelane "$@" -s {address}; }}\n{after}{trial}',
+                    **shell,
+                    capture_output=True,
+                    timeout=90,
+                )
+            finally:
+                broker.terminate()
         self.assertTrue(
             result.stdout.endswith("hello\n") and result.returncode == 1 and "authorization failed" in result.stderr,
             result,

@@ -1,8 +1,9 @@
 //! Arguments of `corelane acl`.
 
-use std::net::{AddrParseError, IpAddr};
+use std::net::Ipv6Addr;
 
-use broker_model::metadata::records::acl::{Access, WILDCARD};
+use broker_model::metadata::acls::host::{Host, InvalidHost};
+use broker_model::metadata::records::acl::Access;
 use clap::{Args, Subcommand};
 
 const OPERATIONS: &str = "read, write, create, delete, alter, describe, describe-configs, alter-configs, \
@@ -56,8 +57,8 @@ pub struct RuleArgs {
     /// Treat the resource names as prefixes
     #[arg(long)]
     pub prefix: bool,
-    /// Apply only to clients from this IP address; '*' matches any
-    #[arg(long, value_name = "IP", value_parser = parse_host)]
+    /// Apply only to clients from this IP address or subnet, such as 10.0.0.0/8; '*' matches any
+    #[arg(long, value_name = "IP[/BITS]", value_parser = parse_host)]
     pub host: Option<String>,
 }
 
@@ -85,12 +86,12 @@ fn parse_operation(name: &str) -> Result<Access, String> {
     found.copied().ok_or_else(|| format!("expected one of {OPERATIONS}"))
 }
 
-/// Parses an ACL host. IPv6 addresses are formatted as Java formats them, because Kafka compares hosts as
-/// strings.
-pub fn parse_host(text: &str) -> Result<String, AddrParseError> {
-    match text.parse() {
-        Ok(IpAddr::V6(address)) => Ok(address.segments().map(|part| format!("{part:x}")).join(":")),
-        Err(error) if text != WILDCARD => Err(error),
-        _ => Ok(text.to_owned()),
-    }
+/// Parses an ACL host. A single IPv6 address is formatted as Java formats it, because Kafka compares it as a
+/// string.
+fn parse_host(text: &str) -> Result<String, InvalidHost> {
+    text.parse::<Host>()?;
+    Ok(match text.parse::<Ipv6Addr>() {
+        Ok(address) => address.segments().map(|part| format!("{part:x}")).join(":"),
+        Err(_) => text.to_owned(),
+    })
 }

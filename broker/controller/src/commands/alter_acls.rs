@@ -6,10 +6,13 @@
 use std::hash::Hash;
 use std::sync::Arc;
 
+use broker_model::config::authorizer::USER_PREFIX;
 use broker_model::metadata::acls::filter::AclFilter;
+use broker_model::metadata::acls::host::Host;
 use broker_model::metadata::records::Record;
-use broker_model::metadata::records::acl::{Access, Acl, CLUSTER, Pattern, Permission, Resource};
-use broker_model::metadata::version::WITH_ACLS;
+use broker_model::metadata::records::acl::{Access, Acl, CLUSTER, Pattern, Permission, Resource, WILDCARD};
+use broker_model::metadata::topic_name;
+use broker_model::metadata::version::{WITH_ACLS, WITH_SUBNET_ACLS};
 use wire::kafka::ErrorCode;
 use wire::kafka::create_acls::AclCreation;
 use wire::kafka::delete_acls::DeleteAclsFilter;
@@ -41,6 +44,18 @@ impl Command for CreateAcl {
         let acl =
             validate_acl(&self.0).map_err(|message| CommandError::new(ErrorCode::InvalidRequest, message))?;
         let (acls, mut records) = (context.image.acls(), Vec::new());
+        // The version is checked even for an existing ACL, because older nodes store subnets but ignore them.
+        let (feature, version) =
+            if acl.host.contains('/') { ("ACLs for subnets", WITH_SUBNET_ACLS) } else { ("ACLs", WITH_ACLS) };
+        if context.image.cluster_version() < version {
+            if context.config.cluster.is_some() {
+                let message = format!(
+                    "{feature} require cluster version {version}. Run `corelane cluster upgrade` first."
+                );
+                return Err(CommandError::new(ErrorCode::UnsupportedVersion, message));
+            }
+            records.push(Record::Version { version });
+        }
         let siblings = acls.siblings(&acl).count();
         context.work +=
             siblings as u64 / ACLS_FILTERED_PER_UNIT + (acl.text_bytes() / TEXT_BYTES_PER_UNIT) as u64;
@@ -56,15 +71,6 @@ impl Command for CreateAcl {
             return Err(policy_violation(format!(
                 "ACLs are limited to {ACLS_BYTES_MAX} bytes in total. Delete some, or use prefixed ACLs."
             )));
-        }
-        if context.image.cluster_version() < WITH_ACLS {
-            if context.config.cluster.is_some() {
-                let message = format!(
-                    "ACLs require cluster version {WITH_ACLS}. Run `corelane cluster upgrade` first."
-                );
-                return Err(CommandError::new(ErrorCode::UnsupportedVersion, message));
-            }
-            records.push(Record::Version { version: WITH_ACLS });
         }
         records.push(Record::Acl(Box::new(acl)));
         Ok(Decision { records, response: () })
@@ -114,10 +120,7 @@ fn validate_acl(creation: &AclCreation) -> Result<Acl, String> {
     if name.is_empty() {
         return Err("An ACL requires a resource name. Use * to match all resources.".to_owned());
     }
-    if !principal.contains(':') {
-        return Err("The principal must have the form User:NAME.".to_owned());
-    }
-    Ok(Acl {
+    let acl = Acl {
         principal: principal.to_string(),
         resource,
         name: name.to_string(),
@@ -127,7 +130,37 @@ fn validate_acl(creation: &AclCreation) -> Result<Acl, String> {
         access: Access::of_code(creation.operation).ok_or("An ACL requires a specific operation.")?,
         permission: Permission::of_code(creation.permission_type)
             .ok_or("The permission type of an ACL must be ALLOW or DENY.")?,
-    })
+    };
+    check_effective(&acl).map(|()| acl)
+}
+
+/// Rejects an ACL that can never apply to a request. Kafka stores such ACLs, and their authors then rely on
+/// them.
+fn check_effective(acl: &Acl) -> Result<(), String> {
+    if acl.principal.strip_prefix(USER_PREFIX).is_none_or(str::is_empty) {
+        return Err("The principal must have the form User:NAME, because every client is a user.".to_owned());
+    }
+    acl.host.parse::<Host>().map_err(|invalid| format!("The host of an ACL is invalid: {invalid}."))?;
+    let can_name_topic = match acl.pattern {
+        Pattern::Literal => acl.name == WILDCARD || topic_name::check(&acl.name).is_ok(),
+        Pattern::Prefixed => acl.name.chars().all(|dot| dot == '.') || topic_name::check(&acl.name).is_ok(),
+    };
+    if acl.resource == Resource::Topic && !can_name_topic {
+        return Err(
+            "No topic can have this name. To match a prefix, use a PREFIXED pattern without *.".to_owned()
+        );
+    }
+    // An ALLOW for an operation that does not apply is harmless, and many published ACL recipes contain one.
+    let applies = acl.access == Access::All
+        || acl.resource.operations().contains(&acl.access)
+        || (acl.resource, acl.access) == (Resource::Cluster, Access::Delete);
+    if acl.permission == Permission::Deny && !applies {
+        let (resource, supported) = (acl.resource, acl.resource.operations());
+        return Err(format!(
+            "This DENY would have no effect: a {resource:?} resource supports {supported:?}."
+        ));
+    }
+    Ok(())
 }
 
 fn policy_violation(message: String) -> CommandError {

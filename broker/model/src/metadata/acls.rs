@@ -8,10 +8,10 @@
 pub mod audit;
 mod cache;
 pub mod filter;
+pub mod host;
 mod patterns;
 mod permissions;
 
-use std::net::IpAddr;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -22,6 +22,7 @@ use wire::kafka::Uuid;
 use super::records::acl::{Access, Acl, Pattern, Permission, Resource, WILDCARD};
 use crate::config::authorizer::{Authorizer, USER_PREFIX};
 use crate::session::Session;
+use host::Host;
 use patterns::PatternMap;
 pub use permissions::Permissions;
 
@@ -49,8 +50,8 @@ pub struct AclGeneration(u64);
 #[derive(Debug, Clone)]
 struct Rule {
     acl: Arc<Acl>,
-    /// The ACL's host, if it parses as an IP address.
-    address: Option<IpAddr>,
+    /// The ACL's host. Earlier versions stored invalid hosts, which match no client.
+    host: Option<Host>,
 }
 
 /// The index of the user map in [`Acls::principals`].
@@ -107,12 +108,12 @@ impl Acls {
         {
             return Permissions::ALL;
         }
-        let address = Some(session.address.ip().to_canonical());
+        let address = session.address.ip();
         let (mut allowed, mut denied) = (Permissions::NONE, Permissions::NONE);
         for patterns in self.user_patterns(user) {
             patterns.for_each_match(resource, name, |rules| {
                 for Rule { acl, .. } in
-                    rules.iter().filter(|rule| rule.address == address || rule.acl.host == WILDCARD)
+                    rules.iter().filter(|rule| rule.host.is_some_and(|host| host.contains(address)))
                 {
                     match acl.permission {
                         Permission::Allow => allowed = allowed.with_implied(acl.access),
@@ -153,11 +154,8 @@ impl Acls {
         if self.siblings(acl).any(|existing| existing == acl) {
             return Err("duplicate ACL");
         }
-        let address = acl.host.parse().ok().map(|address: IpAddr| address.to_canonical());
-        self.replace(
-            acl,
-            [self.sibling_rules(acl), &[Rule { acl: Arc::new(acl.clone()), address }]].concat(),
-        );
+        let host = acl.host.parse().ok();
+        self.replace(acl, [self.sibling_rules(acl), &[Rule { acl: Arc::new(acl.clone()), host }]].concat());
         self.bytes += acl.bytes();
         Ok(())
     }

@@ -140,7 +140,9 @@ final class Permissions {
         for (String type : NAMES.keySet()) {
             Set<AclOperation> operations = new TreeSet<>(AclEntry.supportedOperations(ResourceType.valueOf(type)));
             // Kafka checks Delete on the cluster, although it does not list that as a supported operation.
-            operations.add(AclOperation.DELETE);
+            if (type.equals("CLUSTER")) {
+                operations.add(AclOperation.DELETE);
+            }
             for (AclOperation operation : operations) {
                 String permission = type + " " + operation;
                 setAcls(Stream.concat(acls(permissions, ALLOW), acls(List.of(permission), extraType)));

@@ -1,5 +1,7 @@
 //! Tests of ACL evaluation, caching and persistence.
 
+use std::net::IpAddr;
+
 use fastrand::Rng;
 
 use super::*;
