@@ -140,7 +140,8 @@ final class Permissions {
         for (String type : NAMES.keySet()) {
             Set<AclOperation> operations = new TreeSet<>(AclEntry.supportedOperations(ResourceType.valueOf(type)));
             // Kafka checks Delete on the cluster, although it does not list that as a supported operation.
-            if (type.equals("CLUSTER")) {
+            // Elsewhere, allowing it implies Describe, whereas denying it has no effect and is rejected.
+            if (type.equals("CLUSTER") || extraType == ALLOW) {
                 operations.add(AclOperation.DELETE);
             }
             for (AclOperation operation : operations) {
