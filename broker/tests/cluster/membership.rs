@@ -206,7 +206,9 @@ fn records_acked_after_unclean_election_survive_return_of_old_leader() {
     third.stop();
     second.restart();
     eventually("the partition is leaderless", || {
-        sum(&second, "corelane_partitions_leaderless") > 0.0 && sum(&second, "corelane_nodes_fenced") > 0.0
+        // The metric is absent until the restarted node has assessed the cluster.
+        crate::support::metrics::get(&second, "/metrics").1.contains("\ncorelane_partitions_leaderless 1\n")
+            && sum(&second, "corelane_nodes_fenced") > 0.0
     });
     // `ElectLeaders` v1 with a null client ID: unclean election of all partitions, with a 4 s timeout.
     let mut stream = TcpStream::connect(second.bootstrap()).unwrap();

@@ -19,6 +19,8 @@ pub(super) struct LocalReporter {
     baseline: Option<(Instant, Vec<ShardCounters>)>,
     /// The activity during the last complete interval.
     activity: Activity,
+    /// The shared settings, and the image version that they were read from.
+    settings: Option<(u64, Vec<(String, String)>)>,
 }
 
 /// The counters of one shard since startup.
@@ -46,8 +48,11 @@ impl LocalReporter {
             self.activity = activity_since(started_at, &before, &counters);
         }
         self.baseline.get_or_insert((reactor::now(), counters));
-        let settings = shared_settings(&context.config, &context.shard.image());
-        Some(NodeReport { storage, settings, activity: self.activity.clone() })
+        let image = context.shard.image();
+        self.settings.take_if(|(version, _)| *version != image.version());
+        let (_, settings) =
+            self.settings.get_or_insert_with(|| (image.version(), shared_settings(&context.config, &image)));
+        Some(NodeReport { storage, settings: settings.clone(), activity: self.activity.clone() })
     }
 }
 
