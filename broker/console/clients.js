@@ -5,7 +5,19 @@ import { command, option, session } from "./call.js";
 import { table, statusLabel } from "./view.js";
 
 const RESOURCES = { Topic: "--topic", Group: "--group", TransactionalId: "--transactional-id", Cluster: "--cluster" };
-const OPERATIONS = ["read", "write", "create", "delete", "alter", "describe", "describe-configs", "alter-configs", "idempotent-write", "cluster-action", "all"];
+const OPERATIONS = [
+  "read",
+  "write",
+  "create",
+  "delete",
+  "alter",
+  "describe",
+  "describe-configs",
+  "alter-configs",
+  "idempotent-write",
+  "cluster-action",
+  "all",
+];
 const NO_AUTHORIZER =
   "Authorization is not enabled, so every client may do everything. To use ACLs, set authorizer.class.name as described in docs/operations/security.md.";
 const resourceArgs = (entry) => [
@@ -63,7 +75,11 @@ export function users() {
       { name: "host", label: "Host", placeholder: "any; or an IP address or subnet" },
     ],
     args: (form) =>
-      command(`acl ${form.permission}`, [form.user, OPERATIONS.filter((name) => form[`operation_${name}`]).join()], resourceArgs(form)),
+      command(
+        `acl ${form.permission}`,
+        [form.user, OPERATIONS.filter((name) => form[`operation_${name}`]).join()],
+        resourceArgs(form),
+      ),
   });
   const patternLabel = (acl) => acl.name + (acl.prefix ? "…" : "");
   const aclActions = (acl) =>

@@ -8,19 +8,29 @@ const capitalize = (text) => text[0].toUpperCase() + text.slice(1);
 export const healthLabel = (health) => h("span", { class: CLASSES[health] }, capitalize(health));
 
 /**
- * Returns a panel that is hidden while the cluster is healthy. `show(status)` takes the `health` and `problems`
- * that `corelane status` prints, or null if they are unknown.
+ * Returns a panel that is hidden while the cluster is healthy. `show` takes the `health` and `problems`
+ * that `corelane status` prints, or null if they are unknown. Without `hasDetails`, the panel links to the
+ * Overview page.
  */
-export function healthPanel({ linksToOverview = false } = {}) {
+export function healthPanel() {
   const node = h("section", { class: "health", role: "status", hidden: true });
-  node.show = (status) => {
+  node.show = (status, { hasDetails }) => {
     node.hidden = !status || status.health === "healthy";
     if (node.hidden) return node.replaceChildren();
     node.dataset.health = status.health;
-    const details = linksToOverview && h("a", { href: route("overview") }, "Details");
+    const details = !hasDetails && h("a", { href: route("overview") }, "Details");
     patch(node, [
-      h("div", { class: "bar" }, h("h2", { class: CLASSES[status.health] }, `The cluster is ${status.health}`), details),
-      h("ul", {}, status.problems.map((problem) => h("li", {}, problem))),
+      h(
+        "div",
+        { class: "bar" },
+        h("h2", { class: CLASSES[status.health] }, `The cluster is ${status.health}`),
+        details,
+      ),
+      h(
+        "ul",
+        {},
+        status.problems.map((problem) => h("li", {}, problem)),
+      ),
     ]);
   };
   return node;
@@ -31,5 +41,5 @@ export const stateLabel = (state, suffix = "") =>
   h(
     "span",
     { class: { up: "good", out: "warning", down: "bad" }[state] },
-    (state === "out" ? "running, not in service" : state) + suffix,
+    (state === "out" ? "out of service" : state) + suffix,
   );

@@ -1,9 +1,11 @@
 // Routing, login and periodic refresh.
 //
 // A page is a function that takes the remaining segments of the route and returns `{title, tools, parts,
-// refresh(read), isPaused(), showsHealth}`. `read(args)` runs a command, returns the JSON values that it
-// printed, and displays its errors and warnings above the page. Health problems are displayed there too, unless
-// the page shows them itself.
+// refresh(read), isPaused(), readsHealth}`. `read(args)` runs a command, returns the JSON values that it
+// printed, and displays its errors and warnings above the page.
+//
+// Every page shows the cluster's health problems. They come from the page's own status command if it sets
+// `readsHealth`, and otherwise from the node, which does not name topics or settings.
 
 import { fetchJson, logIn, logOut, runCommand, session } from "./call.js";
 import { connections, quotas, users } from "./clients.js";
@@ -20,7 +22,7 @@ const PAGES = { overview, topics, groups, transactions, connections, users, quot
 const [main, nav, pause, theme, logout, about] = ["main", "nav", "#pause", "#theme", "#logout", "#about"].map((item) =>
   document.querySelector(item),
 );
-const banner = healthPanel({ linksToOverview: true });
+const banner = healthPanel();
 let [inFlight, timer, current] = [];
 
 function showPage() {
@@ -39,7 +41,7 @@ function showPage() {
   for (const item of nav.children) item.ariaCurrent = item.hash === route(name) ? "page" : null;
   main.replaceChildren(
     h("div", { class: "bar" }, heading, page.tools ?? []),
-    ...(needsLogin || page.showsHealth ? [] : [banner]),
+    ...(needsLogin ? [] : [banner]),
     current.errorBox,
     current.noticeBox,
     ...page.parts,
@@ -53,6 +55,10 @@ function refreshNow() {
   refresh();
 }
 
+async function refreshHealth() {
+  if (banner.isConnected) banner.show(await fetchJson("console/health"), { hasDetails: current.page.readsHealth });
+}
+
 async function refresh() {
   inFlight?.abort();
   clearTimeout(timer);
@@ -62,17 +68,22 @@ async function refresh() {
     performance.now(),
   ];
   const [errors, notices] = [new Set(), new Set()];
-  async function read(args, { showsProblems = false } = {}) {
+  let hasReadHealth = false;
+  async function read(args) {
     const { code, stderr, values } = await runCommand(args, { signal });
     if (code !== 0 && !values.length) throw new Error(stderr);
-    if (!showsProblems) (code === 0 ? notices : errors).add(stderr);
-    else notices.add(stderr.split("\n").filter((line) => !values[0].problems.includes(line)).join("\n"));
+    if (page.readsHealth) {
+      hasReadHealth = true;
+      banner.show(values[0], { hasDetails: true });
+      for (const line of stderr.split("\n")) if (!values[0].problems.includes(line)) notices.add(line);
+    } else (code === 0 ? notices : errors).add(stderr);
     return values;
   }
   await Promise.all([
     page.refresh?.(read).catch((error) => errors.add(error.message)),
-    banner.isConnected && fetchJson("console/health").then(banner.show),
+    page.readsHealth || refreshHealth(),
   ]);
+  if (page.readsHealth && !hasReadHealth && !signal.aborted) await refreshHealth();
   if (signal.aborted) return;
   for (const [node, messages] of [
     [errorBox, errors],
@@ -84,9 +95,13 @@ async function refresh() {
   main.ariaBusy = null;
   // Pages that are slow to load refresh less often.
   const delayMs = Math.max(REFRESH_MS, Math.min(10 * (performance.now() - startedAt), 10 * REFRESH_MS));
-  const isPaused = () =>
-    document.hidden || pause.ariaPressed === "true" || document.querySelector("dialog") || page.isPaused?.();
-  const schedule = () => (timer = setTimeout(() => (isPaused() ? schedule() : refresh()), delayMs));
+  function tick() {
+    if (document.hidden || pause.ariaPressed === "true" || document.querySelector("dialog")) return schedule();
+    if (!page.isPaused?.()) return refresh();
+    refreshHealth();
+    schedule();
+  }
+  const schedule = () => (timer = setTimeout(tick, delayMs));
   schedule();
 }
 

@@ -2,8 +2,8 @@
 
 import { action } from "./action.js";
 import { command } from "./call.js";
-import { healthPanel, stateLabel } from "./health.js";
-import { LEADERS_COLUMN, h, link, table } from "./view.js";
+import { stateLabel } from "./health.js";
+import { h, internalTopicsNote, link, table } from "./view.js";
 
 /** Maximum number of replicas drawn per topic and node. */
 const REPLICAS_DRAWN_MAX = 64;
@@ -21,14 +21,12 @@ function replicas({ partitions, isKnown }, node) {
   );
   const states = Object.keys(STATES).filter((state) => byState[state]);
   const hosted = states.flatMap((state) => byState[state]);
-  const drawn = hosted
-    .slice(0, REPLICAS_DRAWN_MAX)
-    .map((partition) =>
-      h("span", {
-        class: `replica ${stateOf(partition)}`,
-        title: `partition ${partition.partition}: ${STATES[stateOf(partition)]}`,
-      }),
-    );
+  const drawn = hosted.slice(0, REPLICAS_DRAWN_MAX).map((partition) =>
+    h("span", {
+      class: `replica ${stateOf(partition)}`,
+      title: `partition ${partition.partition}: ${STATES[stateOf(partition)]}`,
+    }),
+  );
   const label = states.map((state) => `${byState[state].length} ${STATES[state]}`).join(", ") || "none";
   return h(
     "div",
@@ -40,16 +38,11 @@ function replicas({ partitions, isKnown }, node) {
 
 export function nodes() {
   const state = { key: "state", show: (row) => stateLabel(row.state, row.leaving ? ", decommissioning" : "") };
-  const list = table("All nodes", [
-    "node",
-    state,
-    "address",
-    "role",
-    "rack",
-    LEADERS_COLUMN,
-    "replicas",
-    "in_sync",
-  ]);
+  const list = table(
+    "All nodes",
+    ["node", state, "address", "role", "rack", { key: "leads", bar: true }, "replicas", "in_sync"],
+    { tools: [internalTopicsNote()] },
+  );
   const legend = Object.entries(STATES).map(([state, label]) =>
     h("small", {}, h("span", { class: `replica ${state}` }), ` ${label}`),
   );
@@ -57,11 +50,9 @@ export function nodes() {
     args: (_, previewRows) => command("cluster balance", [], previewRows ? [] : "--dry-run"),
     preview: ["topic", "partition", "replicas", "new_replicas"],
   });
-  const [map, health] = [h("div"), healthPanel()];
+  const map = h("div");
   async function refresh(read) {
-    const [status] = await read(["cluster", "status"], { showsProblems: true });
-    const { nodes, partitions, controller } = status;
-    health.show(status);
+    const [{ nodes, partitions, controller }] = await read(["cluster", "status"]);
     list.show(nodes);
     const ids = nodes.map((row) => row.node);
     if (map.dataset.nodes !== ids.join()) {
@@ -86,5 +77,5 @@ export function nodes() {
       ),
     );
   }
-  return { title: "Nodes", tools: [balance], parts: [health, list, map], refresh, showsHealth: true };
+  return { title: "Nodes", tools: [balance], parts: [list, map], refresh, readsHealth: true };
 }

@@ -2,8 +2,21 @@
 // console.
 
 import { fetchJson } from "./call.js";
-import { healthLabel, healthPanel, stateLabel } from "./health.js";
-import { LEADERS_COLUMN, RATE_COLUMNS, chart, count, duration, h, link, patch, size, table, tiles, usageBar } from "./view.js";
+import { healthLabel, stateLabel } from "./health.js";
+import {
+  RATE_COLUMNS,
+  chart,
+  count,
+  duration,
+  h,
+  internalTopicsNote,
+  link,
+  patch,
+  size,
+  table,
+  tiles,
+  usageBar,
+} from "./view.js";
 
 /** Returns a section with one bar for each core, grouped by node. */
 function coreLoads() {
@@ -14,13 +27,16 @@ function coreLoads() {
   node.show = (cores = []) => {
     node.hidden = !cores.length;
     const byNode = [...Map.groupBy(cores, (row) => row.node)];
-    patch(rows, byNode.map(([id, own]) => h("div", { class: "bar" }, h("span", {}, `Node ${id}`), own.map(core))));
+    patch(
+      rows,
+      byNode.map(([id, own]) => h("div", { class: "bar" }, h("span", {}, `Node ${id}`), own.map(core))),
+    );
   };
   return node;
 }
 
 export function overview() {
-  const [summary, health, cores] = [tiles(), healthPanel(), coreLoads()];
+  const [summary, cores] = [tiles(), coreLoads()];
   // Each chart selects its values from a sample of console/history.
   const charts = [
     [chart("Throughput", ["in", "out"], (rate) => `${size(rate)}/s`), (sample) => sample.slice(1, 3)],
@@ -37,17 +53,25 @@ export function overview() {
     disk_bytes
       ? [`${size(free_bytes)} free of ${size(disk_bytes)}`, usageBar(disk_bytes - free_bytes, disk_bytes)]
       : "–";
-  const brokers = table("Brokers", [
-    "broker",
-    { key: "state", show: (row) => stateLabel(row.state) },
-    "address",
-    LEADERS_COLUMN,
-    { key: "records_bytes", title: "Data" },
-    { key: "free_bytes", title: "Disk", show: diskUsage },
-  ]);
-  const busiest = table("Busiest topics", [{ key: "topic", show: (row) => link("topics", row.topic) }, ...RATE_COLUMNS], {
-    empty: "No traffic in the last few seconds.",
-  });
+  const brokers = table(
+    "Brokers",
+    [
+      "broker",
+      { key: "state", show: (row) => stateLabel(row.state) },
+      "address",
+      { key: "leads", bar: true },
+      { key: "records_bytes", title: "Data" },
+      { key: "free_bytes", title: "Disk", show: diskUsage },
+    ],
+    { tools: [internalTopicsNote()] },
+  );
+  const busiest = table(
+    "Busiest topics",
+    [{ key: "topic", show: (row) => link("topics", row.topic) }, ...RATE_COLUMNS],
+    {
+      empty: "No traffic in the last few seconds.",
+    },
+  );
   async function refreshCharts() {
     const history = await fetchJson("console/history");
     partial.hidden = history?.includes_peers ?? true;
@@ -55,21 +79,20 @@ export function overview() {
       node.show((history?.samples ?? []).map((sample) => ({ at: sample[0], values: select(sample) })));
   }
   async function refreshStatus(read) {
-    const [status] = await read(["status"], { showsProblems: true }).catch((error) => {
+    const [status] = await read(["status"]).catch((error) => {
       // Do not leave an earlier verdict on display.
-      summary.show({ Health: "Unknown" });
-      health.show(null);
+      summary.show({});
       throw error;
     });
-    const internal = status.internal_partitions > 0 && h("small", {}, ` + ${count(status.internal_partitions)} internal`);
+    const internal =
+      status.internal_partitions > 0 && h("small", {}, ` + ${count(status.internal_partitions)} internal`);
     summary.show({
       Health: healthLabel(status.health),
-      "Brokers up": `${status.brokers.filter((row) => row.state === "up").length} of ${status.brokers.length}`,
+      "Brokers running": `${status.brokers.filter((row) => row.state !== "down").length} of ${status.brokers.length}`,
       Topics: count(status.topics),
       Partitions: [count(status.partitions), internal],
       Groups: count(status.groups),
     });
-    health.show(status);
     brokers.show(status.brokers);
     cores.show(status.cores);
     busiest.hidden = !status.busiest_topics;
@@ -77,8 +100,18 @@ export function overview() {
   }
   return {
     title: "Overview",
-    parts: [summary, health, partial, h("div", { class: "charts" }, charts.map(([node]) => node)), brokers, h("div", { class: "charts" }, busiest, cores)],
+    parts: [
+      summary,
+      partial,
+      h(
+        "div",
+        { class: "charts" },
+        charts.map(([node]) => node),
+      ),
+      brokers,
+      h("div", { class: "charts" }, busiest, cores),
+    ],
     refresh: (read) => Promise.all([refreshStatus(read), refreshCharts()]),
-    showsHealth: true,
+    readsHealth: true,
   };
 }

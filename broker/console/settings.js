@@ -41,7 +41,10 @@ function readable({ setting, value, sensitive }) {
 /** Returns the form field for a duration or size: an amount and its unit. Without a `value`, it is optional. */
 export function quantityField(name, label, setting, value) {
   const [amount, unit] = value == null ? ["", "days" in unitsOf(setting) ? "days" : "GiB"] : withUnit(setting, value);
-  const units = [...Object.keys(unitsOf(setting)), ...(unlimitedValue(setting) || unit === UNLIMITED ? [UNLIMITED] : [])];
+  const units = [
+    ...Object.keys(unitsOf(setting)),
+    ...(unlimitedValue(setting) || unit === UNLIMITED ? [UNLIMITED] : []),
+  ];
   const optional = value == null && { placeholder: "broker default", required: false };
   return { name, label, type: "number", step: "any", value: amount, units, unit, required: true, ...optional };
 }
@@ -58,7 +61,9 @@ export function settingsPanel(scopeArgs) {
   let rows = [];
   function fields(setting) {
     const { value, choices, description } = rows.find((row) => row.setting === setting);
-    const field = unitsOf(setting) ? quantityField("value", "Value", setting, value ?? "") : { name: "value", label: "Value", value, choices };
+    const field = unitsOf(setting)
+      ? quantityField("value", "Value", setting, value ?? "")
+      : { name: "value", label: "Value", value, choices };
     return [{ ...field, help: description }];
   }
   const valueOf = (form, setting) => (unitsOf(setting) ? quantityValue(form, "value", setting) : form.value);

@@ -22,7 +22,9 @@ const RETENTION = [
 function replication({ leaderless, under_replicated }) {
   if (leaderless == null) return "unknown";
   if (leaderless) return statusLabel(false, `${count(leaderless)} without a leader`);
-  return under_replicated ? h("span", { class: "warning" }, `${count(under_replicated)} under-replicated`) : statusLabel(true, "in sync");
+  return under_replicated
+    ? h("span", { class: "warning" }, `${count(under_replicated)} under-replicated`)
+    : statusLabel(true, "in sync");
 }
 
 export function topics(name, tab) {

@@ -10,6 +10,7 @@ const COLUMN_TITLES = {
   from: "Source",
   in_sync: "In-sync replicas",
   instance_id: "Instance ID",
+  leads: "Leaders",
   new_position: "New offset",
   new_start: "New start offset",
   position: "Committed offset",
@@ -21,8 +22,6 @@ export const RATE_COLUMNS = [
   { key: "records_per_second", title: "Records/s" },
   { key: "out_byte_rate", title: "Out" },
 ];
-/** The column for the number of partitions that a broker leads, which includes those of internal topics. */
-export const LEADERS_COLUMN = { key: "leads", title: "Leaders (with internal topics)", bar: true };
 const numberFormat = new Intl.NumberFormat("en", { maximumFractionDigits: 1 });
 const compareText = new Intl.Collator("en", { numeric: true }).compare;
 
@@ -45,6 +44,8 @@ export const sum = (rows, select) => rows.reduce((total, row) => total + (select
 export const route = (...parts) => "#/" + parts.map(encodeURIComponent).join("/");
 export const link = (page, name) => h("a", { href: route(page, name), title: name }, name);
 export const statusLabel = (isGood, text) => h("span", { class: isGood ? "good" : "bad" }, text);
+
+export const internalTopicsNote = () => h("small", {}, "Counts include internal topics.");
 
 export function size(bytes) {
   if (bytes == null) return "–";

@@ -194,7 +194,7 @@ class Console(BrokerTestCase):
         self.open_console(node)
         self.log_in("pat")
         self.page.reload()
-        self.assert_shows("Brokers up")
+        self.assert_shows("Brokers running")
         stored = self.page.evaluate("JSON.stringify([sessionStorage, localStorage, document.cookie])")
         self.assertNotIn(SECRET, stored)
         token = self.page.evaluate("JSON.parse(sessionStorage.login).token")
