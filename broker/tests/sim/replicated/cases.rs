@@ -330,17 +330,21 @@ fn coordinator_with_paused_followers_returns_only_retriable_errors() {
             .await;
         let mut codes = Vec::new();
         for _ in 0..50 {
-            codes.push(
-                client_for(node)
-                    .call(7, &offset_fetch_request())
-                    .await
-                    .ok()
-                    .map(|response| response.error_code),
-            );
+            // Shards notice the isolation at slightly different times. In between, other clients may get
+            // `NOT_COORDINATOR`, which they retry.
+            let (client_software_name, client_software_version) = ("librdkafka".into(), "1".into());
+            let mut client = client_for(node);
+            client.call(3, &ApiVersionsRequest { client_software_name, client_software_version }).await.ok();
+            codes
+                .push(client.call(7, &offset_fetch_request()).await.ok().map(|response| response.error_code));
             sleep(SECOND / 10).await;
         }
         codes.dedup();
         assert_eq!(codes, [Some(ErrorCode::CoordinatorLoadInProgress.code()), None]);
+        assert!(
+            client_for(node).call(7, &offset_fetch_request()).await.is_err(),
+            "every client is sent away"
+        );
     });
 }
 
