@@ -276,12 +276,9 @@ fn late_marker_of_former_coordinator_does_not_end_next_transaction() {
             open_transactions(TOPIC).len()
         })
     };
-    for step in 1..3 {
-        assert_eq!(
-            [None, Some(InjectedBug::LateMarkerCounts)].map(|injected| left_open(injected, step)),
-            [2, 0]
-        );
-    }
+    assert_eq!([1, 2].map(|step| left_open(None, step)), [2, 2]);
+    // Whether the marker arrives late enough depends on the placement of the leader and the controller.
+    assert!((1..3).any(|step| left_open(Some(InjectedBug::LateMarkerCounts), step) == 0));
 }
 
 #[test]
