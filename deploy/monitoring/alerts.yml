@@ -71,6 +71,16 @@ groups:
           summary: '{{ $labels.instance }} has offline partitions'
           description: 'Segment files are missing or have had I/O errors. `corelane status` lists the partitions. See docs/operations/disaster-recovery.md.'
 
+      - alert: CorelaneCorruptionFound
+        expr: >-
+          sum by (job, instance) (corelane_logs_corrupt) > 0
+          or sum by (job, instance) (increase(corelane_scrub_corruptions_total[1h])) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: 'The scrubber found corrupt data on {{ $labels.instance }}'
+          description: 'Check the disk. A cluster rebuilds the replica if it can, and `corelane status` lists the partitions that are still corrupt. See docs/operations/scrubbing.md.'
+
       - alert: CorelanePartitionsLeaderless
         expr: min by (job) (corelane_partitions_leaderless) > 0
         for: 30s

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::marker::PhantomData;
+use std::ops::Range;
 use std::path::Path;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -165,6 +166,12 @@ impl SharedFile {
     /// opened.
     pub fn uses_scarce_descriptor(&self) -> bool {
         ring_file::descriptor_tier(&self.open) >= DescriptorTier::Scarce
+    }
+
+    /// Returns `true` if every page of a non-empty range is in the page cache. This performs no I/O, and
+    /// returns `false` if the kernel cannot tell.
+    pub fn is_cached(&self, range: Range<u64>) -> bool {
+        ring_file::is_cached(&self.open, range.start, range.end - range.start)
     }
 
     pub(crate) fn open_file(&self) -> &Arc<OpenFile> {

@@ -12,6 +12,7 @@
 //! <data>/topics/<topic>-<partition>-<log id>/…   the segments of all shards
 //! <data>/topics-apart         exists once `topics` has been on a separate disk
 //! <data>/shard-<n>/ring-<n>.log, checkpoint-0, checkpoint-1
+//! <data>/shard-<n>/scrub      the scrubber's position (`scrub`)
 //! <data>/shard-<n>/reached    commit log progress, if the commit logs are elsewhere (`progress_file`)
 //! <data>/metadata/…           the metadata log
 //! ```

@@ -105,6 +105,7 @@ mod read;
 mod recovery;
 mod resharding;
 mod retention;
+mod scrub;
 mod segments;
 mod shard_state;
 mod skip_corrupt;
@@ -132,7 +133,7 @@ pub use log_state::transactions::{CompletedTransaction, OpenTransaction};
 pub use log_state::watch::Watch;
 pub use options::{
     Catalog, CleanerConfig, Compaction, DirectIo, LogConfig, LogSpec, Purpose, Replicas, Retention,
-    ShardPresence, StoreOptions, SyncMode,
+    ScrubberConfig, ShardPresence, StoreOptions, SyncMode,
 };
 pub use read::parts::{LogRead, ReadPart, ReadPosition};
 pub use read::time_search::TimestampedRecord;
@@ -145,7 +146,7 @@ pub use shard_state::metrics::StoreStats;
 pub use skip_corrupt::first_readable;
 pub use store::Store;
 pub use types::Weight;
-pub use verify::VerifyOutcome;
+pub use verify::{VerifyCursor, VerifyOutcome};
 
 /// The seeds that property tests iterate over. Their assertions include the seed, to reproduce a failure.
 #[cfg(test)]

@@ -192,7 +192,7 @@ pub const PRODUCER_WARNING_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum number of in-memory parts, normally one per batch, in the result of a read. The first batch is
 /// always returned in full, however many parts it has.
 pub const READ_PARTS_MAX: Knob = Knob::new("READ_PARTS_MAX", 4096, 2..40);
-/// Maximum number of concurrent reads that validate segment data for the first time since startup.
+/// Maximum number of concurrent reads that validate segment data.
 pub const COLD_READS_MAX: usize = 4;
 /// Bytes that a cold read may validate before it has to release its permit. This equals the maximum size of a
 /// first read.
@@ -205,6 +205,15 @@ pub const COLD_SEGMENTS_MAX: usize = 512;
 pub const COLD_FILE_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of validated byte ranges tracked per cached segment.
 pub const VALIDATED_RANGES_MAX: usize = 64;
+/// How long a validated range of a segment is trusted while it appears to stay in the page cache.
+pub const VALIDATION_TTL: Duration = Duration::from_secs(60);
+/// Minimum bytes charged to the scrubber's rate limit for one read. This limits its I/O operations per second
+/// when partitions are small.
+pub const SCRUB_READ_COST_BYTES_MIN: usize = 64 << 10;
+/// Interval at which the scrubber saves its position during a pass. A crash repeats at most this much work.
+pub const SCRUB_SAVE_INTERVAL: Duration = Duration::from_secs(1);
+/// Number of consecutive inconclusive reads after which the scrubber skips a log until the next pass.
+pub const SCRUB_ATTEMPTS_MAX: u32 = 5;
 /// Read size for validating batches before they are served.
 pub const VALIDATION_READ_BYTES: usize = 256 << 10;
 /// Commits per [`FREQUENT_COMMITS_WINDOW`] on one shard at which commits count as frequent, which indicates

@@ -107,15 +107,16 @@ impl Log {
     /// the end of the log.
     ///
     /// Leading empty batches left by compaction are skipped, unless one reaches the end of the readable
-    /// range, because some clients do not advance past a response without records.
+    /// range, because some clients do not advance past a response without records. Of several empty batches in
+    /// a row, only the first is returned.
     pub async fn read(&self, from: Offset, max_bytes: usize, up_to: Offset) -> Result<LogRead, ReadError> {
         crate::read::reader::read(self, from, max_bytes, self.visible_limit(up_to)).await
     }
 
     /// Rereads part of an earlier read, for callers that send data late and do not want to keep it in memory.
     ///
-    /// Returns `max_bytes` bytes, starting `skipped` bytes after `at`. The earlier read must have covered
-    /// this range. The returned position equals `at`, but also records what has been validated, so pass it to
+    /// Returns up to `max_bytes` bytes, starting `skipped` bytes into the read at `at`. That read must have
+    /// covered this range. The returned position equals `at`, but also records what has been validated, so pass it to
     /// the next call.
     ///
     /// # Errors

@@ -1,6 +1,7 @@
 //! The configuration of stores and logs.
 
 use std::collections::HashMap;
+use std::num::NonZeroU64;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -192,6 +193,15 @@ pub struct CleanerConfig {
     pub bytes_per_second: Option<u64>,
     /// How long the cleaner sleeps when no log is eligible.
     pub backoff: Duration,
+}
+
+/// How fast and how often one shard's scrubber verifies its logs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ScrubberConfig {
+    /// The limit on bytes read per second.
+    pub bytes_per_second: NonZeroU64,
+    /// The minimum time from the start of one pass to the start of the next.
+    pub interval: Duration,
 }
 
 /// Whether a log has other replicas.

@@ -10,8 +10,10 @@ pub(crate) mod cold_segments;
 pub(crate) mod handle;
 pub(crate) mod metrics;
 pub(crate) mod rolled_segments;
+pub(crate) mod scrubber;
 pub(crate) mod space;
 pub(crate) mod unlinked;
+pub(crate) mod validation;
 pub(crate) mod watch_sweep;
 
 use std::cell::{Cell, RefCell};
@@ -40,6 +42,7 @@ use cleaner::Cleaner;
 use cold_segments::ColdSegments;
 use metrics::Counters;
 use rolled_segments::RolledSegments;
+use scrubber::Scrubber;
 use space::Space;
 use unlinked::UnlinkedFiles;
 use watch_sweep::WatchSweep;
@@ -67,6 +70,7 @@ pub(crate) struct StoreInner {
     pub(crate) checkpoint_progress: CheckpointProgress,
     pub(crate) cold: ColdSegments,
     pub(crate) cleaner: Cleaner,
+    pub(crate) scrubber: Scrubber,
     pub(crate) unlinked: UnlinkedFiles,
     pub(crate) watch_sweep: WatchSweep,
     /// Limits the reads that validate segment data.

@@ -22,7 +22,7 @@ use crate::error::{StageError, StorageError};
 use crate::limits::{COLD_READS_MAX, LOGS_PER_STEP, TIME_SEARCHES_SHORT_MAX};
 use crate::log_state::{DirtyListState, Health, LogCell, LogCore};
 use crate::lost_segments;
-use crate::options::{Catalog, CleanerConfig, LogSpec, Purpose, StoreOptions};
+use crate::options::{Catalog, CleanerConfig, LogSpec, Purpose, ScrubberConfig, StoreOptions};
 use crate::producer_state::ProducerExpiry;
 use crate::recovery::Recovered;
 use crate::recovery::RecoveryReport;
@@ -32,12 +32,13 @@ use crate::shard_state::cold_segments::ColdSegments;
 use crate::shard_state::handle::Log;
 use crate::shard_state::metrics::{Counters, StoreStats};
 use crate::shard_state::rolled_segments::RolledSegments;
+use crate::shard_state::scrubber::Scrubber;
 use crate::shard_state::space::Space;
 use crate::shard_state::unlinked::UnlinkedFiles;
 use crate::shard_state::watch_sweep::WatchSweep;
 use crate::shard_state::{StoreInner, SyncProbe};
 use crate::types::Weight;
-use crate::types::{LogId, Timestamp};
+use crate::types::{LogId, Offset, Timestamp};
 use crate::writeback::scheduling::CheckpointGoal;
 
 /// A handle to one shard's storage. Clones refer to the same store, and dropping the last one stops it as a
@@ -145,6 +146,7 @@ impl Store {
             has_synced_file_system: Cell::new(false),
             cold: ColdSegments::new(),
             cleaner: Cleaner::default(),
+            scrubber: Scrubber::default(),
             watch_sweep: WatchSweep::default(),
             cold_reads: FairSemaphore::new(COLD_READS_MAX),
             short_searches: FairSemaphore::new(TIME_SEARCHES_SHORT_MAX.count()),
@@ -216,6 +218,27 @@ impl Store {
         let cleaner = &self.inner().cleaner;
         if cleaner.config.replace(config) != config {
             cleaner.wake.notify_one();
+        }
+    }
+
+    /// Sets the scrubber's configuration. `None`, the initial value, pauses it.
+    pub fn set_scrubber(&self, config: Option<ScrubberConfig>) {
+        crate::scrub::configure(self.inner(), config);
+    }
+
+    /// Waits until the scrubber finds corruption. Returns the log, and the offset that its log start offset must
+    /// reach to remove the corruption. Only one task may call this.
+    pub async fn next_corrupt_log(&self) -> (LogId, Offset) {
+        let scrubber = &self.inner().scrubber;
+        loop {
+            let next = scrubber.unreported.borrow_mut().pop_first();
+            let Some(log) = next else {
+                scrubber.has_unreported.notified().await;
+                continue;
+            };
+            if let Some(finding) = scrubber.findings.borrow().get(&log) {
+                return (log, finding.below);
+            }
         }
     }
 

@@ -1,6 +1,7 @@
 //! Translates the node's configuration and metadata into storage options, and assigns each log to a shard.
 
 use std::collections::HashMap;
+use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ use broker_model::metadata::topic_name::is_coordinator_topic;
 use storage::types::LogId;
 use storage::{
     Catalog, CleanerConfig, Compaction, DataDir, DirectIo, LogConfig, LogSpec, Replicas, Retention,
-    ShardPresence, StorageError, StoreOptions, SyncMode,
+    ScrubberConfig, ShardPresence, StorageError, StoreOptions, SyncMode,
 };
 use tracing::{info, warn};
 
@@ -141,6 +142,17 @@ pub(super) fn cleaner_config(
         bytes_per_second: Some(rate as u64).filter(|rate| *rate < u64::MAX),
         backoff: Duration::from_millis(log.cleaner_backoff_ms as u64)
             .clamp(limits::CLEANER_BACKOFF_MIN, limits::CLEANER_BACKOFF_MAX),
+    })
+}
+
+/// Returns each shard's share of the scrubber's budget, or `None` if the scrubber is disabled.
+pub(super) fn scrubber_config(
+    DynamicSettings { store, .. }: &DynamicSettings,
+    shards: u32,
+) -> Option<ScrubberConfig> {
+    Some(ScrubberConfig {
+        bytes_per_second: NonZeroU64::new(store.scrubber_bytes_per_second.div_ceil(shards.into()))?,
+        interval: Duration::from_millis(store.scrubber_interval_ms),
     })
 }
 

@@ -62,7 +62,7 @@ impl<'a> ShardParts<'a> {
 /// Opens the replicas of the initial image.
 pub(super) async fn apply_initial_image(context: &Context, image: &Arc<MetadataImage>) {
     let parts = ShardParts::new(context);
-    update_cleaner_config(context);
+    configure_store(context);
     for topic in image.topics() {
         reconcile_replicas(parts, image, topic).await;
     }
@@ -80,7 +80,7 @@ pub(super) async fn apply_image_updates(context: Rc<Context>, updates: Receiver<
             apply(ShardParts::new(&context), &update.image, change).await;
         }
         context.shard.set_image(update.image.clone());
-        update_cleaner_config(&context);
+        configure_store(&context);
         context.replica_manager.as_ref().inspect(|replica_manager| replica_manager.on_new_image());
         if update.changes.iter().any(|change| matches!(change, TopicChange::Removed(_))) {
             context.groups.on_topics_deleted();
@@ -89,11 +89,12 @@ pub(super) async fn apply_image_updates(context: Rc<Context>, updates: Receiver<
     }
 }
 
-fn update_cleaner_config(context: &Context) {
-    context
-        .shard
-        .store
-        .set_cleaner(layout::cleaner_config(&context.shard.dynamic_settings(), context.mesh.shards()));
+/// Applies the dynamic settings of the log cleaner and the scrubber.
+fn configure_store(context: &Context) {
+    let (store, settings, shards) =
+        (&context.shard.store, context.shard.dynamic_settings(), context.mesh.shards());
+    store.set_cleaner(layout::cleaner_config(&settings, shards));
+    store.set_scrubber(layout::scrubber_config(&settings, shards));
 }
 
 async fn apply(parts: ShardParts<'_>, image: &Arc<MetadataImage>, change: &TopicChange) {

@@ -33,6 +33,7 @@ use broker_server::net::admission::AcceptRateLimiter;
 use broker_server::net::unread::UnreadResponses;
 use broker_server::net::{listener, sweep};
 use broker_server::replication::ReplicaManager;
+use broker_shard::PartitionId;
 use broker_shard::budgets::connection_counts::ConnectionCounts;
 use broker_shard::mesh::{Mesh, MeshEnd};
 use broker_shard::partition::Role;
@@ -119,6 +120,7 @@ pub(super) async fn run(setup: ShardSetup) {
     reactor::spawn(Priority::Background, "idle-sweep", sweeping).detach();
     reactor::spawn(Priority::Background, "retention", run_retention(context.clone())).detach();
     reactor::spawn(Priority::Background, "producer-expiry", producer_expiry::run(context.clone())).detach();
+    reactor::spawn(Priority::Background, "scrub-reports", record_scrub_findings(context.clone())).detach();
     if context.shard.image().acls().are_enforced() {
         reactor::spawn(
             Priority::Background,
@@ -298,6 +300,21 @@ async fn run_retention(context: Rc<Context>) {
                 Err(error) => warn!(partition = %partition.log.name(), %error, "retention failed"),
             }
             reactor::yield_if_needed().await;
+        }
+    }
+}
+
+/// Marks the partitions in which the scrubber finds corruption, so that replication rebuilds them.
+async fn record_scrub_findings(context: Rc<Context>) {
+    let shard = &context.shard;
+    loop {
+        let (log, below) = shard.store.next_corrupt_log().await;
+        let image = shard.image();
+        let id = image
+            .partition_of(log)
+            .map(|(topic, partition)| PartitionId { topic: topic.id, index: partition.index });
+        if let Some(partition) = id.and_then(|id| shard.partition(id)).filter(|found| found.log.id() == log) {
+            partition.record_corruption_below(below);
         }
     }
 }

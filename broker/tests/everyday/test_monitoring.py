@@ -124,6 +124,12 @@ class Monitoring(BrokerTestCase):
         self.await_alerts("CommittedRecordsTruncated")
 
         nodes[2].broker.stop()
+        cli_json_lines(standalone, "config set log.scrubber.interval.ms=1000")
+        standalone.broker.stop()
+        for segment in disk.glob("data/topics/t-0*/*.log"):
+            segment.write_bytes(bytes(segment.stat().st_size))
+        standalone.broker.spawn()
+        self.await_alerts("CorruptionFound")
         while "Restarts" not in self.fired():
             self.assertLess(standalone.log_text().count("is ready"), 20)
             standalone.broker.stop()

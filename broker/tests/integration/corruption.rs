@@ -9,6 +9,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{BufRead as _, BufReader};
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
@@ -18,8 +19,8 @@ use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer as _};
 use rdkafka::{Offset, TopicPartitionList};
 
 use crate::support::Broker;
-use crate::support::admin::Admin;
-use crate::support::metrics::sum;
+use crate::support::admin::{Admin, eventually};
+use crate::support::metrics::{sum, wait_for};
 use crate::support::records::{
     Record, TIMEOUT, client_config, is_transient, now_ms, random_bytes, send, send_all,
 };
@@ -522,4 +523,29 @@ fn unmounted_commit_log_dir_fails_startup() {
     fs::remove_dir_all(&log_dir).unwrap();
     fs::rename(&moved, &log_dir).unwrap();
     assert_eq!(expected_data.verify(&mut broker, "no corruption", &[]), Outcome::Identical);
+}
+
+#[test]
+fn scrubber_reports_corruption_that_no_client_reads() {
+    let mut snapshots = snapshots();
+    let path = first_segment(&snapshots);
+    let (file, broker) = (snapshots.data.join(&path), &mut snapshots.broker);
+    let good = fs::read(&file).unwrap();
+    broker.restart();
+    let config = corelane(broker, &["config", "set", "log.scrubber.interval.ms=1000"]).output().unwrap();
+    assert!(config.status.success(), "{config:?}");
+    wait_for(broker, "corelane_scrub_read_bytes_total", good.len() as f64);
+    let write_byte = |byte: u8| {
+        let file = fs::OpenOptions::new().write(true).open(&file).unwrap();
+        file.write_all_at(&[byte], 5_000).and_then(|()| file.sync_all()).unwrap();
+    };
+    write_byte(good[5_000] ^ 1);
+    wait_for(broker, "corelane_logs_corrupt", 1.0);
+    broker.await_log("scrubber found corrupt data");
+    let status = corelane(broker, &["status"]).output().unwrap();
+    let output = String::from_utf8([status.stdout, status.stderr].concat()).unwrap();
+    assert!(!status.status.success() && output.contains(&format!("{TOPIC}-0")), "{output}");
+    write_byte(good[5_000]);
+    eventually("the next pass finds the segment intact", || sum(broker, "corelane_logs_corrupt") < 1.0);
+    assert!(corelane(broker, &["status"]).output().unwrap().status.success());
 }

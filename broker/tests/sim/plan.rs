@@ -121,6 +121,7 @@ fn config(random: &Random, seed: u64) -> BrokerConfig {
         ("group.initial.rebalance.delay.ms", "0".to_owned()),
         ("log.retention.check.interval.ms", random.range(20..200).to_string()),
         ("log.cleaner.backoff.ms", Random::new(seed, "cleaner").range(10..40).to_string()),
+        ("log.scrubber.interval.ms", "1000".to_owned()),
         ("free.bytes.min", (1 << 20).to_string()),
         // Make offset expiration run in every incarnation.
         ("offsets.retention.check.interval.ms", "50".to_owned()),

@@ -321,11 +321,45 @@ pub(crate) fn is_resident(file: &OpenFile, position: u64, length: u64) -> bool {
             return false;
         }
     }
-    // An unaligned range can span one more page than its length suggests.
-    let spanned_pages = (position + length).div_ceil(PAGE_BYTES) - position / PAGE_BYTES;
-    resident_pages(file, position, length).is_some_and(|resident| resident >= spanned_pages)
+    resident_pages(file, position, length).is_some_and(|resident| resident >= spanned_pages(position, length))
         && is_readable_now(file, position)
         && is_readable_now(file, position + length - 1)
+}
+
+/// Returns `true` if every page of a range is in the page cache. Unlike [`is_resident`], this never starts a
+/// read.
+pub(crate) fn is_cached(file: &OpenFile, position: u64, length: u64) -> bool {
+    // The simulator does not evict pages.
+    if file.descriptor.is_none() {
+        return true;
+    }
+    resident_pages(file, position, length)
+        .or_else(|| resident_pages_by_mapping(file, position, length))
+        .is_some_and(|resident| resident >= spanned_pages(position, length))
+}
+
+/// Returns the number of pages that a range touches.
+fn spanned_pages(position: u64, length: u64) -> u64 {
+    (position + length).div_ceil(PAGE_BYTES) - position / PAGE_BYTES
+}
+
+/// Like [`resident_pages`], but uses `mincore`, which is slower and exists in every kernel.
+fn resident_pages_by_mapping(file: &OpenFile, position: u64, length: u64) -> Option<u64> {
+    let mut pages = vec![0u8; spanned_pages(position, length) as usize];
+    let (start, bytes) =
+        ((position / PAGE_BYTES * PAGE_BYTES) as libc::off_t, pages.len() * PAGE_BYTES as usize);
+    // SAFETY: This creates a new mapping, which is never dereferenced.
+    let mapping = unsafe {
+        libc::mmap(std::ptr::null_mut(), bytes, libc::PROT_READ, libc::MAP_SHARED, file.raw(), start)
+    };
+    if mapping == libc::MAP_FAILED {
+        return None;
+    }
+    // SAFETY: `pages` has a byte for each page of the mapping, because no page is smaller than `PAGE_BYTES`.
+    let code = unsafe { libc::mincore(mapping, bytes, pages.as_mut_ptr()) };
+    // SAFETY: The arguments describe the mapping created above.
+    unsafe { libc::munmap(mapping, bytes) };
+    (code == 0).then(|| pages.iter().filter(|page| *page & 1 == 1).count() as u64)
 }
 
 /// Returns `true` if reading the byte at `position` would not block, which includes the end of the file.
@@ -361,4 +395,21 @@ fn resident_pages(file: &OpenFile, position: u64, length: u64) -> Option<u64> {
     // SAFETY: Both structs match the layout that cachestat(2) expects, and outlive the call.
     let code = unsafe { libc::syscall(CACHESTAT, file.raw(), &raw const range, &raw mut cached, 0) };
     (code == 0).then_some(cached.pages)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::FileExt as _;
+
+    use super::*;
+
+    #[test]
+    fn both_residency_checks_count_only_cached_pages() {
+        // The first page is a hole that nothing has read, and the next two were just written.
+        let file = tempfile::tempfile().unwrap();
+        file.write_all_at(&[1; 2 * PAGE_BYTES as usize], 1 << 22).unwrap();
+        let file = OpenFile::new(file.into(), false);
+        assert!(is_cached(&file, (1 << 22) + 100, PAGE_BYTES) && !is_cached(&file, (1 << 22) - 1, 100));
+        assert_eq!(resident_pages_by_mapping(&file, (1 << 22) - 1, PAGE_BYTES + 2), Some(2));
+    }
 }

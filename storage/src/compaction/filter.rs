@@ -38,7 +38,8 @@ pub(super) struct FilterParams {
     /// Tombstones below this offset may be removed.
     pub(super) cleaned_on_all_replicas: i64,
     pub(super) is_replicated: bool,
-    /// The offset of the last record visible to consumers.
+    /// The offset of the last record that every consumer can see. If it were removed, a fetch could return only
+    /// an empty batch, after which kafka-go starts over at offset 1.
     pub(super) last_offset: i64,
     pub(super) now: Timestamp,
     /// How long tombstones are retained after they get their delete horizon. `None` means forever.

@@ -350,7 +350,7 @@ fn filter_params(core: &LogCore, log: &Log) -> FilterParams {
     FilterParams {
         log_start: core.start.0,
         cleaned_up_to: core.cleaned_up_to().0,
-        last_offset: core.committed().0 - 1,
+        last_offset: core.last_stable().0 - 1,
         cleaned_on_all_replicas: core.cleaned_on_all_replicas().0,
         is_replicated: core.high_watermark.is_some(),
         now: log.store.age_clock.now(),

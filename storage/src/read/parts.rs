@@ -1,5 +1,7 @@
 //! The result of a read: slices of memory and ranges of files, and their position in the log.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use reactor::{File, SharedFile};
 
@@ -35,6 +37,15 @@ impl ReadPart {
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
+
+    fn slice(&self, range: Range<usize>) -> Self {
+        match self {
+            Self::Memory(bytes) => Self::Memory(bytes.slice(range)),
+            Self::File { file, position, .. } => {
+                Self::File { file: file.clone(), position: position + range.start as u64, len: range.len() }
+            }
+        }
+    }
 }
 
 /// The position at which a read starts: the start of a batch in a segment. The bytes after it never change.
@@ -44,11 +55,21 @@ pub struct ReadPosition {
     pub(super) position: u64,
     /// The position up to which rereads have validated the data.
     pub(super) validated_to: u64,
+    /// The bytes of the read that precede the omitted ones, and the number of those. See [`LogRead::omit`].
+    omitted: (u32, u32),
 }
 
 impl ReadPosition {
     pub(super) fn new(segment: SegmentId, position: u64) -> Self {
-        Self { segment, position, validated_to: position }
+        Self { segment, position, validated_to: position, omitted: (0, 0) }
+    }
+
+    /// Returns the range of the segment that holds up to `max_bytes` bytes of the read, after its first
+    /// `skipped`.
+    pub(super) fn locate(self, skipped: u64, max_bytes: usize) -> Range<u64> {
+        let (before, omitted) = (u64::from(self.omitted.0), u64::from(self.omitted.1));
+        let (start, end) = (self.position + skipped, self.position + skipped + max_bytes as u64);
+        if skipped < before { start..end.min(self.position + before) } else { start + omitted..end + omitted }
     }
 
     pub(crate) fn log_position(self) -> LogPosition {
@@ -56,7 +77,7 @@ impl ReadPosition {
     }
 }
 
-/// The result of a read: contiguous bytes of one segment.
+/// The result of a read: consecutive batches of one segment, except for any empty ones that were omitted.
 #[derive(Clone, Debug, Default)]
 pub struct LogRead {
     /// The data, in order.
@@ -95,6 +116,30 @@ impl LogRead {
         self.parts.retain(|part| !part.is_empty());
         self.parts.shrink_to_fit();
         (self.bytes, self.has_more) = (bytes, true);
+    }
+
+    /// Removes a range of bytes from the data. The read's position can record only one such range.
+    pub(super) fn omit(&mut self, range: Range<usize>) {
+        let mut start = 0;
+        for part in std::mem::take(&mut self.parts) {
+            let within = |at: usize| at.saturating_sub(start).min(part.len());
+            let kept = [0..within(range.start), within(range.end)..part.len()];
+            self.parts.extend(kept.into_iter().filter(|kept| !kept.is_empty()).map(|kept| part.slice(kept)));
+            start += part.len();
+        }
+        self.bytes = self.parts.iter().map(ReadPart::len).sum();
+        if let Some(at) = &mut self.at {
+            assert_eq!(at.omitted, (0, 0), "a read can omit only one range");
+            at.omitted = (range.start as u32, range.len() as u32);
+        }
+    }
+
+    /// Returns the file and the range of each file part.
+    pub(super) fn file_ranges(&self) -> impl Iterator<Item = (&SharedFile, Range<u64>)> {
+        self.parts.iter().filter_map(|part| match part {
+            ReadPart::Memory(_) => None,
+            ReadPart::File { file, position, len } => Some((file, *position..position + *len as u64)),
+        })
     }
 
     /// Drops the in-memory parts after the last file part, but keeps at least the first batch. A read that is

@@ -7,6 +7,13 @@
 //! The bytes of a segment never change; they can only be removed from the log. A read therefore proceeds
 //! regardless of concurrent changes, and checks once at the end that its bytes are still in the log. If
 //! compaction has replaced them, it starts over.
+//!
+//! File parts are validated unless their copy in the page cache already has been (see
+//! [`validation`](crate::shard_state::validation)).
+//!
+//! Compaction leaves one empty batch per leader epoch, which followers need. A consumer never gets two of them
+//! in a row, because kafka-go panics on that. Its read skips those at the start, keeps only the first of the
+//! next run, and ends within the run after that.
 
 use std::cell::Cell;
 use std::ops::{ControlFlow, Range};
@@ -16,14 +23,14 @@ use futures_util::future::LocalBoxFuture;
 use reactor::File;
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::resource::FairPermit;
-use wire::kafka::record_batch::BatchHeader;
+use wire::kafka::record_batch::{BatchHeader, HEADER_LEN};
 
 use super::parts::{LogRead, ReadPart, ReadPosition};
 use crate::error::{ReadError, StorageError};
 use crate::limits::{COLD_READ_BYTES_PER_PERMIT, HEADER_SCAN_BYTES, READ_PARTS_MAX, VALIDATION_READ_BYTES};
 use crate::log_state::offset_index::{IndexEntry, OffsetIndex};
 use crate::log_state::segment::Segment;
-use crate::log_state::tail::LogPosition;
+use crate::log_state::tail::{Edges, LogPosition};
 use crate::log_state::{Health, LogCore};
 use crate::options::DirectIo;
 use crate::segments::cold_indexes;
@@ -31,6 +38,7 @@ use crate::segments::first_read;
 use crate::segments::segment_reader::SegmentReader;
 use crate::shard_state::cold_segments::{ColdIndexes, ReadMode};
 use crate::shard_state::handle::{Log, Visibility};
+use crate::shard_state::validation::BatchRange;
 use crate::types::{Offset, SegmentId};
 
 /// The outcome of checking the in-memory state: either the result, or a segment to read.
@@ -60,7 +68,7 @@ struct FoundBatch {
     limit: Offset,
 }
 
-/// A renewable permit to validate segment data that has not been validated since startup.
+/// A renewable permit to validate segment data.
 ///
 /// Only a few reads validate at a time, because that takes memory and disk bandwidth, and because the next
 /// reader can skip what was already validated. A read must reacquire the permit after a fixed number of
@@ -174,16 +182,12 @@ fn read_segment(
         let gather = |core: &LogCore, segment: &Segment, file: Option<&File>| {
             gather(core, segment, found, request.max_bytes, offsets, file)
         };
-        let gathered = with_file_if_needed(log, segment_id, gather).await?;
-        let has_more = gathered.has_more;
-        let read = validate(&mut permit, &mut reader, position, &header, gathered).await?;
-        let at = Some(ReadPosition::new(segment_id, position));
-        Ok(ControlFlow::Break(LogRead {
-            at,
-            first_batch_bytes: header.size,
-            has_more: has_more || read.has_more,
-            ..read
-        }))
+        let mut read = with_file_if_needed(log, segment_id, gather).await?;
+        (read.at, read.first_batch_bytes) = (Some(ReadPosition::new(segment_id, position)), header.size);
+        read.file_ranges().for_each(|(file, range)| reader.expire_validation(file, range));
+        let buffered = read_first(&mut permit, &reader, position, &header, &mut read).await;
+        validate_rest(&mut permit, &mut reader, position, &header, buffered, &mut read).await?;
+        Ok(ControlFlow::Break(read))
     })
 }
 
@@ -248,18 +252,15 @@ pub(crate) async fn reread(
     skipped: u64,
     max_bytes: usize,
 ) -> Result<LogRead, ReadError> {
-    let range = at.position + skipped..at.position + skipped + max_bytes as u64;
+    let range = at.locate(skipped, max_bytes);
     let end = LogPosition { segment: at.segment, position: range.end };
-    let position = range.start;
+    let (position, len) = (range.start, (range.end - range.start) as usize);
     let read = read_range(log, at, range).await;
     if log.cell.core.borrow().contains_position(end) {
         return Ok(read?);
     }
     let file = log.store.cleaner.replaced(log.id(), at.segment).ok_or(ReadError::Gone)?;
-    Ok(LogRead {
-        at: Some(at),
-        ..LogRead::from_parts(vec![ReadPart::File { file, position, len: max_bytes }])
-    })
+    Ok(LogRead { at: Some(at), ..LogRead::from_parts(vec![ReadPart::File { file, position, len }]) })
 }
 
 #[inline(never)]
@@ -278,6 +279,16 @@ fn read_range(
         if read.parts.iter().any(|part| matches!(part, ReadPart::File { .. })) {
             let (mut reader, mut permit) =
                 (SegmentReader::new(log, at.segment, end.get()), ColdReadPermit::new(log));
+            for (file, part) in read.file_ranges() {
+                let relied_on = part.start..part.end.min(at.validated_to);
+                if !relied_on.is_empty() && !file.is_cached(relied_on) {
+                    // No later batch boundary is known.
+                    at.validated_to = at.position;
+                }
+                reader.expire_validation(file, part);
+            }
+            reader
+                .set_read_size(VALIDATION_READ_BYTES.min(range.end.saturating_sub(at.validated_to) as usize));
             while at.validated_to < range.end {
                 at.validated_to = if let Some(checked) = reader.validated_range(at.validated_to) {
                     checked.to
@@ -307,8 +318,10 @@ fn plan(log: &Log, from: Offset, max_bytes: usize, up_to: Offset) -> Result<Plan
     if from >= limit {
         return Ok(Plan::Done(LogRead::default()));
     }
-    if let Some(index) = core.tail.find_batch(from) {
-        return Ok(Plan::Done(from_memory(&core, index, max_bytes, limit)));
+    if let Some(index) = core.tail.find_batch(from)
+        && let Some(read) = from_memory(&core, index, max_bytes, limit, log.visibility)
+    {
+        return Ok(Plan::Done(read));
     }
     let segment = &core.segments[core.segment_index(from)];
     let relative = from.relative_to(segment.id.base).unwrap_or(0);
@@ -325,8 +338,16 @@ fn plan(log: &Log, from: Offset, max_bytes: usize, up_to: Offset) -> Result<Plan
     }))
 }
 
-/// Reads whole batches of one segment from the tail cache.
-fn from_memory(core: &LogCore, index: usize, max_bytes: usize, limit: Offset) -> LogRead {
+/// Reads whole batches of one segment from the tail cache. Returns `None` if a consumer would get an empty
+/// batch, which a replica has in memory only just after copying a compacted log. [`read_segment`] handles
+/// those.
+fn from_memory(
+    core: &LogCore,
+    index: usize,
+    max_bytes: usize,
+    limit: Offset,
+    visibility: Visibility,
+) -> Option<LogRead> {
     let mut parts = Vec::new();
     let (mut bytes, mut whole, mut whole_bytes, mut first_batch_bytes) = (0, 0, 0, 0);
     let mut next_offset = limit;
@@ -336,6 +357,12 @@ fn from_memory(core: &LogCore, index: usize, max_bytes: usize, limit: Offset) ->
         let is_enough = bytes + chunk.bytes.len() > max_bytes || parts.len() >= READ_PARTS_MAX.count();
         if !is_same_segment || chunk.next_offset > limit || (whole > 0 && is_enough) {
             break;
+        }
+        if chunk.bytes.len() == HEADER_LEN
+            && chunk.edges == Edges::Whole
+            && visibility == Visibility::Committed
+        {
+            return None;
         }
         bytes += chunk.bytes.len();
         parts.push(ReadPart::Memory(chunk.bytes.clone()));
@@ -353,7 +380,7 @@ fn from_memory(core: &LogCore, index: usize, max_bytes: usize, limit: Offset) ->
     let at = at
         .filter(|_| whole > 0)
         .map(|LogPosition { segment, position }| ReadPosition::new(segment, position));
-    LogRead { parts, bytes: whole_bytes, first_batch_bytes, at, has_more: next_offset < limit }
+    Some(LogRead { parts, bytes: whole_bytes, first_batch_bytes, at, has_more: next_offset < limit })
 }
 
 /// The expected offset of the batch at the floor position: its last offset according to the index, or the
@@ -394,32 +421,16 @@ fn anchors(log: &Log, segment_id: SegmentId, floor: u64, cold: Option<&ColdIndex
     }
 }
 
-/// Validates the parts of `gathered` that have not been validated since startup, truncating the read at
-/// corrupt data.
-async fn validate(
-    permit: &mut ColdReadPermit<'_>,
-    reader: &mut SegmentReader<'_>,
-    position: u64,
-    header: &BatchHeader,
-    gathered: LogRead,
-) -> Result<LogRead, StorageError> {
-    let mut read = gathered;
-    read_first(permit, reader, position, header, &mut read).await?;
-    if let Some(valid_bytes) = validate_file_parts(permit, reader, position, header, &mut read).await? {
-        read.truncate(valid_bytes);
-    }
-    Ok(read)
-}
-
-/// Reads the leading file part into buffers if it has not been validated since startup. See [`first_read`].
+/// Reads the leading file part into buffers unless it is already validated, and returns the batches that are
+/// now in buffers. See [`first_read`].
 async fn read_first(
     permit: &mut ColdReadPermit<'_>,
     reader: &SegmentReader<'_>,
     position: u64,
     header: &BatchHeader,
     read: &mut LogRead,
-) -> Result<(), StorageError> {
-    let Some(ReadPart::File { file, len, .. }) = read.parts.first() else { return Ok(()) };
+) -> Option<BatchRange> {
+    let ReadPart::File { file, len, .. } = read.parts.first()? else { return None };
     let (file, end) = (file.clone(), position + *len as u64);
     // A short unvalidated remainder is validated through the page cache instead. A range rarely ends at a
     // batch boundary, so repeating the same read would otherwise hit the device every time.
@@ -427,76 +438,96 @@ async fn read_first(
         reader.validated_range(position).is_some_and(|checked| checked.to + HEADER_SCAN_BYTES as u64 >= end)
     };
     if is_validated() || permit.log.store.options.direct == DirectIo::Off {
-        return Ok(());
+        return None;
     }
     if !permit.try_acquire() {
         read.drop_trailing_memory(header.size);
         permit.acquire().await;
+        reader.expire_validation(&file, position..end);
         if is_validated() {
-            return Ok(());
+            return None;
         }
     }
-    // If the file cannot be opened this way, the regular read reports the error.
-    let Ok(to_read) = reader.file_for_first_read().await else { return Ok(()) };
-    // The regular read also reports corruption, and finds where it starts.
-    let Ok(first) = first_read::read(reader, &to_read, position..end, header.base_offset).await else {
-        return Ok(());
-    };
-    permit.consume((first.end - position) as usize);
-    if first.end == position {
-        return Ok(());
-    }
-    let mut parts: Vec<ReadPart> = first.parts.into_iter().map(ReadPart::Memory).collect();
+    // After a failure, `validate_rest` reports the error and finds where any corruption starts.
+    let first = first_read::read(reader, position..end, header.base_offset).await.ok()??;
+    let buffered_end = first.range.to;
+    permit.consume((buffered_end - position) as usize);
     let rest = read.parts.split_off(1);
-    if first.end < end && !(first.has_partial_batch && rest.is_empty()) {
-        parts.push(ReadPart::File { file, position: first.end, len: (end - first.end) as usize });
+    read.parts = first.parts.into_iter().map(ReadPart::Memory).collect();
+    if buffered_end < end && !(first.has_partial_batch && rest.is_empty()) {
+        read.parts.push(ReadPart::File { file, position: buffered_end, len: (end - buffered_end) as usize });
     }
-    parts.extend(rest);
-    *read = LogRead { has_more: read.has_more, ..LogRead::from_parts(parts) };
-    Ok(())
+    read.parts.extend(rest);
+    read.bytes = read.parts.iter().map(ReadPart::len).sum();
+    Some(first.range)
 }
 
-/// Validates the batches that a read takes from a file, unless they have been validated since startup.
+/// Walks the batches of a read that follow `buffered`. It validates those that come from a file, and removes
+/// repeated empty batches from a consumer's read.
 ///
 /// Clients may not verify CRCs, and cannot verify offsets. Validation also loads the data into the page cache
-/// before it is sent. If a batch after the first is corrupt, this returns the number of valid bytes before
-/// it, and the error is reported to the read that starts there.
-async fn validate_file_parts(
+/// before it is sent. If a batch after the first is corrupt, the read ends before it, and the error is
+/// reported to the read that starts there.
+async fn validate_rest(
     permit: &mut ColdReadPermit<'_>,
     reader: &mut SegmentReader<'_>,
-    position: u64,
+    begin: u64,
     header: &BatchHeader,
+    buffered: Option<BatchRange>,
     read: &mut LogRead,
-) -> Result<Option<usize>, StorageError> {
-    let Some(length) = read.bytes_to_file_end() else { return Ok(None) };
-    let end = position + length as u64;
-    reader.set_read_size(length.min(VALIDATION_READ_BYTES));
-    let begin = position;
-    let (mut position, mut expected) = (position, Some(header.base_offset));
-    while position < end {
-        if let Some(checked) = reader.validated_range(position) {
-            (position, expected) = (checked.to, Some(checked.next_offset));
-            continue;
+) -> Result<(), StorageError> {
+    let is_consumer = permit.log.visibility == Visibility::Committed;
+    let file_bytes = read.bytes_to_file_end().unwrap_or(0);
+    let (mut previous, mut omitted) = (buffered, None::<Range<usize>>);
+    reader.set_read_size(file_bytes.min(VALIDATION_READ_BYTES));
+    loop {
+        let (position, expected) =
+            previous.map_or((begin, header.base_offset), |previous| (previous.to, previous.next_offset));
+        let walked = (position - begin) as usize;
+        if walked >= if is_consumer { read.bytes } else { file_bytes } {
+            break;
         }
-        if !permit.try_acquire() {
+        let of_batch = |header: BatchHeader| BatchRange::of_batch(position, &header);
+        let next = if let Some(validated) = reader.validated_range(position) {
+            Ok(validated)
+        } else if walked >= file_bytes {
+            reader.set_read_size(HEADER_SCAN_BYTES);
+            reader.next_header(position, Some(expected)).await.map(of_batch)
+        } else if permit.try_acquire() {
+            let header = reader.validated_header(position, Some(expected)).await;
+            header.inspect(|header| permit.consume(header.size)).map(of_batch)
+        } else {
             read.drop_trailing_memory(header.size);
             reader.release();
             permit.acquire().await;
+            read.file_ranges().for_each(|(file, range)| reader.expire_validation(file, range));
             continue;
-        }
-        let header = match reader.validated_header(position, expected).await {
-            Ok(header) => header,
-            Err(StorageError::Gone) => return Err(StorageError::Gone),
-            Err(_) if position > begin => return Ok(Some((position - begin) as usize)),
-            Err(error) => return Err(error),
         };
-        permit.consume(header.size);
-        (position, expected) = (position + header.size as u64, Some(header.next_offset()));
+        let next = match next {
+            Ok(next) => next,
+            Err(error) if walked == 0 || matches!(error, StorageError::Gone) => return Err(error),
+            Err(_) => {
+                read.truncate(walked);
+                break;
+            }
+        };
+        if is_consumer && previous.is_some_and(|previous| previous.meets_at_empty_batches(next)) {
+            let run = omitted.get_or_insert(walked..walked);
+            if run.end < walked {
+                read.truncate(walked);
+                break;
+            }
+            run.end += HEADER_LEN;
+        }
+        previous = Some(next);
         if reactor::should_yield() {
             reactor::yield_now().await;
         }
     }
-    Ok(None)
+    if let Some(run) = omitted {
+        read.omit(run);
+    }
+    Ok(())
 }
 
 /// Scans from `floor` to the batch that contains `from`.

@@ -1,10 +1,10 @@
-//! The first read of old batches since startup, which reads them into buffers, validates them in place and
-//! serves them from there (decision 0007).
+//! The first read of old batches since they were last in the page cache, which reads them into buffers,
+//! validates them in place and serves them from there (decisions 0007 and 0043).
 //!
-//! While commits are frequent (see [`commit_rate`](crate::commit_rate)), it uses direct I/O. That avoids a
-//! copy and page cache usage, and keeps device requests small so that commits are not delayed. Otherwise it
-//! uses the page cache, which provides readahead and serves the next reader. Later reads always use the page
-//! cache (see [`reader`](crate::read::reader)).
+//! While commits are frequent (see [`commit_rate`](crate::commit_rate)), batches that nobody has read yet are
+//! read with direct I/O. That avoids a copy and page cache usage, and keeps device requests small so that
+//! commits are not delayed. All other reads use the page cache, which provides readahead and serves the next
+//! reader (see [`reader`](crate::read::reader)).
 //!
 //! Slow consumers can hold buffers for a long time, and the reactor has only a limited number
 //! ([`reactor::read_buffer`]). When none is left, the rest is read through the page cache.
@@ -12,46 +12,47 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use reactor::File;
 use wire::kafka::record_batch::{BatchHeader, HEADER_LEN};
 
 use super::segment_reader::SegmentReader;
 use crate::error::StorageError;
 use crate::limits::{BLOCK, FIRST_READ_BUFFERS_MAX};
-use crate::shard_state::cold_segments::ValidatedRange;
+use crate::shard_state::validation::BatchRange;
 
 /// The result of a first read.
 pub(crate) struct FirstRead {
     /// Whole, validated batches, in order.
     pub(crate) parts: Vec<Bytes>,
-    /// The segment position at which the batches end.
-    pub(crate) end: u64,
-    /// Whether the rest of the range is the start of a batch that extends beyond it.
+    /// The location of the batches in the segment.
+    pub(crate) range: BatchRange,
+    /// Whether the rest of the requested range is the start of a batch that extends beyond it.
     pub(crate) has_partial_batch: bool,
 }
 
-/// Reads and validates a range of a segment file, as far as buffers are available. The range must start with
-/// the batch at `base_offset`.
+/// Reads and validates a range of a segment file, as far as buffers are available and the batches form one
+/// [`BatchRange`]. The range must start with the batch at `base_offset`. Returns `None` if no batch was read.
 pub(crate) async fn read(
     reader: &SegmentReader<'_>,
-    file: &File,
     range: Range<u64>,
     base_offset: i64,
-) -> Result<FirstRead, StorageError> {
+) -> Result<Option<FirstRead>, StorageError> {
+    let mode = reader.buffered_read_mode(range.start);
+    let file = reader.open(mode).await?;
     let mut rope = Rope { begin: range.start / BLOCK * BLOCK, length: 0, buffers: Vec::new() };
-    let (mut position, mut expected) = (range.start, base_offset);
+    let mut validated: Option<BatchRange> = None;
     let has_partial_batch = loop {
+        let (position, expected) =
+            validated.map_or((range.start, base_offset), |validated| (validated.to, validated.next_offset));
         match rope.batch(reader, position, range.end)? {
             NextBatch::Whole(header) => {
+                let batch = BatchRange::of_batch(position, &header);
+                if validated.is_some_and(|validated| validated.meets_at_empty_batches(batch)) {
+                    break false;
+                }
                 reader.check_header(position, &header, Some(expected))?;
-                let checked = header.verify_crc_chunks(rope.pieces(position..position + header.size as u64));
+                let checked = header.verify_crc_chunks(rope.pieces(batch.from..batch.to));
                 checked.map_err(|error| reader.corruption(position, &error))?;
-                (position, expected) = (position + header.size as u64, header.next_offset());
-                reader.mark_validated(ValidatedRange {
-                    from: range.start,
-                    to: position,
-                    next_offset: expected,
-                });
+                validated = Some(validated.map_or(batch, |validated| validated.join(batch)));
                 if reactor::should_yield() {
                     reactor::yield_now().await;
                 }
@@ -76,7 +77,9 @@ pub(crate) async fn read(
             NextBatch::End => break false,
         }
     };
-    Ok(FirstRead { parts: rope.slices(range.start..position), end: position, has_partial_batch })
+    let Some(range) = validated else { return Ok(None) };
+    reader.mark_read(range, mode);
+    Ok(Some(FirstRead { parts: rope.slices(range.from..range.to), range, has_partial_batch }))
 }
 
 /// The contents of the read buffers at a given position.

@@ -1,15 +1,18 @@
 //! Reads a segment's bytes and scans its batches, from the tail cache where possible and otherwise from the
 //! file.
 
+use std::ops::Range;
+
 use bytes::{Bytes, BytesMut};
-use reactor::File;
+use reactor::{File, SharedFile};
 use wire::kafka::record_batch::{BatchHeader, CRC_COVERS_FROM, HEADER_LEN, IncrementalCrc};
 
 use crate::error::StorageError;
 use crate::limits::{BATCH_BYTES_MAX, HEADER_SCAN_BYTES, VALIDATION_READ_BYTES};
-use crate::shard_state::cold_segments::{ReadMode, ValidatedRange, segment_path};
+use crate::shard_state::cold_segments::{ReadMode, segment_path};
 use crate::shard_state::handle::Log;
-use crate::types::{Offset, SegmentId};
+use crate::shard_state::validation::BatchRange;
+use crate::types::{LogId, Offset, SegmentId};
 
 /// A buffered reader for one segment, up to an end position chosen by the caller.
 pub(crate) struct SegmentReader<'a> {
@@ -72,24 +75,22 @@ impl<'a> SegmentReader<'a> {
         Ok(())
     }
 
-    /// Like [`Self::next_header`], but also verifies the batch's CRC unless that has been done since startup.
+    /// Like [`Self::next_header`], but also verifies the batch's CRC unless it is in a validated range.
     pub(crate) async fn validated_header(
         &mut self,
         position: u64,
         expected: Option<i64>,
     ) -> Result<BatchHeader, StorageError> {
         let header = self.next_header(position, expected).await?;
-        let (id, end) = (self.log.cell.id, position + header.size as u64);
-        let cold = &self.log.store.cold;
+        let batch = BatchRange::of_batch(position, &header);
         if self.is_in_file(position)
-            && cold.validated_range(id, self.segment_id, position).is_none_or(|checked| checked.to < end)
+            && self.validated_range(position).is_none_or(|checked| checked.to < batch.to)
         {
             self.verify_crc(position, &header).await?;
-            self.mark_validated(ValidatedRange {
-                from: position,
-                to: end,
-                next_offset: header.next_offset(),
-            });
+            self.log
+                .store
+                .cold
+                .update_validation(self.key(), |state| state.mark_validated(batch, reactor::now()));
         }
         Ok(header)
     }
@@ -165,21 +166,49 @@ impl<'a> SegmentReader<'a> {
         crc.finish(header).map_err(|error| self.corruption(position, &error))
     }
 
-    /// Records that a range of batches has been validated.
-    pub(crate) fn mark_validated(&self, range: ValidatedRange) {
-        self.log.store.cold.mark_validated(self.log.cell.id, self.segment_id, range);
+    fn key(&self) -> (LogId, SegmentId) {
+        (self.log.cell.id, self.segment_id)
     }
 
-    /// Opens the segment's file for a first read, with direct I/O while commits are frequent.
-    pub(crate) async fn file_for_first_read(&self) -> Result<File, StorageError> {
-        let frequent = self.log.store.options.commit_activity.is_frequent(reactor::now());
-        let mode = if frequent { ReadMode::Direct } else { ReadMode::Sequential };
+    /// Chooses how to read the unvalidated batches at `position`. Data that is read for the first time
+    /// bypasses the page cache while commits are frequent.
+    pub(crate) fn buffered_read_mode(&self, position: u64) -> ReadMode {
+        let store = &self.log.store;
+        let was_read = store.cold.with_validation(self.key(), |state| state.was_read(position)) == Some(true);
+        if !was_read && store.options.commit_activity.is_frequent(reactor::now()) {
+            ReadMode::Direct
+        } else {
+            ReadMode::Sequential
+        }
+    }
+
+    /// Records that a range of batches was read in `mode` and is valid.
+    pub(crate) fn mark_read(&self, range: BatchRange, mode: ReadMode) {
+        self.log.store.cold.update_validation(self.key(), |state| {
+            state.mark_read(range);
+            if mode != ReadMode::Direct {
+                state.mark_validated(range, reactor::now());
+            }
+        });
+    }
+
+    /// Opens the segment's file.
+    pub(crate) async fn open(&self, mode: ReadMode) -> Result<File, StorageError> {
         self.log.store.cold.file(self.log, self.segment_id, mode).await
     }
 
-    /// Returns the range that contains `position` and has been validated since startup, if any.
-    pub(crate) fn validated_range(&self, position: u64) -> Option<ValidatedRange> {
-        self.log.store.cold.validated_range(self.log.cell.id, self.segment_id, position)
+    /// Returns the validated range that contains `position`, if any. It is reliable only for the part of the
+    /// file that was just passed to [`Self::expire_validation`].
+    pub(crate) fn validated_range(&self, position: u64) -> Option<BatchRange> {
+        self.log.store.cold.with_validation(self.key(), |state| state.validated_range(position))?
+    }
+
+    /// Forgets the segment's validated ranges if they are too old, or if reading `range` could load them from
+    /// the disk again. Call this before every read through the page cache.
+    pub(crate) fn expire_validation(&self, file: &SharedFile, range: Range<u64>) {
+        self.log.store.cold.with_validation(self.key(), |state| {
+            state.expire(range, reactor::now(), |validated| file.is_cached(validated));
+        });
     }
 
     /// Returns a corruption error for a position in this segment.
@@ -240,9 +269,10 @@ impl<'a> SegmentReader<'a> {
         }
         let file = match &self.file {
             Some(file) => file.clone(),
-            None => self.log.store.cold.file(self.log, self.segment_id, ReadMode::HeaderScan).await?,
+            None => self.open(ReadMode::HeaderScan).await?,
         };
         self.file = Some(file.clone());
+        self.expire_validation(&file.share(), position..end);
         let length = (end - position) as usize;
         let (read, bytes) = file.read_at(BytesMut::with_capacity(length), length, position).await;
         read.map_err(|cause| self.read_error(cause))?;

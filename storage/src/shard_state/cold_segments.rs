@@ -12,10 +12,11 @@ use std::rc::Rc;
 use reactor::{File, Instant, OpenOptions, YieldBudget};
 
 use super::handle::Log;
+use super::validation::Validation;
 use crate::error::StorageError;
 use crate::limits::{
     COLD_INDEX_BYTES_MAX, COLD_INDEX_BYTES_PER_SEGMENT, COLD_SEGMENTS_MAX, FD_WARNING_INTERVAL,
-    LOGS_PER_STEP, SHARD_INTERVAL_BYTES_MIN, VALIDATED_RANGES_MAX,
+    LOGS_PER_STEP, SHARD_INTERVAL_BYTES_MIN,
 };
 use crate::log_state::offset_index::OffsetIndex;
 use crate::log_state::time_index::TimeIndex;
@@ -47,18 +48,8 @@ struct Entry {
     indexes: Option<Rc<ColdIndexes>>,
     /// Whether the indexes have been rebuilt from the segment since startup.
     rebuilt: bool,
-    /// The validated ranges, ascending and disjoint.
-    validated: Vec<ValidatedRange>,
+    validation: Validation,
     last_used: u64,
-}
-
-/// A byte range of a segment that holds whole, validated batches.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct ValidatedRange {
-    pub(crate) from: u64,
-    pub(crate) to: u64,
-    /// The expected base offset of the batch that starts at `to`.
-    pub(crate) next_offset: i64,
 }
 
 #[derive(Default)]
@@ -179,22 +170,14 @@ impl ColdSegments {
         self.state.borrow().index_bytes
     }
 
-    /// Returns the validated range that contains `position`, if any.
-    pub(crate) fn validated_range(
-        &self,
-        log: LogId,
-        segment_id: SegmentId,
-        position: u64,
-    ) -> Option<ValidatedRange> {
-        let state = self.state.borrow();
-        let ranges = &state.entries.get(&(log, segment_id))?.validated;
-        let after = ranges.partition_point(|range| range.from <= position);
-        ranges[..after].last().filter(|range| range.to > position).copied()
+    /// Calls `f` with what is known about the validation of a segment. Returns `None` if nothing is.
+    pub(crate) fn with_validation<T>(&self, key: Key, f: impl FnOnce(&mut Validation) -> T) -> Option<T> {
+        self.state.borrow_mut().entries.get_mut(&key).map(|entry| f(&mut entry.validation))
     }
 
-    /// Records that a range of batches has been validated.
-    pub(crate) fn mark_validated(&self, log: LogId, segment_id: SegmentId, range: ValidatedRange) {
-        insert_range(&mut self.state.borrow_mut().entry((log, segment_id)).validated, range);
+    /// Like [`Self::with_validation`], but adds the segment to the cache if necessary.
+    pub(crate) fn update_validation(&self, key: Key, f: impl FnOnce(&mut Validation)) {
+        f(&mut self.state.borrow_mut().entry(key).validation);
     }
 
     /// Evicts a segment whose file is about to be unlinked or has changed.
@@ -278,45 +261,11 @@ impl State {
     }
 }
 
-/// Merges a range into a sorted list of disjoint ranges. Sequential readers keep the list short; if it grows
-/// too long, the shortest range is dropped.
-fn insert_range(ranges: &mut Vec<ValidatedRange>, new: ValidatedRange) {
-    let first = ranges.partition_point(|range| range.to < new.from);
-    let after = ranges.partition_point(|range| range.from <= new.to);
-    let joined = ranges[first..after].iter().fold(new, |joined, range| {
-        let last = if range.to > joined.to { *range } else { joined };
-        ValidatedRange { from: joined.from.min(range.from), ..last }
-    });
-    ranges.splice(first..after, [joined]);
-    if ranges.len() > VALIDATED_RANGES_MAX {
-        let shortest = ranges.iter().enumerate().min_by_key(|(_, range)| range.to - range.from);
-        if let Some((index, _)) = shortest {
-            ranges.remove(index);
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::log_state::offset_index::IndexedBatch;
     use crate::types::Timestamp;
-
-    /// Returns a range in which offsets equal positions.
-    fn range(from: u64, to: u64) -> ValidatedRange {
-        ValidatedRange { from, to, next_offset: to as i64 }
-    }
-
-    #[test]
-    fn adjacent_ranges_are_merged() {
-        let mut ranges = Vec::new();
-        for (from, to) in [(10, 20), (40, 50), (20, 30), (60, 70), (25, 45)] {
-            insert_range(&mut ranges, range(from, to));
-        }
-        assert_eq!(ranges, [range(10, 50), range(60, 70)]);
-        insert_range(&mut ranges, range(0, 100));
-        assert_eq!(ranges, [range(0, 100)]);
-    }
 
     #[test]
     fn large_indexes_are_thinned_to_fit() {
@@ -336,14 +285,5 @@ mod tests {
         );
         let gaps = thinned.offsets.entries().windows(2).map(|pair| pair[1].position - pair[0].position);
         assert!(gaps.max().is_some_and(|max_gap| max_gap < 2 * (64 << 10)));
-    }
-
-    #[test]
-    fn range_count_is_bounded() {
-        let mut ranges = Vec::new();
-        for number in 0..1000 {
-            insert_range(&mut ranges, range(number * 10, number * 10 + 1 + number % 7));
-        }
-        assert_eq!(ranges.len(), VALIDATED_RANGES_MAX);
     }
 }

@@ -81,6 +81,15 @@ reactor::metrics! {
         uncleanable_logs: Cell<u64> => Storage ByShard "corelane_logs_uncleanable"
             "partitions whose compaction has failed; they remain available"
             "above 0: see `compaction failed; partition is uncleanable` in the log for the cause";
+        scrub_read_bytes: Counter => Storage ByShard "corelane_scrub_read_bytes_total"
+            "segment bytes verified by the scrubber"
+            "";
+        scrub_corruptions: Counter => Storage ByShard "corelane_scrub_corruptions_total"
+            "corrupt files found by the scrubber"
+            "any increase: check the disk, even if the replica has been rebuilt";
+        scrub_completed_seconds: Cell<u64> => Storage ByShard "corelane_scrub_completed_timestamp_seconds"
+            "when the scrubber last completed a pass over all partitions of the shard, or 0 if it never has"
+            "older than a few weeks: raise `log.scrubber.io.max.bytes.per.second`";
     }
     also {
         /// The salvaged bytes that are kept in memory for readers.
@@ -117,8 +126,9 @@ reactor::metrics! {
         producer_bytes_max: u64 = store.budget.limit_bytes() as u64;
         producers_expired_early: u64 = store.budget.expired_early()
             => Storage ByShard "corelane_producers_expired_early_total"
-            "idle producers expired before `producer.id.expiration.ms` because their client had too many"
-            "increasing: a client is creating a new producer for every request";
+            "idle producers expired before `producer.id.expiration.ms` to free memory"
+            "increasing: a client is creating a new producer for every request, or `producer.state.bytes` is \
+             too low for the number of producers";
         /// The memory used by the indexes of unfinalized segments and by cached indexes, in bytes.
         index_bytes: u64 = (store.index_memory.used_bytes() + store.cold.index_bytes()) as u64;
         /// The memory limit for those indexes, in bytes.
@@ -126,6 +136,10 @@ reactor::metrics! {
         logs: usize = store.logs.borrow().len() => Storage ByShard "corelane_logs"
             "partitions on the shard"
             "very uneven across shards";
+        corrupt_logs: usize = store.corrupt_log_count() => Storage ByShard "corelane_logs_corrupt"
+            "partitions in which the scrubber has found corruption that is not repaired yet; `corelane status` \
+             lists them"
+            "above 0 for minutes: [no replica can repair them](../operations/scrubbing.md#respond-to-corruption)";
         /// The free bytes on the file system that holds the segments, at most one second old.
         disk_free_bytes: u64 = store.space.free_bytes();
         /// The total size of that file system, in bytes.

@@ -12,7 +12,8 @@ use reactor::{File, OpenOptions, sleep};
 use storage::limits::{ROLLED_UNWRITTEN_MAX, SEGMENT_OPEN_MS_MIN, SEGMENT_ROLL_BYTES_MIN};
 use storage::types::{LeaderEpoch, Offset, Timestamp};
 use storage::{
-    CleanerConfig, Compaction, Log, LogConfig, LogSpec, Replicas, Store, StoreOptions, VerifyOutcome, Weight,
+    CleanerConfig, Compaction, Log, LogConfig, LogSpec, Replicas, Store, StoreOptions, VerifyCursor,
+    VerifyOutcome, Weight,
 };
 use wire::kafka::batch_builder::{BatchBuilder, NewRecord};
 use wire::kafka::compression::Codec;
@@ -490,8 +491,12 @@ fn verification_completes_if_end_offset_is_in_empty_batch() {
             fill(&store, &log, 3).await;
             store.set_cleaner(Some(CLEANER));
             wait_until_compacted(&log).await;
-            let verified = log.verify(Offset(0), 1, Offset(1)).await;
-            assert!(matches!(verified, VerifyOutcome::HealthyBelow(Offset(2..))), "{verified:?}");
+            let mut cursor = VerifyCursor::new(Offset(0));
+            let verified = log.verify(&mut cursor, 1).await;
+            assert!(
+                matches!(verified, VerifyOutcome::Intact { .. }) && cursor.offset().0 > 1,
+                "{verified:?}"
+            );
         });
     });
 }

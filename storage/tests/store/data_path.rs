@@ -293,11 +293,13 @@ fn reads_share_commit_buffer_or_return_file_ranges() {
         assert_ne!(first[0], bytes.as_ptr(), "staging should copy the batch");
         assert_eq!(memory_addresses(&log).await, first, "readers should share one buffer");
         // Once the batch has left the tail cache, the first read is validated in the buffer that it is sent
-        // from. Later reads return a file range, which is sent without a copy through user space.
+        // from. So is the second, if the first bypassed the page cache. Later reads return a file range, which
+        // is sent without a copy through user space.
         for _ in 0..200 {
             append(&store, &log, &batch(&value(1, 5_000))).await;
         }
         assert_eq!(memory_addresses(&log).await.len(), 1);
+        memory_addresses(&log).await;
         assert!(memory_addresses(&log).await.is_empty());
         store.close().await.unwrap();
     });

@@ -1,5 +1,5 @@
-//! Tests of first reads of old batches: they populate the page cache unless commits are frequent, and they
-//! are scheduled fairly.
+//! Tests of first reads of old batches: they populate the page cache unless commits are frequent, they are
+//! repeated after an eviction, and they are scheduled fairly.
 
 use std::cell::Cell;
 use std::os::fd::AsRawFd;
@@ -11,7 +11,7 @@ use reactor::Priority;
 use reactor::resource::ClientKey;
 use storage::limits::{COLD_READ_BYTES_PER_PERMIT, COLD_READS_MAX, FREQUENT_COMMITS_WINDOW};
 use storage::types::Offset;
-use storage::{Log, LogSpec, StoreOptions};
+use storage::{Log, LogSpec, ReadError, ReadPart, StoreOptions};
 use wire::kafka::record_batch::Batches;
 
 use crate::support::*;
@@ -22,7 +22,7 @@ const BATCH_BYTES: usize = 60_000;
 /// Samples pages of the file and returns how many are in the page cache and how many were sampled.
 ///
 /// This uses `mincore`, because a non-blocking read still submits I/O and may find it already complete.
-fn cached_pages(path: &Path) -> (usize, usize) {
+pub(crate) fn cached_pages(path: &Path) -> (usize, usize) {
     let file = std::fs::File::open(path).unwrap();
     let length = file.metadata().unwrap().len() as usize;
     // SAFETY: `sysconf` takes no pointers.
@@ -205,5 +205,54 @@ fn reread_remembers_validated_position() {
             assert_eq!(again.into_bytes().await.unwrap(), whole[skipped..skipped + 100_000]);
         }
         assert_ne!(position, first, "the position should have advanced");
+    });
+}
+
+#[test]
+fn data_is_validated_again_after_it_leaves_the_page_cache() {
+    const BAD: usize = 12;
+    // The corrupt batch is reached by a read that starts there or before it, or by a slow consumer's reread.
+    for from in [Some(BAD), Some(0), None] {
+        let dir = temp_dir();
+        let options = StoreOptions { commit_log_bytes: 8 << 20, dirty_bytes: 4 << 20, ..options(dir.path()) };
+        let specs = write_logs(options.clone(), vec![16]);
+        run(move || async move {
+            let (store, _) = open(options, &specs).await;
+            let log = store.create_log(spec(1)).unwrap();
+            let good = read_all(&log, 1 << 20).await;
+            let cached = log.read(Offset(0), usize::MAX, Offset::MAX).await.unwrap();
+            assert!(matches!(cached.parts[..], [ReadPart::File { .. }]), "cached data should not be copied");
+            let position = log.reread(cached.at.unwrap(), 0, 100).await.unwrap().at.unwrap();
+            let bad_position = BAD * good[0].1.len();
+            flip_bit_on_disk(&log.dir().join("00000000000000000000.log"), bad_position as u64 + 100_000);
+            let Some(from) = from else {
+                let reread = log.reread(position, bad_position as u64 + 90_000, 20_000).await;
+                return assert!(matches!(reread, Err(ReadError::Storage(_))), "{reread:?}");
+            };
+            // Small reads let readahead load the corrupt page before a read asks for it.
+            for offset in from..BAD {
+                assert!(log.read(Offset(offset as i64), 1, Offset::MAX).await.is_ok());
+            }
+            let read = log.read(Offset(BAD as i64), 1, Offset::MAX).await;
+            assert!(matches!(&read, Err(ReadError::Storage(cause)) if cause.is_corruption()), "{read:?}");
+        });
+    }
+}
+
+#[test]
+fn direct_read_does_not_vouch_for_the_next_read() {
+    let dir = temp_dir();
+    let options = options(dir.path());
+    let specs = write_logs(options.clone(), vec![2]);
+    run(move || async move {
+        let activity = Arc::clone(&options.commit_activity);
+        let (store, _) = open(options, &specs).await;
+        let (log, other) = (store.create_log(spec(1)).unwrap(), store.create_log(spec(2)).unwrap());
+        while !activity.is_frequent(reactor::now() + FREQUENT_COMMITS_WINDOW) {
+            append(&store, &other, &batch(b"busy")).await;
+        }
+        assert!(log.read(Offset(0), 1, Offset::MAX).await.is_ok());
+        flip_bit_on_disk(&log.dir().join("00000000000000000000.log"), 100_000);
+        assert!(log.read(Offset(0), 1, Offset::MAX).await.is_err());
     });
 }

@@ -3,6 +3,8 @@
 
 use std::cell::Cell;
 use std::future::Future;
+use std::os::fd::AsRawFd as _;
+use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
@@ -157,4 +159,13 @@ pub(crate) async fn read_all(log: &Log, read_bytes: usize) -> Vec<(i64, Bytes)> 
 /// Returns whether the bytes of `batch` contain `value`.
 pub(crate) fn contains(batch: &Bytes, value: &[u8]) -> bool {
     batch.windows(value.len()).any(|window| window == value)
+}
+
+/// Flips a bit in a file and evicts the file from the page cache, as if its disk had corrupted it.
+pub(crate) fn flip_bit_on_disk(path: &Path, position: u64) {
+    let (file, mut byte) = (std::fs::File::options().read(true).write(true).open(path).unwrap(), [0]);
+    file.read_exact_at(&mut byte, position).unwrap();
+    file.write_all_at(&[byte[0] ^ 1], position).and_then(|()| file.sync_all()).unwrap();
+    // SAFETY: No pointers are passed, and the descriptor is open.
+    assert_eq!(unsafe { libc::posix_fadvise(file.as_raw_fd(), 0, 0, libc::POSIX_FADV_DONTNEED) }, 0);
 }

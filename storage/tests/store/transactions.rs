@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use reactor::sim::Random;
 use storage::types::{LeaderEpoch, Offset};
-use storage::{Append, AppendSource, Log, LogConfig, LogSpec, Purpose, Replicas, VerifyOutcome};
+use storage::{
+    Append, AppendSource, Log, LogConfig, LogSpec, Purpose, Replicas, VerifyCursor, VerifyOutcome,
+};
 use wire::kafka::batch_builder::{BatchBuilder, NewRecord, Producer};
 use wire::kafka::compression::Codec;
 use wire::kafka::marker::TransactionResult;
@@ -172,11 +174,15 @@ fn verification_detects_corrupt_files_despite_cached_data() {
         grow(&log, &mut Model::new(), &Random::new(0, "transactions")).await;
         store.checkpoint().await.unwrap();
         let is_healthy = async || {
-            let mut offset = log.start_offset();
-            while let VerifyOutcome::HealthyBelow(next) = log.verify(offset, 5_000, Offset::MAX).await {
-                offset = next;
+            let mut cursor = VerifyCursor::new(log.start_offset());
+            while cursor.offset() < log.flushed_offset() {
+                match log.verify(&mut cursor, 5_000).await {
+                    VerifyOutcome::Intact { .. } => {}
+                    VerifyOutcome::Corrupt { .. } => return false,
+                    VerifyOutcome::Inconclusive(cause) => panic!("{cause}"),
+                }
             }
-            !matches!(log.verify(offset, 5_000, Offset::MAX).await, VerifyOutcome::CorruptBelow(_))
+            true
         };
         for path in [txn_index_files(&log).remove(0), log.dir().join("00000000000000000000.log")] {
             assert!(is_healthy().await);

@@ -1,6 +1,6 @@
 //! Storage engine settings. These are specific to Corelane.
 
-use crate::config::definition::{Check, choice, settings};
+use crate::config::definition::{Check, Scope, choice, settings};
 
 choice! {
     /// How commit log writes are made durable.
@@ -53,6 +53,14 @@ settings! {
         /// expire early, but not before 15 minutes. If it uses half, its new producers get POLICY_VIOLATION.
         /// Existing producers and other clients are not affected.
         "producer.state.bytes" => producer_state_bytes: u64 = Some("25165824"), check: Check::AtLeast(1_048_576);
+        /// The limit on the scrubber's read throughput, divided among the shards. The scrubber verifies all stored
+        /// records in the background, so that corrupt replicas are found and rebuilt. 0 disables it.
+        "log.scrubber.io.max.bytes.per.second" => scrubber_bytes_per_second: u64 = Some("8388608"),
+            check: Check::AtLeast(0), scope: Scope::ClusterWide;
+        /// The time from the start of one scrubber pass over all partitions to the start of the next. If a pass
+        /// takes longer, the next one starts when it ends.
+        "log.scrubber.interval.ms" => scrubber_interval_ms: u64 = Some("86400000"), check: Check::AtLeast(1000),
+            scope: Scope::ClusterWide;
         /// The maximum number of partitions per shard. Creating more fails with POLICY_VIOLATION. Memory use,
         /// startup time and checkpoint time grow with the number of non-empty partitions.
         "shard.partitions.max" => shard_partitions_max: u64 = Some("131072"), check: Check::AtLeast(1);

@@ -9,8 +9,8 @@ use std::rc::Rc;
 use broker_shard::partition::Partition;
 use reactor::Priority;
 use reactor::injected_bugs::{InjectedBug, is_injected};
-use storage::VerifyOutcome;
 use storage::types::Offset;
+use storage::{VerifyCursor, VerifyOutcome};
 use tracing::warn;
 
 use super::leader_state::LeaderState;
@@ -69,20 +69,21 @@ async fn verify_log(
     end: Offset,
     is_wanted: impl Fn() -> bool,
 ) -> bool {
-    let mut offset = if is_injected(InjectedBug::CheckReadsNothing) { end } else { Offset::ZERO };
+    let mut cursor =
+        VerifyCursor::new(if is_injected(InjectedBug::CheckReadsNothing) { end } else { Offset::ZERO });
     loop {
         let permit = manager.verify_permit.acquire(1).await;
-        offset = offset.max(partition.log.start_offset());
-        if offset >= end || !is_wanted() {
-            return offset >= end;
+        let is_complete = cursor.offset().max(partition.log.start_offset()) >= end;
+        if is_complete || !is_wanted() {
+            return is_complete;
         }
-        let result = partition.log.verify(offset, STREAM_COLD_BYTES.count(), end).await;
+        let result = partition.log.verify(&mut cursor, STREAM_COLD_BYTES.count()).await;
         drop(permit);
         match result {
-            VerifyOutcome::HealthyBelow(next) => offset = next,
+            VerifyOutcome::Intact { .. } => {}
             // If the verification is no longer wanted, the log may have been truncated in the meantime.
-            VerifyOutcome::CorruptBelow(below) if is_wanted() => {
-                warn!(partition = %partition.log.name(), %below, "replica is corrupt");
+            VerifyOutcome::Corrupt { below, cause } if is_wanted() => {
+                warn!(partition = %partition.log.name(), %below, %cause, "replica is corrupt");
                 partition.record_corruption_below(below);
                 return false;
             }

@@ -96,8 +96,8 @@ impl Partition {
         })
     }
 
-    /// Returns the file or directory to report as failed, if the partition is offline or had a recent read
-    /// failure that is not resolved.
+    /// Returns the file or directory to report as failed, if the partition is offline, is known to be corrupt
+    /// or had a recent read failure that is not resolved.
     pub fn failed_file(&self) -> Option<PathBuf> {
         let offline = self.log.is_offline();
         let unreadable = self.corruption.unreadable.borrow();
@@ -106,7 +106,7 @@ impl Partition {
             let repaired = failed.offline && !offline || failed.offset < self.log_start_offset();
             !repaired && failed.at.elapsed() < READ_FAILURE_REPORT_TTL
         });
-        let file = recent.map(|failed| failed.file.clone());
+        let file = recent.map(|failed| failed.file.clone()).or_else(|| self.log.corrupt_file());
         // A corrupt replica that has stepped down is no longer read, so it has no recent read failure.
         let is_corrupt = self.log.is_replicated() && self.retains_corrupt_records();
         file.or_else(|| (offline || is_corrupt).then(|| self.log.dir()))

@@ -1,5 +1,5 @@
-//! Checks that log start ≤ high watermark ≤ flushed ≤ log end holds for every partition after any step, and
-//! that the flushed offset never decreases, even across restarts.
+//! Checks that log start ≤ high watermark ≤ flushed ≤ log end holds for every partition after any step, that
+//! the flushed offset never decreases, even across restarts, and that the scrubber raises no false alarm.
 
 use std::collections::BTreeMap;
 
@@ -26,6 +26,9 @@ impl BoundsChecker {
                 format!("start {start}, high watermark {high_watermark}, flushed {flushed}, end {end}");
             if !(0 <= start && start <= high_watermark && high_watermark <= flushed && flushed <= end) {
                 return Err(format!("{}: {offsets}", log.name()));
+            }
+            if let Some(file) = log.corrupt_file() {
+                return Err(format!("{}: the scrubber reports corruption in {}", log.name(), file.display()));
             }
             let before = self.flushed.entry(log.id().0).or_default();
             if flushed < *before {

@@ -18,7 +18,7 @@ use super::inspect;
 use super::test_cluster::{SECOND, TestCluster};
 use crate::workload::pause;
 use crate::{init_logging, seed_range};
-use target::{Kind, TargetPartition, VICTIM};
+use target::{Kind, TargetPartition, VICTIM, enable_scrubbing};
 
 pub(crate) fn run(seed: u64, injected: Option<InjectedBug>) {
     let random = Random::new(seed, "damage");
@@ -30,6 +30,9 @@ pub(crate) fn run(seed: u64, injected: Option<InjectedBug>) {
         let corrupt_node = *random.pick(&replicas) as usize - 1;
         tracing::info!(?kind, ?replicas, node = corrupt_node + 1, "injecting corruption");
         let no_crashes = random.one_in(3);
+        if Random::new(seed, "scrubbing").one_in(2) {
+            enable_scrubbing().await;
+        }
         cluster.stop(corrupt_node).await;
         if no_crashes {
             // Wait for the node to finish loading before corrupting its files.

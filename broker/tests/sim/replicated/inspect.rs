@@ -50,6 +50,9 @@ impl Inspector {
         for shard in &shards {
             let image = shard.image();
             let incarnation = image.incarnation_of(image.local_node());
+            if let Some(file) = shard.partitions().iter().find_map(|partition| partition.log.corrupt_file()) {
+                return Err(format!("the scrubber reports corruption in {}", file.display()));
+            }
             for partition in
                 shard.partitions().iter().filter(|replica| replica.leadership().role == Role::Leader)
             {

@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::path::Path;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_channel::{Receiver, Sender};
@@ -87,7 +88,9 @@ impl TestCluster {
     fn spawn(&self, sim: &Simulation, machine: MachineId, node: usize) {
         let ((stop, stopping), (end, ended)) = (async_channel::bounded(1), async_channel::bounded(1));
         self.processes.borrow_mut()[node] = Some(Process { stop, ended });
-        let config = config(self.seed, node, self.nodes, self.options);
+        let mut config = config(self.seed, node, self.nodes, self.options);
+        // Scripted cases choose what finds corruption. They can enable the scrubber dynamically.
+        Arc::make_mut(&mut config.settings).set("log.scrubber.io.max.bytes.per.second", "0", None).unwrap();
         sim.start(machine, move || async move {
             let broker = Broker::start(config, address(node), 2).await.unwrap();
             let _ = stopping.recv().await;

@@ -9,7 +9,7 @@ use wire::kafka::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOf
 use wire::kafka::unregister_broker::{REPLACE_AND_LOSE, UnregisterBrokerRequest};
 
 use super::super::clients::TOPIC;
-use super::target::{Kind, TargetPartition, VICTIM, becomes_true, call_node};
+use super::target::{Kind, TargetPartition, VICTIM, becomes_true, call_node, enable_scrubbing};
 use super::{SECOND, TestCluster};
 
 const UNCLEAN: &str = "unclean.leader.election.enable";
@@ -178,6 +178,25 @@ fn replica_is_rebuilt_when_compaction_finds_corruption() {
             becomes_true(20, async || log() != corrupt_log).await
                 && await_isr_size(&target, 3, 10).await
                 && target.serves_within(5).await
+        });
+    }
+}
+
+#[test]
+fn replica_is_rebuilt_when_the_scrubber_finds_corruption() {
+    // Node 1 is the leader and node 2 is a follower.
+    for node in [0, 1] {
+        TestCluster::run(1, 3, None, 400 * SECOND, async move |cluster| {
+            let target = TargetPartition::populated(&cluster, Kind::Records, &[1, 2, 3]).await;
+            let log = || target.metadata().unwrap().replicas[node].log;
+            let corrupt_log = log();
+            cluster.stop_and_corrupt(node, VICTIM).await;
+            cluster.start(node).await;
+            sleep(20 * SECOND).await;
+            assert_eq!(log(), corrupt_log, "nothing else should find the corruption");
+            enable_scrubbing().await;
+            assert!(becomes_true(10, async || log() != corrupt_log).await);
+            assert!(await_isr_size(&target, 3, 10).await && target.serves_within(5).await);
         });
     }
 }

@@ -103,13 +103,7 @@ impl TargetPartition {
     }
 
     pub(super) async fn set_config(&self, name: &'static str, value: &'static str) {
-        let configs =
-            vec![AlterableConfig { name: name.into(), value: Some(value.into()), ..Default::default() }];
-        let resources =
-            vec![AlterConfigsResource { resource_type: 2, resource_name: self.topic.into(), configs }];
-        let response =
-            call_node(1, 0, &IncrementalAlterConfigsRequest { resources, ..Default::default() }).await;
-        assert_eq!(response.unwrap().responses[0].error_code, 0);
+        alter_config(2, self.topic, name, value).await;
     }
 
     pub(super) async fn write_with_retry(&self, name: &str) {
@@ -203,6 +197,19 @@ impl TargetPartition {
     pub(super) async fn serves_within(&self, seconds: u32) -> bool {
         becomes_true(seconds, async || self.serves().await).await
     }
+}
+
+/// Starts the scrubber of every node. It makes one pass per second.
+pub(super) async fn enable_scrubbing() {
+    alter_config(4, "", "log.scrubber.io.max.bytes.per.second", "8388608").await;
+}
+
+async fn alter_config(resource_type: i8, resource: &'static str, name: &'static str, value: &'static str) {
+    let configs =
+        vec![AlterableConfig { name: name.into(), value: Some(value.into()), ..Default::default() }];
+    let resources = vec![AlterConfigsResource { resource_type, resource_name: resource.into(), configs }];
+    let response = call_node(1, 0, &IncrementalAlterConfigsRequest { resources, ..Default::default() }).await;
+    assert_eq!(response.unwrap().responses[0].error_code, 0);
 }
 
 /// Polls `condition` for up to `seconds` seconds, and returns whether it became true.
