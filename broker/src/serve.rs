@@ -4,6 +4,7 @@
 //! displaced. A configuration error exits with [`CONFIGURATION_EXIT_CODE`], which tells a supervisor not to
 //! restart the broker.
 
+mod host_memory;
 mod logging;
 mod supervisor;
 
@@ -24,8 +25,8 @@ use reactor::{SyncMethod, signal};
 use tracing::{Level, error, info, warn};
 
 use crate::limits;
-use crate::start::Broker;
 use crate::start::error::StartError;
+use crate::start::{Broker, shard_count};
 use logging::MessageStyle;
 
 /// The exit code that shells use for a process terminated by SIGINT.
@@ -39,7 +40,11 @@ pub fn run(args: &ServeArgs) -> ExitCode {
     let started = Instant::now();
     abort_on_panic();
     let sources = args.sources();
-    let loaded = sources.load();
+    let mut loaded = sources.load();
+    if let (Ok(LoadedConfig { config, .. }), Some(memory_bytes)) = (&mut loaded, host_memory::usable_bytes())
+    {
+        config.scale_to_memory(memory_bytes, shard_count(config));
+    }
     if args.check {
         return check(loaded);
     }

@@ -175,7 +175,7 @@ impl Broker {
     }
 }
 
-fn shard_count(config: &BrokerConfig) -> u32 {
+pub(crate) fn shard_count(config: &BrokerConfig) -> u32 {
     config.server.cores.unwrap_or_else(available_cores)
 }
 

@@ -183,9 +183,7 @@ pub const UNCOMMITTED_BATCHES_MAX: Knob = Knob::new("BATCHES_ABOVE_MAX", 4_096, 
 pub const PRODUCERS_PER_STEP: usize = 2048;
 /// A warning is logged when only this fraction of the producer state memory is free.
 pub const PRODUCER_LOW_MEMORY_DIVISOR: usize = 4;
-/// Fraction of the producer state memory that is reserved for addresses with low usage.
-pub const PRODUCER_RESERVE_DIVISOR: usize = 8;
-/// An address has low usage if it holds at most this fraction of the producer state memory.
+/// A client id or an address has low usage if it holds at most this fraction of the producer state memory.
 pub const PRODUCER_LOW_USAGE_DIVISOR: usize = 64;
 /// Minimum interval between warnings about rejected or early-expired producers.
 pub const PRODUCER_WARNING_INTERVAL: Duration = Duration::from_secs(10);

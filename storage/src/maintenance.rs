@@ -173,13 +173,7 @@ fn log_producer_warnings(inner: &StoreInner) {
         tracing::warn!(shard, used, limit, "producer state memory is running low");
     }
     if let Some(producers) = budget.take_early_expiry_report(PRODUCER_WARNING_INTERVAL) {
-        tracing::warn!(
-            shard,
-            used,
-            limit,
-            producers,
-            "expiring idle producers early because their client has too many"
-        );
+        tracing::warn!(shard, used, limit, producers, "expiring idle producers early to free memory");
     }
     if let Some(batches) = budget.take_rejection_report(PRODUCER_WARNING_INTERVAL) {
         tracing::warn!(

@@ -25,6 +25,7 @@ pub mod kafka_settings;
 pub mod listener;
 pub mod load;
 pub mod log;
+mod memory;
 pub mod network;
 pub mod node_roles;
 pub mod operation;

@@ -13,6 +13,7 @@ mod corruption;
 mod data_dirs;
 mod failing_disk;
 mod failover;
+mod fleet;
 mod health;
 mod kafka_setups;
 mod librdkafka;

@@ -1,20 +1,66 @@
 //! The memory budget for the producer state of a shard.
 //!
 //! Dropping a producer that may still retry would store its batch twice. Each client is therefore limited
-//! relative to the memory that it leaves free (see [`ClientUsage`]). Near that limit its idle producers
-//! expire early (see [`super::expiry`]), and at the limit its new producers are rejected. Because client ids
-//! are free, the last part of the memory is reserved for addresses with low usage.
+//! relative to the memory that it leaves free (see [`ClientUsage`]). As the memory fills, idle producers expire
+//! early (see [`super::expiry`]), and at the limit new producers are rejected. Both affect the clients that
+//! hold the most first (see [`UsageClass`]).
 
 use std::cell::{Cell, RefCell};
+use std::ops::Range;
 use std::time::Duration;
 
 use reactor::Instant;
 use reactor::resource::{ClientKey, ClientUsage};
 
 use super::table::{ProducerTable, SLOT_BYTES};
-use crate::limits::{
-    PRODUCER_BYTES_MAX, PRODUCER_LOW_MEMORY_DIVISOR, PRODUCER_LOW_USAGE_DIVISOR, PRODUCER_RESERVE_DIVISOR,
-};
+use crate::limits::{PRODUCER_BYTES_MAX, PRODUCER_LOW_MEMORY_DIVISOR, PRODUCER_LOW_USAGE_DIVISOR};
+
+/// How much of the memory a client holds, which determines how soon a shortage affects it.
+///
+/// An address may stand for one application or for a whole fleet behind NAT. A client id that holds much
+/// therefore leaves some memory to the others at its address, and they leave some to other addresses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum UsageClass {
+    /// The client id holds much.
+    HeavyClient,
+    /// The client id holds little, but its address holds much.
+    HeavyAddress,
+    /// The address holds little, or the client is unknown.
+    Light,
+}
+
+impl UsageClass {
+    pub(super) fn of(usage: &ClientUsage, client: ClientKey) -> Self {
+        let low_bytes = usage.limit() / PRODUCER_LOW_USAGE_DIVISOR;
+        if client == ClientKey::UNKNOWN || usage.held_by_address(client) <= low_bytes {
+            Self::Light
+        } else if usage.held_by_client(client) <= low_bytes {
+            Self::HeavyAddress
+        } else {
+            Self::HeavyClient
+        }
+    }
+
+    /// Returns the total usage, in thousandths of the limit, over which the retention of idle producers shrinks
+    /// to its minimum. It ends below [`Self::rejection_permille`], so that no client is rejected while producers
+    /// of its class could expire.
+    pub(super) fn early_expiry_permille(self) -> Range<usize> {
+        match self {
+            Self::HeavyClient => 500..750,
+            Self::HeavyAddress => 750..875,
+            Self::Light => 900..950,
+        }
+    }
+
+    /// Returns the total usage, in thousandths of the limit, at which new producers are rejected.
+    fn rejection_permille(self) -> usize {
+        match self {
+            Self::HeavyClient => 825,
+            Self::HeavyAddress => 890,
+            Self::Light => 1000,
+        }
+    }
+}
 
 /// The memory budget for producer state, shared by all partitions of a shard.
 pub struct ProducerBudget {
@@ -86,25 +132,27 @@ impl ProducerBudget {
 
     /// Returns whether this client may add another producer.
     pub(super) fn has_capacity(&self, client: ClientKey) -> bool {
-        let limit = self.limit_bytes();
-        let has_low_usage = client == ClientKey::UNKNOWN
-            || self.usage.held_by_address(client) <= limit / PRODUCER_LOW_USAGE_DIVISOR;
-        let is_open = has_low_usage || self.used_bytes() < limit - limit / PRODUCER_RESERVE_DIVISOR;
-        is_open && self.usage.allows(client, SLOT_BYTES, limit)
+        self.has_capacity_excluding(client, 0)
     }
 
-    /// Like [`Self::has_capacity`], but ignores state without a known client if the address has low usage. On
+    /// Like [`Self::has_capacity`], but ignores state without a known client unless this client is heavy. On
     /// success, it undoes the rejection that was just counted.
     ///
     /// Followers store every producer that their leaders accepted, with no known client and no limit. Without
     /// this rule, one client of two leaders could fill the budget of a follower.
     pub(super) fn has_capacity_excluding_replicated(&self, client: ClientKey) -> bool {
-        let limit = self.limit_bytes();
         let has_capacity = client != ClientKey::UNKNOWN
-            && self.usage.held_by_address(client) <= limit / PRODUCER_LOW_USAGE_DIVISOR
-            && self.usage.allows(client, SLOT_BYTES, limit + self.usage.held_by_address(ClientKey::UNKNOWN));
+            && UsageClass::of(&self.usage, client) != UsageClass::HeavyClient
+            && self.has_capacity_excluding(client, self.usage.held_by_address(ClientKey::UNKNOWN));
         self.rejected.total.set(self.rejected.total.get() - u64::from(has_capacity));
         has_capacity
+    }
+
+    fn has_capacity_excluding(&self, client: ClientKey, excluded_bytes: usize) -> bool {
+        let limit = self.limit_bytes();
+        let threshold = limit * UsageClass::of(&self.usage, client).rejection_permille() / 1000;
+        self.used_bytes() < threshold + excluded_bytes
+            && self.usage.allows(client, SLOT_BYTES, limit + excluded_bytes)
     }
 
     /// Counts the rejection of a new producer.

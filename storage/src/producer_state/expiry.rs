@@ -1,18 +1,21 @@
 //! Decides which idle producers expire.
 //!
 //! A producer expires after being idle for `producer.id.expiration.ms`. If its client uses more than half of
-//! its memory limit, the timeout shrinks as usage grows, down to [`PRODUCER_RETENTION_MS_MIN`]. By then,
-//! clients have long stopped retrying. Broker downtime and clock jumps do not count toward that minimum.
+//! its memory limit, or the shard's memory is filling up, the timeout shrinks as usage grows, down to
+//! [`PRODUCER_RETENTION_MS_MIN`]. By then, clients have long stopped retrying. Broker downtime and clock jumps
+//! do not count toward that minimum.
+
+use std::ops::Range;
 
 use reactor::resource::{ClientKey, ClientUsage};
 
-use super::budget::ProducerBudget;
+use super::budget::{ProducerBudget, UsageClass};
 use super::producer::Producer;
 use crate::limits::PRODUCER_RETENTION_MS_MIN;
 use crate::types::Timestamp;
 
-/// The usage, in thousandths of a client's limit, above which its producers expire early.
-const EARLY_EXPIRY_THRESHOLD: u64 = 500;
+/// The usage, in thousandths of a client's limit, over which the retention of its producers shrinks.
+const EARLY_EXPIRY_UTILIZATION: Range<usize> = 500..1000;
 
 /// One expiry pass over all producers of a shard. It uses a snapshot of client usage, so the result does not
 /// depend on the order of visits.
@@ -43,9 +46,17 @@ impl ProducerExpiry {
 
     /// Returns how long the idle producers of a client are retained.
     fn retention_ms(&self, client: ClientKey, min_ms: u64) -> u64 {
-        let pressure = self.usage.utilization(client).saturating_sub(EARLY_EXPIRY_THRESHOLD);
-        let earlier_ms = (self.expiration_ms - min_ms) / (1000 - EARLY_EXPIRY_THRESHOLD) * pressure;
+        let used_permille = self.usage.used() * 1000 / self.usage.limit();
+        let shard_pressure =
+            pressure(used_permille, UsageClass::of(&self.usage, client).early_expiry_permille());
+        let client_pressure = pressure(self.usage.utilization(client) as usize, EARLY_EXPIRY_UTILIZATION);
+        let earlier_ms = (self.expiration_ms - min_ms) / 1000 * shard_pressure.max(client_pressure);
         let retention_ms = self.expiration_ms - earlier_ms;
         if self.steady_ms < retention_ms { self.expiration_ms } else { retention_ms }
     }
+}
+
+/// Returns how far `usage` is into `range`, in thousandths.
+fn pressure(usage: usize, range: Range<usize>) -> u64 {
+    ((usage.clamp(range.start, range.end) - range.start) * 1000 / range.len()) as u64
 }

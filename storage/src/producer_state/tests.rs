@@ -273,6 +273,45 @@ fn one_address_leaves_the_reserve_to_others() {
     assert!(other > 100, "{other}");
 }
 
+/// Adds one producer per connection until one is rejected. Returns the number accepted.
+fn fill_with_fleet(state: &mut ProducerState, client_of: impl Fn(u64) -> ClientKey) -> usize {
+    let is_accepted = |id: &i64| {
+        let batch = ProducerBatch { client: client_of(*id as u64), ..batch_from(*id, 0) };
+        let is_accepted = state.check(&batch) == ProducerCheck::Ok;
+        if is_accepted {
+            state.record(&batch, Offset(*id), NOW);
+        }
+        is_accepted
+    };
+    (0..).take_while(is_accepted).count()
+}
+
+#[test]
+fn client_at_limit_does_not_affect_others_at_its_address() {
+    let budget = Rc::new(ProducerBudget::new(4 << 20));
+    let [mut greedy, mut neighbor] = [(); 2].map(|()| ProducerState::new(Rc::clone(&budget)));
+    let batch = ProducerBatch { client: ClientKey::new([0, 2, 1]), ..batch_from(0, 0) };
+    fill_with_fleet(&mut greedy, |id| ClientKey::new([id, 1, 1]));
+    assert_eq!(neighbor.check(&batch), ProducerCheck::Ok);
+    neighbor.record(&batch, Offset(0), NOW);
+    let later = Timestamp(NOW.0 + HOUR_MS as i64);
+    assert_eq!(expire(&mut neighbor, later, 24 * HOUR_MS), 0);
+}
+
+#[test]
+fn rejected_fleet_is_accepted_again_once_its_producers_are_idle() {
+    // The producers share a client id, or only an address, or nothing.
+    let fleets: [fn(u64) -> [u64; 3]; 3] = [|id| [id, 1, 1], |id| [id, id, 1], |id| [id, id, id]];
+    for fleet in fleets {
+        let mut state = ProducerState::new(Rc::new(ProducerBudget::new(4 << 20)));
+        let accepted = fill_with_fleet(&mut state, |id| ClientKey::new(fleet(id)));
+        assert!(accepted > (3 << 20) / 128, "{accepted}");
+        let after = |ms: u64| Timestamp(NOW.0 + ms as i64);
+        assert_eq!(expire(&mut state, after(PRODUCER_RETENTION_MS_MIN - 1), 24 * HOUR_MS), 0);
+        assert_eq!(expire(&mut state, after(PRODUCER_RETENTION_MS_MIN + 1000), 24 * HOUR_MS), accepted);
+    }
+}
+
 #[test]
 fn client_at_limit_cannot_take_over_producers() {
     const LIMIT: usize = 1 << 20;

@@ -348,7 +348,8 @@ impl TransactionRuntime {
     ///
     /// The last quarter of the budget is reserved for existing IDs. Half of that is reserved for addresses
     /// with low usage, and the lower the usage, the more is available. Loaded entries have no known client
-    /// and do not count against those addresses. A loaded entry moves to the requester if the requester has
+    /// and do not count against those addresses. A client ID with low usage may create IDs for a little longer
+    /// than the others at its address, so that one application does not block a fleet behind NAT. A loaded entry moves to the requester if the requester has
     /// capacity for all of it.
     fn check_memory(
         &self,
@@ -370,6 +371,9 @@ impl TransactionRuntime {
         let threshold = match memory.held_by_address(client_key) + extra_bytes {
             held if held <= limit / 256 => limit + loaded,
             held if held <= limit / 16 => limit / 16 * 15 + loaded,
+            _ if memory.held_by_client(client_key) + extra_bytes <= limit / 256 => {
+                threshold.max(limit / 16 * 13)
+            }
             _ => threshold,
         };
         if memory.allows(client_key, extra_bytes, threshold) {

@@ -49,9 +49,9 @@ settings! {
         "tail.bytes" => tail_bytes: u64 = Some("8388608"), check: Check::AtLeast(1_048_576);
         /// The memory per shard for idempotent producer state, which deduplicates retries. Each producer
         /// takes about 120 bytes per partition that it writes to, until it has been idle for
-        /// producer.id.expiration.ms. If one client uses more than a third of this memory, its idle producers
-        /// expire early, but not before 15 minutes. If it uses half, its new producers get POLICY_VIOLATION.
-        /// Existing producers and other clients are not affected.
+        /// producer.id.expiration.ms. As this memory fills, idle producers expire early, but not before 15
+        /// minutes. When it is full, new producers get POLICY_VIOLATION. Both affect the clients that use the
+        /// most first. If not set, it is raised to 1/16 of the node's memory per shard, up to 256 MiB.
         "producer.state.bytes" => producer_state_bytes: u64 = Some("25165824"), check: Check::AtLeast(1_048_576);
         /// The limit on the scrubber's read throughput, divided among the shards. The scrubber verifies all stored
         /// records in the background, so that corrupt replicas are found and rebuilt. 0 disables it.
