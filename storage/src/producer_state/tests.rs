@@ -283,7 +283,7 @@ fn fill_with_fleet(state: &mut ProducerState, client_of: impl Fn(u64) -> ClientK
         }
         is_accepted
     };
-    (0..).take_while(is_accepted).count()
+    (0..i64::MAX).take_while(is_accepted).count()
 }
 
 #[test]

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use storage::types::{LeaderEpoch, Offset};
-use storage::{Append, AppendSource, Log};
+use storage::{Append, AppendSource, Log, LogConfig, LogSpec, Replicas};
 use wire::kafka::batch_rewriter::empty_batch;
 use wire::kafka::record_batch::{BatchHeader, Batches};
 
@@ -11,6 +11,10 @@ use crate::support::*;
 
 /// One character per offset: `r` is a batch with a record, and `-` is an empty batch.
 const LAYOUT: &str = "---r-r--rr----r---r-----r";
+
+fn replica() -> LogSpec {
+    spec_with(1, LogConfig { replicas: Replicas::Several, ..LogConfig::default() })
+}
 
 /// Reads the whole log, and returns the offsets in each read.
 async fn fetch_all(log: &Log, max_bytes: usize) -> Vec<Vec<usize>> {
@@ -36,6 +40,7 @@ async fn fetch_all(log: &Log, max_bytes: usize) -> Vec<Vec<usize>> {
 }
 
 async fn check_reads(log: &Log) {
+    log.advance_high_watermark(log.end_offset());
     let is_empty = |offset: usize| LAYOUT.as_bytes()[offset] == b'-';
     assert_eq!(fetch_all(log, 1 << 20).await, [&[3, 4, 5, 6, 8, 9, 10][..], &[14, 15, 18, 19], &[24]]);
     for max_bytes in (1..1_000).step_by(37) {
@@ -56,8 +61,8 @@ fn consumers_get_no_consecutive_empty_batches_from_memory_or_files() {
     let dir = temp_dir();
     let (first, second) = (options(dir.path()), options(dir.path()));
     run(move || async move {
-        let (store, _) = open(first, &[spec(1)]).await;
-        let log = store.create_log(spec(1)).unwrap();
+        let (store, _) = open(first, &[replica()]).await;
+        let log = store.create_log(replica()).unwrap();
         for (offset, kind) in (0..).zip(LAYOUT.chars()) {
             let epoch = LeaderEpoch(offset as i32);
             let (bytes, source) = if kind == 'r' {
@@ -74,8 +79,8 @@ fn consumers_get_no_consecutive_empty_batches_from_memory_or_files() {
         store.close().await.unwrap();
     });
     run(move || async move {
-        let (store, _) = open(second, &[spec(1)]).await;
-        let log = store.create_log(spec(1)).unwrap();
+        let (store, _) = open(second, &[replica()]).await;
+        let log = store.create_log(replica()).unwrap();
         assert!(log.is_in_files(Offset(0)));
         // The second round uses the ranges that the first has validated.
         for _ in 0..2 {

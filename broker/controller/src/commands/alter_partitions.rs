@@ -28,6 +28,9 @@ pub enum LeaderRequest {
     Resign(LeaderEpoch),
     /// Ends this leader epoch and replaces the given corrupt replica with an empty one.
     RebuildReplica(LeaderEpoch, LogId),
+    /// Like [`Self::RebuildReplica`], for a follower. The leader has just verified its whole log, so no third
+    /// replica has to be in sync.
+    RebuildFromVerifiedLeader(LeaderEpoch, LogId),
     /// Ends this leader epoch with an unclean election of the leader itself, which cannot read the records
     /// that the other ISR members lack.
     ElectSelfUnclean(LeaderEpoch),
@@ -100,13 +103,15 @@ fn apply_request(
         LeaderRequest::ElectSelfUnclean(epoch) => partition
             .with_unclean_isr(changes.version(), |replica| partition.leader == Some(replica.log))
             .filter(|_| epoch == partition.leader_epoch),
-        LeaderRequest::RebuildReplica(epoch, log) => {
+        LeaderRequest::RebuildReplica(epoch, log) | LeaderRequest::RebuildFromVerifiedLeader(epoch, log) => {
+            let is_verified = matches!(request, LeaderRequest::RebuildFromVerifiedLeader(..));
+            let sources_min = if is_verified { 1 } else { REBUILD_SOURCE_REPLICAS_MIN };
             let corrupt_node = partition.replicas.iter().find(|replica| replica.log == log)?.node;
             let is_other = |replica: &&Replica| {
                 replica.node != corrupt_node && replica.in_sync && changes.image.is_live(replica.node)
             };
             let is_allowed = epoch == partition.leader_epoch
-                && partition.replicas.iter().filter(is_other).count() >= REBUILD_SOURCE_REPLICAS_MIN
+                && partition.replicas.iter().filter(is_other).count() >= sources_min
                 && !partition.depends_on(corrupt_node);
             is_allowed.then(|| {
                 partition.with_rebuilt_replica(

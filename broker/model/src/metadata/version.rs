@@ -25,6 +25,8 @@ pub const WITH_CONSUMER_GROUPS: u8 = 5;
 pub const WITH_NODE_ROLES: u8 = 3;
 /// The first version in which nodes ask each other for their health, settings and activity.
 pub const WITH_NODE_REPORTS: u8 = 7;
+/// The first version in which a follower reports corruption that does not stop it from following.
+pub const WITH_CORRUPTION_REPORTS: u8 = 7;
 /// The first version with SCRAM users.
 pub const WITH_USERS: u8 = 4;
 /// The first version with ACLs.

@@ -12,6 +12,7 @@ use std::rc::Rc;
 use async_channel::Receiver;
 use broker_controller::cluster::messages::ConnectionKind;
 use broker_controller::cluster::{InboundConnection, frame};
+use broker_model::metadata::version::WITH_CORRUPTION_REPORTS;
 use broker_security::transport::Transport;
 use broker_shard::partition::Role;
 use bytes::Bytes;
@@ -386,19 +387,24 @@ impl FollowerStream {
         }
     }
 
-    /// Reports replicas that need a rebuild, once per session. Their corruption was found by consumer reads
-    /// or while they were leaders.
+    /// Reports corrupt replicas. One that needs a rebuild ends its session, and any other keeps following.
     async fn report_corrupt_replicas(&self) {
         let (mut from, mut budget) = (LogId(0), YieldBudget::every(PARTITIONS_PER_YIELD));
+        // `Corrupt` is repeated in every round, so it must not pile up behind unsent responses.
+        let may_repeat = self.unsolicited.borrow().is_empty()
+            && self.manager.shard.image().cluster_version() >= WITH_CORRUPTION_REPORTS;
         loop {
             let Some(log) = self.manager.damaged.borrow().range(from..).next().copied() else { return };
-            if let Some(replica) =
-                self.manager.replica(log).filter(|replica| self.manager.needs_rebuild(replica))
+            if let Some(replica) = self.manager.replica(log)
                 && let Some(key) = replica.session.get().filter(|key| key.0 == self.id)
             {
                 let session = FollowerSession { replica, key };
-                self.unsolicited.borrow_mut().push(session.response(Some(ReplicaResponse::Offline)));
-                session.replica.session.set(None);
+                if self.manager.needs_rebuild(&session.replica) {
+                    self.unsolicited.borrow_mut().push(session.response(Some(ReplicaResponse::Offline)));
+                    session.replica.session.set(None);
+                } else if may_repeat && session.replica.partition.retains_corrupt_records() {
+                    self.unsolicited.borrow_mut().push(session.response(Some(ReplicaResponse::Corrupt)));
+                }
                 self.has_frame.notify_one();
             }
             from = LogId(log.0.saturating_add(1));

@@ -53,7 +53,7 @@ pub(super) async fn maintain_isr(manager: Rc<ReplicaManager>) {
         let mut budget = YieldBudget::every(PARTITIONS_PER_YIELD);
         for log in logs {
             if let Some(leader) = manager.leader(log).filter(|leader| !check_leader(&manager, leader)) {
-                verification::verify_before_reassignment(&manager, &leader);
+                verification::start_required(&manager, &leader);
                 manager.watched.borrow_mut().insert(log);
             }
             budget.step().await;
@@ -228,6 +228,7 @@ fn check_leader(manager: &ReplicaManager, leader: &LeaderState) -> bool {
         && leader.next_to_remove.get().is_none()
         && leader.tracker.borrow().isr().members().len() == 1 + views.len()
         && !leader.partition.is_corrupt()
+        && leader.rebuild_verification.get() == Verification::NotNeeded
         && committed == Some(end)
         && followers == IsrHealth::Healthy
         && !log.is_offline()
@@ -467,11 +468,17 @@ fn hand_over(manager: &ReplicaManager, leader: &LeaderState, views: &[FollowerVi
     if is_alone {
         leader.last_alone.set(Some((now, log.flushed_offset())));
     }
-    if let Some(damaged) = replica_to_rebuild(manager, leader, views) {
+    let rebuild = replica_to_rebuild(manager, leader, views)
+        .map(|log| (log, LeaderRequest::RebuildReplica(epoch, log)));
+    let rebuild = rebuild.or_else(|| {
+        let log = verification::sole_follower_to_rebuild(manager, leader)?;
+        Some((log, LeaderRequest::RebuildFromVerifiedLeader(epoch, log)))
+    });
+    if let Some((damaged, request)) = rebuild {
         if manager.shard.log_limiter.allows() {
             warn!(partition = %log.name(), log = %damaged, "discarding a corrupt replica and rebuilding it");
         }
-        return manager.request_from_controller(log.id(), LeaderRequest::RebuildReplica(epoch, damaged));
+        return manager.request_from_controller(log.id(), request);
     }
     let is_unhealthy =
         is_blocking_progress(leader, views, is_alone) || is_unfit_to_lead(manager, leader, views);
@@ -489,6 +496,7 @@ fn hand_over(manager: &ReplicaManager, leader: &LeaderState, views: &[FollowerVi
             !view.follower.is_removing.get()
         } else {
             view.follower.log == leader.preferred.get()
+                && !view.follower.is_corrupt.get()
                 && (steady_for >= manager.leaders_return_after || leader.preferred_election_requested.get())
         };
         if manager.is_stopping.get() {

@@ -55,7 +55,10 @@ pub(super) struct LeaderState {
     /// Since when appends have been held for a leadership handover.
     pub(super) handover_since: Cell<Option<Instant>>,
     pub(super) started_at: Instant,
+    /// The verification before a reassignment makes this the only replica.
     pub(super) verification: Cell<Verification>,
+    /// The verification before the only follower is discarded and rebuilt from this replica.
+    pub(super) rebuild_verification: Cell<Verification>,
     /// The result of the tail check, which starts on demand. See [`Self::may_continue_alone`].
     is_tail_healthy: OnceCell<Rc<Cell<bool>>>,
     /// The earliest time for the next high watermark pause or handover.
@@ -99,6 +102,8 @@ pub(super) struct FollowerProgress {
     pub(super) is_removing: Cell<bool>,
     /// Whether the follower has reported that its files have failed, and has not resumed since.
     pub(super) is_offline: Cell<bool>,
+    /// Whether the follower has reported corruption that does not stop it from following.
+    pub(super) is_corrupt: Cell<bool>,
     /// Since when the follower has not been replicating.
     pub(super) stalled_since: Cell<Option<Instant>>,
     pub(super) producers: RefCell<ProducerSync>,
@@ -264,6 +269,7 @@ fn start_replication(
         is_adding: Cell::new(false),
         is_removing: Cell::new(false),
         is_offline: Cell::new(false),
+        is_corrupt: Cell::new(false),
         stalled_since: Cell::new(None),
         producers: RefCell::new(ProducerSync::UpToDate),
         cleaned: Cell::new(Offset::ZERO),
@@ -290,6 +296,7 @@ fn start_replication(
         handover_since: Cell::new(None),
         started_at: now,
         verification: Cell::new(Verification::NotNeeded),
+        rebuild_verification: Cell::new(Verification::NotNeeded),
         is_tail_healthy: OnceCell::new(),
         not_before: Cell::new(now),
         blameless_at: Cell::new(None),

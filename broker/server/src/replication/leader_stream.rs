@@ -230,10 +230,13 @@ impl LeaderStream {
         loop {
             let (FollowerFrame { completed_frames, items }, _) =
                 frame::receive(connection, PEER_FRAME_BYTES_MAX).await?;
-            // Confirmations are no sign of progress: a follower with a hung disk sends them too.
+            // Confirmations and corruption reports are no sign of progress: a follower with a hung disk sends
+            // them too.
             let only_confirms = completed_frames == 0
                 && !items.is_empty()
-                && items.iter().all(|item| matches!(item.body, ReplicaResponse::Confirmed(_)));
+                && items.iter().all(|item| {
+                    matches!(item.body, ReplicaResponse::Confirmed(_) | ReplicaResponse::Corrupt)
+                });
             let mut budget = YieldBudget::every(PARTITIONS_PER_YIELD);
             for item in items {
                 if let Some((leader, follower)) = self.follower(LogId(item.log)) {

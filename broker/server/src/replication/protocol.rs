@@ -85,4 +85,7 @@ pub(super) enum ReplicaResponse {
     Rejected,
     /// The session has ended, and a new one would fail too, because the replica's files have failed.
     Offline,
+    /// The replica has corrupt records but keeps following, because too few others are in sync to discard it.
+    /// Requires cluster version 7.
+    Corrupt,
 }

@@ -462,6 +462,11 @@ pub(super) fn handle_response(
             follower.is_offline.set(true);
             close_session(manager, leader, follower);
         }
+        (ReplicaResponse::Corrupt, _) => {
+            follower.is_corrupt.set(true);
+            manager.check_now(leader.partition.log.id());
+            return Ok(false);
+        }
         (ReplicaResponse::Synced(end), _) if end <= leader_end => {
             follower.backoff.set(Duration::ZERO);
             follower.is_start_tentative.set(false);

@@ -1,15 +1,16 @@
-//! Verifies a replica by reading its entire log: before a reassignment makes it the only replica, and after
-//! compaction has failed on it.
+//! Verifies a replica by reading its entire log: before a reassignment or a rebuild makes it the only copy,
+//! and after compaction has failed on it.
 //!
 //! A shard reads one chunk at a time, at background priority. Corruption is recorded on the partition, and
 //! the leader's maintenance or the follower's stream acts on it.
 
+use std::cell::Cell;
 use std::rc::Rc;
 
 use broker_shard::partition::Partition;
 use reactor::Priority;
 use reactor::injected_bugs::{InjectedBug, is_injected};
-use storage::types::Offset;
+use storage::types::{LogId, Offset};
 use storage::{VerifyCursor, VerifyOutcome};
 use tracing::warn;
 
@@ -20,7 +21,7 @@ use crate::limits::{ISR_CHECK_INTERVAL, STREAM_COLD_BYTES};
 /// The state of a leader's verification.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Verification {
-    /// No reassignment makes this the only replica, or that reassignment built the replica, which verified it
+    /// Nothing is about to make this the only replica, or a reassignment built the replica, which verified it
     /// in transit.
     NotNeeded,
     Required,
@@ -28,24 +29,52 @@ pub(super) enum Verification {
     Passed,
 }
 
-/// Starts the leader's verification if one is required. Known corruption makes it unnecessary until the
+/// Starts the leader's verifications that are required. Known corruption makes them unnecessary until the
 /// corrupt records are deleted.
-pub(super) fn verify_before_reassignment(manager: &Rc<ReplicaManager>, leader: &Rc<LeaderState>) {
-    if leader.verification.get() != Verification::Required || leader.partition.retains_corrupt_records() {
+pub(super) fn start_required(manager: &Rc<ReplicaManager>, leader: &Rc<LeaderState>) {
+    start(manager, leader, |leader| &leader.verification);
+    start(manager, leader, |leader| &leader.rebuild_verification);
+}
+
+fn start(
+    manager: &Rc<ReplicaManager>,
+    leader: &Rc<LeaderState>,
+    state: fn(&LeaderState) -> &Cell<Verification>,
+) {
+    if state(leader).get() != Verification::Required || leader.partition.retains_corrupt_records() {
         return;
     }
-    leader.verification.set(Verification::Running);
+    state(leader).set(Verification::Running);
     let (manager, leader) = (Rc::clone(manager), Rc::clone(leader));
     let task = async move {
-        let (partition, is_wanted) =
-            (&leader.partition, || leader.is_current() && leader.verification.get() == Verification::Running);
+        let (partition, state) = (&leader.partition, state(&leader));
+        let is_wanted = || leader.is_current() && state.get() == Verification::Running;
         let passed = verify_log(&manager, partition, partition.log.flushed_offset(), is_wanted).await;
         if is_wanted() {
-            leader.verification.set(if passed { Verification::Passed } else { Verification::Required });
+            state.set(if passed { Verification::Passed } else { Verification::Required });
             manager.check_now(partition.log.id());
         }
     };
     reactor::spawn(Priority::Background, "replica-check", task).detach();
+}
+
+/// Returns the only follower if it is corrupt and this leader has proved to be intact, so that the follower can
+/// be discarded. Requires that proof if it is still missing.
+///
+/// With `min.insync.replicas=2` the follower is kept, because producers would be blocked until it is rebuilt.
+pub(super) fn sole_follower_to_rebuild(manager: &ReplicaManager, leader: &LeaderState) -> Option<LogId> {
+    let ([follower], state) = (&leader.followers[..], &leader.rebuild_verification) else { return None };
+    let is_wanted = follower.is_corrupt.get()
+        && leader.min_isr.get() == 1
+        && !leader.partition.retains_corrupt_records()
+        && manager.shard.image().is_live(follower.peer.0)
+        && manager
+            .replica(leader.partition.log.id())
+            .is_some_and(|replica| replica.metadata.borrow().0.reassignment.is_none());
+    if is_wanted == (state.get() == Verification::NotNeeded) {
+        state.set(if is_wanted { Verification::Required } else { Verification::NotNeeded });
+    }
+    (state.get() == Verification::Passed).then_some(follower.log)
 }
 
 /// Verifies a replica once per compaction failure. The failure alone does not prove corruption: client data,

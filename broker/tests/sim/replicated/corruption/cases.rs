@@ -39,6 +39,11 @@ async fn corrupt_leader(cluster: &TestCluster, target: &TargetPartition) {
     sleep(SECOND).await;
 }
 
+/// Keeps a corrupt replica of a partition with two replicas from being rebuilt.
+async fn prevent_rebuild(target: &TargetPartition) {
+    target.set_config(MIN_ISR, "2").await;
+}
+
 async fn trim(target: &TargetPartition, offset: i64) {
     let partitions = vec![DeleteRecordsPartition { partition_index: 0, offset }];
     let trim = DeleteRecordsRequest {
@@ -102,6 +107,7 @@ fn deleted_corruption_does_not_block_reassignment() {
                 TargetPartition::populated(&cluster, Kind::Records, if is_fetched { &[1, 2] } else { &[1] })
                     .await;
             corrupt_leader(&cluster, &target).await;
+            prevent_rebuild(&target).await;
             if is_fetched {
                 assert!(!target.serves().await);
             } else {
@@ -129,6 +135,7 @@ fn corruption_found_by_timestamp_search_outlasts_partial_delete() {
         let timestamp = reactor::wall_clock_ms();
         target.write_with_retry(VICTIM).await;
         corrupt_leader(&cluster, &target).await;
+        prevent_rebuild(&target).await;
         let partitions =
             vec![ListOffsetsPartition { partition_index: 0, current_leader_epoch: -1, timestamp }];
         let topics = vec![ListOffsetsTopic { name: TOPIC.into(), partitions }];
@@ -201,6 +208,45 @@ fn replica_is_rebuilt_when_the_scrubber_finds_corruption() {
     }
 }
 
+#[test]
+fn one_of_two_replicas_is_rebuilt_unless_that_would_block_producers() {
+    for node in [0, 1] {
+        TestCluster::run(1, 3, None, 400 * SECOND, async move |cluster| {
+            let target = TargetPartition::populated(&cluster, Kind::Records, &[1, 2]).await;
+            target.set_config(MIN_ISR, "2").await;
+            let log = || target.metadata().unwrap().replicas[node].log;
+            let corrupt_log = log();
+            cluster.stop_and_corrupt(node, VICTIM).await;
+            cluster.start(node).await;
+            sleep(10 * SECOND).await;
+            enable_scrubbing().await;
+            sleep(30 * SECOND).await;
+            assert!(log() == corrupt_log && target.serves().await && target.write("more").await.is_some());
+            target.set_config(MIN_ISR, "1").await;
+            assert!(becomes_true(10, async || log() != corrupt_log).await);
+            assert!(await_isr_size(&target, 2, 10).await);
+            cluster.kill(1 - node).await;
+            assert!(target.serves_within(20).await);
+        });
+    }
+}
+
+#[test]
+fn one_of_two_replicas_is_kept_if_the_other_is_corrupt_too() {
+    assert_fails_only_with(InjectedBug::CheckReadsNothing, 3, async |cluster| {
+        let target = TargetPartition::populated(&cluster, Kind::Records, &[1, 2]).await;
+        let logs = || target.metadata().unwrap().logs().collect::<Vec<_>>();
+        let before = logs();
+        cluster.stop_and_corrupt(1, "last").await;
+        cluster.start(1).await;
+        corrupt_leader(&cluster, &target).await;
+        // A consumer finds the corruption on node 1, but nothing has read the corrupt record on node 2.
+        assert!(!target.serves().await);
+        sleep(60 * SECOND).await;
+        logs() == before
+    });
+}
+
 /// Loses the only healthy copy: node 2 lacks the record that is corrupt on node 1, and node 3 loses its disk.
 async fn lose_healthy_replica(cluster: &TestCluster, kind: Kind) -> TargetPartition {
     let target = TargetPartition::new(cluster, kind, &[1, 2, 3]).await;
@@ -256,6 +302,7 @@ fn snapshot_past_corruption_is_retried_until_it_succeeds() {
 fn coordinator_that_resigns_while_loading_releases_memory() {
     TestCluster::run(1, 2, None, 100 * SECOND, async |cluster| {
         let target = TargetPartition::populated(&cluster, Kind::Transactions, &[1, 2]).await;
+        prevent_rebuild(&target).await;
         cluster.stop_and_corrupt(0, VICTIM).await;
         cluster.start(0).await;
         sleep(10 * SECOND).await;
