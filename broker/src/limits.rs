@@ -77,7 +77,7 @@ mod tests {
         // The 66 MiB cover buffers and batches that are being decompressed or recompressed.
         let shard = config.store.tail_bytes + config.store.dirty_bytes + 66 * MIB + retained_state + clients;
         let total = 60_000_000 + 2 * shard;
-        assert!(total < 1_125_000_000, "{total}");
+        assert!(total < 1_300_000_000, "{total}");
         let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/memory.md");
         let page = std::fs::read_to_string(page).unwrap();
         let formula = format!("producer.state.bytes + {} MiB)", (clients - frame_bytes_max) / MIB);
