@@ -35,7 +35,7 @@ use crate::command::{Command, CommandContext, CommandError, Decision, Mode, Outc
 use crate::jobs::{Job, Jobs, find_duplicates};
 use crate::limits::{
     ELEMENTS_ESTIMATED_MAX, JOBS_MAX, METADATA_BYTES_MAX, PARTITIONS_PER_REQUEST_MAX, REPLACED_IMAGES_MAX,
-    ROUND_BYTES_MAX, ROUND_WORK_MAX, TOPIC_REFRESH_WORK, TOPICS_PER_REFRESH_STEP,
+    ROUND_BYTES_MAX, ROUND_WORK_MAX, TOPIC_REFRESH_WORK, TOPICS_PER_REFRESH_STEP, UPDATES_MAX,
 };
 use crate::metadata_log::{Capacity, MetadataBatch, MetadataLog, MetadataLogError, encode_batches};
 use crate::mutation_quota::MutationQuota;
@@ -144,6 +144,8 @@ pub(super) struct Controller {
 #[derive(Default)]
 pub(super) struct PendingResponses {
     waiting: VecDeque<PendingUpdate>,
+    /// Set while the shards are too far behind to be sent the newest image.
+    withheld: Option<WithheldUpdate>,
     /// Images that no shard uses any more but that a request may still reference. Dropping the last reference
     /// can take long, so this thread keeps one in order to do it.
     replaced: Vec<Arc<MetadataImage>>,
@@ -156,6 +158,14 @@ struct PendingUpdate {
     replaced: Arc<MetadataImage>,
     /// Held so that this thread frees it.
     _changes: Arc<[TopicChange]>,
+}
+
+/// See [`Controller::publish_without_waiting`].
+struct WithheldUpdate {
+    /// The last image that the shards were sent.
+    last_sent: Arc<MetadataImage>,
+    /// The jobs that wait for a later image.
+    completed: Vec<Box<dyn Job>>,
 }
 
 impl std::fmt::Debug for PendingResponses {
@@ -190,9 +200,10 @@ impl PendingResponses {
     /// Queues the jobs of a round that changed nothing. Their responses may reflect earlier rounds, so they
     /// wait for all pending images.
     fn push_after_pending(&mut self, completed: Vec<Box<dyn Job>>) {
-        match self.waiting.back_mut() {
-            Some(last) => last.completed.extend(completed),
-            None => completed.into_iter().for_each(Job::respond),
+        match (&mut self.withheld, self.waiting.back_mut()) {
+            (Some(withheld), _) => withheld.completed.extend(completed),
+            (None, Some(last)) => last.completed.extend(completed),
+            (None, None) => completed.into_iter().for_each(Job::respond),
         }
     }
 }
@@ -308,9 +319,53 @@ impl Controller {
         changes: Vec<TopicChange>,
         completed: Vec<Box<dyn Job>>,
     ) {
-        let (version, changes): (u64, Arc<[TopicChange]>) = (image.version(), changes.into());
-        let replaced = std::mem::replace(&mut self.image, Arc::clone(&image));
-        self.published.send_modify(|published| published.image = image);
+        let replaced = self.replace_image(image);
+        self.send_to_shards(replaced, changes, completed).await;
+    }
+
+    /// Like [`Self::publish`], but withholds the image if a shard's queue may be full, as it is while the shard
+    /// recovers its logs. A cluster node must not wait for that, because it would stop persisting the quorum's
+    /// writes and be fenced.
+    async fn publish_without_waiting(
+        &mut self,
+        image: Arc<MetadataImage>,
+        changes: Vec<TopicChange>,
+        completed: Vec<Box<dyn Job>>,
+    ) {
+        if self.pending.withheld.is_none() && self.pending.waiting.len() < UPDATES_MAX.count() {
+            return self.publish(image, changes, completed).await;
+        }
+        let last_sent = self.replace_image(image);
+        self.pending
+            .withheld
+            .get_or_insert(WithheldUpdate { last_sent, completed: Vec::new() })
+            .completed
+            .extend(completed);
+    }
+
+    /// Sends all withheld images as one update, once the shards have applied all earlier ones.
+    async fn publish_withheld(&mut self) {
+        if self.pending.waiting.is_empty()
+            && let Some(WithheldUpdate { last_sent, completed }) = self.pending.withheld.take()
+        {
+            let changes = self.image.changes_since(&last_sent);
+            self.send_to_shards(last_sent, changes, completed).await;
+        }
+    }
+
+    fn replace_image(&mut self, image: Arc<MetadataImage>) -> Arc<MetadataImage> {
+        self.published.send_modify(|published| published.image = Arc::clone(&image));
+        std::mem::replace(&mut self.image, image)
+    }
+
+    /// Sends the current image to the shards. `changes` lead to it from `replaced`, which they were sent last.
+    async fn send_to_shards(
+        &mut self,
+        replaced: Arc<MetadataImage>,
+        changes: Vec<TopicChange>,
+        completed: Vec<Box<dyn Job>>,
+    ) {
+        let (version, changes): (u64, Arc<[TopicChange]>) = (self.image.version(), changes.into());
         let (receipt, applied) = async_channel::bounded(1);
         for shard in &self.shards {
             let (image, changes) = (Arc::clone(&self.image), Arc::clone(&changes));

@@ -3,13 +3,18 @@
 //!
 //! Reports are kept only in memory, for as long as replicas keep repeating them. The repeats are also how a
 //! new controller gets them.
+//!
+//! A failed node can leave a hundred thousand elections pending, so no step visits all of them (decision 0041).
+//! An election is examined when one of its reports changes, and again by a sweep that covers a bounded number
+//! of reports per tick. The sweep notices expired grace periods, fenced nodes and failed proposals.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use broker_model::ids::NodeId;
 use broker_model::isr::election::{Election, ElectionReport, ElectionResult};
 use broker_model::isr::leader::DurableState;
-use broker_model::metadata::image::MetadataImage;
+use broker_model::metadata::image::{MetadataImage, Topic};
 use broker_model::metadata::partition::Partition;
 use broker_model::metadata::records::Record;
 use reactor::Instant;
@@ -19,8 +24,9 @@ use tracing::warn;
 
 use crate::cluster::messages::ReplicaReport;
 use crate::limits::{
-    ELECTION_GRACE_PERIOD, ELECTION_GRACE_PERIOD_WITHOUT_MAJORITY, ELECTION_REPORT_INTERVAL,
-    PARTITIONS_PER_CHANGE, PEER_ERROR_LOG_INTERVAL,
+    ELECTION_GRACE_EXTENSION_MAX, ELECTION_GRACE_PERIOD, ELECTION_GRACE_PERIOD_WITHOUT_MAJORITY,
+    ELECTION_REPORT_ALLOWANCE, ELECTION_REPORT_INTERVAL, ELECTION_REPORTS_PER_TICK, PARTITIONS_PER_CHANGE,
+    PEER_ERROR_LOG_INTERVAL,
 };
 
 /// A report is dropped after this many repeat intervals without a repeat.
@@ -30,7 +36,11 @@ const REPEATS_MISSED_MAX: u32 = 10;
 #[derive(Default)]
 pub(super) struct Elections {
     reports: BTreeMap<LogId, ReceivedReport>,
-    is_due: bool,
+    /// The replicas whose elections are to be examined. Unless a proposal is in flight, the first one's
+    /// election can be decided.
+    candidates: BTreeSet<LogId>,
+    /// The log id at which the sweep continues.
+    sweep_from: u64,
     /// The incarnation of each node as of the last check.
     incarnations: BTreeMap<NodeId, Option<u64>>,
     /// When the elections were last searched for one that is waiting.
@@ -47,6 +57,9 @@ impl Elections {
     pub(super) fn add_reports(&mut self, reports: Vec<ReplicaReport>, image: &MetadataImage) {
         let now = reactor::now();
         for report in reports {
+            if self.reports.get(&LogId(report.log)).is_none_or(|received| received.report != report) {
+                self.candidates.insert(LogId(report.log));
+            }
             let received = self.reports.entry(LogId(report.log)).or_insert(ReceivedReport {
                 report,
                 first_seen: now,
@@ -61,25 +74,99 @@ impl Elections {
                 *received = ReceivedReport { report, first_seen, last_seen: now };
             }
         }
-        self.check(image);
+        self.skip_undecidable(image);
     }
 
-    /// Drops obsolete reports and checks whether an election can be decided, which needs the proposal lease.
+    /// Continues the sweep, which drops obsolete reports and finds elections that have become decidable. It
+    /// pauses while decidable elections are already known, so that it does not delay them.
     pub(super) fn check(&mut self, image: &MetadataImage) {
         self.drop_reports_of_restarted_nodes(image);
-        self.reports.retain(|log, ReceivedReport { report, last_seen, .. }| {
+        self.skip_undecidable(image);
+        if self.is_due() {
+            return;
+        }
+        let (next, wrapped) =
+            (self.reports.range(LogId(self.sweep_from)..), self.reports.range(..LogId(self.sweep_from)));
+        let logs: Vec<LogId> =
+            next.chain(wrapped).map(|(log, _)| *log).take(ELECTION_REPORTS_PER_TICK).collect();
+        for log in logs {
+            if self.reports.contains_key(&log) && self.examine(image, log).is_some() {
+                self.candidates.insert(log);
+            }
+            self.sweep_from = log.0.saturating_add(1);
+        }
+        self.log_waiting_election(image);
+    }
+
+    /// Returns whether an election can be decided, which needs the proposal lease.
+    pub(super) fn is_due(&self) -> bool {
+        !self.candidates.is_empty()
+    }
+
+    /// Returns the records of the next batch of elections that can be decided.
+    pub(super) fn decide(&mut self, image: &MetadataImage) -> Vec<Record> {
+        let mut records = Vec::new();
+        while records.len() < PARTITIONS_PER_CHANGE.count()
+            && let Some(candidate) = self.candidates.pop_first()
+        {
+            let Some((topic, partition, ElectionResult { log, start })) = self.examine(image, candidate)
+            else {
+                continue;
+            };
+            for replica in partition.logs() {
+                self.candidates.remove(&replica);
+            }
+            let (topic, index) = (topic.id.0, partition.index);
+            records.push(Record::Partition {
+                topic,
+                index,
+                state: Box::new(Partition { leader: Some(log), ..partition.clone() }.to_record()),
+            });
+            if self.reports[&log].report.log_state.is_some_and(|(_, winner_start, _)| winner_start < start.0)
+            {
+                records.push(Record::LogStart { topic, index, start: start.0 });
+            }
+        }
+        records
+    }
+
+    /// Removes candidates from the front until one can be decided.
+    fn skip_undecidable(&mut self, image: &MetadataImage) {
+        while let Some(&log) = self.candidates.first()
+            && self.examine(image, log).is_none()
+        {
+            self.candidates.pop_first();
+        }
+    }
+
+    /// Drops the obsolete reports of the partition that `log` belongs to, and returns the result of its
+    /// election if that can be decided.
+    fn examine<'a>(
+        &mut self,
+        image: &'a MetadataImage,
+        log: LogId,
+    ) -> Option<(&'a Topic, &'a Partition, ElectionResult)> {
+        let found = image.partition_of(log);
+        let expiry = ELECTION_REPORT_INTERVAL * REPEATS_MISSED_MAX + 2 * self.backlog_allowance();
+        let is_obsolete = |ReceivedReport { report, last_seen, .. }: &ReceivedReport| {
             let is_open = |partition: &Partition| {
                 partition.leader.is_none() && partition.epoch_bump_version == report.epoch_bump_version
             };
             // The reporting node may have a newer image.
             let may_count = report.epoch_bump_version > image.version()
                 || is_injected(InjectedBug::ResponseBeforeEpochBump)
-                || image.partition_of(*log).is_some_and(|(_, partition)| is_open(partition));
-            may_count && last_seen.elapsed() < ELECTION_REPORT_INTERVAL * REPEATS_MISSED_MAX
-        });
-        let mut open = self.reports.keys().filter_map(|log| image.partition_of(*log));
-        self.is_due = open.any(|(_, partition)| self.winner(image, partition).is_some());
-        self.log_waiting_election(image);
+                || found.is_some_and(|(_, partition)| is_open(partition));
+            !may_count || last_seen.elapsed() >= expiry
+        };
+        for log in
+            found.iter().flat_map(|(_, partition)| partition.logs()).chain(found.is_none().then_some(log))
+        {
+            if self.reports.get(&log).is_some_and(is_obsolete) {
+                self.reports.remove(&log);
+            }
+        }
+        let (topic, partition) = found?;
+        Some((topic, partition, self.winner(image, partition)?))
     }
 
     /// Drops the reports of processes that have ended, because their replicas may have lost records since.
@@ -116,36 +203,9 @@ impl Elections {
         }
     }
 
-    pub(super) fn is_due(&self) -> bool {
-        self.is_due
-    }
-
-    /// Returns the records of all elections that can be decided.
-    pub(super) fn decide(&mut self, image: &MetadataImage) -> Vec<Record> {
-        let mut records = Vec::new();
-        for (log, received) in &self.reports {
-            let Some((topic, partition)) = image.partition_of(*log) else { continue };
-            // Emit each partition once, when visiting its winner.
-            let Some(ElectionResult { start, .. }) =
-                self.winner(image, partition).filter(|elected| elected.log == *log)
-            else {
-                continue;
-            };
-            let (topic, index) = (topic.id.0, partition.index);
-            records.push(Record::Partition {
-                topic,
-                index,
-                state: Box::new(Partition { leader: Some(*log), ..partition.clone() }.to_record()),
-            });
-            if received.report.log_state.is_some_and(|(_, winner_start, _)| winner_start < start.0) {
-                records.push(Record::LogStart { topic, index, start: start.0 });
-            }
-            if records.len() >= PARTITIONS_PER_CHANGE.count() {
-                break;
-            }
-        }
-        self.is_due = false;
-        records
+    /// Returns how much later than usual a report may arrive because of the number of pending ones.
+    fn backlog_allowance(&self) -> Duration {
+        ELECTION_REPORT_ALLOWANCE * self.reports.len() as u32
     }
 
     /// Returns the partition's new leader, if the election can be decided. Reports from fenced nodes are
@@ -181,13 +241,13 @@ impl Elections {
                 (first_report, report_count) = (first_report.min(*first_seen), report_count + 1);
             }
         }
-        // Prefer the preferred leader. Otherwise rotate by partition index, to spread a failed node's
+        // Prefer the preferred leader. Otherwise rotate among the replicas, to spread a failed node's
         // partitions over the others.
         let count = partition.replicas.len();
         let rank = |log: LogId| match partition.replicas.iter().position(|replica| replica.log == log) {
             Some(position) if partition.is_removing(&partition.replicas[position]) => count,
             Some(0) | None => 0,
-            Some(position) => 1 + (position + partition.index as usize / count) % (count - 1),
+            Some(position) => 1 + (position + rotation(partition)) % (count - 1),
         };
         // Wait longer if no more than half have reported. The ISR may result from an unclean election, and
         // then it matters which member leads.
@@ -195,6 +255,17 @@ impl Elections {
             2 * report_count <= partition.replicas.iter().filter(|replica| replica.in_sync).count();
         let grace_period =
             if lacks_majority { ELECTION_GRACE_PERIOD_WITHOUT_MAJORITY } else { ELECTION_GRACE_PERIOD };
+        let grace_period = grace_period + self.backlog_allowance().min(ELECTION_GRACE_EXTENSION_MAX);
         election.winner(rank).filter(|_| !is_incomplete || first_report.elapsed() >= grace_period)
     }
+}
+
+/// Returns the number that selects a successor among equally complete replicas. It counts up over the
+/// partitions of a topic that share a preferred leader, and starts at a different value for each topic.
+fn rotation(partition: &Partition) -> usize {
+    // The preferred leaders of a new topic have consecutive log ids, and log ids start at 1.
+    let earlier_logs = partition.replicas[0].log.0.wrapping_sub(partition.index as u64 + 1);
+    // This is Fibonacci hashing. Topics of the same size are a fixed number of log ids apart.
+    let start = earlier_logs.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 48;
+    start as usize + partition.index as usize / partition.replicas.len()
 }

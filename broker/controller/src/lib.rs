@@ -229,7 +229,7 @@ impl ControlPlane {
         );
         log_dynamic_settings(&image, NodeId(config.server.node_id));
         let (shards, updates): (Vec<_>, Vec<_>) =
-            (0..shard_count).map(|_| async_channel::bounded(UPDATES_MAX)).unzip();
+            (0..shard_count).map(|_| async_channel::bounded(UPDATES_MAX.count())).unzip();
         let (client, requests) = async_channel::bounded(REQUESTS_MAX);
         let (scrape_senders, scrape_receivers): (Vec<_>, Vec<_>) =
             (0..shard_count).map(|_| async_channel::bounded(ADMIN_SCRAPES_QUEUED_MAX)).unzip();
@@ -333,7 +333,10 @@ impl ControlThread {
         let thread = std::thread::Builder::new()
             .name("control".to_owned())
             .spawn(move || {
-                reactor::process::lower_thread_priority();
+                // In a cluster, failovers wait for this thread, and the node is fenced if it falls behind.
+                if control.in_cluster.is_none() {
+                    reactor::process::lower_thread_priority();
+                }
                 runtime.spawn(audit::flush_periodically(tokio::time::sleep, tokio::task::yield_now));
                 runtime.block_on(control.serve());
                 runtime.block_on(audit::flush_period(tokio::task::yield_now));

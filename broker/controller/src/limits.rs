@@ -33,7 +33,7 @@ pub const TOPICS_PER_REFRESH_STEP: Knob = Knob::new("TOPICS_RENEWED_A_STEP", 100
 /// The string bytes that count as one work unit.
 pub const TEXT_BYTES_PER_UNIT: usize = 256;
 /// The number of image updates that can be queued for one shard.
-pub const UPDATES_MAX: usize = 64;
+pub const UPDATES_MAX: Knob = Knob::new("UPDATES_MAX", 64, 1..4);
 /// The maximum number of partitions in one topic. librdkafka rejects any metadata response with a larger
 /// topic, which would also stall its consumers of other topics.
 pub const TOPIC_PARTITIONS_MAX: usize = 100_000;
@@ -181,5 +181,20 @@ pub const RECONCILE_INTERVAL: Duration = Duration::from_millis(500);
 pub const REBUILD_SOURCE_REPLICAS_MIN: usize = 2;
 /// How often a replica repeats its report to a pending election.
 pub const ELECTION_REPORT_INTERVAL: Duration = Duration::from_millis(200);
-/// The maximum number of partitions whose leader or ISR changes in one batch of metadata records.
-pub const PARTITIONS_PER_CHANGE: Knob = Knob::new("PARTITIONS_A_CHANGE", 10_000, 1..4);
+/// The time allowed for handling one election report. The intervals and timeouts of elections grow by this much
+/// for each pending report, so that a backlog causes neither repeats nor expiry.
+pub const ELECTION_REPORT_ALLOWANCE: Duration = Duration::from_micros(200);
+/// The most that a backlog of reports adds to the grace period of an election.
+pub const ELECTION_GRACE_EXTENSION_MAX: Duration = Duration::from_secs(1);
+/// The number of unchanged election reports that the controller examines again at each tick.
+pub const ELECTION_REPORTS_PER_TICK: usize = 500;
+/// Election reports are dropped while this many events wait for the control thread. Replicas repeat them.
+pub const ELECTION_EVENTS_MAX: usize = 1_024;
+/// The time per partition that the control thread is allowed for a step that visits all partitions, such as a
+/// fence or a snapshot. It extends the timeouts that detect a stalled control thread.
+pub const METADATA_PASS_ALLOWANCE: Duration = Duration::from_micros(50);
+/// How long the controller keeps Raft entries that a snapshot will replace for followers that still need them.
+pub const METADATA_COMPACTION_DELAY_MAX: Duration = Duration::from_secs(10);
+/// The maximum number of partitions whose leader or ISR changes in one batch of metadata records. Heartbeats
+/// queue behind a batch, and it must be decided well within [`METADATA_LOCK_HOLD_MAX`].
+pub const PARTITIONS_PER_CHANGE: Knob = Knob::new("PARTITIONS_A_CHANGE", 2_000, 1..4);

@@ -593,7 +593,7 @@ fn write_snapshot(new: &Path, base: u64, version: u64, state: &[Record]) -> Resu
     let file = File::open(new, &options).map_err(io_error_at(new))?;
     let mut size = 0;
     for (index, part) in split_into_frames(state).enumerate() {
-        header.encode_frame(&mut bytes, index as u64 + 1, &encode_batches(&[part.to_vec()])?);
+        header.encode_frame(&mut bytes, index as u64 + 1, &encode_batches(&[part])?);
         file.write_all_at(&bytes, size).map_err(io_error_at(new))?;
         size += bytes.len() as u64;
         bytes.clear();
@@ -619,10 +619,10 @@ pub(super) fn split_into_frames(state: &[Record]) -> impl Iterator<Item = &[Reco
 }
 
 /// Encodes batches back to back, each with a length prefix.
-pub(super) fn encode_batches(batches: &[MetadataBatch]) -> Result<Vec<u8>, MetadataLogError> {
+pub(super) fn encode_batches(batches: &[impl AsRef<[Record]>]) -> Result<Vec<u8>, MetadataLogError> {
     let mut payload = Vec::new();
     for batch in batches {
-        let bytes = records::encode(batch)
+        let bytes = records::encode(batch.as_ref())
             .map_err(|bad| MetadataLogError::Corrupt(PathBuf::new(), bad.to_string()))?;
         payload.extend_from_slice(&(bytes.len() as u32).to_le_bytes());
         payload.extend_from_slice(&bytes);

@@ -6,34 +6,75 @@
 //! - starts unclean elections for topics that allow them;
 //! - raises the cluster version once all nodes have supported it for long enough.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use broker_model::config::BrokerConfig;
 use broker_model::ids::NodeId;
-use broker_model::metadata::image::{MetadataImage, Node, Topic};
+use broker_model::metadata::image::{MetadataImage, Node, Topic, TopicChange};
 use broker_model::metadata::internal_topic;
 use broker_model::metadata::partition::Partition;
 use broker_model::metadata::reassignment::PartitionChanges;
 use broker_model::metadata::records::Record;
 use reactor::Instant;
 use tracing::{info, warn};
+use wire::kafka::Str;
 
 use super::commands::reassign_partitions::elect_unclean;
 use crate::cluster::messages::ControllerState;
 use crate::limits::{PARTITIONS_PER_CHANGE, RECONCILE_INTERVAL, UNCLEAN_ELECTION_DELAY};
 
-/// The reconciliation state. A pass visits every partition, so passes are rate-limited and run only after
-/// something has changed.
+/// The reconciliation state. Passes are rate-limited, run only after something has changed, and visit only
+/// the topics on the [`Worklist`].
 #[derive(Default)]
 pub(super) struct Reconciler {
     /// The time of the last pass, and the image version and controller state that it saw.
     last_pass: Option<(Instant, u64, ControllerState)>,
     /// When each epoch bump that may lead to an unclean election was first seen, by image version.
     leaderless_since: BTreeMap<u64, Instant>,
+    /// `None` until the first pass of this controller.
+    worklist: Option<Worklist>,
     is_due: bool,
 }
 
+/// The topics that may need reconciliation. Usually these are only the internal ones, even during a failover.
+struct Worklist {
+    /// The nodes that are long down, have lost their disk or accept no replicas. The list of topics is rebuilt
+    /// when these change.
+    unfit_nodes: Vec<NodeId>,
+    topics: BTreeSet<Str>,
+}
+
+impl Worklist {
+    /// Adds `topic` to the list or removes it, according to its current state.
+    fn update(&mut self, topic: &Topic) {
+        let may_need_work = |partition: &Partition| {
+            partition.reassignment.is_some()
+                || (partition.leader.is_none() && topic.config.unclean_leader_election)
+                || partition.replicas.iter().any(|replica| self.unfit_nodes.contains(&replica.node))
+                || partition.replicas.iter().all(|replica| !replica.in_sync)
+        };
+        if topic.internal || topic.partitions.iter().any(may_need_work) {
+            self.topics.insert(topic.name.clone());
+        } else {
+            self.topics.remove(&topic.name);
+        }
+    }
+}
+
 impl Reconciler {
+    /// Updates the worklist. Call this with the changes of every new image.
+    pub(super) fn note_changes(&mut self, changes: &[TopicChange]) {
+        let Some(worklist) = &mut self.worklist else { return };
+        for change in changes {
+            match change {
+                TopicChange::Created(topic) | TopicChange::Changed { after: topic, .. } => {
+                    worklist.update(topic);
+                }
+                TopicChange::Removed(topic) => drop(worklist.topics.remove(&topic.name)),
+            }
+        }
+    }
+
     /// Checks whether there is work that needs the proposal lease. `controller_state` is `None` unless this
     /// node is the controller.
     pub(super) fn check(
@@ -50,6 +91,7 @@ impl Reconciler {
                 && (*version != image.version() || *before != controller_state || awaits_unclean)
         };
         if !self.is_due && self.last_pass.as_ref().is_none_or(needs_pass) {
+            self.rebuild_worklist_if_stale(image, &controller_state);
             self.is_due = !self.plan(image, config, &controller_state, false).is_empty();
             self.last_pass = Some((reactor::now(), image.version(), controller_state));
         }
@@ -74,6 +116,19 @@ impl Reconciler {
         self.plan(image, config, controller_state, true)
     }
 
+    fn rebuild_worklist_if_stale(&mut self, image: &MetadataImage, controller_state: &ControllerState) {
+        let is_unfit = |node: &&Node| {
+            !node.accepts_replicas()
+                || !image.has_disk(node.id)
+                || controller_state.long_down.contains(&node.id)
+        };
+        let unfit_nodes: Vec<NodeId> = image.nodes().filter(is_unfit).map(|node| node.id).collect();
+        if self.worklist.as_ref().is_none_or(|worklist| worklist.unfit_nodes != unfit_nodes) {
+            let worklist = self.worklist.insert(Worklist { unfit_nodes, topics: BTreeSet::new() });
+            image.topics().for_each(|topic| worklist.update(topic));
+        }
+    }
+
     fn plan(
         &mut self,
         image: &MetadataImage,
@@ -81,12 +136,16 @@ impl Reconciler {
         controller_state: &ControllerState,
         should_log: bool,
     ) -> Vec<Record> {
-        let (mut changes, mut loads) = (PartitionChanges::new(image), replica_counts(image));
+        let (mut changes, mut loads) = (PartitionChanges::new(image), ReplicaCounts { image, counts: None });
         let mut removable: Vec<NodeId> =
             image.nodes().filter(|node| node.is_decommissioning()).map(|node| node.id).collect();
-        removable.retain(|node| !loads.contains_key(node) && !controller_state.voters.contains(node));
+        removable.retain(|node| !controller_state.voters.contains(node) && !loads.get().contains_key(node));
         let (before, mut moved, mut forced) = (std::mem::take(&mut self.leaderless_since), 0, Vec::new());
-        for (topic, partition) in image.partitions() {
+        let names = self.worklist.iter().flat_map(|worklist| &worklist.topics);
+        let topics = names.filter_map(|name| image.topic(name));
+        for (topic, partition) in
+            topics.flat_map(|topic| topic.partitions.iter().map(move |partition| (topic, partition)))
+        {
             let mut after = corrected_target(image, config, controller_state, topic, partition, &mut loads)
                 .map(|to| partition.reassigned_to(to));
             moved += usize::from(after.is_some());
@@ -130,6 +189,18 @@ impl Reconciler {
     }
 }
 
+/// The result of [`replica_counts`], computed on first use because that visits every partition.
+struct ReplicaCounts<'a> {
+    image: &'a MetadataImage,
+    counts: Option<BTreeMap<NodeId, usize>>,
+}
+
+impl ReplicaCounts<'_> {
+    fn get(&mut self) -> &mut BTreeMap<NodeId, usize> {
+        self.counts.get_or_insert_with(|| replica_counts(self.image))
+    }
+}
+
 /// Returns the number of current and planned replicas of each node that has any.
 fn replica_counts(image: &MetadataImage) -> BTreeMap<NodeId, usize> {
     let mut loads = BTreeMap::new();
@@ -154,7 +225,7 @@ fn corrected_target(
     controller_state: &ControllerState,
     topic: &Topic,
     partition: &Partition,
-    loads: &mut BTreeMap<NodeId, usize>,
+    loads: &mut ReplicaCounts<'_>,
 ) -> Option<Vec<NodeId>> {
     let rejects_replicas = |node: &NodeId| !image.node(*node).is_some_and(Node::accepts_replicas);
     let must_replace = |node: &NodeId| {
@@ -181,9 +252,9 @@ fn corrected_target(
             .filter(|node| !node.is_fenced && kept.iter().all(|other| other.id != node.id));
         let best = free.min_by_key(|node| {
             let in_rack = kept.iter().filter(|other| other.rack == node.rack).count();
-            (partition.replica_on(node.id).is_none(), in_rack, loads.get(&node.id).copied())
+            (partition.replica_on(node.id).is_none(), in_rack, loads.get().get(&node.id).copied())
         })?;
-        *loads.entry(best.id).or_default() += 1;
+        *loads.get().entry(best.id).or_default() += 1;
         Some(best.id)
     };
     let mut to = before.clone();

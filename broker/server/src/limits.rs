@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 pub(crate) use broker_controller::limits::{
-    DIAL_BACKOFF, ELECTION_REPORT_INTERVAL, FAILOVER_WAIT_TIMEOUT, LISTEN_BACKLOG, PARTITIONS_PER_CHANGE,
-    PEER_FRAME_BYTES_MAX, REBUILD_SOURCE_REPLICAS_MIN, UNCLEAN_ELECTION_DELAY,
+    DIAL_BACKOFF, ELECTION_REPORT_ALLOWANCE, ELECTION_REPORT_INTERVAL, FAILOVER_WAIT_TIMEOUT, LISTEN_BACKLOG,
+    PARTITIONS_PER_CHANGE, PEER_FRAME_BYTES_MAX, REBUILD_SOURCE_REPLICAS_MIN, UNCLEAN_ELECTION_DELAY,
 };
 pub(crate) use broker_coordinator::limits::{CORRUPT_GROUPS_FAILOVER_TIMEOUT, ISR_CHECK_INTERVAL};
 pub(crate) use broker_security::limits::SEND_CHUNK_BYTES;
@@ -49,6 +49,11 @@ pub const STREAM_COLD_WINDOW_DIVISOR: usize = 8;
 pub const STREAM_RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a follower waits for its leader's metadata image version before it rejects the leader's request.
 pub const IMAGE_WAIT_TIMEOUT: Duration = Duration::from_millis(100);
+/// The number of leaders without outstanding records that a shard checks per [`ISR_CHECK_INTERVAL`]. This also
+/// paces their ISR changes and handovers.
+pub const WAITING_LEADERS_PER_CHECK: usize = 1_000;
+/// A shard's pending elections count as stuck once none has started or finished for this long.
+pub const ELECTION_PROGRESS_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a follower stays in the ISR after its node is fenced.
 pub const FENCED_FOLLOWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the high watermark waits for an unreachable follower before that follower is removed from the
@@ -123,6 +128,8 @@ pub const NODE_REPORT_AGE_MAX: Duration = Duration::from_secs(5);
 pub const ACTIVITY_INTERVAL: Duration = Duration::from_secs(5);
 /// The number of activity samples that a node keeps, which covers an hour.
 pub const HISTORY_SAMPLES_MAX: usize = 720;
+/// The minimum pause between two counts of the cluster's unhealthy partitions, per partition.
+pub const PARTITION_TALLY_PAUSE: Duration = Duration::from_micros(30);
 /// The additional pause between two scans of a shard's partitions, per partition. It bounds the share of the
 /// CPU time that the scans take.
 pub const PARTITION_SCAN_PAUSE: Duration = Duration::from_micros(100);

@@ -26,7 +26,7 @@ use tracing::warn;
 use crate::context::Context;
 use crate::limits::{
     ACTIVITY_INTERVAL, HEALTH_CHECK_INTERVAL, HISTORY_SAMPLES_MAX, NODE_REPORT_AGE_MAX, NODE_REPORT_TIMEOUT,
-    PARTITION_SCAN_PAUSE, PARTITIONS_PER_YIELD,
+    PARTITION_SCAN_PAUSE, PARTITION_TALLY_PAUSE, PARTITIONS_PER_YIELD,
 };
 use local::LocalReporter;
 
@@ -117,6 +117,8 @@ struct ClusterWatcher {
     reports: BTreeMap<NodeId, (Instant, NodeReport)>,
     /// The last partition tallies, and the inputs that they were counted from.
     tallies: Option<(TallyInputs, PartitionTallies)>,
+    /// The earliest time at which the partitions are counted again.
+    recount_at: Instant,
     history: Arc<VecDeque<HistorySample>>,
     /// The number of consecutive samples in which each setting has differed between nodes.
     drift_samples: BTreeMap<String, u64>,
@@ -180,9 +182,15 @@ impl ClusterWatcher {
             nodes.push(NodeFacts { id: node.id.0, state, storage, settings });
         }
         let inputs = TallyInputs { image_version: image.version(), accepts_writes };
-        let partitions = match self.tallies.take() {
-            Some((counted_from, tallies)) if counted_from == inputs => tallies,
-            _ => tally_partitions(image, &inputs.accepts_writes).await,
+        // Counting visits every partition, so it must not run continuously during a large failover.
+        let may_recount = self.recount_at <= reactor::now();
+        let (inputs, partitions) = match self.tallies.take() {
+            Some(last) if last.0 == inputs || !may_recount => last,
+            _ => {
+                let tallies = tally_partitions(image, &inputs.accepts_writes).await;
+                self.recount_at = reactor::now() + PARTITION_TALLY_PAUSE * image.partition_count() as u32;
+                (inputs, tallies)
+            }
         };
         self.tallies = Some((inputs, partitions.clone()));
         Facts { has_controller, nodes, partitions }

@@ -64,8 +64,9 @@ pub(super) async fn apply_initial_image(context: &Context, image: &Arc<MetadataI
     let parts = ShardParts::new(context);
     configure_store(context);
     for topic in image.topics() {
-        reconcile_replicas(parts, image, topic).await;
+        reconcile_replicas(parts, image, None, topic).await;
     }
+    parts.replica_manager.inspect(|replica_manager| replica_manager.send_election_reports());
     // Start the coordinators last, so that they load their logs when the rest of startup is done.
     for topic in [OFFSETS_TOPIC, TRANSACTIONS_TOPIC].iter().filter_map(|name| image.topic(name)) {
         start_coordinators(parts, image, topic, Some(image));
@@ -100,21 +101,30 @@ fn configure_store(context: &Context) {
 async fn apply(parts: ShardParts<'_>, image: &Arc<MetadataImage>, change: &TopicChange) {
     match change {
         TopicChange::Created(topic) => {
-            reconcile_replicas(parts, image, topic).await;
+            reconcile_replicas(parts, image, None, topic).await;
             start_coordinators(parts, image, topic, None);
         }
         TopicChange::Changed { before, after } => {
             remove_unassigned(parts, image, before, Some(after)).await;
-            reconcile_replicas(parts, image, after).await;
+            reconcile_replicas(parts, image, Some(before), after).await;
             start_coordinators(parts, image, after, Some(image));
         }
         TopicChange::Removed(topic) => remove_unassigned(parts, image, topic, None).await,
     }
 }
 
-/// Opens or updates this shard's replicas of a topic to match the image.
-async fn reconcile_replicas(parts: ShardParts<'_>, image: &MetadataImage, topic: &Topic) {
+/// Opens or updates this shard's replicas of a topic to match the image. `before` is the topic as the shard
+/// last applied it.
+async fn reconcile_replicas(
+    parts: ShardParts<'_>,
+    image: &MetadataImage,
+    before: Option<&Topic>,
+    topic: &Topic,
+) {
     let shard = parts.shard;
+    let same_config = before.filter(|before| {
+        Arc::ptr_eq(&before.config, &topic.config) && Arc::ptr_eq(&before.overrides, &topic.overrides)
+    });
     for partition in &topic.partitions {
         reactor::yield_if_needed().await;
         let Some(replica) = image.replica_at(partition, shard.index) else { continue };
@@ -123,6 +133,9 @@ async fn reconcile_replicas(parts: ShardParts<'_>, image: &MetadataImage, topic:
         let id = PartitionId { topic: topic.id, index: partition.index };
         if let Some(existing) = shard.partition(id) {
             assert!(existing.log.id() == replica.log, "the previous replica must have been removed");
+            if same_config.is_some_and(|before| before.partition(partition.index) == Some(partition)) {
+                continue;
+            }
             // Change the leadership before the configuration. Otherwise a produce that is still waiting in
             // the previous leader epoch could be acknowledged merely because there are now fewer replicas.
             let skips_epoch_bump = is_injected(InjectedBug::AcceptsAfterElectionResponse)

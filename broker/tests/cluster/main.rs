@@ -6,10 +6,12 @@
 //! - [`membership`]: adding, removing and replacing nodes and disks.
 //! - [`replica_faults`]: faults that affect a single replica.
 //! - [`mixed_nodes`]: nodes that differ in version, role or settings.
+//! - [`many_topics`]: failover and recovery at scale.
 //! - [`chaos`]: network and disk faults under load.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests should panic on unexpected errors")]
 
 mod chaos;
+mod many_topics;
 mod membership;
 mod mixed_nodes;
 mod proxy;

@@ -30,9 +30,9 @@ use super::messages::{
 };
 use super::voters;
 use crate::limits::{
-    CLOCK_REPORT_INTERVAL, CONTROLLER_STEADY_AFTER, METADATA_LAG_TIMEOUT, METADATA_LOCK_HOLD_MAX,
-    METADATA_PROPAGATION_TIMEOUT, METADATA_WRITE_TIMEOUT, NODE_HEARTBEAT_TIMEOUT, QUORUM_ELECTION_TIMEOUT,
-    QUORUM_HEARTBEAT_INTERVAL, QUORUM_TIMER_LAG_MAX,
+    CLOCK_REPORT_INTERVAL, CONTROLLER_STEADY_AFTER, ELECTION_EVENTS_MAX, METADATA_COMPACTION_DELAY_MAX,
+    METADATA_LAG_TIMEOUT, METADATA_LOCK_HOLD_MAX, METADATA_PROPAGATION_TIMEOUT, METADATA_WRITE_TIMEOUT,
+    NODE_HEARTBEAT_TIMEOUT, QUORUM_ELECTION_TIMEOUT, QUORUM_HEARTBEAT_INTERVAL, QUORUM_TIMER_LAG_MAX,
 };
 
 /// The event loop of the cluster reactor.
@@ -49,6 +49,8 @@ pub(super) struct QuorumDriver {
     delivered_index: Index,
     /// The index and state of a received snapshot, held until it is written.
     received_snapshot: Option<(Index, Bytes)>,
+    /// The index up to which the log is to be compacted, and when that was requested.
+    compaction: Option<(Index, Instant)>,
     /// When the write in flight was issued.
     writing_since: Option<Instant>,
     /// The controller and term that were last logged.
@@ -111,6 +113,7 @@ impl QuorumDriver {
             events,
             listener,
             received_snapshot: None,
+            compaction: None,
             writing_since: None,
             controller: None,
             leases: Leases::default(),
@@ -220,11 +223,7 @@ impl QuorumDriver {
             ClusterRequest::Propose { after, batches } => {
                 self.send_to_controller(PeerMessage::Propose { after, batches });
             }
-            // The guard can fail if a snapshot has arrived in the meantime.
-            ClusterRequest::Compact(index) if index <= self.timed.raft.durable_commit() => {
-                self.timed.raft.compact_to(index);
-            }
-            ClusterRequest::Compact(_) => {}
+            ClusterRequest::Compact(index) => self.compaction = Some((index, now)),
             ClusterRequest::SnapshotEncoded { to, message, state } => {
                 if !state.is_some_and(|state| self.links.send(to.node, PeerMessage::Raft(message), state)) {
                     self.timed.raft.on_disconnected(to);
@@ -312,6 +311,7 @@ impl QuorumDriver {
                     let _ = self.timed.raft.propose(batches);
                 }
             }
+            PeerMessage::ElectionReports(_) if self.events.len() >= ELECTION_EVENTS_MAX => {}
             PeerMessage::ElectionReports(reports) => self.emit(ClusterEvent::ElectionReports(reports)),
             PeerMessage::LegacyElectionReports(reports) => {
                 self.emit(ClusterEvent::ElectionReports(reports.into_iter().map(Into::into).collect()));
@@ -359,6 +359,9 @@ impl QuorumDriver {
         }
         self.check_controller_change();
         self.grant_lease();
+        if !self.should_delay_compaction() {
+            self.compact();
+        }
         for (to, message) in self.timed.raft.take_messages() {
             if is_stalled && message.body != quorum::MessageBody::TimeoutNow {
                 continue;
@@ -406,12 +409,37 @@ impl QuorumDriver {
         }
     }
 
+    /// Returns whether a running follower still needs entries that the requested compaction would drop. In a
+    /// burst of changes, some follower always lags slightly, and a whole snapshot would set it back further.
+    fn should_delay_compaction(&self) -> bool {
+        self.compaction.is_some_and(|(index, requested_at)| {
+            let needs_entries = |(at, progress): &(Instant, Index)| {
+                *progress < index && at.elapsed() < NODE_HEARTBEAT_TIMEOUT
+            };
+            self.timed.raft.is_leader()
+                && requested_at.elapsed() < METADATA_COMPACTION_DELAY_MAX
+                && self.peer_progress.values().any(needs_entries)
+        })
+    }
+
+    /// Carries out the requested compaction, if there is one.
+    fn compact(&mut self) {
+        // The condition can fail if a snapshot has arrived in the meantime.
+        if let Some((index, _)) = self.compaction.take()
+            && index <= self.timed.raft.durable_commit()
+        {
+            self.timed.raft.compact_to(index);
+        }
+    }
+
     /// Asks the control thread to encode a snapshot for `to`. That is expensive, so it is skipped if the
     /// member is unreachable.
     fn send_snapshot(&mut self, to: Member, message: Message) {
         let is_reachable =
             self.last_heard.get(&to.node).is_some_and(|heard| heard.elapsed() < NODE_HEARTBEAT_TIMEOUT);
         if is_reachable && !self.down.contains(&to.node) {
+            // The control thread has only the newest snapshot.
+            self.compact();
             self.emit(ClusterEvent::EncodeSnapshot { to, message });
         } else {
             // Send a heartbeat instead. The member will respond to it when it is back.
@@ -557,7 +585,8 @@ impl QuorumDriver {
     }
 
     fn is_write_stalled(&self) -> bool {
-        self.writing_since.is_some_and(|since| since.elapsed() >= METADATA_WRITE_TIMEOUT)
+        self.writing_since
+            .is_some_and(|since| since.elapsed() >= METADATA_WRITE_TIMEOUT + self.nodes.pass_allowance)
     }
 
     fn is_out_of_contact(&self) -> bool {
@@ -574,7 +603,9 @@ impl QuorumDriver {
                 && self.clocks.excessive_skew_ms() <= 0,
             clock_skew_ms: self.clocks.excessive_skew_ms(),
             is_stalled: self.is_write_stalled()
-                || self.lagging.is_some_and(|(since, _)| since.elapsed() >= METADATA_LAG_TIMEOUT),
+                || self.lagging.is_some_and(|(since, _)| {
+                    since.elapsed() >= METADATA_LAG_TIMEOUT + self.nodes.pass_allowance
+                }),
             term: raft.term(),
             version: applied_version(self.node_id),
             nodes: self

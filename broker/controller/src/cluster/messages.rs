@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::time::Duration;
 
 use broker_model::ids::{NodeId, ShardId};
 use broker_model::metadata::records::registration::{DiskProgress, NodeJoinRequest, Registrations};
@@ -93,6 +94,8 @@ pub struct NodeSummary {
     pub roles: BTreeMap<NodeId, NodeRoles>,
     /// The cluster version.
     pub version: u8,
+    /// How long the control thread may be busy with one step, because of the size of the image.
+    pub pass_allowance: Duration,
 }
 
 /// The initial state of the quorum driver.

@@ -1,7 +1,7 @@
 //! The control thread of a cluster node. It persists the quorum's writes, applies committed entries, and
 //! decides changes while it holds the proposal lease.
 //!
-//! A node applies its own decisions like any other node's: from the log, once they are committed and locally
+//! A node applies its own decisions like any other node's: in log order, once they are committed and locally
 //! durable. Clients get their responses when all live nodes have applied the change.
 //!
 //! Besides client requests, a round covers the cluster's own needs: this node's registration, fencing,
@@ -9,9 +9,11 @@
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_channel::{Receiver, Sender};
 use broker_model::ids::NodeId;
+use broker_model::metadata::apply::ImageDelta;
 use broker_model::metadata::image::{InconsistentMetadata, MetadataImage};
 use broker_model::metadata::records::Record;
 use broker_model::metadata::records::local::{InitialNode, LocalRecord};
@@ -33,7 +35,7 @@ use crate::cluster::{ClusterClient, EvictionReason, exit_evicted};
 use crate::command::{CommandError, Decision, Mode};
 use crate::elections::Elections;
 use crate::jobs::{Job, Jobs};
-use crate::limits::JOBS_MAX;
+use crate::limits::{JOBS_MAX, METADATA_PASS_ALLOWANCE};
 use crate::limits::{METADATA_CHANGE_TIMEOUT, QUORUM_ELECTION_TIMEOUT, RETRANSMIT_BYTES_PER_MS};
 use crate::membership::{MemberIdentity, decode_entries, image_from_snapshot, local_context, local_record};
 use crate::metadata_log::{Capacity, MetadataLogError, decode_batches, encode_batches, split_into_frames};
@@ -49,6 +51,8 @@ pub(crate) struct ClusterState {
     /// The index after which the Raft log starts, or is about to, and the image as of that entry.
     base: (Index, Arc<MetadataImage>),
     is_compacting: bool,
+    /// No snapshot starts before this time, because it would delay a failover.
+    snapshot_not_before: Instant,
     /// The index of the last entry applied to the image.
     applied: Index,
     /// The commit index that is durable.
@@ -86,6 +90,8 @@ enum LeaseState {
 struct InFlightProposal {
     after: LogPosition,
     batches: Bytes,
+    /// The result of applying `batches`, kept so that it need not be computed again.
+    applied: Option<Box<ImageDelta>>,
     completed: Vec<Box<dyn Job>>,
     registers: bool,
     at: Instant,
@@ -124,6 +130,7 @@ impl ClusterState {
             reconciler: Reconciler::default(),
             base,
             is_compacting: false,
+            snapshot_not_before: Instant::default(),
             applied,
             written_commit: applied,
             failed_write: None,
@@ -169,6 +176,7 @@ impl ClusterState {
                         DeferredResponse(Box::new(move || completed.into_iter().for_each(Job::respond)))
                     });
                     cluster.request(ClusterRequest::ImageApplied { version, response });
+                    driver.controller.publish_withheld().await;
                 }
                 Either::Right(Either::Left(event)) => driver.handle_event(event).await,
                 Either::Right(Either::Right(request)) => {
@@ -324,7 +332,16 @@ impl ClusterController {
         match batches {
             Ok(batches) if !batches.is_empty() => {
                 let at = reactor::now();
-                LeaseState::Proposed(InFlightProposal { after, batches, completed, registers, at, sent: at })
+                let applied = Some(Box::new(ImageDelta { image: round.image, changes: round.changes }));
+                LeaseState::Proposed(InFlightProposal {
+                    after,
+                    batches,
+                    applied,
+                    completed,
+                    registers,
+                    at,
+                    sent: at,
+                })
             }
             batches => {
                 let outcome = batches
@@ -432,14 +449,16 @@ impl ClusterController {
         assert!(
             !follows_snapshot || (self.state.applied < self.state.base.0 && first - 1 == self.state.base.0)
         );
-        let (from, batches) =
-            (if follows_snapshot { &self.state.base.1 } else { &before }, decode_entries(entries)?);
         let (image, changes) = if follows_snapshot {
-            let image = from.replay(&batches)?.refresh_topic_configs(usize::MAX).image;
+            let image =
+                self.state.base.1.replay(&decode_entries(entries)?)?.refresh_topic_configs(usize::MAX).image;
             let changes = image.changes_since(&before);
             (image, changes)
         } else {
-            let mut applied = from.apply_all(&batches)?;
+            let mut applied = match self.take_own_result(first, entries) {
+                Some(own) => *own,
+                None => before.apply_all(&decode_entries(entries)?)?,
+            };
             let refreshed = applied.image.refresh_topic_configs(usize::MAX);
             applied.changes.extend(refreshed.changes);
             (refreshed.image, applied.changes)
@@ -457,12 +476,19 @@ impl ClusterController {
         if image.version() == before.version() {
             self.controller.pending.push_after_pending(completed);
         } else {
-            self.controller.publish(Arc::new(image), changes, completed).await;
+            self.state.reconciler.note_changes(&changes);
+            self.controller.publish_without_waiting(Arc::new(image), changes, completed).await;
             self.send_node_summary();
             self.controller.log.resize_reserve(self.controller.image.partition_count());
             self.state.elections.check(&self.controller.image);
         }
-        if self.controller.log.wants_snapshot()
+        let (image, wants_snapshot) = (&self.controller.image, self.controller.log.wants_snapshot());
+        // A snapshot that is already due is not postponed again, or repeated fences could prevent it.
+        if !wants_snapshot && before.nodes().any(|node| !node.is_fenced && !image.is_live(node.id)) {
+            self.state.snapshot_not_before = reactor::now() + pass_allowance(image);
+        }
+        if wants_snapshot
+            && reactor::now() >= self.state.snapshot_not_before
             && !self.state.is_compacting
             && self.state.applied > self.state.base.0
         {
@@ -471,6 +497,13 @@ impl ClusterController {
             self.state.cluster.request(ClusterRequest::Compact(self.state.applied));
         }
         Ok(())
+    }
+
+    /// Returns the result of this node's proposal if `entries` consist of exactly that proposal.
+    fn take_own_result(&mut self, first: Index, entries: &[Entry]) -> Option<Box<ImageDelta>> {
+        let LeaseState::Proposed(proposal) = &mut self.state.lease else { return None };
+        let [Entry { body: EntryBody::Records(batches), .. }] = entries else { return None };
+        proposal.applied.take_if(|_| first == proposal.after.index + 1 && *batches == proposal.batches)
     }
 
     /// Resolves this node's in-flight proposal if `entries` determine its outcome. Returns the jobs that are
@@ -518,6 +551,7 @@ impl ClusterController {
             live: image.nodes().filter(|node| !node.is_fenced).map(|node| node.id).collect(),
             roles: image.nodes().map(|node| (node.id, node.roles)).collect(),
             version: image.cluster_version(),
+            pass_allowance: pass_allowance(image),
         }));
     }
 
@@ -584,7 +618,7 @@ impl ClusterController {
         }
         let mut bytes = [&[0; 4][..], &image.version().to_le_bytes()].concat();
         for records in split_into_frames(&image.snapshot_records()) {
-            bytes.extend(encode_batches(&[records.to_vec()]).ok()?);
+            bytes.extend(encode_batches(&[records]).ok()?);
         }
         let crc = crc32c::crc32c(&bytes[4..]);
         bytes[..4].copy_from_slice(&crc.to_le_bytes());
@@ -629,6 +663,11 @@ impl Round {
     fn accept_internal(&mut self, records: Vec<Record>) -> bool {
         self.accept(Decision { records, response: () }, Mode::Apply).is_ok()
     }
+}
+
+/// Returns the time allowed for a step that visits all partitions of `image`.
+fn pass_allowance(image: &MetadataImage) -> Duration {
+    METADATA_PASS_ALLOWANCE * image.partition_count() as u32
 }
 
 /// Terminates the process, because continuing would let this node's metadata diverge from the cluster's.

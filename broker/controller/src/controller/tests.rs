@@ -168,3 +168,32 @@ fn no_op_change_is_stamped_or_rejected_on_full_disk() {
         });
     }
 }
+
+#[test]
+fn images_are_merged_instead_of_waiting_for_a_stalled_shard() {
+    let simulation = Simulation::new(Options::new(1));
+    simulation.set_knob(&UPDATES_MAX, 2);
+    run(&simulation, simulation.machine(u64::MAX, None), move || async move {
+        let (mut controller, mut jobs) = (open(), Jobs::default());
+        let (shard, updates) = async_channel::bounded(UPDATES_MAX.count());
+        controller.shards = vec![shard];
+        let mut responses = Vec::new();
+        for number in 0..5 {
+            responses.push(submit(&controller, &mut jobs, create(std::iter::once(format!("t{number}")))));
+            let mut round = Round::new(&controller.config, &controller.image, Capacity::Unrestricted);
+            let mut completed = round.decide(&mut jobs);
+            completed[0].settle(&Ok(()));
+            controller.publish_without_waiting(Arc::new(round.image), round.changes, completed).await;
+        }
+        assert_eq!(controller.image.topic_count(), 5);
+        for (changes, topics) in [(1, 1), (1, 2), (3, 5)] {
+            let update = updates.try_recv().unwrap();
+            assert_eq!((update.changes.len(), update.image.topic_count()), (changes, topics));
+            assert!(responses[topics - changes..].iter().all(Receiver::is_empty), "responded too early");
+            update.applied();
+            controller.pending.respond_next().await;
+            controller.publish_withheld().await;
+        }
+        assert!(updates.is_empty() && responses.iter().all(|response| response.try_recv().is_ok()));
+    });
+}

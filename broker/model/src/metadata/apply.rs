@@ -78,8 +78,8 @@ impl MetadataImage {
     pub fn refresh_topic_configs(&self, max_topics: usize) -> ImageDelta {
         let mut builder = ImageBuilder::new(self);
         if let Some(from) = builder.image.stale_from.take() {
-            let mut remaining = self.ordered.range(from..);
-            for (_, topic) in remaining.by_ref().take(max_topics) {
+            let mut remaining = self.topics_from(&from);
+            for topic in remaining.by_ref().take(max_topics) {
                 // This cannot fail: the topic and broker settings were validated when they were set.
                 if let Ok(config) = builder.resolve(topic)
                     && config != topic.config
@@ -87,7 +87,7 @@ impl MetadataImage {
                     builder.store_topic(Topic { config, ..topic.as_ref().clone() });
                 }
             }
-            builder.image.stale_from = remaining.next().map(|(name, _)| name.clone());
+            builder.image.stale_from = remaining.next().map(|topic| topic.name.clone());
         }
         ImageDelta { image: builder.image, changes: builder.changes }
     }
@@ -148,7 +148,6 @@ impl MetadataImage {
 
     /// Asserts that the redundant indexes and counters agree.
     fn assert_consistent(&self) {
-        assert!(self.by_id.size() == self.by_name.size() && self.by_id.size() == self.ordered.size());
         let local_replicas: usize = self.shard_loads.iter().map(|load| *load as usize).sum();
         assert!(local_replicas <= self.partition_count && self.partition_count <= self.live_logs.size());
         assert!((self.live_logs.size() as u64) < self.next_log.0, "a log id was allocated twice");
@@ -312,8 +311,8 @@ impl ImageBuilder {
     }
 
     fn create_topic(&mut self, id: Uuid, name: &str) -> Result<(), InconsistentMetadata> {
-        let name_taken = self.image.by_name.contains_key(name) || self.new_names.contains(name);
-        if name_taken || self.image.by_id.contains_key(&id) || self.touched.contains_key(&id) {
+        let name_taken = self.image.has_topic(name) || self.new_names.contains(name);
+        if name_taken || self.image.has_topic_id(&id) || self.touched.contains_key(&id) {
             return Err(inconsistent(&format!("topic {name} already exists")));
         }
         topic_name::check(name).map_err(InconsistentMetadata)?;
@@ -343,15 +342,15 @@ impl ImageBuilder {
             return Ok(());
         }
         // Leaders of this node's partitions have replication streams to its old shards.
-        self.bump_epochs(|partition| partition.replica_on(node).is_some())?;
+        self.bump_epochs(|partition| partition.replica_on(node).is_some());
         if node != self.image.local.node {
             return Ok(());
         }
         // The local slots now map to different shards.
         self.image.shard_loads.clear();
-        let before = self.image.by_id.clone();
+        let before = self.image.topics.clone();
         let untouched =
-            before.values().map(Arc::as_ref).filter(|topic| !self.touched.contains_key(&topic.id));
+            before.unordered().map(Arc::as_ref).filter(|topic| !self.touched.contains_key(&topic.id));
         for partition in untouched.chain(self.touched.values()).flat_map(|topic| &topic.partitions) {
             self.image.update_shard_load(partition, &LoadChange::Increment);
         }
@@ -408,6 +407,13 @@ impl ImageBuilder {
     fn replace_partition(&mut self, id: Uuid, partition: &Partition) -> Result<(), InconsistentMetadata> {
         let current = &mut self.touch(id)?.partitions[partition.index as usize];
         let before = std::mem::replace(current, partition.clone());
+        // Leader and ISR changes, which come by the thousand, affect no index.
+        let placement = |replica: &Replica| (replica.node, replica.slot);
+        if before.logs().eq(partition.logs())
+            && before.replicas.iter().map(placement).eq(partition.replicas.iter().map(placement))
+        {
+            return Ok(());
+        }
         self.image.unregister_partition(&before);
         self.image.register_partition(id, partition)
     }
@@ -416,7 +422,7 @@ impl ImageBuilder {
     fn touch(&mut self, id: Uuid) -> Result<&mut Topic, InconsistentMetadata> {
         if !self.touched.contains_key(&id) {
             let current =
-                self.image.by_id.get(&id).ok_or_else(|| inconsistent("record for an unknown topic"))?;
+                self.image.topic_by_id(&id).ok_or_else(|| inconsistent("record for an unknown topic"))?;
             self.touched.insert(id, current.as_ref().clone());
             self.order.push(id);
         }
@@ -431,11 +437,8 @@ impl ImageBuilder {
             self.new_names.remove(&topic.name);
             self.store_topic(topic);
         }
-        let topic = self.image.by_id.get(&id).cloned();
+        let topic = self.image.topics.remove(&id);
         let topic = topic.ok_or_else(|| inconsistent("cannot remove an unknown topic"))?;
-        self.image.by_id.remove_mut(&id);
-        self.image.by_name.remove_mut(topic.name.as_str());
-        self.image.ordered.remove_mut(topic.name.as_str());
         let unified = topic_name::normalized(&topic.name);
         if self.image.by_normalized_name.get(&unified) == Some(&topic.name) {
             self.image.by_normalized_name.remove_mut(&unified);
@@ -453,7 +456,15 @@ impl ImageBuilder {
         self.new_names.clear();
         for id in std::mem::take(&mut self.order) {
             if let Some(mut topic) = self.touched.remove(&id) {
-                topic.config = self.resolve(&topic)?;
+                // Resolving overrides is slow, and most changes leave them as they are.
+                let keeps_config = !topic.overrides.is_empty()
+                    && self.image.topic_by_id(&id).is_some_and(|before| {
+                        Arc::ptr_eq(&before.overrides, &topic.overrides)
+                            && self.image.derived_min_isr_of(before) == self.image.derived_min_isr_of(&topic)
+                    });
+                if !keeps_config {
+                    topic.config = self.resolve(&topic)?;
+                }
                 self.store_topic(topic);
             }
         }
@@ -462,13 +473,10 @@ impl ImageBuilder {
 
     fn store_topic(&mut self, topic: Topic) {
         let after = Arc::new(topic);
-        let before = self.image.by_id.get(&after.id).cloned();
+        let before = self.image.topics.insert(Arc::clone(&after));
         self.image.accounted_bytes -= before.as_deref().map_or(0, accounting::topic_bytes);
         self.image.accounted_bytes += accounting::topic_bytes(&after);
-        self.image.by_id.insert_mut(after.id, Arc::clone(&after));
-        self.image.by_name.insert_mut(after.name.clone(), Arc::clone(&after));
-        self.image.ordered.insert_mut(after.name.clone(), Arc::clone(&after));
-        if topic_name::may_collide(&after.name) {
+        if before.is_none() && topic_name::may_collide(&after.name) {
             self.image.by_normalized_name.insert_mut(topic_name::normalized(&after.name), after.name.clone());
         }
         self.note_change(match before {
@@ -508,7 +516,8 @@ impl ImageBuilder {
         self.image.replicated_config = self.image.default_config.with_min_isr(REPLICATED_MIN_ISR);
         let running = self.image.with_layers(&Overrides::new(), DynamicSettings::resolve);
         self.image.running = Arc::new(running.map_err(|invalid| InconsistentMetadata(invalid.to_string()))?);
-        self.image.stale_from = self.image.ordered.keys().next().cloned();
+        let first = self.image.topics().next().map(|topic| topic.name.clone());
+        self.image.stale_from = first;
         Ok(())
     }
 }

@@ -27,6 +27,7 @@ use crate::metadata::partition::{Partition, Replica};
 use crate::metadata::records::EndpointRecord;
 use crate::metadata::records::registration::{NodeRegistration, Registrations};
 use crate::metadata::topic_name;
+use crate::metadata::topic_table::TopicTable;
 use crate::metadata::users::Users;
 use crate::metadata::version::{self, NodeRoles};
 
@@ -148,12 +149,11 @@ pub struct MetadataImage {
     /// See [`Record::InitialVersion`](super::records::Record::InitialVersion).
     pub(super) initial_version: Option<u8>,
     pub(super) nodes: BTreeMap<NodeId, Node>,
-    pub(super) by_name: HashTrieMapSync<Str, Arc<Topic>>,
-    pub(super) by_id: HashTrieMapSync<Uuid, Arc<Topic>>,
-    pub(super) ordered: RedBlackTreeMapSync<Str, Arc<Topic>>,
+    pub(super) topics: TopicTable,
     /// Topic names that contain '.' or '_', keyed by their normalized form, for collision checks.
     pub(super) by_normalized_name: HashTrieMapSync<String, Str>,
-    pub(super) live_logs: HashTrieMapSync<LogId, (Uuid, i32)>,
+    /// Ordered, because logs are allocated, elected and reported in order of id.
+    pub(super) live_logs: RedBlackTreeMapSync<LogId, (Uuid, i32)>,
     pub(super) cluster_overrides: Arc<Overrides>,
     pub(super) node_overrides: BTreeMap<NodeId, Arc<Overrides>>,
     pub(super) running: Arc<DynamicSettings>,
@@ -209,11 +209,9 @@ impl MetadataImage {
             cluster_version: version::OLDEST,
             initial_version: None,
             nodes: BTreeMap::new(),
-            by_name: HashTrieMapSync::new_sync(),
-            by_id: HashTrieMapSync::new_sync(),
-            ordered: RedBlackTreeMapSync::new_sync(),
+            topics: TopicTable::new(),
             by_normalized_name: HashTrieMapSync::new_sync(),
-            live_logs: HashTrieMapSync::new_sync(),
+            live_logs: RedBlackTreeMapSync::new_sync(),
             cluster_overrides: no_overrides,
             node_overrides: BTreeMap::new(),
             running: Arc::new(running),
@@ -355,7 +353,7 @@ impl MetadataImage {
             earlier.topics().filter(|topic| !self.has_topic_id(&topic.id)).cloned().map(TopicChange::Removed);
         let others = self.topics().filter_map(|after| match earlier.topic_by_id(&after.id) {
             None => Some(TopicChange::Created(Arc::clone(after))),
-            Some(before) if before == after => None,
+            Some(before) if Arc::ptr_eq(before, after) || before == after => None,
             Some(before) => {
                 Some(TopicChange::Changed { before: Arc::clone(before), after: Arc::clone(after) })
             }
@@ -395,12 +393,12 @@ impl MetadataImage {
     /// Looks up a topic by name, without authorization.
     pub fn topic(&self, name: &str) -> Option<&Arc<Topic>> {
         // Avoid hashing oversized names: a request may repeat a 32 KiB name for each of a million partitions.
-        if name.len() > topic_name::TOPIC_NAME_BYTES_MAX { None } else { self.by_name.get(name) }
+        if name.len() > topic_name::TOPIC_NAME_BYTES_MAX { None } else { self.topics.by_name(name) }
     }
 
     /// Looks up a topic by id, without authorization.
     pub fn topic_by_id(&self, id: &Uuid) -> Option<&Arc<Topic>> {
-        self.by_id.get(id)
+        self.topics.by_id(id)
     }
 
     /// Returns whether a topic with this name exists, regardless of ACLs.
@@ -410,32 +408,32 @@ impl MetadataImage {
 
     /// Returns whether a topic with this id exists, regardless of ACLs.
     pub fn has_topic_id(&self, id: &Uuid) -> bool {
-        self.by_id.contains_key(id)
+        self.topics.by_id(id).is_some()
     }
 
     /// Returns `__consumer_offsets` for the broker's internal use.
     pub fn offsets_topic(&self) -> Option<&Arc<Topic>> {
-        self.by_name.get(topic_name::OFFSETS_TOPIC)
+        self.topics.by_name(topic_name::OFFSETS_TOPIC)
     }
 
     /// Returns `__transaction_state` if it exists and the cluster version supports transactions.
     pub fn transactions_topic(&self) -> Option<&Arc<Topic>> {
-        self.by_name.get(topic_name::TRANSACTIONS_TOPIC).filter(|_| self.supports_transactions())
+        self.topics.by_name(topic_name::TRANSACTIONS_TOPIC).filter(|_| self.supports_transactions())
     }
 
     /// Returns all topics in name order.
     pub fn topics(&self) -> impl Iterator<Item = &Arc<Topic>> {
-        self.ordered.values()
+        self.topics.in_name_order("")
     }
 
     /// Returns the topics in name order, starting at `name` (inclusive).
     pub fn topics_from(&self, name: &str) -> impl Iterator<Item = &Arc<Topic>> + use<'_> {
-        self.ordered.range(Str::from(name)..).map(|(_, topic)| topic)
+        self.topics.in_name_order(name)
     }
 
     /// Returns the number of topics.
     pub fn topic_count(&self) -> usize {
-        self.by_id.size()
+        self.topics.len()
     }
 
     /// Returns the number of partitions.
@@ -481,7 +479,7 @@ impl MetadataImage {
     /// Returns the topic and partition that a log belongs to.
     pub fn partition_of(&self, log: LogId) -> Option<(&Arc<Topic>, &Partition)> {
         let (id, index) = self.live_logs.get(&log)?;
-        let topic = self.by_id.get(id)?;
+        let topic = self.topics.by_id(id)?;
         Some((topic, topic.partition(*index)?))
     }
 

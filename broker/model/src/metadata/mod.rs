@@ -18,6 +18,7 @@ pub mod records;
 pub mod shared_settings;
 pub mod snapshot;
 pub mod topic_name;
+mod topic_table;
 pub mod users;
 pub mod version;
 pub mod view;

@@ -17,6 +17,7 @@ mod v1;
 
 use rkyv::rancor;
 use rkyv::util::AlignedVec;
+use rkyv::with::{AsVec, With};
 use rkyv::{Archive, Deserialize, Serialize};
 
 /// The format version that this program writes.
@@ -365,7 +366,7 @@ pub enum RecordCodecError {
 /// # Errors
 /// Does not fail in practice, because archiving plain values is infallible.
 pub fn encode(batch: &[Record]) -> Result<Vec<u8>, RecordCodecError> {
-    let archive = rkyv::to_bytes::<rancor::Error>(&batch.to_vec()).map_err(malformed)?;
+    let archive = rkyv::to_bytes::<rancor::Error>(With::<_, AsVec>::cast(&batch)).map_err(malformed)?;
     let mut bytes = Vec::with_capacity(1 + archive.len());
     bytes.push(FORMAT_VERSION);
     bytes.extend_from_slice(&archive);

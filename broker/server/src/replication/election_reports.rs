@@ -1,10 +1,10 @@
-//! A shard's side of leader elections. Each local ISR member of a leaderless partition repeatedly reports its
-//! log state to the controller.
+//! A shard's side of leader elections. Each local ISR member of a leaderless partition reports its log state
+//! to the controller, and repeats the report until there is a leader. The more reports are pending, the less
+//! often they are repeated, so that repeats do not add to the load of a busy controller.
 //!
 //! The replica has applied the epoch bump, so it accepts nothing more from the old leader. Everything that it
 //! accepted earlier is durable before it reports as a candidate.
 
-use std::ops::Bound;
 use std::rc::Rc;
 
 use broker_controller::cluster::messages::ReplicaReport;
@@ -13,25 +13,31 @@ use storage::types::{LeaderEpoch, Offset};
 
 use super::{HostedReplica, ReplicaManager};
 use crate::limits::{
-    ELECTION_ABSTAIN_DURATION, ELECTION_REPORT_INTERVAL, PARTITIONS_PER_CHANGE, PARTITIONS_PER_YIELD,
+    ELECTION_ABSTAIN_DURATION, ELECTION_REPORT_ALLOWANCE, ELECTION_REPORT_INTERVAL, PARTITIONS_PER_CHANGE,
+    PARTITIONS_PER_YIELD,
 };
 
 /// Sends election reports for the lifetime of the shard.
 pub(super) async fn run(manager: Rc<ReplicaManager>) {
+    let repeat_interval =
+        || ELECTION_REPORT_INTERVAL + ELECTION_REPORT_ALLOWANCE * manager.leaderless.borrow().len() as u32;
+    let mut repeated_at = reactor::now();
     loop {
         if manager.leaderless.borrow().is_empty() {
             manager.election_wakeup.notified().await;
+            repeated_at = reactor::now();
         } else {
-            let _ = reactor::timeout(ELECTION_REPORT_INTERVAL, manager.election_wakeup.notified()).await;
+            let until_repeat = repeat_interval().saturating_sub(repeated_at.elapsed());
+            let _ = reactor::timeout(until_repeat, manager.election_wakeup.notified()).await;
         }
-        let (mut reports, mut last, mut budget) =
-            (Vec::new(), Bound::Unbounded, YieldBudget::every(PARTITIONS_PER_YIELD));
+        let mut logs = manager.unreported.take();
+        if repeated_at.elapsed() >= repeat_interval() {
+            (logs, repeated_at) = (manager.leaderless.borrow().clone(), reactor::now());
+        }
+        let (mut reports, mut budget) = (Vec::new(), YieldBudget::every(PARTITIONS_PER_YIELD));
         // Use one deadline for the whole pass, so that a hung disk delays only the reports that depend on it.
         let deadline = reactor::now() + ELECTION_REPORT_INTERVAL;
-        loop {
-            let next = manager.leaderless.borrow().range((last, Bound::Unbounded)).next().copied();
-            let Some(log) = next else { break };
-            last = Bound::Excluded(log);
+        for log in logs {
             match manager.replica(log).filter(|replica| replica.metadata.borrow().0.leader.is_none()) {
                 Some(replica) => {
                     reports.extend(

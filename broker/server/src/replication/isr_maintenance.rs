@@ -1,6 +1,9 @@
 //! Maintains the partitions that this shard leads: shrinks and expands their ISRs, updates the status that
 //! clients see, and hands over leadership. Idle partitions are skipped.
 //!
+//! While a node is down, no partition with a replica on it is idle. Only leaders with outstanding work are
+//! therefore checked at every interval, and the others at a bounded rate. See [`Activity`].
+//!
 //! Requests to the controller are repeated until the metadata image reflects them. Timers only decide when a
 //! change is requested; the [ISR tracker](broker_model::isr::leader) decides whether it is safe.
 
@@ -23,11 +26,22 @@ use super::leader_stream::LeaderStream;
 use super::verification::{self, Verification};
 use super::{ReplicaManager, session};
 use crate::limits::{
-    APPEND_PAUSE_MAX, FENCED_FOLLOWER_TIMEOUT, FOLLOWER_STARTUP_GRACE_PERIOD, HANDOVER_RETRY_DELAY,
-    HIGH_WATERMARK_STALL_TIMEOUT, ISR_CHECK_INTERVAL, PARTITIONS_PER_CHANGE, PARTITIONS_PER_YIELD,
-    REBUILD_SOURCE_REPLICAS_MIN, SHUTDOWN_POLL_INTERVAL, SHUTDOWN_REPLICATION_TIMEOUT,
-    STREAM_RESPONSE_TIMEOUT, UNCLEAN_ELECTION_DELAY, UNREACHABLE_FOLLOWER_TIMEOUT,
+    APPEND_PAUSE_MAX, ELECTION_PROGRESS_TIMEOUT, FENCED_FOLLOWER_TIMEOUT, FOLLOWER_STARTUP_GRACE_PERIOD,
+    HANDOVER_RETRY_DELAY, HIGH_WATERMARK_STALL_TIMEOUT, ISR_CHECK_INTERVAL, PARTITIONS_PER_CHANGE,
+    PARTITIONS_PER_YIELD, REBUILD_SOURCE_REPLICAS_MIN, SHUTDOWN_POLL_INTERVAL, SHUTDOWN_REPLICATION_TIMEOUT,
+    STREAM_RESPONSE_TIMEOUT, UNCLEAN_ELECTION_DELAY, UNREACHABLE_FOLLOWER_TIMEOUT, WAITING_LEADERS_PER_CHECK,
 };
+
+/// How soon a leader needs its next check. Appends and relevant metadata changes trigger one in any case.
+enum Activity {
+    /// Nothing will change without such a trigger.
+    Idle,
+    /// All records are committed, but the leader waits for a follower, a timeout or the controller. With many
+    /// such leaders, each is checked only every few seconds.
+    Waiting,
+    /// Clients or followers depend on the next check.
+    Active,
+}
 
 /// Runs ISR maintenance for the lifetime of the shard.
 pub(super) async fn maintain_isr(manager: Rc<ReplicaManager>) {
@@ -35,7 +49,7 @@ pub(super) async fn maintain_isr(manager: Rc<ReplicaManager>) {
     loop {
         let awaits_response =
             manager.outgoing.borrow().values().any(|stream| stream.waiting_since.get().is_some());
-        if manager.watched.borrow().is_empty() && !awaits_response {
+        if manager.watched.borrow().is_empty() && manager.waiting.borrow().is_empty() && !awaits_response {
             manager.maintenance_wakeup.notified().await;
         } else {
             let _ = reactor::timeout(
@@ -46,19 +60,36 @@ pub(super) async fn maintain_isr(manager: Rc<ReplicaManager>) {
         }
         check_streams(&manager).await;
         let mut logs = manager.urgent.take();
-        if last_check.elapsed() >= ISR_CHECK_INTERVAL {
-            last_check = reactor::now();
+        let is_periodic = last_check.elapsed() >= ISR_CHECK_INTERVAL;
+        if is_periodic {
             logs.append(&mut manager.watched.take());
+            let count = WAITING_LEADERS_PER_CHECK.saturating_sub(backlog(&manager));
+            logs.extend(std::iter::from_fn(|| manager.waiting.borrow_mut().pop()).take(count));
         }
         let mut budget = YieldBudget::every(PARTITIONS_PER_YIELD);
         for log in logs {
-            if let Some(leader) = manager.leader(log).filter(|leader| !check_leader(&manager, leader)) {
-                verification::start_required(&manager, &leader);
-                manager.watched.borrow_mut().insert(log);
-            }
             budget.step().await;
+            let Some(leader) = manager.leader(log) else { continue };
+            match check_leader(&manager, &leader) {
+                Activity::Idle => continue,
+                Activity::Waiting => manager.waiting.borrow_mut().push(log),
+                Activity::Active => drop(manager.watched.borrow_mut().insert(log)),
+            }
+            verification::start_required(&manager, &leader);
+        }
+        // Count the interval from the end of the pass, so that long passes do not run back to back.
+        if is_periodic {
+            last_check = reactor::now();
         }
     }
+}
+
+/// Returns the number of this shard's changes that the controller is working on. Checks of waiting leaders may
+/// result in further ones, so they give way. Elections that are stuck do not count.
+fn backlog(manager: &ReplicaManager) -> usize {
+    let is_electing = manager.elections_progressed_at.get().elapsed() < ELECTION_PROGRESS_TIMEOUT;
+    manager.controller_requests.borrow().len()
+        + if is_electing { manager.leaderless.borrow().len() } else { 0 }
 }
 
 /// Disconnects streams whose follower is fenced, unresponsive or restarted.
@@ -75,7 +106,9 @@ async fn check_streams(manager: &ReplicaManager) {
         }
         if is_fenced != stream.fenced_since.get().is_some() {
             stream.fenced_since.set(is_fenced.then(reactor::now));
-            stream.for_each(|leader, _| manager.check_now(leader.partition.log.id())).await;
+            stream
+                .for_each(|leader, _| manager.check_after_stream_change(&stream, leader.partition.log.id()))
+                .await;
         }
     }
 }
@@ -183,8 +216,8 @@ fn observe_followers<'a>(manager: &ReplicaManager, leader: &'a LeaderState) -> V
     views
 }
 
-/// Runs all checks for one leader. Returns whether it is idle and needs no further ones.
-fn check_leader(manager: &ReplicaManager, leader: &LeaderState) -> bool {
+/// Runs all checks for one leader. Returns how soon it needs the next ones.
+fn check_leader(manager: &ReplicaManager, leader: &LeaderState) -> Activity {
     let log = &leader.partition.log;
     let end = log.end_offset();
     let views = observe_followers(manager, leader);
@@ -194,9 +227,10 @@ fn check_leader(manager: &ReplicaManager, leader: &LeaderState) -> bool {
     let next = committed.map_or(end, |committed| Offset(committed.0 + 1).min(end));
     let stalled_for = time_behind(&leader.commit_target, committed, next);
     let followers = follower_health(leader, &views, stalled_for);
-    let is_isolated = manager
-        .replica(log.id())
-        .is_some_and(|replica| manager.may_be_replaced(&replica.metadata.borrow().0));
+    let is_isolated = manager.is_isolated()
+        && manager
+            .replica(log.id())
+            .is_some_and(|replica| manager.may_be_replaced(&replica.metadata.borrow().0));
     if (leader.status.isr_health.replace(followers), leader.status.is_isolated.replace(is_isolated))
         != (followers, is_isolated)
     {
@@ -213,6 +247,24 @@ fn check_leader(manager: &ReplicaManager, leader: &LeaderState) -> bool {
     adjust_isr(manager, leader, &views, stalled_for);
     hand_over(manager, leader, &views);
     maybe_elect_self_unclean(manager, leader, &views);
+    activity(leader, &views)
+}
+
+fn activity(leader: &LeaderState, views: &[FollowerView<'_>]) -> Activity {
+    let (log, tracker) = (&leader.partition.log, leader.tracker.borrow());
+    let end = log.end_offset();
+    // Only a check reopens a session after its backoff, or resumes a throttled follower.
+    let needs_scheduling = |view: &FollowerView<'_>| match view.follower.state.get() {
+        SessionState::Closed(until) => view.open_for.is_some() && until > reactor::now(),
+        _ => session::has_pending(leader, view.follower),
+    };
+    if log.high_watermark() < end
+        || leader.handover_since.get().is_some()
+        || leader.paused_for_joiner.get().is_some()
+        || views.iter().any(needs_scheduling)
+    {
+        return Activity::Active;
+    }
     let is_caught_up = |view: &FollowerView<'_>| {
         view.in_isr
             && view.is_replicating
@@ -220,19 +272,17 @@ fn check_leader(manager: &ReplicaManager, leader: &LeaderState) -> bool {
             && view.follower.sent_offsets.get().1 == end
             && view.follower.start.get() >= log.start_offset()
     };
-    let is_quiescent = leader.tracker.borrow().pending_request().is_none()
-        && leader.handover_since.get().is_none()
-        && leader.paused_for_joiner.get().is_none();
-    is_quiescent
+    let is_idle = tracker.pending_request().is_none()
         && leader.preferred.get() == log.id()
         && leader.next_to_remove.get().is_none()
-        && leader.tracker.borrow().isr().members().len() == 1 + views.len()
+        && tracker.isr().members().len() == 1 + views.len()
         && !leader.partition.is_corrupt()
         && leader.rebuild_verification.get() == Verification::NotNeeded
-        && committed == Some(end)
-        && followers == IsrHealth::Healthy
+        && tracker.high_watermark() == Some(end)
+        && leader.status.isr_health.get() == IsrHealth::Healthy
         && !log.is_offline()
-        && views.iter().all(is_caught_up)
+        && views.iter().all(is_caught_up);
+    if is_idle { Activity::Idle } else { Activity::Waiting }
 }
 
 /// Returns whether enough followers are live and responsive for `acks=all`.
@@ -396,7 +446,10 @@ fn is_blocking_progress(leader: &LeaderState, views: &[FollowerView<'_>], is_alo
     let followers = leader.status.isr_health.get();
     let followers_are_down = (followers == IsrHealth::BelowMinIsr || is_alone)
         && !is_injected(InjectedBug::ResignsToReturnedFollower);
-    if followers_are_down || (followers == IsrHealth::Unresponsive && step_down_is_futile(leader, views)) {
+    let is_blameless =
+        followers_are_down || (followers == IsrHealth::Unresponsive && step_down_is_futile(leader, views));
+    // The previous check may be seconds ago, and its result may have held until just now.
+    if leader.was_blameless.replace(is_blameless) || is_blameless {
         leader.blameless_at.set(Some(reactor::now()));
     }
     followers == IsrHealth::Unresponsive
@@ -573,21 +626,22 @@ pub(super) async fn hand_over_all(manager: &ReplicaManager) {
         }
         budget.step().await;
     }
-    let mut last_progress = started;
-    while let Some(leader) = handovers.last() {
-        if is_draining(leader) {
-            last_progress = reactor::now();
-        }
-        let is_pending =
-            leader.is_current() || manager.leaderless.borrow().contains(&leader.partition.log.id());
-        if is_pending
-            && last_progress.elapsed() < 2 * APPEND_PAUSE_MAX
-            && started.elapsed() < SHUTDOWN_REPLICATION_TIMEOUT
-        {
+    // Handovers complete roughly in this order. Keep waiting for as long as they do.
+    let mut last_progress = reactor::now();
+    for leader in handovers {
+        let (log, mut has_waited) = (leader.partition.log.id(), false);
+        while started.elapsed() < SHUTDOWN_REPLICATION_TIMEOUT {
+            let is_done = !leader.is_current() && !manager.leaderless.borrow().contains(&log);
+            if (is_done && has_waited) || is_draining(&leader) {
+                last_progress = reactor::now();
+            }
+            if is_done || last_progress.elapsed() >= 2 * APPEND_PAUSE_MAX {
+                break;
+            }
             reactor::sleep(SHUTDOWN_POLL_INTERVAL).await;
-        } else {
-            handovers.pop();
+            has_waited = true;
         }
+        budget.step().await;
     }
 }
 

@@ -65,6 +65,8 @@ pub(super) struct LeaderState {
     pub(super) not_before: Cell<Instant>,
     /// The last time at which no other leader could have done better.
     pub(super) blameless_at: Cell<Option<Instant>>,
+    /// Whether that was still so at the last check.
+    pub(super) was_blameless: Cell<bool>,
     /// The last time at which the other replicas were too few to elect a leader, and the log end offset then.
     pub(super) last_alone: Cell<Option<(Instant, Offset)>>,
 }
@@ -300,6 +302,7 @@ fn start_replication(
         is_tail_healthy: OnceCell::new(),
         not_before: Cell::new(now),
         blameless_at: Cell::new(None),
+        was_blameless: Cell::new(false),
         last_alone: Cell::new(None),
     });
     replica.leader.replace(Some(Rc::clone(&leader)));

@@ -6,7 +6,7 @@
 //! a small part of the window, and are sent after the live records.
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::pin::pin;
 use std::rc::Rc;
@@ -25,6 +25,7 @@ use storage::types::{LogId, Offset};
 use super::leader_state::{FollowerProgress, LeaderState, SessionState};
 use super::protocol::{FollowerFrame, ReplicaResponse};
 use super::session::{self, Backlog, ColdRead, FrameBuilder};
+use super::unique_queue::UniqueQueue;
 use super::{Peer, ReplicaManager};
 use crate::limits::{
     DIAL_BACKOFF, FOLLOWER_STARTUP_GRACE_PERIOD, PARTITIONS_PER_YIELD, PEER_FRAME_BYTES_MAX,
@@ -67,27 +68,6 @@ pub(super) struct LeaderStream {
     pub(super) disconnect: Notify,
 }
 
-/// A FIFO queue of log ids without duplicates.
-#[derive(Default)]
-struct UniqueQueue {
-    order: VecDeque<LogId>,
-    members: BTreeSet<LogId>,
-}
-
-impl UniqueQueue {
-    fn push(&mut self, log: LogId) {
-        if self.members.insert(log) {
-            self.order.push_back(log);
-        }
-    }
-
-    fn pop(&mut self) -> Option<LogId> {
-        let log = self.order.pop_front()?;
-        self.members.remove(&log);
-        Some(log)
-    }
-}
-
 /// Returns the stream to `peer`, creating it if necessary.
 pub(super) fn stream_to(manager: &Rc<ReplicaManager>, peer: Peer) -> Rc<LeaderStream> {
     let create = || {
@@ -124,6 +104,10 @@ impl LeaderStream {
         self.followers.borrow_mut().remove(&log);
     }
 
+    pub(super) fn follower_count(&self) -> usize {
+        self.followers.borrow().len()
+    }
+
     /// Schedules a follower that may have something pending.
     pub(super) fn schedule(&self, log: LogId) {
         self.ready.borrow_mut().push(log);
@@ -149,7 +133,7 @@ impl LeaderStream {
     async fn send_loop(&self, manager: &ReplicaManager, connection: &Transport) -> io::Result<()> {
         loop {
             let has_capacity = self.in_flight_bytes.get() < STREAM_WINDOW_BYTES.count();
-            if !has_capacity || (self.ready.borrow().order.is_empty() && !self.may_send_cold()) {
+            if !has_capacity || (self.ready.borrow().is_empty() && !self.may_send_cold()) {
                 self.send_wakeup.notified().await;
                 continue;
             }
@@ -308,7 +292,7 @@ async fn maintain_stream(manager: Rc<ReplicaManager>, stream: Rc<LeaderStream>, 
             stream.reading_since.set(None);
             let close = |leader: &LeaderState, follower: &FollowerProgress| {
                 follower.state.set(SessionState::Closed(reactor::now()));
-                manager.check_now(leader.partition.log.id());
+                manager.check_after_stream_change(&stream, leader.partition.log.id());
             };
             stream.for_each(close).await;
         }

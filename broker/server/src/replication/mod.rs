@@ -25,6 +25,7 @@ mod protocol;
 pub mod rpc;
 mod session;
 mod truncated_records;
+mod unique_queue;
 mod verification;
 
 use std::cell::{Cell, RefCell};
@@ -52,10 +53,12 @@ use storage::types::{LeaderEpoch, LogId, Offset, Timestamp};
 
 use crate::limits::{
     CORRUPT_GROUPS_FAILOVER_TIMEOUT, ELECTION_ABSTAIN_DURATION, ISR_CHECK_INTERVAL, METADATA_CHECK_INTERVAL,
-    METADATA_LEASE_DURATION, REASSIGNMENT_THROTTLE_MAX, REBUILD_SOURCE_REPLICAS_MIN, STEP_DOWN_BACKOFF_MAX,
+    METADATA_LEASE_DURATION, PARTITIONS_PER_CHANGE, REASSIGNMENT_THROTTLE_MAX, REBUILD_SOURCE_REPLICAS_MIN,
+    STEP_DOWN_BACKOFF_MAX, WAITING_LEADERS_PER_CHECK,
 };
 use leader_state::LeaderState;
 use leader_stream::LeaderStream;
+use unique_queue::UniqueQueue;
 
 /// A shard of another node.
 type Peer = (NodeId, ShardId);
@@ -80,8 +83,11 @@ pub struct ReplicaManager {
     damaged: Rc<CorruptLogs>,
     /// Held while a chunk of a replica is verified, so that only one is read at a time.
     verify_permit: Semaphore,
-    /// The leaders that are not idle, which are checked periodically. Those in `urgent` are checked at once.
+    /// The leaders that have outstanding work, which are checked at every interval.
     watched: RefCell<BTreeSet<LogId>>,
+    /// The other leaders that are not idle, which are checked round-robin at a bounded rate.
+    waiting: RefCell<UniqueQueue>,
+    /// The leaders that are checked at once.
     urgent: RefCell<BTreeSet<LogId>>,
     maintenance_wakeup: Notify,
     /// The leaders' pending requests to the controller.
@@ -89,6 +95,10 @@ pub struct ReplicaManager {
     controller_wakeup: Notify,
     /// The local ISR members of partitions that have no leader.
     leaderless: RefCell<BTreeSet<LogId>>,
+    /// The members of `leaderless` whose metadata has changed since they last reported.
+    unreported: RefCell<BTreeSet<LogId>>,
+    /// When an election of a local replica last started or finished.
+    elections_progressed_at: Cell<Instant>,
     election_wakeup: Notify,
     /// The last id assigned to a connection, replication session or RPC.
     last_id: Cell<u64>,
@@ -208,11 +218,14 @@ impl ReplicaManager {
             damaged: Rc::default(),
             verify_permit: Semaphore::new(1),
             watched: RefCell::default(),
+            waiting: RefCell::default(),
             urgent: RefCell::default(),
             maintenance_wakeup: Notify::new(),
             controller_requests: RefCell::default(),
             controller_wakeup: Notify::new(),
             leaderless: RefCell::default(),
+            unreported: RefCell::default(),
+            elections_progressed_at: Cell::new(reactor::now()),
             election_wakeup: Notify::new(),
             last_id: Cell::new(0),
             is_stopping: Cell::new(false),
@@ -278,7 +291,11 @@ impl ReplicaManager {
                 let until = Timestamp(checked_at_ms + METADATA_LEASE_DURATION.as_millis() as i64);
                 self.shard.store.set_config_lease((self.trusted_until.get(), until));
             }
-            self.controller.set(status.controller);
+            if self.controller.replace(status.controller) != status.controller {
+                // The new controller has no reports, and the next repeat may be seconds away.
+                self.unreported.replace(self.leaderless.borrow().clone());
+                self.send_election_reports();
+            }
             self.shard.store.age_clock().set_cluster_lag(status.clock_skew_ms.saturating_neg());
             self.update_isolation(&status).await;
             drop(std::mem::replace(
@@ -407,9 +424,14 @@ impl ReplicaManager {
             && metadata.replicas.iter().any(|replica| replica.log == log && replica.in_sync)
         {
             self.leaderless.borrow_mut().insert(log);
-            self.election_wakeup.notify_one();
-        } else {
-            self.leaderless.borrow_mut().remove(&log);
+            self.unreported.borrow_mut().insert(log);
+            if self.unreported.borrow().len() >= PARTITIONS_PER_CHANGE.count() {
+                self.send_election_reports();
+            }
+            self.elections_progressed_at.set(reactor::now());
+        } else if self.leaderless.borrow_mut().remove(&log) {
+            self.unreported.borrow_mut().remove(&log);
+            self.elections_progressed_at.set(reactor::now());
         }
     }
 
@@ -429,6 +451,14 @@ impl ReplicaManager {
         }
         self.recent_images.record(self.shard.image().version());
         self.maintenance_wakeup.notify_one();
+        self.send_election_reports();
+    }
+
+    /// Sends the election reports that [`Self::update_replica`] has made due, together.
+    pub fn send_election_reports(&self) {
+        if !self.leaderless.borrow().is_empty() {
+            self.election_wakeup.notify_one();
+        }
     }
 
     /// Hands this shard's leaderships over to caught-up replicas at shutdown, as far as that is possible in a
@@ -478,6 +508,18 @@ impl ReplicaManager {
     fn check_now(&self, log: LogId) {
         self.urgent.borrow_mut().insert(log);
         self.maintenance_wakeup.notify_one();
+    }
+
+    /// Has ISR maintenance check a leader because of a change that affects all followers on `stream`. If those
+    /// are many, the leader waits for its turn, unless it is watched anyway.
+    fn check_after_stream_change(&self, stream: &LeaderStream, log: LogId) {
+        if stream.follower_count() <= WAITING_LEADERS_PER_CHECK {
+            return self.check_now(log);
+        }
+        if self.waiting.borrow().is_empty() {
+            self.maintenance_wakeup.notify_one();
+        }
+        self.waiting.borrow_mut().push(log);
     }
 
     /// Returns whether a follower should be rebuilt. One that is corrupt but still online is kept for as long

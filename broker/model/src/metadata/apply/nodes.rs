@@ -52,20 +52,18 @@ impl ImageBuilder {
         if is_live && is_injected(InjectedBug::SameEpochAfterRestart) {
             return Ok(());
         }
-        self.bump_epochs(|partition| partition.leader_replica().is_some_and(|leader| leader.node == node))
+        self.bump_epochs(|partition| partition.leader_replica().is_some_and(|leader| leader.node == node));
+        Ok(())
     }
 
     /// Bumps the leader epoch of every replicated partition that matches `predicate`, leaving it without a
     /// leader.
-    pub(super) fn bump_epochs(
-        &mut self,
-        predicate: impl Fn(&Partition) -> bool,
-    ) -> Result<(), InconsistentMetadata> {
+    pub(super) fn bump_epochs(&mut self, predicate: impl Fn(&Partition) -> bool) {
         let (needs_bump, version) = (
             |partition: &Partition| !partition.is_unreplicated() && predicate(partition),
             self.image.version,
         );
-        self.touch_all(needs_bump)?;
+        self.touch_all(needs_bump);
         for partition in self
             .touched
             .values_mut()
@@ -74,7 +72,6 @@ impl ImageBuilder {
         {
             *partition = partition.with_epoch_bump(version);
         }
-        Ok(())
     }
 
     pub(super) fn lose_disk(&mut self, node: NodeId) -> Result<(), InconsistentMetadata> {
@@ -87,7 +84,7 @@ impl ImageBuilder {
         registration
             .ok_or_else(|| inconsistent("lost-disk record for a node that is live or not registered"))?
             .disk = None;
-        self.touch_all(|partition| partition.replica_on(node).is_some())?;
+        self.touch_all(|partition| partition.replica_on(node).is_some());
         // Sort by name so that every node allocates the same log ids, no matter how it batched the earlier
         // records.
         let mut topics: Vec<_> = self
@@ -113,7 +110,7 @@ impl ImageBuilder {
 
     pub(super) fn remove_node(&mut self, node: NodeId) -> Result<(), InconsistentMetadata> {
         let has_replica = |partition: &Partition| partition.replica_on(node).is_some();
-        self.touch_all(has_replica)?;
+        self.touch_all(has_replica);
         if self.touched.values().flat_map(|topic| &topic.partitions).any(has_replica) {
             return Err(inconsistent("cannot remove a node that still has replicas"));
         }
@@ -151,11 +148,12 @@ impl ImageBuilder {
     }
 
     /// Creates working copies of all topics that had a partition matching `predicate` before this batch.
-    fn touch_all(&mut self, predicate: impl Fn(&Partition) -> bool) -> Result<(), InconsistentMetadata> {
-        let before = self.image.ordered.clone();
-        before
-            .values()
-            .filter(|topic| topic.partitions.iter().any(&predicate))
-            .try_for_each(|topic| self.touch(topic.id).map(drop))
+    fn touch_all(&mut self, predicate: impl Fn(&Partition) -> bool) {
+        for topic in self.image.topics.unordered().filter(|topic| topic.partitions.iter().any(&predicate)) {
+            self.touched.entry(topic.id).or_insert_with(|| {
+                self.order.push(topic.id);
+                topic.as_ref().clone()
+            });
+        }
     }
 }
