@@ -12,9 +12,12 @@
 //!
 //! A blocked batch is then missing as well. If the retry of the first batch fails permanently, the second
 //! batch must come next, not the third.
+//!
+//! Entries end with their topic. A producer continues its sequence in a new topic of the same name, and never
+//! retries a batch that another leader of the old topic has accepted.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use broker_model::ids::ShardId;
@@ -37,14 +40,15 @@ pub struct ProduceStream {
     pub shard: ShardId,
     /// The connection's ID on that shard.
     pub connection: u64,
-    /// A hash of the partition. A collision only delays the same connection.
-    partition: u64,
+    /// A hash of the topic's name or ID. A collision only delays the same connection.
+    topic: u64,
+    index: i32,
 }
 
 impl ProduceStream {
     /// Returns the stream to a partition that is known by its ID.
     pub fn by_id(partition: PartitionId, (shard, connection): (ShardId, u64)) -> ProduceStream {
-        ProduceStream { shard, connection, partition: hash(&partition) }
+        ProduceStream { shard, connection, topic: hash(&partition.topic), index: partition.index }
     }
 
     /// Returns the stream to a partition as the request names it, which this shard may not know yet.
@@ -52,7 +56,7 @@ impl ProduceStream {
         // Do not hash invalid long names: a request could pair one 32 KiB name with 100,000 partitions.
         let topic = Some(partition.topic)
             .filter(|topic| !matches!(topic, TopicRef::Name(name) if name.len() > usize::from(u8::MAX)));
-        ProduceStream { shard, connection, partition: hash(&(topic, partition.index)) }
+        ProduceStream { shard, connection, topic: hash(&topic), index: partition.index }
     }
 }
 
@@ -305,6 +309,20 @@ impl RejectedBatches {
         self.remove((client_key, stream), batch.producer);
     }
 
+    /// Removes the entries that refer to the deleted topics by name.
+    pub fn on_topics_deleted<'a>(&self, names: impl Iterator<Item = &'a str>) {
+        if self.is_empty() {
+            return;
+        }
+        let topics: BTreeSet<u64> = names.map(|name| hash(&Some(TopicRef::Name(name)))).collect();
+        let mut clients = self.by_client.borrow_mut();
+        clients.retain(|_, client| {
+            client.entries.retain(|(stream, _), _| !topics.contains(&stream.topic));
+            !client.entries.is_empty() || client.evicted_until.is_some()
+        });
+        self.count.set(clients.values().map(|client| client.entries.len()).sum());
+    }
+
     /// Removes the producer's entry, so that none of its batches is blocked.
     pub fn remove(&self, (client_key, stream): (ClientKey, ProduceStream), producer: ProducerId) {
         let mut clients = self.by_client.borrow_mut();
@@ -346,6 +364,25 @@ mod tests {
         assert!(!rejected.blocks(stream(1), &batch(7, 0, 1)));
         rejected.record(stream(1), batch(7, 0, i32::MAX), RETRIABLE);
         assert!(rejected.blocks(stream(1), &batch(7, 0, 0)), "sequence numbers wrap around");
+    }
+
+    #[test]
+    fn deleting_a_topic_unblocks_only_that_topic() {
+        let rejected = RejectedBatches::default();
+        let source = |name| {
+            let operation = broker_model::metadata::view::Operation::Write;
+            let partition = PartitionAccess { topic: TopicRef::Name(name), index: 0, operation };
+            (stream(1).0, ProduceStream::by_name(partition, (ShardId(0), 1)))
+        };
+        for name in ["deleted", "kept"] {
+            rejected.record(source(name), batch(7, 0, 0), RETRIABLE);
+        }
+        rejected.on_topics_deleted(["deleted"].into_iter());
+        assert_eq!(
+            ["deleted", "kept"].map(|name| rejected.blocks(source(name), &batch(7, 0, 1))),
+            [false, true]
+        );
+        assert_eq!(rejected.count.get(), 1);
     }
 
     #[test]

@@ -85,6 +85,11 @@ pub(super) async fn apply_image_updates(context: Rc<Context>, updates: Receiver<
         context.replica_manager.as_ref().inspect(|replica_manager| replica_manager.on_new_image());
         if update.changes.iter().any(|change| matches!(change, TopicChange::Removed(_))) {
             context.groups.on_topics_deleted();
+            let names = update.changes.iter().filter_map(|change| match change {
+                TopicChange::Removed(topic) => Some(topic.name.as_str()),
+                _ => None,
+            });
+            context.shard.rejected_batches.on_topics_deleted(names);
         }
         update.applied();
     }
