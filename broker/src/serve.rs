@@ -115,7 +115,8 @@ impl StartupFailure {
 
 impl From<ConfigError> for StartupFailure {
     fn from(error: ConfigError) -> Self {
-        Self::configuration(error)
+        let exit_code = if error.is_transient() { 1 } else { CONFIGURATION_EXIT_CODE };
+        Self { reason: error.to_string(), exit_code }
     }
 }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 pub(crate) use broker_model::limits::{
-    QUORUM_ELECTION_TIMEOUT, QUORUM_HEARTBEAT_INTERVAL, QUORUM_TIMER_LAG_MAX, USER_BYTES_MAX,
+    QUORUM_HEARTBEAT_INTERVAL, QUORUM_TIMER_LAG_MAX, SESSION_TIMEOUT_MIN, USER_BYTES_MAX,
 };
 use reactor::Knob;
 
@@ -120,12 +120,23 @@ pub const REPLACED_IMAGES_MAX: usize = 8;
 
 /// The accept backlog of each shard's listener.
 pub const LISTEN_BACKLOG: u32 = 1024;
-/// The controller fences a node that it has not heard from for this long.
-pub const NODE_HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(1);
 /// A node stops sending heartbeats if a write to its metadata log has been pending for this long.
 pub const METADATA_WRITE_TIMEOUT: Duration = Duration::from_secs(3);
-/// The timeout for the handshake in which two nodes identify each other.
-pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a join request stays valid. A joining node repeats its request until it is registered.
+pub const JOIN_REQUEST_TTL: Duration = Duration::from_secs(2);
+/// How long a node tries to bootstrap or join a cluster before it logs what it is waiting for.
+pub const JOIN_WARNING_DELAY: Duration = Duration::from_secs(2);
+/// The minimum interval between lookups of a node's host name while there is no link to that name.
+pub const LOOKUP_INTERVAL: Duration = Duration::from_secs(1);
+/// The minimum interval between lookups of a host name to which there is a link. The name may have moved to
+/// another node since.
+pub const LOOKUP_INTERVAL_LINKED: Duration = Duration::from_secs(30);
+/// The maximum number of addresses of one host name that are used.
+pub const ADDRESSES_PER_NAME_MAX: usize = 16;
+/// How often a node that has links to all members checks whether host names are due for a lookup.
+pub const DISCOVERY_IDLE_INTERVAL: Duration = Duration::from_secs(5);
+/// How long after an unreachable member has connected to this node the addresses that it revealed are dialed.
+pub const ANNOUNCED_ADDRESS_DELAY: Duration = Duration::from_millis(500);
 /// The number of concurrent inter-node handshakes above which addresses outside the configured node list are
 /// rejected.
 pub const HANDSHAKES_MAX: usize = 256;
@@ -139,19 +150,23 @@ pub const PEER_FRAME_BYTES_MAX: usize = 1 << 30;
 pub const DIAL_BACKOFF: Duration = Duration::from_millis(100);
 /// The number of consecutive connection resets that are retried with a shorter delay and without logging.
 pub const DIAL_FAST_RETRIES_MAX: u64 = 50;
-/// The interval at which the accepting side of a quorum connection sends keepalives. The dialing side gives
-/// up after four intervals.
+/// The interval at which the accepting side of a quorum connection sends keepalives.
 pub const LINK_KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
+/// How long the dialing side of a quorum connection waits for a keepalive before it reconnects.
+pub const LINK_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum number of messages queued for one node. Further messages are dropped.
 pub const LINK_MESSAGES_MAX: usize = 256;
-/// The time after which a replaced controller, and the nodes that follow it, have learned of the replacement.
-pub const CONTROLLER_STEADY_AFTER: Duration = Duration::from_millis(1_500);
+/// A replaced controller, and the nodes that follow it, have learned of the replacement after three times
+/// `controller.quorum.fetch.timeout.ms` plus this margin.
+pub const CONTROLLER_STEADY_MARGIN: Duration = Duration::from_millis(300);
 /// The minimum interval between log messages about the same problem with a peer.
 pub const PEER_ERROR_LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// The maximum rate at which a possibly lost metadata change is retransmitted, in bytes per millisecond.
 pub const RETRANSMIT_BYTES_PER_MS: usize = 250;
 /// How long a node may keep the exclusive right to change metadata while other nodes are waiting for it.
 pub const METADATA_LOCK_HOLD_MAX: Duration = Duration::from_millis(500);
+/// How long a node waits for the next step of a proposal before it repeats the previous one.
+pub const PROPOSAL_RETRY_DELAY: Duration = Duration::from_millis(400);
 /// How long a metadata change waits for the right to propose, and then again for its commit.
 pub const METADATA_CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the response to a metadata change waits for every node to apply it.

@@ -16,7 +16,7 @@ use tracing::{info, warn};
 
 use super::commands::decommission_node::check_disk_loss;
 use super::membership::MemberIdentity;
-use crate::limits::{HANDSHAKE_TIMEOUT, PEER_ERROR_LOG_INTERVAL};
+use crate::limits::{JOIN_REQUEST_TTL, PEER_ERROR_LOG_INTERVAL};
 
 /// This node's registration state and its pending join requests.
 pub(super) struct Registrar {
@@ -77,7 +77,7 @@ impl Registrar {
         let (_, (request, at)) = self.join_requests.pop_first()?;
         let records = admission_records(image, &request)
             .ok()
-            .filter(|_| at.elapsed() < HANDSHAKE_TIMEOUT)
+            .filter(|_| at.elapsed() < JOIN_REQUEST_TTL)
             .unwrap_or_default();
         if let Some(Record::Registration(registration)) =
             records.iter().find(|record| matches!(record, Record::Registration(_)))

@@ -15,6 +15,7 @@ pub mod authorizer;
 pub mod bootstrap_user;
 pub mod broker_ids;
 pub mod cluster;
+pub mod cluster_timeouts;
 pub mod definition;
 pub mod document;
 mod environment;
@@ -211,6 +212,11 @@ impl Settings {
 pub struct ConfigError(pub String);
 
 impl ConfigError {
+    /// Returns whether the same configuration may work later, because a host name failed to resolve.
+    pub fn is_transient(&self) -> bool {
+        self.0.contains(listener::UNRESOLVED_HOST)
+    }
+
     /// Builds the error for an invalid value. `source` is `None` for a default.
     fn invalid(name: &str, value: &str, source: Option<&Source>, reason: &str) -> Self {
         let (value, reason) = redact(value, source, reason);

@@ -7,9 +7,11 @@ use reactor::Knob;
 /// The interval at which the metadata quorum's leader sends heartbeats and a candidate repeats its vote
 /// requests.
 pub const QUORUM_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
-/// How long a voter trusts a silent leader. It starts an election after one to two times this timeout, and a
-/// leader that hears no majority resigns after twice this timeout.
-pub const QUORUM_ELECTION_TIMEOUT: Duration = Duration::from_millis(400);
+/// The lowest effective `controller.quorum.fetch.timeout.ms`, which tolerates one late heartbeat.
+pub const QUORUM_FETCH_TIMEOUT_MIN: Duration = Duration::from_millis(200);
+/// The default and lowest effective `broker.session.timeout.ms`. Deadlines that are passed to
+/// `ClusterTimeouts::scale` are stated for this value.
+pub const SESSION_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 /// A quorum timer that fires this late is restarted rather than treated as expired.
 pub const QUORUM_TIMER_LAG_MAX: Duration = Duration::from_millis(100);
 /// The delay between successive voters' candidacies when the leader's process is known to have exited. An

@@ -361,6 +361,11 @@ fn check_validates_configuration_without_starting() {
         "{printed}"
     );
     assert!(printed.contains("num.partitons is ignored") && printed.contains("nowhere.invalid"), "{printed}");
+    // A service manager must retry the start, because the name server may only be down.
+    for setting in ["listeners=PLAINTEXT://nowhere.invalid:9092", "admin.listener=nowhere.invalid:9644"] {
+        let (code, printed) = check(setting);
+        assert!(code == 1 && printed.contains("cannot resolve this host"), "{setting}: {code}: {printed}");
+    }
     for invalid in
         ["log.retention.hours=7d", "log.level=a=b=c", "listen=direct\nlisteners=PLAINTEXT://:65535"]
     {

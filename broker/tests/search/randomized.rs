@@ -7,7 +7,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use broker_model::limits::QUORUM_ELECTION_TIMEOUT;
+use broker_model::config::BrokerConfig;
+use broker_model::config::cluster_timeouts::ClusterTimeouts;
 use broker_model::quorum::{
     Entry, EntryBody, Index, Member, Message, MessageBody, PersistentState, Raft, RaftWrite, Term, TimedRaft,
     Voters,
@@ -40,6 +41,9 @@ struct Cluster {
     /// The directed links that drop all messages.
     blocked_links: Vec<(usize, usize)>,
     faults_enabled: bool,
+    timeouts: ClusterTimeouts,
+    /// The time that every sync takes in addition to its random duration.
+    sync_delay: Duration,
     committed: Vec<Entry>,
     leaders: BTreeMap<Term, Member>,
 }
@@ -54,6 +58,8 @@ impl Cluster {
             sent: 0,
             blocked_links: Vec::new(),
             faults_enabled: false,
+            timeouts: ClusterTimeouts::new(&BrokerConfig::defaults().unwrap().server),
+            sync_delay: Duration::ZERO,
             committed: Vec::new(),
             leaders: BTreeMap::new(),
         };
@@ -67,7 +73,7 @@ impl Cluster {
     fn start_node(&self, index: usize, count: usize, stored: PersistentState) -> Node {
         let mut raft = Raft::new(member(index), stored.clone());
         raft.set_members((0..count).map(member).collect());
-        let timed = TimedRaft::new(raft, self.now, self.random.below(u64::MAX));
+        let timed = TimedRaft::new(raft, self.timeouts, self.now, self.random.below(u64::MAX));
         Node { timed, stored, writing: None, applied: 0, paused_until: self.now }
     }
 
@@ -134,7 +140,7 @@ impl Cluster {
         let raft = &mut node.timed.raft;
         if let Some(write) = raft.take_write() {
             let max_sync_ms = if self.faults_enabled && self.random.one_in(5) { 300 } else { 3 };
-            node.writing = Some((now + MS * self.random.below(max_sync_ms) as u32, write));
+            node.writing = Some((now + self.sync_delay + MS * self.random.below(max_sync_ms) as u32, write));
         }
         if raft.is_leader() {
             assert_eq!(
@@ -276,7 +282,35 @@ fn killed_or_paused_leader_is_replaced_in_time() {
         paused.time_to_commit(Duration::from_secs(5));
         let leader = paused.leader();
         paused.nodes[leader].paused_until = paused.now + forever;
-        paused.time_to_commit(4 * QUORUM_ELECTION_TIMEOUT + 50 * MS);
+        paused.time_to_commit(1_650 * MS);
+    }
+}
+
+#[test]
+fn slow_disks_delay_the_election_and_later_failovers_are_fast_again() {
+    for (seed, sync_ms) in (0..30).zip([500, 1_000, 2_500].into_iter().cycle()) {
+        let mut cluster = Cluster::new(seed, 3);
+        cluster.time_to_commit(Duration::from_secs(5));
+        cluster.sync_delay = sync_ms * MS;
+        cluster.kill(cluster.leader(), 100 * MS);
+        cluster.time_to_commit(25 * cluster.sync_delay);
+        cluster.sync_delay = Duration::ZERO;
+        cluster.run_for(5_000);
+        let leader = cluster.leader();
+        cluster.nodes[leader].paused_until = cluster.now + Duration::from_secs(1_000);
+        cluster.time_to_commit(2_500 * MS);
+    }
+}
+
+#[test]
+fn long_partition_does_not_slow_down_the_next_election() {
+    for seed in 0..20 {
+        let mut cluster = Cluster::new(seed, 3);
+        cluster.time_to_commit(Duration::from_secs(5));
+        cluster.blocked_links = (0..3).flat_map(|from| (0..3).map(move |to| (from, to))).collect();
+        cluster.run_for(60_000);
+        cluster.blocked_links.clear();
+        cluster.time_to_commit(1_000 * MS);
     }
 }
 

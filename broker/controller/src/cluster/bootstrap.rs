@@ -8,18 +8,25 @@
 //! A node that finds an existing cluster sends join requests until it is registered. It never takes over a
 //! registration that is bound to another disk, because that disk is usually just not mounted.
 
+use std::cell::Cell;
+use std::io;
+use std::time::Duration;
+
 use broker_model::config::cluster::ClusterConfig;
 use broker_model::ids::NodeId;
 use broker_model::metadata::records::local::{ClusterBootstrap, DiskInfo, InitialNode};
 use broker_model::metadata::records::registration::{NodeJoinRequest, Registrations};
 use broker_model::metadata::version::WITH_NODE_ROLES;
+use futures_util::StreamExt as _;
 use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
 use sha2::{Digest as _, Sha256};
 use tracing::{info, warn};
 use wire::kafka::Uuid;
 
+use super::discovery::DialTarget;
 use super::handshake::{DataDirOrigin, Identity, LocalNode, Purpose};
-use crate::limits::{DIAL_BACKOFF, HANDSHAKE_TIMEOUT};
+use crate::limits::{DIAL_BACKOFF, JOIN_WARNING_DELAY, LOOKUP_INTERVAL};
 
 type ProbeResults = [Result<Identity, String>];
 
@@ -48,11 +55,12 @@ pub(super) async fn bootstrap_or_join(
     if let DataDirOrigin::Member(registrations, bootstrap) = origin {
         return Ok((registrations, bootstrap));
     }
+    let seeds = &local.config.nodes;
+    let timeouts = vec![Cell::new(local.config.timeouts.connection_setup); seeds.len()];
     loop {
-        let probe = async |entry: &String| {
-            local.connect(entry, purpose).await.map(|(_, other)| other).map_err(|error| error.to_string())
-        };
-        let probes = join_all(local.config.nodes.iter().map(probe)).await;
+        let probes =
+            seeds.iter().zip(&timeouts).map(|(entry, timeout)| probe(local, entry, purpose, timeout));
+        let probes = join_all(probes).await;
         let outcome = evaluate(&local.identity.borrow(), &local.config, &probes);
         let reason;
         (purpose, reason) = match outcome {
@@ -74,11 +82,37 @@ pub(super) async fn bootstrap_or_join(
             ),
             Outcome::Wait(reason) => (Purpose::Probe, reason),
         };
-        if started.elapsed() >= HANDSHAKE_TIMEOUT && local.should_log("bootstrap") {
+        if started.elapsed() >= JOIN_WARNING_DELAY && local.should_log("bootstrap") {
             warn!(%reason, "this node has not joined a cluster yet");
         }
         reactor::sleep(DIAL_BACKOFF).await;
     }
+}
+
+/// Connects to all known addresses of `entry` in parallel, and returns the identity of the first that responds.
+async fn probe(
+    local: &LocalNode,
+    entry: &str,
+    purpose: Purpose,
+    handshake_timeout: &Cell<Duration>,
+) -> Result<Identity, String> {
+    local.resolver.refresh(entry, LOOKUP_INTERVAL);
+    let connect = async |address| {
+        local.connect(&DialTarget { entry: entry.to_owned(), address }, purpose, handshake_timeout).await
+    };
+    let mut attempts: FuturesUnordered<_> =
+        local.resolver.addresses(entry).into_iter().map(connect).collect();
+    let mut errors = Vec::new();
+    while let Some(attempt) = attempts.next().await {
+        match attempt {
+            Ok((_, other)) => return Ok(other),
+            Err(error) => errors.push(error),
+        }
+    }
+    // A rejection by the peer explains more than the failure of one of its other addresses.
+    let error = errors.iter().max_by_key(|error| error.kind() == io::ErrorKind::PermissionDenied);
+    let reason = error.map(ToString::to_string).or_else(|| local.resolver.error(entry));
+    Err(reason.unwrap_or_else(|| "its name is being resolved".to_owned()))
 }
 
 /// Decides the next step. `probes` is in the order of the seed list.
@@ -256,6 +290,8 @@ fn cluster_id(initial_nodes: &[InitialNode]) -> String {
 mod tests {
     use super::*;
     use crate::cluster::handshake::Capabilities;
+    use broker_model::config::BrokerConfig;
+    use broker_model::config::cluster_timeouts::ClusterTimeouts;
     use broker_model::metadata::version::{NEWEST, NodeRoles};
 
     fn empty_node(disk: u64) -> Identity {
@@ -289,6 +325,7 @@ mod tests {
             replace_lost_disk: false,
             voters: 3,
             repair_delay: DIAL_BACKOFF,
+            timeouts: ClusterTimeouts::new(&BrokerConfig::defaults().unwrap().server),
             version: NEWEST,
             upgrade_delay: DIAL_BACKOFF,
             traits: NodeRoles::default(),

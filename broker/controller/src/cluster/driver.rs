@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use async_channel::{Receiver, Sender};
 use broker_model::config::cluster::NODES_MAX;
+use broker_model::config::cluster_timeouts::ClusterTimeouts;
 use broker_model::ids::NodeId;
 use broker_model::metadata::records::registration::{DiskProgress, Registrations};
 use broker_model::metadata::version::WITH_REPLICA_CONFIRMATION;
@@ -30,14 +31,15 @@ use super::messages::{
 };
 use super::voters;
 use crate::limits::{
-    CLOCK_REPORT_INTERVAL, CONTROLLER_STEADY_AFTER, ELECTION_EVENTS_MAX, METADATA_COMPACTION_DELAY_MAX,
+    CLOCK_REPORT_INTERVAL, CONTROLLER_STEADY_MARGIN, ELECTION_EVENTS_MAX, METADATA_COMPACTION_DELAY_MAX,
     METADATA_LAG_TIMEOUT, METADATA_LOCK_HOLD_MAX, METADATA_PROPAGATION_TIMEOUT, METADATA_WRITE_TIMEOUT,
-    NODE_HEARTBEAT_TIMEOUT, QUORUM_ELECTION_TIMEOUT, QUORUM_HEARTBEAT_INTERVAL, QUORUM_TIMER_LAG_MAX,
+    QUORUM_HEARTBEAT_INTERVAL, QUORUM_TIMER_LAG_MAX, SESSION_TIMEOUT_MIN,
 };
 
 /// The event loop of the cluster reactor.
 pub(super) struct QuorumDriver {
     timed: TimedRaft,
+    timeouts: ClusterTimeouts,
     node_id: NodeId,
     local: Rc<LocalNode>,
     /// The registrations as of their last change.
@@ -104,7 +106,8 @@ impl QuorumDriver {
         local.merge_registrations(&registrations);
         Self {
             delivered_index: raft.durable_commit(),
-            timed: TimedRaft::new(raft, now, reactor::random_u64()),
+            timed: TimedRaft::new(raft, local.config.timeouts, now, reactor::random_u64()),
+            timeouts: local.config.timeouts,
             node_id: member.node,
             last_heard: BTreeMap::new(),
             local,
@@ -322,7 +325,7 @@ impl QuorumDriver {
     fn tick(&mut self) {
         let now = reactor::now();
         // If this process was paused, the silence says nothing about the other nodes.
-        if now.since(self.tick_at) >= QUORUM_TIMER_LAG_MAX {
+        if now.since(self.tick_at) >= self.timeouts.scale(QUORUM_TIMER_LAG_MAX) {
             self.last_heard.values_mut().for_each(|heard| *heard = now);
         }
         if self.is_out_of_contact() {
@@ -398,7 +401,7 @@ impl QuorumDriver {
             self.emit(ClusterEvent::Write(write, state.map(|(_, state)| state)));
         }
         while let Some((version, since, _)) = self.deferred.front()
-            && (since.elapsed() >= METADATA_PROPAGATION_TIMEOUT
+            && (since.elapsed() >= self.timeouts.scale(METADATA_PROPAGATION_TIMEOUT)
                 || self
                     .nodes
                     .live
@@ -436,7 +439,7 @@ impl QuorumDriver {
     /// member is unreachable.
     fn send_snapshot(&mut self, to: Member, message: Message) {
         let is_reachable =
-            self.last_heard.get(&to.node).is_some_and(|heard| heard.elapsed() < NODE_HEARTBEAT_TIMEOUT);
+            self.last_heard.get(&to.node).is_some_and(|heard| heard.elapsed() < self.timeouts.session);
         if is_reachable && !self.down.contains(&to.node) {
             // The control thread has only the newest snapshot.
             self.compact();
@@ -476,7 +479,7 @@ impl QuorumDriver {
     fn grant_lease(&mut self) {
         let (now, raft) = (reactor::now(), &self.timed.raft);
         let is_held = |(node, since): &(NodeId, Instant)| {
-            now.since(*since) < METADATA_LOCK_HOLD_MAX && !self.down.contains(node)
+            now.since(*since) < self.timeouts.scale(METADATA_LOCK_HOLD_MAX) && !self.down.contains(node)
         };
         if !raft.is_active_leader() || self.leases.holder.as_ref().is_some_and(is_held) {
             return;
@@ -486,8 +489,13 @@ impl QuorumDriver {
             self.leases.voters_checked_at = Some(now);
             self.change_voters();
         }
+        // The holder cannot decide before the whole log is committed. With slow disks, a lease granted earlier
+        // would expire unused, and the same node could lose its turn every time.
+        if !self.timed.raft.is_log_committed() {
+            return;
+        }
         let (raft, is_silent) = (&self.timed.raft, |node: &NodeId| {
-            self.is_silent(*node, NODE_HEARTBEAT_TIMEOUT) || self.down.contains(node)
+            self.is_silent(*node, self.timeouts.session) || self.down.contains(node)
         });
         let mut silent: Vec<NodeId> =
             self.nodes.live.iter().copied().filter(|node| *node != self.node_id && is_silent(node)).collect();
@@ -536,8 +544,7 @@ impl QuorumDriver {
     }
 
     fn change_voters(&mut self) {
-        let is_up =
-            |node: &NodeId| !self.is_silent(*node, QUORUM_ELECTION_TIMEOUT) && !self.down.contains(node);
+        let is_up = |node: &NodeId| !self.is_silent(*node, self.timeouts.fetch) && !self.down.contains(node);
         let (up, long_down) = (
             self.nodes.live.iter().copied().filter(is_up).collect::<Vec<_>>(),
             self.controller_state(Vec::new()).long_down,
@@ -585,12 +592,13 @@ impl QuorumDriver {
     }
 
     fn is_write_stalled(&self) -> bool {
-        self.writing_since
-            .is_some_and(|since| since.elapsed() >= METADATA_WRITE_TIMEOUT + self.nodes.pass_allowance)
+        self.writing_since.is_some_and(|since| {
+            since.elapsed() >= self.timeouts.scale(METADATA_WRITE_TIMEOUT) + self.nodes.pass_allowance
+        })
     }
 
     fn is_out_of_contact(&self) -> bool {
-        self.timed.raft.leader().is_none() || reactor::now().since(self.tick_at) >= NODE_HEARTBEAT_TIMEOUT
+        self.timed.raft.leader().is_none() || reactor::now().since(self.tick_at) >= SESSION_TIMEOUT_MIN
     }
 
     fn status(&self) -> QuorumStatus {
@@ -599,12 +607,12 @@ impl QuorumDriver {
         QuorumStatus {
             controller: raft.leader().map(|leader| leader.node),
             is_stable: !self.is_out_of_contact()
-                && self.unstable_at.elapsed() >= CONTROLLER_STEADY_AFTER
+                && self.unstable_at.elapsed() >= 3 * self.timeouts.fetch + CONTROLLER_STEADY_MARGIN
                 && self.clocks.excessive_skew_ms() <= 0,
             clock_skew_ms: self.clocks.excessive_skew_ms(),
             is_stalled: self.is_write_stalled()
                 || self.lagging.is_some_and(|(since, _)| {
-                    since.elapsed() >= METADATA_LAG_TIMEOUT + self.nodes.pass_allowance
+                    since.elapsed() >= self.timeouts.scale(METADATA_LAG_TIMEOUT) + self.nodes.pass_allowance
                 }),
             term: raft.term(),
             version: applied_version(self.node_id),
@@ -620,7 +628,7 @@ impl QuorumDriver {
                         || self
                             .peer_progress
                             .get(&registration.node)
-                            .is_some_and(|(at, _)| at.elapsed() < NODE_HEARTBEAT_TIMEOUT),
+                            .is_some_and(|(at, _)| at.elapsed() < self.timeouts.session),
                     supported_version: self.links.version_of(registration.node).map(|(version, _)| version),
                 })
                 .collect(),

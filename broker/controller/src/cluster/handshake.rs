@@ -7,7 +7,8 @@
 //! 4. The acceptor sends its identity and proof, or the reason for rejection.
 //!
 //! A proof is the HMAC-SHA-256 (RFC 2104) of the role and both challenges, keyed with the cluster secret.
-//! Without a secret, the initiator must connect from an address in the seed list or in a node registration.
+//! Without a secret, the initiator must connect from an address in the seed list, in a node registration, or
+//! in the seed list of a member that this node is trying to reach.
 //!
 //! On a TLS listener the handshake runs inside TLS, and the proofs are bound to that session. Otherwise
 //! nothing is encrypted, and an attacker who can listen at a node's address can relay the handshake to
@@ -16,9 +17,10 @@
 use std::cell::{Cell, Ref, RefCell};
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
+use std::net::IpAddr;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use broker_model::config::cluster::ClusterConfig;
 use broker_model::ids::NodeId;
@@ -39,8 +41,10 @@ use sha2::Sha256;
 use tracing::error;
 use wire_tls::explain::explain_io_error;
 
-use super::frame::{self, malformed};
-use crate::limits::{HANDSHAKE_BYTES_MAX, HANDSHAKE_TIMEOUT, HANDSHAKES_MAX, PEER_ERROR_LOG_INTERVAL};
+use super::discovery::DialTarget;
+use super::frame;
+use super::resolver::Resolver;
+use crate::limits::{HANDSHAKE_BYTES_MAX, HANDSHAKES_MAX, LOOKUP_INTERVAL, PEER_ERROR_LOG_INTERVAL};
 
 /// Sent in place of the length of a Kafka frame, which is never negative.
 pub const MAGIC: i32 = i32::from_be_bytes(*b"\xc0\x1aPR");
@@ -173,8 +177,8 @@ pub(super) struct LocalNode {
     is_exiting: Cell<bool>,
     /// The cluster version in this node's metadata image.
     pub(super) version: Cell<u8>,
-    /// The most recently resolved addresses of each seed and registered node.
-    addresses: RefCell<BTreeMap<String, Vec<SocketAddr>>>,
+    /// The addresses of the seeds and of the registered nodes.
+    pub(super) resolver: Resolver,
     /// When a problem was last logged for each key.
     last_logged: RefCell<BTreeMap<String, Instant>>,
 }
@@ -186,8 +190,8 @@ impl LocalNode {
         identity: RefCell<Identity>,
         last_index: Index,
     ) -> Self {
-        let literal = |entry: &String| Some((entry.clone(), vec![entry.parse().ok()?]));
-        let addresses = RefCell::new(config.nodes.iter().filter_map(literal).collect());
+        let resolver = Resolver::default();
+        config.nodes.iter().for_each(|entry| resolver.refresh(entry, LOOKUP_INTERVAL));
         Self {
             config,
             security,
@@ -197,7 +201,7 @@ impl LocalNode {
             registrations_changed: Cell::new(true),
             is_exiting: Cell::new(false),
             version: Cell::new(version::OLDEST),
-            addresses,
+            resolver,
             last_logged: RefCell::default(),
         }
     }
@@ -304,28 +308,35 @@ impl LocalNode {
         self.is_exiting.get()
     }
 
-    /// Connects to the address `entry` and performs the handshake.
+    /// Connects to `target` and performs the handshake. If the handshake exceeds `handshake_timeout`, that
+    /// timeout is raised for the caller's next attempt.
+    ///
+    /// The timeout for the TCP connection does not grow. The kernel retransmits ever more rarely within one
+    /// attempt, so longer attempts would delay the recovery from a network partition.
     ///
     /// # Errors
     /// Returns `ConnectionRefused` if nothing listens there, and `PermissionDenied` if either side rejects
     /// the other.
-    pub(super) async fn connect(&self, entry: &str, purpose: Purpose) -> io::Result<(Transport, Identity)> {
-        let addresses = self.resolve(entry).await?;
-        let connecting = async {
-            let mut connected = Err(io::ErrorKind::AddrNotAvailable.into());
-            for address in addresses {
-                connected = TcpStream::connect(address).await;
-                if connected.is_ok() {
-                    break;
-                }
-            }
-            let stream = self
-                .wrap_transport(Rc::new(connected?), |certificates| certificates.client_connection(entry))
-                .await?;
+    pub(super) async fn connect(
+        &self,
+        target: &DialTarget,
+        purpose: Purpose,
+        handshake_timeout: &Cell<Duration>,
+    ) -> io::Result<(Transport, Identity)> {
+        let (timeouts, timeout) = (&self.config.timeouts, handshake_timeout.get());
+        let socket = reactor::timeout(timeouts.connection_setup, TcpStream::connect(target.address))
+            .await
+            .map_err(|_| io::ErrorKind::TimedOut)??;
+        let handshake = async {
+            let start_tls = |certificates: &Certificates| certificates.client_connection(&target.entry);
+            let stream = self.wrap_transport(Rc::new(socket), start_tls).await?;
             let other = self.initiate_handshake(&stream, purpose).await.map_err(explain_io_error)?;
             Ok((stream, other))
         };
-        reactor::timeout(HANDSHAKE_TIMEOUT, connecting).await.map_err(|_| io::ErrorKind::TimedOut)?
+        reactor::timeout(timeout, handshake).await.map_err(|_| {
+            handshake_timeout.set(timeouts.next_handshake(timeout));
+            io::Error::new(io::ErrorKind::TimedOut, format!("the handshake timed out after {timeout:?}"))
+        })?
     }
 
     /// Wraps a fresh socket in the peer transport, performing the TLS handshake if the listener uses TLS.
@@ -404,20 +415,8 @@ impl LocalNode {
         verdict.map_err(denied)
     }
 
-    /// Drops the resolved addresses of an entry that no longer belongs to a node.
-    pub(super) fn forget(&self, entry: &str) {
-        self.addresses.borrow_mut().remove(entry);
-    }
-
-    pub(super) fn is_listed(&self, from: IpAddr) -> bool {
-        // A connection to a loopback address can come from any loopback address.
-        let matches =
-            |listed: &SocketAddr| listed.ip() == from || listed.ip().is_loopback() && from.is_loopback();
-        self.addresses.borrow().values().flatten().any(matches)
-    }
-
     fn check_address(&self, from: IpAddr) -> Result<(), String> {
-        if self.config.secret.is_some() || self.is_listed(from) {
+        if self.config.secret.is_some() || self.resolver.contains(from) {
             return Ok(());
         }
         Err(format!(
@@ -429,26 +428,6 @@ impl LocalNode {
     fn proof(&self, role: &[u8], first: &[u8], second: &[u8]) -> Option<Hmac<Sha256>> {
         let proof = Hmac::<Sha256>::new_from_slice(&self.config.secret.as_ref()?.0).ok()?;
         Some(proof.chain_update(role).chain_update(first).chain_update(second))
-    }
-
-    /// Resolves `entry` on every connection attempt, because containers change their addresses. The resolver
-    /// can block for seconds, so it runs on its own thread.
-    async fn resolve(&self, entry: &str) -> io::Result<Vec<SocketAddr>> {
-        if let Ok(address) = entry.parse() {
-            self.addresses.borrow_mut().entry(entry.to_owned()).or_insert_with(|| vec![address]);
-            return Ok(vec![address]);
-        }
-        let (name, (reply, response)) = (entry.to_owned(), futures_channel::oneshot::channel());
-        let lookup = move || drop(reply.send(name.to_socket_addrs().map(Vec::from_iter)));
-        std::thread::Builder::new().name("dns-lookup".to_owned()).spawn(lookup)?;
-        match response.await.map_err(malformed)? {
-            Ok(found) => {
-                self.addresses.borrow_mut().insert(entry.to_owned(), found.clone());
-                Ok(found)
-            }
-            // Fall back to the cached addresses, so that the cluster survives a DNS outage.
-            Err(error) => self.addresses.borrow().get(entry).cloned().ok_or(error),
-        }
     }
 }
 

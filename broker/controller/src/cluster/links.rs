@@ -1,10 +1,12 @@
 //! Quorum connections to and from the other nodes.
 //!
-//! A node connects to every seed and every registered address, learns who is there, and sends its messages
-//! over that connection. It receives a peer's messages over the connection that the peer opened. Addresses
-//! can therefore change, and an unreachable node can be distinguished from a silent one.
+//! A node dials every [candidate address](super::discovery) until it has a link to each member. It learns who
+//! is there from the handshake, and sends its messages over that connection. It receives a peer's messages
+//! over the connection that the peer opened. Addresses can therefore change, and an unreachable node can be
+//! distinguished from a silent one.
 //!
-//! Connections between shards are also established here and then handed to the shards.
+//! Connections between shards are also established here and then handed to the shards. They go to the
+//! address of the quorum link, so they need no name resolution.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -12,26 +14,30 @@ use std::io;
 use std::net::IpAddr;
 use std::pin::pin;
 use std::rc::Rc;
+use std::time::Duration;
 
 use async_channel::{Receiver, Sender};
 use broker_model::config::cluster::normalize_address;
 use broker_model::ids::{NodeId, ShardId};
-use broker_model::metadata::records::registration::NodeJoinRequest;
+use broker_model::metadata::records::registration::{NodeJoinRequest, NodeRegistration};
 use broker_model::quorum::Member;
 use broker_security::auth::certificates::Certificates;
 use broker_security::transport::{DetachedTransport, Transport};
 use bytes::Bytes;
 use futures_channel::oneshot;
 use futures_util::future::{Either, select};
+use reactor::sync::Notify;
 use reactor::{Instant, Priority, SchedulingGroup, Shutdown, TcpListener};
 use tracing::{info, warn};
 
+use super::discovery::{Announcement, DialTarget};
 use super::handshake::{Identity, LocalNode, MAGIC, Purpose};
 use super::messages::{ClusterEvent, ClusterRequest, ConnectionKind, PeerMessage};
 use super::{ClusterClient, InboundConnection, frame};
 use crate::limits::{
-    DIAL_BACKOFF, DIAL_FAST_RETRIES_MAX, HANDSHAKE_TIMEOUT, HANDSHAKES_MAX, HANDSHAKES_PER_ADDRESS_MAX,
-    LINK_KEEPALIVE_INTERVAL, LINK_MESSAGES_MAX, NODE_HEARTBEAT_TIMEOUT, PEER_FRAME_BYTES_MAX,
+    DIAL_BACKOFF, DIAL_FAST_RETRIES_MAX, DISCOVERY_IDLE_INTERVAL, HANDSHAKES_MAX, HANDSHAKES_PER_ADDRESS_MAX,
+    LINK_KEEPALIVE_INTERVAL, LINK_KEEPALIVE_TIMEOUT, LINK_MESSAGES_MAX, LOOKUP_INTERVAL,
+    LOOKUP_INTERVAL_LINKED, PEER_FRAME_BYTES_MAX,
 };
 
 /// The set of quorum connections of this node.
@@ -41,8 +47,15 @@ pub(super) struct PeerLinks {
     member: Cell<Option<Member>>,
     client: ClusterClient,
     inbound: Vec<Sender<InboundConnection>>,
-    /// The addresses for which a connection task is running.
-    entries: RefCell<BTreeSet<String>>,
+    /// The targets that are worth dialing. The set is empty while there is nothing left to discover.
+    wanted: RefCell<BTreeSet<DialTarget>>,
+    /// The targets for which a connection task is running, and those that lead to this node.
+    dialed: RefCell<BTreeSet<DialTarget>>,
+    /// Whether this node has found its own entry in the seed list.
+    knows_own_entry: Cell<bool>,
+    announcements: RefCell<BTreeMap<Member, Announcement>>,
+    /// Notified when a link ends or the registrations change.
+    changed: Notify,
     outgoing: RefCell<BTreeMap<NodeId, Link>>,
     /// See [`Self::version_of`].
     versions: RefCell<BTreeMap<NodeId, (u8, Instant)>>,
@@ -54,7 +67,7 @@ pub(super) struct PeerLinks {
 
 /// An outgoing connection.
 struct Link {
-    entry: String,
+    target: DialTarget,
     disk: u64,
     /// The incarnation of the peer's process.
     incarnation: u64,
@@ -75,7 +88,11 @@ impl PeerLinks {
             member,
             client,
             inbound,
-            entries: RefCell::default(),
+            wanted: RefCell::default(),
+            dialed: RefCell::default(),
+            knows_own_entry: Cell::new(false),
+            announcements: RefCell::default(),
+            changed: Notify::new(),
             outgoing: RefCell::default(),
             versions: RefCell::default(),
             incoming: RefCell::default(),
@@ -83,26 +100,18 @@ impl PeerLinks {
         }
     }
 
-    /// Sets the local member identity once the node has joined the cluster.
-    pub(super) fn activate(&self, member: Member) {
+    /// Sets the local member identity once the node has joined the cluster, and starts connecting.
+    pub(super) fn activate(self: &Rc<Self>, member: Member) {
         self.member.set(Some(member));
         self.versions.borrow_mut().insert(member.node, (self.local.config.version, reactor::now()));
+        reactor::spawn(Priority::Latency, "peer-discovery", Rc::clone(self).discover()).detach();
     }
 
     /// Connects to all registered nodes and closes connections with nodes that are no longer registered.
-    pub(super) fn sync_with_registrations(self: &Rc<Self>) {
+    pub(super) fn sync_with_registrations(&self) {
         let Some(registrations) = self.local.registrations() else { return };
-        let addresses = registrations
-            .nodes
-            .iter()
-            .filter(|registration| registration.disk.is_some())
-            .map(|registration| &registration.address);
-        for entry in self.local.config.nodes.iter().chain(addresses).filter(|entry| !entry.is_empty()) {
-            if self.entries.borrow_mut().insert(entry.clone()) {
-                reactor::spawn(Priority::Latency, "peer-link", Rc::clone(self).maintain_link(entry.clone()))
-                    .detach();
-            }
-        }
+        self.changed.notify_all();
+        self.announcements.borrow_mut().retain(|member, _| registrations.contains(*member));
         self.versions.borrow_mut().retain(|node, _| {
             registrations.nodes.iter().any(|registration| registration.node == *node)
                 || self.member.get().is_some_and(|local| local.node == *node)
@@ -124,22 +133,78 @@ impl PeerLinks {
         self.outgoing.borrow().get(&to).is_some_and(|link| link.messages.try_send((message, body)).is_ok())
     }
 
-    fn is_wanted(&self, entry: &String) -> bool {
-        self.local.config.nodes.contains(entry)
-            || self.local.registrations().is_some_and(|registrations| {
-                registrations
-                    .nodes
-                    .iter()
-                    .any(|registration| registration.disk.is_some() && registration.address == *entry)
-            })
+    /// Keeps a connection task running for each target that is worth dialing.
+    async fn discover(self: Rc<Self>) {
+        loop {
+            let is_complete = self.knows_own_entry.get() && self.unlinked_members().is_empty();
+            // Resolve names even if there is nothing to dial. Without a secret, they decide who may connect.
+            let targets = self.resolve_targets();
+            self.wanted.replace(if is_complete { BTreeSet::new() } else { targets });
+            for target in self.wanted.borrow().iter() {
+                if self.dialed.borrow_mut().insert(target.clone()) {
+                    let task = Rc::clone(&self).maintain_link(target.clone());
+                    reactor::spawn(Priority::Latency, "peer-link", task).detach();
+                }
+            }
+            let interval = if is_complete { DISCOVERY_IDLE_INTERVAL } else { DIAL_BACKOFF };
+            let _ = reactor::timeout(interval, self.changed.notified()).await;
+        }
     }
 
-    /// Keeps a connection to `entry` open, reconnecting as needed. Returns if the entry leads to this node or
-    /// is no longer wanted.
-    async fn maintain_link(self: Rc<Self>, entry: String) {
+    /// Returns the other members to which there is no link, each with its registered address.
+    fn unlinked_members(&self) -> Vec<(Member, String)> {
+        let Some(registrations) = self.local.registrations() else { return Vec::new() };
+        let is_unlinked = |member: &Member| {
+            Some(*member) != self.member.get() && !self.outgoing.borrow().contains_key(&member.node)
+        };
+        let nodes = registrations.nodes.iter();
+        nodes.filter_map(|node| Some((node.member().filter(is_unlinked)?, node.address.clone()))).collect()
+    }
+
+    /// Returns every known address at which a member might be, and starts the lookups that are due.
+    fn resolve_targets(&self) -> BTreeSet<DialTarget> {
+        let (resolver, mut targets) = (&self.local.resolver, BTreeSet::new());
+        let mut entries: BTreeSet<String> = self.local.config.nodes.iter().cloned().collect();
+        if let Some(registrations) = self.local.registrations() {
+            let has_address = |node: &&NodeRegistration| node.disk.is_some() && !node.address.is_empty();
+            entries.extend(registrations.nodes.iter().filter(has_address).map(|node| node.address.clone()));
+        }
+        for (member, registered) in self.unlinked_members() {
+            if let Some(announcement) = self.announcements.borrow().get(&member).filter(|it| it.is_due()) {
+                entries.extend(announcement.seeds().cloned());
+                targets.extend(announcement.source_target(&registered));
+            }
+        }
+        resolver.retain(|entry| entries.contains(entry));
+        for entry in entries {
+            let age_max = if self.has_link_via(&entry) { LOOKUP_INTERVAL_LINKED } else { LOOKUP_INTERVAL };
+            resolver.refresh(&entry, age_max);
+            if let Some(error) =
+                resolver.error(&entry).filter(|_| self.local.should_log(&format!("dns {entry}")))
+            {
+                info!(address = entry, reason = error, "cannot resolve the name of a node");
+            }
+            let addresses = resolver.addresses(&entry).into_iter();
+            targets.extend(addresses.map(|address| DialTarget { entry: entry.clone(), address }));
+        }
+        targets
+    }
+
+    fn has_link_via(&self, entry: &str) -> bool {
+        self.outgoing.borrow().values().any(|link| link.target.entry == entry)
+    }
+
+    /// Keeps a connection to `target` open, reconnecting as needed. Returns if the target leads to this node
+    /// or is no longer wanted.
+    async fn maintain_link(self: Rc<Self>, target: DialTarget) {
         let (mut last_peer, mut resets) = (None, 0);
-        while self.is_wanted(&entry) {
-            let connected = self.local.connect(&entry, Purpose::Quorum).await.and_then(|(stream, other)| {
+        let handshake_timeout = Cell::new(self.local.config.timeouts.connection_setup);
+        loop {
+            let connected = self.local.connect(&target, Purpose::Quorum, &handshake_timeout).await;
+            if !connected.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::TimedOut) {
+                handshake_timeout.set(self.local.config.timeouts.connection_setup);
+            }
+            let connected = connected.and_then(|(stream, other)| {
                 let member = self.local.resolve_member(&other).and_then(|member| {
                     member.ok_or_else(|| "the peer's disk is not registered in the cluster".to_owned())
                 });
@@ -155,7 +220,11 @@ impl PeerLinks {
             let incarnation_of = |node| self.outgoing.borrow().get(&node).map(|link| link.incarnation);
             match connected {
                 Ok((_, _, (incarnation, _))) if incarnation == self.local.identity.borrow().incarnation => {
-                    if self.local.config.nodes.contains(&entry) {
+                    let DialTarget { entry, address } = target;
+                    if self.local.config.nodes.contains(&entry)
+                        && self.local.resolver.addresses(&entry).contains(&address)
+                    {
+                        self.knows_own_entry.set(true);
                         self.client.request(ClusterRequest::Forward(ClusterEvent::LocalAddress(entry)));
                     }
                     return;
@@ -165,21 +234,21 @@ impl PeerLinks {
                 {
                     let started = reactor::now();
                     last_peer = Some(to);
-                    self.run_link(&entry, &stream, to, incarnation, version).await;
+                    self.run_link(&target, &stream, to, incarnation, version).await;
                     // Reconnect at once: a refused connection shows that the peer's process is gone.
                     if started.elapsed() >= DIAL_BACKOFF {
                         continue;
                     }
                 }
-                // This entry is an alias of a node that is already connected.
+                // This target is another address of a node that is already connected.
                 Ok((stream, to, (incarnation, _))) if incarnation_of(to.node) == Some(incarnation) => {
                     drop(stream);
                     while incarnation_of(to.node) == Some(incarnation) {
-                        reactor::sleep(DIAL_BACKOFF).await;
+                        self.changed.notified().await;
                     }
                 }
                 Ok((_, to, _)) => self.log_unreachable(
-                    &entry,
+                    &target,
                     &format!("the peer claims to be node {}, which is at another address", to.node),
                 ),
                 Err(error) => {
@@ -199,23 +268,32 @@ impl PeerLinks {
                         reactor::sleep(DIAL_BACKOFF / 10).await;
                         continue;
                     }
-                    self.log_unreachable(&entry, &error.to_string());
+                    self.log_unreachable(&target, &error.to_string());
                 }
             }
             reactor::sleep(DIAL_BACKOFF).await;
+            if !self.wanted.borrow().contains(&target) {
+                self.dialed.borrow_mut().remove(&target);
+                return;
+            }
         }
-        self.local.forget(&entry);
-        self.entries.borrow_mut().remove(&entry);
     }
 
     /// Sends queued messages to a peer until the connection ends.
-    async fn run_link(&self, entry: &str, stream: &Transport, to: Member, incarnation: u64, version: u8) {
+    async fn run_link(
+        &self,
+        target: &DialTarget,
+        stream: &Transport,
+        to: Member,
+        incarnation: u64,
+        version: u8,
+    ) {
         let ((messages, queue), last_heartbeat) =
             (async_channel::bounded(LINK_MESSAGES_MAX), Rc::new(Cell::new(reactor::now())));
         self.outgoing.borrow_mut().insert(
             to.node,
             Link {
-                entry: entry.to_owned(),
+                target: target.clone(),
                 disk: to.disk,
                 incarnation,
                 messages,
@@ -226,9 +304,12 @@ impl PeerLinks {
         self.versions.borrow_mut().entry(to.node).or_insert((version, reactor::now()));
         self.client.record_reconnect(to.node);
         self.client.request(ClusterRequest::LinkChanged { to, is_rejected: false });
-        select(pin!(send_all(stream, &queue)), pin!(watch_heartbeats(stream, &last_heartbeat))).await;
+        let timeout = self.local.config.timeouts.scale(LINK_KEEPALIVE_TIMEOUT);
+        select(pin!(send_all(stream, &queue)), pin!(watch_heartbeats(stream, &last_heartbeat, timeout)))
+            .await;
         self.client.record_disconnect(to.node);
         self.outgoing.borrow_mut().remove(&to.node);
+        self.changed.notify_all();
     }
 
     /// Returns the highest cluster version that a node supports and since when, or `None` if the node is
@@ -238,14 +319,14 @@ impl PeerLinks {
             .outgoing
             .borrow()
             .get(&node)
-            .is_some_and(|link| link.last_heartbeat.get().elapsed() < NODE_HEARTBEAT_TIMEOUT)
+            .is_some_and(|link| link.last_heartbeat.get().elapsed() < self.local.config.timeouts.session)
             || self.member.get()?.node == node;
         self.versions.borrow().get(&node).copied().filter(|_| is_reachable)
     }
 
-    fn log_unreachable(&self, entry: &str, reason: &str) {
-        if self.local.should_log(entry) {
-            info!(address = entry, reason, "cannot reach node");
+    fn log_unreachable(&self, DialTarget { entry, address }: &DialTarget, reason: &str) {
+        if !self.has_link_via(entry) && self.local.should_log(&address.to_string()) {
+            info!(address = entry, ip = %address.ip(), reason, "cannot reach node");
         }
     }
 
@@ -258,8 +339,9 @@ impl PeerLinks {
         kind: ConnectionKind,
         reply: oneshot::Sender<DetachedTransport>,
     ) {
-        let Some(entry) = self.outgoing.borrow().get(&node).map(|link| link.entry.clone()) else { return };
-        let local = Rc::clone(&self.local);
+        let link = self.outgoing.borrow().get(&node).map(|link| (link.target.clone(), link.incarnation));
+        let Some((target, incarnation)) = link else { return };
+        let (links, local) = (Rc::clone(self), Rc::clone(&self.local));
         let (from, to) = (from.0, to.0);
         let purpose = if kind == ConnectionKind::Rpc {
             Purpose::Rpc { from, to }
@@ -267,7 +349,15 @@ impl PeerLinks {
             Purpose::Replication { from, to }
         };
         let connecting = async move {
-            if let Ok((stream, other)) = local.connect(&entry, purpose).await
+            // The quorum link shows that the peer is alive, so wait as long as allowed while that link lasts.
+            let handshake_timeout = Cell::new(local.config.timeouts.connection_setup_max);
+            let connect = pin!(local.connect(&target, purpose, &handshake_timeout));
+            let link_ended = pin!(async {
+                while links.outgoing.borrow().get(&node).is_some_and(|link| link.incarnation == incarnation) {
+                    links.changed.notified().await;
+                }
+            });
+            if let Either::Left((Ok((stream, other)), _)) = select(connect, link_ended).await
                 && local
                     .resolve_member(&other)
                     .is_ok_and(|member| member.is_some_and(|member| member.node == node))
@@ -305,7 +395,8 @@ impl PeerLinks {
         let evicted = self.begin_handshake(from);
         let links = Rc::clone(self);
         let serve = async move {
-            let handshake = reactor::timeout(HANDSHAKE_TIMEOUT, links.handshake(&mut stream, has_magic));
+            let timeout = links.local.config.timeouts.connection_setup_max;
+            let handshake = reactor::timeout(timeout, links.handshake(&mut stream, from, has_magic));
             let outcome = match select(pin!(handshake), evicted).await {
                 Either::Left((outcome, _)) => outcome,
                 Either::Right(_) => return,
@@ -347,7 +438,7 @@ impl PeerLinks {
         };
         // On the thread that signs TLS handshakes, all unlisted addresses share one scheduling group, so they
         // cannot crowd out the listed ones.
-        let group = if has_magic || self.local.is_listed(from) {
+        let group = if has_magic || self.local.resolver.contains(from) {
             reactor::scheduling_group()
         } else {
             SchedulingGroup::for_client(1, 1)
@@ -358,7 +449,8 @@ impl PeerLinks {
     /// Returns whether another handshake may start. Only unlisted addresses are subject to the global limit.
     fn has_capacity_for(&self, from: IpAddr) -> bool {
         let handshakes = self.handshakes.borrow();
-        self.local.is_listed(from) || handshakes.values().map(VecDeque::len).sum::<usize>() < HANDSHAKES_MAX
+        self.local.resolver.contains(from)
+            || handshakes.values().map(VecDeque::len).sum::<usize>() < HANDSHAKES_MAX
     }
 
     /// Registers a handshake and returns a receiver that fires if it is evicted.
@@ -380,6 +472,7 @@ impl PeerLinks {
     async fn handshake(
         &self,
         stream: &mut Transport,
+        source: IpAddr,
         has_magic: bool,
     ) -> io::Result<Option<(Member, Purpose)>> {
         if !has_magic {
@@ -395,10 +488,15 @@ impl PeerLinks {
                 return Ok(None);
             }
         }
-        self.local.accept_handshake(stream, |other, purpose| self.authorize(other, purpose)).await
+        self.local.accept_handshake(stream, |other, purpose| self.authorize(other, source, purpose)).await
     }
 
-    fn authorize(&self, other: &Identity, purpose: Purpose) -> Result<Option<(Member, Purpose)>, String> {
+    fn authorize(
+        &self,
+        other: &Identity,
+        source: IpAddr,
+        purpose: Purpose,
+    ) -> Result<Option<(Member, Purpose)>, String> {
         if purpose == Purpose::Probe || other.incarnation == self.local.identity.borrow().incarnation {
             return Ok(None);
         }
@@ -437,6 +535,9 @@ impl PeerLinks {
                 member.node
             ));
         }
+        if purpose == Purpose::Quorum {
+            self.announcements.borrow_mut().insert(member, Announcement::new(&other.seeds, source));
+        }
         Ok(Some((member, purpose)))
     }
 
@@ -444,9 +545,9 @@ impl PeerLinks {
     async fn serve_incoming(&self, from: Member, stream: Rc<Transport>) {
         // Replace the previous connection only once this one is used: a peer that knows two addresses of this
         // node connects to both.
+        let timeout = self.local.config.timeouts.connection_setup_max;
         let first =
-            reactor::timeout(HANDSHAKE_TIMEOUT, frame::receive::<PeerMessage>(&stream, PEER_FRAME_BYTES_MAX))
-                .await;
+            reactor::timeout(timeout, frame::receive::<PeerMessage>(&stream, PEER_FRAME_BYTES_MAX)).await;
         let Ok(Ok((message, body))) = first else { return };
         self.client.request(ClusterRequest::Received { from, message, body });
         if let Some(previous) = self.incoming.borrow_mut().insert(from, Rc::clone(&stream)) {
@@ -484,8 +585,8 @@ async fn send_all(stream: &Transport, queue: &Receiver<(PeerMessage, Bytes)>) {
 }
 
 /// Returns when heartbeats stop arriving. TCP alone would take minutes to notice.
-async fn watch_heartbeats(stream: &Transport, last: &Cell<Instant>) {
-    while reactor::timeout(4 * LINK_KEEPALIVE_INTERVAL, stream.recv(|_| {}))
+async fn watch_heartbeats(stream: &Transport, last: &Cell<Instant>, timeout: Duration) {
+    while reactor::timeout(timeout, stream.recv(|_| {}))
         .await
         .is_ok_and(|received| received.is_ok_and(|bytes| bytes > 0))
     {

@@ -8,11 +8,15 @@
 
 mod bootstrap;
 mod clocks;
+mod discovery;
 mod driver;
 pub mod frame;
 mod handshake;
 mod links;
 pub mod messages;
+mod resolver;
+#[cfg(feature = "simulator")]
+pub mod simulated_dns;
 #[cfg(feature = "simulator")]
 pub mod vote_checker;
 mod voters;

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_channel::{Receiver, Sender};
+use broker_model::config::cluster_timeouts::ClusterTimeouts;
 use broker_model::ids::NodeId;
 use broker_model::metadata::apply::ImageDelta;
 use broker_model::metadata::image::{InconsistentMetadata, MetadataImage};
@@ -36,7 +37,7 @@ use crate::command::{CommandError, Decision, Mode};
 use crate::elections::Elections;
 use crate::jobs::{Job, Jobs};
 use crate::limits::{JOBS_MAX, METADATA_PASS_ALLOWANCE};
-use crate::limits::{METADATA_CHANGE_TIMEOUT, QUORUM_ELECTION_TIMEOUT, RETRANSMIT_BYTES_PER_MS};
+use crate::limits::{METADATA_CHANGE_TIMEOUT, PROPOSAL_RETRY_DELAY, RETRANSMIT_BYTES_PER_MS};
 use crate::membership::{MemberIdentity, decode_entries, image_from_snapshot, local_context, local_record};
 use crate::metadata_log::{Capacity, MetadataLogError, decode_batches, encode_batches, split_into_frames};
 use crate::reconciler::Reconciler;
@@ -110,6 +111,7 @@ struct ClusterController {
     state: Box<ClusterState>,
     controller: Controller,
     jobs: Jobs,
+    timeouts: ClusterTimeouts,
 }
 
 impl ClusterState {
@@ -144,7 +146,8 @@ impl ClusterState {
     /// Serves until the request channel is closed, and then stops the cluster reactor.
     pub(crate) async fn run(self: Box<Self>, controller: Controller, requests: Receiver<Proposal>) {
         let (events, cluster) = (self.events.clone(), self.cluster.clone());
-        let mut driver = ClusterController { state: self, controller, jobs: Jobs::default() };
+        let timeouts = ClusterTimeouts::new(&controller.config.server);
+        let mut driver = ClusterController { state: self, controller, jobs: Jobs::default(), timeouts };
         driver.send_node_summary();
         loop {
             while driver.jobs.len() < JOBS_MAX
@@ -272,11 +275,12 @@ impl ClusterController {
                 self.decide(after, controller_state.as_ref())
             }
             lease @ LeaseState::Granted { after, at, .. }
-                if after.index > self.state.applied && now.since(at) < QUORUM_ELECTION_TIMEOUT =>
+                if after.index > self.state.applied
+                    && now.since(at) < self.timeouts.scale(PROPOSAL_RETRY_DELAY) =>
             {
                 lease
             }
-            lease @ LeaseState::Requested(at) if now.since(at) < QUORUM_ELECTION_TIMEOUT => lease,
+            lease @ LeaseState::Requested(at) if now.since(at) < PROPOSAL_RETRY_DELAY => lease,
             lease @ LeaseState::Proposed(_) => lease,
             LeaseState::Granted { after, .. } => {
                 self.state.cluster.request(ClusterRequest::Propose { after, batches: None });
@@ -403,11 +407,10 @@ impl ClusterController {
 
     /// Fails requests that have waited too long, and resends a proposal that may have been lost.
     fn check_timeouts(&mut self) {
+        let timeout = self.timeouts.scale(METADATA_CHANGE_TIMEOUT);
         let timed_out = |message: &str| CommandError::new(ErrorCode::RequestTimedOut, message);
         match std::mem::replace(&mut self.state.lease, LeaseState::Idle) {
-            LeaseState::Proposed(InFlightProposal { completed, at, .. })
-                if at.elapsed() >= METADATA_CHANGE_TIMEOUT =>
-            {
+            LeaseState::Proposed(InFlightProposal { completed, at, .. }) if at.elapsed() >= timeout => {
                 let unknown = timed_out(
                     "A majority of the voters did not confirm the change in time. It may or may not \
                      take effect.",
@@ -419,7 +422,7 @@ impl ClusterController {
                 // one, which may still be in transit, because each copy delays heartbeats.
                 let should_have_arrived = proposal.sent.elapsed().as_millis() as usize
                     >= proposal.batches.len() / RETRANSMIT_BYTES_PER_MS;
-                if proposal.at.elapsed() >= QUORUM_ELECTION_TIMEOUT && should_have_arrived {
+                if proposal.at.elapsed() >= PROPOSAL_RETRY_DELAY && should_have_arrived {
                     proposal.sent = reactor::now();
                     self.state.cluster.request(ClusterRequest::Propose {
                         after: proposal.after,
@@ -430,7 +433,7 @@ impl ClusterController {
             }
             lease => {
                 self.state.lease = lease;
-                if self.state.waiting_since.is_some_and(|since| since.elapsed() >= METADATA_CHANGE_TIMEOUT) {
+                if self.state.waiting_since.is_some_and(|since| since.elapsed() >= timeout) {
                     let mut round =
                         Round::new(&self.controller.config, &self.controller.image, Capacity::DeletionsOnly);
                     round.error =

@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use super::node_roles::{NEWEST, NodeRoles};
+use crate::config::cluster_timeouts::ClusterTimeouts;
 use crate::config::listener::{Listener, ListenerId, Protocol};
 use crate::config::server::{ListenMode, ReplicaHosting, ServerSettings};
 use crate::limits::AUTO_UPGRADE_DELAY;
@@ -31,6 +32,8 @@ pub struct ClusterConfig {
     pub voters: usize,
     /// How long a node may be unreachable before its replicas and its voter role move to other nodes.
     pub repair_delay: Duration,
+    /// The timeouts for failure detection and for connections between nodes.
+    pub timeouts: ClusterTimeouts,
     /// The highest cluster version that this node supports.
     pub version: u8,
     /// How long all nodes must have supported a newer cluster version before the cluster upgrades to it.
@@ -108,6 +111,7 @@ impl ClusterConfig {
             replace_lost_disk: server.replaces_lost_disk,
             voters: server.cluster_voters as usize,
             repair_delay: Duration::from_secs(server.repair_after_seconds),
+            timeouts: ClusterTimeouts::new(server),
             version: server.cluster_version_max.map_or(NEWEST, |version| version as u8),
             upgrade_delay: AUTO_UPGRADE_DELAY,
             traits: NodeRoles {

@@ -2,11 +2,14 @@
 //! that each shard binds.
 
 use std::collections::HashSet;
-use std::net::{Ipv6Addr, SocketAddr, ToSocketAddrs};
+use std::net::{Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 
 use crate::config::definition::{Setting as _, choice};
 use crate::config::server::{ListenMode, ServerSettings};
 use crate::ids::ShardId;
+
+/// The reason that every configuration error gives for a failed lookup of a host name.
+pub(super) const UNRESOLVED_HOST: &str = "cannot resolve this host";
 
 choice! {
     /// The security protocol of a listener.
@@ -310,13 +313,28 @@ fn resolve(endpoint: &Endpoint) -> Result<SocketAddr, ListenerError> {
     if host.is_empty() {
         return Ok(SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), *port));
     }
-    let found = (host.as_str(), *port).to_socket_addrs().ok().and_then(|mut all| all.next());
-    found.ok_or_else(|| listener_error("listeners", &format!("{host}:{port}"), "cannot resolve this host"))
+    let found = (host.as_str(), *port).to_socket_addrs().ok().and_then(choose_bind_address);
+    found.ok_or_else(|| listener_error("listeners", &format!("{host}:{port}"), UNRESOLVED_HOST))
+}
+
+/// Returns the first of a host name's addresses that is assigned to this machine, or else its first address.
+pub(super) fn choose_bind_address(addresses: impl IntoIterator<Item = SocketAddr>) -> Option<SocketAddr> {
+    let addresses = Vec::from_iter(addresses);
+    let is_local = |address: &&SocketAddr| addresses.len() == 1 || UdpSocket::bind((address.ip(), 0)).is_ok();
+    addresses.iter().find(is_local).or(addresses.first()).copied()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn listener_binds_the_address_that_is_assigned_to_this_machine() {
+        let [foreign, other, local] =
+            ["192.0.2.1:1", "[2001:db8::1]:1", "127.0.0.1:1"].map(|text| text.parse::<SocketAddr>().unwrap());
+        assert_eq!(choose_bind_address([foreign, other, local]), Some(local));
+        assert_eq!(choose_bind_address([foreign, other]), Some(foreign));
+    }
 
     #[test]
     fn shard_ports_follow_the_shared_port() {

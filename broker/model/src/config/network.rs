@@ -61,7 +61,7 @@ pub(super) fn resolve_connection_overrides(
         let max = number.trim().parse::<i32>().ok().filter(|max| *max >= 0);
         let max = max.ok_or_else(|| invalid("the count must be a non-negative integer"))?;
         let host = host.trim().trim_start_matches('[').trim_end_matches(']');
-        let found = (host, 0).to_socket_addrs().map_err(|error| (entry.clone(), error.to_string()))?;
+        let found = (host, 0).to_socket_addrs().map_err(|_| invalid(super::listener::UNRESOLVED_HOST))?;
         limits.extend(found.map(|address| (address.ip().to_canonical(), max)));
     }
     Ok(limits)

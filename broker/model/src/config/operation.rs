@@ -4,6 +4,7 @@ use std::fmt;
 use std::net::{Ipv6Addr, SocketAddr, ToSocketAddrs as _};
 
 use crate::config::definition::{Check, choice, settings};
+use crate::config::listener::{UNRESOLVED_HOST, choose_bind_address};
 
 choice! {
     /// The format of log output.
@@ -85,8 +86,11 @@ impl OperationSettings {
             let port = port.parse::<u16>().map_err(|error| invalid(&error))?;
             return Ok(Some(SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), port)));
         }
-        let found = address.to_socket_addrs();
-        let address = found.map_err(|error| invalid(&error))?.next();
-        address.map(Some).ok_or_else(|| "cannot resolve this host".to_owned())
+        match address.to_socket_addrs() {
+            Err(error) if error.kind() == std::io::ErrorKind::InvalidInput => Err(invalid(&error)),
+            found => {
+                found.ok().and_then(choose_bind_address).map(Some).ok_or_else(|| UNRESOLVED_HOST.to_owned())
+            }
+        }
     }
 }

@@ -58,6 +58,24 @@ settings! {
         /// How long a node may be down before its replicas and its voter role are reassigned to other nodes,
         /// if any are available.
         "cluster.repair.after.seconds" => repair_after_seconds: u64 = Some("1800"), check: Check::AtLeast(2);
+        /// How long the controller waits for a silent node before it fences the node and moves its
+        /// leaderships. The other deadlines after which a peer or a disk counts as failed grow in proportion.
+        /// Raise it on all nodes if healthy nodes are fenced. Values below 1000 act as 1000.
+        "broker.session.timeout.ms" => session_timeout_ms: u32 = Some("1000"), check: Check::AtLeast(1);
+        /// How long a voter trusts a silent controller. The voter starts an election after one to two times
+        /// this timeout, and a controller that hears from no majority resigns after twice this timeout.
+        /// Values below 200 act as 200.
+        "controller.quorum.fetch.timeout.ms" => quorum_fetch_timeout_ms: u32 = Some("400"), check: Check::AtLeast(1);
+        /// How long a controller election may take. A voter starts another one after one to two times this
+        /// timeout, which doubles with each consecutive election that fails.
+        "controller.quorum.election.timeout.ms" => election_timeout_ms: u32 = Some("400"), check: Check::AtLeast(1);
+        /// The most that failed elections add to controller.quorum.election.timeout.ms.
+        "controller.quorum.election.backoff.max.ms" => election_backoff_ms_max: u32 = Some("10000"), check: Check::AtLeast(0);
+        /// How long a node waits for a TCP connection to another node, and then for the handshake. The
+        /// handshake timeout doubles each time that it expires.
+        "socket.connection.setup.timeout.ms" => connection_setup_timeout_ms: u32 = Some("2000"), check: Check::AtLeast(1);
+        /// The limit to which the timeout for a handshake between nodes grows.
+        "socket.connection.setup.timeout.max.ms" => connection_setup_timeout_ms_max: u32 = Some("10000"), check: Check::AtLeast(1);
         /// How long a follower may lag before it is removed from the ISR.
         "replica.lag.time.max.ms" => replica_lag_ms_max: u64 = Some("30000"), check: Check::AtLeast(100);
         /// How long a node must be back online before it regains leadership of its preferred partitions.

@@ -167,6 +167,11 @@ impl Raft {
         self.conflicting_index
     }
 
+    /// Returns whether every entry of the log is known to be committed.
+    pub fn is_log_committed(&self) -> bool {
+        self.commit == self.log.last().index
+    }
+
     /// Returns the position of the last log entry.
     pub fn last(&self) -> LogPosition {
         self.log.last()

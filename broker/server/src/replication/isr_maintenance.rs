@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use broker_controller::command::Mode;
 use broker_controller::commands::alter_partitions::{AlterPartitions, LeaderRequest};
+use broker_model::config::cluster_timeouts::ClusterTimeouts;
 use broker_model::isr::in_sync::IsrChange;
 use broker_model::isr::leader::{IsrChangeError, IsrTracker};
 use broker_shard::leader_status::{AppendMode, IsrHealth};
@@ -98,8 +99,10 @@ async fn check_streams(manager: &ReplicaManager) {
         manager.outgoing.borrow().iter().map(|((node, _), stream)| (*node, Rc::clone(stream))).collect();
     for (node, stream) in streams {
         let is_fenced = !manager.shard.image().is_live(node);
-        let is_silent =
-            stream.waiting_since.get().is_some_and(|since| since.elapsed() >= STREAM_RESPONSE_TIMEOUT);
+        let is_silent = stream
+            .waiting_since
+            .get()
+            .is_some_and(|since| since.elapsed() >= manager.timeouts.scale(STREAM_RESPONSE_TIMEOUT));
         let has_restarted = stream.incarnation.get() != manager.shard.image().incarnation_of(node);
         if is_fenced || is_silent || (has_restarted && !is_injected(InjectedBug::StreamOutlivesNode)) {
             stream.disconnect.notify_all();
@@ -116,6 +119,7 @@ async fn check_streams(manager: &ReplicaManager) {
 /// A snapshot of one follower's condition.
 struct FollowerView<'a> {
     follower: &'a FollowerProgress,
+    timeouts: ClusterTimeouts,
     in_isr: bool,
     stream: Option<Rc<LeaderStream>>,
     fenced_for: Option<Duration>,
@@ -129,11 +133,12 @@ impl FollowerView<'_> {
     /// Returns whether the follower is making progress. That includes one that has not reached the marker or
     /// is queued behind other partitions, because a stalled stream would have been disconnected.
     fn is_progressing(&self) -> bool {
+        let stall_timeout = self.timeouts.scale(HIGH_WATERMARK_STALL_TIMEOUT);
         match self.follower.state.get() {
-            _ if self.fenced_for.is_some() || self.read_stalled_for(HIGH_WATERMARK_STALL_TIMEOUT) => false,
+            _ if self.fenced_for.is_some() || self.read_stalled_for(stall_timeout) => false,
             SessionState::Closed(_) => false,
             SessionState::Replicating(_) => true,
-            _ => self.open_for > Some(STREAM_RESPONSE_TIMEOUT + ISR_CHECK_INTERVAL),
+            _ => self.open_for > Some(self.timeouts.scale(STREAM_RESPONSE_TIMEOUT) + ISR_CHECK_INTERVAL),
         }
     }
 
@@ -147,7 +152,12 @@ impl FollowerView<'_> {
     }
 
     fn is_nearly_caught_up(&self) -> bool {
-        self.is_replicating && self.lag_time < UNREACHABLE_FOLLOWER_TIMEOUT
+        self.is_replicating && self.lag_time < self.timeouts.scale(UNREACHABLE_FOLLOWER_TIMEOUT)
+    }
+
+    /// Returns whether the stream has stayed open for longer than an unresponsive one would.
+    fn has_lasting_stream(&self) -> bool {
+        self.open_for > Some(self.timeouts.scale(STREAM_RESPONSE_TIMEOUT + UNREACHABLE_FOLLOWER_TIMEOUT))
     }
 }
 
@@ -211,7 +221,16 @@ fn observe_followers<'a>(manager: &ReplicaManager, leader: &'a LeaderState) -> V
         let stalled_for = follower.stalled_since.get().map_or(Duration::ZERO, |since| now.since(since));
         let lag_time = if stalled_for >= manager.lag_max { stalled_for } else { lag_time };
         let stream = manager.stream(follower.peer);
-        views.push(FollowerView { follower, in_isr, stream, fenced_for, open_for, is_replicating, lag_time });
+        views.push(FollowerView {
+            follower,
+            timeouts: manager.timeouts,
+            in_isr,
+            stream,
+            fenced_for,
+            open_for,
+            is_replicating,
+            lag_time,
+        });
     }
     views
 }
@@ -226,7 +245,7 @@ fn check_leader(manager: &ReplicaManager, leader: &LeaderState) -> Activity {
     // down.
     let next = committed.map_or(end, |committed| Offset(committed.0 + 1).min(end));
     let stalled_for = time_behind(&leader.commit_target, committed, next);
-    let followers = follower_health(leader, &views, stalled_for);
+    let followers = follower_health(manager, leader, &views, stalled_for);
     let is_isolated = manager.is_isolated()
         && manager
             .replica(log.id())
@@ -286,7 +305,12 @@ fn activity(leader: &LeaderState, views: &[FollowerView<'_>]) -> Activity {
 }
 
 /// Returns whether enough followers are live and responsive for `acks=all`.
-fn follower_health(leader: &LeaderState, views: &[FollowerView<'_>], stalled_for: Duration) -> IsrHealth {
+fn follower_health(
+    manager: &ReplicaManager,
+    leader: &LeaderState,
+    views: &[FollowerView<'_>],
+    stalled_for: Duration,
+) -> IsrHealth {
     let (log, tracker) = (&leader.partition.log, leader.tracker.borrow());
     let count = |predicate: fn(&FollowerView<'_>) -> bool| {
         1 + views.iter().filter(|view| view.in_isr && predicate(view)).count()
@@ -297,7 +321,7 @@ fn follower_health(leader: &LeaderState, views: &[FollowerView<'_>], stalled_for
         && tracker.high_watermark().is_none_or(|committed| committed < log.flushed_offset());
     if count(|view| view.fenced_for.is_none()) < leader.min_isr.get() {
         IsrHealth::BelowMinIsr
-    } else if stalled_for >= HIGH_WATERMARK_STALL_TIMEOUT && !is_progressing {
+    } else if stalled_for >= manager.timeouts.scale(HIGH_WATERMARK_STALL_TIMEOUT) && !is_progressing {
         IsrHealth::Unresponsive
     } else {
         IsrHealth::Healthy
@@ -320,17 +344,16 @@ fn adjust_isr(
     // A leader that reaches none of several live followers is probably at fault itself. Give it time to step
     // down before it shrinks the ISR to itself.
     let is_unreachable = |view: &FollowerView<'_>| {
-        view.fenced_for.is_none()
-            && !view.is_replicating
-            && view.open_for <= Some(STREAM_RESPONSE_TIMEOUT + UNREACHABLE_FOLLOWER_TIMEOUT)
+        view.fenced_for.is_none() && !view.is_replicating && !view.has_lasting_stream()
     };
     let suspect_self = members > 2 && views.iter().filter(|view| view.in_isr).all(is_unreachable);
     let stall_timeout = UNREACHABLE_FOLLOWER_TIMEOUT
         + if suspect_self { HIGH_WATERMARK_STALL_TIMEOUT + STREAM_RESPONSE_TIMEOUT } else { Duration::ZERO };
+    let [stall_timeout, fenced_timeout] =
+        [stall_timeout, FENCED_FOLLOWER_TIMEOUT].map(|timeout| manager.timeouts.scale(timeout));
     let should_remove = |view: &&FollowerView<'_>| {
         // In an ISR of two, every commit needs both, so remove a fenced member at once.
-        let is_gone =
-            view.fenced_for.is_some_and(|fenced_for| fenced_for >= FENCED_FOLLOWER_TIMEOUT || members == 2);
+        let is_gone = view.fenced_for.is_some_and(|fenced_for| fenced_for >= fenced_timeout || members == 2);
         let blocks_commits = stalled_for.min(view.lag_time) >= stall_timeout && !view.is_replicating;
         view.in_isr
             && (is_gone
@@ -418,11 +441,7 @@ fn step_down_is_futile(leader: &LeaderState, views: &[FollowerView<'_>]) -> bool
         && !is_injected(InjectedBug::BlamesFollowersForever);
     // If all of this leader's streams keep timing out, its own link may be at fault, and another leader might
     // grow the ISR.
-    let suspect_own_link = is_overdue
-        && live().all(|view| {
-            !view.is_starting()
-                && view.open_for <= Some(STREAM_RESPONSE_TIMEOUT + UNREACHABLE_FOLLOWER_TIMEOUT)
-        });
+    let suspect_own_link = is_overdue && live().all(|view| !view.is_starting() && !view.has_lasting_stream());
     leader
         .tracker
         .borrow()
@@ -442,7 +461,12 @@ fn is_alone(leader: &LeaderState, views: &[FollowerView<'_>]) -> bool {
 
 /// Returns whether the high watermark has been stalled for long while another leader might have done better.
 /// A follower that has just returned first gets time to catch up.
-fn is_blocking_progress(leader: &LeaderState, views: &[FollowerView<'_>], is_alone: bool) -> bool {
+fn is_blocking_progress(
+    manager: &ReplicaManager,
+    leader: &LeaderState,
+    views: &[FollowerView<'_>],
+    is_alone: bool,
+) -> bool {
     let followers = leader.status.isr_health.get();
     let followers_are_down = (followers == IsrHealth::BelowMinIsr || is_alone)
         && !is_injected(InjectedBug::ResignsToReturnedFollower);
@@ -453,7 +477,10 @@ fn is_blocking_progress(leader: &LeaderState, views: &[FollowerView<'_>], is_alo
         leader.blameless_at.set(Some(reactor::now()));
     }
     followers == IsrHealth::Unresponsive
-        && leader.blameless_at.get().is_none_or(|at| at.elapsed() >= HIGH_WATERMARK_STALL_TIMEOUT)
+        && leader
+            .blameless_at
+            .get()
+            .is_none_or(|at| at.elapsed() >= manager.timeouts.scale(HIGH_WATERMARK_STALL_TIMEOUT))
 }
 
 /// Returns whether returning ISR members are about to receive the records that `acks=1` left here while they
@@ -465,7 +492,12 @@ fn is_catching_up_returned(
 ) -> bool {
     leader.last_alone.get().is_some_and(|(at, end)| {
         !is_replicated_to(views, end)
-            && at.elapsed() < if is_draining(leader) { manager.lag_max } else { HIGH_WATERMARK_STALL_TIMEOUT }
+            && at.elapsed()
+                < if is_draining(leader) {
+                    manager.lag_max
+                } else {
+                    manager.timeouts.scale(HIGH_WATERMARK_STALL_TIMEOUT)
+                }
             && !is_injected(InjectedBug::CorruptLeaderResignsEarly)
     })
 }
@@ -534,7 +566,7 @@ fn hand_over(manager: &ReplicaManager, leader: &LeaderState, views: &[FollowerVi
         return manager.request_from_controller(log.id(), request);
     }
     let is_unhealthy =
-        is_blocking_progress(leader, views, is_alone) || is_unfit_to_lead(manager, leader, views);
+        is_blocking_progress(manager, leader, views, is_alone) || is_unfit_to_lead(manager, leader, views);
     if others_can_elect
         && is_unhealthy
         && manager.replica(log.id()).is_some_and(|replica| replica.try_step_down())
@@ -573,7 +605,7 @@ fn hand_over(manager: &ReplicaManager, leader: &LeaderState, views: &[FollowerVi
         }
         // A stopping node keeps holding appends, because anything that it accepted now would be stranded.
         Some(since)
-            if now.since(since) >= APPEND_PAUSE_MAX
+            if now.since(since) >= manager.timeouts.scale(APPEND_PAUSE_MAX)
                 && (!manager.is_stopping.get()
                     || (is_injected(InjectedBug::StoppingLeaderResumesAppends) && !is_draining(leader))) =>
         {
@@ -635,7 +667,7 @@ pub(super) async fn hand_over_all(manager: &ReplicaManager) {
             if (is_done && has_waited) || is_draining(&leader) {
                 last_progress = reactor::now();
             }
-            if is_done || last_progress.elapsed() >= 2 * APPEND_PAUSE_MAX {
+            if is_done || last_progress.elapsed() >= manager.timeouts.scale(2 * APPEND_PAUSE_MAX) {
                 break;
             }
             reactor::sleep(SHUTDOWN_POLL_INTERVAL).await;

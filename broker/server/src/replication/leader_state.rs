@@ -182,7 +182,8 @@ pub(super) fn become_leader(manager: &Rc<ReplicaManager>, replica: &Rc<HostedRep
         loop {
             let mut write = pin!(write_epoch_marker(&replica, epoch, min_start_offset));
             let result = loop {
-                if let Ok(result) = reactor::timeout(HIGH_WATERMARK_STALL_TIMEOUT, write.as_mut()).await {
+                let timeout = manager.timeouts.scale(HIGH_WATERMARK_STALL_TIMEOUT);
+                if let Ok(result) = reactor::timeout(timeout, write.as_mut()).await {
                     break result;
                 }
                 // The disk is hung, and ISR maintenance does not cover a leader without a marker.

@@ -38,6 +38,7 @@ use broker_controller::ControlClient;
 use broker_controller::cluster::{self, InboundConnection};
 use broker_controller::commands::alter_partitions::LeaderRequest;
 use broker_model::config::BrokerConfig;
+use broker_model::config::cluster_timeouts::ClusterTimeouts;
 use broker_model::ids::{NodeId, ShardId};
 use broker_model::metadata::image::{MetadataImage, Topic};
 use broker_model::metadata::partition as described;
@@ -68,6 +69,8 @@ pub struct ReplicaManager {
     shard: Rc<Shard>,
     cluster: cluster::ClusterClient,
     control: ControlClient,
+    /// The timeouts for failure detection.
+    pub timeouts: ClusterTimeouts,
     lag_max: Duration,
     leaders_return_after: Duration,
     /// The first log id that was allocated after this process started.
@@ -210,6 +213,7 @@ impl ReplicaManager {
             shard,
             cluster,
             control,
+            timeouts: ClusterTimeouts::new(&config.server),
             lag_max: Duration::from_millis(config.server.replica_lag_ms_max),
             leaders_return_after: Duration::from_secs(config.server.preferred_leader_delay_seconds),
             replicas: RefCell::default(),

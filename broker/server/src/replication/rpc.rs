@@ -195,10 +195,17 @@ impl ReplicaManager {
     }
 
     async fn run_channel(self: Rc<Self>, to: Peer, channel: Rc<OutgoingChannel>) {
-        if let Ok(Some(stream)) =
-            reactor::timeout(HEARTBEAT_TIMEOUT, self.cluster.dial(self.shard.index, to, ConnectionKind::Rpc))
-                .await
-        {
+        let timeout = self.timeouts.scale(HEARTBEAT_TIMEOUT);
+        let mut dial = pin!(self.cluster.dial(self.shard.index, to, ConnectionKind::Rpc));
+        // Let the callers retry through a relay, but do not abandon a slow dial: the next would be no faster.
+        let stream = loop {
+            if let Ok(stream) = reactor::timeout(timeout, dial.as_mut()).await {
+                break stream;
+            }
+            self.rpc.unreachable.borrow_mut().insert(to);
+            channel.fail_requests();
+        };
+        if let Some(stream) = stream {
             self.rpc.unreachable.borrow_mut().remove(&to);
             let (connection, heard) = (Transport::attach(stream), Cell::new(false));
             let receive = async {
@@ -220,7 +227,7 @@ impl ReplicaManager {
             };
             select(
                 select(pin!(receive), pin!(channel.send_all(&connection))),
-                pin!(channel.wait_for_timeout(&heard)),
+                pin!(channel.wait_for_timeout(&heard, timeout)),
             )
             .await;
         }
@@ -230,6 +237,12 @@ impl ReplicaManager {
 }
 
 impl OutgoingChannel {
+    /// Drops all requests, so that their callers get [`ShardResponse::Retry`].
+    fn fail_requests(&self) {
+        while self.unsent.try_pop().is_some() {}
+        self.in_flight.take();
+    }
+
     async fn send_all(&self, connection: &Transport) -> io::Result<()> {
         while let Some(first) = self.unsent.pop().await {
             let requests: Vec<_> = std::iter::once(first)
@@ -242,14 +255,14 @@ impl OutgoingChannel {
         Ok(())
     }
 
-    /// Returns once a response has been outstanding for the heartbeat timeout without `heard` being set.
-    async fn wait_for_timeout(&self, heard: &Cell<bool>) {
+    /// Returns once a response has been outstanding for `timeout` without `heard` being set.
+    async fn wait_for_timeout(&self, heard: &Cell<bool>, timeout: Duration) {
         loop {
             while self.in_flight.borrow().is_empty() {
                 self.has_in_flight.notified().await;
             }
             heard.set(false);
-            reactor::sleep(HEARTBEAT_TIMEOUT).await;
+            reactor::sleep(timeout).await;
             if !heard.get() {
                 return;
             }

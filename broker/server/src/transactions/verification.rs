@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::time::Duration;
 
 use broker_coordinator::producer_ids;
 use broker_coordinator::transaction::limits::{PARTITION_BYTES, TRANSACTION_BYTES_MAX, VERIFICATION_TIMEOUT};
@@ -155,6 +156,12 @@ pub async fn verify_partitions(
     stamp.map(drop)
 }
 
+/// Returns [`VERIFICATION_TIMEOUT`], which grows with the session timeout in a cluster.
+fn verification_timeout(context: &Context) -> Duration {
+    let manager = context.replica_manager.as_ref();
+    manager.map_or(VERIFICATION_TIMEOUT, |manager| manager.timeouts.scale(VERIFICATION_TIMEOUT))
+}
+
 async fn call_coordinator(owner: &Rc<Context>, request: VerifyRequest) -> Result<Stamp, ErrorCode> {
     let (image, unavailable) = (owner.shard.image(), ErrorCode::CoordinatorNotAvailable);
     let coordinator = coordinator_partition(&image, &request.transaction.transactional_id)
@@ -175,7 +182,8 @@ async fn call_coordinator(owner: &Rc<Context>, request: VerifyRequest) -> Result
             async move { (call(&owner, coordinator, ShardRequest::Verify(request)).await, permit).0 };
         reactor::spawn(reactor::Priority::Latency, "call", calling).await
     };
-    let Ok(ShardResponse::Verified(stamp)) = reactor::timeout(VERIFICATION_TIMEOUT, exchange).await else {
+    let Ok(ShardResponse::Verified(stamp)) = reactor::timeout(verification_timeout(owner), exchange).await
+    else {
         return Err(unavailable);
     };
     stamp.map_err(|code| match ErrorCode::from_code(code) {
@@ -202,7 +210,7 @@ pub(super) async fn handle_verification(
         TxnProtocol::V2 => TxnRequest::Add(txn.producer, requested, TxnProtocol::V2),
     };
     let result = reactor::timeout(
-        VERIFICATION_TIMEOUT,
+        verification_timeout(context),
         runtime.handle(&id, &request, ClientKey::from_bits(txn.client_key)),
     )
     .await;

@@ -2,6 +2,7 @@
 //! client.
 
 mod healthy_leader;
+mod links;
 mod lost_data;
 mod slow_follower;
 mod transactions;
@@ -22,8 +23,11 @@ use wire::kafka::alter_partition_reassignments::{
 use wire::kafka::api_versions::ApiVersionsRequest;
 use wire::kafka::batch_builder::{BatchBuilder, NewRecord, Producer};
 use wire::kafka::compression::Codec;
-use wire::kafka::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
+use wire::kafka::create_topics::{
+    CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
+};
 use wire::kafka::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
+use wire::kafka::delete_topics::DeleteTopicsRequest;
 use wire::kafka::elect_leaders::{ElectLeadersRequest, TopicPartitions};
 use wire::kafka::find_coordinator::FindCoordinatorRequest;
 use wire::kafka::incremental_alter_configs::{
@@ -228,6 +232,36 @@ fn new_leader_remembers_batches_it_rejected_as_follower() {
         // Use another connection, as if the batch went to another leader.
         assert_eq!(produce(&mut client_for(leader()), 1).await, ErrorCode::None);
         assert_eq!(produce(client, 2).await, ErrorCode::None);
+    });
+}
+
+#[test]
+fn batch_rejected_for_deleted_topic_does_not_block_recreated_topic() {
+    run_case(None, &[], async |_| {
+        let mut clients = [0, 1, 2].map(client_for);
+        let old = leader();
+        for step in 1..3 {
+            assert_eq!(produce(&mut clients[(old + step) % 3], 0).await, ErrorCode::NotLeaderOrFollower);
+        }
+        assert_eq!(produce(&mut clients[old], 0).await, ErrorCode::None);
+        let delete = DeleteTopicsRequest { topic_names: vec![TOPIC.into()], ..Default::default() };
+        assert_eq!(client_for(0).call(5, &delete).await.unwrap().responses[0].error_code, 0);
+        let broker_ids = vec![(old as i32 + 1) % 3 + 1];
+        let topic = CreatableTopic {
+            name: TOPIC.into(),
+            num_partitions: -1,
+            replication_factor: -1,
+            assignments: vec![CreatableReplicaAssignment { partition_index: 0, broker_ids }],
+            ..Default::default()
+        };
+        let create = CreateTopicsRequest { topics: vec![topic], timeout_ms: 5_000, ..Default::default() };
+        assert_eq!(client_for(0).call(7, &create).await.unwrap().topics[0].error_code, 0);
+        sleep(SECOND).await;
+        assert_ne!(leader(), old);
+        // Every producer that a partition does not know is rejected once, unless it starts at 0.
+        for code in [ErrorCode::NotLeaderOrFollower, ErrorCode::None] {
+            assert_eq!(produce(&mut clients[leader()], 1).await, code);
+        }
     });
 }
 

@@ -83,6 +83,8 @@ pub(super) struct NodeOptions {
     is_direct: bool,
     is_witness: bool,
     extra_lag_ms: u64,
+    /// Settings that override the generated ones.
+    pub(super) settings: &'static [(&'static str, &'static str)],
 }
 
 impl NodeOptions {
@@ -113,6 +115,9 @@ pub(super) fn config(seed: u64, node: usize, count: usize, options: NodeOptions)
         ("log.retention.check.interval.ms", "500".to_owned()),
     ] {
         settings.set(name, &value, None).expect("invalid setting");
+    }
+    for (name, value) in options.settings {
+        settings.set(name, value, None).expect("invalid setting");
     }
     let mut config = BrokerConfig::new(settings).expect("invalid configuration");
     // Set the secret explicitly, because the initial nodes' address lists do not include the spare machine.
@@ -145,6 +150,7 @@ impl World {
             let shards = random.range(1..3) as u32;
             let options = NodeOptions {
                 extra_lag_ms: 0,
+                settings: &[],
                 is_old: are_old && index < count,
                 is_direct: false,
                 is_witness: has_witness && index == 1,

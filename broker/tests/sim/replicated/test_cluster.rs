@@ -92,7 +92,8 @@ impl TestCluster {
         // Scripted cases choose what finds corruption. They can enable the scrubber dynamically.
         Arc::make_mut(&mut config.settings).set("log.scrubber.io.max.bytes.per.second", "0", None).unwrap();
         sim.start(machine, move || async move {
-            let broker = Broker::start(config, address(node), 2).await.unwrap();
+            let address = config.listeners[0].address;
+            let broker = Broker::start(config, address, 2).await.unwrap();
             let _ = stopping.recv().await;
             broker.stop().await;
             end.close();

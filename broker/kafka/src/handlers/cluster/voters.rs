@@ -95,7 +95,7 @@ async fn apply_change(
         reactor::now(),
     );
     while outcome.is_ok() && is_voter(&status().await?, node) != change.is_voter {
-        if started.elapsed() >= METADATA_CHANGE_TIMEOUT {
+        if started.elapsed() >= replica_manager.timeouts.scale(METADATA_CHANGE_TIMEOUT) {
             let text =
                 "The change was recorded and will take effect once a majority of the new voters is online.";
             return Ok(Err(command::CommandError::new(ErrorCode::RequestTimedOut, text)));

@@ -34,7 +34,7 @@ async fn coordinator(via: usize, id: &str) -> Client {
     client_for((0..3).find(|node| address(*node).ip().to_string() == *host).unwrap())
 }
 
-async fn init_producer(id: &str) -> Producer {
+pub(super) async fn init_producer(id: &str) -> Producer {
     let request = InitProducerIdRequest {
         transactional_id: Some(id.into()),
         transaction_timeout_ms: 600_000,
@@ -45,7 +45,7 @@ async fn init_producer(id: &str) -> Producer {
     Producer { id: assigned.producer_id, epoch: assigned.producer_epoch, base_sequence: 0 }
 }
 
-fn txn_record(id: &str, producer: Producer) -> ProduceRequest {
+pub(super) fn txn_record(id: &str, producer: Producer) -> ProduceRequest {
     let mut batch = BatchBuilder::new(Codec::None).producer(producer).transactional();
     batch.push(&NewRecord { timestamp: reactor::wall_clock_ms(), ..NewRecord::default() });
     ProduceRequest { transactional_id: Some(id.into()), ..produce_request(TOPIC, 0, batch, -1) }
@@ -60,7 +60,7 @@ fn commit_txn_request(id: &str, producer: Producer) -> EndTxnRequest {
     }
 }
 
-async fn commit(via: usize, id: &str, producer: Producer) {
+pub(super) async fn commit(via: usize, id: &str, producer: Producer) {
     assert_eq!(
         coordinator(via, id).await.call(5, &commit_txn_request(id, producer)).await.unwrap().error_code,
         0
