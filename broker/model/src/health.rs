@@ -249,7 +249,10 @@ impl Facts {
     fn assess_partitions(&self, report: &mut impl FnMut(ProblemKind, Verdict, String)) {
         let PartitionTallies { leaderless, below_min_isr, under_replicated, .. } = &self.partitions;
         if leaderless.count > 0 {
-            let text = format!("no leader for {leaderless}; see {RECOVERY_GUIDE}");
+            let text = format!(
+                "no leader for {leaderless}; an election may be waiting for a node that is down, so start it or see \
+                 {RECOVERY_GUIDE}"
+            );
             report(ProblemKind::Leaderless, Verdict::Unavailable, text);
         }
         if below_min_isr.count > 0 {

@@ -24,7 +24,8 @@ const JCEKS_MAGIC: [u8; 4] = [0xce; 4];
 const DER_SEQUENCE_TAG: u8 = 0x30;
 const NO_KEY: &str = "no private key found, or the key is malformed";
 const WRONG_STORE_PASSWORD: &str = "the store password is wrong, or the file is corrupt";
-const WRONG_KEY_PASSWORD: &str = "cannot decrypt the private key; its password is wrong or not set";
+const WRONG_KEY_PASSWORD: &str =
+    "cannot decrypt the private key; its password is wrong or not set (ssl.key.password)";
 
 /// The contents of a keystore or truststore.
 pub struct Keystore {

@@ -17,10 +17,19 @@ pub fn normalize(arguments: impl IntoIterator<Item = OsString>) -> Vec<OsString>
             // The topic of `produce` precedes its files.
             let topics = take(&mut words, &["--topic", "-t"]);
             words.splice(2..2, topics.into_iter().map(OsString::from));
+            // In rpk, `json` is the name of a format.
+            let is_json = |pair: &[OsString]| (pair[0] == "-f" || pair[0] == "--format") && pair[1] == "json";
+            if let Some(index) = words.windows(2).position(is_json).filter(|_| words[1] != "produce") {
+                words.splice(index..index + 2, ["--json".into()]);
+            }
         }
         "topic" => {
             let topics = take(&mut words, &["--topic", "-t"]);
             insert_after_subcommand(&mut words, topics);
+            for (option, replacement) in [("--add-config", "--config"), ("--delete-config", "--unset")] {
+                let entries = take_list(&mut words, option);
+                words.extend(entries.iter().map(|entry| format!("{replacement}={entry}").into()));
+            }
             // In rpk, `-s` is `--set` here. An address never contains `=`, so `-s HOST:PORT` keeps its meaning.
             for index in 3..words.len() {
                 if word(&words, 2).starts_with("alter")
@@ -58,16 +67,8 @@ fn normalize_config(words: &mut Vec<OsString>) {
     };
     rewritten.retain(|word| word != "--entity-default");
     let option = if word(words, 2) == "unset" { "--delete-config" } else { "--add-config" };
-    let lists = take(&mut rewritten, &[option]);
-    // Commas separate the entries, except within the brackets of a list value such as `[compact,delete]`.
-    let mut is_in_brackets = false;
-    let mut is_separator = |char: char| {
-        is_in_brackets = char == '[' || (is_in_brackets && char != ']');
-        char == ',' && !is_in_brackets
-    };
-    for list in &lists {
-        rewritten.extend(list.split(&mut is_separator).map(|entry| entry.replace(['[', ']'], "").into()));
-    }
+    let entries = take_list(&mut rewritten, option);
+    rewritten.extend(entries.into_iter().map(OsString::from));
     rewritten.extend(target.map(OsString::from));
     *words = rewritten;
 }
@@ -118,6 +119,20 @@ fn take(words: &mut Vec<OsString>, options: &[&str]) -> Vec<String> {
     values
 }
 
+/// Like [`take`], but splits the values at commas, except within the brackets of a list such as `[a,b]`.
+fn take_list(words: &mut Vec<OsString>, option: &str) -> Vec<String> {
+    let mut is_in_brackets = false;
+    let is_separator = |char: char| {
+        is_in_brackets = char == '[' || (is_in_brackets && char != ']');
+        char == ',' && !is_in_brackets
+    };
+    let list = take(words, &[option]).join(",");
+    list.split(is_separator)
+        .filter(|entry| !entry.is_empty())
+        .map(|entry| entry.replace(['[', ']'], ""))
+        .collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -126,6 +141,8 @@ mod tests {
     fn rewrites_spellings_of_other_tools() {
         for (given, expected) in [
             ("topic consume a -n 1", "consume a -n 1"),
+            ("consume a -f json", "consume a --json"),
+            ("topic alter a --add-config x=1,y=[2,3]", "topic alter a --config=x=1 --config=y=2,3"),
             ("produce file --topic a", "produce a file"),
             ("consume --topic=a --group g", "consume a --group g"),
             ("topic create --topic a -p 2", "topic create a -p 2"),

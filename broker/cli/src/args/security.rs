@@ -24,6 +24,7 @@ pub struct SecurityArgs {
     /// Kafka client properties file with security.protocol, ssl.* and sasl.* settings, such as a keystore and
     /// its password; the other options override it
     #[arg(long, global = true, help_heading = HEADING, value_name = "FILE")]
+    #[arg(aliases = ["consumer.config", "producer.config"])]
     pub command_config: Option<PathBuf>,
     /// SASL user name
     #[arg(long, global = true, help_heading = HEADING, value_name = "USER", env = "CORELANE_SASL_USER")]

@@ -21,7 +21,7 @@ impl<'a> Filter<'a> {
             let regex = RegexBuilder::new(&pattern).case_insensitive(args.ignore_case).build();
             regex.map_err(|error| CliError::Usage(format!("invalid regular expression for --value: {error}")))
         });
-        let header = |text: &'a String| match text.split_once('=') {
+        let header = |text: &'a String| match text.split_once('=').or_else(|| text.split_once(':')) {
             Some((name, value)) => (name, Some(value)),
             None => (text.as_str(), None),
         };

@@ -28,15 +28,27 @@ const OTHER_VARIABLES: &[&str] = &[
     "CORELANE_SASL_MECHANISM",
 ];
 
-/// Variables that only a broker's environment has, in addition to those that start with `KAFKA_CFG_`.
-const BROKER_VARIABLES: [&str; 7] = [
-    "KAFKA_LISTENERS",
-    "KAFKA_ADVERTISED_LISTENERS",
-    "KAFKA_ADVERTISED_HOST_NAME",
-    "KAFKA_PROCESS_ROLES",
-    "KAFKA_NODE_ID",
+/// The prefixes of variables that only a broker's environment has.
+const BROKER_PREFIXES: &[&str] = &[
+    "KAFKA_ADVERTISED_",
+    "KAFKA_ALLOW_EVERYONE_",
+    "KAFKA_AUTHORIZER_",
     "KAFKA_BROKER_ID",
-    "KAFKA_AUTHORIZER_CLASS_NAME",
+    "KAFKA_CFG_",
+    "KAFKA_CONTROLLER_QUORUM_",
+    "KAFKA_DEFAULT_REPLICATION_FACTOR",
+    "KAFKA_LISTENERS",
+    "KAFKA_LISTENER_NAME_",
+    "KAFKA_LISTENER_SECURITY_",
+    "KAFKA_LOG_DIRS",
+    "KAFKA_LOG_RETENTION_",
+    "KAFKA_MIN_INSYNC_REPLICAS",
+    "KAFKA_NODE_ID",
+    "KAFKA_PROCESS_ROLES",
+    "KAFKA_SASL_ENABLED_MECHANISMS",
+    "KAFKA_SSL_CLIENT_AUTH",
+    "KAFKA_SUPER_USERS",
+    "KAFKA_UNCLEAN_LEADER_ELECTION_",
 ];
 
 /// The directory in which the images of Apache Kafka and Confluent expect keystores and password files.
@@ -62,9 +74,8 @@ pub(super) fn env_var_name(name: &str) -> String {
 /// # Errors
 /// Fails if a file that a variable names cannot be read.
 pub(super) fn read(environment: &[(String, String)]) -> Result<EnvironmentSettings, ConfigError> {
-    let is_for_kafka_broker = environment
-        .iter()
-        .any(|(name, _)| name.starts_with("KAFKA_CFG_") || BROKER_VARIABLES.contains(&name.as_str()));
+    let is_for_kafka_broker =
+        environment.iter().any(|(name, _)| BROKER_PREFIXES.iter().any(|prefix| name.starts_with(prefix)));
     let mut variables: Vec<_> = environment
         .iter()
         .filter(|(name, value)| {
@@ -79,7 +90,7 @@ pub(super) fn read(environment: &[(String, String)]) -> Result<EnvironmentSettin
     for (rank, variable, value) in variables {
         let (key, is_kafka) = (key_for(&variable[PREFIXES[rank].len()..]), variable.starts_with("KAFKA_"));
         if is_kafka && !is_for_kafka_broker {
-            if super::find(&key).is_some() {
+            if super::find(&key).is_some() || (key == "opts" && value.contains(jaas_file::OPTION)) {
                 let name = env_var_name(&key);
                 settings.warnings.push(format!("{variable} is ignored; to use it, rename it to {name}"));
             }
@@ -130,4 +141,31 @@ fn is_kubernetes_service_variable(variable: &str, value: &str) -> bool {
         || variable.contains("_SERVICE_PORT")
         || variable.ends_with("_PORT") && is_address
         || variable.split_once("_PORT_").is_some_and(|(_, rest)| is_port(rest))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read_one(name: &str, value: &str) -> Result<EnvironmentSettings, ConfigError> {
+        read(&[(name.to_owned(), value.to_owned())])
+    }
+
+    #[test]
+    fn single_broker_variable_is_applied_and_client_variable_is_not() {
+        let settings = read_one("KAFKA_LISTENER_NAME_CLIENT_SSL_CLIENT_AUTH", "required").unwrap();
+        assert_eq!(settings.entries[0].key, "listener.name.client.ssl.client.auth");
+        assert!(read_one("KAFKA_SSL_KEYSTORE_LOCATION", "client.jks").unwrap().entries.is_empty());
+    }
+
+    #[test]
+    fn placeholder_in_a_jaas_file_is_rejected() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let options = format!("{}{}", jaas_file::OPTION, file.path().display());
+        for (password, is_accepted) in [("secret", true), ("${admin.password}", false)] {
+            let text = format!("KafkaServer {{ PlainLoginModule required user_admin=\"{password}\"; }};");
+            std::fs::write(file.path(), text).unwrap();
+            assert_eq!(read_one("CORELANE_OPTS", &options).is_ok(), is_accepted, "{password}");
+        }
+    }
 }

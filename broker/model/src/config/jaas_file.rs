@@ -9,20 +9,28 @@ use regex::{Captures, Regex};
 
 use super::{ConfigError, Entry, properties};
 
-const OPTION: &str = "-Djava.security.auth.login.config=";
+/// The JVM option that names the file.
+pub(super) const OPTION: &str = "-Djava.security.auth.login.config=";
 const QUOTED: &str = r#""(?:\\.|[^"\\])*""#;
 
 /// Returns the `sasl.jaas.config` settings that are equivalent to the JAAS file named in `jvm_options`, if
 /// there is one.
 ///
 /// # Errors
-/// Fails if the file cannot be read.
+/// Fails if the file cannot be read, or if it refers to a Java system property, whose name would otherwise
+/// become the password.
 pub(super) fn entries(jvm_options: &Entry) -> Result<Vec<Entry>, ConfigError> {
     let mut options = jvm_options.value.split_whitespace().map(|option| option.trim_matches(['"', '\'']));
     let Some(path) = options.find_map(|option| option.strip_prefix(OPTION)) else { return Ok(Vec::new()) };
     let settings = properties::read_secret(Path::new(path))
         .and_then(|text| plain_settings(&text).map_err(|error| error.to_string()))
         .map_err(|reason| jvm_options.error(&format!("cannot read {path}: {reason}")))?;
+    if settings.iter().any(|(_, value)| value.contains("${")) {
+        return Err(jvm_options.error(&format!(
+            "{path} contains a ${{...}} placeholder, which is not expanded in JAAS files; move the entry to \
+             sasl.jaas.config, and refer to the password through a config provider"
+        )));
+    }
     let source = jvm_options.source.clone().through_provider();
     Ok(settings.into_iter().map(|(key, value)| Entry { key, value, source: source.clone() }).collect())
 }

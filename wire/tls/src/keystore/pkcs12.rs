@@ -77,7 +77,7 @@ fn read_bags(part: &ContentInfo, password: &str) -> Result<SafeContents, String>
     let Some(data) = &info.encrypted_content else { return Ok(Vec::new()) };
     encryption::decrypt(&info.content_enc_alg, data.as_bytes(), password)?
         .and_then(|bags| SafeContents::from_der(&bags).ok())
-        .ok_or_else(|| "cannot decrypt the certificates; the store password is wrong or not set".to_owned())
+        .ok_or_else(|| "cannot decrypt the certificates; the store password is wrong or not set (CLI commands read it from --command-config)".to_owned())
 }
 
 fn assemble(bags: &[SafeBag]) -> der::Result<Keystore> {
