@@ -1,8 +1,9 @@
 //! Translates a regular expression from Java's syntax to that of `fancy-regex`.
 //!
 //! The two agree on groups, quantifiers, lookaround and backreferences. They differ in escapes and character
-//! classes. In particular, Java's `\w`, `\d` and `\s` match only ASCII. Syntax without an equivalent is an
-//! error, because a pattern with another meaning could map a certificate to the wrong user.
+//! classes. In particular, Java's `\w`, `\d` and `\s` consider only ASCII, as does `\b` since Java 19. Syntax
+//! without an equivalent is an error, because a pattern with another meaning could map a certificate to the
+//! wrong user.
 
 use std::fmt::Write as _;
 
@@ -74,7 +75,13 @@ impl<'a> Translator<'a> {
                 self.depth -= 1;
                 self.syntax("]")?;
             }
-            ('&', _) if self.accept("&") => self.syntax("&&")?,
+            ('&', _) if self.accept("&") => {
+                // Java ignores a missing operand of an intersection, whereas in Rust it matches nothing.
+                if self.output.ends_with(['[', '^']) || self.rest.starts_with([']', '&']) {
+                    return None;
+                }
+                self.syntax("&&")?;
+            }
             ('-', _) if self.previous == Previous::Character && !self.rest.starts_with([']', '[']) => {
                 self.output.push('-');
                 self.previous = Previous::Dash;
@@ -223,9 +230,19 @@ mod tests {
 
     #[test]
     fn syntax_without_an_equivalent_is_rejected() {
-        for pattern in
-            ["[[:alpha:]]", r"[+-\w]", r"(?U)\w", "(?x)a b", r"\p{InGreek}", r"\R", r"\y", r"\x4", "a\\"]
-        {
+        for pattern in [
+            "[^&&a]",
+            "[a&&]",
+            "[[:alpha:]]",
+            r"[+-\w]",
+            r"(?U)\w",
+            "(?x)a b",
+            r"\p{InGreek}",
+            r"\R",
+            r"\y",
+            r"\x4",
+            "a\\",
+        ] {
             assert!(translate(pattern).is_err(), "{pattern}");
         }
     }
