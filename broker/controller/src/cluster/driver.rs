@@ -416,9 +416,8 @@ impl QuorumDriver {
     /// burst of changes, some follower always lags slightly, and a whole snapshot would set it back further.
     fn should_delay_compaction(&self) -> bool {
         self.compaction.is_some_and(|(index, requested_at)| {
-            let needs_entries = |(at, progress): &(Instant, Index)| {
-                *progress < index && at.elapsed() < NODE_HEARTBEAT_TIMEOUT
-            };
+            let needs_entries =
+                |(at, progress): &(Instant, Index)| *progress < index && at.elapsed() < self.timeouts.session;
             self.timed.raft.is_leader()
                 && requested_at.elapsed() < METADATA_COMPACTION_DELAY_MAX
                 && self.peer_progress.values().any(needs_entries)
