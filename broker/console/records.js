@@ -215,6 +215,10 @@ export function records(name) {
     if (!isContinuing) [found, progress] = [[], { scanned: 0, matched: 0, bytes: 0 }];
     if (found.length >= LOADED_RECORDS_MAX || progress.bytes >= LOADED_BYTES_MAX) [found, progress.bytes] = [[], 0];
     commandText.textContent = commandLine(searchCommand(name, query));
+    if (!isContinuing && !query.following) {
+      status.textContent = "";
+      draw();
+    }
     [isContinuing, isStopped, more.hidden] = [false, false, true];
     try {
       let wanted = PAGE_RECORDS - (await step(read, PAGE_RECORDS));

@@ -123,7 +123,7 @@ impl ScrubTask {
     /// Waits until a pass is in progress or due.
     async fn wait_for_pass(&mut self) -> Result<(), Closed> {
         let Progress { started_ms, completed_ms, log, .. } = self.progress;
-        self.store.counters.scrub_completed_seconds.set(completed_ms as u64 / 1000);
+        self.store.counters.scrub_completed_us.set(completed_ms as u64 * 1000);
         if log == PASS_COMPLETE {
             // The absolute difference keeps a clock that was once far ahead from postponing the pass.
             let elapsed = || Duration::from_millis(reactor::wall_clock_ms().abs_diff(started_ms));

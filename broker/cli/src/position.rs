@@ -222,7 +222,7 @@ fn parse_relative_time(text: &str, now: Duration) -> Option<i64> {
 /// timestamp.
 fn parse_datetime(text: &str) -> Option<i64> {
     let text = text.strip_suffix('Z').unwrap_or(text);
-    let (date, time) = text.split_once('T').unwrap_or((text, "00:00"));
+    let (date, time) = text.split_once(['T', ' ']).unwrap_or((text, "00:00"));
     let time = if time.matches(':').count() == 1 { format!("{time}:00") } else { time.to_owned() };
     // Unlike `DateTime::from_str`, `strptime` accepts fields without a leading zero, as in `2026-1-5T8:30`.
     let datetime = DateTime::strptime("%Y-%m-%dT%H:%M:%S%.f", format!("{date}T{time}")).ok()?;
@@ -261,6 +261,7 @@ mod tests {
         for text in ["@880", "@0000000880000", "@-2m", "@1970-01-01T00:14:40Z"] {
             assert_eq!(parse_time(text, Duration::from_secs(1000)), Some(880_000), "{text}");
         }
+        assert_eq!(parse_datetime("2024-03-01 00:00:00.250"), Some(1_709_251_200_250));
         assert_eq!(parse_datetime("1969-12-31"), None);
     }
 

@@ -199,7 +199,7 @@ impl Elections {
             ))
         });
         if let Some((topic, partition, node)) = waiting {
-            warn!(topic = %topic.name, partition, %node, "a leader election is waiting for a node that is down, because the other replicas have restarted");
+            warn!(topic = %topic.name, partition, %node, "a leader election is waiting for a node that is down, because another replica has restarted");
         }
     }
 

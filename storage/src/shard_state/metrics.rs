@@ -87,7 +87,7 @@ reactor::metrics! {
         scrub_corruptions: Counter => Storage ByShard "corelane_scrub_corruptions_total"
             "corrupt files found by the scrubber"
             "any increase: check the disk, even if the replica has been rebuilt";
-        scrub_completed_seconds: Cell<u64> => Storage ByShard "corelane_scrub_completed_timestamp_seconds"
+        scrub_completed_us: Cell<u64> => Storage ByShard "corelane_scrub_completed_timestamp_seconds"
             "when the scrubber last completed a pass over all partitions of the shard, or 0 if it never has"
             "older than a few weeks: raise `log.scrubber.io.max.bytes.per.second`";
     }

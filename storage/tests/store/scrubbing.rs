@@ -65,7 +65,7 @@ fn pass_reads_everything_once_within_its_rate_and_bypasses_the_page_cache() {
         let (store, _) = open(options, &specs()).await;
         let started = reactor::now();
         scrub(&store, RATE, HOUR);
-        until(|| store.stats().scrub_completed_seconds > 0).await;
+        until(|| store.stats().scrub_completed_us > 0).await;
         let (stats, stored) = (store.stats(), 2 * BATCHES * batch_bytes());
         assert!((stored..stored + 4096).contains(&stats.scrub_read_bytes), "{stats:?}");
         assert!(started.elapsed().as_secs_f64() >= stored as f64 / RATE as f64);
@@ -84,7 +84,7 @@ fn pass_resumes_after_restarts_and_is_not_repeated_early() {
             let (store, _) = open(options, &specs()).await;
             // At this rate, the scrubber reads once and then pauses until the store is closed.
             scrub(&store, 1, HOUR);
-            until(|| store.stats().scrub_read_bytes + store.stats().scrub_completed_seconds > 0).await;
+            until(|| store.stats().scrub_read_bytes + store.stats().scrub_completed_us > 0).await;
             store.close().await.unwrap();
             store.stats().scrub_read_bytes
         })

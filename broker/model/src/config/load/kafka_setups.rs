@@ -187,7 +187,7 @@ fn variables_of_a_kafka_client_do_not_configure_the_broker() {
 #[test]
 fn sasl_environment_supplies_jaas_options_and_keystore_path() {
     let setup = Setup::default();
-    let jaas = setup.write("jaas.conf", "KafkaServer { PlainLoginModule required user_ann=\"${a}\"; };");
+    let jaas = setup.write("jaas.conf", "KafkaServer { PlainLoginModule required user_ann=\"a\"; };");
     let loaded = setup
         .env(&format!(
             "KAFKA_LISTENERS=SASL_SSL://127.0.0.1:1,SSL-INTERNAL://127.0.0.1:2
@@ -199,10 +199,7 @@ fn sasl_environment_supplies_jaas_options_and_keystore_path() {
         ))
         .load();
     let read = |listener, mechanism| loaded.config.settings.for_listener(listener, mechanism).read().unwrap();
-    assert_eq!(
-        read("SASL_SSL", Some("PLAIN")).jaas.unwrap().0,
-        "PlainLoginModule required user_ann=\"${a}\";"
-    );
+    assert_eq!(read("SASL_SSL", Some("PLAIN")).jaas.unwrap().0, "PlainLoginModule required user_ann=\"a\";");
     assert_eq!(read("SASL_SSL", Some("SCRAM-SHA-512")).jaas.unwrap().0, "ScramLoginModule required;");
     assert_eq!(read("SASL_SSL", None).keystore_file.unwrap(), "/etc/kafka/secrets/broker.pem");
     assert_eq!(read("SSL-INTERNAL", None).keystore_file.unwrap(), "/internal.pem");

@@ -184,7 +184,7 @@ fn produces_that_cannot_park_yield_memory_to_others() {
         run_case(injected, async |cluster| {
             slow_down(&cluster).await;
             let _full = exhaust_replicating_budget();
-            for _ in 0..80 {
+            for _ in 0..112 {
                 let request = async { client_for(0).call(12, &wide_request(SLOW, 2_000)).await };
                 reactor::spawn(Priority::Latency, "crowd", request).detach();
             }
@@ -218,7 +218,7 @@ fn leader_disk_stall_closes_no_connections() {
             // The first requests are staged. The later ones need the memory that those hold.
             let mut all: Vec<_> = (0..4).map(spawn_produce).collect();
             sleep(SECOND / 10).await;
-            all.extend((4..80).map(spawn_produce));
+            all.extend((4..112).map(spawn_produce));
             sleep(SECOND).await;
             delay_disk(&cluster, 0, Duration::ZERO).await;
             let mut results = join_all(all).await.into_iter();
