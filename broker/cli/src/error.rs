@@ -159,7 +159,7 @@ fn advice_for_unreachable() -> &'static str {
     if super::connection::has_any_broker_responded() {
         "that broker may be down; see `corelane status`"
     } else {
-        "check that the broker is running and that --server is correct"
+        "check that the broker is running and that --server is correct; if it is, see `corelane health --ready`"
     }
 }
 

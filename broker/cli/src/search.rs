@@ -237,7 +237,15 @@ impl Search<'_> {
             scan.restrict(&(bound(Position::Beginning)?..bound(Position::End)?));
             return Ok(scan.remaining() != before);
         }
-        CliError::check(|| format!("cannot search partition {partition} of {name}"), data.error_code, None)?;
+        let is_unreadable = data.error_code == ErrorCode::KafkaStorageError.code();
+        let hint = scan.fetch_offset().filter(|_| is_unreadable).map(|offset| {
+            format!(
+                "offset {offset} cannot be read; for details, run `corelane consume {name} --partition \
+                 {partition} --from {offset} --exit`"
+            )
+        });
+        let context = || format!("cannot search partition {partition} of {name}");
+        CliError::check(context, data.error_code, hint.as_deref())?;
         let mut has_progressed = false;
         for batch in fetch::batches(data) {
             if !scan.is_filling() {

@@ -115,6 +115,18 @@ impl Sources {
                 collector.or_default(outcome);
             }
         }
+        // The container image sets `admin.listener` in its environment, which overrides a mounted file.
+        let admin_listeners: Vec<_> = entries.iter().filter(|entry| entry.key == "admin.listener").collect();
+        let is_https = |entry: &&Entry| entry.value.trim().starts_with("https://");
+        if let Some((last, overridden)) = admin_listeners.split_last()
+            && overridden.iter().any(is_https)
+            && !is_https(last)
+            && !last.value.eq_ignore_ascii_case("none")
+        {
+            let reason =
+                "this overrides an https:// address and would turn off TLS; put https:// in front of it";
+            collector.error.get_or_insert(last.error(reason));
+        }
         if let Some(text) = self.set.iter().find(|text| !text.contains('=')) {
             let message = format!("--set {text}: expected key=value, for example num.partitions=3");
             collector.error.get_or_insert(ConfigError(message));

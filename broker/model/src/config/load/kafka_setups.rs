@@ -206,6 +206,12 @@ fn sasl_environment_supplies_jaas_options_and_keystore_path() {
 }
 
 #[test]
+fn override_cannot_turn_off_https_on_the_admin_port() {
+    let setup = Setup::file("admin.listener=https://:9644").env("CORELANE_ADMIN_LISTENER=0.0.0.0:9644");
+    assert!(setup.error().contains("would turn off TLS"));
+}
+
+#[test]
 fn strimzi_file_resolves_placeholders_despite_an_unused_custom_provider() {
     let setup = Setup::default().env("STRIMZI_BROKER_ID=3");
     setup.write("rack.id", "zone-b\n");

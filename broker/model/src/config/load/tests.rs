@@ -53,7 +53,7 @@ impl Setup {
         self.sources.load().unwrap()
     }
 
-    fn error(&self) -> String {
+    pub(super) fn error(&self) -> String {
         self.sources.load().unwrap_err().0
     }
 }
