@@ -225,7 +225,7 @@ fn records_lost_by_unclean_election_are_saved_and_counted() {
             start_intact_node(&cluster).await;
             assert_eq!(high_watermarks(), [OLD; 3]);
             assert!(!stops_cleanly || committed_records_truncated() == (ALL - OLD) as u64);
-            assert_eq!(saved_offsets(&cluster).await, Vec::from_iter(OLD..ALL));
+            assert_eq!(saved_offsets(&cluster).await, (OLD..ALL).collect::<Vec<_>>());
         });
     }
 }
