@@ -245,7 +245,7 @@ fn unclean_election_command_reports_and_saves_the_records_that_it_loses() {
     let saved = std::fs::read(segment_of(&third, "*/truncated/*")).unwrap();
     let batches = wire::kafka::record_batch::Batches::new(saved.into()).map(|batch| batch.unwrap().header);
     let offsets = batches.flat_map(|header| header.base_offset..header.next_offset());
-    assert_eq!(Vec::from_iter(offsets), Vec::from_iter(10..110));
+    assert_eq!(offsets.collect::<Vec<_>>(), (10..110).collect::<Vec<_>>());
     cluster_command_ok(&first, &["wait"]);
     assert_topic_contains(first.bootstrap(), TOPIC, 1, &sent);
 }
