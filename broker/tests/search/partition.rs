@@ -506,7 +506,7 @@ impl Model for Partition {
             }
             if self.bounds.snapshots > 0 {
                 self.push_infallible_step(Step::TakeSnapshot(index), &mut out, |next| {
-                    next.take_snapshot(index)
+                    next.take_snapshot(index);
                 });
             }
             if self.bounds.stepwise_election && replica.fence < self.epoch {
