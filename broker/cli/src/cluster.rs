@@ -248,6 +248,14 @@ impl Cluster {
 
     /// Returns the connection to a broker, opening it on first use.
     pub(super) fn connection_to(&mut self, id: i32) -> Result<&mut Connection, CliError> {
+        if id < 0 {
+            let code = ErrorCode::LeaderNotAvailable.code();
+            return Err(CliError::Rejected {
+                context: "cannot reach a partition".to_owned(),
+                code,
+                message: None,
+            });
+        }
         if !self.connections.contains_key(&id) {
             let address = self.addresses.get(&id).cloned();
             let address = address.ok_or_else(|| CliError::Protocol(format!("broker {id} has no address")))?;

@@ -15,6 +15,9 @@ use super::{balance, client_settings, decommission, interrupt, note, output, pro
 use crate::args::ClusterCommand;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// How long `cluster wait` lets a healthy cluster settle. A node that restarted quickly never left the ISRs,
+/// but its replicas count in elections only once their leaders have reconnected (decision 0042).
+const SETTLE_TIME: Duration = Duration::from_secs(1);
 /// How often a waiting command prints what it is waiting for.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 const HEALTHY_MESSAGE: &str = "all nodes are up and all replicas are in sync";
@@ -33,12 +36,16 @@ pub(super) fn run(command: &ClusterCommand) -> Result<(), CliError> {
             format!("node {node} can be stopped safely")
         }
         ClusterCommand::Wait { timeout_seconds, nodes } => {
-            wait(server, *timeout_seconds, |state| {
+            let problem = |state: &ClusterState| {
                 let joined = state.nodes.len();
                 let missing = nodes.filter(|expected| joined < *expected);
                 let missing = missing.map(|expected| format!("{joined} of {expected} nodes have joined"));
                 missing.or_else(|| state.worst_problem()).or_else(|| state.operation_in_progress())
-            })?;
+            };
+            let started = Instant::now();
+            wait(server, *timeout_seconds, problem)?;
+            std::thread::sleep(SETTLE_TIME);
+            wait(server, timeout_seconds.saturating_sub(started.elapsed().as_secs()), problem)?;
             HEALTHY_MESSAGE.to_owned()
         }
         ClusterCommand::Balance { dry_run, replicas } => {
