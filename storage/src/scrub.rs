@@ -114,7 +114,7 @@ struct ScrubTask {
     store: Rc<StoreInner>,
     path: PathBuf,
     progress: Progress,
-    /// What was last written to the file, and when.
+    /// The progress that was last saved, and the time of that save.
     saved: Option<(Progress, Instant)>,
     has_warned: bool,
 }

@@ -56,7 +56,7 @@ pub struct Health {
     pub problems: Vec<Problem>,
 }
 
-/// What an observer knows about a cluster.
+/// The known state of a cluster.
 #[derive(Debug, Clone, Default)]
 pub struct Facts {
     /// Whether a controller is known. Without one, the metadata may be stale, so no node counts as up and no
@@ -66,7 +66,7 @@ pub struct Facts {
     pub partitions: PartitionTallies,
 }
 
-/// What an observer knows about one node.
+/// The known state of one node.
 #[derive(Debug, Clone)]
 pub struct NodeFacts {
     pub id: i32,

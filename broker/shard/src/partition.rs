@@ -46,7 +46,7 @@ pub struct Partition {
     pub id: PartitionId,
     /// The partition's log.
     pub log: Log,
-    /// What clients have produced to and fetched from this replica.
+    /// The produce and fetch traffic of this replica.
     pub traffic: TrafficMeter,
     store: Store,
     config: RefCell<Arc<TopicConfig>>,

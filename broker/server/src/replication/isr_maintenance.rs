@@ -86,7 +86,7 @@ pub(super) async fn maintain_isr(manager: Rc<ReplicaManager>) {
 }
 
 /// Returns the number of this shard's changes that the controller is working on. Checks of waiting leaders may
-/// result in further ones, so they give way. Elections that are stuck do not count.
+/// result in further ones, so they are deferred. Elections that are stuck do not count.
 fn backlog(manager: &ReplicaManager) -> usize {
     let is_electing = manager.elections_progressed_at.get().elapsed() < ELECTION_PROGRESS_TIMEOUT;
     manager.controller_requests.borrow().len()
