@@ -249,6 +249,30 @@ pub enum InjectedBug {
     PublishedBeforeCommit,
     /// A follower applies retention based on its own clock and configuration.
     FollowerRetention,
+    /// The acknowledgement of a queue's record is confirmed before its state is committed.
+    ConfirmedBeforeCommit,
+    /// A dead record is finished before its dead letter is committed.
+    DoneBeforeCopy,
+    /// A dead letter is appended before its transfer is committed.
+    CopyBeforeIntent,
+    /// A transfer is repeated with a new producer ID and epoch.
+    CopyWithoutSequence,
+    /// A record whose lock expires is forgotten.
+    LostReturn,
+    /// A redelivered record stays available to other consumers.
+    TwoHolders,
+    /// A record is delivered again after it has reached the delivery limit.
+    DeliveryLimitIgnored,
+    /// A released record no longer blocks the later records with its key.
+    KeyOvertakes,
+    /// The next record of a key is delivered before the acknowledgement of the previous one is committed.
+    KeyFreedBeforeCommit,
+    /// A queue's new owner ignores the keys of the unfinished records that it has loaded.
+    KeysNotRebuilt,
+    /// A queue keeps its state for offsets that an unclean election has given to other records.
+    QueueNotTruncated,
+    /// A delayed command resets or deletes a queue although a later command was applied.
+    StaleQueueCommand,
 }
 
 impl InjectedBug {

@@ -1,0 +1,22 @@
+//! The limits of one queue.
+
+/// The number of priority levels. Level 0 is the lowest.
+pub const PRIORITY_LEVELS: usize = 32;
+
+/// The number of unfinished ranges at which a queue stops scanning new records. Redelivery continues.
+pub const RANGES_MAX: usize = 1 << 20;
+
+/// The number of records that are blocked by their key at which a queue stops scanning new records.
+pub const BLOCKED_RECORDS_MAX: u64 = 100_000;
+
+/// The number of undelivered records that a priority queue sorts into levels. Each takes about a byte.
+pub const BACKLOG_RECORDS_MAX: u64 = 32 << 20;
+
+/// The number of records that a queue remembers after archiving them without a dead-letter topic.
+pub const DEAD_RECORDS_MAX: u64 = 10_000;
+
+/// The longest time by which a lock or backoff is extended so that it can share a timer with others.
+pub const TIMER_SLACK_MS_MAX: i64 = 100;
+
+/// How long a deleted queue is remembered, so that a delayed command cannot create it again.
+pub const TOMBSTONE_LIFETIME_MS: i64 = 3_600_000;

@@ -1,0 +1,62 @@
+//! The settings that govern a queue.
+
+/// The order in which a queue delivers new records.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum DeliveryOrder {
+    /// Lowest offset first. Any number of records may be in flight.
+    #[default]
+    Offset,
+    /// Like `Offset`, but a record waits until the previous record with its key is finished.
+    Key,
+    /// Highest priority level first, and lowest offset first within a level.
+    Priority,
+}
+
+/// The settings of a queue. They may change at any time.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Policy {
+    /// How long a consumer may hold a record without acknowledging or renewing it.
+    pub lock_duration_ms: i64,
+    /// The number of deliveries after which a record that is not accepted is dead. At least 1.
+    pub delivery_limit: u16,
+    /// The maximum number of records that all consumers together may hold.
+    pub locks_max: u64,
+    /// The delay after each failed delivery. The last value repeats, and an empty list means no delay.
+    pub backoff_ms: Vec<i64>,
+    /// The order of delivery.
+    pub order: DeliveryOrder,
+    /// Whether dead records are transferred to a dead-letter topic before they are archived.
+    pub has_dead_letter_target: bool,
+    /// The number of records per minute that may die of the delivery limit. Further ones are retried in the
+    /// next minute, because mass failure suggests an outage and not bad records.
+    pub dead_letters_per_minute_max: u64,
+}
+
+impl Default for Policy {
+    /// Returns Kafka's defaults.
+    fn default() -> Self {
+        Self {
+            lock_duration_ms: 30_000,
+            delivery_limit: 5,
+            locks_max: 2_000,
+            backoff_ms: Vec::new(),
+            order: DeliveryOrder::Offset,
+            has_dead_letter_target: false,
+            dead_letters_per_minute_max: u64::MAX,
+        }
+    }
+}
+
+impl Policy {
+    /// Returns the delay after a record has failed its delivery with the given number, counted from 1.
+    pub(crate) fn backoff_after(&self, deliveries: u16) -> i64 {
+        let index = usize::from(deliveries.saturating_sub(1));
+        self.backoff_ms.get(index).or(self.backoff_ms.last()).copied().unwrap_or(0)
+    }
+
+    /// Returns whether a record has failed so often that it is delivered alone. Otherwise a record that
+    /// crashes its consumer would take its neighbors to the delivery limit too (KAFKA-17541).
+    pub(crate) fn is_suspect(&self, deliveries: u16) -> bool {
+        deliveries >= self.delivery_limit.div_ceil(2).max(2)
+    }
+}

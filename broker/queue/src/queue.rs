@@ -1,0 +1,397 @@
+//! The state of a queue, and the one function through which records change state.
+
+pub(crate) mod dead_letters;
+pub(crate) mod delivery;
+pub(crate) mod persistence;
+pub(crate) mod scanning;
+pub(crate) mod settlement;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::rc::Rc;
+
+use reactor::injected_bugs::{InjectedBug, is_injected};
+
+use crate::backlog::Backlog;
+use crate::holds::{HoldId, Holds};
+use crate::keys::Keys;
+use crate::limits::{BLOCKED_RECORDS_MAX, PRIORITY_LEVELS};
+use crate::policy::{DeliveryOrder, Policy};
+use crate::range_map::{ALL, RangeMap, RangeSet, length};
+use dead_letters::Transfer;
+
+/// A logical timestamp that orders the commands which create, reset and delete a queue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub struct Stamp(pub i32, pub i64);
+
+/// The reason why a record is given up.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DeadReason {
+    /// A consumer rejected it.
+    Rejected,
+    /// It reached the delivery limit.
+    DeliveryLimit,
+    /// Its time to live ended.
+    Expired,
+}
+
+/// The number of records in each state.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Depth {
+    /// Records that a consumer could acquire. Offsets that are not scanned yet count as records.
+    pub ready: u64,
+    /// Records that consumers hold.
+    pub in_flight: u64,
+    /// Records that wait for their next delivery.
+    pub in_backoff: u64,
+    /// Records that wait for an earlier record with their key.
+    pub blocked: u64,
+    /// Records that wait for their dead letter to be written.
+    pub archiving: u64,
+    /// Records that were dead-lettered or given up since the queue was created or reset.
+    pub dead: u64,
+    /// The dead records that [`Queue::revive`] would deliver again.
+    pub revivable: u64,
+}
+
+/// The number of records that each event has affected since the queue was loaded.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Counters {
+    /// Deliveries, including redeliveries.
+    pub delivered: u64,
+    /// Deliveries after a record's first.
+    pub redelivered: u64,
+    /// Records that a consumer accepted.
+    pub accepted: u64,
+    /// Records that a consumer released, or held when it left.
+    pub released: u64,
+    /// Records that a consumer rejected.
+    pub rejected: u64,
+    /// Records whose lock expired.
+    pub lock_expired: u64,
+    /// Records that were written to the dead-letter topic.
+    pub dead_lettered: u64,
+    /// Records that were rejected or reached the delivery limit without a dead-letter topic.
+    pub discarded: u64,
+    /// Records whose time to live ended.
+    pub expired: u64,
+    /// Unfinished records that were deleted from the log.
+    pub deleted: u64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum State {
+    Available,
+    Blocked,
+    Acquired,
+    Backoff,
+    Archiving(DeadReason),
+}
+
+/// What a queue knows about a range of unfinished records.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Entry {
+    state: State,
+    level: u8,
+    deliveries: u16,
+    /// The timer of an acquired record or of one in backoff, and the default value otherwise.
+    hold: HoldId,
+}
+
+impl Entry {
+    fn new(level: u8) -> Self {
+        Self { state: State::Available, level, deliveries: 0, hold: HoldId::default() }
+    }
+
+    /// Returns the entry in a state that has no timer.
+    fn in_state(self, state: State) -> Self {
+        Self { state, hold: HoldId::default(), ..self }
+    }
+}
+
+/// The delivery state of one partition for one group of consumers. See the [crate] documentation.
+#[derive(Debug)]
+pub struct Queue {
+    /// The stamp of the last command that was applied to the queue.
+    stamp: Stamp,
+    policy: Policy,
+    /// The next offset to scan. Each lower offset is in `records`, in `backlogs` or finished.
+    end: i64,
+    /// The log start offset, when it last passed any record of the queue.
+    log_start: i64,
+    records: RangeMap<Entry>,
+    /// The available records that are not suspects, by priority level.
+    available: BTreeMap<u8, RangeSet>,
+    /// The available records that are delivered alone.
+    suspects: RangeSet,
+    archiving: RangeSet,
+    holds: Holds,
+    /// The scanned records that were never delivered, by priority level. Empty unless priorities are in use.
+    backlogs: Vec<Backlog>,
+    backlog_records: u64,
+    /// For each priority level, the offset below which its records were already taken from the backlog. This
+    /// is set while the backlogs are being rebuilt, and empty otherwise.
+    level_cursors: Vec<i64>,
+    keys: Keys,
+    /// The offset from which the keys of unfinished records must be read again.
+    rescan_from: Option<i64>,
+    /// The consumers that hold a suspect.
+    isolated: BTreeSet<Rc<str>>,
+    /// The consumer that gets no records until it is idle, so that it can take a suspect.
+    draining: Option<Rc<str>>,
+    /// The most recent records that were given up without a dead-letter topic.
+    dead: RangeSet,
+    dead_total: u64,
+    /// The end of the current minute, and the records that have died of the delivery limit in it.
+    dead_window: (i64, u64),
+    transfer: Option<Transfer>,
+    counts: StateCounts,
+    counters: Counters,
+    changes: Changes,
+}
+
+#[derive(Debug, Default)]
+struct StateCounts {
+    acquired: u64,
+    backoff: u64,
+    blocked: u64,
+}
+
+/// What has changed since the last write was encoded, and what that write will settle.
+#[derive(Debug, Default)]
+struct Changes {
+    offsets: RangeSet,
+    /// Whether anything other than `offsets` has changed.
+    has_header_changed: bool,
+    /// Whether the queue was created since, so that it replaces any stored queue with its name.
+    is_new: bool,
+    /// The records whose keys are freed by the next write.
+    freed_keys: Vec<i64>,
+    /// The records whose keys are freed by the write in flight.
+    committing_keys: Vec<i64>,
+    committing_start: Option<i64>,
+    committed_start: Option<i64>,
+}
+
+impl Queue {
+    /// Creates a queue that delivers the records from `start_offset` on.
+    pub fn new(stamp: Stamp, start_offset: i64, policy: Policy) -> Self {
+        Self {
+            stamp,
+            policy,
+            end: start_offset,
+            log_start: 0,
+            records: RangeMap::default(),
+            available: BTreeMap::new(),
+            suspects: RangeSet::default(),
+            archiving: RangeSet::default(),
+            holds: Holds::default(),
+            backlogs: Vec::new(),
+            backlog_records: 0,
+            level_cursors: Vec::new(),
+            keys: Keys::default(),
+            rescan_from: None,
+            isolated: BTreeSet::new(),
+            draining: None,
+            dead: RangeSet::default(),
+            dead_total: 0,
+            dead_window: (i64::MIN, 0),
+            transfer: None,
+            counts: StateCounts::default(),
+            counters: Counters::default(),
+            changes: Changes { is_new: true, ..Changes::default() },
+        }
+    }
+
+    /// Returns the stamp of the last command that was applied to the queue.
+    pub fn stamp(&self) -> Stamp {
+        self.stamp
+    }
+
+    /// Records a command that changed nothing else, so that older commands are ignored.
+    pub fn advance_stamp(&mut self, stamp: Stamp) {
+        self.changes.has_header_changed |= stamp > self.stamp;
+        self.stamp = self.stamp.max(stamp);
+    }
+
+    /// Changes the settings. Running locks and backoffs keep their deadlines.
+    pub fn set_policy(&mut self, policy: Policy) {
+        let old = std::mem::replace(&mut self.policy, policy);
+        if (old.order, old.delivery_limit) == (self.policy.order, self.policy.delivery_limit) {
+            return;
+        }
+        if old.order != self.policy.order {
+            self.set_cursors(self.cursors());
+            self.keys = Keys::default();
+            (self.changes.freed_keys, self.changes.committing_keys) = Default::default();
+            let is_keyed = self.policy.order == DeliveryOrder::Key;
+            self.rescan_from = self.records.first_offset().filter(|_| is_keyed);
+        }
+        // Sort the waiting records into their indexes again.
+        self.for_each_range(ALL, |queue, range, entry| {
+            if matches!(entry.state, State::Available | State::Blocked) {
+                queue.make_available(range, entry);
+            }
+        });
+    }
+
+    /// Returns the lowest offset that is not finished.
+    pub fn start_offset(&self) -> i64 {
+        let backlogs = self.backlogs.iter().filter_map(Backlog::first);
+        backlogs.chain(self.records.first_offset()).fold(self.end, i64::min)
+    }
+
+    /// Returns the number of records in each state, for a log whose readable part ends at `visible_end`.
+    pub fn depth(&self, visible_end: i64) -> Depth {
+        let available = self.available.values().map(RangeSet::offset_count).sum::<u64>();
+        let unscanned = length(&(self.end..visible_end));
+        Depth {
+            ready: available + self.suspects.offset_count() + self.backlog_records + unscanned,
+            in_flight: self.counts.acquired,
+            in_backoff: self.counts.backoff,
+            blocked: self.counts.blocked,
+            archiving: self.archiving.offset_count(),
+            dead: self.dead_total,
+            revivable: self.dead.offset_count(),
+        }
+    }
+
+    /// Returns the event counters.
+    pub fn counters(&self) -> Counters {
+        self.counters
+    }
+
+    /// Returns the number of consumers that hold records.
+    pub fn holder_count(&self) -> usize {
+        self.holds.consumer_count()
+    }
+
+    /// If the queue has stopped scanning because too many records are blocked, returns the offset of a record
+    /// that they wait for.
+    pub fn blocking_offset(&self) -> Option<i64> {
+        if self.counts.blocked < BLOCKED_RECORDS_MAX {
+            return None;
+        }
+        self.keys.within(ALL).rev().find_map(|offset| self.keys.blocker_of(offset))
+    }
+
+    /// Returns an estimate of the memory that the queue uses.
+    pub fn memory_bytes(&self) -> usize {
+        let sets = [&self.suspects, &self.archiving, &self.dead, &self.changes.offsets];
+        let set_ranges: usize = self.available.values().chain(sets).map(RangeSet::range_count).sum();
+        size_of::<Self>()
+            + self.records.range_count() * 40
+            + set_ranges * 24
+            + self.keys.len() * 64
+            + self.holds.memory_bytes()
+            + self.backlogs.iter().map(Backlog::memory_bytes).sum::<usize>()
+    }
+
+    /// Changes the state of `range`, whose records all have the entry `old`. `None` means untracked or
+    /// finished. The caller must already have added the range to the hold of the new entry.
+    fn transition(&mut self, range: Range<i64>, old: Option<Entry>, new: Option<Entry>) {
+        debug_assert!(self.records.within(range.clone()).eq(old.map(|old| (range.clone(), old))));
+        let records = length(&range);
+        if let Some(old) = old {
+            match old.state {
+                State::Available => {
+                    self.suspects.remove(range.clone());
+                    self.available.entry(old.level).or_default().remove(range.clone());
+                }
+                State::Blocked => self.counts.blocked -= records,
+                State::Acquired => self.counts.acquired -= records,
+                State::Backoff => self.counts.backoff -= records,
+                State::Archiving(_) => self.archiving.remove(range.clone()),
+            }
+            if matches!(old.state, State::Acquired | State::Backoff) {
+                self.holds.subtract(old.hold, records);
+            }
+        }
+        let is_deliverable =
+            |entry: Option<Entry>| entry.is_some_and(|entry| !matches!(entry.state, State::Archiving(_)));
+        if is_deliverable(old) && !is_deliverable(new) {
+            // A later record with the same key must wait for the write. Otherwise the next owner of the queue
+            // could deliver this record after that one.
+            self.changes.freed_keys.extend(self.keys.within(range.clone()));
+        }
+        self.changes.offsets.insert(range.clone(), ());
+        let Some(new) = new else { return self.records.remove(range) };
+        match new.state {
+            State::Available if self.policy.is_suspect(new.deliveries) => {
+                self.suspects.insert(range.clone(), ());
+            }
+            State::Available => self.available.entry(new.level).or_default().insert(range.clone(), ()),
+            State::Blocked => self.counts.blocked += records,
+            State::Acquired => self.counts.acquired += records,
+            State::Backoff => self.counts.backoff += records,
+            State::Archiving(_) => self.archiving.insert(range.clone(), ()),
+        }
+        self.records.insert(range, new);
+    }
+
+    /// Makes a range available, except for the records that must wait for their key.
+    fn make_available(&mut self, range: Range<i64>, old: Entry) {
+        let available = old.in_state(State::Available);
+        self.transition(range.clone(), Some(old), Some(available));
+        let is_blocked = |offset: &i64| self.keys.blocker_of(*offset).is_some();
+        for offset in self.keys.within(range).filter(is_blocked).collect::<Vec<_>>() {
+            self.transition(offset..offset + 1, Some(available), Some(old.in_state(State::Blocked)));
+        }
+    }
+
+    /// Lets the next record with the key of the record at `offset` be delivered.
+    fn free_key(&mut self, offset: i64) {
+        if let Some(next) = self.keys.remove(offset)
+            && let Some(entry) = self.records.get(next).filter(|entry| entry.state == State::Blocked)
+        {
+            self.make_available(next..next + 1, entry);
+        }
+    }
+
+    /// Frees keys without waiting for a write, if that bug is injected.
+    fn free_keys_early_if_injected(&mut self) {
+        if is_injected(InjectedBug::KeyFreedBeforeCommit) {
+            for offset in std::mem::take(&mut self.changes.freed_keys) {
+                self.free_key(offset);
+            }
+        }
+    }
+
+    /// Calls `change` for each range of unfinished records within `bounds`, in ascending order.
+    fn for_each_range(&mut self, bounds: Range<i64>, mut change: impl FnMut(&mut Self, Range<i64>, Entry)) {
+        let mut from = bounds.start;
+        while let Some((range, entry)) = self.records.first_within(from..bounds.end) {
+            from = range.end;
+            change(self, range, entry);
+        }
+    }
+
+    /// Returns the first offset that is not yet in `records`: one for all priority levels if they agree, and
+    /// otherwise one per level.
+    fn cursors(&self) -> Vec<i64> {
+        if self.backlog_records == 0 && self.level_cursors.is_empty() {
+            return vec![self.end];
+        }
+        let cursor = |level: usize| {
+            let scanned = self.level_cursors.get(level).map_or(self.end, |cursor| self.end.max(*cursor));
+            self.backlogs.get(level).and_then(Backlog::first).unwrap_or(scanned)
+        };
+        (0..PRIORITY_LEVELS).map(cursor).collect()
+    }
+
+    /// Drops the backlogs and resumes scanning at the given [cursors](Self::cursors).
+    fn set_cursors(&mut self, cursors: Vec<i64>) {
+        (self.backlogs, self.backlog_records) = (Vec::new(), 0);
+        let end = cursors.iter().copied().min().unwrap_or(self.end);
+        self.level_cursors = cursors;
+        self.set_end(end);
+    }
+
+    fn set_end(&mut self, end: i64) {
+        self.changes.has_header_changed |= end != self.end;
+        self.end = end;
+        if self.level_cursors.iter().all(|cursor| *cursor <= end) {
+            self.level_cursors.clear();
+        }
+    }
+}

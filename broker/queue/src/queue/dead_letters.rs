@@ -1,0 +1,150 @@
+//! Gives records up, and tracks their transfer to a dead-letter topic.
+
+use std::ops::Range;
+
+use super::{DeadReason, Entry, Queue, State};
+use crate::limits::DEAD_RECORDS_MAX;
+use crate::policy::DeliveryOrder;
+use crate::range_map::{ALL, length};
+
+/// A record that waits for its dead letter to be written.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct DeadLetter {
+    /// The record's offset.
+    pub offset: i64,
+    /// The number of times that the record was delivered.
+    pub delivery_count: u16,
+    /// The reason why the record was given up.
+    pub reason: DeadReason,
+}
+
+/// The intent to append copies of some records to another partition, as one idempotent batch.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Transfer {
+    /// The ID of the target topic.
+    pub topic: [u8; 16],
+    /// The index of the target partition.
+    pub partition: i32,
+    /// The producer ID of the batch.
+    pub producer_id: i64,
+    /// The producer epoch of the batch. No other batch has this producer ID and epoch.
+    pub producer_epoch: i16,
+    /// The offsets of the source records, in ascending order.
+    pub sources: Vec<Range<i64>>,
+}
+
+impl Queue {
+    /// Returns whether any record waits for its dead letter.
+    pub fn has_dead_letters(&self) -> bool {
+        !self.archiving.is_empty() || self.transfer.is_some()
+    }
+
+    /// Returns the records of the current transfer. If there is none, returns the first `records_max` records
+    /// that wait for one.
+    pub fn dead_letters(&self, records_max: usize) -> Vec<DeadLetter> {
+        let letters = |range: Range<i64>| {
+            self.records.within(range).flat_map(|(range, entry)| {
+                range.filter_map(move |offset| match entry.state {
+                    State::Archiving(reason) => {
+                        Some(DeadLetter { offset, delivery_count: entry.deliveries, reason })
+                    }
+                    _ => None,
+                })
+            })
+        };
+        match &self.transfer {
+            Some(transfer) => transfer.sources.iter().cloned().flat_map(letters).collect(),
+            None => {
+                self.archiving.within(ALL).flat_map(|(range, ())| letters(range)).take(records_max).collect()
+            }
+        }
+    }
+
+    /// Returns the transfer that has begun and not ended, if there is one.
+    pub fn transfer(&self) -> Option<&Transfer> {
+        self.transfer.as_ref()
+    }
+
+    /// Begins a transfer. The driver must commit a write, then append the batch until that succeeds, and then
+    /// call [`Self::complete_transfer`]. After a failover, the next driver appends a batch with the same
+    /// producer ID and epoch, which the target recognizes if it already has the first.
+    pub fn begin_transfer(&mut self, transfer: Transfer) {
+        assert!(self.transfer.is_none(), "a queue has one transfer at a time");
+        self.transfer = Some(transfer);
+        self.changes.has_header_changed = true;
+    }
+
+    /// Finishes the records of the current transfer, because the target has committed their copies.
+    pub fn complete_transfer(&mut self) {
+        for sources in self.abandon_transfer().into_iter().flat_map(|transfer| transfer.sources) {
+            self.for_each_range(sources, |queue, range, entry| {
+                if matches!(entry.state, State::Archiving(_)) {
+                    queue.counters.dead_lettered += length(&range);
+                    queue.dead_total += length(&range);
+                    queue.transition(range, Some(entry), None);
+                }
+            });
+        }
+    }
+
+    /// Ends the current transfer without finishing its records, which then wait for another.
+    pub fn abandon_transfer(&mut self) -> Option<Transfer> {
+        self.changes.has_header_changed = true;
+        self.transfer.take()
+    }
+
+    /// Archives the records that wait for a transfer, because the queue no longer has a dead-letter topic.
+    pub fn discard_dead_letters(&mut self) {
+        assert!(self.transfer.is_none(), "the current transfer must end first");
+        while let Some((range, ())) = self.archiving.first_within(ALL) {
+            self.for_each_range(range, |queue, range, entry| {
+                if let State::Archiving(reason) = entry.state {
+                    queue.discard(range, entry, reason);
+                }
+            });
+        }
+    }
+
+    /// Delivers the remembered dead records again, as if they were new, and returns their number.
+    pub fn revive(&mut self) -> u64 {
+        let revived = self.dead.offset_count();
+        if self.policy.order == DeliveryOrder::Key {
+            self.rescan_from = self.rescan_from.into_iter().chain(self.dead.first_offset()).min();
+        }
+        while let Some((range, ())) = self.dead.first_within(ALL) {
+            self.forget_dead(range.clone());
+            self.transition(range, None, Some(Entry::new(0)));
+        }
+        self.dead_total = self.dead_total.saturating_sub(revived);
+        revived
+    }
+
+    /// Stops delivering the records in `range`.
+    pub(super) fn give_up(&mut self, range: Range<i64>, entry: Entry, reason: DeadReason) {
+        if self.policy.has_dead_letter_target {
+            self.transition(range, Some(entry), Some(entry.in_state(State::Archiving(reason))));
+        } else {
+            self.discard(range, entry, reason);
+        }
+    }
+
+    pub(super) fn forget_dead(&mut self, range: Range<i64>) {
+        self.dead.remove(range.clone());
+        self.changes.offsets.insert(range, ());
+    }
+
+    fn discard(&mut self, range: Range<i64>, entry: Entry, reason: DeadReason) {
+        self.transition(range.clone(), Some(entry), None);
+        if reason == DeadReason::Expired {
+            return;
+        }
+        self.counters.discarded += length(&range);
+        self.dead_total += length(&range);
+        self.dead.insert(range.start.max(self.log_start)..range.end, ());
+        while let Some(excess) = self.dead.offset_count().checked_sub(DEAD_RECORDS_MAX).filter(|n| *n > 0)
+            && let Some((oldest, ())) = self.dead.first_within(ALL)
+        {
+            self.forget_dead(oldest.start..oldest.start + length(&oldest).min(excess) as i64);
+        }
+    }
+}

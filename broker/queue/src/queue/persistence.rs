@@ -1,0 +1,344 @@
+//! Encodes the queues of one partition into writes, and loads them again.
+//!
+//! A *snapshot* is a write that describes all queues completely, and an *update* describes the changes since the
+//! previous write. Both have this format, in which every integer is a LEB128 varint:
+//!
+//! ```text
+//! write     = version  wall_ms  log_epoch  log_epoch_start  item*
+//! item      = kind  name  stamp  (queue | tombstone)
+//! tombstone = deleted_at_wall_ms
+//! queue     = dead_total  cursor_count  cursor*  has_transfer  [transfer]  run*  0
+//! transfer  = topic  partition  producer_id  producer_epoch  range_count  (gap  length)*
+//! run       = state  gap  length  [level  deliveries  [backoff_left_ms]]
+//! ```
+//!
+//! A `gap` is the distance from the end of the previous run. Locks are not stored: an acquired record is stored
+//! as available, with its delivery count.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use super::dead_letters::Transfer;
+use super::{DeadReason, Entry, Queue, Stamp, State};
+use crate::codec::{DecodeError, Decoder, put_bytes, put_signed, put_unsigned};
+use crate::limits::PRIORITY_LEVELS;
+use crate::policy::Policy;
+use crate::range_map::{ALL, RangeSet, length};
+
+const FORMAT_VERSION: u64 = 1;
+
+const ITEM_UPDATE: u8 = 0;
+const ITEM_REPLACEMENT: u8 = 1;
+const ITEM_TOMBSTONE: u8 = 2;
+
+const RUN_END: u8 = 0;
+const RUN_FINISHED: u8 = 1;
+const RUN_DEAD: u8 = 2;
+const RUN_AVAILABLE: u8 = 3;
+const RUN_BACKOFF: u8 = 4;
+const RUN_REJECTED: u8 = 5;
+const RUN_AT_LIMIT: u8 = 6;
+const RUN_EXPIRED: u8 = 7;
+
+/// A reading of both clocks. Timers use the monotonic one; the wall clock only carries backoffs over a
+/// failover, and can shorten but never extend them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Clock {
+    /// The monotonic time.
+    pub now_ms: i64,
+    /// The time since the Unix epoch.
+    pub wall_ms: i64,
+}
+
+/// The leader epoch of the log's last committed record. It tells the next owner whether the log has since lost
+/// records that the queues refer to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LogEpoch {
+    /// The leader epoch, or -1 if the log is empty.
+    pub epoch: i32,
+    /// The offset at which that epoch starts.
+    pub start_offset: i64,
+}
+
+/// The memory of a deleted queue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Tombstone {
+    /// The stamp of the command that deleted it.
+    pub stamp: Stamp,
+    /// When it was deleted, in milliseconds since the Unix epoch.
+    pub deleted_at_ms: i64,
+}
+
+/// Builds one write.
+#[derive(Debug)]
+pub struct StateEncoder {
+    out: Vec<u8>,
+    clock: Clock,
+    is_snapshot: bool,
+}
+
+/// The queues of one partition, as loaded from a snapshot and the updates after it.
+#[derive(Debug, Default)]
+pub struct StoredState {
+    /// The queues by name. They have the default policy.
+    pub queues: BTreeMap<String, Queue>,
+    /// The recently deleted queues by name.
+    pub tombstones: BTreeMap<String, Tombstone>,
+    /// The log's epoch at the last write, or `None` if there was no write.
+    pub log_epoch: Option<LogEpoch>,
+}
+
+impl Queue {
+    /// Returns whether the queue has changes that no write contains.
+    pub fn has_changes(&self) -> bool {
+        self.changes.is_new || self.changes.has_header_changed || !self.changes.offsets.is_empty()
+    }
+
+    /// Returns whether records are blocked until the next write commits.
+    pub fn awaits_write(&self) -> bool {
+        !self.changes.freed_keys.is_empty()
+    }
+
+    /// Reports that the last encoded write is committed.
+    pub fn on_write_committed(&mut self) {
+        self.changes.committed_start = self.changes.committing_start.take().or(self.changes.committed_start);
+        for offset in std::mem::take(&mut self.changes.committing_keys) {
+            self.free_key(offset);
+        }
+    }
+
+    /// Returns an offset below which no present or future owner of the queue needs any record, or `None` until
+    /// a write has committed.
+    pub fn committed_start_offset(&self) -> Option<i64> {
+        self.changes.committed_start.map(|committed| committed.min(self.start_offset()))
+    }
+}
+
+impl StateEncoder {
+    /// Starts a snapshot or an update.
+    pub fn new(is_snapshot: bool, clock: Clock, log_epoch: LogEpoch) -> Self {
+        let mut out = Vec::with_capacity(128);
+        put_unsigned(&mut out, FORMAT_VERSION);
+        for value in [clock.wall_ms.max(0), log_epoch.epoch.into(), log_epoch.start_offset] {
+            put_signed(&mut out, value);
+        }
+        Self { out, clock, is_snapshot }
+    }
+
+    /// Adds a queue. This must be called for every queue; an update leaves out those that have not changed.
+    pub fn add_queue(&mut self, name: &str, queue: &mut Queue) {
+        let is_complete = self.is_snapshot || queue.changes.is_new;
+        let is_included = is_complete || queue.has_changes();
+        let changed = std::mem::take(&mut queue.changes.offsets);
+        (queue.changes.is_new, queue.changes.has_header_changed) = (false, false);
+        queue.changes.committing_keys.append(&mut queue.changes.freed_keys);
+        queue.changes.committing_start = Some(queue.start_offset());
+        if !is_included {
+            return;
+        }
+        self.begin_item(if is_complete { ITEM_REPLACEMENT } else { ITEM_UPDATE }, name, queue.stamp);
+        put_unsigned(&mut self.out, queue.dead_total);
+        let cursors = queue.cursors();
+        put_unsigned(&mut self.out, cursors.len() as u64);
+        for cursor in cursors {
+            put_signed(&mut self.out, cursor);
+        }
+        self.out.push(queue.transfer.is_some().into());
+        if let Some(transfer) = &queue.transfer {
+            self.add_transfer(transfer);
+        }
+        let mut position = 0;
+        if is_complete {
+            self.add_runs(queue, ALL, false, &mut position);
+        } else {
+            changed.within(ALL).for_each(|(range, ())| self.add_runs(queue, range, true, &mut position));
+        }
+        self.out.push(RUN_END);
+    }
+
+    /// Adds a deleted queue.
+    pub fn add_tombstone(&mut self, name: &str, tombstone: Tombstone) {
+        self.begin_item(ITEM_TOMBSTONE, name, tombstone.stamp);
+        put_signed(&mut self.out, tombstone.deleted_at_ms.max(0));
+    }
+
+    /// Returns the encoded write.
+    pub fn finish(self) -> Vec<u8> {
+        self.out
+    }
+
+    fn begin_item(&mut self, kind: u8, name: &str, stamp: Stamp) {
+        self.out.push(kind);
+        put_bytes(&mut self.out, name.as_bytes());
+        put_signed(&mut self.out, stamp.0.into());
+        put_signed(&mut self.out, stamp.1);
+    }
+
+    fn add_transfer(&mut self, transfer: &Transfer) {
+        put_bytes(&mut self.out, &transfer.topic);
+        let count = transfer.sources.len() as i64;
+        for value in [transfer.partition.into(), transfer.producer_id, transfer.producer_epoch.into(), count]
+        {
+            put_signed(&mut self.out, value);
+        }
+        let mut position = 0;
+        transfer.sources.iter().for_each(|range| self.add_range(range, &mut position));
+    }
+
+    /// Adds the state of the offsets within `bounds`. Finished offsets are listed only with `lists_finished`.
+    fn add_runs(&mut self, queue: &Queue, bounds: Range<i64>, lists_finished: bool, position: &mut i64) {
+        let mut next = bounds.start;
+        let unfinished = queue.records.within(bounds.clone()).map(|(range, entry)| (range, Some(entry)));
+        for (range, entry) in unfinished.chain([(bounds.end..bounds.end, None)]) {
+            if next < range.start {
+                self.add_finished(queue, next..range.start, lists_finished, position);
+            }
+            next = range.end;
+            let Some(entry) = entry else { break };
+            self.out.push(match entry.state {
+                State::Available | State::Blocked | State::Acquired => RUN_AVAILABLE,
+                State::Backoff => RUN_BACKOFF,
+                State::Archiving(DeadReason::Rejected) => RUN_REJECTED,
+                State::Archiving(DeadReason::DeliveryLimit) => RUN_AT_LIMIT,
+                State::Archiving(DeadReason::Expired) => RUN_EXPIRED,
+            });
+            self.add_range(&range, position);
+            self.out.push(entry.level);
+            put_unsigned(&mut self.out, entry.deliveries.into());
+            if entry.state == State::Backoff {
+                let deadline_ms = queue.holds.get(entry.hold).map_or(0, |hold| hold.deadline_ms);
+                put_signed(&mut self.out, (deadline_ms - self.clock.now_ms).max(0));
+            }
+        }
+    }
+
+    fn add_finished(&mut self, queue: &Queue, bounds: Range<i64>, lists_finished: bool, position: &mut i64) {
+        let mut next = bounds.start;
+        for (dead, ()) in queue.dead.within(bounds.clone()).chain([(bounds.end..bounds.end, ())]) {
+            if lists_finished && next < dead.start {
+                self.out.push(RUN_FINISHED);
+                self.add_range(&(next..dead.start), position);
+            }
+            if !dead.is_empty() {
+                self.out.push(RUN_DEAD);
+                self.add_range(&dead, position);
+            }
+            next = dead.end;
+        }
+    }
+
+    fn add_range(&mut self, range: &Range<i64>, position: &mut i64) {
+        put_signed(&mut self.out, range.start - *position);
+        put_unsigned(&mut self.out, length(range));
+        *position = range.end;
+    }
+}
+
+impl StoredState {
+    /// Applies the next write. After an error, the state is unusable.
+    pub fn apply(&mut self, write: &[u8], clock: Clock) -> Result<(), DecodeError> {
+        let input = &mut Decoder(write);
+        let version = input.unsigned()?;
+        if version != FORMAT_VERSION {
+            return Err(DecodeError::UnknownVersion(version));
+        }
+        let elapsed_ms = (clock.wall_ms - input.bounded()?).max(0);
+        self.log_epoch = Some(LogEpoch { epoch: input.signed()?, start_offset: input.signed()? });
+        while !input.0.is_empty() {
+            let kind: u8 = input.unsigned()?;
+            let name = String::from_utf8(input.bytes()?.to_vec()).map_err(|_| DecodeError::Malformed)?;
+            let stamp = Stamp(input.signed()?, input.signed()?);
+            let queue = match kind {
+                ITEM_TOMBSTONE => {
+                    self.queues.remove(&name);
+                    self.tombstones.insert(name, Tombstone { stamp, deleted_at_ms: input.bounded()? });
+                    continue;
+                }
+                ITEM_REPLACEMENT => {
+                    self.tombstones.remove(&name);
+                    self.queues.remove(&name);
+                    self.queues.entry(name).or_insert_with(|| Queue::new(stamp, 0, Policy::default()))
+                }
+                ITEM_UPDATE => self.queues.get_mut(&name).ok_or(DecodeError::Malformed)?,
+                _ => return Err(DecodeError::Malformed),
+            };
+            queue.stamp = stamp;
+            queue.load_header(input)?;
+            queue.load_runs(input, clock.now_ms, elapsed_ms)?;
+        }
+        Ok(())
+    }
+}
+
+impl Queue {
+    fn load_header(&mut self, input: &mut Decoder<'_>) -> Result<(), DecodeError> {
+        self.dead_total = input.bounded()? as u64;
+        let cursor_count: usize = input.unsigned()?;
+        if cursor_count != 1 && cursor_count != PRIORITY_LEVELS {
+            return Err(DecodeError::Malformed);
+        }
+        self.set_cursors((0..cursor_count).map(|_| input.bounded()).collect::<Result<_, _>>()?);
+        self.transfer = None;
+        if input.unsigned::<u8>()? != 0 {
+            let mut position = 0;
+            self.transfer = Some(Transfer {
+                topic: input.bytes()?.try_into().map_err(|_| DecodeError::Malformed)?,
+                partition: input.signed()?,
+                producer_id: input.signed()?,
+                producer_epoch: input.signed()?,
+                sources: (0..input.unsigned::<u32>()?)
+                    .map(|_| read_range(input, &mut position))
+                    .collect::<Result<_, _>>()?,
+            });
+        }
+        Ok(())
+    }
+
+    fn load_runs(
+        &mut self,
+        input: &mut Decoder<'_>,
+        now_ms: i64,
+        elapsed_ms: i64,
+    ) -> Result<(), DecodeError> {
+        let mut position = 0;
+        loop {
+            // The load itself is not a change. The queue stays new, so its next write describes it completely.
+            self.changes.offsets = RangeSet::default();
+            let kind: u8 = input.unsigned()?;
+            if kind == RUN_END {
+                return Ok(());
+            }
+            let range = read_range(input, &mut position)?;
+            self.for_each_range(range.clone(), |queue, range, old| queue.transition(range, Some(old), None));
+            self.dead.remove(range.clone());
+            let state = match kind {
+                RUN_FINISHED => continue,
+                RUN_DEAD => {
+                    self.dead.insert(range, ());
+                    continue;
+                }
+                RUN_AVAILABLE => State::Available,
+                RUN_BACKOFF => State::Backoff,
+                RUN_REJECTED => State::Archiving(DeadReason::Rejected),
+                RUN_AT_LIMIT => State::Archiving(DeadReason::DeliveryLimit),
+                RUN_EXPIRED => State::Archiving(DeadReason::Expired),
+                _ => return Err(DecodeError::Malformed),
+            };
+            let level: u8 = input.unsigned()?;
+            let mut entry = Entry { state, deliveries: input.unsigned()?, ..Entry::new(level) };
+            if state == State::Backoff {
+                match input.bounded()? - elapsed_ms {
+                    ..=0 => entry.state = State::Available,
+                    left_ms => entry.hold = self.holds.add(range.clone(), None, now_ms, left_ms),
+                }
+            }
+            self.transition(range, None, Some(entry));
+        }
+    }
+}
+
+fn read_range(input: &mut Decoder<'_>, position: &mut i64) -> Result<Range<i64>, DecodeError> {
+    let start = *position + input.bounded()?;
+    *position = start + i64::from(input.unsigned::<u32>()?);
+    if start < *position && *position < 1 << 60 { Ok(start..*position) } else { Err(DecodeError::Malformed) }
+}

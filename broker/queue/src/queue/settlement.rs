@@ -1,0 +1,203 @@
+//! Ends locks and backoffs: by acknowledgement, by a consumer's departure, or by time.
+
+use std::ops::Range;
+
+use reactor::injected_bugs::{InjectedBug, is_injected};
+
+use super::{DeadReason, Entry, Queue, State};
+use crate::holds::HoldId;
+use crate::range_map::length;
+
+/// What a consumer decided about records that it holds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Outcome {
+    /// The records were processed.
+    Accept,
+    /// The records should be delivered again, after their backoff.
+    Release,
+    /// The records cannot be processed, and go to the dead-letter topic.
+    Reject,
+    /// The consumer needs more time, so the locks start again.
+    Renew,
+    /// The offsets have no records.
+    Gap,
+}
+
+/// A consumer's decision about consecutive records.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Acknowledgement {
+    /// The offsets of the records.
+    pub offsets: Range<i64>,
+    /// The decision.
+    pub outcome: Outcome,
+}
+
+/// An acknowledgement for a record that the consumer does not hold, for example because its lock has expired.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("the record at offset {offset} is not acquired by this consumer")]
+pub struct NotAcquired {
+    /// The first such record.
+    pub offset: i64,
+}
+
+/// The way in which a consumer left.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Departure {
+    /// It said so. Its records are available at once.
+    Closed,
+    /// Its connection was lost, perhaps because a record crashed it. Its records go into backoff.
+    Lost,
+}
+
+const MINUTE_MS: i64 = 60_000;
+
+impl Queue {
+    /// Applies all of `acknowledgements`, or none. As in Kafka, offsets below the start offset are ignored.
+    pub fn acknowledge(
+        &mut self,
+        consumer: &str,
+        acknowledgements: &[Acknowledgement],
+        now_ms: i64,
+    ) -> Result<(), NotAcquired> {
+        let start = self.start_offset();
+        for Acknowledgement { offsets, .. } in acknowledgements {
+            let mut next = offsets.start.max(start);
+            for (range, entry) in self.records.within(next..offsets.end) {
+                if range.start > next || !self.is_acquired_by(entry, consumer) {
+                    break;
+                }
+                next = range.end;
+            }
+            if next < offsets.end {
+                return Err(NotAcquired { offset: next });
+            }
+        }
+        for Acknowledgement { offsets, outcome } in acknowledgements {
+            self.for_each_range(offsets.clone(), |queue, range, entry| {
+                // Overlapping acknowledgements may already have settled the range.
+                if queue.is_acquired_by(entry, consumer) {
+                    queue.settle(consumer, range, entry, *outcome, now_ms);
+                }
+            });
+        }
+        self.free_keys_early_if_injected();
+        Ok(())
+    }
+
+    /// Releases all records that a consumer holds.
+    pub fn remove_consumer(&mut self, consumer: &str, departure: Departure, now_ms: i64) {
+        for hold in self.holds.holds_of(consumer) {
+            self.end_hold(hold, usize::MAX, |queue, range, entry| {
+                queue.counters.released += length(&range);
+                queue.retry(range, entry, departure == Departure::Lost, now_ms);
+            });
+        }
+    }
+
+    /// Returns when the next lock or backoff ends.
+    pub fn next_deadline_ms(&self) -> Option<i64> {
+        self.holds.next(i64::MIN).map(|(deadline_ms, _)| deadline_ms)
+    }
+
+    /// Ends locks and backoffs that are due. To bound its work, it may leave some for the next call.
+    pub fn tick(&mut self, now_ms: i64) {
+        let mut ranges_left = 1_000;
+        while let Some((_, hold)) =
+            self.holds.next(i64::MIN).filter(|(deadline_ms, _)| *deadline_ms <= now_ms)
+            && ranges_left > 0
+        {
+            ranges_left -= self.end_hold(hold, ranges_left, |queue, range, entry| {
+                if entry.state == State::Backoff {
+                    queue.make_available(range, entry);
+                } else if is_injected(InjectedBug::LostReturn) {
+                    queue.transition(range, Some(entry), None);
+                } else {
+                    queue.counters.lock_expired += length(&range);
+                    queue.retry(range, entry, true, now_ms);
+                }
+            });
+        }
+    }
+
+    fn is_acquired_by(&self, entry: Entry, consumer: &str) -> bool {
+        entry.state == State::Acquired && self.holds.is_held_by(entry.hold, consumer)
+    }
+
+    fn settle(&mut self, consumer: &str, range: Range<i64>, entry: Entry, outcome: Outcome, now_ms: i64) {
+        match outcome {
+            Outcome::Accept => {
+                self.counters.accepted += length(&range);
+                self.transition(range, Some(entry), None);
+            }
+            Outcome::Gap => self.transition(range, Some(entry), None),
+            Outcome::Release => {
+                self.counters.released += length(&range);
+                self.retry(range, entry, true, now_ms);
+            }
+            Outcome::Reject => {
+                self.counters.rejected += length(&range);
+                self.give_up(range, entry, DeadReason::Rejected);
+            }
+            Outcome::Renew => {
+                let duration_ms = self.policy.lock_duration_ms;
+                let hold = self.holds.add(range.clone(), Some(consumer.into()), now_ms, duration_ms);
+                self.transition(range, Some(entry), Some(Entry { hold, ..entry }));
+            }
+        }
+    }
+
+    /// Calls `end` for the records of a hold, which must take them out of it. Stops after `ranges_max` of the
+    /// hold's ranges, and returns the number that it has visited.
+    fn end_hold(
+        &mut self,
+        hold: HoldId,
+        ranges_max: usize,
+        mut end: impl FnMut(&mut Self, Range<i64>, Entry),
+    ) -> usize {
+        let mut visited = 0;
+        while visited < ranges_max
+            && let Some(added) = self.holds.pop_range(hold)
+        {
+            visited += 1;
+            self.for_each_range(added, |queue, range, entry| {
+                if entry.hold == hold && matches!(entry.state, State::Acquired | State::Backoff) {
+                    end(queue, range, entry);
+                }
+            });
+        }
+        assert!(
+            visited == ranges_max || self.holds.get(hold).is_none(),
+            "a hold has records outside its ranges"
+        );
+        visited
+    }
+
+    /// Handles records whose delivery has failed.
+    fn retry(&mut self, mut range: Range<i64>, entry: Entry, uses_backoff: bool, now_ms: i64) {
+        let mut delay_ms = if uses_backoff { self.policy.backoff_after(entry.deliveries) } else { 0 };
+        if entry.deliveries >= self.policy.delivery_limit && !is_injected(InjectedBug::DeliveryLimitIgnored) {
+            if self.dead_window.0 <= now_ms {
+                self.dead_window = (now_ms + MINUTE_MS, 0);
+            }
+            let allowed = self.policy.dead_letters_per_minute_max.saturating_sub(self.dead_window.1);
+            let dying = range.start..range.start + length(&range).min(allowed) as i64;
+            self.dead_window.1 += length(&dying);
+            range.start = dying.end;
+            delay_ms = delay_ms.max(self.dead_window.0 - now_ms);
+            if !dying.is_empty() {
+                self.give_up(dying, entry, DeadReason::DeliveryLimit);
+            }
+        }
+        if range.is_empty() {
+            return;
+        }
+        if is_injected(InjectedBug::KeyOvertakes) {
+            self.changes.freed_keys.extend(self.keys.within(range.clone()));
+        }
+        if delay_ms == 0 {
+            return self.make_available(range, entry);
+        }
+        let hold = self.holds.add(range.clone(), None, now_ms, delay_ms);
+        self.transition(range, Some(entry), Some(Entry { state: State::Backoff, hold, ..entry }));
+    }
+}
