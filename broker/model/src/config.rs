@@ -32,10 +32,12 @@ pub mod node_roles;
 pub mod operation;
 pub mod properties;
 mod providers;
+pub mod queue;
 pub mod resource;
 pub mod running;
 pub mod security;
 pub mod server;
+pub mod share_config;
 pub mod store;
 pub mod topic_config;
 mod topology;
@@ -56,6 +58,7 @@ use listener::{Listener, ListenerId, Protocol};
 use log::LogSettings;
 use network::NetworkSettings;
 use operation::OperationSettings;
+use queue::QueueSettings;
 use server::{ListenMode, ServerSettings};
 use store::StoreSettings;
 use transaction::TransactionSettings;
@@ -63,7 +66,7 @@ use transaction::TransactionSettings;
 pub use load::{LoadedConfig, Sources};
 
 /// Returns the broker setting tables with their titles, in documentation order.
-pub fn sections() -> [(&'static str, &'static [Definition]); 9] {
+pub fn sections() -> [(&'static str, &'static [Definition]); 10] {
     [
         ("Node", server::SERVER),
         ("Connections, requests and fetches", network::NETWORK),
@@ -71,6 +74,7 @@ pub fn sections() -> [(&'static str, &'static [Definition]); 9] {
         ("Authorization (ACLs)", authorizer::AUTHORIZER),
         ("Topic creation and topic defaults", log::LOG),
         ("Consumer groups", group::GROUP),
+        ("Queues and share groups", queue::QUEUE),
         ("Transactions", transaction::TRANSACTION),
         ("Storage", store::STORE),
         ("Monitoring, console and logging", operation::OPERATION),
@@ -250,6 +254,8 @@ pub struct BrokerConfig {
     pub log: LogSettings,
     /// Consumer group settings.
     pub group: GroupSettings,
+    /// Queue and share group settings.
+    pub queue: QueueSettings,
     /// Transaction settings.
     pub transaction: TransactionSettings,
     /// Storage engine settings.
@@ -287,6 +293,7 @@ impl BrokerConfig {
         let log = LogSettings::read(lookup).map_err(to_error)?;
         let transaction = TransactionSettings::read(lookup).map_err(to_error)?;
         let group = GroupSettings::read(lookup).map_err(to_error)?;
+        let queue = QueueSettings::read(lookup).map_err(to_error)?;
         let store = StoreSettings::read(lookup).map_err(to_error)?;
         let operation = OperationSettings::read(lookup).map_err(to_error)?;
         let admin_address = operation.admin_address().map_err(|reason| {
@@ -308,6 +315,10 @@ impl BrokerConfig {
             return Err(invalid_setting(&settings, "group.min.session.timeout.ms", &value, reason));
         }
         if let Err((name, reason)) = group.check_consumer_protocol() {
+            let name = find(&format!("group.{name}")).map_or(name, |definition| definition.name);
+            return Err(invalid_setting(&settings, name, settings.text(name).unwrap_or_default(), &reason));
+        }
+        if let Err((name, reason)) = queue.check_bounds(|_| None) {
             let name = find(&format!("group.{name}")).map_or(name, |definition| definition.name);
             return Err(invalid_setting(&settings, name, settings.text(name).unwrap_or_default(), &reason));
         }
@@ -346,6 +357,7 @@ impl BrokerConfig {
             network,
             log,
             group,
+            queue,
             transaction,
             store,
             operation,

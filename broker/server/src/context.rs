@@ -33,6 +33,7 @@ use crate::net::bulk::BulkLimiter;
 use crate::net::connections::Connections;
 use crate::net::unread::UnreadResponses;
 use crate::peer::Peer;
+use crate::queue::Queues;
 use crate::replication::ReplicaManager;
 use crate::transactions::{calls, markers};
 
@@ -52,6 +53,8 @@ pub struct Context {
     pub groups: GroupRuntimes,
     /// The transaction coordinators for the `__transaction_state` partitions that this shard owns.
     pub transactions: TransactionRuntimes,
+    /// The queues of the partitions that this shard leads.
+    pub queues: Queues,
     /// The shutdown signal. Once it is set, requests no longer wait for timeouts.
     pub stopping: ShutdownSignal,
     /// The static configuration, as read at startup.

@@ -15,6 +15,7 @@ pub mod limits;
 pub mod monitor;
 pub mod net;
 pub mod peer;
+pub mod queue;
 pub mod read;
 pub mod replication;
 pub mod route;

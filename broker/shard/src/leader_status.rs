@@ -40,6 +40,8 @@ pub struct LeaderStatus {
     pub isr_health: Cell<IsrHealth>,
     /// A log start offset that enough replicas have reached or passed.
     pub replicated_log_start: Cell<Offset>,
+    /// An offset that the log of every ISR member has reached.
+    pub lowest_in_sync_end: Cell<Offset>,
     /// The number of leadership checks requested so far. A check confirms that no other leader has been
     /// elected.
     pub checks_requested: Cell<u64>,

@@ -10,6 +10,7 @@ pub mod leader_status;
 pub mod limits;
 pub mod mesh;
 pub mod partition;
+pub mod queues;
 pub mod rejected_batches;
 pub mod shard;
 pub mod traffic;

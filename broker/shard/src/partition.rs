@@ -278,6 +278,12 @@ impl Partition {
         self.log.high_watermark().0
     }
 
+    /// Returns an offset, at most the high watermark, that the log of every ISR member has reached.
+    pub fn lowest_in_sync_end(&self) -> i64 {
+        let in_sync = self.leader_status.borrow().as_ref().map(|status| status.lowest_in_sync_end.get().0);
+        self.high_watermark().min(in_sync.unwrap_or(i64::MAX))
+    }
+
     /// Advances the high watermark after enough replicas have stored everything below `to`. This call is not
     /// needed with a single replica.
     pub fn advance_high_watermark(&self, to: Offset) {

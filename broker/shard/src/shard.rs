@@ -110,6 +110,11 @@ impl Shard {
         self.image.borrow().clone()
     }
 
+    /// Returns the version of the most recently applied metadata image.
+    pub fn image_version(&self) -> u64 {
+        self.image.borrow().version()
+    }
+
     /// Calls `f` with the client's view of the current image. Unlike [`Self::image`], this does not touch the
     /// reference count that all shards share.
     pub fn with_view<T>(&self, session: &Session, f: impl FnOnce(View<'_>) -> T) -> T {

@@ -13,6 +13,8 @@ use broker_model::activity::NodeReport;
 use rkyv::{Archive, Deserialize, Serialize};
 use wire::kafka::record_batch::BatchHeader;
 
+use crate::queues::{QueueRequest, QueueResponse};
+
 /// The ID and epoch of a transactional producer.
 #[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TxnProducer {
@@ -100,6 +102,8 @@ pub enum ShardRequest {
     Lag(Vec<([u8; 16], i32, i64)>),
     /// Requests the node's health, settings and activity. Requires cluster version 7.
     NodeReport,
+    /// Requires cluster version 8.
+    Queue(Box<QueueRequest>),
 }
 
 /// The response to a [`ShardRequest`].
@@ -116,6 +120,7 @@ pub enum ShardResponse {
     Lag(Vec<Option<u64>>),
     /// The report is boxed because the size of this enum is part of the format that older nodes read.
     NodeReport(Box<NodeReport>),
+    Queue(Box<QueueResponse>),
 }
 
 impl TxnProducer {

@@ -32,6 +32,7 @@ use broker_server::monitor::{self, Monitor};
 use broker_server::net::admission::AcceptRateLimiter;
 use broker_server::net::unread::UnreadResponses;
 use broker_server::net::{listener, sweep};
+use broker_server::queue::Queues;
 use broker_server::replication::ReplicaManager;
 use broker_shard::PartitionId;
 use broker_shard::budgets::connection_counts::ConnectionCounts;
@@ -197,6 +198,7 @@ async fn recover(setup: &ShardSetup) -> Result<(Rc<Context>, ShardRecovery), Sta
     });
     let context = Rc::new(Context {
         replica_manager,
+        queues: Queues::default(),
         transactions: TransactionRuntimes::new(Rc::clone(&shard), &config.transaction),
         groups: GroupRuntimes::new(runtimes::Shared::new(
             GroupPolicy::from(&config.group),
@@ -344,6 +346,7 @@ async fn shut_down(context: &Rc<Context>, listeners: &Listeners) {
     context.stopping.begin();
     connections.stop_reading();
     context.groups.stop_all();
+    context.queues.stop_all();
     context.transactions.stop_all();
     let deadline = reactor::now() + Duration::from_secs(limits::SHUTDOWN_GRACE_SECONDS);
     connections.finish_authentications().await;

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 
 use super::compression::{Codec, decompress};
-use super::record_batch::{Batch, BatchError, BatchHeader, HEADER_LEN, RecordFault};
+use super::record_batch::{Batch, BatchError, BatchHeader, HEADER_LEN, RecordFault, set_crc};
 use super::record_source::SliceSource;
 
 /// A decoded record.
@@ -117,6 +117,34 @@ impl Records {
             headers: Headers { count, encoded },
         })
     }
+}
+
+/// Returns a copy of an uncompressed batch with only the records whose offsets satisfy `keep`. As after
+/// compaction, the batch keeps its range of offsets. Returns `None` if it is compressed or malformed.
+#[must_use]
+pub fn retain(batch: &Batch, keep: impl Fn(i64) -> bool) -> Option<Bytes> {
+    if batch.header.codec().ok()? != Codec::None {
+        return None;
+    }
+    let (mut rest, mut header) = (batch.bytes.get(HEADER_LEN..batch.header.size)?, batch.header);
+    let mut out = vec![0; HEADER_LEN];
+    header.record_count = 0;
+    while !rest.is_empty() {
+        let mut source = SliceSource::new(rest);
+        let size = usize::try_from(source.varint().ok()?).ok()? + source.position();
+        source.byte().ok()?;
+        source.varlong().ok()?;
+        let offset = header.base_offset.saturating_add(source.varint().ok()?.into());
+        let record = rest.split_off(..size)?;
+        if keep(offset) {
+            out.extend_from_slice(record);
+            header.record_count += 1;
+        }
+    }
+    header.size = out.len();
+    out.get_mut(..HEADER_LEN)?.copy_from_slice(&header.to_bytes());
+    set_crc(&mut out);
+    Some(out.into())
 }
 
 fn read_nullable(source: &mut SliceSource<'_>, bytes: &Bytes) -> Result<Option<Bytes>, RecordFault> {

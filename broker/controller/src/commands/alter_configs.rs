@@ -5,6 +5,7 @@ use std::hash::Hash;
 
 use broker_model::config::definition::{Definition, Kind, Scope};
 use broker_model::config::resource::ResourceType;
+use broker_model::config::share_config;
 use broker_model::config::topic_config::{self, Overrides};
 use broker_model::config::{self, definition, group_config, kafka_settings};
 use broker_model::ids::NodeId;
@@ -101,6 +102,7 @@ impl Command for AlterConfigs {
         }
         if matches!(resource, Resource::Group(_)) {
             let checked = context.config.group.check_timings(|name| updated.get(name)?.trim().parse().ok());
+            let checked = checked.and_then(|()| share_config::check(&updated, &context.config.queue));
             checked.map_err(|(name, why)| {
                 CommandError::new(ErrorCode::InvalidConfig, format!("{name} {why}"))
             })?;

@@ -5,8 +5,9 @@
 //! ranges, stored and reported, but never used. None of these settings affects a classic group.
 
 use crate::config::definition::{Check, Definition, InvalidValue, Kind, Scope};
-
-const OFFSET_RESET: &str = "share.auto.offset.reset";
+use crate::config::share_config::{
+    BACKOFF, DEAD_LETTER_TOPIC, OFFSET_RESET, parse_backoff, parse_offset_reset,
+};
 
 /// The definitions of all group settings.
 #[rustfmt::skip]
@@ -26,20 +27,42 @@ pub static GROUP_CONFIG: &[Definition] = &[
         "The heartbeat interval of share group members. Not implemented."),
     group_setting("share.assignment.interval.ms", Kind::Int, "1000", Check::Between(0, 15_000),
         "The minimum time between two assignment computations for a share group. Not implemented."),
-    group_setting("share.record.lock.duration.ms", Kind::Int, "30000", Check::Between(15_000, 60_000),
-        "How long a share group member holds the acquisition lock on a record. Not implemented."),
-    group_setting("share.delivery.count.limit", Kind::Int, "5", Check::Between(2, 10),
-        "The maximum number of delivery attempts for a record in a share group. Not implemented."),
-    group_setting("share.partition.max.record.locks", Kind::Int, "2000", Check::Between(100, 4000),
-        "The maximum number of records per partition that a share group may have locked at once. Not \
-         implemented."),
+    group_setting("share.record.lock.duration.ms", Kind::Int, "30000", Check::AtLeast(1),
+        "How long a share group member may hold a record without acknowledging or renewing it. The \
+         broker's group.share.* settings define the default and the range."),
+    group_setting("share.delivery.count.limit", Kind::Int, "5", Check::AtLeast(1),
+        "The number of deliveries after which a record that is not accepted is dead. The broker's \
+         group.share.* settings define the default and the range."),
+    group_setting("share.partition.max.record.locks", Kind::Int, "2000", Check::AtLeast(1),
+        "The maximum number of records per partition that the members of a share group may hold at \
+         once. Unlike in Kafka, finished records between them do not count."),
     group_setting("share.renew.acknowledge.enable", Kind::Boolean, "true", Check::Any,
-        "Whether a share group member may renew its acquisition lock on a record. Not implemented."),
+        "Whether a share group member may renew its acquisition lock on a record."),
     group_setting("share.isolation.level", Kind::String, "read_uncommitted", Check::OneOf(&["read_committed", "read_uncommitted"]),
-        "Whether a share group receives records of open and aborted transactions. Not implemented."),
+        "Whether a share group receives records of open and aborted transactions."),
     group_setting(OFFSET_RESET, Kind::String, "latest", Check::Any,
-        "Where a share group starts reading: earliest, latest, or a duration such as \
-         by_duration:PT1H. Not implemented."),
+        "Where a share group starts reading a topic: earliest, latest, or a duration such as \
+         by_duration:PT1H."),
+    group_setting(BACKOFF, Kind::String, "", Check::Any,
+        "The delays in milliseconds before the second, third and later deliveries of a record; the \
+         last one repeats. The value rocketmq stands for RocketMQ's 16 retries, from 10 seconds to \
+         2 hours, and raises the default delivery limit to 17."),
+    group_setting("share.ordering", Kind::String, "none", Check::OneOf(&["none", "key"]),
+        "With key, a record is delivered only after the previous record with its key in the same \
+         partition is accepted or dead. Records without a key are not ordered."),
+    group_setting("share.priority", Kind::String, "none", Check::OneOf(&["none", "header", "partition"]),
+        "With header, each partition delivers records with a higher x-priority header (0 to 31) \
+         first. With partition, each broker delivers from its higher partitions first."),
+    group_setting(DEAD_LETTER_TOPIC, Kind::String, "", Check::Any,
+        "The topic that receives a dead letter for each record that is rejected, reaches the \
+         delivery limit or expires. It must have errors.deadletterqueue.group.enable=true."),
+    group_setting("errors.deadletterqueue.copy.record.enable", Kind::Boolean, "false", Check::Any,
+        "Whether a dead letter contains the key, value and headers of its record. Otherwise it only \
+         names the record's topic, partition and offset."),
+    group_setting("share.dead.letters.per.minute.max", Kind::Int, "1000", Check::AtLeast(-1),
+        "The number of records per partition and minute that may die of the delivery limit; -1 means \
+         no limit. Further ones are retried a minute later, because mass failure suggests an outage. \
+         Rejected and expired records do not count."),
     group_setting("streams.session.timeout.ms", Kind::Int, "45000", Check::Between(45_000, 60_000),
         "The session timeout of streams group members. Not implemented."),
     group_setting("streams.heartbeat.interval.ms", Kind::Int, "5000", Check::Between(5_000, 15_000),
@@ -70,38 +93,17 @@ pub fn find(name: &str) -> Option<&'static Definition> {
 /// Validates the value of a group setting.
 pub fn check(definition: &Definition, value: &str) -> Result<(), InvalidValue> {
     definition.check(value)?;
-    let is_reset_strategy = || {
-        ["earliest", "latest"].contains(&value) || value.strip_prefix("by_duration:").is_some_and(is_duration)
-    };
-    if definition.name != OFFSET_RESET || is_reset_strategy() {
-        return Ok(());
-    }
-    let allowed = "either 'earliest', 'latest' or of the format 'by_duration:<PnDTnHnMn.nS>'".to_owned();
-    let reason = format!("The value must be {allowed}.");
-    Err(InvalidValue { name: definition.name, value: value.to_owned(), reason, allowed })
-}
-
-/// Returns whether `text` is an ISO 8601 duration with at least one of days, hours, minutes and seconds.
-fn is_duration(text: &str) -> bool {
-    let text = text.to_ascii_uppercase();
-    let Some(text) = text.strip_prefix('P') else { return false };
-    let (days, time) = text.split_once('T').unwrap_or((text, ""));
-    let is_number = |text: &str| text.parse::<u32>().is_ok();
-    let matches_units = |mut rest: &str, units: &[char]| {
-        for unit in units {
-            let Some((number, remainder)) = rest.split_once(*unit) else { continue };
-            let (whole, fraction) = number.split_once('.').filter(|_| *unit == 'S').unwrap_or((number, "0"));
-            if !is_number(whole) || !is_number(fraction) {
-                return false;
-            }
-            rest = remainder;
+    let allowed = match definition.name {
+        OFFSET_RESET if parse_offset_reset(value).is_none() => {
+            "either 'earliest', 'latest' or of the format 'by_duration:<PnDTnHnMn.nS>'"
         }
-        rest.is_empty()
+        BACKOFF if parse_backoff(value).is_none() => {
+            "either 'rocketmq' or a list of delays in milliseconds, of at most 30 days each"
+        }
+        _ => return Ok(()),
     };
-    !text.is_empty()
-        && !text.ends_with('T')
-        && matches_units(days, &['D'])
-        && matches_units(time, &['H', 'M', 'S'])
+    let reason = format!("The value must be {allowed}.");
+    Err(InvalidValue { name: definition.name, value: value.to_owned(), reason, allowed: allowed.to_owned() })
 }
 
 #[cfg(test)]

@@ -161,6 +161,15 @@ settings! {
         "remote.log.copy.disable" => remote_copy_disable: bool = Some("false"), scope: Scope::Topic;
         /// Whether remote data is deleted when tiered storage is disabled. Not implemented.
         "remote.log.delete.on.disable" => remote_delete_on_disable: bool = Some("false"), scope: Scope::Topic;
+        /// How long a record stays deliverable to share groups, measured from its timestamp; -1 means no limit.
+        /// If this is set, a record's x-expiration header can shorten the time. An expired record goes to the
+        /// group's dead-letter topic, if it has one. Other consumers are not affected.
+        "message.ttl.ms" => message_ttl_ms: i64 = Some("-1"), scope: Scope::Topic, check: Check::AtLeast(-1);
+        /// Whether records are deleted as soon as all share groups of the topic have finished them, in addition
+        /// to the other retention limits. Consumer groups are not taken into account.
+        "retention.consumed" => retention_consumed: bool = Some("false"), scope: Scope::Topic;
+        /// Whether share groups may write their dead letters to this topic.
+        "errors.deadletterqueue.group.enable" => accepts_dead_letters: bool = Some("false"), scope: Scope::Topic;
         /// The durability guaranteed by an acknowledgement. The only supported value is fsync: the record has
         /// been synced to disk. This is independent of the replication factor.
         "durability" => durability: Durability = Some("fsync"), scope: Scope::Topic,

@@ -155,6 +155,7 @@ pub(super) fn become_leader(manager: &Rc<ReplicaManager>, replica: &Rc<HostedRep
         is_isolated: Cell::new(false),
         isr_health: Cell::new(IsrHealth::Healthy),
         replicated_log_start: Cell::new(Offset::ZERO),
+        lowest_in_sync_end: Cell::new(Offset::ZERO),
         checks_requested: Cell::new(0),
         checks_confirmed: Cell::new(0),
         checks_awaited: Cell::new(0),
@@ -417,6 +418,9 @@ impl LeaderState {
                 self.partition.advance_high_watermark(committed);
             }
         }
+        let in_sync = self.followers.iter().filter(|follower| tracker.isr().contains(follower.log));
+        let ends = in_sync.map(|follower| follower.end.get().unwrap_or(Offset::ZERO));
+        self.status.lowest_in_sync_end.set(ends.fold(log.flushed_offset(), Offset::min));
         let pending_isr =
             || tracker.pending_request().and_then(|request| tracker.isr().with_change(request.change));
         if self.status.replicated_log_start.get() < log.start_offset() {

@@ -55,6 +55,9 @@ async fn serve(context: Rc<Context>, version: u64, call: ShardRequest) -> ShardR
             ShardResponse::MarkerResults(Box::pin(markers::write(&context, request)).await)
         }
         ShardRequest::Lag(offsets) => ShardResponse::Lag(lag::local_lags(&context, &offsets)),
+        ShardRequest::Queue(request) => {
+            ShardResponse::Queue(Box::new(Box::pin(crate::queue::serve(&context, *request)).await))
+        }
         ShardRequest::NodeReport => context
             .monitor
             .node_report()

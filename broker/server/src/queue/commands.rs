@@ -1,0 +1,206 @@
+//! Creates, resets, describes and deletes queues, on whichever shard and node leads their partitions.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use broker_model::config::share_config::OffsetReset;
+use broker_queue::{Policy, Stamp, Tombstone};
+use broker_shard::PartitionId;
+use broker_shard::partition::{Isolation, LogBoundary, OffsetQuery, Partition};
+use broker_shard::queues::{
+    PartitionKey, QueueCommand, QueueRequest, QueueResponse, QueueStamp, QueueStart, QueueStats,
+};
+use broker_shard::transactions::{ShardRequest, ShardResponse};
+use futures_util::future::join_all;
+use reactor::injected_bugs::{InjectedBug, is_injected};
+use reactor::resource::ClientKey;
+use tracing::warn;
+use wire::kafka::{ErrorCode, Str};
+
+use super::handle::{Queue, resolve_config};
+use super::owner::Owner;
+use super::registration;
+use crate::context::Context;
+use crate::transactions::calls;
+
+/// How long a leader works on a command before it reports a timeout.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
+/// The maximum number of commands in one call.
+const COMMANDS_PER_CALL: usize = 512;
+
+/// The state of a queue after a command, or `None` if the group has no queue on that partition.
+pub type CommandResult = Result<Option<QueueStats>, ErrorCode>;
+
+/// Runs commands on the queues of a group, concurrently and once each. Returns their results in order.
+///
+/// A partition that does not exist gives `UNKNOWN_TOPIC_OR_PARTITION`, and a command that a later one has
+/// superseded gives `FENCED_STATE_EPOCH`. After any other error, the command may still take effect and should
+/// be retried. The caller must have authorized the client and checked the cluster version.
+pub async fn execute(
+    context: &Rc<Context>,
+    group: &str,
+    commands: &[(PartitionId, QueueCommand)],
+) -> Vec<CommandResult> {
+    let mut results = vec![Err(ErrorCode::LeaderNotAvailable); commands.len()];
+    let (image, mut by_leader) = (context.shard.image(), BTreeMap::<_, Vec<usize>>::new());
+    for (index, (id, _)) in commands.iter().enumerate() {
+        match image.topic_by_id(&id.topic).and_then(|topic| topic.partition(id.index)) {
+            None => results[index] = Err(ErrorCode::UnknownTopicOrPartition),
+            Some(partition) => {
+                if let Some(leader) = calls::leader_of(&image, partition) {
+                    by_leader.entry(leader).or_default().push(index);
+                }
+            }
+        }
+    }
+    drop(image);
+    let call = async |(leader, indexes): (calls::Leader, Vec<usize>)| {
+        let mut results = Vec::with_capacity(indexes.len());
+        for indexes in indexes.chunks(COMMANDS_PER_CALL) {
+            let commands =
+                indexes.iter().map(|&index| (commands[index].0.into(), commands[index].1)).collect();
+            let request = Box::new(QueueRequest::Commands { group: group.to_owned(), commands });
+            let ShardResponse::Queue(response) =
+                calls::call(context, leader, ShardRequest::Queue(request)).await
+            else {
+                break;
+            };
+            let QueueResponse::Commands(outcomes) = *response else { break };
+            results.extend(indexes.iter().copied().zip(outcomes));
+        }
+        results
+    };
+    for (index, outcome) in join_all(by_leader.into_iter().map(call)).await.into_iter().flatten() {
+        results[index] =
+            outcome.map_err(|code| ErrorCode::from_code(code).unwrap_or(ErrorCode::UnknownServerError));
+    }
+    results
+}
+
+/// Runs commands on the partitions of this shard.
+pub(super) async fn serve(
+    context: &Rc<Context>,
+    group: &Str,
+    commands: Vec<(PartitionKey, QueueCommand)>,
+) -> Vec<Result<Option<QueueStats>, i16>> {
+    let run = async |(partition, command): (PartitionKey, QueueCommand)| {
+        let applied = async {
+            let owner = Owner::load(context, partition.into()).await?;
+            apply(context, &owner, group, command).await
+        };
+        let result = reactor::timeout(COMMAND_TIMEOUT, applied).await;
+        result.unwrap_or(Err(ErrorCode::RequestTimedOut)).map_err(i16::from)
+    };
+    join_all(commands.into_iter().map(run)).await
+}
+
+/// Creates a queue that the owner does not have although its group's coordinator has initialized it. Its state
+/// was lost, so it starts at the log start offset: records are delivered again, and none is skipped.
+pub(super) async fn restore(
+    context: &Rc<Context>,
+    owner: &Owner,
+    group: &Str,
+) -> Result<Rc<Queue>, ErrorCode> {
+    let stamp = registration::lookup(context, group, owner.partition.id).await?;
+    if let Some(stamp) = stamp.filter(|_| owner.queue(group).is_none()) {
+        match apply(context, owner, group, QueueCommand::Initialize(stamp, QueueStart::Earliest)).await {
+            Ok(_) => {
+                let partition = owner.partition.log.name();
+                warn!(%partition, %group, "the state of a queue was lost; it restarts at the log start offset");
+            }
+            Err(ErrorCode::FencedStateEpoch) => {}
+            Err(code) => return Err(code),
+        }
+    }
+    owner.journal.check_open()?;
+    owner.queue(group).ok_or(ErrorCode::GroupIdNotFound)
+}
+
+async fn apply(context: &Rc<Context>, owner: &Owner, group: &Str, command: QueueCommand) -> CommandResult {
+    let partition = &owner.partition;
+    let create = |stamp, offset: i64| {
+        let offset = offset.clamp(partition.log_start_offset(), partition.high_watermark());
+        owner.insert(context, group, broker_queue::Queue::new(stamp, offset, Policy::default()));
+    };
+    let mut before = None;
+    match command {
+        QueueCommand::Describe => return Ok(describe(owner, group).await),
+        QueueCommand::Initialize(stamp, start) => {
+            let offset = start_offset(context, partition, group, start).await?;
+            let stamp = check_stamp(owner, group, stamp)?;
+            match owner.queue(group) {
+                Some(queue) => queue.update(|machine| machine.advance_stamp(stamp)),
+                None => check_memory(context).map(|()| create(stamp, offset))?,
+            }
+        }
+        QueueCommand::Reset(stamp, offset) => {
+            let stamp = check_stamp(owner, group, stamp)?;
+            match owner.queue(group) {
+                Some(queue) if queue.machine.borrow().stamp() == stamp => {}
+                Some(_) => create(stamp, offset),
+                None => check_memory(context).map(|()| create(stamp, offset))?,
+            }
+        }
+        QueueCommand::Delete(stamp) => {
+            let stamp = check_stamp(owner, group, stamp)?;
+            owner.remove(group, Tombstone { stamp, deleted_at_ms: reactor::wall_clock_ms() });
+        }
+        QueueCommand::Revive => {
+            before = describe(owner, group).await;
+            if let Some((stats, queue)) = before.as_mut().zip(owner.queue(group)) {
+                queue.follow_log_start();
+                stats.revivable = queue.update(broker_queue::Queue::revive);
+            }
+        }
+    }
+    owner.journal.commit().wait().await?;
+    Ok(if before.is_some() { before } else { describe(owner, group).await })
+}
+
+async fn describe(owner: &Owner, group: &str) -> Option<QueueStats> {
+    Some(owner.queue(group)?.stats().await)
+}
+
+/// Checks that the owner is open and has applied no later command for the group.
+fn check_stamp(owner: &Owner, group: &str, stamp: QueueStamp) -> Result<Stamp, ErrorCode> {
+    owner.journal.check_open()?;
+    let stamp = Stamp(stamp.epoch, stamp.offset);
+    let queue_stamp = owner.queue(group).map(|queue| queue.machine.borrow().stamp());
+    let latest = queue_stamp.or(owner.tombstone(group).map(|tombstone| tombstone.stamp));
+    if latest > Some(stamp) && !is_injected(InjectedBug::StaleQueueCommand) {
+        return Err(ErrorCode::FencedStateEpoch);
+    }
+    Ok(stamp)
+}
+
+fn check_memory(context: &Context) -> Result<(), ErrorCode> {
+    let (used, limit) = (context.queues.used_bytes(), context.config.queue.bytes_max);
+    if (used as u64) < limit {
+        return Ok(());
+    }
+    if context.shard.log_limiter.allows() {
+        warn!(used, limit, "cannot create a queue at the memory limit; consider raising queues.bytes");
+    }
+    Err(ErrorCode::CoordinatorNotAvailable)
+}
+
+async fn start_offset(
+    context: &Context,
+    partition: &Partition,
+    group: &str,
+    start: QueueStart,
+) -> Result<i64, ErrorCode> {
+    let config = resolve_config(context, group);
+    let isolation = if config.reads_committed { Isolation::Committed } else { Isolation::Uncommitted };
+    let latest = partition.boundary(LogBoundary::Latest, isolation)?.offset;
+    match (start, config.offset_reset) {
+        (QueueStart::Earliest, _) | (_, OffsetReset::Earliest) => Ok(partition.log_start_offset()),
+        (_, OffsetReset::Latest) => Ok(latest),
+        (_, OffsetReset::ByDuration(age_ms)) => {
+            let query = OffsetQuery::AtOrAfter((reactor::wall_clock_ms() - age_ms).max(0));
+            let found = partition.lookup_offset(query, isolation, ClientKey::UNKNOWN).await?.offset;
+            Ok(if found < 0 { latest } else { found })
+        }
+    }
+}

@@ -1,0 +1,302 @@
+//! Reads the log for a queue's state machine: to deliver records, and to expire them.
+
+use std::collections::BTreeMap;
+use std::hash::Hasher;
+use std::time::Duration;
+
+use broker_queue::limits::PRIORITY_LEVELS;
+use broker_queue::{AcquiredRange, Acquisition, BatchContent, Horizon, Readiness, RecordInfo, Step};
+use bytes::Bytes;
+use reactor::resource::ClientKey;
+use reactor::sync::Permit;
+use siphasher::sip::SipHasher13;
+use wire::kafka::ErrorCode;
+use wire::kafka::record::Record;
+use wire::kafka::record_batch::Batch;
+
+use super::handle::Queue;
+use super::journal::now_ms;
+use super::reader::{ReadBatch, Reader};
+
+/// The header with a record's priority, as a decimal number. Higher numbers are delivered first.
+const PRIORITY_HEADER: &[u8] = b"x-priority";
+/// The header with a record's own time to live, as a decimal number of milliseconds.
+const EXPIRATION_HEADER: &[u8] = b"x-expiration";
+
+/// The maximum size of one read, unless a single batch is larger.
+const READ_BYTES_MAX: usize = 1 << 20;
+/// The maximum number of reads for one delivery, once it has records. Redeliveries can be scattered.
+const READS_MAX: usize = 64;
+/// How long a priority queue scans a backlog before it delivers from the part that it has seen.
+const SCAN_AHEAD_TIME: Duration = Duration::from_secs(1);
+/// The pause after a read that returned nothing, which happens when file descriptors run out.
+const EMPTY_READ_DELAY: Duration = Duration::from_millis(10);
+/// The size from which a batch is cut down to its acquired records, if those are less than half of it.
+const TRIMMED_BATCH_BYTES_MIN: usize = 4 << 10;
+
+/// How much one call to [`Queue::acquire`] may take.
+#[derive(Debug, Clone, Copy)]
+pub struct AcquireLimits {
+    /// The maximum number of records.
+    pub records_max: u64,
+    /// Whether `records_max` may be exceeded to complete a batch.
+    pub completes_batches: bool,
+    /// The maximum size of the batches. The first batch is delivered even if it is larger. The call holds at
+    /// most this much memory and one more read, of 1 MiB or one batch.
+    pub bytes_max: usize,
+    /// The client to which the reads are charged.
+    pub client: ClientKey,
+}
+
+/// Records that a consumer has acquired.
+#[derive(Debug, Default)]
+pub struct Delivery {
+    /// Whole batches in offset order. They can contain records that the consumer has not acquired.
+    pub batches: Vec<Bytes>,
+    /// The acquired offsets, in ascending order.
+    pub acquired: Vec<AcquiredRange>,
+    /// Whether this is a single record that has failed often. The consumer should get no other records with it.
+    pub is_isolated: bool,
+}
+
+/// A waiting consumer's place at the front of the line. The next consumer is woken when this is dropped.
+pub struct Turn {
+    _permit: Permit,
+}
+
+/// An acquisition whose records are taken back unless it is completed.
+struct PendingAcquisition<'a> {
+    queue: &'a Queue,
+    consumer: &'a str,
+    acquisition: Acquisition,
+}
+
+impl Drop for PendingAcquisition<'_> {
+    fn drop(&mut self) {
+        if !self.acquisition.ranges.is_empty() {
+            self.queue.cancel(self.consumer, &self.acquisition.ranges);
+        }
+    }
+}
+
+struct Waiting<'a>(&'a Queue);
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.0.waiting_consumers.set(self.0.waiting_consumers.get() - 1);
+    }
+}
+
+impl Queue {
+    /// Acquires the records that are available to a consumer now, which may be none. The call is cancel-safe.
+    ///
+    /// # Errors
+    /// Fails like a fetch if the log cannot be read.
+    pub async fn acquire(&self, consumer: &str, limits: AcquireLimits) -> Result<Delivery, ErrorCode> {
+        let _reading = self.reading.acquire(1).await;
+        let acquisition =
+            self.machine.borrow_mut().begin(consumer, limits.records_max, limits.completes_batches);
+        let mut pending = PendingAcquisition { queue: self, consumer, acquisition };
+        let mut batches = BTreeMap::new();
+        let filled = self.fill(&mut pending.acquisition, &mut batches, limits).await;
+        self.check_open()?;
+        if pending.acquisition.ranges.is_empty() {
+            return filled.map(|()| Delivery::default());
+        }
+        let mut acquired = std::mem::take(&mut pending.acquisition.ranges);
+        acquired.sort_unstable_by_key(|range| range.offsets.start);
+        let batches = batches.into_values().map(|(batch, records)| trim(batch, records, &acquired)).collect();
+        Ok(Delivery { batches, acquired, is_isolated: pending.acquisition.is_isolated() })
+    }
+
+    /// Waits until [`Self::acquire`] may find records for a consumer, or would fail. Consumers are woken one
+    /// at a time, in the order in which they began to wait. The caller should keep the turn until it has
+    /// acquired. The call is cancel-safe.
+    pub async fn ready(&self, consumer: &str) -> Turn {
+        self.waiting_consumers.set(self.waiting_consumers.get() + 1);
+        let _waiting = Waiting(self);
+        let mut turn = None;
+        loop {
+            let permit = match turn.take() {
+                Some(permit) => permit,
+                None => self.turn.acquire(1).await,
+            };
+            let readiness = self.machine.borrow().readiness(consumer, self.horizon());
+            match readiness {
+                _ if self.check_open().is_err() => return Turn { _permit: permit },
+                Readiness::Ready => return Turn { _permit: permit },
+                Readiness::Empty => turn = Some(permit),
+                Readiness::Excluded => drop(permit),
+            }
+            self.changed.notified().await;
+        }
+    }
+
+    /// Expires records from the head of the queue, up to the first one that is still alive. Returns the
+    /// wall-clock time at which that one expires.
+    pub(super) async fn expire_head(&self) -> Option<i64> {
+        let mut reader = Reader::new(&self.partition, self.isolation(), ClientKey::UNKNOWN);
+        loop {
+            let _reading = self.reading.acquire(1).await;
+            self.follow_log_start();
+            let step = self.machine.borrow().next_step_to_head(self.horizon());
+            let (Step::Scan(offset) | Step::Deliver(offset)) = step else { return None };
+            let bytes = reader.bytes_read.min(READ_BYTES_MAX);
+            let read = reader.batch_at(offset, bytes).await.ok()??;
+            self.check_open().ok()?;
+            if step == Step::Scan(offset) {
+                self.scan(offset, &read);
+            } else if !read.is_deliverable || offset < read.offsets().start {
+                let end = if read.is_deliverable { read.offsets().start } else { read.offsets().end };
+                self.update(|machine| machine.discard_head(offset..end));
+            } else {
+                let (expiries, time_ms) = (self.expiries(&read)?, self.record_time_ms());
+                let next = expiries.iter().find(|(at, _)| *at >= offset);
+                let missing = offset..next.map_or(read.offsets().end, |(at, _)| *at);
+                if let Some((_, expires_ms)) =
+                    next.filter(|(at, expires)| *at == offset && *expires > time_ms)
+                {
+                    return Some(reactor::wall_clock_ms().saturating_add(expires_ms - time_ms));
+                }
+                self.update(|machine| {
+                    machine.discard_head(missing);
+                    machine.expire(&expired(&expiries, time_ms));
+                });
+            }
+            reactor::yield_if_needed().await;
+        }
+    }
+
+    /// Acquires records until a limit is reached. `batches` maps each batch's base offset to the batch and the
+    /// number of records acquired from it.
+    async fn fill(
+        &self,
+        acquisition: &mut Acquisition,
+        batches: &mut BTreeMap<i64, (Batch, u64)>,
+        limits: AcquireLimits,
+    ) -> Result<(), ErrorCode> {
+        let mut reader = Reader::new(&self.partition, self.isolation(), limits.client);
+        let (started, mut batch_bytes) = (reactor::now(), 0);
+        let mut scans_ahead = true;
+        loop {
+            self.check_open()?;
+            self.follow_log_start();
+            let horizon = Horizon { scans_ahead, ..self.horizon() };
+            let step = self.machine.borrow().next_step(acquisition, horizon);
+            let (Step::Scan(offset) | Step::Deliver(offset)) = step else { return Ok(()) };
+            let Some(read) = reader.cached(offset) else {
+                if batches.is_empty() {
+                    // Reads that yielded nothing hold no memory, and do not count against the limits.
+                    (reader.reads, reader.bytes_read) = (0, 0);
+                } else if reader.reads >= READS_MAX || reader.bytes_read >= limits.bytes_max {
+                    return Ok(());
+                }
+                let records = self.machine.borrow().records_to_read(acquisition, step);
+                let wanted = (records as usize).saturating_mul(self.record_bytes.get());
+                let room = if batches.is_empty() { usize::MAX } else { limits.bytes_max - reader.bytes_read };
+                match reader.batch_at(offset, wanted.min(room).min(READ_BYTES_MAX)).await {
+                    Ok(Some(read)) => {
+                        let offsets = read.batch.header.last_offset_delta as usize + 1;
+                        self.record_bytes.set(read.batch.bytes.len().div_ceil(offsets));
+                        scans_ahead = started.elapsed() < SCAN_AHEAD_TIME;
+                        reactor::yield_if_needed().await;
+                        continue;
+                    }
+                    Ok(None) => {
+                        reactor::sleep(EMPTY_READ_DELAY).await;
+                        return Ok(());
+                    }
+                    Err(ErrorCode::OffsetOutOfRange) if offset < self.partition.log_start_offset() => {
+                        continue;
+                    }
+                    Err(code) => return Err(code),
+                }
+            };
+            if step == Step::Scan(offset) {
+                self.scan(offset, &read);
+            } else if read.is_deliverable {
+                let (base, bytes) = (read.offsets().start, read.batch.bytes.len());
+                let added_bytes = if batches.contains_key(&base) { 0 } else { bytes };
+                if !batches.is_empty() && batch_bytes + added_bytes > limits.bytes_max {
+                    return Ok(());
+                }
+                let expired = self.expiries(&read).map(|all| expired(&all, self.record_time_ms()));
+                let records = self.update(|machine| {
+                    let expired = expired.as_deref().unwrap_or_default();
+                    machine.acquire(acquisition, horizon, read.offsets(), expired, now_ms())
+                });
+                if records > 0 {
+                    batch_bytes += added_bytes;
+                    batches.entry(base).or_insert((read.batch, 0)).1 += records;
+                }
+            } else {
+                self.update(|machine| machine.discard_head(offset..read.offsets().end));
+            }
+            reactor::yield_if_needed().await;
+        }
+    }
+
+    fn scan(&self, from: i64, read: &ReadBatch) {
+        let needs_records = read.is_deliverable && self.machine.borrow().needs_records();
+        let records = needs_records.then(|| read.records()).flatten();
+        let records: Option<Vec<_>> = records.map(|records| records.iter().map(describe).collect());
+        let content = match &records {
+            Some(records) => BatchContent::Records(records),
+            None if read.is_deliverable => BatchContent::Opaque,
+            None => BatchContent::Nothing,
+        };
+        self.update(|machine| machine.scan(from, read.offsets(), content));
+    }
+
+    /// Returns each record's offset and the time at which it expires, if the topic has a time to live.
+    fn expiries(&self, read: &ReadBatch) -> Option<Vec<(i64, i64)>> {
+        let topic_ttl_ms = Some(self.partition.config().message_ttl_ms).filter(|ttl_ms| *ttl_ms >= 0)?;
+        let expiry = |record: &Record| {
+            let own_ttl_ms = number_header(record, EXPIRATION_HEADER).filter(|ttl_ms| *ttl_ms >= 0);
+            let ttl_ms = own_ttl_ms.map_or(topic_ttl_ms, |own_ttl_ms| own_ttl_ms.min(topic_ttl_ms));
+            (
+                record.offset,
+                if record.timestamp < 0 { i64::MAX } else { record.timestamp.saturating_add(ttl_ms) },
+            )
+        };
+        Some(read.records()?.iter().map(expiry).collect())
+    }
+
+    /// Returns the time against which records expire. Like retention, it does not follow a jump of the clock.
+    fn record_time_ms(&self) -> i64 {
+        self.partition.log.age_clock().now_for_records().0
+    }
+}
+
+fn expired(expiries: &[(i64, i64)], time_ms: i64) -> Vec<i64> {
+    expiries.iter().filter(|(_, expires_ms)| *expires_ms <= time_ms).map(|(offset, _)| *offset).collect()
+}
+
+fn describe(record: &Record) -> RecordInfo {
+    let hash = |key: &Bytes| {
+        let mut hasher = SipHasher13::new();
+        hasher.write(key);
+        hasher.finish()
+    };
+    let level = number_header(record, PRIORITY_HEADER).unwrap_or(0).clamp(0, PRIORITY_LEVELS as i64 - 1);
+    RecordInfo { offset: record.offset, key: record.key.as_ref().map(hash), level: level as u8 }
+}
+
+fn number_header(record: &Record, name: &[u8]) -> Option<i64> {
+    let value = record.headers.iter().filter(|header| header.key == name).last()?.value?;
+    std::str::from_utf8(&value).ok()?.trim().parse().ok()
+}
+
+/// Removes the records that were not acquired from a batch, if that is cheap and saves much. Otherwise a
+/// consumer that takes one record at a time would receive the whole batch each time.
+fn trim(batch: Batch, acquired_records: u64, acquired: &[AcquiredRange]) -> Bytes {
+    if batch.bytes.len() < TRIMMED_BATCH_BYTES_MIN || acquired_records * 2 > batch.header.record_count as u64
+    {
+        return batch.bytes;
+    }
+    let is_acquired = |offset: i64| {
+        let next = acquired.partition_point(|range| range.offsets.end <= offset);
+        acquired.get(next).is_some_and(|range| range.offsets.contains(&offset))
+    };
+    wire::kafka::record::retain(&batch, is_acquired).unwrap_or(batch.bytes)
+}

@@ -1,0 +1,263 @@
+//! One queue on its owner: the state machine, its settings, and the consumers that wait for it.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+
+use broker_model::config::share_config::{ShareConfig, SharePriority};
+use broker_queue::{Acknowledgement, AcquiredRange, Counters, DeliveryOrder, Departure, Horizon, Policy};
+use broker_shard::partition::{Isolation, Partition};
+use broker_shard::queues::QueueStats;
+use reactor::injected_bugs::{InjectedBug, is_injected};
+use reactor::resource::ClientKey;
+use reactor::sync::{Notify, Semaphore};
+use wire::kafka::{ErrorCode, Str};
+
+use super::journal::{Commit, Journal, now_ms};
+use super::reader::Reader;
+use crate::context::Context;
+
+/// The memory below which a queue may grow even if all queues together are at their limit.
+const SMALL_QUEUE_BYTES: usize = 16 << 10;
+
+/// The queue of one group on one partition. A consumer is identified by a name that is unique in its group.
+///
+/// Once the queue is deleted or reset, or its owner is gone, every call fails with `NOT_LEADER_OR_FOLLOWER`.
+pub struct Queue {
+    pub(super) group: Str,
+    pub(super) partition: Rc<Partition>,
+    pub(super) machine: RefCell<broker_queue::Queue>,
+    pub(super) journal: Rc<Journal>,
+    config: RefCell<Rc<ShareConfig>>,
+    /// The version of the metadata image that `config` was resolved from.
+    config_version: Cell<u64>,
+    is_closed: Cell<bool>,
+    /// Notified when the state machine changes, the log grows or the queue closes.
+    pub(super) changed: Notify,
+    /// Held while the log is read on behalf of the state machine, so that two tasks do not read the same batch.
+    pub(super) reading: Semaphore,
+    /// Held by the waiting consumer that is served next.
+    pub(super) turn: Semaphore,
+    pub(super) waiting_consumers: Cell<u32>,
+    /// The average size of a record in the batch that was read last, or 0 before the first read.
+    pub(super) record_bytes: Cell<usize>,
+    /// The start offset and the timestamp of its record, when they were last read.
+    oldest: Cell<(i64, i64)>,
+    pub(super) dead_letter_error: RefCell<Option<String>>,
+    /// The monotonic times before which no further dead-letter task and expiry task start.
+    pub(super) next_transfer_ms: Cell<i64>,
+    pub(super) next_expiry_ms: Cell<i64>,
+    /// The producer ID and epoch of the last transfer that this owner began.
+    pub(super) last_producer: Cell<Option<(i64, i16)>>,
+    charged_bytes: Cell<usize>,
+    shard_bytes: Rc<Cell<usize>>,
+    shard_bytes_max: usize,
+}
+
+impl Queue {
+    pub(super) fn new(
+        context: &Context,
+        group: Str,
+        partition: Rc<Partition>,
+        journal: Rc<Journal>,
+        mut machine: broker_queue::Queue,
+    ) -> Rc<Self> {
+        let config = resolve_config(context, &group);
+        machine.set_policy(policy_for(&config));
+        let queue = Self {
+            group,
+            partition,
+            machine: RefCell::new(machine),
+            journal,
+            config: RefCell::new(Rc::new(config)),
+            config_version: Cell::new(context.shard.image_version()),
+            is_closed: Cell::new(false),
+            changed: Notify::new(),
+            reading: Semaphore::new(1),
+            turn: Semaphore::new(1),
+            waiting_consumers: Cell::new(0),
+            record_bytes: Cell::new(0),
+            oldest: Cell::new((-1, 0)),
+            dead_letter_error: RefCell::default(),
+            next_transfer_ms: Cell::new(0),
+            next_expiry_ms: Cell::new(0),
+            last_producer: Cell::new(None),
+            charged_bytes: Cell::new(0),
+            shard_bytes: Rc::clone(&context.queues.used_bytes),
+            shard_bytes_max: context.config.queue.bytes_max as usize,
+        };
+        queue.update(|_| ());
+        Rc::new(queue)
+    }
+
+    /// Returns the settings of the queue's group.
+    pub fn config(&self) -> Rc<ShareConfig> {
+        Rc::clone(&self.config.borrow())
+    }
+
+    /// Applies all of a consumer's acknowledgements, or none. They take effect at once, but must be confirmed
+    /// to the consumer only after the returned commit.
+    ///
+    /// # Errors
+    /// Fails with `INVALID_RECORD_STATE` if the consumer does not hold one of the records.
+    pub fn acknowledge(
+        &self,
+        consumer: &str,
+        acknowledgements: &[Acknowledgement],
+    ) -> Result<Commit, ErrorCode> {
+        self.check_open()?;
+        self.update(|machine| machine.acknowledge(consumer, acknowledgements, now_ms()))
+            .map_err(|_| ErrorCode::InvalidRecordState)?;
+        if is_injected(InjectedBug::ConfirmedBeforeCommit) {
+            return Ok(self.journal.last_commit());
+        }
+        Ok(self.journal.commit())
+    }
+
+    /// Takes back acquired records that will never reach their consumer. Their delivery does not count.
+    pub fn cancel(&self, consumer: &str, ranges: &[AcquiredRange]) {
+        self.update(|machine| machine.cancel(consumer, ranges));
+    }
+
+    /// Releases all records that a consumer holds.
+    pub fn remove_consumer(&self, consumer: &str, departure: Departure) {
+        self.update(|machine| machine.remove_consumer(consumer, departure, now_ms()));
+    }
+
+    /// Returns the current state. This may read one batch, for the age of the oldest record.
+    pub(super) async fn stats(&self) -> QueueStats {
+        self.follow_log_start();
+        let oldest_age_ms = self.oldest_age_ms().await;
+        let machine = self.machine.borrow();
+        let depth = machine.depth(self.horizon().visible_end);
+        QueueStats {
+            start_offset: machine.start_offset(),
+            leader_epoch: self.partition.leadership().epoch.0,
+            ready: depth.ready,
+            in_flight: depth.in_flight,
+            in_backoff: depth.in_backoff,
+            blocked: depth.blocked,
+            dead_letters_waiting: depth.archiving,
+            dead: depth.dead,
+            revivable: depth.revivable,
+            oldest_age_ms,
+            holding_consumers: machine.holder_count() as u32,
+            waiting_consumers: self.waiting_consumers.get(),
+            blocking_offset: machine.blocking_offset(),
+            dead_letter_error: self.dead_letter_error.borrow().clone(),
+        }
+    }
+
+    pub(super) fn counters(&self) -> Counters {
+        self.machine.borrow().counters()
+    }
+
+    /// Changes the state machine, and then wakes whoever must react.
+    pub(super) fn update<T>(&self, change: impl FnOnce(&mut broker_queue::Queue) -> T) -> T {
+        let machine = &mut *self.machine.borrow_mut();
+        let result = change(machine);
+        if machine.awaits_write() {
+            drop(self.journal.commit());
+        } else if machine.has_changes() {
+            self.journal.mark_changed();
+        }
+        self.journal.schedule_maintenance(self.maintenance_due_ms(machine));
+        self.charge(if self.is_closed.get() { 0 } else { machine.memory_bytes() + size_of::<Self>() });
+        self.changed.notify_all();
+        result
+    }
+
+    /// Returns when the owner must next run the queue's timers or transfer its dead letters.
+    pub(super) fn maintenance_due_ms(&self, machine: &broker_queue::Queue) -> i64 {
+        let transfer_ms = machine.has_dead_letters().then(|| self.next_transfer_ms.get());
+        machine.next_deadline_ms().into_iter().chain(transfer_ms).min().unwrap_or(i64::MAX)
+    }
+
+    /// Applies the group's current settings.
+    pub(super) fn refresh_config(&self, context: &Context) {
+        let version = context.shard.image_version();
+        if self.config_version.replace(version) != version {
+            let config = resolve_config(context, &self.group);
+            self.update(|machine| machine.set_policy(policy_for(&config)));
+            self.config.replace(Rc::new(config));
+        }
+    }
+
+    /// Finishes the records that were deleted from the log.
+    pub(super) fn follow_log_start(&self) {
+        let log_start = self.partition.log_start_offset();
+        if self.machine.borrow().has_offsets_below(log_start) {
+            self.update(|machine| machine.advance_log_start(log_start));
+        }
+    }
+
+    pub(super) fn horizon(&self) -> Horizon {
+        let visible_end = match self.isolation() {
+            Isolation::Committed => self.partition.log.last_stable_offset().0,
+            Isolation::Uncommitted => self.partition.high_watermark(),
+        };
+        let admits_new =
+            self.shard_bytes.get() < self.shard_bytes_max || self.charged_bytes.get() < SMALL_QUEUE_BYTES;
+        Horizon { visible_end, admits_new, scans_ahead: true }
+    }
+
+    pub(super) fn isolation(&self) -> Isolation {
+        if self.config.borrow().reads_committed { Isolation::Committed } else { Isolation::Uncommitted }
+    }
+
+    pub(super) fn check_open(&self) -> Result<(), ErrorCode> {
+        if self.is_closed.get() { Err(ErrorCode::NotLeaderOrFollower) } else { Ok(()) }
+    }
+
+    pub(super) fn close(&self) {
+        self.is_closed.set(true);
+        self.charge(0);
+        self.changed.notify_all();
+    }
+
+    fn charge(&self, bytes: usize) {
+        self.shard_bytes.set(self.shard_bytes.get() + bytes - self.charged_bytes.replace(bytes));
+    }
+
+    /// Returns the age of the oldest unfinished record, using the newest timestamp of its batch.
+    async fn oldest_age_ms(&self) -> u64 {
+        let start = self.machine.borrow().start_offset();
+        if start >= self.horizon().visible_end {
+            return 0;
+        }
+        if self.oldest.get().0 != start {
+            let mut reader = Reader::new(&self.partition, self.isolation(), ClientKey::UNKNOWN);
+            let mut offset = start;
+            // A transaction marker that no consumer has passed yet is not an old record.
+            let timestamp_ms = loop {
+                match reader.batch_at(offset, 0).await {
+                    Ok(Some(read)) if read.is_deliverable => break read.batch.header.max_timestamp,
+                    Ok(Some(read)) if reader.reads < 8 => offset = read.offsets().end,
+                    _ => return 0,
+                }
+            };
+            self.oldest.set((start, timestamp_ms));
+        }
+        let timestamp_ms = self.oldest.get().1;
+        if timestamp_ms < 0 { 0 } else { (reactor::wall_clock_ms() - timestamp_ms).max(0) as u64 }
+    }
+}
+
+pub(super) fn resolve_config(context: &Context, group: &str) -> ShareConfig {
+    ShareConfig::resolve(context.shard.image().group_overrides(group), &context.config.queue)
+}
+
+fn policy_for(config: &ShareConfig) -> Policy {
+    Policy {
+        lock_duration_ms: config.lock_duration_ms.into(),
+        delivery_limit: config.delivery_limit,
+        locks_max: config.locks_max.into(),
+        backoff_ms: config.backoff_ms.clone(),
+        order: match config.priority {
+            _ if config.orders_by_key => DeliveryOrder::Key,
+            SharePriority::Header => DeliveryOrder::Priority,
+            SharePriority::None | SharePriority::Partition => DeliveryOrder::Offset,
+        },
+        has_dead_letter_target: config.dead_letter_topic.is_some(),
+        dead_letters_per_minute_max: config.dead_letters_per_minute_max,
+    }
+}

@@ -1,0 +1,126 @@
+//! Runs queues: per-record delivery from a partition to a group of competing consumers (decision 0045).
+//!
+//! The leader of a partition is the *owner* of all its queues, one per group. It keeps each in a
+//! [`broker_queue::Queue`] state machine, and stores their state in `__share_group_state` through the
+//! [`state_log`]. An acknowledgement is confirmed only once that write is committed. An owner that loses its
+//! leadership or is fenced drops everything, and the next owner loads the committed state.
+//!
+//! A protocol calls [`find`] on the shard that leads the partition, and then uses the [`Queue`]. [`commands`]
+//! creates, resets, describes and deletes queues from any shard.
+
+pub mod commands;
+mod dead_letters;
+mod delivery;
+mod handle;
+mod journal;
+mod owner;
+mod reader;
+mod registration;
+mod state_log;
+mod transfer;
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use broker_shard::PartitionId;
+use broker_shard::queues::{QueueRequest, QueueResponse, QueueStats};
+use wire::kafka::{ErrorCode, Str};
+
+pub use broker_queue::{Acknowledgement, AcquiredRange, Counters, Departure, Outcome};
+pub use delivery::{AcquireLimits, Delivery, Turn};
+pub use handle::Queue;
+pub use journal::Commit;
+
+use crate::context::Context;
+use owner::Owner;
+
+/// The queues of the partitions that one shard leads.
+#[derive(Default)]
+pub struct Queues {
+    owners: RefCell<BTreeMap<PartitionId, Rc<Owner>>>,
+    /// The estimated memory of all queues, in bytes.
+    used_bytes: Rc<Cell<usize>>,
+}
+
+/// The state of a queue on this shard, for metrics.
+pub struct QueueReport {
+    /// The group that the queue belongs to.
+    pub group: Str,
+    /// The partition that the queue reads.
+    pub partition: PartitionId,
+    /// The current state.
+    pub stats: QueueStats,
+    /// The events since this shard loaded the queue.
+    pub counters: Counters,
+}
+
+impl Queues {
+    /// Returns the estimated memory of all queues, in bytes.
+    pub fn used_bytes(&self) -> usize {
+        self.used_bytes.get()
+    }
+
+    /// Returns the state of every queue that is loaded on this shard.
+    pub async fn reports(&self) -> Vec<QueueReport> {
+        let owners: Vec<_> = self.owners.borrow().values().cloned().collect();
+        let mut reports = Vec::new();
+        for queue in owners.iter().flat_map(|owner| owner.queues()) {
+            let (group, partition) = (queue.group.clone(), queue.partition.id);
+            reports.push(QueueReport {
+                group,
+                partition,
+                stats: queue.stats().await,
+                counters: queue.counters(),
+            });
+            reactor::yield_if_needed().await;
+        }
+        reports
+    }
+
+    /// Drops all queues when the shard shuts down.
+    pub fn stop_all(&self) {
+        self.owners.take().values().for_each(|owner| owner.close());
+    }
+}
+
+/// Returns the queue of a group on a partition that this shard leads. The caller must have authorized the client.
+///
+/// The first call for a partition waits until its queues are loaded, which takes as long as their share
+/// coordinator is unavailable. The call is cancel-safe, so the caller should limit the wait.
+///
+/// # Errors
+/// - `NOT_LEADER_OR_FOLLOWER` if this shard does not lead the partition.
+/// - `GROUP_ID_NOT_FOUND` if the group's coordinator has not initialized the queue.
+/// - `COORDINATOR_NOT_AVAILABLE` if that cannot be determined at the moment.
+pub async fn find(
+    context: &Rc<Context>,
+    partition: PartitionId,
+    group: &Str,
+) -> Result<Rc<Queue>, ErrorCode> {
+    let owner = Owner::load(context, partition).await?;
+    match owner.queue(group) {
+        Some(queue) => {
+            queue.refresh_config(context);
+            Ok(queue)
+        }
+        None => Box::pin(commands::restore(context, &owner, group)).await,
+    }
+}
+
+/// Serves a request from another shard or node.
+pub(crate) async fn serve(context: &Rc<Context>, request: QueueRequest) -> QueueResponse {
+    match request {
+        QueueRequest::Commands { group, commands } => {
+            QueueResponse::Commands(commands::serve(context, &group.into(), commands).await)
+        }
+        QueueRequest::Load(partitions) => {
+            for partition in partitions {
+                // The coordinator repeats the request, so it does not matter if the leader has changed.
+                let _ = Owner::start(context, partition.into());
+                reactor::yield_if_needed().await;
+            }
+            QueueResponse::Done
+        }
+    }
+}

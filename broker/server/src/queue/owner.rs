@@ -1,0 +1,326 @@
+//! The owner of the queues of one partition, for one leader epoch. It loads their state, writes their changes
+//! and runs their timers.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::rc::Rc;
+use std::time::Duration;
+
+use broker_queue::limits::TOMBSTONE_LIFETIME_MS;
+use broker_queue::{Clock, DecodeError, LogEpoch, StateEncoder, StoredState, Tombstone};
+use broker_shard::PartitionId;
+use broker_shard::partition::{Leadership, Partition, Role};
+use bytes::Bytes;
+use futures_util::future::select;
+use reactor::injected_bugs::{InjectedBug, is_injected};
+use reactor::sync::Notify;
+use reactor::{Priority, SchedulingGroup};
+use storage::Watch;
+use storage::types::{LeaderEpoch, Offset};
+use tracing::{error, warn};
+use wire::kafka::{ErrorCode, Str};
+
+use super::dead_letters;
+use super::handle::Queue;
+use super::journal::{Journal, now_ms};
+use super::state_log::{StateWriter, WriteKind};
+use crate::context::Context;
+
+/// The longest time between two runs of the maintenance task.
+const MAINTENANCE_INTERVAL_MS: i64 = 1_000;
+/// The size of the updates since the last snapshot below which no snapshot is taken.
+const SNAPSHOT_AFTER_BYTES_MIN: usize = 64 << 10;
+/// The interval at which a new leader checks whether its high watermark is established.
+const ESTABLISHED_POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// The queues of one partition.
+pub(super) struct Owner {
+    pub(super) partition: Rc<Partition>,
+    pub(super) journal: Rc<Journal>,
+    leadership: Leadership,
+    queues: RefCell<BTreeMap<Str, Rc<Queue>>>,
+    /// The recently deleted queues, each with whether a write has included it.
+    tombstones: RefCell<BTreeMap<Str, (Tombstone, bool)>>,
+    is_loaded: Cell<bool>,
+    /// Notified when the load ends or the owner closes.
+    status_changed: Notify,
+    /// The monotonic time before which no further consumed records are deleted.
+    next_deletion_ms: Cell<i64>,
+}
+
+impl Owner {
+    /// Returns the owner of a partition's queues, and starts it if necessary.
+    pub(super) fn start(context: &Rc<Context>, id: PartitionId) -> Result<Rc<Self>, ErrorCode> {
+        let owners = &context.queues.owners;
+        if let Some(owner) = owners.borrow().get(&id).filter(|owner| owner.is_current()) {
+            return Ok(Rc::clone(owner));
+        }
+        let partition =
+            context.shard.partition(id).filter(|partition| partition.leadership().role == Role::Leader);
+        let partition =
+            partition.filter(|_| !context.stopping.has_begun()).ok_or(ErrorCode::NotLeaderOrFollower)?;
+        let owner = Rc::new(Self {
+            leadership: partition.leadership(),
+            partition,
+            journal: Rc::default(),
+            queues: RefCell::default(),
+            tombstones: RefCell::default(),
+            is_loaded: Cell::new(false),
+            status_changed: Notify::new(),
+            next_deletion_ms: Cell::new(0),
+        });
+        owners.borrow_mut().insert(id, Rc::clone(&owner)).inspect(|previous| previous.close());
+        spawn("queue-owner", Rc::clone(&owner).run(Rc::clone(context)));
+        Ok(owner)
+    }
+
+    /// Like [`Self::start`], but waits until the queues are loaded.
+    pub(super) async fn load(context: &Rc<Context>, id: PartitionId) -> Result<Rc<Self>, ErrorCode> {
+        let owner = Self::start(context, id)?;
+        while !owner.is_loaded.get() && owner.journal.check_open().is_ok() {
+            owner.status_changed.notified().await;
+        }
+        owner.journal.check_open().map(|()| owner)
+    }
+
+    pub(super) fn queue(&self, group: &str) -> Option<Rc<Queue>> {
+        self.queues.borrow().get(group).cloned()
+    }
+
+    pub(super) fn queues(&self) -> Vec<Rc<Queue>> {
+        self.queues.borrow().values().cloned().collect()
+    }
+
+    pub(super) fn tombstone(&self, group: &str) -> Option<Tombstone> {
+        self.tombstones.borrow().get(group).map(|(tombstone, _)| *tombstone)
+    }
+
+    /// Adds a queue, in place of any queue or tombstone of its group.
+    pub(super) fn insert(&self, context: &Context, group: &Str, machine: broker_queue::Queue) -> Rc<Queue> {
+        let (partition, journal) = (Rc::clone(&self.partition), Rc::clone(&self.journal));
+        let queue = Queue::new(context, group.detached(), partition, journal, machine);
+        self.tombstones.borrow_mut().remove(group);
+        self.queues.borrow_mut().insert(queue.group.clone(), Rc::clone(&queue)).inspect(|old| old.close());
+        queue
+    }
+
+    /// Replaces any queue of a group by a tombstone.
+    pub(super) fn remove(&self, group: &Str, tombstone: Tombstone) {
+        self.queues.borrow_mut().remove(group).inspect(|old| old.close());
+        self.tombstones.borrow_mut().insert(group.detached(), (tombstone, false));
+    }
+
+    /// Drops all queues, and fails everything that waits for them.
+    pub(super) fn close(&self) {
+        self.journal.close();
+        self.queues.take().values().for_each(|queue| queue.close());
+        self.status_changed.notify_all();
+    }
+
+    fn is_current(&self) -> bool {
+        self.journal.check_open().is_ok() && self.partition.leadership() == self.leadership
+    }
+
+    async fn run(self: Rc<Self>, context: Rc<Context>) {
+        select(select(pin!(self.store(&context)), pin!(self.watch_log())), pin!(self.maintain(&context)))
+            .await;
+        self.close();
+        let mut owners = context.queues.owners.borrow_mut();
+        if owners.get(&self.partition.id).is_some_and(|current| Rc::ptr_eq(current, &self)) {
+            owners.remove(&self.partition.id);
+        }
+    }
+
+    /// Loads the queues, and then writes their changes until this owner is fenced.
+    async fn store(&self, context: &Rc<Context>) -> Option<()> {
+        let (mut writer, writes) =
+            StateWriter::open(context, self.partition.id, self.leadership.epoch).await.ok()?;
+        // Until then, the high watermark can be below records that the previous owner has delivered.
+        while self.partition.check_established().is_err() {
+            reactor::sleep(ESTABLISHED_POLL_INTERVAL).await;
+        }
+        let Some(stored) = self.decode(&writes).await else { return std::future::pending().await };
+        drop(writes);
+        self.journal.check_open().ok()?;
+        self.restore(context, stored);
+        self.is_loaded.set(true);
+        self.status_changed.notify_all();
+        // The first write is a snapshot, which also supersedes any records that the load could not use.
+        let (mut snapshot_bytes, mut update_bytes) = (0, usize::MAX);
+        loop {
+            self.journal.start_write().await;
+            // A closed owner has dropped its queues, and must not write a snapshot without them.
+            self.journal.check_open().ok()?;
+            let is_snapshot = update_bytes > SNAPSHOT_AFTER_BYTES_MIN.max(2 * snapshot_bytes);
+            let (write, queues) = (self.encode(is_snapshot), self.queues());
+            let kind = if is_snapshot {
+                (snapshot_bytes, update_bytes) = (write.len(), 0);
+                WriteKind::Snapshot { has_queues: !queues.is_empty() }
+            } else {
+                update_bytes += write.len();
+                WriteKind::Update { has_queues: !queues.is_empty() }
+            };
+            writer.write(kind, write).await.ok()?;
+            for queue in queues {
+                queue.update(broker_queue::Queue::on_write_committed);
+            }
+            self.journal.finish_write();
+        }
+    }
+
+    /// Decodes the writes up to the first malformed one. Returns `None` if a newer broker wrote them.
+    async fn decode(&self, mut writes: &[Bytes]) -> Option<StoredState> {
+        'decode: loop {
+            let mut stored = StoredState::default();
+            for (index, write) in writes.iter().enumerate() {
+                if let Err(cause) = stored.apply(write, clock()) {
+                    error!(partition = %self.partition.log.name(), %cause, "cannot load the state of queues");
+                    if matches!(cause, DecodeError::UnknownVersion(_)) {
+                        return None;
+                    }
+                    // Older state only causes redeliveries.
+                    writes = &writes[..index];
+                    continue 'decode;
+                }
+                reactor::yield_if_needed().await;
+            }
+            return Some(stored);
+        }
+    }
+
+    fn restore(&self, context: &Context, stored: StoredState) {
+        let intact_end = stored.log_epoch.map_or(i64::MAX, |log_epoch| self.intact_end(log_epoch));
+        for (group, mut machine) in stored.queues {
+            if !is_injected(InjectedBug::QueueNotTruncated) && machine.truncate(intact_end) {
+                let partition = self.partition.log.name();
+                warn!(%partition, %group, offset = intact_end, "the log has lost records that a queue had read");
+            }
+            self.insert(context, &group.into(), machine);
+        }
+        let tombstones =
+            stored.tombstones.into_iter().map(|(group, tombstone)| (group.into(), (tombstone, true)));
+        self.tombstones.borrow_mut().extend(tombstones);
+    }
+
+    /// Returns the offset up to which the log is the one that the stored state refers to. After an unclean
+    /// election, the offsets from there on have other records.
+    fn intact_end(&self, stored: LogEpoch) -> i64 {
+        let (log, epoch) = (&self.partition.log, LeaderEpoch(stored.epoch));
+        let found = log.epoch_end(epoch);
+        let end = if found.end == Offset::NONE { log.end_offset() } else { found.end };
+        if found.epoch == epoch || stored.epoch < 0 { end.0 } else { end.0.min(stored.start_offset) }
+            .max(log.start_offset().0)
+    }
+
+    fn log_epoch(&self) -> LogEpoch {
+        let log = &self.partition.log;
+        let Some(epoch) = log.epoch_at(Offset(self.partition.high_watermark() - 1)) else {
+            return LogEpoch { epoch: -1, start_offset: 0 };
+        };
+        LogEpoch { epoch: epoch.0, start_offset: log.epoch_end(LeaderEpoch(epoch.0 - 1)).end.0.max(0) }
+    }
+
+    fn encode(&self, is_snapshot: bool) -> Bytes {
+        let clock = clock();
+        let mut encoder = StateEncoder::new(is_snapshot, clock, self.log_epoch());
+        for (group, queue) in self.queues.borrow().iter() {
+            encoder.add_queue(group, &mut queue.machine.borrow_mut());
+        }
+        self.tombstones.borrow_mut().retain(|group, (tombstone, is_written)| {
+            let is_needed = !*is_written || clock.wall_ms - tombstone.deleted_at_ms < TOMBSTONE_LIFETIME_MS;
+            if is_needed && (!std::mem::replace(is_written, true) || is_snapshot) {
+                encoder.add_tombstone(group, *tombstone);
+            }
+            is_needed
+        });
+        encoder.finish().into()
+    }
+
+    /// Wakes the waiting consumers when the log grows. Returns when the leadership ends.
+    async fn watch_log(&self) {
+        let watch = Watch::new(1);
+        self.partition.watch(&watch, 0);
+        while self.is_current() {
+            self.queues.borrow().values().for_each(|queue| queue.changed.notify_all());
+            watch.grown().await;
+        }
+    }
+
+    /// Runs timers and starts background work. Returns when the owner closes.
+    async fn maintain(self: &Rc<Self>, context: &Rc<Context>) {
+        while self.is_current() {
+            let has_ttl = self.partition.config().message_ttl_ms >= 0;
+            for queue in self.queues() {
+                queue.refresh_config(context);
+                queue.follow_log_start();
+                if queue
+                    .machine
+                    .borrow()
+                    .next_deadline_ms()
+                    .is_some_and(|deadline_ms| deadline_ms <= now_ms())
+                {
+                    queue.update(|machine| machine.tick(now_ms()));
+                }
+                if queue.machine.borrow().has_dead_letters() && queue.next_transfer_ms.get() <= now_ms() {
+                    queue.next_transfer_ms.set(i64::MAX);
+                    spawn("dead-letters", dead_letters::transfer_all(Rc::clone(context), Rc::clone(&queue)));
+                }
+                if has_ttl && queue.next_expiry_ms.get() <= now_ms() {
+                    queue.next_expiry_ms.set(i64::MAX);
+                    spawn("queue-expiry", expire(Rc::clone(&queue)));
+                }
+                // A queue that waits for memory is not notified when another one frees some.
+                queue.changed.notify_all();
+                reactor::yield_if_needed().await;
+            }
+            self.delete_consumed();
+            reactor::yield_if_needed().await;
+            let due = |queue: &Rc<Queue>| {
+                let expiry_ms = if has_ttl { queue.next_expiry_ms.get() } else { i64::MAX };
+                queue.maintenance_due_ms(&queue.machine.borrow()).min(expiry_ms)
+            };
+            let next_ms =
+                self.queues.borrow().values().map(due).fold(now_ms() + MAINTENANCE_INTERVAL_MS, i64::min);
+            self.journal.wait_for_maintenance(next_ms).await;
+        }
+    }
+
+    /// With `retention.consumed`, advances the log start offset to the first record that any queue needs.
+    fn delete_consumed(self: &Rc<Self>) {
+        if !self.partition.config().retention_consumed || now_ms() < self.next_deletion_ms.get() {
+            return;
+        }
+        let needed_from = |queue: &Rc<Queue>| queue.machine.borrow().committed_start_offset();
+        let Some(Some(consumed)) = self.queues.borrow().values().map(needed_from).min() else { return };
+        // A follower that falls below the log start offset loses its producer state.
+        let offset = consumed.min(self.partition.lowest_in_sync_end());
+        if offset > self.partition.log_start_offset() {
+            self.next_deletion_ms.set(i64::MAX);
+            let owner = Rc::clone(self);
+            spawn("queue-retention", async move {
+                // Storage errors are logged, and the next run tries again.
+                let _ = owner.partition.delete_records(offset).await;
+                owner.next_deletion_ms.set(now_ms() + MAINTENANCE_INTERVAL_MS * 9 / 10);
+            });
+        }
+    }
+}
+
+/// Expires the head of a queue, and schedules the next attempt.
+async fn expire(queue: Rc<Queue>) {
+    let expires_ms = queue.expire_head().await;
+    // The head changes as consumers make progress, so it is checked again soon in any case.
+    let left_ms = expires_ms.map_or(i64::MAX, |at_ms| at_ms.saturating_sub(reactor::wall_clock_ms()));
+    queue.next_expiry_ms.set(now_ms() + left_ms.clamp(10, MAINTENANCE_INTERVAL_MS));
+    queue.journal.schedule_maintenance(queue.next_expiry_ms.get());
+}
+
+/// Starts a task that serves all clients, and so is not charged to the one that happens to cause it.
+fn spawn(name: &'static str, task: impl Future<Output = ()> + 'static) {
+    reactor::spawn_in_group(SchedulingGroup::SYSTEM, Priority::Latency, name, task).detach();
+}
+
+fn clock() -> Clock {
+    Clock { now_ms: now_ms(), wall_ms: reactor::wall_clock_ms() }
+}

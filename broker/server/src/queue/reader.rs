@@ -1,0 +1,110 @@
+//! Reads whole batches from a partition into memory, on behalf of a queue.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use broker_shard::limits::DECOMPRESSED_BATCH_BYTES_MAX;
+use broker_shard::partition::{Isolation, Partition, RackReplica, ReadSpec};
+use reactor::resource::ClientKey;
+use storage::LogRead;
+use wire::kafka::ErrorCode;
+use wire::kafka::record::{Record, Records};
+use wire::kafka::record_batch::{Batch, Batches};
+
+/// A batch of the log.
+#[derive(Clone)]
+pub(super) struct ReadBatch {
+    pub(super) batch: Batch,
+    /// Whether consumers may see its records. Markers, empty batches and aborted batches are not deliverable.
+    pub(super) is_deliverable: bool,
+}
+
+/// Reads batches, and keeps those of the last read for further calls.
+pub(super) struct Reader<'a> {
+    partition: &'a Partition,
+    isolation: Isolation,
+    client: ClientKey,
+    /// The offset that the last read started at.
+    from: i64,
+    batches: Vec<ReadBatch>,
+    /// The number of reads so far.
+    pub(super) reads: usize,
+    /// The size of all reads so far.
+    pub(super) bytes_read: usize,
+}
+
+impl ReadBatch {
+    pub(super) fn offsets(&self) -> Range<i64> {
+        self.batch.header.base_offset..self.batch.header.next_offset()
+    }
+
+    /// Decodes the records, or returns `None` if the batch is malformed.
+    pub(super) fn records(&self) -> Option<Vec<Record>> {
+        Records::new(&self.batch, DECOMPRESSED_BATCH_BYTES_MAX).ok()?.collect::<Result<_, _>>().ok()
+    }
+}
+
+impl<'a> Reader<'a> {
+    pub(super) fn new(partition: &'a Partition, isolation: Isolation, client: ClientKey) -> Self {
+        Self { partition, isolation, client, from: 0, batches: Vec::new(), reads: 0, bytes_read: 0 }
+    }
+
+    /// Returns the first batch that ends after `offset`, if the last read included it.
+    pub(super) fn cached(&self, offset: i64) -> Option<ReadBatch> {
+        let index = self.batches.partition_point(|read| read.offsets().end <= offset);
+        self.batches.get(index).filter(|_| offset >= self.from).cloned()
+    }
+
+    /// Returns the first batch that ends after `offset`, or `None` if none can be read at the moment. If this
+    /// takes a read, it covers that batch or about `bytes_max` bytes, whichever is more.
+    ///
+    /// # Errors
+    /// Fails with `OFFSET_OUT_OF_RANGE` if the offset was deleted, and otherwise like a fetch.
+    pub(super) async fn batch_at(
+        &mut self,
+        offset: i64,
+        bytes_max: usize,
+    ) -> Result<Option<ReadBatch>, ErrorCode> {
+        if let Some(cached) = self.cached(offset) {
+            return Ok(Some(cached));
+        }
+        let spec = ReadSpec {
+            id: self.partition.id,
+            fetch_offset: offset,
+            current_leader_epoch: -1,
+            last_fetched_epoch: -1,
+            bytes_max: bytes_max.max(1),
+            reader: self.client,
+            rack_replica: RackReplica::None,
+            isolation: self.isolation,
+        };
+        let outcome = self.partition.read(&spec, spec.bytes_max).await;
+        if outcome.error != ErrorCode::None {
+            return Err(outcome.error);
+        }
+        // The copy keeps a slow consumer from pinning the buffers of the commit log.
+        let read = LogRead { parts: outcome.parts, bytes: outcome.bytes, ..LogRead::default() };
+        let bytes = read.into_bytes().await.map_err(|_| ErrorCode::KafkaStorageError)?;
+        (self.from, self.reads, self.bytes_read) = (offset, self.reads + 1, self.bytes_read + bytes.len());
+
+        let mut aborted = outcome.aborted.into_vec();
+        aborted.sort_by_key(|transaction| std::cmp::Reverse(transaction.first_offset));
+        let mut aborted_producers = BTreeSet::new();
+        self.batches.clear();
+        for batch in Batches::new(bytes) {
+            let batch = batch.map_err(|_| ErrorCode::CorruptMessage)?;
+            let header = &batch.header;
+            while let Some(transaction) = aborted.pop_if(|next| next.first_offset < header.next_offset()) {
+                aborted_producers.insert(transaction.producer_id);
+            }
+            if header.attributes.is_control() {
+                aborted_producers.remove(&header.producer_id);
+            }
+            let is_aborted =
+                header.attributes.is_transactional() && aborted_producers.contains(&header.producer_id);
+            let is_deliverable = !(is_aborted || header.attributes.is_control() || header.is_empty_batch());
+            self.batches.push(ReadBatch { batch, is_deliverable });
+        }
+        Ok(self.cached(offset))
+    }
+}
