@@ -273,6 +273,24 @@ pub enum InjectedBug {
     QueueNotTruncated,
     /// A delayed command resets or deletes a queue although a later command was applied.
     StaleQueueCommand,
+    /// The share coordinator accepts a write of the current leader epoch without checking the owner's token.
+    EpochOnly,
+    /// The share coordinator lets an owner with an older leader epoch replace the current one.
+    TokenOnly,
+    /// The share coordinator accepts writes from any owner.
+    NoFencing,
+    /// The share coordinator appends a delayed write again, regardless of its number.
+    UnnumberedWrites,
+    /// The share coordinator confirms a repeated write before its original is committed.
+    RepeatedWriteConfirmedEarly,
+    /// The share coordinator gives a new owner its token and state before they are committed.
+    OpenedBeforeCommit,
+    /// The log of `__share_group_state` is trimmed to the end of a snapshot instead of its start.
+    StartBeforeSnapshot,
+    /// The share coordinator applies the writes that follow a missing one.
+    StateGapIgnored,
+    /// A repeated transfer succeeds before the target has committed the original batch.
+    RepeatedCopyConfirmedEarly,
 }
 
 impl InjectedBug {

@@ -11,6 +11,7 @@
 //! | 5 | ACLs, transactions, consumer groups; a standalone node adopts it with its first ACL |
 //! | 6 | `request_percentage` and `controller_mutation_rate`; a standalone node adopts it with the first |
 //! | 7 | election reports and replication requests for unconfirmed replicas; the initial version; subnet ACLs, with which a standalone node adopts it |
+//! | 8 | share groups, streams groups and their settings |
 
 use super::client_quotas::Quota;
 use super::image::{MetadataImage, Node};
@@ -44,6 +45,10 @@ pub const WITH_SUBNET_ACLS: u8 = 7;
 /// The first version at which a new cluster records its version and gets the [`min_isr`](super::min_isr)
 /// default of 2.
 pub const WITH_MIN_ISR_DEFAULT: u8 = 7;
+/// The first version with share groups (KIP-932). An older node could neither run queues nor store their state.
+pub const WITH_SHARE_GROUPS: u8 = 8;
+/// The first version with streams groups (KIP-1071). An older coordinator would lose their members.
+pub const WITH_STREAMS_GROUPS: u8 = 8;
 
 impl Quota {
     /// Returns the lowest cluster version that supports this quota type.
@@ -74,7 +79,21 @@ impl Record {
 impl MetadataImage {
     /// Returns whether transactions are supported. They always are on a standalone node.
     pub fn supports_transactions(&self) -> bool {
-        self.cluster_version() >= WITH_TRANSACTIONS || self.nodes().all(|node| node.registration.is_none())
+        self.supports(WITH_TRANSACTIONS)
+    }
+
+    /// Returns whether share groups are supported. They always are on a standalone node.
+    pub fn supports_share_groups(&self) -> bool {
+        self.supports(WITH_SHARE_GROUPS)
+    }
+
+    /// Returns whether streams groups are supported. They always are on a standalone node.
+    pub fn supports_streams_groups(&self) -> bool {
+        self.supports(WITH_STREAMS_GROUPS)
+    }
+
+    fn supports(&self, version: u8) -> bool {
+        self.cluster_version() >= version || self.nodes().all(|node| node.registration.is_none())
     }
 
     /// Returns the first node id at or above `node` that is not reserved as a broker id for another node's
