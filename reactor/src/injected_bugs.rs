@@ -257,6 +257,24 @@ pub enum InjectedBug {
     CopyBeforeIntent,
     /// A transfer is repeated with a new producer ID and epoch.
     CopyWithoutSequence,
+    /// Two transfers have the same producer ID and epoch, so the target ignores the second.
+    TransferEpochReused,
+    /// `retention.consumed` follows a start offset that is not committed.
+    RetentionBeforeCommit,
+    /// `retention.consumed` deletes records that wait for their dead letter.
+    TrimBeforeDone,
+    /// `retention.consumed` follows the fastest group instead of the slowest.
+    RetentionFollowsFastestGroup,
+    /// A queue delivers aborted records under `read_committed`.
+    AbortedRecordDelivered,
+    /// A queue's new owner makes the records in backoff available at once.
+    BackoffForgotten,
+    /// A queue expires records before their time to live has ended.
+    EarlyExpiry,
+    /// A queue's new owner skips the undelivered records of the lower priority levels.
+    PriorityBacklogLost,
+    /// A closed queue remains charged for its memory.
+    QueueMemoryLeaked,
     /// A record whose lock expires is forgotten.
     LostReturn,
     /// A redelivered record stays available to other consumers.
