@@ -85,6 +85,8 @@ pub mod produce;
 pub mod remove_raft_voter;
 pub mod sasl_authenticate;
 pub mod sasl_handshake;
+pub mod share_acknowledge;
+pub mod share_fetch;
 pub mod share_group_heartbeat;
 pub mod sync_group;
 pub mod transaction_state;

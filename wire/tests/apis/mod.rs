@@ -60,6 +60,8 @@ macro_rules! for_each_api {
         $each!(remove_raft_voter RemoveRaftVoterRequest RemoveRaftVoterResponse);
         $each!(sasl_authenticate SaslAuthenticateRequest SaslAuthenticateResponse);
         $each!(sasl_handshake SaslHandshakeRequest SaslHandshakeResponse);
+        $each!(share_acknowledge ShareAcknowledgeRequest ShareAcknowledgeResponse);
+        $each!(share_fetch ShareFetchRequest ShareFetchResponse);
         $each!(share_group_heartbeat ShareGroupHeartbeatRequest ShareGroupHeartbeatResponse);
         $each!(sync_group SyncGroupRequest SyncGroupResponse);
         $each!(txn_offset_commit TxnOffsetCommitRequest TxnOffsetCommitResponse);
