@@ -1,7 +1,9 @@
 //! The `__consumer_offsets` records of groups that use the consumer protocol (KIP-848).
 //!
-//! A key consists of the record type, the group ID and, for some types, a member ID or a regex. All values
-//! have version 0 and are encoded like those in [`consumer_offsets`](super::consumer_offsets).
+//! A key consists of the record type, the group ID and, for some types, a member ID, a regex or a topic name.
+//! All values have version 0 and are encoded like those in [`consumer_offsets`](super::consumer_offsets).
+//!
+//! Unlike in Kafka, share groups use these records too. [`GroupValue::group_type`] tells the groups apart.
 
 use bytes::Bytes;
 
@@ -18,6 +20,8 @@ messages! {
         epoch: i32 [0+],
         /// A hash of the metadata of the subscribed topics.
         metadata_hash: i64 [0+ tag 0],
+        /// Corelane extension: 0 for a consumer group, 1 for a share group, 2 for a streams group.
+        group_type: i8 [0+ tag 10000],
     }
 
     /// A member's metadata and subscription (Kafka's `ConsumerGroupMemberMetadataValue`).
@@ -81,6 +85,13 @@ messages! {
         version: i64 [0+],
         timestamp: i64 [0+],
     }
+
+    /// Corelane extension: the queues that a share group has on one topic.
+    struct QueuesValue {
+        topic_id: Uuid [0+],
+        /// The lifecycle state of the queue on each partition, by partition index.
+        states: Vec<i8> [0+],
+    }
 }
 
 /// A member's protocol, encoded as a nullable struct.
@@ -135,6 +146,8 @@ pub enum GroupRecordKey {
     Current(Str),
     /// The [`RegexValue`] of this subscription regex.
     Regex(Str),
+    /// The [`QueuesValue`] of the topic with this name. Its record type is far from those that Kafka assigns.
+    Queues(Str),
 }
 
 const KEY_FORM: WireFormat = WireFormat { version: 0, flexible: false };
@@ -152,6 +165,7 @@ impl GroupRecordKey {
             7 => (text()?, Self::Target(text()?)),
             8 => (text()?, Self::Current(text()?)),
             16 => (text()?, Self::Regex(text()?)),
+            10000 => (text()?, Self::Queues(text()?)),
             _ => return Ok(None),
         }))
     }
@@ -166,7 +180,7 @@ impl GroupRecordKey {
         w.finish().into_contiguous()
     }
 
-    /// Returns the record type, and the member ID or regex that follows the group ID.
+    /// Returns the record type, and the member ID, regex or topic name that follows the group ID.
     pub fn parts(&self) -> (i16, Option<&Str>) {
         match self {
             Self::Group => (3, None),
@@ -175,6 +189,7 @@ impl GroupRecordKey {
             Self::Target(id) => (7, Some(id)),
             Self::Current(id) => (8, Some(id)),
             Self::Regex(text) => (16, Some(text)),
+            Self::Queues(topic) => (10000, Some(topic)),
         }
     }
 }

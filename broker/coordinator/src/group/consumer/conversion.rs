@@ -133,7 +133,7 @@ impl<T> GroupCoordinator<T> {
             )
         };
         let record = |kind| Record::Consumer(id.clone(), Entry(kind));
-        let group = |epoch| record(EntryKind::Group(Some(GroupValue { epoch, metadata_hash: 0 })));
+        let group = |epoch| record(EntryKind::Group(Some(GroupValue { epoch, ..GroupValue::default() })));
         let mut records = vec![Record::Group(id.clone(), None)];
         if classic.member_count() == 0 {
             records.push(group(FIRST_EPOCH));

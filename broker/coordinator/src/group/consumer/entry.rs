@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use wire::kafka::consumer_group_records::{
     ClassicMember, ClassicProtocol, CurrentValue, GroupRecordKey, GroupValue, MemberProtocol, MemberValue,
-    RegexValue, TargetEpochValue, TargetValue, TopicPartitions,
+    QueuesValue, RegexValue, TargetEpochValue, TargetValue, TopicPartitions,
 };
 use wire::kafka::consumer_offsets::{decode_value, encode_value};
 use wire::kafka::{DecodeError, Str};
@@ -49,6 +49,7 @@ pub(super) enum EntryKind {
     Target(Str, Option<Arc<[TopicIdPartition]>>),
     Current(Str, Option<Arc<CurrentAssignment>>),
     Regex(Str, Option<Arc<ResolvedRegex>>),
+    Queues(Str, Option<Arc<QueuesValue>>),
 }
 
 impl Entry {
@@ -61,6 +62,7 @@ impl Entry {
             EntryKind::Target(id, _) => GroupRecordKey::Target(id.clone()),
             EntryKind::Current(id, _) => GroupRecordKey::Current(id.clone()),
             EntryKind::Regex(regex, _) => GroupRecordKey::Regex(regex.clone()),
+            EntryKind::Queues(topic, _) => GroupRecordKey::Queues(topic.clone()),
         }
     }
 
@@ -78,6 +80,7 @@ impl Entry {
             GroupRecordKey::Target(id) => EntryKind::Target(id, None),
             GroupRecordKey::Current(id) => EntryKind::Current(id, None),
             GroupRecordKey::Regex(regex) => EntryKind::Regex(regex, None),
+            GroupRecordKey::Queues(topic) => EntryKind::Queues(topic, None),
         })
     }
 
@@ -164,6 +167,7 @@ impl Entry {
                 )
             }
             EntryKind::Current(_, current) => encode_value(&current_value(current.as_ref()?), 0),
+            EntryKind::Queues(_, queues) => encode_value(&**queues.as_ref()?, 0),
             EntryKind::Regex(_, resolved) => {
                 let ResolvedRegex { topics, version, timestamp } = &**resolved.as_ref()?;
                 encode_value(
@@ -190,6 +194,7 @@ impl Entry {
             GroupRecordKey::Current(id) => {
                 EntryKind::Current(id, Some(Arc::new(decode_current_assignment(&decode_value(value)?))))
             }
+            GroupRecordKey::Queues(topic) => EntryKind::Queues(topic, Some(Arc::new(decode_value(value)?))),
             GroupRecordKey::Regex(regex) => {
                 let RegexValue { topics, version, timestamp } = decode_value(value)?;
                 EntryKind::Regex(

@@ -20,7 +20,7 @@ use crate::group::assignor::Assignor;
 /// The epoch of a new group and of its empty target assignment. Members that join before the first assignment
 /// need an epoch above 0.
 pub(super) const FIRST_EPOCH: i32 = 1;
-const NEW_GROUP: GroupValue = GroupValue { epoch: FIRST_EPOCH, metadata_hash: 0 };
+const NEW_GROUP: GroupValue = GroupValue { epoch: FIRST_EPOCH, metadata_hash: 0, group_type: 0 };
 const NO_TARGET: TargetEpochValue = TargetEpochValue { epoch: FIRST_EPOCH, timestamp: 0 };
 /// The number of adjacent partitions whose owner counts share one map entry.
 const BLOCK_LEN: i32 = 16;
@@ -75,6 +75,7 @@ impl State {
             EntryKind::TargetEpoch(value) => self.target = value.unwrap_or(NO_TARGET),
             EntryKind::Regex(regex, Some(resolved)) => drop(self.resolved_regexes.insert(regex, resolved)),
             EntryKind::Regex(regex, None) => drop(self.resolved_regexes.remove(&regex)),
+            EntryKind::Queues(..) => {}
             EntryKind::Member(id, info) => self.update_member(&id, |member, counts| {
                 counts.add_info(&id, &member.info, -1);
                 member.info = info.unwrap_or_default();

@@ -184,7 +184,7 @@ impl<T> Step<'_, T> {
             self.client_key,
             targets.changed.iter().map(|(_, partitions)| partitions.len() * TARGET_PARTITION_BYTES).sum(),
         );
-        let mut group = GroupValue { epoch: state.group.epoch, metadata_hash: targets.hash };
+        let mut group = GroupValue { metadata_hash: targets.hash, ..state.group };
         if targets.epoch == state.target.epoch {
             // Only the topics have changed, so the epoch has not been bumped yet.
             (targets.epoch, group.epoch) = (next_epoch(targets.epoch), next_epoch(group.epoch));
