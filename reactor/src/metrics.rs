@@ -70,6 +70,7 @@ pub enum Section {
     Connections,
     Traffic,
     Topics,
+    Queues,
     CommitLog,
     Storage,
     Cores,

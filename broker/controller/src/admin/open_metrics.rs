@@ -179,6 +179,7 @@ mod tests {
         match section {
             Section::Cluster => "The cluster",
             Section::Topics => "Topics",
+            Section::Queues => "Queues",
             Section::Node => "The node",
             Section::Requests => "Requests",
             Section::Connections => "Connections and memory for clients",
