@@ -3,12 +3,14 @@
 //! A key consists of the record type, the group ID and, for some types, a member ID, a regex or a topic name.
 //! All values have version 0 and are encoded like those in [`consumer_offsets`](super::consumer_offsets).
 //!
-//! Unlike in Kafka, share groups use these records too. [`GroupValue::group_type`] tells the groups apart.
+//! Unlike in Kafka, share groups and streams groups use these records too. [`GroupValue::group_type`] tells
+//! the groups apart.
 
 use bytes::Bytes;
 
 use super::message::{Field, WireFormat};
 use super::reader::{DecodeError, Reader};
+use super::streams_group_heartbeat::{Endpoint, KeyValue};
 use super::types::{Str, Uuid};
 use super::writer::Writer;
 
@@ -35,6 +37,16 @@ messages! {
         rebalance_timeout_ms: i32 [0+] = -1,
         server_assignor: Option<Str> [0+],
         protocol: MemberProtocol [0+ tag 0],
+        /// Corelane extension: present for a member of a streams group.
+        streams: Option<StreamsMember> [0+ tag 10000],
+    }
+
+    /// The metadata that only members of streams groups have.
+    struct StreamsMember {
+        topology_epoch: i32 [0+],
+        process_id: Str [0+],
+        user_endpoint: Option<Endpoint> [0+],
+        client_tags: Vec<KeyValue> [0+],
     }
 
     /// The metadata of a member that uses the classic protocol.
@@ -148,6 +160,8 @@ pub enum GroupRecordKey {
     Regex(Str),
     /// The [`QueuesValue`] of the topic with this name. Its record type is far from those that Kafka assigns.
     Queues(Str),
+    /// The [`Topology`](super::streams_group_heartbeat::Topology) of a streams group.
+    Topology,
 }
 
 const KEY_FORM: WireFormat = WireFormat { version: 0, flexible: false };
@@ -165,6 +179,7 @@ impl GroupRecordKey {
             7 => (text()?, Self::Target(text()?)),
             8 => (text()?, Self::Current(text()?)),
             16 => (text()?, Self::Regex(text()?)),
+            23 => (text()?, Self::Topology),
             10000 => (text()?, Self::Queues(text()?)),
             _ => return Ok(None),
         }))
@@ -189,6 +204,7 @@ impl GroupRecordKey {
             Self::Target(id) => (7, Some(id)),
             Self::Current(id) => (8, Some(id)),
             Self::Regex(text) => (16, Some(text)),
+            Self::Topology => (23, None),
             Self::Queues(topic) => (10000, Some(topic)),
         }
     }

@@ -94,7 +94,6 @@ pub mod share_group_describe;
 pub mod share_group_heartbeat;
 pub mod streams_group_describe;
 pub mod streams_group_heartbeat;
-pub mod streams_group_records;
 pub mod sync_group;
 pub mod transaction_state;
 pub mod txn_offset_commit;

@@ -68,7 +68,7 @@ messages! {
         is_classic: bool [0+],
     }
 
-    /// A member's current or target assignment. Also the value of a target assignment record.
+    /// A member's current or target assignment.
     struct TaskAssignment {
         active_tasks: Vec<TaskIds> [0+],
         standby_tasks: Vec<TaskIds> [0+],

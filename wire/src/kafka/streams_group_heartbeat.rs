@@ -1,6 +1,7 @@
 //! `StreamsGroupHeartbeat` (key 88): joins, stays in or leaves a streams group (KIP-1071).
 //!
-//! `StreamsGroupDescribe` and the records of streams groups share several of these structs.
+//! `StreamsGroupDescribe` and the records of streams groups share several of these structs. Version 1 of
+//! both APIs, which adds topology descriptions (KIP-1331), is not declared.
 
 use super::types::Str;
 

@@ -11,6 +11,7 @@ use wire::kafka::consumer_group_records::{
     QueuesValue, RegexValue, TargetEpochValue, TargetValue, TopicPartitions,
 };
 use wire::kafka::consumer_offsets::{decode_value, encode_value};
+use wire::kafka::streams_group_heartbeat::Topology;
 use wire::kafka::{DecodeError, Str};
 
 use super::member::{
@@ -44,6 +45,7 @@ pub struct Entry(pub(super) EntryKind);
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum EntryKind {
     Group(Option<GroupValue>),
+    Topology(Option<Arc<Topology>>),
     Member(Str, Option<Arc<MemberInfo>>),
     TargetEpoch(Option<TargetEpochValue>),
     Target(Str, Option<Arc<[TopicIdPartition]>>),
@@ -57,6 +59,7 @@ impl Entry {
     pub fn subject(&self) -> GroupRecordKey {
         match &self.0 {
             EntryKind::Group(_) => GroupRecordKey::Group,
+            EntryKind::Topology(_) => GroupRecordKey::Topology,
             EntryKind::Member(id, _) => GroupRecordKey::Member(id.clone()),
             EntryKind::TargetEpoch(_) => GroupRecordKey::TargetEpoch,
             EntryKind::Target(id, _) => GroupRecordKey::Target(id.clone()),
@@ -75,6 +78,7 @@ impl Entry {
     fn tombstone_for(subject: GroupRecordKey) -> Self {
         Self(match subject {
             GroupRecordKey::Group => EntryKind::Group(None),
+            GroupRecordKey::Topology => EntryKind::Topology(None),
             GroupRecordKey::Member(id) => EntryKind::Member(id, None),
             GroupRecordKey::TargetEpoch => EntryKind::TargetEpoch(None),
             GroupRecordKey::Target(id) => EntryKind::Target(id, None),
@@ -157,6 +161,7 @@ impl Entry {
     pub fn encode(&self) -> Option<Bytes> {
         Some(match &self.0 {
             EntryKind::Group(value) => encode_value(value.as_ref()?, 0),
+            EntryKind::Topology(topology) => encode_value(&**topology.as_ref()?, 0),
             EntryKind::Member(_, info) => encode_value(&member_value(info.as_ref()?), 0),
             EntryKind::TargetEpoch(value) => encode_value(value.as_ref()?, 0),
             EntryKind::Target(_, target) => {
@@ -183,6 +188,9 @@ impl Entry {
         let Some(value) = value else { return Ok(Self::tombstone_for(subject)) };
         Ok(Self(match subject {
             GroupRecordKey::Group => EntryKind::Group(Some(decode_value(value)?)),
+            GroupRecordKey::Topology => {
+                EntryKind::Topology(Some(Arc::new(decode_value(Bytes::copy_from_slice(&value))?)))
+            }
             GroupRecordKey::Member(id) => {
                 EntryKind::Member(id, Some(Arc::new(decode_member_info(&decode_value(value)?))))
             }
@@ -232,6 +240,7 @@ fn member_value(info: &MemberInfo) -> MemberValue {
         subscribed_topic_names: info.topics.to_list(),
         subscribed_topic_regex: Some(info.regex.clone().unwrap_or_default()),
         rebalance_timeout_ms: info.rebalance_timeout_ms,
+        streams: None,
         server_assignor: info.assignor.map(|assignor| Str::from_static(assignor.name())),
         protocol: info.classic.clone().map_or(MemberProtocol::Consumer, MemberProtocol::Classic),
     }

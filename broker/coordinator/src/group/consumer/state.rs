@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use rpds::RedBlackTreeMap;
 use wire::kafka::consumer_group_records::{GroupValue, TargetEpochValue};
+use wire::kafka::streams_group_heartbeat::Topology;
 use wire::kafka::{ErrorCode, Str};
 
 use super::entry::{Entry, EntryKind};
@@ -32,6 +33,8 @@ pub(super) type Members = RedBlackTreeMap<Str, Member>;
 #[derive(Debug, PartialEq)]
 pub(super) struct State {
     pub(super) group: GroupValue,
+    /// The topology, which only a streams group has.
+    pub(super) topology: Option<Arc<Topology>>,
     /// The epoch of the target assignment. Its timestamp is when that was applied or the last member left.
     pub(super) target: TargetEpochValue,
     pub(super) members: Members,
@@ -62,6 +65,7 @@ impl State {
     pub(super) fn new() -> Self {
         Self {
             group: NEW_GROUP,
+            topology: None,
             target: NO_TARGET,
             members: Members::new(),
             resolved_regexes: BTreeMap::new(),
@@ -72,6 +76,7 @@ impl State {
     pub(super) fn apply(&mut self, entry: &Entry) {
         match entry.0.clone() {
             EntryKind::Group(value) => self.group = value.unwrap_or(NEW_GROUP),
+            EntryKind::Topology(topology) => self.topology = topology,
             EntryKind::TargetEpoch(value) => self.target = value.unwrap_or(NO_TARGET),
             EntryKind::Regex(regex, Some(resolved)) => drop(self.resolved_regexes.insert(regex, resolved)),
             EntryKind::Regex(regex, None) => drop(self.resolved_regexes.remove(&regex)),
