@@ -6,8 +6,9 @@ pub(crate) use broker_controller::limits::{METADATA_CHANGE_TIMEOUT, PARTITIONS_P
 pub(crate) use broker_coordinator::limits::OFFSETS_PER_YIELD;
 pub(crate) use broker_model::limits::{QUORUM_HEARTBEAT_INTERVAL, THROTTLE_MAX};
 pub(crate) use broker_server::limits::{
-    FETCH_ENTRIES_PER_YIELD, LEADERSHIP_CHECKS_PER_REQUEST, PARK_FAILED_READ_TIMEOUT,
-    PRODUCE_ERROR_DETAILS_MAX,
+    FETCH_ENTRIES_PER_YIELD, LEADERSHIP_CHECKS_PER_REQUEST, PARK_FAILED_PRODUCE_TIMEOUT,
+    PARK_FAILED_READ_TIMEOUT, PARK_FAILED_THROTTLE, PRODUCE_ERROR_DETAILS_MAX, QUEUE_ERROR_DELAY,
+    SHARE_SESSION_PARTITIONS_MAX,
 };
 pub use broker_shard::limits::FRAME_WITHOUT_RECORDS_BYTES_MAX;
 pub(crate) use broker_shard::limits::{
@@ -47,6 +48,8 @@ pub const FRAMES_PER_YIELD: u32 = 8;
 /// The maximum number of partitions in a fetch session (KIP-227). They must fit in one request, because a
 /// client that loses its session lists all of them.
 pub const FETCH_SESSION_PARTITIONS_MAX: usize = REQUEST_HEAP_BYTES_MAX / size_of::<FetchPartition>();
+/// How long a share consumer waits for its acknowledgements to be committed, before it gets a retriable error.
+pub const ACKNOWLEDGEMENT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The bytes of ready responses that are batched into one send.
 pub const SEND_BATCH_BYTES: usize = 1 << 20;
 /// How often a muted connection checks whether the broker is shutting down.

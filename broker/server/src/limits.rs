@@ -169,6 +169,20 @@ pub const SHUTDOWN_UNREAD_TIMEOUT: Duration = Duration::from_secs(1);
 pub const SHUTDOWN_AUTH_TIMEOUT: Duration = Duration::from_secs(1);
 /// The number of entries in a fetch's per-partition lists that are created or dropped between yields.
 pub const FETCH_ENTRIES_PER_YIELD: usize = 512;
+/// The maximum number of partitions in a share session.
+pub const SHARE_SESSION_PARTITIONS_MAX: usize = 10_000;
+/// The bytes that a share session retains, excluding its names and partitions.
+pub const SHARE_SESSION_BYTES: usize = 512;
+/// The bytes that a share session retains per partition.
+pub const SHARE_SESSION_PARTITION_BYTES: usize = 48;
+/// The maximum size of the records in one fetch from queues, unless a single batch is larger.
+pub const QUEUE_DELIVERY_BYTES_MAX: usize = 4 << 20;
+/// The size of the records that a fetch from a queue gets even if the `responses` pool is full.
+pub const QUEUE_DELIVERY_UNCHARGED_BYTES: usize = 128 << 10;
+/// How long a fetch from queues is delayed if it has errors and no records.
+pub const QUEUE_ERROR_DELAY: Duration = Duration::from_millis(100);
+/// How long a fetch asks about a queue that its owner does not have, before it turns to other partitions.
+pub const QUEUE_LOOKUP_TIMEOUT: Duration = Duration::from_millis(100);
 /// The longest that a connection to the inter-node listener waits because of `max.connection.creation.rate`.
 pub const INTER_NODE_ACCEPT_DELAY_MAX: Duration = Duration::from_millis(500);
 /// The maximum number of leadership checks that one request may trigger for sequence gaps or unknown epochs.

@@ -15,6 +15,7 @@ pub mod records;
 pub mod request;
 pub mod response;
 pub mod security;
+pub mod share;
 pub mod table;
 pub mod topics;
 pub mod transactions;

@@ -21,6 +21,7 @@ use super::records::{delete_records, describe_producers, fetch, list_offsets, of
 use super::request::decode;
 use super::response::Response;
 use super::security::{acls, cluster_authorization, sasl, scram_credentials};
+use super::share;
 use super::topics::{
     create_partitions, create_topics, delete_topics, describe_topic_partitions, elect_leaders, metadata,
     reassignments,
@@ -244,6 +245,9 @@ table! {
                                                     => describe_topic_partitions::handle;
     Read,       LISTS,    Serial, Proportional: share_group_heartbeat::ShareGroupHeartbeatRequest
                                                     => unsupported::share_group_heartbeat;
+    Read,       FETCH,    Serial, Records:      share_fetch::ShareFetchRequest => share::fetch::handle;
+    Write,      LISTS,    Serial, Proportional: share_acknowledge::ShareAcknowledgeRequest
+                                                    => share::acknowledge::handle;
     Controller, COMMANDS, Serial, Proportional: add_raft_voter::AddRaftVoterRequest => voters::add;
     Controller, COMMANDS, Serial, Proportional: remove_raft_voter::RemoveRaftVoterRequest => voters::remove;
 }

@@ -30,6 +30,7 @@ use broker_server::net::handshake;
 use broker_server::net::outgoing::OutgoingFrame;
 use broker_server::net::protocol::Protocol;
 use broker_server::peer::ClientLiveness;
+use broker_server::queue::sessions;
 use futures_util::future::{Either, select};
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::resource::CpuMeter;
@@ -93,6 +94,7 @@ impl Protocol for KafkaProtocol {
         queue.changed.notify_all();
         writer.await;
         self.fetch_sessions.borrow_mut().remove_for_connection(connection.peer().connection);
+        sessions::end_for_connection(&connection.context, connection.peer().connection).await;
     }
 }
 

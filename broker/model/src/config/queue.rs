@@ -25,6 +25,9 @@ settings! {
         "group.share.min.partition.max.record.locks" => locks_min: i32 = Some("1"), check: Check::AtLeast(1);
         /// The highest share.partition.max.record.locks that a group may set. Kafka's default is 4000.
         "group.share.max.partition.max.record.locks" => locks_max: i32 = Some("10000000"), check: Check::AtLeast(1);
+        /// The maximum number of share sessions per broker. Each share consumer has one with every broker that
+        /// it fetches from.
+        "group.share.max.share.sessions" => sessions_max: i32 = Some("2000"), check: Check::AtLeast(1);
         /// The prefix that the name of every dead-letter topic must have. It may be empty.
         "errors.deadletterqueue.topic.name.prefix" => dead_letter_prefix: String = Some("dlq.");
         /// Whether the broker creates a group's dead-letter topic if it does not exist when it is first needed.

@@ -59,6 +59,18 @@ pub struct Delivery {
     pub is_isolated: bool,
 }
 
+impl Delivery {
+    /// Returns the number of acquired offsets.
+    pub fn records(&self) -> u64 {
+        self.acquired.iter().map(|range| range.offsets.end.abs_diff(range.offsets.start)).sum()
+    }
+
+    /// Returns the size of the batches.
+    pub fn bytes(&self) -> usize {
+        self.batches.iter().map(Bytes::len).sum()
+    }
+}
+
 /// A waiting consumer's place at the front of the line. The next consumer is woken when this is dropped.
 pub struct Turn {
     _permit: Permit,
@@ -107,6 +119,11 @@ impl Queue {
         acquired.sort_unstable_by_key(|range| range.offsets.start);
         let batches = batches.into_values().map(|(batch, records)| trim(batch, records, &acquired)).collect();
         Ok(Delivery { batches, acquired, is_isolated: pending.acquisition.is_isolated() })
+    }
+
+    /// Returns whether [`Self::acquire`] may find records for a consumer.
+    pub fn is_ready(&self, consumer: &str) -> bool {
+        self.machine.borrow().readiness(consumer, self.horizon()) == Readiness::Ready
     }
 
     /// Waits until [`Self::acquire`] may find records for a consumer, or would fail. Consumers are woken one

@@ -242,7 +242,8 @@ impl Queue {
     }
 }
 
-pub(super) fn resolve_config(context: &Context, group: &str) -> ShareConfig {
+/// Returns the current settings of a group.
+pub fn resolve_config(context: &Context, group: &str) -> ShareConfig {
     ShareConfig::resolve(context.shard.image().group_overrides(group), &context.config.queue)
 }
 

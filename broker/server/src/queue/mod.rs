@@ -5,17 +5,21 @@
 //! [`state_log`]. An acknowledgement is confirmed only once that write is committed. An owner that loses its
 //! leadership or is fenced drops everything, and the next owner loads the committed state.
 //!
-//! A protocol calls [`find`] on the shard that leads the partition, and then uses the [`Queue`]. [`commands`]
-//! creates, resets, describes and deletes queues from any shard.
+//! A protocol serves a consumer from any shard of the node with [`sessions`], [`fetch`] and [`consumer`]. Those
+//! call [`find`] on the shard that leads the partition, and then use the [`Queue`]. [`commands`] creates,
+//! resets, describes and deletes queues from any shard.
 
 pub mod commands;
+pub mod consumer;
 mod dead_letters;
 mod delivery;
+pub mod fetch;
 mod handle;
 mod journal;
 mod owner;
 mod reader;
 mod registration;
+pub mod sessions;
 mod state_log;
 mod transfer;
 
@@ -29,7 +33,7 @@ use wire::kafka::{ErrorCode, Str};
 
 pub use broker_queue::{Acknowledgement, AcquiredRange, Counters, Departure, Outcome};
 pub use delivery::{AcquireLimits, Delivery, Turn};
-pub use handle::Queue;
+pub use handle::{Queue, resolve_config};
 pub use journal::Commit;
 
 use crate::context::Context;
@@ -41,6 +45,7 @@ pub struct Queues {
     owners: RefCell<BTreeMap<PartitionId, Rc<Owner>>>,
     /// The estimated memory of all queues, in bytes.
     used_bytes: Rc<Cell<usize>>,
+    sessions: sessions::Sessions,
 }
 
 /// The state of a queue on this shard, for metrics.

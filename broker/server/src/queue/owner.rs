@@ -84,6 +84,10 @@ impl Owner {
         owner.journal.check_open().map(|()| owner)
     }
 
+    pub(super) fn is_loaded(&self) -> bool {
+        self.is_loaded.get()
+    }
+
     pub(super) fn queue(&self, group: &str) -> Option<Rc<Queue>> {
         self.queues.borrow().get(group).cloned()
     }

@@ -83,6 +83,13 @@ impl PartLists {
         truncated_bytes
     }
 
+    /// Returns `bytes` in a form that holds `reservation` until it is dropped, on any shard.
+    pub fn attach(&self, reservation: Reservation, bytes: Bytes) -> Bytes {
+        let id = self.next_id.replace(self.next_id.get() + 1);
+        self.charged.borrow_mut().insert(id, reservation);
+        Bytes::from_owner(ChargedPart { bytes, id, release_tx: self.release_tx.clone() })
+    }
+
     /// Releases the reservations of the lists that have been dropped.
     pub(super) fn apply_releases(&self) {
         while let Ok(id) = self.release_rx.try_recv() {
@@ -93,10 +100,7 @@ impl PartLists {
     fn hold_until_dropped(&self, reservation: Reservation, parts: &mut [ReadPart]) {
         let last = parts.iter_mut().rfind(|part| matches!(part, ReadPart::Memory(_)));
         if let Some(ReadPart::Memory(bytes)) = last {
-            let id = self.next_id.replace(self.next_id.get() + 1);
-            self.charged.borrow_mut().insert(id, reservation);
-            let release_tx = self.release_tx.clone();
-            *bytes = Bytes::from_owner(ChargedPart { bytes: std::mem::take(bytes), id, release_tx });
+            *bytes = self.attach(reservation, std::mem::take(bytes));
         }
     }
 }

@@ -1,0 +1,251 @@
+//! Share sessions (KIP-932): the partitions that a consumer fetches from this broker, and the epoch of its next
+//! request.
+//!
+//! A session lives on the shard of the connection that opened it, and ends with that connection. It needs no
+//! timeout of its own, because idle connections are closed and locks expire. A request on another connection
+//! finds the session by asking the other shards within its [`Reach`].
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use broker_model::ids::ShardId;
+use broker_shard::PartitionId;
+use futures_util::future::join_all;
+use reactor::resource::Reservation;
+use wire::kafka::ErrorCode;
+
+use super::Departure;
+use super::consumer::{self, Consumer};
+use crate::context::Context;
+use crate::limits::{SHARE_SESSION_BYTES, SHARE_SESSION_PARTITION_BYTES, SHARE_SESSION_PARTITIONS_MAX};
+use crate::peer::Caller;
+use crate::route::Reach;
+
+/// The share sessions of one shard's connections.
+#[derive(Default)]
+pub(super) struct Sessions {
+    by_consumer: RefCell<BTreeMap<Arc<Consumer>, Session>>,
+    /// The consumers by connection ID and session ID.
+    by_connection: RefCell<BTreeMap<(u64, u64), Arc<Consumer>>>,
+    /// For each connection that has used a session of another shard, the last such shard.
+    remote_shards: RefCell<BTreeMap<u64, ShardId>>,
+    last_id: Cell<u64>,
+}
+
+struct Session {
+    id: u64,
+    connection: u64,
+    consumer: Arc<Consumer>,
+    next_epoch: i32,
+    partitions: BTreeSet<PartitionId>,
+    /// Counts the fetches, each of which starts at the next partition.
+    rotation: usize,
+    memory: Reservation,
+}
+
+/// The changes that a fetch makes to its session.
+#[derive(Default)]
+pub struct SessionUpdate {
+    /// The partitions to add.
+    pub added: Vec<PartitionId>,
+    /// The partitions to remove afterwards. The consumer keeps the records that it holds there.
+    pub forgotten: Vec<PartitionId>,
+}
+
+/// A session as one request sees it.
+pub struct SessionView {
+    /// The session's consumer.
+    pub consumer: Arc<Consumer>,
+    /// The partitions to fetch, in the order of this request's turn, or those of a closed session.
+    pub partitions: Vec<PartitionId>,
+    shard: ShardId,
+    id: u64,
+}
+
+/// Opens a session whose next epoch is 1. As in Kafka, it replaces any other session of the consumer, and the
+/// consumer keeps its records.
+///
+/// # Errors
+/// Fails with `SHARE_SESSION_LIMIT_REACHED` if there are too many sessions or they use too much memory.
+pub async fn open(
+    context: &Rc<Context>,
+    caller: &Caller<'_>,
+    reach: Reach,
+    consumer: &Consumer,
+    update: &SessionUpdate,
+) -> Result<SessionView, ErrorCode> {
+    let consumer = Arc::new(Consumer { group: consumer.group.detached(), name: consumer.name.detached() });
+    let replace = |shard| {
+        let consumer = Arc::clone(&consumer);
+        context.on_shard(shard, move |home| async move {
+            home.queues.sessions.remove(&consumer);
+            home.queues.sessions.by_consumer.borrow().len()
+        })
+    };
+    let elsewhere: usize =
+        join_all(other_shards(context, reach).map(replace)).await.into_iter().flatten().sum();
+    let sessions = &context.queues.sessions;
+    sessions.remove(&consumer);
+    let has_room =
+        elsewhere + sessions.by_consumer.borrow().len() < context.config.queue.sessions_max as usize;
+    let memory =
+        context.shard.memory.sessions.try_reserve(caller.key, SHARE_SESSION_BYTES).filter(|_| has_room);
+    let (id, connection) = (sessions.last_id.get() + 1, caller.peer.connection);
+    sessions.last_id.set(id);
+    let mut session = Session {
+        id,
+        connection,
+        consumer: Arc::clone(&consumer),
+        next_epoch: 1,
+        partitions: BTreeSet::new(),
+        // Consumers that start together should not all begin with the same partition.
+        rotation: id as usize,
+        memory: memory.ok_or(ErrorCode::ShareSessionLimitReached)?,
+    };
+    let partitions = session.update(update)?;
+    sessions.by_connection.borrow_mut().insert((connection, id), Arc::clone(&consumer));
+    sessions.by_consumer.borrow_mut().insert(Arc::clone(&consumer), session);
+    Ok(SessionView { consumer, partitions, shard: context.shard.index, id })
+}
+
+/// Checks and advances the epoch of a session. Only a fetch has an `update`, and gets the partitions.
+///
+/// # Errors
+/// Fails with `SHARE_SESSION_NOT_FOUND` or `INVALID_SHARE_SESSION_EPOCH`, or with `SHARE_SESSION_LIMIT_REACHED`
+/// if the session would become too large. The consumer must then open a new session.
+pub async fn advance(
+    context: &Rc<Context>,
+    caller: &Caller<'_>,
+    reach: Reach,
+    consumer: Consumer,
+    epoch: i32,
+    update: Option<SessionUpdate>,
+) -> Result<SessionView, ErrorCode> {
+    find(context, caller, reach, move |home| {
+        let mut sessions = home.queues.sessions.by_consumer.borrow_mut();
+        let session = sessions.get_mut(&consumer)?;
+        if session.next_epoch != epoch {
+            return Some(Err(ErrorCode::InvalidShareSessionEpoch));
+        }
+        let partitions = update.as_ref().map_or(Ok(Vec::new()), |update| session.update(update));
+        Some(partitions.map(|partitions| {
+            session.next_epoch = epoch.checked_add(1).unwrap_or(1);
+            session.view(home, partitions)
+        }))
+    })
+    .await
+}
+
+/// Removes a session. The caller should apply the last acknowledgements, and then [release](consumer::release)
+/// the remaining records.
+///
+/// # Errors
+/// Fails with `SHARE_SESSION_NOT_FOUND`.
+pub async fn close(
+    context: &Rc<Context>,
+    caller: &Caller<'_>,
+    reach: Reach,
+    consumer: Consumer,
+) -> Result<SessionView, ErrorCode> {
+    find(context, caller, reach, move |home| {
+        let session = home.queues.sessions.remove(&consumer)?;
+        Some(Ok(session.view(home, session.partitions.iter().copied().collect())))
+    })
+    .await
+}
+
+/// Ends the sessions that a closed connection had opened, and releases their records.
+pub async fn end_for_connection(context: &Rc<Context>, connection: u64) {
+    let sessions = &context.queues.sessions;
+    sessions.remote_shards.borrow_mut().remove(&connection);
+    while let Some(session) = sessions.remove_one_of(connection) {
+        // A shutdown is not the consumer's failure, and must not take its records to the delivery limit.
+        if !context.stopping.has_begun() {
+            let partitions: Vec<_> = session.partitions.into_iter().collect();
+            // Boxed to keep the future of every connection small.
+            Box::pin(consumer::release(context, &session.consumer, &partitions, Departure::Lost)).await;
+        }
+    }
+}
+
+impl SessionView {
+    /// Returns whether the session has been neither closed nor replaced since.
+    pub(super) async fn is_open(&self, context: &Rc<Context>) -> bool {
+        let (consumer, id) = (Arc::clone(&self.consumer), self.id);
+        let check = move |home: Rc<Context>| async move {
+            home.queues.sessions.by_consumer.borrow().get(&consumer).is_some_and(|session| session.id == id)
+        };
+        context.on_shard(self.shard, check).await.unwrap_or(false)
+    }
+}
+
+impl Sessions {
+    fn remove(&self, consumer: &Consumer) -> Option<Session> {
+        let session = self.by_consumer.borrow_mut().remove(consumer)?;
+        self.by_connection.borrow_mut().remove(&(session.connection, session.id));
+        Some(session)
+    }
+
+    fn remove_one_of(&self, connection: u64) -> Option<Session> {
+        let ids = (connection, 0)..=(connection, u64::MAX);
+        let consumer = Arc::clone(self.by_connection.borrow().range(ids).next()?.1);
+        self.remove(&consumer)
+    }
+}
+
+impl Session {
+    /// Applies a fetch's changes, unless they exceed a limit, and returns the partitions for that fetch.
+    fn update(&mut self, update: &SessionUpdate) -> Result<Vec<PartitionId>, ErrorCode> {
+        let count =
+            self.partitions.len() + update.added.iter().filter(|id| !self.partitions.contains(id)).count();
+        let names_bytes = self.consumer.group.len() + self.consumer.name.len();
+        let bytes = SHARE_SESSION_BYTES + names_bytes + count * SHARE_SESSION_PARTITION_BYTES;
+        if count > SHARE_SESSION_PARTITIONS_MAX
+            || (bytes != self.memory.bytes() && !self.memory.try_resize(bytes))
+        {
+            return Err(ErrorCode::ShareSessionLimitReached);
+        }
+        self.partitions.extend(&update.added);
+        for id in &update.forgotten {
+            self.partitions.remove(id);
+        }
+        let mut partitions: Vec<_> = self.partitions.iter().copied().collect();
+        self.rotation += 1;
+        partitions.rotate_left(self.rotation % self.partitions.len().max(1));
+        Ok(partitions)
+    }
+
+    fn view(&self, home: &Context, partitions: Vec<PartitionId>) -> SessionView {
+        SessionView { consumer: Arc::clone(&self.consumer), partitions, shard: home.shard.index, id: self.id }
+    }
+}
+
+/// Calls `visit` on one shard after another, until it finds the session and returns a result.
+async fn find(
+    context: &Rc<Context>,
+    caller: &Caller<'_>,
+    reach: Reach,
+    visit: impl Fn(&Context) -> Option<Result<SessionView, ErrorCode>> + Send + Sync + 'static,
+) -> Result<SessionView, ErrorCode> {
+    if let Some(result) = visit(context) {
+        return result;
+    }
+    let (visit, remote_shards) = (Arc::new(visit), &context.queues.sessions.remote_shards);
+    let last = remote_shards.borrow().get(&caller.peer.connection).copied();
+    for shard in last.into_iter().chain(other_shards(context, reach).filter(|shard| Some(*shard) != last)) {
+        let visit = Arc::clone(&visit);
+        if let Ok(Some(result)) = context.on_shard(shard, move |home| async move { visit(&home) }).await {
+            remote_shards.borrow_mut().insert(caller.peer.connection, shard);
+            return result;
+        }
+    }
+    Err(ErrorCode::ShareSessionNotFound)
+}
+
+/// Returns the other shards that clients see as the same broker as this one.
+fn other_shards(context: &Context, reach: Reach) -> impl Iterator<Item = ShardId> {
+    let (local, count) = (context.shard.index, if reach == Reach::Node { context.mesh.shards() } else { 0 });
+    (0..count).map(ShardId).filter(move |shard| *shard != local)
+}
