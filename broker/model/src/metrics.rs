@@ -5,6 +5,8 @@
 //! Cardinality does not grow with the number of partitions, connections or clients: series are per API, per
 //! error code and per task name.
 
+pub mod queues;
+
 use std::cell::{OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,6 +21,9 @@ use crate::activity::{ClusterReport, PartitionScan};
 /// The number of histogram buckets. Bucket `n` counts the values below `2^n` that no lower bucket counts, and
 /// the last bucket counts the rest.
 pub const HISTOGRAM_BUCKETS: usize = 24;
+
+/// The length of the longest group ID that is exported as a label.
+const GROUP_LABEL_BYTES_MAX: usize = 255;
 
 /// A histogram of durations in microseconds, with power-of-two buckets.
 #[derive(Debug, Default)]
@@ -342,12 +347,10 @@ pub struct ConsumerLags {
 }
 
 impl ConsumerLags {
-    const GROUP_BYTES_MAX: usize = 255;
-
     /// Adds `entry`, if there is one, keeping only the `limit` largest lags.
     pub fn add(&mut self, entry: Option<(Option<u64>, Str, Str)>, limit: usize) {
         let Some((lag, group, topic)) = entry else { return };
-        match lag.filter(|_| group.len() <= Self::GROUP_BYTES_MAX) {
+        match lag.filter(|_| group.len() <= GROUP_LABEL_BYTES_MAX) {
             Some(lag) => _ = self.largest.insert((lag, group, topic)),
             None => self.omitted += 1,
         }
@@ -385,6 +388,8 @@ pub struct ShardSnapshot {
     pub groups: u64,
     /// The lags of those groups, as computed a few seconds ago.
     pub lags: std::sync::Arc<ConsumerLags>,
+    /// The series of all queues on the node, as computed a few seconds ago. Only one shard has them.
+    pub queues: Option<std::sync::Arc<queues::QueueSeries>>,
     /// The sizes and traffic of the shard's partitions, as scanned a few seconds ago.
     pub partition_scan: std::sync::Arc<PartitionScan>,
     /// The node's view of the cluster. Only one shard has it.

@@ -9,6 +9,7 @@ use broker_model::metrics::{
     BudgetSnapshot, ConsumerLags, MemoryUse, Metrics, ShardSnapshot, SnapshotRequest,
 };
 use broker_server::context::Context;
+use broker_server::queue;
 use broker_server::transactions::lag;
 
 use crate::limits::{STALL_LOG_INTERVAL, STALL_LOG_THRESHOLD};
@@ -23,6 +24,7 @@ pub(super) async fn serve_snapshots(context: Rc<Context>, requests: Receiver<Sna
             lag::run_lag_monitor(context.clone(), lags.clone()),
         )
         .detach();
+        queue::metrics::spawn(&context);
     }
     while let Ok(reply) = requests.recv().await {
         // The requester may have timed out.
@@ -73,6 +75,7 @@ fn snapshot(context: &Context, lags: Arc<ConsumerLags>) -> ShardSnapshot {
         partitions: shard.partition_count() as u64,
         groups: context.groups.group_count() as u64,
         lags,
+        queues: context.queues.series(),
         partition_scan: context.monitor.partition_scan(),
         cluster: context.monitor.cluster_report(),
     }
@@ -93,6 +96,8 @@ fn memory_usage(context: &Context) -> Vec<MemoryUse> {
     let groups = context.groups.memory();
     let (used_bytes, limit_bytes) = (groups.used() as u64, groups.limit() as u64);
     usage.push(MemoryUse { kind: "groups", used_bytes, limit_bytes });
+    let (used_bytes, limit_bytes) = (context.queues.used_bytes() as u64, context.config.queue.bytes_max);
+    usage.push(MemoryUse { kind: "queues", used_bytes, limit_bytes });
     let store = context.shard.store.stats();
     let (used_bytes, limit_bytes) = (store.producer_bytes, store.producer_bytes_max);
     usage.push(MemoryUse { kind: "producers", used_bytes, limit_bytes });

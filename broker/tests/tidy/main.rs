@@ -325,7 +325,7 @@ fn warn_and_error_logs_have_fields_and_are_documented() {
 }
 
 /// Data plane log messages that need no rate limiter, grouped by what bounds their rate.
-const RATE_LIMIT_EXEMPT_MESSAGES: [&str; 22] = [
+const RATE_LIMIT_EXEMPT_MESSAGES: [&str; 25] = [
     // The rate limiter's own summary, at most once per second.
     "suppressed client-triggered log messages",
     // Logged once, or with their own backoff.
@@ -350,6 +350,10 @@ const RATE_LIMIT_EXEMPT_MESSAGES: [&str; 22] = [
     "failed to trim offsets log",
     "many coordinator log ranges were unreadable",
     "skipping unreadable coordinator records",
+    // Logged once per load of a partition's queues.
+    "cannot load the state of queues",
+    "the log has lost records that a queue had read",
+    "the state of a queue was lost; it restarts at the log start offset",
     // Logged only if there is a bug.
     "failed to encode group records",
 ];

@@ -137,12 +137,9 @@ pub(super) const FAMILIES: &[Family] = &[
             alert_hint: "keeps growing: run `corelane group describe`",
         },
         read: Reader::Integer(|scrape| {
-            let escaped = |text: &str| text.replace('\\', r"\\").replace('"', r#"\""#).replace('\n', r"\n");
             let largest = scrape.lags.largest.iter();
             // A group that is moving may be reported by two shards.
-            let series = largest.map(|(lag, group, topic)| {
-                (vec![("group", escaped(group)), ("topic", escaped(topic))], *lag)
-            });
+            let series = largest.map(|(lag, group, topic)| (group_and_topic(group, topic), *lag));
             series.collect::<BTreeMap<_, _>>().into_iter().collect()
         }),
     },
@@ -516,6 +513,12 @@ fn closed(scrape: &Scrape) -> Series<u64> {
 }
 
 /// Returns one series per shard and memory kind.
+/// Returns the labels for a group and a topic. A group ID can contain any character, and the encoder escapes none.
+pub(super) fn group_and_topic(group: &str, topic: &str) -> Labels {
+    let group = group.replace('\\', r"\\").replace('"', r#"\""#).replace('\n', r"\n");
+    vec![("group", group), ("topic", topic.to_owned())]
+}
+
 fn memory(scrape: &Scrape, value: fn(&MemoryUse) -> u64) -> Series<u64> {
     let usages =
         scrape.shards.iter().flat_map(|shard| shard.last.memory.iter().map(move |usage| (shard, usage)));

@@ -20,6 +20,7 @@ mod listener;
 mod observer;
 mod open_metrics;
 mod process;
+mod queue_families;
 mod sessions;
 mod stream;
 

@@ -15,6 +15,7 @@ use storage::StoreStats;
 
 use super::cluster_families::CLUSTER_FAMILIES;
 use super::families::{FAMILIES, Family, Reader, Scrape, Series, by_shard, sum, unlabeled};
+use super::queue_families::QUEUE_FAMILIES;
 
 /// One microsecond in seconds.
 const MICRO: f64 = 1e-6;
@@ -53,7 +54,7 @@ pub(super) fn to_prometheus_text(page: &str) -> String {
 impl Collector for Scrape {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let mut page = PageEncoder(encoder);
-        for Family { metric, read } in FAMILIES.iter().chain(CLUSTER_FAMILIES) {
+        for Family { metric, read } in FAMILIES.iter().chain(CLUSTER_FAMILIES).chain(QUEUE_FAMILIES) {
             match read {
                 Reader::Integer(read) => page.integers(metric, read(self))?,
                 Reader::Float(read) => page.numbers(metric, read(self))?,
@@ -167,8 +168,12 @@ mod tests {
     const TABLE_HEAD: &str = "| metric | meaning | when to worry |\n|---|---|---|\n";
 
     fn all_metrics() -> Vec<Metric> {
-        let mut metrics: Vec<Metric> =
-            FAMILIES.iter().chain(CLUSTER_FAMILIES).map(|family| family.metric).collect();
+        let mut metrics: Vec<Metric> = FAMILIES
+            .iter()
+            .chain(CLUSTER_FAMILIES)
+            .chain(QUEUE_FAMILIES)
+            .map(|family| family.metric)
+            .collect();
         metrics.extend(CountersSnapshot::METRICS.iter().map(|shard_metric| shard_metric.metric));
         metrics.extend(StoreStats::METRICS.iter().map(|shard_metric| shard_metric.metric));
         metrics.extend(reactor::Stats::METRICS.iter().map(|shard_metric| shard_metric.metric));

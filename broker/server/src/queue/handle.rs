@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use broker_model::config::share_config::{ShareConfig, SharePriority};
-use broker_queue::{Acknowledgement, AcquiredRange, Counters, DeliveryOrder, Departure, Horizon, Policy};
+use broker_queue::{Acknowledgement, AcquiredRange, DeliveryOrder, Departure, Horizon, Policy};
 use broker_shard::partition::{Isolation, Partition};
 use broker_shard::queues::QueueStats;
 use reactor::injected_bugs::{InjectedBug, is_injected};
@@ -13,7 +13,9 @@ use reactor::sync::{Notify, Semaphore};
 use wire::kafka::{ErrorCode, Str};
 
 use super::journal::{Commit, Journal, now_ms};
+use super::metrics::Meter;
 use super::reader::Reader;
+use super::warnings::Warnings;
 use crate::context::Context;
 
 /// The memory below which a queue may grow even if all queues together are at their limit.
@@ -48,6 +50,8 @@ pub struct Queue {
     pub(super) next_expiry_ms: Cell<i64>,
     /// The producer ID and epoch of the last transfer that this owner began.
     pub(super) last_producer: Cell<Option<(i64, i16)>>,
+    pub(super) meter: Meter,
+    pub(super) warnings: Warnings,
     charged_bytes: Cell<usize>,
     shard_bytes: Rc<Cell<usize>>,
     shard_bytes_max: usize,
@@ -81,6 +85,8 @@ impl Queue {
             next_transfer_ms: Cell::new(0),
             next_expiry_ms: Cell::new(0),
             last_producer: Cell::new(None),
+            meter: Meter::new(&context.queues),
+            warnings: Warnings::default(),
             charged_bytes: Cell::new(0),
             shard_bytes: Rc::clone(&context.queues.used_bytes),
             shard_bytes_max: context.config.queue.bytes_max as usize,
@@ -126,7 +132,11 @@ impl Queue {
     /// Returns the current state. This may read one batch, for the age of the oldest record.
     pub(super) async fn stats(&self) -> QueueStats {
         self.follow_log_start();
-        let oldest_age_ms = self.oldest_age_ms().await;
+        self.stats_with_age(self.oldest_age_ms().await)
+    }
+
+    /// Returns the current state with the given age of the oldest record. This does not read the log.
+    pub(super) fn stats_with_age(&self, oldest_age_ms: u64) -> QueueStats {
         let machine = self.machine.borrow();
         let depth = machine.depth(self.horizon().visible_end);
         QueueStats {
@@ -145,10 +155,6 @@ impl Queue {
             blocking_offset: machine.blocking_offset(),
             dead_letter_error: self.dead_letter_error.borrow().clone(),
         }
-    }
-
-    pub(super) fn counters(&self) -> Counters {
-        self.machine.borrow().counters()
     }
 
     /// Changes the state machine, and then wakes whoever must react.
@@ -211,6 +217,7 @@ impl Queue {
     pub(super) fn close(&self) {
         self.is_closed.set(true);
         self.charge(0);
+        self.save_last_events();
         self.changed.notify_all();
     }
 
@@ -219,7 +226,7 @@ impl Queue {
     }
 
     /// Returns the age of the oldest unfinished record, using the newest timestamp of its batch.
-    async fn oldest_age_ms(&self) -> u64 {
+    pub(super) async fn oldest_age_ms(&self) -> u64 {
         let start = self.machine.borrow().start_offset();
         if start >= self.horizon().visible_end {
             return 0;

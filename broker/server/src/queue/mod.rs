@@ -16,22 +16,26 @@ mod delivery;
 pub mod fetch;
 mod handle;
 mod journal;
+pub mod metrics;
 mod owner;
 mod reader;
 mod registration;
 pub mod sessions;
 mod state_log;
 mod transfer;
+mod warnings;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::Arc;
 
+use broker_model::metrics::queues::QueueSeries;
 use broker_shard::PartitionId;
-use broker_shard::queues::{QueueRequest, QueueResponse, QueueStats};
+use broker_shard::queues::{QueueRequest, QueueResponse};
 use wire::kafka::{ErrorCode, Str};
 
-pub use broker_queue::{Acknowledgement, AcquiredRange, Counters, Departure, Outcome};
+pub use broker_queue::{Acknowledgement, AcquiredRange, Departure, Outcome};
 pub use delivery::{AcquireLimits, Delivery, Turn};
 pub use handle::{Queue, resolve_config};
 pub use journal::Commit;
@@ -46,18 +50,8 @@ pub struct Queues {
     /// The estimated memory of all queues, in bytes.
     used_bytes: Rc<Cell<usize>>,
     sessions: sessions::Sessions,
-}
-
-/// The state of a queue on this shard, for metrics.
-pub struct QueueReport {
-    /// The group that the queue belongs to.
-    pub group: Str,
-    /// The partition that the queue reads.
-    pub partition: PartitionId,
-    /// The current state.
-    pub stats: QueueStats,
-    /// The events since this shard loaded the queue.
-    pub counters: Counters,
+    closed_events: Rc<metrics::ClosedEvents>,
+    series: RefCell<Option<Arc<QueueSeries>>>,
 }
 
 impl Queues {
@@ -66,21 +60,9 @@ impl Queues {
         self.used_bytes.get()
     }
 
-    /// Returns the state of every queue that is loaded on this shard.
-    pub async fn reports(&self) -> Vec<QueueReport> {
-        let owners: Vec<_> = self.owners.borrow().values().cloned().collect();
-        let mut reports = Vec::new();
-        for queue in owners.iter().flat_map(|owner| owner.queues()) {
-            let (group, partition) = (queue.group.clone(), queue.partition.id);
-            reports.push(QueueReport {
-                group,
-                partition,
-                stats: queue.stats().await,
-                counters: queue.counters(),
-            });
-            reactor::yield_if_needed().await;
-        }
-        reports
+    /// Returns the latest metrics of all queues on the node. Only one shard has them.
+    pub fn series(&self) -> Option<Arc<QueueSeries>> {
+        self.series.borrow().clone()
     }
 
     /// Drops all queues when the shard shuts down.

@@ -266,6 +266,7 @@ impl Owner {
                 {
                     queue.update(|machine| machine.tick(now_ms()));
                 }
+                queue.log_warnings(context);
                 if queue.machine.borrow().has_dead_letters() && queue.next_transfer_ms.get() <= now_ms() {
                     queue.next_transfer_ms.set(i64::MAX);
                     spawn("dead-letters", dead_letters::transfer_all(Rc::clone(context), Rc::clone(&queue)));
