@@ -4,6 +4,7 @@ pub mod acl;
 pub mod compat;
 pub mod groups;
 pub mod host;
+pub mod queues;
 pub mod records;
 pub mod security;
 pub mod settings;
@@ -67,8 +68,12 @@ pub enum Command {
     Consume(ConsumeArgs),
     /// Find records by value, key or header in all partitions of a topic, ordered by time
     Search(SearchArgs),
-    /// List, describe and delete consumer groups, and reset their offsets
+    /// List, describe and delete consumer groups and share groups, and reset their offsets
     Group(CommandGroup<groups::GroupCommand>),
+    /// Create and inspect work queues (share groups) and their dead letters
+    Queue(CommandGroup<queues::QueueCommand>),
+    /// Send dead letters back to their topics, or move a backlog to another topic
+    Redrive(queues::RedriveArgs),
     /// List, describe and abort transactions
     #[command(alias = "transaction")]
     Transactions(CommandGroup<groups::TransactionCommand>),
@@ -146,10 +151,12 @@ impl Command {
             Self::Produce(ProduceArgs { server, .. })
             | Self::Consume(ConsumeArgs { server, .. })
             | Self::Search(SearchArgs { server, .. })
+            | Self::Redrive(queues::RedriveArgs { server, .. })
             | Self::Debug(host::DebugArgs { server, .. })
             | Self::Status(server)
             | Self::Topic(CommandGroup { server, .. })
             | Self::Group(CommandGroup { server, .. })
+            | Self::Queue(CommandGroup { server, .. })
             | Self::Transactions(CommandGroup { server, .. })
             | Self::Config(CommandGroup { server, .. })
             | Self::Quota(CommandGroup { server, .. })
@@ -232,7 +239,7 @@ impl ServeArgs {
 }
 
 /// Options for connecting to a cluster.
-#[derive(Debug, Clone, ClapArgs)]
+#[derive(Debug, Clone, Default, ClapArgs)]
 pub struct ServerArgs {
     /// Bootstrap server (Corelane or Kafka); a comma-separated list is tried in order [default: from the
     /// current context, or 127.0.0.1:9092]

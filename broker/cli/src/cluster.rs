@@ -12,7 +12,7 @@ use wire::kafka::find_coordinator::FindCoordinatorRequest;
 use wire::kafka::metadata::{MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseTopic};
 use wire::kafka::{ErrorCode, Str};
 
-use super::connection::Connection;
+use super::connection::{Connection, RESPONSE_TIMEOUT};
 use super::error::{CliError, is_retriable};
 use super::retry::with_retries;
 use super::{interrupt, note};
@@ -39,6 +39,7 @@ pub(super) struct Cluster {
     /// Addresses that were reached before. Once an advertised address has worked, a connection failure means
     /// that a broker is down, not that `advertised.listeners` is wrong.
     reached: BTreeSet<String>,
+    response_timeout: Duration,
 }
 
 /// What to do if a requested topic does not exist.
@@ -61,6 +62,11 @@ impl Cluster {
     /// Connects to the bootstrap server that the command was configured with.
     pub(super) fn connect_default() -> Result<Self, CliError> {
         Self::connect(super::client_settings::server())
+    }
+
+    /// Like [`Self::connect_default`], but gives up on a broker that does not respond within `response_timeout`.
+    pub(super) fn connect_with_timeout(response_timeout: Duration) -> Result<Self, CliError> {
+        Self::connect_to(super::client_settings::server(), response_timeout)
     }
 
     /// Returns the IDs of the cluster's brokers.
@@ -88,7 +94,11 @@ impl Cluster {
 
     /// Connects to a bootstrap server.
     pub(super) fn connect(server: &str) -> Result<Self, CliError> {
-        let bootstrap = Connection::open(server)?;
+        Self::connect_to(server, RESPONSE_TIMEOUT)
+    }
+
+    fn connect_to(server: &str, response_timeout: Duration) -> Result<Self, CliError> {
+        let bootstrap = Connection::open_with_timeout(server, response_timeout)?;
         let reached = BTreeSet::from([bootstrap.address().to_owned()]);
         Ok(Self {
             bootstrap_servers: server.to_owned(),
@@ -96,6 +106,7 @@ impl Cluster {
             addresses: BTreeMap::new(),
             connections: BTreeMap::new(),
             reached,
+            response_timeout,
         })
     }
 
@@ -119,7 +130,7 @@ impl Cluster {
         let response = match self.bootstrap.call(&request) {
             // A node without a controller sends metadata only on a new connection, and closes older ones.
             Err(CliError::Unreachable { address, error }) if error.kind() == ErrorKind::UnexpectedEof => {
-                self.bootstrap = Connection::open(&address)?;
+                self.bootstrap = Connection::open_with_timeout(&address, self.response_timeout)?;
                 self.bootstrap.call(&request)?
             }
             response => response?,
@@ -218,13 +229,13 @@ impl Cluster {
         let next = candidates.iter().position(|address| *address == last).map_or(0, |index| index + 1);
         candidates.rotate_left(next);
         candidates.push(&self.bootstrap_servers);
-        self.bootstrap = Connection::open(&candidates.join(","))?;
+        self.bootstrap = Connection::open_with_timeout(&candidates.join(","), self.response_timeout)?;
         Ok(())
     }
 
     /// Connects to a broker's advertised address.
     pub(super) fn open(&mut self, address: &str) -> Result<Connection, CliError> {
-        match Connection::open(address) {
+        match Connection::open_with_timeout(address, self.response_timeout) {
             Ok(connection) => {
                 self.reached.insert(address.to_owned());
                 Ok(connection)

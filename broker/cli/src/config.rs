@@ -1,7 +1,7 @@
 //! `corelane config`: shows and changes broker, topic and group settings (KIP-226, KIP-339).
 
 use broker_model::config::definition::{Check, Kind};
-use broker_model::config::topic_config;
+use broker_model::config::{group_config, topic_config};
 use serde_json::{Value, json};
 use wire::kafka::describe_configs::{
     DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult as Setting,
@@ -82,7 +82,9 @@ pub(super) fn row(setting: &Setting) -> Value {
         8 => "group",
         _ => "unknown",
     };
-    let definition = topic_config::find(&setting.name).or_else(|| broker_model::config::find(&setting.name));
+    let definition = topic_config::find(&setting.name)
+        .or_else(|| group_config::find(&setting.name))
+        .or_else(|| broker_model::config::find(&setting.name));
     let choices = definition.and_then(|definition| match (definition.kind, definition.check) {
         (Kind::Boolean, _) => Some(&["true", "false"][..]),
         (_, Check::OneOf(words)) => Some(words),
@@ -133,14 +135,23 @@ pub(super) fn alter(target: &ConfigTarget, pairs: &[String], unset: &[String]) -
 }
 
 /// Splits a `key=value` argument. If the key ends in `.ms` or `.bytes`, the value may have a unit, as in `7d` or
-/// `10GiB`, and is converted to a plain number.
+/// `10GiB`, and is converted to a plain number. So is each element of a list such as `1s,5m`.
 pub(super) fn parse_key_value(text: &str) -> Result<(&str, String), CliError> {
     let invalid =
         || CliError::Usage(format!("{text}: expected key=value, for example retention.ms=86400000"));
     let (key, value) = text.split_once('=').ok_or_else(invalid)?;
+    let numbers = value.split(',').map(|element| convert_unit(key, element).map(|number| number.to_string()));
+    Ok((
+        key,
+        numbers.collect::<Option<Vec<_>>>().map_or_else(|| value.to_owned(), |numbers| numbers.join(",")),
+    ))
+}
+
+/// Converts a number with an optional unit into the unit that `key` ends in.
+fn convert_unit(key: &str, value: &str) -> Option<u64> {
     let (number, unit) = value.split_at(value.find(char::is_alphabetic).unwrap_or(value.len()));
     let factor = match (key.rsplit('.').next(), unit) {
-        (Some("ms"), "ms") => Some(1),
+        (Some("ms"), "ms" | "") => Some(1),
         (Some("ms"), "s") => Some(1_000),
         (Some("ms"), "m" | "min") => Some(60_000),
         (Some("ms"), "h") => Some(3_600_000),
@@ -148,8 +159,7 @@ pub(super) fn parse_key_value(text: &str) -> Result<(&str, String), CliError> {
         (Some("bytes"), unit) => bytes_per_unit(unit),
         _ => None,
     };
-    let converted = factor.and_then(|factor| number.trim().parse::<u64>().ok()?.checked_mul(factor));
-    Ok((key, converted.map_or_else(|| value.to_owned(), |number| number.to_string())))
+    number.trim().parse::<u64>().ok()?.checked_mul(factor?)
 }
 
 /// Returns the target's resource type, its resource name, and a label for messages.

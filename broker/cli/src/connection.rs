@@ -21,7 +21,7 @@ use super::{interrupt, note};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The default response timeout. It exceeds every server-side wait that the commands request.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often to check for an interrupt while waiting for a response.
 const INTERRUPT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long to wait for a response before printing the reason for the delay, if one was given.

@@ -69,6 +69,7 @@ fn is_allowed_in_console(command: &Command) -> bool {
     match command {
         C::Topic(_)
         | C::Group(_)
+        | C::Queue(_)
         | C::Transactions(_)
         | C::Config(_)
         | C::Quota(_)
@@ -81,7 +82,9 @@ fn is_allowed_in_console(command: &Command) -> bool {
             ClusterCommand::Status | ClusterCommand::MayStop { .. } | ClusterCommand::Balance { .. }
         ),
         C::Produce(args) => args.files.is_empty(),
-        C::Consume(args) => args.exit && args.group.is_none(),
+        C::Consume(args) => args.exit && args.group.is_none() && args.share_group.is_none(),
+        // A console command is killed at its time limit, which would leave a transaction open.
+        C::Redrive(args) => args.dead || args.record.is_some() || args.time_limit_ms.is_some(),
         C::User(noun) => match &noun.verb {
             UserCommand::Create(args) | UserCommand::Password(args) => args.password_file.is_none(),
             UserCommand::List | UserCommand::Delete { .. } => true,

@@ -20,7 +20,7 @@ use super::format::Format;
 use super::offsets::{LATEST, offsets};
 use super::position::{Position, partitions};
 use super::retry::{RETRY_TIMEOUT, RetryState};
-use super::{corruption, group_member, interrupt, json_record, note, output};
+use super::{corruption, group_member, interrupt, json_record, note, output, share_member};
 use crate::args::records::ConsumeArgs;
 
 /// How long one round of fetches waits for new records, in total.
@@ -40,6 +40,9 @@ pub(super) fn run(args: &ConsumeArgs) -> Result<(), CliError> {
         return Err(CliError::Usage("--group takes only one topic; run one command per topic".to_owned()));
     }
     interrupt::install()?;
+    if let Some(group) = &args.share_group {
+        return share_member::run(args, group, format);
+    }
     // With `--exit`, the command must terminate, so it does not wait forever for a broker that is down.
     let retry_limit = exit.then_some(RETRY_TIMEOUT);
     let remaining = Rc::new(Cell::new(args.count.filter(|count| *count > 0)));
@@ -136,7 +139,7 @@ impl Printer {
                 if output::is_json() {
                     writeln!(out, "{}", json_record::to_json(&self.topic, partition, &record))?;
                 } else {
-                    self.format.print(&mut out, &self.topic, partition, &record)?;
+                    self.format.print(&mut out, &self.topic, partition, &record, None)?;
                 }
                 self.remaining.set(self.remaining.get().map(|remaining| remaining - 1));
                 next = record.offset.saturating_add(1);

@@ -24,6 +24,7 @@ enum Part {
     Value,
     Timestamp,
     Headers,
+    DeliveryCount,
 }
 
 impl Format {
@@ -53,13 +54,14 @@ impl Format {
         Ok(Self { parts, null: null.to_owned() })
     }
 
-    /// Prints one record.
+    /// Prints one record. Only a share group member knows its `delivery_count`.
     pub(super) fn print(
         &self,
         out: &mut impl Write,
         topic: &str,
         partition: i32,
         record: &Record,
+        delivery_count: Option<i16>,
     ) -> io::Result<()> {
         let null = self.null.as_bytes();
         for part in &self.parts {
@@ -71,6 +73,10 @@ impl Format {
                 Part::Key => out.write_all(record.key.as_deref().unwrap_or(null))?,
                 Part::Value => out.write_all(record.value.as_deref().unwrap_or(null))?,
                 Part::Timestamp => write!(out, "{}", record.timestamp)?,
+                Part::DeliveryCount => match delivery_count {
+                    Some(count) => write!(out, "{count}")?,
+                    None => out.write_all(null)?,
+                },
                 Part::Headers => {
                     for (index, header) in record.headers.iter().enumerate() {
                         out.write_all(if index == 0 { b"" } else { b"," })?;
@@ -94,11 +100,12 @@ fn placeholder(letter: Option<char>) -> Result<Part, CliError> {
         Some('v' | 's') => Part::Value,
         Some('T' | 'd') => Part::Timestamp,
         Some('h') => Part::Headers,
+        Some('D') => Part::DeliveryCount,
         Some('%') => Part::Text(b"%".to_vec()),
         other => {
             let shown = other.map_or_else(String::new, String::from);
             return Err(CliError::Usage(format!(
-                "--format: unknown placeholder %{shown}; expected one of %v %k %t %p %o %T %h %%"
+                "--format: unknown placeholder %{shown}; expected one of %v %k %t %p %o %T %h %D %%"
             )));
         }
     })
@@ -135,7 +142,7 @@ mod tests {
         let mut out = Vec::new();
         Format::parse("%t[%p]@%o %k=%v (%T) %h%%\\t\\\\\\n", "-")
             .unwrap()
-            .print(&mut out, "t", 3, &record)
+            .print(&mut out, "t", 3, &record, None)
             .unwrap();
         assert_eq!(String::from_utf8(out).unwrap(), "t[3]@7 -=ä%v (9) %\t\\\n");
         for bad in ["%x", "%", "\\", "\\q"] {

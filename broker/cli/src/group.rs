@@ -1,5 +1,5 @@
-//! `corelane group`: lists, describes, resets and deletes groups of both the classic and the consumer
-//! protocol.
+//! `corelane group`: lists, describes, resets and deletes groups of the classic and the consumer protocol, and
+//! share groups.
 //!
 //! Lag is the number of offsets from the committed offset, or from the log start offset if that is higher, to
 //! the high watermark.
@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use wire::kafka::consumer_group_describe::{ConsumerGroupDescribeRequest, DescribedConsumerGroup};
 use wire::kafka::delete_groups::DeleteGroupsRequest;
 use wire::kafka::describe_groups::{DescribeGroupsRequest, DescribedGroup};
-use wire::kafka::list_groups::ListGroupsRequest;
+use wire::kafka::list_groups::{ListGroupsRequest, ListedGroup};
 use wire::kafka::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
@@ -24,8 +24,9 @@ use super::error::CliError;
 use super::offsets::{Bounds, Offsets, TOPICS_PER_REQUEST};
 use super::position::{Position, Target};
 use super::retry::with_retries;
+use super::share_group::{self, GROUP_TYPE, ShareGroup, is_described};
 use super::topic::pluralize;
-use super::{note, output, progress};
+use super::{note, output, progress, queue};
 use crate::args::groups::{GroupCommand, ResetArgs};
 
 const GROUPS_PER_REQUEST: usize = 50;
@@ -69,6 +70,29 @@ pub(super) fn run(command: &GroupCommand) -> Result<(), CliError> {
 
 /// Prints the groups of all brokers that respond, then returns the first broker error.
 fn list(cluster: &mut Cluster) -> Result<(), CliError> {
+    let (found, outcome) = describe_all(cluster, |coordinator, listed| {
+        let ids = |is_shared: bool| {
+            let groups =
+                listed.iter().filter(|group| group.group_type.eq_ignore_ascii_case(GROUP_TYPE) == is_shared);
+            groups.map(|group| group.group_id.clone()).collect::<Vec<_>>()
+        };
+        Ok(vec![(describe_groups(coordinator, &ids(false))?, ShareGroup::fetch(coordinator, &ids(true))?)])
+    })?;
+    let (groups, shared): (Vec<_>, Vec<_>) = found.into_iter().unzip();
+    let mut groups: Vec<_> = groups.into_iter().flatten().collect();
+    let bounds = fetch_bounds(cluster, &mut groups)?;
+    let mut rows: Vec<_> = groups.iter().map(|group| group.summary(&bounds)).collect();
+    rows.extend(shared.iter().flatten().map(ShareGroup::summary));
+    rows.sort_by(|a, b| a["group"].as_str().cmp(&b["group"].as_str()));
+    output::list(rows, &["group", "state", "protocol", "members", "lag", "topics"]).and(outcome)
+}
+
+/// Lists the groups of each broker and passes them to `describe` in chunks. Returns the results of the brokers
+/// that respond, and the first error of the others.
+pub(super) fn describe_all<T>(
+    cluster: &mut Cluster,
+    describe: impl Fn(&mut Connection, &[ListedGroup]) -> Result<Vec<T>, CliError>,
+) -> Result<(Vec<T>, Result<(), CliError>), CliError> {
     let (mut groups, mut outcome) = (Vec::new(), Ok(()));
     for broker in cluster.brokers()? {
         progress::set_status(format!("listing groups on broker {broker}"));
@@ -80,21 +104,27 @@ fn list(cluster: &mut Cluster) -> Result<(), CliError> {
                 listed.error_code,
                 None,
             )?;
-            let ids: Vec<Str> = listed.groups.into_iter().map(|group| group.group_id).collect();
-            ids.chunks(GROUPS_PER_REQUEST)
-                .map(|ids| describe_groups(connection, ids))
-                .collect::<Result<Vec<_>, _>>()
+            let chunks = listed.groups.chunks(GROUPS_PER_REQUEST);
+            chunks.map(|listed| describe(connection, listed)).collect::<Result<Vec<_>, _>>()
         });
         outcome = outcome.and(found.map(|found| groups.extend(found.into_iter().flatten())));
     }
-    groups.sort_by(|a, b| a.id.cmp(&b.id));
-    let bounds = fetch_bounds(cluster, &mut groups)?;
-    let rows = groups.iter().map(|group| group.summary(&bounds));
-    output::list(rows.collect(), &["group", "state", "protocol", "members", "lag", "topics"]).and(outcome)
+    Ok((groups, outcome))
+}
+
+/// Returns the number of members and the committed offsets of a consumer group, if it exists.
+pub(super) fn committed_offsets(
+    cluster: &mut Cluster,
+    id: &str,
+) -> Result<Option<(usize, Offsets)>, CliError> {
+    Ok(find(cluster, id)?.map(|group| (group.members.len(), group.committed)))
 }
 
 fn describe(cluster: &mut Cluster, id: &str) -> Result<(), CliError> {
-    let mut group = find(cluster, id)?.ok_or_else(|| not_found(id))?;
+    let Some(mut group) = find(cluster, id)? else {
+        let group = ShareGroup::find(cluster, id)?.ok_or_else(|| not_found(id))?;
+        return queue::describe(cluster, &group);
+    };
     let bounds = fetch_bounds(cluster, std::slice::from_mut(&mut group))?;
     let mut description = group.summary(&bounds);
     let summary = output::table(&json!([description]), &["group", "state", "protocol", "members", "lag"]);
@@ -138,8 +168,14 @@ fn reset(cluster: &mut Cluster, args: &ResetArgs) -> Result<(), CliError> {
     let (id, target) = (args.group.as_str(), &args.target);
     let to =
         Target::parse(target.to.as_deref().unwrap_or(if target.to_earliest { "beginning" } else { "end" }))?;
-    let (members, committed) = match find(cluster, id)? {
-        Some(group) => (group.members.len(), group.committed),
+    let shared = with_retries(|| {
+        let group = ShareGroup::find(cluster, id)?;
+        group.map(|group| Ok((group.members.len(), group.start_offsets()?))).transpose()
+    })?;
+    let apply = if shared.is_some() { share_group::set_start_offsets } else { commit };
+    let found = if shared.is_some() { shared } else { committed_offsets(cluster, id)? };
+    let (members, committed) = match found {
+        Some(found) => found,
         None if args.topic.is_empty() => return Err(not_found(id)),
         None => {
             note(&format!("group {id} does not exist; resetting its offsets creates it"));
@@ -188,7 +224,7 @@ fn reset(cluster: &mut Cluster, args: &ResetArgs) -> Result<(), CliError> {
     }
     new_offsets
         .chunks(OFFSETS_PER_REQUEST)
-        .try_for_each(|chunk| with_retries(|| commit(cluster, id, chunk)))?;
+        .try_for_each(|chunk| with_retries(|| apply(cluster, id, chunk)))?;
     output::print_message(&format!("reset {subject}"))
 }
 
@@ -247,19 +283,14 @@ fn find(cluster: &mut Cluster, id: &str) -> Result<Option<Group>, CliError> {
 /// Fetches the members and committed offsets of the given groups. Skips groups that do not exist or that the
 /// user may not describe.
 fn describe_groups(coordinator: &mut Connection, ids: &[Str]) -> Result<Vec<Group>, CliError> {
-    let exists = |id: &Str, code| match ErrorCode::from_code(code) {
-        Some(ErrorCode::GroupIdNotFound | ErrorCode::UnsupportedVersion) => Ok(false),
-        Some(ErrorCode::GroupAuthorizationFailed | ErrorCode::TopicAuthorizationFailed) => {
-            note(&format!("not authorized to describe group {} or one of its topics", output::sanitize(id)));
-            Ok(false)
-        }
-        _ => CliError::check(|| format!("group {}", output::sanitize(id)), code, None).map(|()| true),
-    };
+    if ids.is_empty() {
+        return Ok(Vec::new());
+    }
     let (mut groups, mut others) = (Vec::new(), Vec::new());
     for described in
         coordinator.call(&DescribeGroupsRequest { groups: ids.to_vec(), ..Default::default() })?.groups
     {
-        if exists(&described.group_id, described.error_code)? && *described.group_state != *"Dead" {
+        if is_described(&described.group_id, described.error_code)? && *described.group_state != *"Dead" {
             groups.push(Group::classic(described));
         } else if described.error_code != ErrorCode::GroupAuthorizationFailed.code()
             && !described.group_id.is_empty()
@@ -273,7 +304,7 @@ fn describe_groups(coordinator: &mut Connection, ids: &[Str]) -> Result<Vec<Grou
             .groups
         {
             groups.extend(
-                exists(&described.group_id, described.error_code)?.then(|| Group::consumer(described)),
+                is_described(&described.group_id, described.error_code)?.then(|| Group::consumer(described)),
             );
         }
     }
@@ -290,7 +321,7 @@ fn describe_groups(coordinator: &mut Connection, ids: &[Str]) -> Result<Vec<Grou
     });
     let request = OffsetFetchRequest { groups: requested.collect(), ..Default::default() };
     for fetched in coordinator.call_with_max_version(&request, VERSION_WITH_NAMES)?.groups {
-        exists(&fetched.group_id, fetched.error_code)?;
+        is_described(&fetched.group_id, fetched.error_code)?;
         let Some(group) = groups.iter_mut().find(|group| group.id == fetched.group_id) else { continue };
         for topic in fetched.topics {
             let committed = topic.partitions.iter().filter(|partition| partition.committed_offset >= 0);

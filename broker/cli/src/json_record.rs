@@ -11,9 +11,19 @@ use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use wire::kafka::record::Record;
 
-/// The accepted input fields. `topic`, `partition` and `offset` are ignored.
-const FIELDS: [&str; 9] =
-    ["key", "value", "headers", "timestamp", "key_base64", "value_base64", "topic", "partition", "offset"];
+/// The accepted input fields. `topic`, `partition`, `offset` and `delivery_count` are ignored.
+const FIELDS: [&str; 10] = [
+    "key",
+    "value",
+    "headers",
+    "timestamp",
+    "key_base64",
+    "value_base64",
+    "topic",
+    "partition",
+    "offset",
+    "delivery_count",
+];
 
 /// The fields of an object as raw JSON, so that numbers keep their full precision.
 type Fields<'a> = BTreeMap<String, &'a RawValue>;

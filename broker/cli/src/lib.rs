@@ -24,6 +24,7 @@ mod console_call;
 mod consume;
 mod context;
 mod corruption;
+mod dead_letter;
 mod debug;
 mod decommission;
 mod error;
@@ -39,14 +40,20 @@ mod nodes;
 mod offsets;
 mod output;
 mod partition_figures;
+mod partition_reader;
 mod partitioner;
 mod permissions;
 mod position;
 mod produce;
 mod progress;
+mod queue;
 mod quota;
+mod redrive;
 mod retry;
+mod router;
 mod search;
+mod share_group;
+mod share_member;
 mod status;
 mod survey;
 mod topic;
@@ -65,8 +72,8 @@ pub use output::OutputFormat;
 /// Runs a client command, prints any error, and returns the exit code.
 pub fn run(command: &Command, format: OutputFormat) -> ExitCode {
     output::set_format(format);
-    // `produce` and `consume` must set up signal handling before any thread is started.
-    if !matches!(command, Command::Produce(_) | Command::Consume(_)) {
+    // These commands must set up signal handling before any thread is started.
+    if !matches!(command, Command::Produce(_) | Command::Consume(_) | Command::Redrive(_)) {
         progress::start();
     }
     let outcome = command.server().map_or(Ok(()), client_settings::init).and_then(|()| execute(command));
@@ -88,6 +95,8 @@ fn execute(command: &Command) -> Result<(), CliError> {
         Command::Serve(_) => Ok(()),
         Command::Topic(args) => topic::run(&args.verb),
         Command::Group(args) => group::run(&args.verb),
+        Command::Queue(args) => queue::run(&args.verb),
+        Command::Redrive(args) => redrive::run(args),
         Command::Transactions(args) => transactions::run(&args.verb),
         Command::Config(args) => config::run(&args.verb),
         Command::Quota(args) => quota::run(&args.verb),

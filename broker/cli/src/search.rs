@@ -43,10 +43,59 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Offset ranges by partition.
 type Ranges = BTreeMap<i32, Range<i64>>;
 
+/// Converts a matching record into its output. The arguments are the partition, the record, and the state of its
+/// transaction unless that is known to be committed.
+pub(super) type Render<'a> = dyn Fn(i32, &Record, Option<&str>) -> Result<Vec<u8>, CliError> + 'a;
+/// Receives the output for a record, and returns the number of bytes that it has added to the page.
+pub(super) type Emit<'a> = dyn FnMut(&[u8]) -> Result<usize, CliError> + 'a;
+
+/// The outcome of a search.
+pub(super) struct Summary {
+    matched: u64,
+    /// The number of offsets in the searched ranges.
+    total: i64,
+    remaining: i64,
+    /// The cursor for the next page, unless the search is complete.
+    pub(super) cursor: Option<String>,
+}
+
 /// Runs `corelane search`.
 pub(super) fn run(args: &SearchArgs) -> Result<(), CliError> {
+    let format = Format::parse(&args.format, "")?;
+    let render = |partition, record: &Record, transaction: Option<&str>| {
+        let mut text = Vec::new();
+        if output::is_json() {
+            let mut line = json_record::to_json(&args.topic, partition, record);
+            if let Some(state) = transaction {
+                line["transaction"] = state.into();
+            }
+            writeln!(text, "{line}")?;
+        } else {
+            format.print(&mut text, &args.topic, partition, record, None)?;
+        }
+        Ok(text)
+    };
+    let Summary { matched, total, remaining, cursor } = find(args, &render, &mut |text| {
+        let _line = progress::clear();
+        std::io::stdout().write_all(text)?;
+        Ok(text.len())
+    })?;
+    let scanned = total - remaining;
+    if output::is_json() {
+        let summary =
+            json!({ "matched": matched, "scanned": scanned, "remaining": remaining, "cursor": cursor });
+        return output::print(&json!({ "search": summary }), |_| String::new());
+    }
+    let hint = cursor.map_or_else(String::new, |cursor| format!("; to continue, add --cursor {cursor}"));
+    note(&format!("found {matched} in {scanned} of {}{hint}", pluralize(total as usize, "record")));
+    Ok(())
+}
+
+/// Searches for one page of records. Each match is rendered when it is fetched, and emitted when it is next in
+/// order.
+pub(super) fn find(args: &SearchArgs, render: &Render<'_>, emit: &mut Emit<'_>) -> Result<Summary, CliError> {
     let deadline = args.time_limit_ms.map(|limit| Instant::now() + Duration::from_millis(limit.into()));
-    let (format, filter) = (Format::parse(&args.format, "")?, Filter::new(args)?);
+    let filter = Filter::new(args)?;
     let mut cluster = Cluster::connect_default()?;
     let topic = cluster.topic(&args.topic, IfMissing::Fail)?;
     let stable_offsets = offsets::last_stable_offsets(&mut cluster, &topic)?;
@@ -63,12 +112,12 @@ pub(super) fn run(args: &SearchArgs) -> Result<(), CliError> {
         (partition, Scan::new(order, range, buffer_bytes))
     });
     let scans = scans.collect();
-    let renderer = Renderer { args, format, filter };
+    let renderer = Renderer { args, render, filter };
     let partition_bytes = (buffer_bytes as i32).clamp(PARTITION_BYTES_MIN, PARTITION_BYTES);
     let mut search = Search { cluster, topic, renderer, stable_offsets, scans, partition_bytes };
     let total = search.remaining_offsets();
-    let matched = search.merge(deadline)?;
-    search.print_summary(matched, total)
+    let matched = search.merge(deadline, emit)?;
+    Ok(Summary { matched, total, remaining: search.remaining_offsets(), cursor: search.cursor() })
 }
 
 fn initial_ranges(
@@ -100,7 +149,7 @@ fn parse_cursor(cursor: &str, topic: &MetadataResponseTopic) -> Result<Ranges, C
 /// Filters and formats records.
 struct Renderer<'a> {
     args: &'a SearchArgs,
-    format: Format,
+    render: &'a Render<'a>,
     filter: Filter<'a>,
 }
 
@@ -116,17 +165,7 @@ impl Renderer<'_> {
         if (self.args.committed && transaction.is_some()) || !self.filter.matches(record) {
             return Ok(None);
         }
-        let mut text = Vec::new();
-        if output::is_json() {
-            let mut line = json_record::to_json(&self.args.topic, partition, record);
-            if let Some(state) = transaction {
-                line["transaction"] = state.into();
-            }
-            writeln!(text, "{line}")?;
-        } else {
-            self.format.print(&mut text, &self.args.topic, partition, record)?;
-        }
-        Ok(Some(text))
+        (self.render)(partition, record, transaction).map(Some)
     }
 }
 
@@ -141,9 +180,9 @@ struct Search<'a> {
 }
 
 impl Search<'_> {
-    /// Prints matching records until the page is full, the deadline passes or all scans finish. Returns the
-    /// number of records printed.
-    fn merge(&mut self, deadline: Option<Instant>) -> Result<u64, CliError> {
+    /// Emits matching records until the page is full, the deadline passes or all scans finish. Returns the
+    /// number of records emitted.
+    fn merge(&mut self, deadline: Option<Instant>, emit: &mut Emit<'_>) -> Result<u64, CliError> {
         let args = self.renderer.args;
         let (total, mut matched, mut printed_bytes) = (self.remaining_offsets(), 0, 0);
         // The partitions whose next record is not in `heads` yet.
@@ -177,10 +216,8 @@ impl Search<'_> {
             if let Some(text) =
                 self.scans.get_mut(&partition).and_then(Scan::pop).and_then(|next| next.output)
             {
-                let _line = progress::clear();
-                std::io::stdout().write_all(&text)?;
+                printed_bytes += emit(&text)?;
                 matched += 1;
-                printed_bytes += text.len();
             }
         }
         Ok(matched)
@@ -277,19 +314,9 @@ impl Search<'_> {
         self.remaining_ranges().fold(0, |sum, (_, range)| sum.saturating_add(range.end - range.start))
     }
 
-    fn print_summary(&self, matched: u64, total: i64) -> Result<(), CliError> {
+    fn cursor(&self) -> Option<String> {
         let ranges = self.remaining_ranges();
         let entries = ranges.map(|(partition, range)| format!("{partition}:{}-{}", range.start, range.end));
-        let cursor = Some(entries.collect::<Vec<_>>().join(",")).filter(|cursor| !cursor.is_empty());
-        let remaining = self.remaining_offsets();
-        let scanned = total - remaining;
-        if output::is_json() {
-            let summary =
-                json!({ "matched": matched, "scanned": scanned, "remaining": remaining, "cursor": cursor });
-            return output::print(&json!({ "search": summary }), |_| String::new());
-        }
-        let hint = cursor.map_or_else(String::new, |cursor| format!("; to continue, add --cursor {cursor}"));
-        note(&format!("found {matched} in {scanned} of {}{hint}", pluralize(total as usize, "record")));
-        Ok(())
+        Some(entries.collect::<Vec<_>>().join(",")).filter(|cursor| !cursor.is_empty())
     }
 }

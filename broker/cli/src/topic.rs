@@ -63,7 +63,7 @@ pub(super) fn run(command: &TopicCommand) -> Result<(), CliError> {
     }
 }
 
-fn create(cluster: &mut Cluster, name: &str, args: &CreateTopicArgs) -> Result<(), CliError> {
+pub(super) fn create(cluster: &mut Cluster, name: &str, args: &CreateTopicArgs) -> Result<(), CliError> {
     let config = |text: &String| {
         let (key, value) = config::parse_key_value(text)?;
         Ok(CreatableTopicConfig { name: Str::from(key), value: Some(Str::from(value)) })
@@ -104,7 +104,7 @@ fn name_of(topic: &MetadataResponseTopic) -> Str {
     topic.name.clone().unwrap_or_default()
 }
 
-fn config_target(name: &str) -> ConfigTarget {
+pub(super) fn config_target(name: &str) -> ConfigTarget {
     ConfigTarget { topic: Some(name.to_owned()), ..ConfigTarget::default() }
 }
 

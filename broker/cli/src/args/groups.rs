@@ -7,7 +7,7 @@ use super::ConfirmArgs;
 /// Subcommands of `corelane group`.
 #[derive(Debug, Subcommand)]
 pub enum GroupCommand {
-    /// List consumer groups with their state, members and lag
+    /// List consumer groups and share groups with their state, members and lag
     #[command(visible_alias = "ls")]
     List,
     /// Show a group's members, and its committed offset and lag for each partition
@@ -15,7 +15,7 @@ pub enum GroupCommand {
         /// Group ID
         group: String,
     },
-    /// Reset the committed offsets of a group; its consumers must be stopped
+    /// Reset the committed offsets of a group, or the start offsets of a share group; its consumers must be stopped
     #[command(after_help = "Examples:
   corelane group reset billing --to yesterday --dry-run
   corelane group reset billing --to end --topic orders --yes

@@ -21,6 +21,17 @@ pub enum Acks {
     None,
 }
 
+/// What a share group member does with a record that it has printed. The values are those of the protocol.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Acknowledgement {
+    /// Finish the record
+    Accept = 1,
+    /// Have the record delivered again; this counts toward its delivery limit
+    Release = 2,
+    /// Give the record up, which sends it to the group's dead-letter topic
+    Reject = 3,
+}
+
 /// Options of `corelane produce`.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "Examples:
@@ -76,7 +87,8 @@ pub struct ProduceArgs {
 /// Options of `corelane consume`.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "\
-Format: %v value, %k key, %t topic, %p partition, %o offset, %T timestamp in ms, %h headers, \\n \\t \\\\ %%
+Format: %v value, %k key, %t topic, %p partition, %o offset, %T timestamp in ms, %h headers,
+%D delivery count (with --share-group), \\n \\t \\\\ %%
 
 Times are relative (90s, 30m, 2h or 3d ago) or absolute in UTC (today, yesterday, 2026-01-31 or 2026-01-31T08:30).
 
@@ -86,6 +98,7 @@ Examples:
   corelane consume orders --from 2h                print the last two hours, then wait for new records
   corelane consume orders --exit                   print all records, then exit
   corelane consume orders --group billing          join a group and resume from its committed offsets
+  corelane consume orders --share-group workers    take records from a queue, and accept each once it is printed
   corelane consume orders --count 10 --format '%p/%o %k = %v\\n'")]
 pub struct ConsumeArgs {
     /// Topic names; --group takes only one
@@ -119,12 +132,20 @@ pub struct ConsumeArgs {
     /// Exit after N records; 0 means no limit
     #[arg(long, short = 'n', aliases = ["num", "max-messages"], value_name = "N")]
     pub count: Option<u64>,
-    /// Exit after reaching the current end of each partition
+    /// Exit after reaching the current end of each partition or, with --share-group, once no record has been
+    /// available for a second
     #[arg(long, short)]
     pub exit: bool,
     /// Consume as a member of this group; --from applies to partitions without a committed offset
     #[arg(long, short)]
     pub group: Option<String>,
+    /// Consume as a member of this share group, whose settings determine the start and the isolation level
+    #[arg(long, value_name = "GROUP")]
+    #[arg(conflicts_with_all = ["group", "from", "from_beginning", "partition", "key", "committed", "isolation_level"])]
+    pub share_group: Option<String>,
+    /// How to acknowledge each record after printing it [default: accept]
+    #[arg(long, value_enum, requires = "share_group")]
+    pub ack: Option<Acknowledgement>,
     /// Output format for each record
     #[arg(long, short, default_value = "%v\\n", hide_default_value = true)]
     pub format: String,
@@ -137,7 +158,7 @@ pub struct ConsumeArgs {
 }
 
 /// Options of `corelane search`.
-#[derive(Debug, Clone, Args)]
+#[derive(Debug, Clone, Default, Args)]
 #[allow(clippy::struct_excessive_bools, reason = "the flags are independent")]
 #[command(after_help = "\
 The search reads the records and filters them in this process, so narrow it with --from on a large topic.

@@ -49,7 +49,7 @@ pub struct ConfigTarget {
     /// Target a topic
     #[arg(long, value_name = "NAME")]
     pub topic: Option<String>,
-    /// Target a consumer group
+    /// Target a consumer group or share group
     #[arg(long, value_name = "ID")]
     pub group: Option<String>,
 }

@@ -1,0 +1,159 @@
+//! Arguments of `corelane queue` and `corelane redrive`.
+
+use clap::{ArgGroup, Args, Subcommand};
+
+use super::ServerArgs;
+
+/// Subcommands of `corelane queue`.
+#[derive(Debug, Subcommand)]
+pub enum QueueCommand {
+    /// Set up a share group as a work queue on a topic, or change the settings of an existing one
+    #[command(after_help = "\
+A new group reads only committed records, unless you pass --config share.isolation.level=read_uncommitted.
+If the group already reads a topic, it keeps its position there. Use `corelane group reset` to move it.
+
+Example:
+  corelane queue create billing --topic orders --delivery-limit 4 --backoff 1s,10s,1m --dead-letter-topic dlq.orders")]
+    Create(CreateQueueArgs),
+    /// List the queues of all share groups, with one row per group and topic
+    #[command(visible_alias = "ls")]
+    List,
+    /// Show a share group's settings, members and partitions, and what holds its records up
+    Describe {
+        /// Share group ID
+        group: String,
+    },
+    /// Show the latest dead letters of a share group or of a dead-letter topic
+    DeadLetters(DeadLettersArgs),
+}
+
+/// Options of `corelane queue create`.
+#[derive(Debug, Args)]
+pub struct CreateQueueArgs {
+    /// Share group ID
+    pub group: String,
+    /// Topic whose records the group processes (repeatable)
+    #[arg(long = "topic", short, value_name = "NAME", required = true, value_delimiter = ',')]
+    pub topics: Vec<String>,
+    /// Where to start: beginning, end, an offset, -N for the last N records of each partition, or a time (see
+    /// consume --help)
+    #[arg(
+        long,
+        short = 'o',
+        value_name = "POSITION",
+        default_value = "beginning",
+        allow_hyphen_values = true
+    )]
+    pub from: String,
+    /// Number of deliveries after which a record that is not accepted is dead [default: the broker's
+    /// group.share.delivery.count.limit]
+    #[arg(long, value_name = "N")]
+    pub delivery_limit: Option<u16>,
+    /// Delays before the second, third and later deliveries, such as 1s,10s,5m, of which the last repeats; or
+    /// rocketmq for 16 retries from 10s to 2h [default: none]
+    #[arg(long, value_name = "DELAY,...")]
+    pub backoff: Option<String>,
+    /// With key, deliver a record only after the previous record with its key is accepted or dead
+    #[arg(long, value_parser = ["none", "key"])]
+    pub ordering: Option<String>,
+    /// Prefer records with a higher x-priority header, or in a higher partition
+    #[arg(long, value_parser = ["none", "header", "partition"])]
+    pub priority: Option<String>,
+    /// How long a consumer may hold a record, such as 30s or 10m [default: the broker's
+    /// group.share.record.lock.duration.ms]
+    #[arg(long, value_name = "DURATION")]
+    pub lock_duration: Option<String>,
+    /// Copy dead records to this topic, which is created if it does not exist; by default, its name must start
+    /// with "dlq."
+    #[arg(long, value_name = "NAME")]
+    pub dead_letter_topic: Option<String>,
+    /// Any other group setting (repeatable)
+    #[arg(long = "config", short, value_name = "KEY=VALUE")]
+    pub configs: Vec<String>,
+}
+
+/// Options of `corelane queue dead-letters`.
+#[derive(Debug, Args)]
+pub struct DeadLettersArgs {
+    /// Show only the dead letters of this share group
+    #[arg(required_unless_present = "topic")]
+    pub group: Option<String>,
+    /// Dead-letter topic [default: that of the group]
+    #[arg(long, short, value_name = "NAME")]
+    pub topic: Option<String>,
+    /// Show at most N dead letters
+    #[arg(long, short = 'n', value_name = "N", default_value_t = 20)]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..=10_000))]
+    pub count: u64,
+    /// Stop after about this many milliseconds or 4 MiB of output
+    #[arg(long, value_name = "MS")]
+    pub time_limit_ms: Option<u32>,
+    /// Continue with older dead letters, after a command that printed this cursor
+    #[arg(long)]
+    pub cursor: Option<String>,
+}
+
+/// Options of `corelane redrive`.
+#[derive(Debug, Clone, Args)]
+#[allow(clippy::struct_excessive_bools, reason = "the flags are independent")]
+#[command(group = ArgGroup::new("copying").multiple(true).conflicts_with_all(["dead", "group"]))]
+#[command(after_help = "\
+The command copies the records that the source has when it starts, and deletes none. It commits its position in the
+consumer group corelane-redrive.SOURCE, in the same transaction as the copies, so the next run continues where this one
+stopped. If a run is killed, consumers with read_uncommitted may see the records of its last transaction twice.
+
+Examples:
+  corelane redrive --from dlq.orders --rate 100                        send dead letters back to where they came from
+  corelane redrive --from dlq.orders --record 0/17                     send one dead letter back
+  corelane redrive --from orders --to orders-wide --from-group billing move the backlog of a group to another topic
+  corelane redrive --group billing --dead                              retry records that died without a dead-letter topic")]
+pub struct RedriveArgs {
+    /// Source topic
+    #[arg(long, value_name = "TOPIC", group = "copying", required_unless_present = "dead")]
+    pub from: Option<String>,
+    /// Target topic, in which records are partitioned by key like in the Java client [default: the topic and
+    /// partition that each dead letter came from]
+    #[arg(long, value_name = "TOPIC", group = "copying")]
+    pub to: Option<String>,
+    /// Skip the records before the position of this share group or consumer group in the source
+    #[arg(long, value_name = "GROUP", group = "copying")]
+    pub from_group: Option<String>,
+    /// Redrive only this record of the source; later runs skip it
+    #[arg(long, value_name = "PARTITION/OFFSET", group = "copying")]
+    #[arg(conflicts_with_all = ["from_group", "cursor", "max"])]
+    pub record: Option<String>,
+    /// Write at most N records per second
+    #[arg(long, value_name = "N", group = "copying", value_parser = clap::value_parser!(u32).range(1..))]
+    pub rate: Option<u32>,
+    /// Stop after writing N records
+    #[arg(long, short = 'n', value_name = "N", group = "copying")]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..))]
+    pub max: Option<u64>,
+    /// Report and skip records that cannot be redriven, such as dead letters whose original is deleted,
+    /// instead of stopping at the first
+    #[arg(long, group = "copying")]
+    pub skip_failed: bool,
+    /// Keep the timestamps of the records instead of using the current time; old records may then expire at
+    /// once
+    #[arg(long, group = "copying")]
+    pub keep_timestamps: bool,
+    /// Stop after about this many milliseconds
+    #[arg(long, value_name = "MS", group = "copying")]
+    pub time_limit_ms: Option<u32>,
+    /// Stop at the same end offsets as the unfinished run that printed this cursor in its JSON output
+    #[arg(long, group = "copying")]
+    pub cursor: Option<String>,
+    /// The share group for --dead
+    #[arg(long, short, value_name = "GROUP", requires = "dead")]
+    pub group: Option<String>,
+    /// Deliver the records again that the group gave up without a dead-letter topic (the last 10,000 per
+    /// partition)
+    #[arg(long, requires = "group")]
+    pub dead: bool,
+    /// Show what would be redriven without changing anything
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Connection options.
+    #[command(flatten)]
+    pub server: ServerArgs,
+}

@@ -1,0 +1,174 @@
+//! `corelane queue dead-letters`: shows the latest dead letters of a topic, newest first.
+//!
+//! The JSON output is one object with `topic`, `cursor` (null unless there may be older dead letters) and
+//! `dead_letters`. Each of those is a record as in `consume --json`, without its `__dlq.errors.*` headers and
+//! with these further fields:
+//!
+//! - `group`, `delivery_count`, `message` and `origin` (`topic`, `partition`, `offset`), which come from those
+//!   headers and are null if the record lacks them.
+//! - `reason`: `rejected`, `delivery-limit`, `expired`, or else the same as `message`.
+//! - `content`: `copied` if the dead letter holds the key, value and headers, `origin` if they were read from
+//!   the origin, or `missing` if that failed. In the last case, `error` says why.
+//! - `redriven`: whether a redrive has passed the dead letter, or null if the user may not see that.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use wire::kafka::record::Record;
+
+use super::settings;
+use crate::args::queues::DeadLettersArgs;
+use crate::args::records::SearchArgs;
+use crate::dead_letter::{self, HEADER_PREFIX, Origin, OriginReader};
+use crate::error::CliError;
+use crate::position::now_ms;
+use crate::redrive::checkpoint;
+use crate::router::Router;
+use crate::{json_record, note, output, search};
+
+/// How long an origin may be unreadable before its dead letter is shown without it.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(3);
+/// The number of characters of a key or value that the table shows.
+const SHOWN_CHARACTERS_MAX: usize = 60;
+/// The fields that hold the contents of a record.
+const CONTENT_FIELDS: [&str; 5] = ["key", "key_base64", "value", "value_base64", "headers"];
+
+pub(super) fn run(args: &DeadLettersArgs) -> Result<(), CliError> {
+    let mut router = Router::connect(RETRY_TIMEOUT)?;
+    let topic = match (&args.topic, &args.group) {
+        (Some(topic), _) => topic.clone(),
+        (None, group) => topic_of(&mut router, group.as_deref().unwrap_or_default())?,
+    };
+    let query = SearchArgs {
+        topic: topic.clone(),
+        headers: args.group.iter().map(|group| format!("{HEADER_PREFIX}group={group}")).collect(),
+        from: "beginning".to_owned(),
+        until: "end".to_owned(),
+        newest_first: true,
+        committed: true,
+        count: args.count,
+        time_limit_ms: args.time_limit_ms,
+        cursor: args.cursor.clone(),
+        ..SearchArgs::default()
+    };
+    let checkpoints = checkpoint::fetch(&mut router, &topic, false).ok();
+    let render = |partition, record: &Record, _: Option<&str>| {
+        let mut letter = describe(&topic, partition, record);
+        let is_redriven = checkpoints.as_ref().map(|checkpoints| {
+            checkpoints.get(&partition).is_some_and(|checkpoint| checkpoint.covers(record.offset))
+        });
+        letter["redriven"] = is_redriven.into();
+        Ok(letter.to_string().into_bytes())
+    };
+    let (mut letters, mut origins) = (Vec::new(), OriginReader::default());
+    let summary = search::find(&query, &render, &mut |rendered| {
+        let mut letter: Value = serde_json::from_slice(rendered).unwrap_or_default();
+        if letter["content"] == "missing" {
+            add_original(&mut letter, &mut router, &mut origins);
+        }
+        let size_bytes = letter.to_string().len();
+        letters.push(letter);
+        Ok(size_bytes)
+    })?;
+    if output::is_json() {
+        let page = json!({ "topic": topic, "cursor": summary.cursor, "dead_letters": letters });
+        return output::print(&page, |_| String::new());
+    }
+    let columns = ["record", "age_ms", "origin", "reason", "deliveries", "redriven", "key", "value"];
+    output::list(letters.iter().map(row).collect(), &columns)?;
+    if let Some(cursor) = summary.cursor {
+        note(&format!("for older dead letters, add --cursor {cursor}"));
+    }
+    Ok(())
+}
+
+fn topic_of(router: &mut Router, group: &str) -> Result<String, CliError> {
+    let settings = settings::fetch(&mut router.cluster, group)?;
+    settings::dead_letter_topic(&settings).map(str::to_owned).ok_or_else(|| {
+        CliError::Failed(format!(
+            "group {group} has no dead-letter topic; to retry the records that it gave up, run `corelane \
+             redrive --group {group} --dead`"
+        ))
+    })
+}
+
+/// Returns the JSON description of a dead letter, apart from what needs further requests.
+fn describe(topic: &str, partition: i32, record: &Record) -> Value {
+    let mut letter = to_json_without_description(topic, partition, record);
+    let (origin, message) = (Origin::of(record), dead_letter::header(record, "message"));
+    let has_content = origin.is_none() || dead_letter::has_copy(record);
+    letter["content"] = if has_content { "copied" } else { "missing" }.into();
+    letter["error"] = Value::Null;
+    letter["origin"] = origin
+        .map(
+            |origin| json!({ "topic": origin.topic, "partition": origin.partition, "offset": origin.offset }),
+        )
+        .into();
+    letter["group"] = dead_letter::header(record, "group").into();
+    letter["delivery_count"] =
+        dead_letter::header(record, "delivery.count").and_then(|count| count.parse::<i64>().ok()).into();
+    letter["reason"] = message.as_deref().map(reason).into();
+    letter["message"] = message.into();
+    letter
+}
+
+fn to_json_without_description(topic: &str, partition: i32, record: &Record) -> Value {
+    let mut value = json_record::to_json(topic, partition, record);
+    if let Some(headers) = value["headers"].as_array_mut() {
+        headers.retain(|header| !header["key"].as_str().is_some_and(|name| name.starts_with(HEADER_PREFIX)));
+    }
+    value
+}
+
+/// Shortens the messages that Kafka and Corelane put into a dead letter.
+fn reason(message: &str) -> &str {
+    let reasons =
+        [("rejected", "rejected"), ("delivery count", "delivery-limit"), ("time to live", "expired")];
+    reasons.into_iter().find(|(phrase, _)| message.contains(phrase)).map_or(message, |(_, reason)| reason)
+}
+
+/// Fills in the key, value and headers of a dead letter from its origin, or the reason why that is impossible.
+fn add_original(letter: &mut Value, router: &mut Router, origins: &mut OriginReader) {
+    let origin = Origin {
+        topic: letter["origin"]["topic"].as_str().unwrap_or_default().to_owned(),
+        partition: letter["origin"]["partition"].as_i64().unwrap_or_default() as i32,
+        offset: letter["origin"]["offset"].as_i64().unwrap_or_default(),
+    };
+    match origins.read(router, &origin) {
+        Ok(Some(record)) => {
+            let original = to_json_without_description(&origin.topic, origin.partition, &record);
+            if let Some(fields) = letter.as_object_mut() {
+                fields.retain(|name, _| !CONTENT_FIELDS.contains(&name.as_str()));
+                let content = CONTENT_FIELDS.iter();
+                fields.extend(
+                    content.filter_map(|name| Some(((*name).to_owned(), original.get(name)?.clone()))),
+                );
+            }
+            letter["content"] = "origin".into();
+        }
+        Ok(None) => letter["error"] = "the original record has been deleted".into(),
+        Err(error) => letter["error"] = error.cause().into(),
+    }
+}
+
+/// Converts a dead letter into a row of the table.
+fn row(letter: &Value) -> Value {
+    let shown = |name: &str| match letter[name].as_str() {
+        Some(text) if text.chars().count() > SHOWN_CHARACTERS_MAX => {
+            Some(text.chars().take(SHOWN_CHARACTERS_MAX - 1).chain(['…']).collect())
+        }
+        Some(text) => Some(text.to_owned()),
+        None => letter.get(format!("{name}_base64")).map(|_| "(binary)".to_owned()),
+    };
+    let origin = &letter["origin"];
+    json!({
+        "record": format!("{}/{}", letter["partition"], letter["offset"]),
+        "age_ms": letter["timestamp"].as_i64().map(|timestamp| now_ms().saturating_sub(timestamp).max(0)),
+        "origin": origin["topic"].as_str().map(|topic| format!("{topic}/{}/{}", origin["partition"], origin["offset"])),
+        "reason": letter["reason"],
+        "deliveries": letter["delivery_count"],
+        "redriven": letter["redriven"],
+        "key": shown("key"),
+        "value": letter["error"].as_str().map(|error| format!("({error})")).or_else(|| shown("value")),
+    })
+}

@@ -1,0 +1,217 @@
+//! Describes share groups and changes their offsets (KIP-932), for `corelane queue`, `group` and `redrive`.
+
+use std::collections::BTreeSet;
+
+use serde_json::{Value, json};
+use wire::kafka::alter_share_group_offsets::{
+    AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsRequestPartition, AlterShareGroupOffsetsRequestTopic,
+};
+use wire::kafka::describe_share_group_offsets::{
+    DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequestGroup,
+    DescribeShareGroupOffsetsResponsePartition as Partition, DescribeShareGroupOffsetsResponseTopic,
+};
+use wire::kafka::share_group_describe::{DescribedShareMember, ShareGroupDescribeRequest};
+use wire::kafka::{ErrorCode, Str};
+
+use super::cluster::{Cluster, CoordinatorType};
+use super::connection::Connection;
+use super::error::CliError;
+use super::offsets::Offsets;
+use super::retry::with_retries;
+use super::{note, output};
+
+/// The group type of share groups in `ListGroups`.
+pub(super) const GROUP_TYPE: &str = "share";
+
+/// A share group with its members and the state of its queues.
+pub(super) struct ShareGroup {
+    pub(super) id: Str,
+    pub(super) state: Str,
+    pub(super) members: Vec<DescribedShareMember>,
+    topics: Vec<DescribeShareGroupOffsetsResponseTopic>,
+}
+
+impl ShareGroup {
+    /// Describes one share group. Returns `None` if the group does not exist or has another type.
+    pub(super) fn find(cluster: &mut Cluster, id: &str) -> Result<Option<Self>, CliError> {
+        with_retries(|| {
+            let broker = cluster.coordinator(CoordinatorType::Group, id)?;
+            Ok(Self::fetch(cluster.connection_to(broker)?, &[id.into()])?.pop())
+        })
+    }
+
+    /// Like [`Self::find`], but the group must exist.
+    pub(super) fn get(cluster: &mut Cluster, id: &str) -> Result<Self, CliError> {
+        Self::find(cluster, id)?.ok_or_else(|| {
+            CliError::Failed(format!("share group {id} does not exist; see `corelane queue list`"))
+        })
+    }
+
+    /// Describes the given groups. Skips those that are not share groups or that the user may not describe.
+    pub(super) fn fetch(coordinator: &mut Connection, ids: &[Str]) -> Result<Vec<Self>, CliError> {
+        let mut groups = Vec::new();
+        if ids.is_empty() || !coordinator.supports::<ShareGroupDescribeRequest>() {
+            return Ok(groups);
+        }
+        let request = ShareGroupDescribeRequest { group_ids: ids.to_vec(), ..Default::default() };
+        for described in coordinator.call(&request)?.groups {
+            if is_described(&described.group_id, described.error_code)? {
+                let (id, state, members) = (described.group_id, described.group_state, described.members);
+                groups.push(Self { id, state, members, topics: Vec::new() });
+            }
+        }
+        if groups.is_empty() {
+            return Ok(groups);
+        }
+        let requested = groups
+            .iter()
+            .map(|group| DescribeShareGroupOffsetsRequestGroup { group_id: group.id.clone(), topics: None });
+        for described in
+            coordinator.call(&DescribeShareGroupOffsetsRequest { groups: requested.collect() })?.groups
+        {
+            is_described(&described.group_id, described.error_code)?;
+            let Some(group) = groups.iter_mut().find(|group| group.id == described.group_id) else {
+                continue;
+            };
+            group.topics = described.topics;
+            group.topics.sort_by(|a, b| a.topic_name.cmp(&b.topic_name));
+            for topic in &mut group.topics {
+                topic.partitions.retain(|partition| partition.start_offset >= 0 || partition.error_code != 0);
+                topic.partitions.sort_by_key(|partition| partition.partition_index);
+            }
+        }
+        Ok(groups)
+    }
+
+    /// Returns the partitions on which the group has a queue, each with the name of its topic.
+    pub(super) fn partitions(&self) -> impl Iterator<Item = (&Str, &Partition)> {
+        self.topics
+            .iter()
+            .flat_map(|topic| topic.partitions.iter().map(|partition| (&topic.topic_name, partition)))
+    }
+
+    pub(super) fn has_queue_on(&self, topic: &str) -> bool {
+        self.partitions().any(|(name, _)| *name == topic)
+    }
+
+    /// Returns the topics on which the group has queues or to which a member subscribes.
+    pub(super) fn topic_names(&self) -> BTreeSet<&str> {
+        let subscribed = self.members.iter().flat_map(|member| &member.subscribed_topic_names);
+        self.partitions().map(|(topic, _)| topic).chain(subscribed).map(Str::as_str).collect()
+    }
+
+    /// Returns the start offsets of all queues, or an error if one of them is unavailable.
+    pub(super) fn start_offsets(&self) -> Result<Offsets, CliError> {
+        let start = |(topic, partition): (&Str, &Partition)| {
+            self.check(topic, partition)?;
+            Ok(((topic.clone(), partition.partition_index), partition.start_offset))
+        };
+        self.partitions().map(start).collect()
+    }
+
+    /// Returns the error with which the description of a queue failed, if any.
+    pub(super) fn check(&self, topic: &str, partition: &Partition) -> Result<(), CliError> {
+        let (id, index) = (output::sanitize(&self.id), partition.partition_index);
+        let context = || format!("cannot describe group {id} on partition {index} of {topic}");
+        CliError::check(context, partition.error_code, partition.error_message.as_deref())
+    }
+
+    /// Returns the group's row of `corelane group list`.
+    pub(super) fn summary(&self) -> Value {
+        let partitions: Vec<_> = self.partitions().map(|(_, partition)| partition).collect();
+        json!({
+            "group": &*self.id,
+            "state": &*self.state,
+            "protocol": GROUP_TYPE,
+            "members": self.members.len(),
+            "lag": figures(&partitions)["lag"],
+            "topics": self.topic_names(),
+        })
+    }
+}
+
+/// Returns the combined figures of some queues as a JSON object. A figure is null unless all of them report it.
+pub(super) fn figures(partitions: &[&Partition]) -> Value {
+    let lags = partitions
+        .iter()
+        .map(|partition| Some(partition.lag).filter(|lag| *lag >= 0 && partition.error_code == 0));
+    let queues: Option<Vec<_>> = partitions.iter().map(|partition| partition.queue.as_ref()).collect();
+    let queues = queues.filter(|queues| !queues.is_empty());
+    let sum =
+        |figure: fn(&_) -> i64| queues.as_ref().map(|queues| queues.iter().copied().map(figure).sum::<i64>());
+    json!({
+        "lag": lags.sum::<Option<i64>>().filter(|_| !partitions.is_empty()),
+        "ready": sum(|queue| queue.ready),
+        "in_flight": sum(|queue| queue.in_flight),
+        "in_backoff": sum(|queue| queue.in_backoff),
+        "blocked": sum(|queue| queue.blocked),
+        "dead_letters_waiting": sum(|queue| queue.dead_letters_waiting),
+        "dead": sum(|queue| queue.dead),
+        "revivable": sum(|queue| queue.revivable),
+        "oldest_age_ms": queues.iter().flatten().map(|queue| queue.oldest_age_ms).max(),
+    })
+}
+
+/// Replaces queues of an empty group by ones that start at the given offsets, which must be sorted by topic.
+/// Creates the group if it does not exist.
+pub(super) fn set_start_offsets(
+    cluster: &mut Cluster,
+    id: &str,
+    offsets: &[((Str, i32), i64)],
+) -> Result<(), CliError> {
+    alter(cluster, id, offsets, false).map(drop)
+}
+
+/// Delivers the records of one queue again that were given up without a dead-letter topic, and returns their
+/// number.
+pub(super) fn revive(cluster: &mut Cluster, id: &str, topic: &Str, index: i32) -> Result<i64, CliError> {
+    alter(cluster, id, &[((topic.clone(), index), 0)], true)
+}
+
+fn alter(
+    cluster: &mut Cluster,
+    id: &str,
+    offsets: &[((Str, i32), i64)],
+    revive_dead: bool,
+) -> Result<i64, CliError> {
+    let partition = |((_, index), offset): &((Str, i32), i64)| AlterShareGroupOffsetsRequestPartition {
+        partition_index: *index,
+        start_offset: *offset,
+    };
+    let topics = offsets.chunk_by(|((one, _), _), ((next, _), _)| one == next).map(|chunk| {
+        let (topic_name, partitions) = (chunk[0].0.0.clone(), chunk.iter().map(partition).collect());
+        AlterShareGroupOffsetsRequestTopic { topic_name, partitions }
+    });
+    let request =
+        AlterShareGroupOffsetsRequest { group_id: id.into(), topics: topics.collect(), revive_dead };
+    let broker = cluster.coordinator(CoordinatorType::Group, id)?;
+    let response = cluster.connection_to(broker)?.call(&request)?;
+    let action = if revive_dead { "revive the dead records" } else { "set the start offsets" };
+    let is_active = response.error_code == ErrorCode::NonEmptyGroup.code();
+    let hint = is_active.then_some("the group has active members; stop its consumers first");
+    let message = hint.or(response.error_message.as_deref());
+    CliError::check(|| format!("cannot {action} of group {id}"), response.error_code, message)?;
+    let mut revived = 0;
+    for topic in &response.responses {
+        for result in &topic.partitions {
+            let (name, index) = (&topic.topic_name, result.partition_index);
+            let context = || format!("cannot {action} of group {id} in partition {index} of {name}");
+            CliError::check(context, result.error_code, result.error_message.as_deref())?;
+            revived += result.revived_records;
+        }
+    }
+    Ok(revived)
+}
+
+/// Interprets the error code of a group in the response to a describe request. Returns `false` if the group does
+/// not exist, has another type, or may not be described by the user.
+pub(super) fn is_described(id: &str, code: i16) -> Result<bool, CliError> {
+    match ErrorCode::from_code(code) {
+        Some(ErrorCode::GroupIdNotFound | ErrorCode::UnsupportedVersion) => Ok(false),
+        Some(ErrorCode::GroupAuthorizationFailed | ErrorCode::TopicAuthorizationFailed) => {
+            note(&format!("not authorized to describe group {} or one of its topics", output::sanitize(id)));
+            Ok(false)
+        }
+        _ => CliError::check(|| format!("group {}", output::sanitize(id)), code, None).map(|()| true),
+    }
+}
