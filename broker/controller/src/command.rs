@@ -90,6 +90,27 @@ impl<'a> CommandContext<'a> {
         };
         self.work += values.map(work).sum::<u64>();
     }
+
+    /// Checks that the cluster version supports some features, each given by its name and its first version.
+    /// Returns the record with which a standalone node adopts a newer version, if it has to.
+    ///
+    /// # Errors
+    /// Fails with `UNSUPPORTED_VERSION` if a cluster must be upgraded first.
+    pub fn require_versions<'t>(
+        &self,
+        features: impl Iterator<Item = (&'t str, u8)>,
+    ) -> Result<Option<Record>, CommandError> {
+        let missing = features.filter(|(_, version)| *version > self.image.cluster_version());
+        let Some((name, version)) = missing.max_by_key(|(_, version)| *version) else { return Ok(None) };
+        if self.config.cluster.is_some() {
+            let message = format!(
+                "{name} requires cluster version {version}. Upgrade all nodes and run `corelane cluster upgrade` \
+                 first."
+            );
+            return Err(CommandError::new(ErrorCode::UnsupportedVersion, message));
+        }
+        Ok(Some(Record::Version { version }))
+    }
 }
 
 /// A command's response and the records that make it true.

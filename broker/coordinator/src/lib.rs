@@ -1,5 +1,5 @@
-//! The group coordinator and the [`transaction`] coordinator: the state machines backed by Kafka's internal
-//! topics.
+//! The group coordinator, the [`transaction`] coordinator and the [`share`] coordinator: the state machines
+//! backed by Kafka's internal topics.
 //!
 //! A [`GroupCoordinator`] holds the groups and committed offsets of one `__consumer_offsets` partition and
 //! lives on the shard that owns that partition. It is a pure state machine: it takes requests, append results
@@ -36,9 +36,11 @@ pub mod group;
 pub mod jobs;
 pub mod limits;
 mod load;
+mod log_runtime;
 pub mod producer_ids;
 pub mod runtime;
 pub mod runtimes;
+pub mod share;
 mod timers;
 pub mod transaction;
 

@@ -471,7 +471,7 @@ impl Slot {
 }
 
 /// Updates the append metrics. Duplicates are not counted.
-fn record_append_metrics(
+pub(crate) fn record_append_metrics(
     context: &Context,
     partition: &Partition,
     batch: &PreparedBatch,

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use async_channel::Receiver;
 use broker_controller::ControlClient;
 use broker_coordinator::runtimes::GroupRuntimes;
+use broker_coordinator::share::runtimes::ShareRuntimes;
 use broker_coordinator::transaction::runtimes::TransactionRuntimes;
 use broker_model::config::BrokerConfig;
 use broker_model::ids::ShardId;
@@ -33,7 +34,7 @@ use crate::net::bulk::BulkLimiter;
 use crate::net::connections::Connections;
 use crate::net::unread::UnreadResponses;
 use crate::peer::Peer;
-use crate::queue::Queues;
+use crate::queue::{Queues, share_coordinator};
 use crate::replication::ReplicaManager;
 use crate::transactions::{calls, markers};
 
@@ -53,6 +54,8 @@ pub struct Context {
     pub groups: GroupRuntimes,
     /// The transaction coordinators for the `__transaction_state` partitions that this shard owns.
     pub transactions: TransactionRuntimes,
+    /// The share coordinators for the `__share_group_state` partitions that this shard owns.
+    pub share_coordinators: ShareRuntimes,
     /// The queues of the partitions that this shard leads.
     pub queues: Queues,
     /// The shutdown signal. Once it is set, requests no longer wait for timeouts.
@@ -212,9 +215,12 @@ impl Context {
     }
 }
 
-/// Starts the tasks that serve calls from other shards and nodes, and the one that sends transaction markers.
+/// Starts the tasks that serve calls from other shards and nodes, and those that make calls for the
+/// transaction and share coordinators.
 pub fn spawn_mesh_servers(context: &Rc<Context>) {
     reactor::spawn(Priority::Latency, "markers", markers::run_marker_sender(context.clone())).detach();
+    reactor::spawn(Priority::Latency, "queue-loads", share_coordinator::run_maintenance(context.clone()))
+        .detach();
     reactor::spawn(Priority::Latency, "calls-serve", calls::serve_peers(context.clone())).detach();
     for calls in context.produce_mesh.incoming() {
         reactor::spawn(

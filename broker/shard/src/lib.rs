@@ -13,6 +13,7 @@ pub mod partition;
 pub mod queues;
 pub mod rejected_batches;
 pub mod shard;
+pub mod share_state;
 pub mod traffic;
 pub mod transactions;
 pub mod validate;

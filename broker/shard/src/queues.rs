@@ -6,10 +6,12 @@
 // The rkyv derives generate undocumented types.
 #![allow(missing_docs)]
 
+use bytes::Bytes;
 use rkyv::{Archive, Deserialize, Serialize};
 use wire::kafka::Uuid;
 
 use crate::PartitionId;
+use crate::share_state::{StateRequest, StateResponse};
 
 /// A [`PartitionId`] in a message.
 #[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -92,6 +94,10 @@ pub struct QueueStats {
 pub enum QueueRequest {
     /// Runs commands on the queues of a group, on the leader of their partitions.
     Commands { group: String, commands: Vec<(PartitionKey, QueueCommand)> },
+    /// Accesses the stored state of a partition, on its share coordinator.
+    State(PartitionKey, StateRequest),
+    /// Appends a batch of an idempotent producer unless the partition has it, and waits until it is committed.
+    Append(PartitionKey, Bytes),
     /// Tells the leader of these partitions that they have queues, so that it loads them without waiting for a
     /// consumer.
     Load(Vec<PartitionKey>),
@@ -102,6 +108,9 @@ pub enum QueueRequest {
 pub enum QueueResponse {
     /// For each command, the state of the queue if it exists, or a Kafka error code.
     Commands(Vec<Result<Option<QueueStats>, i16>>),
+    State(StateResponse),
+    /// The result of an append, with a Kafka error code.
+    Appended(Result<(), i16>),
     /// The request has no result.
     Done,
 }

@@ -123,6 +123,19 @@ pub enum ShardResponse {
     Queue(Box<QueueResponse>),
 }
 
+impl ShardRequest {
+    /// Returns the size of the record batch that the request carries, or 0 if it has none.
+    pub fn batch_bytes(&self) -> usize {
+        match self {
+            Self::Queue(request) => match &**request {
+                QueueRequest::Append(_, batch) => batch.len(),
+                _ => 0,
+            },
+            _ => 0,
+        }
+    }
+}
+
 impl TxnProducer {
     /// Returns the producer of a transactional data batch, or `Retry` for any other batch.
     pub fn from_header(header: &BatchHeader) -> Option<Self> {

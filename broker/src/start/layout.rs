@@ -13,7 +13,7 @@ use broker_model::config::store::SyncMethodSetting;
 use broker_model::ids::ShardId;
 use broker_model::metadata::image::{MetadataImage, Topic};
 use broker_model::metadata::partition::Partition;
-use broker_model::metadata::topic_name::is_coordinator_topic;
+use broker_model::metadata::topic_name;
 use storage::types::LogId;
 use storage::{
     Catalog, CleanerConfig, Compaction, DataDir, DirectIo, LogConfig, LogSpec, Replicas, Retention,
@@ -163,7 +163,7 @@ pub(super) fn log_config(topic: &Topic, partition: &Partition) -> LogConfig {
     let bound = |limit: i64| u64::try_from(limit).ok().filter(|_| config.has_delete_policy());
     // For internal topics, the coordinator deletes what a snapshot supersedes. Retention must not apply,
     // because the committed offsets of an idle group are old but still valid.
-    let is_internal = is_coordinator_topic(&topic.name);
+    let is_internal = topic_name::is_internal(&topic.name);
     // Internal topics index every batch, so that batches after a corrupt one can still be found.
     let (index_interval, index_max) = if is_internal {
         (0, limits::OFFSETS_INDEX_BYTES)

@@ -9,10 +9,11 @@ use async_channel::Receiver;
 use broker_controller::ImageUpdate;
 use broker_coordinator::PartitionsAdded;
 use broker_coordinator::runtimes::GroupRuntimes;
+use broker_coordinator::share::runtimes::ShareRuntimes;
 use broker_coordinator::transaction::runtimes::TransactionRuntimes;
 use broker_model::metadata::image::{MetadataImage, Topic, TopicChange};
 use broker_model::metadata::partition::{self as described, Replica};
-use broker_model::metadata::topic_name::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC, is_coordinator_topic};
+use broker_model::metadata::topic_name::{OFFSETS_TOPIC, SHARE_TOPIC, TRANSACTIONS_TOPIC, is_internal};
 use broker_server::context::Context;
 use broker_server::replication::ReplicaManager;
 use broker_shard::PartitionId;
@@ -32,6 +33,7 @@ struct ShardParts<'a> {
     shard: &'a Shard,
     groups: &'a GroupRuntimes,
     transactions: &'a TransactionRuntimes,
+    share_coordinators: &'a ShareRuntimes,
     replica_manager: Option<&'a Rc<ReplicaManager>>,
     /// The value of `offsets.topic.num.partitions`.
     offsets_partitions: i32,
@@ -43,6 +45,7 @@ impl<'a> ShardParts<'a> {
         match topic.name.as_str() {
             OFFSETS_TOPIC => self.groups.stop(index),
             TRANSACTIONS_TOPIC => self.transactions.stop(index),
+            SHARE_TOPIC => self.share_coordinators.stop(index),
             _ => {}
         }
     }
@@ -53,6 +56,7 @@ impl<'a> ShardParts<'a> {
             shard: &context.shard,
             groups: &context.groups,
             transactions: &context.transactions,
+            share_coordinators: &context.share_coordinators,
             replica_manager: context.replica_manager.as_ref(),
             offsets_partitions,
         }
@@ -68,7 +72,8 @@ pub(super) async fn apply_initial_image(context: &Context, image: &Arc<MetadataI
     }
     parts.replica_manager.inspect(|replica_manager| replica_manager.send_election_reports());
     // Start the coordinators last, so that they load their logs when the rest of startup is done.
-    for topic in [OFFSETS_TOPIC, TRANSACTIONS_TOPIC].iter().filter_map(|name| image.topic(name)) {
+    for topic in [OFFSETS_TOPIC, TRANSACTIONS_TOPIC, SHARE_TOPIC].iter().filter_map(|name| image.topic(name))
+    {
         start_coordinators(parts, image, topic, Some(image));
     }
 }
@@ -234,8 +239,8 @@ async fn remove_files(retired: Vec<DetachedLog>) {
     }
 }
 
-/// Starts the group or transaction coordinator for each partition that this shard leads, if `topic` is one of
-/// their internal topics. `topics` is the current image if the partitions' logs may contain earlier records,
+/// Starts the coordinator of each partition that this shard leads, if `topic` is one of the
+/// internal topics. `topics` is the current image if the partitions' logs may contain earlier records,
 /// and `None` for a new topic.
 fn start_coordinators(
     parts: ShardParts<'_>,
@@ -243,7 +248,7 @@ fn start_coordinators(
     topic: &Topic,
     topics: Option<&Arc<MetadataImage>>,
 ) {
-    if !is_coordinator_topic(&topic.name) {
+    if !is_internal(&topic.name) {
         return;
     }
     let configured_count = usize::try_from(parts.offsets_partitions).unwrap_or(0);
@@ -262,10 +267,10 @@ fn start_coordinators(
         parts.shard.partition(PartitionId { topic: topic.id, index: partition.index })
     });
     for partition in local.filter(|partition| partition.leadership().role == Role::Leader) {
-        if topic.name == OFFSETS_TOPIC {
-            parts.groups.start(&partition, count, added, topics.cloned());
-        } else {
-            parts.transactions.start(&partition, image.version());
+        match topic.name.as_str() {
+            OFFSETS_TOPIC => parts.groups.start(&partition, count, added, topics.cloned()),
+            TRANSACTIONS_TOPIC => parts.transactions.start(&partition, image.version()),
+            _ => parts.share_coordinators.start(&partition, image.version()),
         }
     }
 }
@@ -311,6 +316,7 @@ mod tests {
             let transactions = &TransactionRuntimes::new(Rc::clone(&shard), &config.transaction);
             let parts = ShardParts {
                 transactions,
+                share_coordinators: &ShareRuntimes::new(Rc::clone(&shard), Rc::default(), 0),
                 replica_manager: None,
                 shard: &shard,
                 groups: &groups,

@@ -11,6 +11,7 @@ use async_channel::{Receiver, Sender};
 use broker_controller::cluster::{self, InboundConnection};
 use broker_controller::{ControlClient, ImageUpdate};
 use broker_coordinator::runtimes::{self, GroupRuntimes};
+use broker_coordinator::share::runtimes::ShareRuntimes;
 use broker_coordinator::transaction::runtimes::TransactionRuntimes;
 use broker_coordinator::{GroupPolicy, Record, partition_for};
 use broker_kafka::handlers::KafkaProtocol;
@@ -196,9 +197,15 @@ async fn recover(setup: &ShardSetup) -> Result<(Rc<Context>, ShardRecovery), Sta
     let replica_manager = setup.cluster.clone().map(|(cluster, inbound)| {
         ReplicaManager::start(Rc::clone(&shard), config, setup.control.clone(), cluster, inbound)
     });
+    let queues = Queues::default();
     let context = Rc::new(Context {
         replica_manager,
-        queues: Queues::default(),
+        share_coordinators: ShareRuntimes::new(
+            Rc::clone(&shard),
+            Rc::clone(&queues.used_bytes),
+            config.queue.bytes_max as usize,
+        ),
+        queues,
         transactions: TransactionRuntimes::new(Rc::clone(&shard), &config.transaction),
         groups: GroupRuntimes::new(runtimes::Shared::new(
             GroupPolicy::from(&config.group),
@@ -347,6 +354,7 @@ async fn shut_down(context: &Rc<Context>, listeners: &Listeners) {
     connections.stop_reading();
     context.groups.stop_all();
     context.queues.stop_all();
+    context.share_coordinators.stop_all();
     context.transactions.stop_all();
     let deadline = reactor::now() + Duration::from_secs(limits::SHUTDOWN_GRACE_SECONDS);
     connections.finish_authentications().await;

@@ -325,7 +325,7 @@ fn warn_and_error_logs_have_fields_and_are_documented() {
 }
 
 /// Data plane log messages that need no rate limiter, grouped by what bounds their rate.
-const RATE_LIMIT_EXEMPT_MESSAGES: [&str; 25] = [
+const RATE_LIMIT_EXEMPT_MESSAGES: [&str; 27] = [
     // The rate limiter's own summary, at most once per second.
     "suppressed client-triggered log messages",
     // Logged once, or with their own backoff.
@@ -339,6 +339,8 @@ const RATE_LIMIT_EXEMPT_MESSAGES: [&str; 25] = [
     "failed to load groups; their consumers are blocked until a retry succeeds",
     "failed to load transactions; their producers are blocked until a retry succeeds",
     "loaded transactions from a corrupt log; some may hang or complete only partially",
+    "failed to load the state of queues; they are blocked until a retry succeeds",
+    "loaded the state of queues from a corrupt log; some records may be delivered again",
     "finished loading groups and offsets",
     "adopted groups from other offsets partitions",
     "failed to delete relocated groups from their old offsets partition",

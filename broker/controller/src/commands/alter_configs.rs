@@ -12,6 +12,7 @@ use broker_model::ids::NodeId;
 use broker_model::metadata::describe;
 use broker_model::metadata::image::{MetadataImage, Topic};
 use broker_model::metadata::records::Record;
+use broker_model::metadata::version::min_version_of_setting;
 use broker_model::metadata::view::{Access, AccessError, Operation, TopicRef};
 use wire::kafka::{ErrorCode, Str};
 
@@ -119,7 +120,10 @@ impl Command for AlterConfigs {
             .filter(|name| !updated.contains_key(*name))
             .map(|name| resource.record(name, None));
         let set = updated.iter().filter(|(name, value)| current.get(*name) != Some(*value));
-        let records = removed.chain(set.map(|(name, value)| resource.record(name, Some(value)))).collect();
+        let adopted_version = context
+            .require_versions(set.clone().map(|(name, _)| (name.as_str(), min_version_of_setting(name))))?;
+        let set = set.map(|(name, value)| resource.record(name, Some(value)));
+        let records = removed.chain(set).chain(adopted_version).collect();
         Ok(Decision { records, response: () })
     }
 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use broker_model::config::topic_config::{self, Overrides};
 use broker_model::metadata::image::MetadataImage;
 use broker_model::metadata::records::Record;
+use broker_model::metadata::version::{WITH_SHARE_GROUPS, min_version_of_setting};
 use broker_model::metadata::view::Operation;
 use broker_model::metadata::{internal_topic, topic_name};
 use wire::kafka::{ErrorCode, Str, Uuid};
@@ -106,6 +107,10 @@ pub(super) fn create(context: &mut CommandContext<'_>, topic: &CreateTopic) -> D
     )
     .map_err(|text| CommandError::new(ErrorCode::PolicyViolation, text))?;
     let overrides = new_overrides(context, topic)?;
+    // An older node would compact the state of queues like an ordinary topic.
+    let share_topic = (name == topic_name::SHARE_TOPIC).then_some((name, WITH_SHARE_GROUPS));
+    let settings = overrides.keys().map(|name| (name.as_str(), min_version_of_setting(name)));
+    let adopted_version = context.require_versions(settings.chain(share_topic))?;
     let id = fresh_id(context.image)?;
     context.partitions_left -= replicas.len();
     if !topic_name::is_internal(name) {
@@ -120,6 +125,7 @@ pub(super) fn create(context: &mut CommandContext<'_>, topic: &CreateTopic) -> D
         name: name.clone(),
         value: Some(value.clone()),
     }));
+    records.extend(adopted_version);
     let response = CreatedTopic {
         id: if context.mode == Mode::Apply { id } else { Uuid::ZERO },
         name: topic.name.detached(),
@@ -226,10 +232,14 @@ fn new_overrides(context: &CommandContext<'_>, topic: &CreateTopic) -> Result<Ov
             // Losing a commit or abort decision would break atomicity, even in topics that never allowed data
             // loss.
             overrides.insert("unclean.leader.election.enable".to_owned(), "false".to_owned());
-            let min_isr = context.config.transaction.min_isr;
-            overrides.extend(min_isr.map(|min_isr| ("min.insync.replicas".to_owned(), min_isr.to_string())));
         }
-        // Despite its name, `offsets.topic.segment.bytes` also applies to the transactions topic.
+        let min_isr = match topic.name.as_str() {
+            topic_name::TRANSACTIONS_TOPIC => context.config.transaction.min_isr,
+            topic_name::SHARE_TOPIC => context.config.queue.state_min_isr,
+            _ => None,
+        };
+        overrides.extend(min_isr.map(|min_isr| ("min.insync.replicas".to_owned(), min_isr.to_string())));
+        // Despite its name, `offsets.topic.segment.bytes` also applies to the other internal topics.
         let bytes = context.config.group.offsets_topic_segment_bytes;
         overrides.insert("segment.bytes".to_owned(), bytes.to_string());
     }

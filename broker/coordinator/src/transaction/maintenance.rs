@@ -1,21 +1,19 @@
-//! Background work of a transaction runtime: loading, transaction timeouts, ID expiration and log trimming.
+//! Background work of a transaction runtime: transaction timeouts, ID expiration, and its part in loads and
+//! snapshots.
 
 use std::rc::Rc;
 use std::time::Duration;
 
-use futures_util::future::join;
-use reactor::injected_bugs::{InjectedBug, is_injected};
+use bytes::Bytes;
 use reactor::resource::ClientKey;
-use storage::types::Offset;
 use tracing::{error, info};
 use wire::kafka::{ErrorCode, Str};
 
-use super::limits::{ABORT_RETRY_MS, ID_BYTES, LARGE_TRANSACTION_BYTES, RETENTION_MS_MIN, SWEEP_INTERVAL_MS};
+use super::limits::{ABORT_RETRY_MS, LARGE_TRANSACTION_BYTES, RETENTION_MS_MIN, SWEEP_INTERVAL_MS};
 use super::records::{self, Record};
 use super::runtime::{TransactionEntry, TransactionRuntime, monotonic_ms};
 use super::state::TxnRequest;
-use crate::limits::{LOAD_ATTEMPTS_BEFORE_SKIP, SNAPSHOT_APPENDED_MIN};
-use crate::load::{self, LOAD_RETRY_DELAY, OnIoError, REPAIR_SNAPSHOT_BACKOFF};
+use crate::log_runtime::{Coordinator, CoordinatorLog};
 
 /// The memory usage, in thousandths, at which IDs start to expire early and at which retention reaches its
 /// minimum.
@@ -24,112 +22,37 @@ use crate::load::{self, LOAD_RETRY_DELAY, OnIoError, REPAIR_SNAPSHOT_BACKOFF};
 const MEMORY_PRESSURE_PERMILLE: (i64, i64) = (200, 350);
 /// An address that uses less than the budget divided by this value is exempt from early expiration.
 const SMALL_CLIENT_DIVISOR: usize = 64;
-/// The factor by which the minimum snapshot threshold shrinks while the disk is full.
-const FULL_DISK_DIVISOR: usize = 16;
 
-impl TransactionRuntime {
-    /// Loads the log and runs maintenance until the runtime stops.
-    ///
-    /// First waits for metadata `version`, which has all the topics that the previous coordinator knew.
-    pub(super) async fn run(self: Rc<Self>, version: u64) {
-        self.shared.shard.wait_for_image(version).await;
-        if let Some(can_trim) = self.load().await.filter(|_| !self.is_stopped()) {
-            self.partition.mark_loaded(self.epoch);
-            // Uncommitted records may still be truncated, so wait before serving.
-            if self.wait_for_commit(self.partition.log.end_offset()).await.is_ok() {
-                self.open().await;
-                join(self.run_timers(), self.run_trimming(can_trim)).await;
-            }
-        }
-        self.unload().await;
+impl Coordinator for TransactionRuntime {
+    type Record = Record;
+    type Cursor = Option<Str>;
+
+    fn log(&self) -> &CoordinatorLog {
+        &self.log
     }
 
-    /// Returns whether the log has grown enough, relative to its live records, to need a snapshot.
-    pub(super) fn wants_snapshot(&self) -> bool {
-        self.appended_bytes.get() >= self.snapshot_threshold()
+    fn decode(key: Bytes, value: Option<Bytes>) -> Option<Record> {
+        records::decode(key, value)
     }
 
-    /// Returns whether requests for `id` must wait for an overdue snapshot.
-    ///
-    /// A tiny request rewrites a large transaction in full, and only a snapshot lets the log shrink.
-    /// Addresses that have written the most are throttled first.
-    pub(super) fn is_throttled(&self, id: &Str) -> bool {
-        let (appended, threshold) = (self.appended_bytes.get(), self.snapshot_threshold());
-        let is_heavy = |entry: &TransactionEntry| {
-            let address_bytes = self
-                .appended_by_address
-                .borrow()
-                .get(&entry.client_key.client_buckets().1)
-                .copied()
-                .unwrap_or(0);
-            id.len() + entry.state.bytes() > LARGE_TRANSACTION_BYTES
-                && (address_bytes >= threshold / 8 || appended >= 3 * threshold)
-        };
-        appended >= threshold / 2 * 3 && self.entries.borrow().get(id).is_some_and(is_heavy)
+    fn replay(&self, (id, state): Record) {
+        self.apply_record(&id, state.map(|state| (state, ClientKey::UNKNOWN)));
     }
 
-    fn snapshot_threshold(&self) -> usize {
-        // All transaction logs together must fit in the space reserved for a full disk.
-        let divisor = if self.shared.shard.store.is_full() { FULL_DISK_DIVISOR } else { 1 };
-        2 * self.live_bytes.get().max(SNAPSHOT_APPENDED_MIN.count().div_ceil(2 * divisor) * ID_BYTES)
+    fn report_corrupt_load(&self) {
+        let partition = self.log.partition.log.name();
+        error!(%partition, "loaded transactions from a corrupt log; some may hang or complete only partially");
     }
 
-    /// Loads the log, retrying as needed. Returns `None` if the runtime stops first.
-    ///
-    /// Returns `Some(false)` if data was skipped that may be readable later, in which case the log must not
-    /// be trimmed.
-    async fn load(&self) -> Option<bool> {
-        let (log, mut attempts) = (&self.partition.log, 0);
-        while !self.is_stopped() {
-            attempts += 1;
-            let on_io_error =
-                if attempts <= LOAD_ATTEMPTS_BEFORE_SKIP { OnIoError::Fail } else { OnIoError::Skip };
-            let apply = |(id, state): Record| {
-                _ = self.apply_record(&id, state.map(|state| (state, ClientKey::UNKNOWN)));
-            };
-            let read = match log.wait_flushed_above(Offset(log.end_offset().0 - 1)).await {
-                Ok(()) => {
-                    load::read(&log.with_uncommitted(), on_io_error, records::decode_batch, apply).await
-                }
-                Err(_) => Err("failed to flush the end of the log".to_owned()),
-            };
-            match read {
-                _ if self.is_stopped() => break,
-                Ok(stats) if !stats.is_corrupt => return Some(true),
-                Ok(stats) => {
-                    load::wait_for_failover(&self.partition, || self.is_stopped()).await;
-                    if !self.is_stopped() {
-                        error!(partition = %log.name(), "loaded transactions from a corrupt log; some may hang or complete only partially");
-                    }
-                    if log.is_replicated() {
-                        // Force a snapshot: followers cannot be rebuilt until the log starts after the
-                        // corruption.
-                        self.appended_bytes.set(4 * self.snapshot_threshold());
-                    }
-                    return Some(!stats.had_io_errors);
-                }
-                Err(cause) => {
-                    error!(partition = %log.name(), %cause, "failed to load transactions; their producers are blocked until a retry succeeds");
-                }
-            }
-            self.unavailable.set(Some(ErrorCode::CoordinatorNotAvailable));
-            if attempts > 1 && log.is_replicated() {
-                self.partition.record_corruption();
-            }
-            self.unload().await;
-            reactor::sleep(LOAD_RETRY_DELAY).await;
-        }
-        None
+    fn report_failed_load(&self, cause: &str) {
+        let partition = self.log.partition.log.name();
+        error!(%partition, %cause, "failed to load transactions; their producers are blocked until a retry succeeds");
     }
 
-    /// Starts serving, and resumes timeouts and markers of open transactions before any request is handled.
-    async fn open(self: &Rc<Self>) {
-        let (_guard, mut after) = (self.write_lock.acquire(ClientKey::UNKNOWN).await, None);
-        if self.is_stopped() {
-            return;
-        }
-        self.unavailable.set(None);
-        let now_ms = self.partition.log.age_clock().now().0;
+    /// Resumes the timeouts and markers of open transactions.
+    async fn resume(self: &Rc<Self>) {
+        let mut after = None;
+        let now_ms = self.log.partition.log.age_clock().now().0;
         let resume = |id: &Str, TransactionEntry { state, .. }: &TransactionEntry| {
             let timeout_ms = i64::from(state.timeout_ms);
             self.on_status_changed(
@@ -141,7 +64,6 @@ impl TransactionRuntime {
         while self.scan_chunk(&mut after, resume) {
             reactor::yield_if_needed().await;
         }
-        self.changed.notify_all();
     }
 
     async fn unload(&self) {
@@ -161,7 +83,7 @@ impl TransactionRuntime {
             if let remaining_ms @ 1.. = self.next_wake_ms.get() - monotonic_ms() {
                 let _ = reactor::timeout(
                     Duration::from_millis(remaining_ms as u64),
-                    self.wake_maintenance.notified(),
+                    self.log.wake_maintenance.notified(),
                 )
                 .await;
             } else if self.next_wake_ms.get() == next_sweep_ms {
@@ -175,9 +97,43 @@ impl TransactionRuntime {
         }
     }
 
+    fn on_snapshot_due(&self) {
+        self.appended_by_address.take();
+    }
+
+    async fn stage_snapshot_chunk(&self, after: &mut Option<Str>) -> Result<bool, ErrorCode> {
+        let mut chunk = Vec::new();
+        if !self.scan_chunk(after, |id, entry| chunk.push((id.clone(), entry.state.clone()))) {
+            return Ok(false);
+        }
+        let entries = chunk.iter().map(|(id, state)| (id, Some(state)));
+        self.log.stage(records::encode_batch(entries, self.log.now_ms())).await.map(|()| true)
+    }
+}
+
+impl TransactionRuntime {
+    /// Returns whether requests for `id` must wait for an overdue snapshot.
+    ///
+    /// A tiny request rewrites a large transaction in full, and only a snapshot lets the log shrink.
+    /// Addresses that have written the most are throttled first.
+    pub(super) fn is_throttled(&self, id: &Str) -> bool {
+        let (appended, threshold) = (self.log.appended_bytes(), self.log.snapshot_threshold());
+        let is_heavy = |entry: &TransactionEntry| {
+            let address_bytes = self
+                .appended_by_address
+                .borrow()
+                .get(&entry.client_key.client_buckets().1)
+                .copied()
+                .unwrap_or(0);
+            id.len() + entry.state.bytes() > LARGE_TRANSACTION_BYTES
+                && (address_bytes >= threshold / 8 || appended >= 3 * threshold)
+        };
+        appended >= threshold / 2 * 3 && self.entries.borrow().get(id).is_some_and(is_heavy)
+    }
+
     async fn abort_next_timed_out(self: &Rc<Self>) {
         // Take the lock first, because the ID may start another transaction during the wait.
-        let _guard = self.write_lock.acquire(ClientKey::UNKNOWN).await;
+        let _guard = self.log.write_lock.acquire(ClientKey::UNKNOWN).await;
         let Some(id) = self.timeouts.borrow_mut().take_due(monotonic_ms()) else { return };
         if self.transition(&id, &TxnRequest::TimeOut, ClientKey::UNKNOWN).await.is_err() {
             return self.timeouts.borrow_mut().set(id, monotonic_ms() + ABORT_RETRY_MS);
@@ -205,8 +161,8 @@ impl TransactionRuntime {
                 - (expiration_ms - RETENTION_MS_MIN).max(0) * pressure
                     / (MEMORY_PRESSURE_PERMILLE.1 - MEMORY_PRESSURE_PERMILLE.0)
         };
-        while let Some(now) = self.partition.log.expiry_time() {
-            let (guard, mut idle) = (self.write_lock.acquire(ClientKey::UNKNOWN).await, Vec::new());
+        while let Some(now) = self.log.partition.log.expiry_time() {
+            let (guard, mut idle) = (self.log.write_lock.acquire(ClientKey::UNKNOWN).await, Vec::new());
             let is_idle = |entry: &TransactionEntry| {
                 !entry.state.status.is_open()
                     && now.0.saturating_sub(entry.state.last_update_ms) >= retention_ms(entry.client_key)
@@ -215,7 +171,9 @@ impl TransactionRuntime {
                 break;
             }
             if !idle.is_empty() {
-                self.stage(records::encode_batch(idle.iter().map(|id| (id, None)), self.now_ms())).await?;
+                self.log
+                    .stage(records::encode_batch(idle.iter().map(|id| (id, None)), self.log.now_ms()))
+                    .await?;
                 for id in &idle {
                     self.apply_record(id, None);
                 }
@@ -224,64 +182,5 @@ impl TransactionRuntime {
             reactor::yield_if_needed().await;
         }
         Ok(())
-    }
-
-    /// Writes snapshots and trims the log to the previous one, so that the log always holds two copies of
-    /// each ID.
-    async fn run_trimming(&self, can_trim: bool) {
-        // A leader epoch may be too short for two snapshots, so write both now if the loaded log is unusually
-        // large.
-        let (mut previous, expected_bytes) = (None, 3 * self.snapshot_threshold());
-        let mut required = if self.appended_bytes.take() > expected_bytes { 2_u8 } else { 0 };
-        let mut backoff = REPAIR_SNAPSHOT_BACKOFF.0;
-        while !self.is_stopped() {
-            if required == 0 && !self.wants_snapshot() {
-                self.wake_maintenance.notified().await;
-                continue;
-            }
-            self.appended_bytes.set(0);
-            self.appended_by_address.take();
-            let trim = async {
-                let Some(previous) = previous.replace(self.snapshot().await?) else { return Ok(()) };
-                self.partition.delete_records(previous.0).await.map(drop)
-            };
-            // A failed snapshot is normally made up for by the next. Required ones are retried, because
-            // followers may depend on them.
-            if can_trim
-                && trim.await.is_err()
-                && required > 0
-                && !is_injected(InjectedBug::SnapshotNotRetried)
-            {
-                let until = reactor::now() + backoff;
-                while !self.is_stopped() && reactor::now() < until {
-                    let _ =
-                        reactor::timeout(until.since(reactor::now()), self.wake_maintenance.notified()).await;
-                }
-                backoff = (2 * backoff).min(REPAIR_SNAPSHOT_BACKOFF.1);
-            } else {
-                required = required.saturating_sub(1);
-            }
-        }
-    }
-
-    /// Writes a snapshot of all entries and returns its start offset once it is committed.
-    async fn snapshot(&self) -> Result<Offset, ErrorCode> {
-        let (log, mut after) = (&self.partition.log, None);
-        log.roll_segment().await;
-        let start = log.end_offset();
-        loop {
-            self.wait_for_commit(log.end_offset()).await?;
-            let (guard, mut chunk) = (self.write_lock.acquire(ClientKey::UNKNOWN).await, Vec::new());
-            if !self.scan_chunk(&mut after, |id, entry| chunk.push((id.clone(), entry.state.clone()))) {
-                drop(guard);
-                // Also wait for the tombstones of IDs that expired before the scan reached them.
-                return self.wait_for_commit(log.end_offset()).await.map(|()| start);
-            }
-            self.stage(records::encode_batch(
-                chunk.iter().map(|(id, state)| (id, Some(state))),
-                self.now_ms(),
-            ))
-            .await?;
-        }
     }
 }

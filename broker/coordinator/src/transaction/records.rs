@@ -6,15 +6,12 @@ use wire::kafka::Str;
 use wire::kafka::batch_builder::{BatchBuilder, NewRecord};
 use wire::kafka::compression::Codec;
 use wire::kafka::consumer_offsets::{decode_value, encode_value};
-use wire::kafka::record::Records;
-use wire::kafka::record_batch::{Batch, BatchError};
+use wire::kafka::record_batch::BatchError;
 use wire::kafka::transaction_state::{
     KEY_VERSION, PartitionsSchema, TransactionLogKey, TransactionLogValue, VALUE_VERSION,
 };
 
 use super::state::{Status, Transaction};
-use crate::group::records::SkippedRecords;
-use crate::limits::BATCH_OUTPUT_BYTES_MAX;
 
 /// A transactional ID and its state. `None` is a tombstone.
 pub(super) type Record = (Str, Option<Transaction>);
@@ -31,21 +28,6 @@ pub(super) fn encode_batch<'a>(
         builder.push(&NewRecord { timestamp, key: Some(&key), value: value.as_deref(), headers: &[] });
     }
     builder.build()
-}
-
-/// Decodes a batch. If any record is malformed, the whole batch is skipped.
-pub(super) fn decode_batch(batch: &Batch) -> (Vec<Record>, Option<SkippedRecords>) {
-    let decoded = Records::new(batch, BATCH_OUTPUT_BYTES_MAX).ok().and_then(|decoded| {
-        let results = decoded.map(|record| record.ok().and_then(|record| decode(record.key?, record.value)));
-        results.collect::<Option<Vec<_>>>()
-    });
-    let (offset, records) = (batch.header.base_offset, batch.header.record_count.into());
-    let skipped = decoded.is_none().then(|| SkippedRecords {
-        offset,
-        records,
-        cause: "not a valid transaction state batch".to_owned(),
-    });
-    (decoded.unwrap_or_default(), skipped)
 }
 
 fn to_log_value(state: &Transaction) -> TransactionLogValue {
@@ -68,7 +50,8 @@ fn to_log_value(state: &Transaction) -> TransactionLogValue {
     }
 }
 
-fn decode(key: Bytes, value: Option<Bytes>) -> Option<Record> {
+/// Decodes a record, or returns `None` if it is malformed.
+pub(super) fn decode(key: Bytes, value: Option<Bytes>) -> Option<Record> {
     let id = decode_value::<TransactionLogKey>(key).ok()?.transactional_id.detached();
     let Some(value) = value else { return Some((id, None)) };
     let value: TransactionLogValue = decode_value(value).ok()?;

@@ -1,8 +1,5 @@
 //! Runs the transaction coordinator of one `__transaction_state` partition for one leader epoch.
 //!
-//! Transitions are decided and staged one at a time, and memory is updated in the same poll as the staging.
-//! Memory therefore always matches the log, and a rejected append changes nothing.
-//!
 //! A state is reported only after it is committed. If a request wrote nothing, the response also waits for a
 //! leadership check, because a newer coordinator may have advanced the state. All requests are cancel-safe.
 
@@ -13,46 +10,33 @@ use std::rc::Rc;
 
 use broker_shard::partition::Partition;
 use broker_shard::transactions::{Marker, Stamp, TxnProducer};
-use bytes::Bytes;
 use reactor::Priority;
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::resource::ClientKey;
-use reactor::resource::FairSemaphore;
-use reactor::sync::Notify;
-use storage::types::{LeaderEpoch, Offset};
+use storage::types::Offset;
 use tracing::warn;
 use wire::kafka::marker::TransactionResult;
-use wire::kafka::record_batch::BatchError;
 use wire::kafka::{ErrorCode, Str};
 
 use super::limits::{IDS_PER_STEP, PARK_TIMEOUT};
 use super::records;
 use super::runtimes::Shared;
 use super::state::{Decision, DecisionContext, Partitions, Status, Transaction, TxnRequest, decide};
+use crate::log_runtime::{self, CoordinatorLog};
 use crate::producer_ids;
 use crate::timers::Timers;
 
 /// The transaction coordinator of one `__transaction_state` partition.
 pub struct TransactionRuntime {
-    pub(super) partition: Rc<Partition>,
-    pub(super) epoch: LeaderEpoch,
+    /// Its `changed` is also notified when a transaction completes.
+    pub(super) log: CoordinatorLog,
     pub(super) shared: Rc<Shared>,
     pub(super) entries: RefCell<BTreeMap<Str, TransactionEntry>>,
-    /// Held from deciding a transition until it is staged.
-    pub(super) write_lock: Rc<FairSemaphore>,
-    /// The error for requests while the runtime is not serving.
-    pub(super) unavailable: Cell<Option<ErrorCode>>,
-    /// Notified when the runtime starts serving or stops, and when a transaction completes.
-    pub(super) changed: Notify,
     /// The timeouts of ongoing transactions.
     pub(super) timeouts: RefCell<Timers<Str>>,
     /// The monotonic time at which the maintenance task next wakes up.
     pub(super) next_wake_ms: Cell<i64>,
-    pub(super) wake_maintenance: Notify,
-    /// The memory of all entries, in bytes.
-    pub(super) live_bytes: Cell<usize>,
-    /// The bytes appended since the last snapshot, by the same measure as `live_bytes`.
-    pub(super) appended_bytes: Cell<usize>,
+    /// The bytes that each address has appended since the last snapshot.
     pub(super) appended_by_address: RefCell<BTreeMap<usize, usize>>,
     spare_producer_id: Cell<Option<i64>>,
 }
@@ -69,22 +53,16 @@ pub(super) struct TransactionEntry {
 impl TransactionRuntime {
     pub(super) fn start(partition: Rc<Partition>, shared: Rc<Shared>, version: u64) -> Rc<Self> {
         let runtime = Rc::new(Self {
-            epoch: partition.leadership().epoch,
-            partition,
+            log: CoordinatorLog::new(partition, Rc::clone(&shared.shard)),
             shared,
             entries: RefCell::default(),
-            write_lock: FairSemaphore::new(1),
-            unavailable: Cell::new(Some(ErrorCode::CoordinatorLoadInProgress)),
-            changed: Notify::new(),
             timeouts: RefCell::default(),
             next_wake_ms: Cell::new(0),
-            wake_maintenance: Notify::new(),
-            live_bytes: Cell::new(0),
-            appended_bytes: Cell::new(0),
             appended_by_address: RefCell::default(),
             spare_producer_id: Cell::new(None),
         });
-        reactor::spawn(Priority::Latency, "transactions", Rc::clone(&runtime).run(version)).detach();
+        reactor::spawn(Priority::Latency, "transactions", log_runtime::run(Rc::clone(&runtime), version))
+            .detach();
         runtime
     }
 
@@ -100,11 +78,11 @@ impl TransactionRuntime {
     ) -> Result<(TxnProducer, Stamp), ErrorCode> {
         let deadline = reactor::now() + PARK_TIMEOUT;
         let outcome = loop {
-            let guard = self.write_lock.acquire(client_key).await;
+            let guard = self.log.write_lock.acquire(client_key).await;
             if self.is_throttled(id) {
                 // Wake the maintenance task: a filling disk can make a snapshot due without any append.
-                self.wake_maintenance.notify_all();
-                return self.check_serving().and(Err(ErrorCode::CoordinatorLoadInProgress));
+                self.log.wake_maintenance.notify_all();
+                return self.log.check_serving().and(Err(ErrorCode::CoordinatorLoadInProgress));
             }
             let outcome = self.transition(id, request, client_key).await;
             drop(guard);
@@ -119,11 +97,10 @@ impl TransactionRuntime {
             let _parked = self.shared.parked.try_acquire_many(client_key, 1).ok_or(code)?;
             let _ = reactor::timeout(deadline.since(reactor::now()), self.wait_until_ready(id)).await;
         };
-        self.check_serving()?;
+        self.log.check_serving()?;
         let current =
             self.entries.borrow().get(id).map(|entry| (entry.state.client_producer(), entry.end_offset));
-        self.wait_for_commit(current.map_or(self.partition.log.end_offset(), |(_, end_offset)| end_offset))
-            .await?;
+        self.log.wait_for_commit(current.map_or(self.log.end_offset(), |(_, end_offset)| end_offset)).await?;
         if outcome != Ok(true) {
             self.confirm_leadership().await?;
         }
@@ -139,7 +116,7 @@ impl TransactionRuntime {
     pub async fn marker(&self, id: &str) -> Option<(Marker, Partitions)> {
         let end_offset = self.entries.borrow().get(id)?.end_offset;
         if !is_injected(InjectedBug::MarkersBeforePrepare) {
-            self.wait_for_commit(end_offset).await.ok()?;
+            self.log.wait_for_commit(end_offset).await.ok()?;
         }
         let Transaction { writer, status, partitions, .. } = self.describe(id).ok()??;
         let Status::Prepared(outcome) = status else {
@@ -149,7 +126,7 @@ impl TransactionRuntime {
             Marker {
                 producer: writer,
                 is_commit: outcome == TransactionResult::Commit,
-                coordinator_epoch: self.epoch.0,
+                coordinator_epoch: self.log.epoch.0,
                 stamp: Stamp(end_offset.0),
             },
             partitions,
@@ -164,28 +141,27 @@ impl TransactionRuntime {
     /// Completes a transaction whose markers are all committed. Does not wait for the new record to be
     /// committed.
     pub async fn complete(self: &Rc<Self>, id: &Str) -> Result<(), ErrorCode> {
-        let _guard = self.write_lock.acquire(self.client_key_of(id)).await;
+        let _guard = self.log.write_lock.acquire(self.client_key_of(id)).await;
         self.transition(id, &TxnRequest::Complete, ClientKey::UNKNOWN)
             .await
-            .map(|_| self.changed.notify_all())
+            .map(|_| self.log.changed.notify_all())
     }
 
     /// Confirms that this runtime was still the coordinator when the call was made.
     pub async fn confirm_leadership(&self) -> Result<(), ErrorCode> {
-        let leads =
-            self.partition.confirm_leadership_within(self.epoch, crate::limits::OFFSET_COMMIT_TIMEOUT).await;
-        self.check_serving().and(if leads { Ok(()) } else { Err(ErrorCode::CoordinatorNotAvailable) })
+        self.log.confirm_leadership().await
     }
 
     /// Returns the current state of a transactional ID, or `None` if it is unknown.
     pub fn describe(&self, id: &str) -> Result<Option<Transaction>, ErrorCode> {
-        self.check_serving().map(|()| self.entries.borrow().get(id).map(|entry| entry.state.clone()))
+        self.log.check_serving().map(|()| self.entries.borrow().get(id).map(|entry| entry.state.clone()))
     }
 
     /// Calls `visit` for every transactional ID, yielding regularly.
     pub async fn list(&self, mut visit: impl FnMut(&Str, &Transaction)) -> Result<(), ErrorCode> {
         let mut after = None;
         while self
+            .log
             .check_serving()
             .map(|()| self.scan_chunk(&mut after, |id, entry| visit(id, &entry.state)))?
         {
@@ -196,13 +172,7 @@ impl TransactionRuntime {
 
     /// Returns whether the runtime has stopped because leadership ended.
     pub fn is_stopped(&self) -> bool {
-        self.unavailable.get() == Some(ErrorCode::NotCoordinator)
-    }
-
-    pub(super) fn stop(&self) {
-        self.unavailable.set(Some(ErrorCode::NotCoordinator));
-        self.changed.notify_all();
-        self.wake_maintenance.notify_all();
+        self.log.is_stopped()
     }
 
     /// Visits the next chunk of entries after `after` and advances the cursor. Returns `false` if none were
@@ -233,12 +203,12 @@ impl TransactionRuntime {
         request: &TxnRequest,
         client_key: ClientKey,
     ) -> Result<bool, ErrorCode> {
-        self.check_serving()?;
+        self.log.check_serving()?;
         let fresh_id = self
             .spare_producer_id
             .get()
             .map_or_else(|| producer_ids::generate_transactional(&self.shared.shard), Ok)?;
-        let context = DecisionContext { now_ms: self.now_ms(), new_producer_id: fresh_id };
+        let context = DecisionContext { now_ms: self.log.now_ms(), new_producer_id: fresh_id };
         let (next, outcome) =
             match decide(self.entries.borrow().get(id).map(|entry| &entry.state), request, context)? {
                 Decision::Unchanged => return Ok(false),
@@ -247,17 +217,12 @@ impl TransactionRuntime {
             };
         self.spare_producer_id.set(Some(fresh_id).filter(|id| *id != next.client_producer().id));
         let client_key = self.check_memory(id, &next, client_key)?;
-        self.stage(records::encode_batch([(id, Some(&next))], context.now_ms)).await?;
+        self.log.stage(records::encode_batch([(id, Some(&next))], context.now_ms)).await?;
         let (status, timeout_ms) = (next.status, next.timeout_ms);
         if self.apply_record(id, Some((next, client_key))) != Some(status) {
             self.on_status_changed(id, status, timeout_ms.into());
         }
         outcome
-    }
-
-    pub(super) async fn stage(&self, batch: Result<Bytes, BatchError>) -> Result<(), ErrorCode> {
-        let appended = self.partition.append_internal(batch, || !self.is_stopped()).await;
-        self.check_serving().and(appended.map(drop).map_err(|_| ErrorCode::CoordinatorNotAvailable))
     }
 
     /// Applies a record that was just appended or is being loaded. Returns the previous status.
@@ -269,10 +234,8 @@ impl TransactionRuntime {
         let previous = if let Some((state, client_key)) = value {
             memory.charge(client_key, bytes);
             *self.appended_by_address.borrow_mut().entry(client_key.client_buckets().1).or_default() += bytes;
-            entries.insert(
-                id.clone(),
-                TransactionEntry { state, end_offset: self.partition.log.end_offset(), client_key },
-            )
+            entries
+                .insert(id.clone(), TransactionEntry { state, end_offset: self.log.end_offset(), client_key })
         } else {
             entries.remove(id)
         };
@@ -281,11 +244,7 @@ impl TransactionRuntime {
         previous.as_ref().inspect(|entry| memory.release(entry.client_key, bytes_before));
         metrics.transactions_open.change(open_before, open);
         metrics.transactions_bytes.change(bytes_before as u64, bytes as u64);
-        self.live_bytes.set(self.live_bytes.get() + bytes - bytes_before);
-        self.appended_bytes.set(self.appended_bytes.get() + bytes.max(bytes_before));
-        if self.wants_snapshot() {
-            self.wake_maintenance.notify_all();
-        }
+        self.log.account(bytes.max(bytes_before), bytes_before, bytes);
         previous.map(|entry| entry.state.status)
     }
 
@@ -297,7 +256,7 @@ impl TransactionRuntime {
                 let at_ms = monotonic_ms() + remaining_ms;
                 self.timeouts.borrow_mut().set(id.clone(), at_ms);
                 if at_ms < self.next_wake_ms.get() {
-                    self.wake_maintenance.notify_all();
+                    self.log.wake_maintenance.notify_all();
                 }
             }
             Status::Prepared(_) => {
@@ -309,24 +268,6 @@ impl TransactionRuntime {
         }
     }
 
-    /// Waits until all records below `end` are committed.
-    pub(super) async fn wait_for_commit(&self, end: Offset) -> Result<(), ErrorCode> {
-        self.partition
-            .log
-            .wait_flushed_above(Offset(end.0 - 1))
-            .await
-            .map_err(|_| ErrorCode::CoordinatorNotAvailable)?;
-        self.partition.wait_for_commit(end, self.epoch).await.map_err(|_| ErrorCode::NotCoordinator)
-    }
-
-    pub(super) fn now_ms(&self) -> i64 {
-        self.partition.log.age_clock().stamp().0
-    }
-
-    fn check_serving(&self) -> Result<(), ErrorCode> {
-        self.unavailable.get().map_or(Ok(()), Err)
-    }
-
     /// Waits until the log is loaded and no markers are pending for this transactional ID.
     async fn wait_until_ready(&self, id: &str) {
         let is_ending = || {
@@ -335,12 +276,8 @@ impl TransactionRuntime {
                 .get(id)
                 .is_some_and(|entry| matches!(entry.state.status, Status::Prepared(_)))
         };
-        while self
-            .unavailable
-            .get()
-            .map_or_else(is_ending, |code| code == ErrorCode::CoordinatorLoadInProgress)
-        {
-            self.changed.notified().await;
+        while self.log.is_loading() || (self.log.check_serving().is_ok() && is_ending()) {
+            self.log.changed.notified().await;
         }
     }
 

@@ -81,11 +81,11 @@ impl TransactionRuntimes {
 
     /// Stops the runtime of a partition, if there is one, after leadership loss.
     pub fn stop(&self, index: i32) {
-        self.runtimes.borrow_mut().remove(&index).inspect(|runtime| runtime.stop());
+        self.runtimes.borrow_mut().remove(&index).inspect(|runtime| runtime.log.stop());
     }
 
     /// Stops all runtimes when the shard shuts down.
     pub fn stop_all(&self) {
-        self.runtimes.take().values().for_each(|runtime| runtime.stop());
+        self.runtimes.take().values().for_each(|runtime| runtime.log.stop());
     }
 }

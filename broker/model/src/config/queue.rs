@@ -32,6 +32,16 @@ settings! {
         "errors.deadletterqueue.topic.name.prefix" => dead_letter_prefix: String = Some("dlq.");
         /// Whether the broker creates a group's dead-letter topic if it does not exist when it is first needed.
         "errors.deadletterqueue.auto.create.topics.enable" => creates_dead_letter_topics: bool = Some("false");
+        /// The number of partitions of the internal topic that stores the state of queues. Cannot be changed
+        /// after the topic is created.
+        "share.coordinator.state.topic.num.partitions" => state_partitions: i32 = Some("50"), check: Check::AtLeast(1);
+        /// The replication factor of the internal topic that stores the state of queues, capped at the number
+        /// of nodes.
+        "share.coordinator.state.topic.replication.factor" => state_replication_factor: i16 = Some("3"),
+            check: Check::AtLeast(1);
+        /// The `min.insync.replicas` that the internal topic for the state of queues is created with. If not
+        /// set, the broker's value applies.
+        "share.coordinator.state.topic.min.isr" => state_min_isr: Option<i32> = None, check: Check::AtLeast(1);
         /// The memory limit per shard for the delivery state of queues. At the limit, queues that use much of
         /// it deliver no new records until their consumers have finished old ones, and no queue is created.
         "queues.bytes" => bytes_max: u64 = Some("268435456"), check: Check::AtLeast(1_048_576);

@@ -421,6 +421,11 @@ impl MetadataImage {
         self.topics.by_name(topic_name::TRANSACTIONS_TOPIC).filter(|_| self.supports_transactions())
     }
 
+    /// Returns `__share_group_state` if it exists and the cluster version supports share groups.
+    pub fn share_state_topic(&self) -> Option<&Arc<Topic>> {
+        self.topics.by_name(topic_name::SHARE_TOPIC).filter(|_| self.supports_share_groups())
+    }
+
     /// Returns all topics in name order.
     pub fn topics(&self) -> impl Iterator<Item = &Arc<Topic>> {
         self.topics.in_name_order("")

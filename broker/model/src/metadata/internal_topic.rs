@@ -11,7 +11,7 @@
 
 use reactor::injected_bugs::{InjectedBug, is_injected};
 
-use super::topic_name::{self, OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
+use super::topic_name::{self, OFFSETS_TOPIC, SHARE_TOPIC, TRANSACTIONS_TOPIC};
 use super::view::Operation;
 use crate::config::BrokerConfig;
 
@@ -29,12 +29,7 @@ pub(super) fn check(topic: &str, operation: Operation) -> Result<(), &'static st
         Operation::Describe | Operation::DescribeConfigs | Operation::Read | Operation::AlterConfigs => {
             Ok(())
         }
-        Operation::Create | Operation::AutoCreate if topic_name::is_coordinator_topic(topic) => Ok(()),
-        Operation::Create | Operation::AutoCreate => {
-            Err("Cannot create this internal topic: its coordinator is not implemented yet.")
-        }
-        // Earlier versions let clients create these topics, and the broker stores nothing in them.
-        Operation::Delete if !topic_name::is_coordinator_topic(topic) => Ok(()),
+        Operation::Create | Operation::AutoCreate => Ok(()),
         Operation::Write if is_injected(InjectedBug::ClientsWriteOffsets) => Ok(()),
         Operation::Write => {
             Err("Cannot append to an internal topic: its coordinator stores its state there.")
@@ -58,6 +53,7 @@ pub fn configured_layout(topic: &str, config: &BrokerConfig) -> Option<(i32, i16
             Some((config.group.offsets_topic_partitions, config.group.offsets_topic_replication_factor))
         }
         TRANSACTIONS_TOPIC => Some((config.transaction.partitions, config.transaction.replication_factor)),
+        SHARE_TOPIC => Some((config.queue.state_partitions, config.queue.state_replication_factor)),
         _ => None,
     }
 }
@@ -73,8 +69,12 @@ const DEFAULT_COORDINATOR_PARTITIONS: i32 = 50;
 /// Returns a message for the client. The error code is `POLICY_VIOLATION`.
 pub fn check_partitions(topic: &str, partitions: usize, configured: i32) -> Result<(), String> {
     let max_partitions = configured.max(DEFAULT_COORDINATOR_PARTITIONS);
-    if topic_name::is_coordinator_topic(topic) && partitions > max_partitions as usize {
-        let config_prefix = if topic == OFFSETS_TOPIC { "offsets.topic" } else { "transaction.state.log" };
+    if topic_name::is_internal(topic) && partitions > max_partitions as usize {
+        let config_prefix = match topic {
+            OFFSETS_TOPIC => "offsets.topic",
+            TRANSACTIONS_TOPIC => "transaction.state.log",
+            _ => "share.coordinator.state.topic",
+        };
         return Err(format!(
             "{topic} may have at most {max_partitions} partitions; see {config_prefix}.num.partitions."
         ));
@@ -102,18 +102,14 @@ mod tests {
             AlterConfigs, AutoCreate, Create, CreatePartitions, Delete, DeleteRecords, Read, Write,
         };
         for topic in ["__consumer_offsets", "__transaction_state", "__share_group_state"] {
-            assert!([Read, AlterConfigs].iter().all(|allowed| check(topic, *allowed).is_ok()));
             assert!(
-                [Write, DeleteRecords, CreatePartitions]
+                [Read, AlterConfigs, Create, AutoCreate].iter().all(|allowed| check(topic, *allowed).is_ok())
+            );
+            assert!(
+                [Write, DeleteRecords, CreatePartitions, Delete]
                     .iter()
                     .all(|rejected| check(topic, *rejected).is_err())
             );
-        }
-        for (topic, is_used) in
-            [("__consumer_offsets", true), ("__transaction_state", true), ("__share_group_state", false)]
-        {
-            assert!([Create, AutoCreate].iter().all(|create| check(topic, *create).is_ok() == is_used));
-            assert_eq!(check(topic, Delete).is_err(), is_used);
         }
         assert!(
             [Write, DeleteRecords, CreatePartitions, Delete].iter().all(|any| check("orders", *any).is_ok())

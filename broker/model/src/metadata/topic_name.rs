@@ -10,14 +10,9 @@ pub const TRANSACTIONS_TOPIC: &str = "__transaction_state";
 /// The topic in which share coordinators store their state.
 pub const SHARE_TOPIC: &str = "__share_group_state";
 
-/// Returns whether `name` is an internal topic.
+/// Returns whether `name` is an internal topic, in which a coordinator stores its state.
 pub fn is_internal(name: &str) -> bool {
     matches!(name, OFFSETS_TOPIC | TRANSACTIONS_TOPIC | SHARE_TOPIC)
-}
-
-/// Returns whether `name` is an internal topic in which a coordinator of this broker stores its state.
-pub fn is_coordinator_topic(name: &str) -> bool {
-    matches!(name, OFFSETS_TOPIC | TRANSACTIONS_TOPIC)
 }
 
 /// Returns the internal topic that `name` collides with but is not equal to, if any.

@@ -11,7 +11,7 @@
 //! | 5 | ACLs, transactions, consumer groups; a standalone node adopts it with its first ACL |
 //! | 6 | `request_percentage` and `controller_mutation_rate`; a standalone node adopts it with the first |
 //! | 7 | election reports and replication requests for unconfirmed replicas; the initial version; subnet ACLs, with which a standalone node adopts it |
-//! | 8 | share groups, streams groups and their settings |
+//! | 8 | share groups, streams groups and their settings; a standalone node adopts it with its first queue or such setting |
 
 use super::client_quotas::Quota;
 use super::image::{MetadataImage, Node};
@@ -49,6 +49,21 @@ pub const WITH_MIN_ISR_DEFAULT: u8 = 7;
 pub const WITH_SHARE_GROUPS: u8 = 8;
 /// The first version with streams groups (KIP-1071). An older coordinator would lose their members.
 pub const WITH_STREAMS_GROUPS: u8 = 8;
+
+/// Returns the lowest cluster version that supports a topic setting or a group setting. An older node would store
+/// the setting, but neither apply nor describe it.
+pub fn min_version_of_setting(name: &str) -> u8 {
+    match name {
+        "message.ttl.ms"
+        | "retention.consumed"
+        | "share.redelivery.backoff.ms"
+        | "share.ordering"
+        | "share.priority"
+        | "share.dead.letters.per.minute.max" => WITH_SHARE_GROUPS,
+        _ if name.starts_with("errors.deadletterqueue.") => WITH_SHARE_GROUPS,
+        _ => OLDEST,
+    }
+}
 
 impl Quota {
     /// Returns the lowest cluster version that supports this quota type.

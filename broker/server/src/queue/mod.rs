@@ -16,11 +16,13 @@ mod delivery;
 pub mod fetch;
 mod handle;
 mod journal;
+mod leader_call;
 pub mod metrics;
 mod owner;
 mod reader;
 mod registration;
 pub mod sessions;
+pub(crate) mod share_coordinator;
 mod state_log;
 mod transfer;
 mod warnings;
@@ -47,15 +49,15 @@ use owner::Owner;
 #[derive(Default)]
 pub struct Queues {
     owners: RefCell<BTreeMap<PartitionId, Rc<Owner>>>,
-    /// The estimated memory of all queues, in bytes.
-    used_bytes: Rc<Cell<usize>>,
+    /// The estimated memory of all queues and of the shard's share coordinators, in bytes.
+    pub used_bytes: Rc<Cell<usize>>,
     sessions: sessions::Sessions,
     closed_events: Rc<metrics::ClosedEvents>,
     series: RefCell<Option<Arc<QueueSeries>>>,
 }
 
 impl Queues {
-    /// Returns the estimated memory of all queues, in bytes.
+    /// Returns the estimated memory of all queues and of the shard's share coordinators, in bytes.
     pub fn used_bytes(&self) -> usize {
         self.used_bytes.get()
     }
@@ -100,6 +102,13 @@ pub(crate) async fn serve(context: &Rc<Context>, request: QueueRequest) -> Queue
     match request {
         QueueRequest::Commands { group, commands } => {
             QueueResponse::Commands(commands::serve(context, &group.into(), commands).await)
+        }
+        QueueRequest::State(partition, request) => {
+            QueueResponse::State(share_coordinator::serve(context, partition.into(), request).await)
+        }
+        QueueRequest::Append(target, batch) => {
+            let appended = Box::pin(transfer::serve(context, target.into(), batch)).await;
+            QueueResponse::Appended(appended.map_err(i16::from))
         }
         QueueRequest::Load(partitions) => {
             for partition in partitions {

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use futures_util::future::select;
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::sync::Notify;
-use reactor::{Priority, SchedulingGroup};
+use reactor::{Knob, Priority, SchedulingGroup};
 use storage::Watch;
 use storage::types::{LeaderEpoch, Offset};
 use tracing::{error, warn};
@@ -29,8 +29,9 @@ use crate::context::Context;
 
 /// The longest time between two runs of the maintenance task.
 const MAINTENANCE_INTERVAL_MS: i64 = 1_000;
-/// The size of the updates since the last snapshot below which no snapshot is taken.
-const SNAPSHOT_AFTER_BYTES_MIN: usize = 64 << 10;
+/// The size of the updates since the last snapshot below which no snapshot is taken. The share
+/// coordinator keeps these updates in memory.
+const SNAPSHOT_AFTER_BYTES_MIN: Knob = Knob::new("QUEUE_SNAPSHOT_AFTER_BYTES_MIN", 4 << 10, 1..512);
 /// The interval at which a new leader checks whether its high watermark is established.
 const ESTABLISHED_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -156,7 +157,7 @@ impl Owner {
             self.journal.start_write().await;
             // A closed owner has dropped its queues, and must not write a snapshot without them.
             self.journal.check_open().ok()?;
-            let is_snapshot = update_bytes > SNAPSHOT_AFTER_BYTES_MIN.max(2 * snapshot_bytes);
+            let is_snapshot = update_bytes > SNAPSHOT_AFTER_BYTES_MIN.count().max(2 * snapshot_bytes);
             let (write, queues) = (self.encode(is_snapshot), self.queues());
             let kind = if is_snapshot {
                 (snapshot_bytes, update_bytes) = (write.len(), 0);

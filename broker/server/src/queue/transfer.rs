@@ -1,12 +1,30 @@
 //! Appends a batch that the broker has built to a partition on any node, at most once.
+//!
+//! The target recognizes a repetition by its ordinary producer state. The batch comes from no client, so its
+//! contents are not compared with those of the original.
 
 use std::rc::Rc;
+use std::time::Duration;
 
-use broker_shard::PartitionId;
+use broker_model::config::topic_config::TopicConfig;
+use broker_shard::partition::{AppendOptions, Partition};
+use broker_shard::queues::{QueueRequest, QueueResponse};
+use broker_shard::validate::{self, PreparedBatch, Rejection, ValidationDepth};
+use broker_shard::{Acks, PartitionId};
 use bytes::Bytes;
+use reactor::injected_bugs::{InjectedBug, is_injected};
+use reactor::resource::ClientKey;
+use storage::{Purpose, Weight};
 use wire::kafka::ErrorCode;
 
+use super::leader_call::call_leader;
+use crate::append::record_append_metrics;
 use crate::context::Context;
+
+/// How long the target's leader works on one attempt.
+const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
+/// The size above which a batch waits behind the appends of light producers.
+const LIGHT_BATCH_BYTES_MAX: usize = 64 << 10;
 
 /// Makes one attempt, of a few seconds at most, to append `batch` with `acks=all`.
 ///
@@ -14,9 +32,52 @@ use crate::context::Context;
 /// other contents. The call succeeds once the target has committed a batch with that producer ID and the same
 /// or a later epoch.
 pub(super) async fn append_once(
-    _context: &Rc<Context>,
-    _target: PartitionId,
-    _batch: Bytes,
+    context: &Rc<Context>,
+    target: PartitionId,
+    batch: Bytes,
 ) -> Result<(), ErrorCode> {
-    Err(ErrorCode::LeaderNotAvailable)
+    match call_leader(context, target, QueueRequest::Append(target.into(), batch)).await {
+        Some(QueueResponse::Appended(result)) => {
+            result.map_err(|code| ErrorCode::from_code(code).unwrap_or(ErrorCode::UnknownServerError))
+        }
+        _ => Err(ErrorCode::LeaderNotAvailable),
+    }
+}
+
+/// Serves [`append_once`] on the shard that leads the target.
+pub(super) async fn serve(context: &Context, target: PartitionId, batch: Bytes) -> Result<(), ErrorCode> {
+    let partition = context.shard.partition(target).ok_or(ErrorCode::NotLeaderOrFollower)?;
+    let appended = reactor::timeout(APPEND_TIMEOUT, append(context, &partition, batch)).await;
+    appended.unwrap_or(Err(ErrorCode::RequestTimedOut))
+}
+
+async fn append(context: &Context, partition: &Partition, batch: Bytes) -> Result<(), ErrorCode> {
+    let weight = if batch.len() <= LIGHT_BATCH_BYTES_MAX { Weight::Light } else { Weight::Heavy };
+    let batch = prepare(context, partition, batch).await.map_err(|rejection| rejection.code)?;
+    let options =
+        AppendOptions { client_key: ClientKey::UNKNOWN, weight, acks: Acks::All, purpose: Purpose::Data };
+    let confirms_early = is_injected(InjectedBug::RepeatedCopyConfirmedEarly);
+    let committed = match partition.append(&batch, options).await {
+        Ok(appended) if appended.is_duplicate && confirms_early => Ok(()),
+        Ok(appended) => {
+            record_append_metrics(context, partition, &batch, appended);
+            partition.wait_for_acks(appended).await
+        }
+        // The log has a later epoch of the producer, or this one with another number of records. That batch
+        // could still be truncated.
+        Err(error) if error.is_sequence_error() => partition.wait_until_stable().await,
+        Err(error) => Err(error),
+    };
+    committed.map_err(|error| error.code())
+}
+
+/// Applies the target's rules for keys, timestamps and compression, as for a client's batch.
+async fn prepare(context: &Context, partition: &Partition, batch: Bytes) -> Result<PreparedBatch, Rejection> {
+    // The sender has sized the batch. It cannot split it if the limit was lowered since.
+    let config = TopicConfig { max_message_bytes: i32::MAX, ..TopicConfig::clone(&partition.config()) };
+    let budget = context.shard.validation_limiter.budget_for(ClientKey::UNKNOWN, batch.len(), reactor::now());
+    let clocks = context.shard.store.age_clock().bounds();
+    let validated =
+        validate::check(Some(batch), &config, clocks, i16::MAX, ValidationDepth::Records, &budget);
+    validated.await?.prepare(&budget).await
 }

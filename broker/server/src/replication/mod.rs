@@ -42,7 +42,7 @@ use broker_model::config::cluster_timeouts::ClusterTimeouts;
 use broker_model::ids::{NodeId, ShardId};
 use broker_model::metadata::image::{MetadataImage, Topic};
 use broker_model::metadata::partition as described;
-use broker_model::metadata::topic_name::is_coordinator_topic;
+use broker_model::metadata::topic_name;
 use broker_model::metadata::version::WITH_REPLICA_CONFIRMATION;
 use broker_shard::leader_status::{ChangedLogs, CorruptLogs};
 use broker_shard::partition::{Leadership, Partition, Role};
@@ -353,7 +353,7 @@ impl ReplicaManager {
         topic: &Topic,
         metadata: &described::Partition,
     ) {
-        let (log, is_internal) = (partition.log.id(), is_coordinator_topic(&topic.name));
+        let (log, is_internal) = (partition.log.id(), topic_name::is_internal(&topic.name));
         let min_isr = topic.min_isr(metadata);
         let existing = self.replica(log);
         if metadata.is_unreplicated() {

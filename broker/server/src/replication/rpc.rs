@@ -2,7 +2,7 @@
 //!
 //! There is one connection per peer shard, opened on first use. Many requests can be in flight, and responses
 //! arrive in any order. A request may be lost, or be served after its caller has given up. The server sends
-//! heartbeats while it owes a response, and the caller drops the connection if they stop.
+//! heartbeats while it receives a request or owes a response, and the caller drops the connection if they stop.
 //!
 //! Until the connection is reestablished, requests are relayed through a third node. If only the link between
 //! two nodes fails, neither is fenced and both keep leading their partitions.
@@ -30,8 +30,11 @@ use crate::limits::PEER_FRAME_BYTES_MAX;
 /// The limit on requests in flight per connection, and on requests that a shard serves concurrently. Further
 /// requests fail without a result.
 const RPCS_IN_FLIGHT_MAX: usize = 4_096;
-/// The maximum number of requests or responses per frame. Each is below a megabyte, and typically 100 bytes.
+/// The maximum number of requests or responses per frame. Each is typically 100 bytes, and below a megabyte
+/// unless it carries a record batch.
 const RPCS_PER_FRAME: usize = 16;
+/// The size of record batches from which a frame takes no further request.
+const FRAME_BATCH_BYTES: usize = 1 << 20;
 /// The interval between heartbeats while a response is owed.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a caller waits for a heartbeat or response before it drops the connection.
@@ -69,6 +72,8 @@ struct ResponseQueue {
     unsent: RefCell<Vec<(u64, ShardResponse)>>,
     /// The number of responses that are owed, including those in `unsent`.
     outstanding: Cell<usize>,
+    /// Whether a slow frame has made progress since the last heartbeat.
+    is_receiving: Cell<bool>,
     changed: Notify,
 }
 
@@ -95,7 +100,7 @@ impl Responder {
 impl ReplicaManager {
     /// Sends a request to a shard of another node, which serves it once it has this shard's image version.
     pub async fn call(self: &Rc<Self>, to: Peer, call: ShardRequest) -> ShardResponse {
-        let version = self.shard.image().version();
+        let version = self.shard.image_version();
         let Some(relay) = self.choose_relay(to) else { return self.send_rpc(to, version, call, None).await };
         self.channel_to(to);
         self.send_rpc(relay, version, call, Some((to.0.0, to.1.0))).await
@@ -167,10 +172,18 @@ impl ReplicaManager {
     /// Serves an incoming RPC connection until it ends.
     pub(super) async fn serve_rpcs(self: Rc<Self>, connection: Rc<Transport>) {
         let (queue, RpcState { incoming, in_service, .. }) = (Rc::new(ResponseQueue::default()), &self.rpc);
+        let on_progress = || {
+            queue.is_receiving.set(true);
+            queue.changed.notify_all();
+        };
         let receive = async {
             while queue.outstanding.get() <= RPCS_IN_FLIGHT_MAX
-                && let Ok((requests, _)) =
-                    frame::receive::<Vec<RequestEnvelope>>(&connection, PEER_FRAME_BYTES_MAX).await
+                && let Ok((requests, _)) = frame::receive_with_progress::<Vec<RequestEnvelope>>(
+                    &connection,
+                    PEER_FRAME_BYTES_MAX,
+                    on_progress,
+                )
+                .await
             {
                 for (id, version, call, relay_to) in requests.into_iter().take(RPCS_PER_FRAME) {
                     queue.outstanding.set(queue.outstanding.get() + 1);
@@ -245,10 +258,14 @@ impl OutgoingChannel {
 
     async fn send_all(&self, connection: &Transport) -> io::Result<()> {
         while let Some(first) = self.unsent.pop().await {
-            let requests: Vec<_> = std::iter::once(first)
-                .chain(std::iter::from_fn(|| self.unsent.try_pop()))
-                .take(RPCS_PER_FRAME)
-                .collect();
+            let (mut batch_bytes, mut requests) = (first.2.batch_bytes(), vec![first]);
+            while requests.len() < RPCS_PER_FRAME
+                && batch_bytes < FRAME_BATCH_BYTES
+                && let Some(next) = self.unsent.try_pop()
+            {
+                batch_bytes += next.2.batch_bytes();
+                requests.push(next);
+            }
             frame::send(connection, &requests, Vec::new()).await?;
             reactor::yield_if_needed().await;
         }
@@ -273,7 +290,7 @@ impl OutgoingChannel {
 impl ResponseQueue {
     async fn send_all(&self, connection: &Transport) -> io::Result<()> {
         loop {
-            while self.outstanding.get() == 0 {
+            while !self.is_receiving.take() && self.outstanding.get() == 0 {
                 self.changed.notified().await;
             }
             let has_unsent = async {

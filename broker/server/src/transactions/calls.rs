@@ -31,7 +31,7 @@ pub(crate) fn leader_of(image: &MetadataImage, partition: &Partition) -> Option<
 }
 
 pub(crate) async fn call(context: &Rc<Context>, to: Leader, call: ShardRequest) -> ShardResponse {
-    let version = context.shard.image().version();
+    let version = context.shard.image_version();
     match context.replica_manager.as_ref().filter(|_| to.0 != context.shard.image().local_node()) {
         Some(replica_manager) => replica_manager.call(to, call).await,
         None => context

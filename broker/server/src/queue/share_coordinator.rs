@@ -1,0 +1,81 @@
+//! Connects the share coordinators of a shard to the owners of queues.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use broker_shard::PartitionId;
+use broker_shard::queues::{PartitionKey, QueueRequest};
+use broker_shard::share_state::{StateRequest, StateResponse};
+use broker_shard::transactions::ShardRequest;
+use futures_util::future::join_all;
+use wire::kafka::ErrorCode;
+
+use super::leader_call::find_leader;
+use super::state_log::find_coordinator;
+use crate::context::Context;
+use crate::transactions::calls::{self, Leader};
+use crate::yielding;
+
+/// The interval at which leaders are told about their queues, and the state of deleted topics is swept.
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(5);
+/// How long one round waits for a leader, or for the sweep.
+const STEP_TIMEOUT: Duration = Duration::from_secs(1);
+/// The maximum number of partitions in one [`QueueRequest::Load`].
+const PARTITIONS_PER_LOAD: usize = 4_096;
+
+/// Serves an owner's request about the state of its partition.
+pub(super) async fn serve(context: &Context, partition: PartitionId, request: StateRequest) -> StateResponse {
+    let coordinator = find_coordinator(context, partition);
+    match coordinator.and_then(|coordinator| context.share_coordinators.get(coordinator.index)) {
+        Some(runtime) => runtime.handle(partition, request).await,
+        None => StateResponse::Unavailable(ErrorCode::NotCoordinator.into()),
+    }
+}
+
+/// Tells the leaders of partitions with queues to load them, so that their timers run without any consumer, and
+/// sweeps the state of deleted topics. Runs for the lifetime of the shard.
+pub(crate) async fn run_maintenance(context: Rc<Context>) {
+    let coordinators = &context.share_coordinators;
+    loop {
+        if coordinators.all().is_empty() {
+            coordinators.wait_for_load().await;
+        } else {
+            let _ = reactor::timeout(MAINTENANCE_INTERVAL, coordinators.wait_for_load()).await;
+        }
+        if context.shard.image().supports_share_groups() {
+            request_loads(&context).await;
+            let _ = reactor::timeout(STEP_TIMEOUT, sweep(&context)).await;
+        }
+    }
+}
+
+async fn request_loads(context: &Rc<Context>) {
+    let mut by_leader = BTreeMap::<Leader, Vec<PartitionKey>>::new();
+    for runtime in context.share_coordinators.all() {
+        yielding::for_each(runtime.partitions_with_queues().await, |partition| {
+            if let Some((leader, _)) = find_leader(context, partition) {
+                by_leader.entry(leader).or_default().push(partition.into());
+            }
+        })
+        .await;
+    }
+    let request = async |(leader, partitions): (Leader, Vec<PartitionKey>)| {
+        for partitions in partitions.chunks(PARTITIONS_PER_LOAD) {
+            let request = ShardRequest::Queue(Box::new(QueueRequest::Load(partitions.to_vec())));
+            // The next round repeats the request, so a failure does not matter.
+            let _ = reactor::timeout(STEP_TIMEOUT, calls::call(context, leader, request)).await;
+        }
+    };
+    join_all(by_leader.into_iter().map(request)).await;
+}
+
+async fn sweep(context: &Context) {
+    for runtime in context.share_coordinators.all() {
+        // In outdated metadata, a new topic would look deleted.
+        if context.replica_manager.as_ref().is_none_or(|manager| manager.is_metadata_current()) {
+            // If an append fails, the next round finds those partitions again.
+            let _ = runtime.sweep_deleted_topics().await;
+        }
+    }
+}
