@@ -6,6 +6,7 @@ mod invocation;
 mod output;
 mod parse;
 mod profile;
+mod queue;
 mod read;
 mod security;
 mod transaction;
@@ -19,6 +20,7 @@ pub(crate) use cluster::{ClusterArgs, TargetArgs};
 pub(crate) use invocation::{Invocation, commands_and_options};
 pub(crate) use output::OutputArgs;
 pub(crate) use profile::ProfileArgs;
+pub(crate) use queue::QueueArgs;
 pub(crate) use read::ReadArgs;
 pub(crate) use transaction::TransactionArgs;
 pub(crate) use write::WriteArgs;
@@ -52,6 +54,8 @@ pub(crate) enum Command {
     Verify(VerifyArgs),
     /// Run a long verification and check thresholds for latency, throughput, errors and memory.
     Soak(SoakArgs),
+    /// Use a topic as a work queue for a share group, and verify acknowledgements, dead letters and key order.
+    Queue(QueueArgs),
     /// Open connections and keep them idle, or repeatedly close and reopen them.
     Connections(ConnectionsArgs),
     /// Create, describe and delete many topics.
@@ -257,6 +261,7 @@ impl Command {
             Self::Latency(_) => "latency",
             Self::Verify(_) => "verify",
             Self::Soak(_) => "soak",
+            Self::Queue(_) => "queue",
             Self::Connections(_) => "connections",
             Self::Topics(_) => "topics",
             Self::Groups(_) => "groups",
@@ -287,6 +292,7 @@ impl Command {
             Self::Latency(args) => Ok(&args.target.cluster),
             Self::Verify(args) => Ok(&args.target.cluster),
             Self::Soak(args) => Ok(&args.verify.target.cluster),
+            Self::Queue(args) => Ok(&args.target.cluster),
             Self::Connections(args) => Ok(&args.cluster),
             Self::Topics(args) => Ok(&args.cluster),
             Self::Groups(args) => Ok(&args.target.cluster),
@@ -351,7 +357,9 @@ mod tests {
 
     #[test]
     fn command_name_matches_subcommand() {
-        for name in ["produce", "consume", "latency", "verify", "soak", "connections", "topics", "groups"] {
+        for name in
+            ["produce", "consume", "latency", "verify", "soak", "queue", "connections", "topics", "groups"]
+        {
             let arguments = Arguments::try_parse_from(["loadgen", name]).unwrap();
             assert_eq!(arguments.command.name(), name);
         }

@@ -6,6 +6,7 @@ mod consume;
 mod groups;
 mod latency;
 mod produce;
+mod queue;
 mod soak;
 mod topics;
 mod verify;
@@ -23,6 +24,7 @@ pub(crate) fn run(command: &Command, context: &Context) -> Result<Report, Client
         Command::Latency(args) => latency::run(args, context),
         Command::Verify(args) => verify::run(args, context),
         Command::Soak(args) => soak::run(args, context),
+        Command::Queue(args) => queue::run(args, context),
         Command::Connections(args) => connections::run(args, context),
         Command::Topics(args) => topics::run(args, context),
         Command::Groups(args) => groups::run(args, context),

@@ -44,6 +44,21 @@ pub(crate) const THREADS_MAX: usize = 256;
 /// Maximum records per partition that `verify` can track, at one bit each.
 pub(crate) const VERIFIED_RECORDS_MAX: u64 = 1 << 32;
 
+/// Maximum records that `queue` can track, at 24 bytes each. A run without a record count also ends here.
+pub(crate) const QUEUE_RECORDS_MAX: u64 = 100_000_000;
+
+/// How often `queue` checks for progress, and an idle share session for new partitions.
+pub(crate) const QUEUE_POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Maximum bytes per `ShareFetch` response, like the Java client's `fetch.max.bytes`.
+pub(crate) const SHARE_FETCH_BYTES_MAX: i32 = 50 << 20;
+
+/// Maximum acknowledgements of held records per request.
+pub(crate) const HELD_ACKNOWLEDGEMENTS_MAX: usize = 10_000;
+
+/// How often share consumers refresh their metadata while no request fails.
+pub(crate) const METADATA_MAX_AGE: Duration = Duration::from_secs(1);
+
 /// Maximum size of a record value.
 pub(crate) const VALUE_BYTES_MAX: usize = 64 * PRODUCE_REQUEST_BYTES_MAX;
 

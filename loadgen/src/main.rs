@@ -8,7 +8,7 @@
 //!    reactor.
 //! 3. The thread's [`producer`] takes send times from [`arrivals`] and contents from [`records`].
 //! 4. [`accumulator`] collects records into batches, and [`sender`] sends them through [`client`] and
-//!    measures their latency. [`fetcher`] consumes them.
+//!    measures their latency. [`fetcher`] consumes them, or [`queue`] does so in a share group.
 //! 5. Each thread counts into a [`tally`], and the [`recorder`] merges the tallies interval by interval.
 //! 6. The results become a [`report`] and a [`run_file`].
 //!
@@ -39,6 +39,7 @@ mod process;
 mod producer;
 mod profile;
 mod progress;
+mod queue;
 mod random;
 mod rate_curve;
 mod recorder;

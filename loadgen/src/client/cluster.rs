@@ -8,6 +8,10 @@ use std::time::Duration;
 
 use wire::kafka::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
 use wire::kafka::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
+use wire::kafka::find_coordinator::FindCoordinatorRequest;
+use wire::kafka::incremental_alter_configs::{
+    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
+};
 use wire::kafka::init_producer_id::InitProducerIdRequest;
 use wire::kafka::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 use wire::kafka::metadata::{MetadataRequest, MetadataRequestTopic, MetadataResponseTopic};
@@ -58,6 +62,9 @@ pub(crate) const EARLIEST: i64 = -2;
 
 /// The `ListOffsets` timestamp that selects the end of the log.
 pub(crate) const LATEST: i64 = -1;
+
+/// The resource type of a group in config requests.
+const GROUP_RESOURCE: i8 = 32;
 
 /// One thread's view of a cluster.
 pub(crate) struct Cluster {
@@ -234,9 +241,6 @@ impl Cluster {
             ..MetadataRequest::default()
         };
         let response = self.connection().await?.call_with_timeout(self.timeout, &request).await?;
-        let address = |host: &str, port: i32| {
-            if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
-        };
         let brokers =
             response.brokers.iter().map(|broker| (broker.node_id, address(&broker.host, broker.port)));
         self.brokers.borrow_mut().extend(brokers);
@@ -263,6 +267,46 @@ impl Cluster {
             )
         })?;
         Ok(Rc::new(Connection::open(&address, &self.config.security).await?))
+    }
+
+    /// Opens a new connection to the coordinator of a group.
+    pub(crate) async fn connect_to_group_coordinator(&self, group: &Str) -> Result<Connection, ClientError> {
+        let request = FindCoordinatorRequest { coordinator_keys: vec![group.clone()], ..Default::default() };
+        let response = self.connection().await?.call_with_timeout(self.timeout, &request).await;
+        let context = format!("cannot find the coordinator of group {group}");
+        match response.inspect_err(|_| self.reset_connection())?.coordinators.first() {
+            Some(found) if found.error_code == 0 => {
+                Connection::open(&address(&found.host, found.port), &self.config.security).await
+            }
+            Some(found) => {
+                Err(ClientError::broker(context, found.error_code, found.error_message.as_deref()))
+            }
+            None => Err(ClientError::Corrupt(context)),
+        }
+    }
+
+    /// Sets configs of a group, which need not exist yet.
+    pub(crate) async fn set_group_configs(
+        &self,
+        group: &str,
+        configs: impl IntoIterator<Item = (String, String)>,
+    ) -> Result<(), ClientError> {
+        let to_config = |(name, value): (String, String)| AlterableConfig {
+            name: name.into(),
+            value: Some(value.into()),
+            ..AlterableConfig::default()
+        };
+        let resource = AlterConfigsResource {
+            resource_type: GROUP_RESOURCE,
+            resource_name: group.to_owned().into(),
+            configs: configs.into_iter().map(to_config).collect(),
+        };
+        let request = IncrementalAlterConfigsRequest { resources: vec![resource], validate_only: false };
+        let response = self.connection().await?.call_with_timeout(self.timeout, &request).await?;
+        response.responses.iter().find(|result| result.error_code != 0).map_or(Ok(()), |result| {
+            let context = format!("cannot configure group {group}");
+            Err(ClientError::broker(context, result.error_code, result.error_message.as_deref()))
+        })
     }
 
     /// Returns `partitions` with their current leaders.
@@ -381,6 +425,10 @@ impl Cluster {
         }
         Ok(offsets)
     }
+}
+
+fn address(host: &str, port: i32) -> String {
+    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
 /// Returns whether `error` is `LEADER_NOT_AVAILABLE`, which is expected during topic creation and leader
