@@ -22,7 +22,8 @@
 //!   snapshot and pass that snapshot's mark to `finish_snapshot`.
 //! - **Jobs.** Compute a target assignment with `assignment_builder` and report it with
 //!   `on_assignment_computed`, or resolve a subscription regex on a side thread and report it with
-//!   `on_regex_resolved`.
+//!   `on_regex_resolved`. For a share group, run the commands from `queue_work` and report them with
+//!   `on_queues_updated`.
 //! - **Leadership loss.** Call `unload` with `NOT_COORDINATOR`.
 //!
 //! # Guarantees

@@ -214,3 +214,18 @@ pub const OFFSETS_PER_YIELD: usize = 2_000;
 pub const CORRUPT_GROUPS_FAILOVER_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often a leader checks the ISR of partitions that are not quiescent.
 pub const ISR_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+// ---- share groups (KIP-932) ----
+
+/// The total size of all assignments of a share group up to which every member gets every partition of its
+/// topics. The assignments of a larger group have about this size, unless they need more to give each partition
+/// two members and each member one partition per topic.
+pub const SHARED_PARTITIONS_TARGET: usize = 4_096;
+
+/// Heartbeat interval for a share group member that is waiting for its first assignment or for new queues.
+pub const STARTING_HEARTBEAT_INTERVAL_MS: i32 = 100;
+/// How long after an assignment its queues count as new. Then [`FAST_HEARTBEAT_INTERVAL_MS`] applies.
+pub const STARTING_PERIOD_MS: i64 = 3_000;
+
+/// How long an administrative request waits for queues to be created or deleted.
+pub const QUEUE_CHANGE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -13,6 +13,7 @@
 //! [relocated](crate::group::misplaced).
 
 mod consumer_jobs;
+mod queues;
 mod transactions;
 mod trimming;
 
@@ -44,6 +45,7 @@ use wire::kafka::offset_commit::OffsetCommitRequest;
 use wire::kafka::record_batch::{BatchError, single_batch};
 use wire::kafka::{ErrorCode, Message as _};
 
+pub use self::queues::QueueJob;
 use self::trimming::{PartOutcome, Snapshot};
 use super::group::misplaced::{MisplacedRecords, OffsetsPartition};
 use super::group::records;

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use async_channel::{Receiver, Sender};
 use broker_model::metadata::image::MetadataImage;
 use broker_shard::partition::Partition;
 use broker_shard::shard::Shard;
@@ -14,7 +15,7 @@ use wire::kafka::{ErrorCode, Uuid};
 use super::group::consumer::Catalog;
 use super::group::misplaced::{OffsetsPartition, PartitionsAdded, RelocationBarrier};
 use super::jobs::JobScheduler;
-use super::runtime::GroupRuntime;
+use super::runtime::{GroupRuntime, QueueJob};
 use super::{GroupMemory, GroupPolicy, Record, TopicSource, limits};
 
 /// State shared by the group runtimes of a shard.
@@ -23,6 +24,8 @@ pub struct Shared {
     pub(super) memory: Rc<GroupMemory>,
     pub(super) relocation: RelocationBarrier,
     pub(super) jobs: JobScheduler,
+    /// The jobs for [`GroupRuntimes::next_queue_job`]. Each is charged to the group memory, which bounds them.
+    pub(super) queue_jobs: (Sender<QueueJob>, Receiver<QueueJob>),
     /// Limits the in-flight bytes of heavy writers. See [`GroupRuntime::acquire_commit_permit`].
     pub(super) heavy_commits: Rc<FairSemaphore>,
     /// The source of topic metadata. `None` in some tests.
@@ -50,6 +53,7 @@ impl Shared {
             memory: GroupMemory::new(bytes_max),
             relocation: RelocationBarrier::new(shards),
             jobs: JobScheduler::new(),
+            queue_jobs: async_channel::unbounded(),
             heavy_commits: FairSemaphore::new(limits::HEAVY_COMMIT_BYTES_MAX),
             shard,
         })
@@ -110,6 +114,11 @@ impl GroupRuntimes {
         &self.shared.jobs
     }
 
+    /// Waits for the next job that needs the leaders of other partitions. Returns `None` after a shutdown.
+    pub async fn next_queue_job(&self) -> Option<QueueJob> {
+        self.shared.queue_jobs.1.recv().await.ok()
+    }
+
     /// Returns the group memory budget of the shard.
     pub fn memory(&self) -> &GroupMemory {
         &self.shared.memory
@@ -147,6 +156,12 @@ impl GroupRuntimes {
         self.shared.relocation.arrive();
     }
 
+    /// Schedules the creation of queues on partitions that were added to topics of share groups.
+    pub fn on_partitions_added(&self) {
+        // The same sweep does both.
+        self.on_topics_deleted();
+    }
+
     /// Schedules the removal of offsets after topics were deleted from the shard's metadata image.
     pub fn on_topics_deleted(&self) {
         for runtime in self.runtimes.borrow().values() {
@@ -164,6 +179,7 @@ impl GroupRuntimes {
 
     /// Stops all runtimes when the shard shuts down.
     pub fn stop_all(&self) {
+        self.shared.queue_jobs.0.close();
         for runtime in self.runtimes.take().into_values() {
             runtime.stop();
         }

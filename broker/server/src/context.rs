@@ -34,7 +34,7 @@ use crate::net::bulk::BulkLimiter;
 use crate::net::connections::Connections;
 use crate::net::unread::UnreadResponses;
 use crate::peer::Peer;
-use crate::queue::{Queues, share_coordinator};
+use crate::queue::{Queues, lifecycle, share_coordinator};
 use crate::replication::ReplicaManager;
 use crate::transactions::{calls, markers};
 
@@ -216,11 +216,12 @@ impl Context {
 }
 
 /// Starts the tasks that serve calls from other shards and nodes, and those that make calls for the
-/// transaction and share coordinators.
+/// coordinators.
 pub fn spawn_mesh_servers(context: &Rc<Context>) {
     reactor::spawn(Priority::Latency, "markers", markers::run_marker_sender(context.clone())).detach();
     reactor::spawn(Priority::Latency, "queue-loads", share_coordinator::run_maintenance(context.clone()))
         .detach();
+    reactor::spawn(Priority::Latency, "queue-jobs", lifecycle::run_jobs(context.clone())).detach();
     reactor::spawn(Priority::Latency, "calls-serve", calls::serve_peers(context.clone())).detach();
     for calls in context.produce_mesh.incoming() {
         reactor::spawn(

@@ -101,6 +101,8 @@ pub enum QueueRequest {
     /// Tells the leader of these partitions that they have queues, so that it loads them without waiting for a
     /// consumer.
     Load(Vec<PartitionKey>),
+    /// Asks a group's coordinator whether the leader of a partition should have a queue for the group.
+    Registration { group: String, partition: PartitionKey },
 }
 
 /// The response to a [`QueueRequest`].
@@ -113,6 +115,8 @@ pub enum QueueResponse {
     Appended(Result<(), i16>),
     /// The request has no result.
     Done,
+    /// The stamp with which to recreate the queue if it should exist, or a Kafka error code.
+    Registration(Result<Option<QueueStamp>, i16>),
 }
 
 impl QueueStats {

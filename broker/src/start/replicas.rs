@@ -96,6 +96,10 @@ pub(super) async fn apply_image_updates(context: Rc<Context>, updates: Receiver<
             });
             context.shard.rejected_batches.on_topics_deleted(names);
         }
+        let has_grown = |change: &TopicChange| matches!(change, TopicChange::Changed { before, after } if after.partitions.len() > before.partitions.len());
+        if update.changes.iter().any(has_grown) {
+            context.groups.on_partitions_added();
+        }
         update.applied();
     }
 }

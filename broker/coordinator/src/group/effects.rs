@@ -17,7 +17,7 @@ use wire::kafka::sync_group::SyncGroupResponse;
 use wire::kafka::{ErrorCode, Str};
 
 use super::appends::{Append, AppendQueue, Completion};
-use super::consumer::{Job, Timer};
+use super::consumer::{GroupError, Job, Timer};
 use super::member_ids::MemberIdGenerator;
 use super::memory::{GroupMemory, MemoryCharge};
 use super::policy::GroupPolicy;
@@ -73,6 +73,8 @@ pub enum Reply {
     OffsetDelete(Result<Vec<ErrorCode>, ErrorCode>),
     /// This coordinator's part of the response to `DeleteGroups`.
     DeleteGroups(Vec<DeletableGroupResult>),
+    /// The result of recording the intent to reset or delete queues of a share group.
+    Queues(Result<(), GroupError>),
 }
 
 /// The actions that the runtime must perform after a step of the coordinator.

@@ -12,7 +12,7 @@ use wire::kafka::{ErrorCode, Str};
 
 use super::appends::{AppendId, AppendResult, Completion, FinishedAppend};
 use super::classic::{ClassicGroup, GroupState, JoiningMember, join_error_response, sync_error};
-use super::consumer::ConsumerGroups;
+use super::consumer::{ConsumerGroups, GroupType};
 use super::effects::{Caller, Effects, Now, Outputs, Reply, ReservationRequest, TimerKey};
 use super::groups::Groups;
 use super::member_ids::MemberIdGenerator;
@@ -202,8 +202,7 @@ impl<T> GroupCoordinator<T> {
 
     /// Returns whether `id` is a consumer group that is not being deleted.
     fn is_consumer_group(&self, id: &str) -> bool {
-        self.consumer_groups.contains(id)
-            && self.groups.get(id).is_some_and(|group| group.state() != GroupState::Dead)
+        self.group_type(id) == Some(GroupType::Consumer)
     }
 
     fn check_join(&mut self, caller: &Caller, request: &JoinGroupRequest) -> Result<(), ErrorCode> {
@@ -219,7 +218,8 @@ impl<T> GroupCoordinator<T> {
             return Err(ErrorCode::InvalidSessionTimeout);
         }
         let mut names = request.protocols.iter().map(|protocol| &protocol.name);
-        if request.protocols.len() > limits::PROTOCOLS_PER_MEMBER_MAX
+        if self.group_type(&request.group_id).is_some_and(|group_type| group_type != GroupType::Consumer)
+            || request.protocols.len() > limits::PROTOCOLS_PER_MEMBER_MAX
             || request.protocol_type.len() > limits::PROTOCOL_NAME_BYTES_MAX
             || names.any(|name| name.len() > limits::PROTOCOL_NAME_BYTES_MAX)
         {

@@ -7,6 +7,7 @@ use wire::kafka::{ErrorCode, Str};
 
 use super::appends::{AppendResult, Completion, client_error};
 use super::classic::GroupState;
+use super::consumer::GroupType;
 use super::effects::{Caller, Now, Outputs, Reply};
 use super::group_coordinator::GroupCoordinator;
 use super::records::{OffsetKey, Record};
@@ -40,7 +41,9 @@ impl<T> GroupCoordinator<T> {
         partitions: &[(Str, i32)],
     ) -> Result<(Vec<ErrorCode>, Vec<Record>), ErrorCode> {
         let group = self.groups.get(id).filter(|group| group.state() != GroupState::Dead);
-        let group = group.ok_or(ErrorCode::GroupIdNotFound)?;
+        let group = group
+            .filter(|_| self.group_type(id) != Some(GroupType::Share))
+            .ok_or(ErrorCode::GroupIdNotFound)?;
         let has_members = group.state() != GroupState::Empty;
         // The subscriptions of members with another protocol type are unknown.
         if has_members && !group.uses_consumer_protocol() {

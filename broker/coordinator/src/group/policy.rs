@@ -2,7 +2,7 @@
 
 use broker_model::config::group::GroupSettings;
 
-use super::consumer::ConsumerPolicy;
+use super::consumer::{ConsumerPolicy, GroupType};
 use crate::limits;
 
 /// The group and offset settings, converted to milliseconds and bytes.
@@ -26,6 +26,18 @@ pub struct GroupPolicy {
     pub offset_metadata_max: usize,
     /// The settings for groups that use the consumer protocol.
     pub consumer: ConsumerPolicy,
+    /// The settings for share groups.
+    pub share: ConsumerPolicy,
+}
+
+impl GroupPolicy {
+    /// Returns the settings for one type of group.
+    pub fn of(&self, group_type: GroupType) -> &ConsumerPolicy {
+        match group_type {
+            GroupType::Consumer => &self.consumer,
+            GroupType::Share => &self.share,
+        }
+    }
 }
 
 impl Default for GroupPolicy {
@@ -41,6 +53,7 @@ impl Default for GroupPolicy {
             offsets_sweep_interval_ms: 600_000,
             offset_metadata_max: 4_096,
             consumer: ConsumerPolicy::default(),
+            share: ConsumerPolicy::default_for_share_groups(),
         }
     }
 }
@@ -57,6 +70,10 @@ impl From<&GroupSettings> for GroupPolicy {
             offsets_sweep_interval_ms: settings.offsets_retention_check_interval_ms.max(1),
             offset_metadata_max: usize::try_from(settings.offset_metadata_max_bytes).unwrap_or(0),
             consumer: settings.into(),
+            share: ConsumerPolicy::without_choices(
+                settings.share_timings(),
+                settings.share_max_size as usize,
+            ),
         }
     }
 }

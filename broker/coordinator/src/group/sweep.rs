@@ -1,5 +1,5 @@
 //! The expiration sweep: deletes expired offsets, offsets of deleted topics, and groups with no remaining
-//! state.
+//! state. It also makes the queues of share groups follow their topics.
 //!
 //! A sweep scans groups and offsets in bounded steps, and each step waits until the tombstones of the
 //! previous one are durable. Sweeps run every `offsets_sweep_interval_ms`, and also after a topic deletion,
@@ -111,8 +111,10 @@ impl<T> GroupCoordinator<T> {
             SweepStep { budget: limits::SWEEP_OFFSETS_PER_STEP, records: Vec::new(), dead: Vec::new() };
         let mut cursor = self.sweep.cursor.take();
         for id in self.groups_from(cursor.as_ref()) {
-            let resume = cursor.filter(|last| last.group == id).and_then(|last| last.partition);
-            step.budget -= 1;
+            let resumed = cursor.filter(|last| last.group == id);
+            let topics = if resumed.is_none() { self.follow_topic_changes(&id) } else { 0 };
+            step.budget = step.budget.saturating_sub(1 + topics);
+            let resume = resumed.and_then(|last| last.partition);
             let position = self.sweep_group(&id, resume, &mut step);
             cursor = Some(ScanCursor { group: id, partition: position, entry: None });
             if step.budget == 0 {

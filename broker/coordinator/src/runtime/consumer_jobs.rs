@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use broker_shard::codec_yield::CodecYield;
 
-use super::GroupRuntime;
+use super::{GroupRuntime, QueueJob};
 use crate::group::consumer::{Job, JobKind, ResolveError};
 
 impl GroupRuntime {
@@ -17,6 +17,11 @@ impl GroupRuntime {
                 let Some(builder) = self.coordinator.borrow_mut().assignment_builder(&job) else { return };
                 let result = Box::pin(builder.build(&mut CodecYield::default())).await;
                 self.coordinator.borrow_mut().on_assignment_computed(&job, result, self.now())
+            }
+            JobKind::UpdateQueues(_) => {
+                // This fails only during a shutdown.
+                let _ = self.shared.queue_jobs.0.try_send(QueueJob { runtime: self.clone(), job });
+                return;
             }
             JobKind::ResolveRegex(regex, session) => {
                 let is_wanted = || self.coordinator.borrow().is_job_current(&job);

@@ -27,7 +27,7 @@ use super::topics::{
     reassignments,
 };
 use super::{Context, IncomingRequest, RequestError};
-use super::{api_versions, transactions, unsupported};
+use super::{api_versions, transactions};
 use crate::limits;
 
 /// A supported API, with its versions and the resources that its requests need.
@@ -243,13 +243,21 @@ table! {
                                                     => list_config_resources::handle;
     Describe,   NONE,     Serial, Large:        describe_topic_partitions::DescribeTopicPartitionsRequest
                                                     => describe_topic_partitions::handle;
-    Read,       LISTS,    Serial, Proportional: share_group_heartbeat::ShareGroupHeartbeatRequest
-                                                    => unsupported::share_group_heartbeat;
+    Read,       LISTS,    Serial, Varies:       share_group_heartbeat::ShareGroupHeartbeatRequest
+                                                    => groups::share_groups::heartbeat;
+    Describe,   NONE,     Serial, Large:        share_group_describe::ShareGroupDescribeRequest
+                                                    => groups::share_groups::describe;
     Read,       FETCH,    Serial, Records:      share_fetch::ShareFetchRequest => share::fetch::handle;
     Write,      LISTS,    Serial, Proportional: share_acknowledge::ShareAcknowledgeRequest
                                                     => share::acknowledge::handle;
     Controller, COMMANDS, Serial, Proportional: add_raft_voter::AddRaftVoterRequest => voters::add;
     Controller, COMMANDS, Serial, Proportional: remove_raft_voter::RemoveRaftVoterRequest => voters::remove;
+    Describe,   LISTS,    Serial, Varies:       describe_share_group_offsets::DescribeShareGroupOffsetsRequest
+                                                    => groups::share_offsets::describe;
+    Write,      LISTS,    Serial, Proportional: alter_share_group_offsets::AlterShareGroupOffsetsRequest
+                                                    => groups::share_offsets::alter;
+    Write,      LISTS,    Serial, Proportional: delete_share_group_offsets::DeleteShareGroupOffsetsRequest
+                                                    => groups::share_offsets::delete;
 }
 
 /// Authorizes, admits and decodes a request other than Produce, and runs its handler.

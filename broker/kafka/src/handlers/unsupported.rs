@@ -6,25 +6,20 @@
 //!
 //! - Transactions: `CLUSTER_AUTHORIZATION_FAILED`. It is the only code that librdkafka treats as fatal during
 //!   coordinator lookup and for which the Java client shows the message.
-//! - Share groups: `UNSUPPORTED_VERSION`, which a Kafka broker returns when they are disabled.
+//! - The APIs of the share coordinator: `UNSUPPORTED_VERSION`. Only Kafka's own brokers use them.
 
-use std::rc::Rc;
-
-use broker_model::metadata::view::Access;
 use tracing::info;
 use wire::kafka::ErrorCode;
-use wire::kafka::share_group_heartbeat::{ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse};
 
-use super::response::{Response, respond};
-use super::{Context, IncomingRequest, RequestError};
+use super::{Context, IncomingRequest};
 
 /// A Kafka feature that is not available.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum UnsupportedFeature {
     /// Transactions (KIP-98), while the cluster may contain nodes that do not support them.
     Transactions,
-    /// Share groups (KIP-932).
-    ShareGroups,
+    /// The APIs of the share coordinator (keys 83 to 87). Nodes reach it through internal calls instead.
+    ShareCoordinator,
 }
 
 impl UnsupportedFeature {
@@ -34,7 +29,9 @@ impl UnsupportedFeature {
             UnsupportedFeature::Transactions => {
                 "Transactions require cluster version 5: run `corelane cluster upgrade`."
             }
-            UnsupportedFeature::ShareGroups => "Share groups are not supported by this broker yet.",
+            UnsupportedFeature::ShareCoordinator => {
+                "The share coordinator of this broker is internal and serves no Kafka API."
+            }
         }
     }
 
@@ -42,14 +39,14 @@ impl UnsupportedFeature {
     fn code(self) -> ErrorCode {
         match self {
             UnsupportedFeature::Transactions => ErrorCode::ClusterAuthorizationFailed,
-            UnsupportedFeature::ShareGroups => ErrorCode::UnsupportedVersion,
+            UnsupportedFeature::ShareCoordinator => ErrorCode::UnsupportedVersion,
         }
     }
 
     fn name(self) -> &'static str {
         match self {
             UnsupportedFeature::Transactions => "transactions",
-            UnsupportedFeature::ShareGroups => "share groups",
+            UnsupportedFeature::ShareCoordinator => "the APIs of the share coordinator",
         }
     }
 }
@@ -67,24 +64,3 @@ pub fn reject(context: &Context, request: &IncomingRequest, feature: Unsupported
 
 /// The maximum number of characters of a client ID in a log message.
 const LOGGED_CLIENT_ID_CHARS_MAX: usize = 100;
-
-/// Rejects a `ShareGroupHeartbeat` request, which is the first request of a share group member.
-pub async fn share_group_heartbeat(
-    context: &Rc<Context>,
-    request: &IncomingRequest,
-    body: ShareGroupHeartbeatRequest,
-) -> Result<Response, RequestError> {
-    if let Err(code) = request.authorize_group(context, &body.group_id, Access::Read) {
-        return respond(
-            request,
-            &ShareGroupHeartbeatResponse { error_code: code.code(), ..Default::default() },
-        );
-    }
-    let feature = UnsupportedFeature::ShareGroups;
-    let body = ShareGroupHeartbeatResponse {
-        error_code: reject(context, request, feature).code(),
-        error_message: Some(feature.message().into()),
-        ..Default::default()
-    };
-    respond(request, &body)
-}

@@ -9,6 +9,13 @@ pub(super) const CLASSIC: &str = "classic";
 const CONSUMER: &str = "consumer";
 const PROTOCOLS: &[&str] = &[CLASSIC, CONSUMER, "streams", "share"];
 
+/// The names of the session timeout, heartbeat interval and assignment interval of a consumer group.
+pub const CONSUMER_TIMINGS: [&str; 3] =
+    ["consumer.session.timeout.ms", "consumer.heartbeat.interval.ms", "consumer.assignment.interval.ms"];
+/// The names of the session timeout, heartbeat interval and assignment interval of a share group.
+pub const SHARE_TIMINGS: [&str; 3] =
+    ["share.session.timeout.ms", "share.heartbeat.interval.ms", "share.assignment.interval.ms"];
+
 const MIGRATION_POLICIES: [&str; 4] = ["bidirectional", "upgrade", "downgrade", "disabled"];
 
 settings! {
@@ -28,9 +35,9 @@ settings! {
         /// create more groups once its groups use as much memory as remains free. State that a group already
         /// holds is never rejected. If not set, it is raised to 1/32 of the node's memory per shard, up to 256 MiB.
         "groups.bytes" => bytes_max: u64 = Some("25165824"), check: Check::AtLeast(1_048_576);
-        /// The enabled rebalance protocols. Must include classic. The streams and share protocols are not
-        /// implemented; listing them causes a warning.
-        "group.coordinator.rebalance.protocols" => protocols: Vec<String> = Some("classic,consumer"),
+        /// The enabled rebalance protocols. Must include classic. Unlike in Kafka, share groups require
+        /// share to be listed. The streams protocol is not implemented; listing it causes a warning.
+        "group.coordinator.rebalance.protocols" => protocols: Vec<String> = Some("classic,consumer,share"),
             check: Check::EachOf(PROTOCOLS);
         /// The session timeout for groups that use the consumer protocol. A member that sends no heartbeat
         /// for this long is removed.
@@ -69,6 +76,36 @@ settings! {
         /// Whether a non-empty group may switch between the classic and consumer protocols: upgrade (classic
         /// to consumer), downgrade, bidirectional or disabled.
         "group.consumer.migration.policy" => migration_policy: String = Some("bidirectional");
+        /// The session timeout for share groups. A member that sends no heartbeat for this long is removed.
+        "group.share.session.timeout.ms" => share_session_ms: i32 = Some("45000"),
+            check: Check::AtLeast(1);
+        /// The minimum session timeout for share groups, including per-group overrides.
+        "group.share.min.session.timeout.ms" => share_min_session_ms: i32 = Some("45000"),
+            check: Check::AtLeast(1);
+        /// The maximum session timeout for share groups, including per-group overrides.
+        "group.share.max.session.timeout.ms" => share_max_session_ms: i32 = Some("60000"),
+            check: Check::AtLeast(1);
+        /// The heartbeat interval given to members of share groups. It is shorter while a member is waiting
+        /// for partitions.
+        "group.share.heartbeat.interval.ms" => share_heartbeat_ms: i32 = Some("5000"),
+            check: Check::AtLeast(1);
+        /// The minimum heartbeat interval for share groups, including per-group overrides.
+        "group.share.min.heartbeat.interval.ms" => share_min_heartbeat_ms: i32 = Some("5000"),
+            check: Check::AtLeast(1);
+        /// The maximum heartbeat interval for share groups, including per-group overrides.
+        "group.share.max.heartbeat.interval.ms" => share_max_heartbeat_ms: i32 = Some("15000"),
+            check: Check::AtLeast(1);
+        /// The minimum time between two assignment computations for a share group. Kafka's default is 1000.
+        "group.share.assignment.interval.ms" => share_assignment_ms: i32 = Some("100"),
+            check: Check::AtLeast(0);
+        /// The lower bound for the assignment interval of share groups, including per-group overrides.
+        "group.share.min.assignment.interval.ms" => share_min_assignment_ms: i32 = Some("0"),
+            check: Check::AtLeast(0);
+        /// The upper bound for the assignment interval of share groups, including per-group overrides.
+        "group.share.max.assignment.interval.ms" => share_max_assignment_ms: i32 = Some("15000"),
+            check: Check::AtLeast(0);
+        /// The maximum number of members in a share group. Kafka's default is 200.
+        "group.share.max.size" => share_max_size: i32 = Some("10000"), check: Check::Between(1, 10_000);
         /// How long committed offsets are retained after a group becomes empty.
         "offsets.retention.minutes" => offsets_retention_minutes: i32 = Some("10080"), check: Check::AtLeast(1);
         /// How often the coordinator checks for expired offsets.
@@ -102,42 +139,35 @@ pub struct Timing {
 }
 
 impl Timing {
-    /// Builds the session timeout, heartbeat interval and assignment interval, each from `[min, default,
-    /// max]`.
-    pub fn all([session, heartbeat, assignment]: [[i32; 3]; 3]) -> [Self; 3] {
-        let timing = |name, [min, default, max]: [i32; 3]| Self { name, min, default, max };
-        [
-            timing("consumer.session.timeout.ms", session),
-            timing("consumer.heartbeat.interval.ms", heartbeat),
-            timing("consumer.assignment.interval.ms", assignment),
-        ]
+    /// Builds the session timeout, heartbeat interval and assignment interval, each from its name and `[min,
+    /// default, max]`.
+    pub fn all(names: [&'static str; 3], values: [[i32; 3]; 3]) -> [Self; 3] {
+        std::array::from_fn(|index| {
+            let [min, default, max] = values[index];
+            Self { name: names[index], min, default, max }
+        })
     }
 
     /// Checks that `value` is within the bounds. The error uses Kafka's wording.
     fn check(self, value: i32) -> Result<(), String> {
         let (side, bound) = match value {
-            _ if value < self.min => ("greater", "consumer.min."),
-            _ if value > self.max => ("less", "consumer.max."),
+            _ if value < self.min => ("greater", ".min."),
+            _ if value > self.max => ("less", ".max."),
             _ => return Ok(()),
         };
-        Err(format!("must be {side} than or equal to group.{}", self.name.replace("consumer.", bound)))
+        Err(format!("must be {side} than or equal to group.{}", self.name.replacen('.', bound, 1)))
     }
 }
 
 impl GroupSettings {
-    /// Returns whether the consumer protocol (KIP-848) is enabled.
-    pub fn is_consumer_protocol_enabled(&self) -> bool {
-        self.has_protocol(CONSUMER)
-    }
-
-    pub(super) fn has_protocol(&self, name: &str) -> bool {
+    /// Returns whether the rebalance protocol with this name is enabled.
+    pub fn has_protocol(&self, name: &str) -> bool {
         self.protocols.iter().any(|protocol| protocol == name)
     }
 
     /// Returns a warning if a rebalance protocol is enabled that is not implemented.
     pub(super) fn warning(&self) -> Option<String> {
-        let missing: Vec<&str> =
-            ["streams", "share"].into_iter().filter(|name| self.has_protocol(name)).collect();
+        let missing: Vec<&str> = ["streams"].into_iter().filter(|name| self.has_protocol(name)).collect();
         (!missing.is_empty()).then(|| {
             format!(
                 "these protocols in group.coordinator.rebalance.protocols are not implemented, so clients \
@@ -149,11 +179,30 @@ impl GroupSettings {
 
     /// Returns the session timeout, heartbeat interval and assignment interval of the consumer protocol.
     pub fn timings(&self) -> [Timing; 3] {
-        Timing::all([
-            [self.consumer_min_session_ms, self.consumer_session_ms, self.consumer_max_session_ms],
-            [self.consumer_min_heartbeat_ms, self.consumer_heartbeat_ms, self.consumer_max_heartbeat_ms],
-            [self.consumer_min_assignment_ms, self.consumer_assignment_ms, self.consumer_max_assignment_ms],
-        ])
+        Timing::all(
+            CONSUMER_TIMINGS,
+            [
+                [self.consumer_min_session_ms, self.consumer_session_ms, self.consumer_max_session_ms],
+                [self.consumer_min_heartbeat_ms, self.consumer_heartbeat_ms, self.consumer_max_heartbeat_ms],
+                [
+                    self.consumer_min_assignment_ms,
+                    self.consumer_assignment_ms,
+                    self.consumer_max_assignment_ms,
+                ],
+            ],
+        )
+    }
+
+    /// Returns the session timeout, heartbeat interval and assignment interval of share groups.
+    pub fn share_timings(&self) -> [Timing; 3] {
+        Timing::all(
+            SHARE_TIMINGS,
+            [
+                [self.share_min_session_ms, self.share_session_ms, self.share_max_session_ms],
+                [self.share_min_heartbeat_ms, self.share_heartbeat_ms, self.share_max_heartbeat_ms],
+                [self.share_min_assignment_ms, self.share_assignment_ms, self.share_max_assignment_ms],
+            ],
+        )
     }
 
     /// Validates the timings of a group. `group_override` returns the group's value for a setting, if it has
@@ -162,18 +211,19 @@ impl GroupSettings {
         &self,
         group_override: impl Fn(&str) -> Option<i32>,
     ) -> Result<(), (&'static str, String)> {
-        let all @ [session, heartbeat, _] = self.timings();
         let value = |timing: Timing| group_override(timing.name).unwrap_or(timing.default);
-        for timing in all {
-            timing.check(value(timing)).map_err(|reason| (timing.name, reason))?;
-        }
-        if value(session) <= value(heartbeat) {
-            return Err((session.name, format!("must be greater than {}", heartbeat.name)));
+        for all @ [session, heartbeat, _] in [self.timings(), self.share_timings()] {
+            for timing in all {
+                timing.check(value(timing)).map_err(|reason| (timing.name, reason))?;
+            }
+            if value(session) <= value(heartbeat) {
+                return Err((session.name, format!("must be greater than {}", heartbeat.name)));
+            }
         }
         Ok(())
     }
 
-    /// Validates the `group.consumer.*` settings. The error holds the name of the first invalid setting,
+    /// Validates the `group.consumer.*` settings and all timings. The error holds the name of the first invalid setting,
     /// without the `group.` prefix, and the reason.
     pub(super) fn check_consumer_protocol(&self) -> Result<(), (&'static str, String)> {
         if self.assignors.is_empty() || !self.assignors.iter().all(|name| assignor_name(name).is_some()) {

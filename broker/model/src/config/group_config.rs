@@ -1,7 +1,7 @@
 //! Per-group settings (KIP-848, KIP-932, KIP-1071).
 //!
-//! The `consumer.*` settings take their defaults and ranges from the broker's `group.consumer.*` settings.
-//! Share groups and streams groups are not implemented: their settings are validated against Kafka's default
+//! A setting takes its default and range from the broker setting with the prefix `group.`, if there is one.
+//! Streams groups are not implemented: their settings are validated against Kafka's default
 //! ranges, stored and reported, but never used. None of these settings affects a classic group.
 
 use crate::config::definition::{Check, Definition, InvalidValue, Kind, Scope};
@@ -21,12 +21,15 @@ pub static GROUP_CONFIG: &[Definition] = &[
     group_setting("consumer.assignment.interval.ms", Kind::Int, "1000", Check::AtLeast(0),
         "The minimum time between two assignment computations. The broker's group.consumer.* settings \
          define the default and the range."),
-    group_setting("share.session.timeout.ms", Kind::Int, "45000", Check::Between(45_000, 60_000),
-        "The session timeout of share group members. Not implemented."),
-    group_setting("share.heartbeat.interval.ms", Kind::Int, "5000", Check::Between(5_000, 15_000),
-        "The heartbeat interval of share group members. Not implemented."),
-    group_setting("share.assignment.interval.ms", Kind::Int, "1000", Check::Between(0, 15_000),
-        "The minimum time between two assignment computations for a share group. Not implemented."),
+    group_setting("share.session.timeout.ms", Kind::Int, "45000", Check::AtLeast(1),
+        "The session timeout of share group members. The broker's group.share.* settings define the \
+         default and the range."),
+    group_setting("share.heartbeat.interval.ms", Kind::Int, "5000", Check::AtLeast(1),
+        "The heartbeat interval of share group members. The broker's group.share.* settings define \
+         the default and the range."),
+    group_setting("share.assignment.interval.ms", Kind::Int, "100", Check::AtLeast(0),
+        "The minimum time between two assignment computations for a share group. The broker's \
+         group.share.* settings define the default and the range."),
     group_setting("share.record.lock.duration.ms", Kind::Int, "30000", Check::AtLeast(1),
         "How long a share group member may hold a record without acknowledging or renewing it. The \
          broker's group.share.* settings define the default and the range."),

@@ -17,6 +17,7 @@ pub mod fetch;
 mod handle;
 mod journal;
 mod leader_call;
+pub(crate) mod lifecycle;
 pub mod metrics;
 mod owner;
 mod reader;
@@ -54,6 +55,7 @@ pub struct Queues {
     sessions: sessions::Sessions,
     closed_events: Rc<metrics::ClosedEvents>,
     series: RefCell<Option<Arc<QueueSeries>>>,
+    absent: registration::AbsentQueues,
 }
 
 impl Queues {
@@ -110,6 +112,9 @@ pub(crate) async fn serve(context: &Rc<Context>, request: QueueRequest) -> Queue
             let appended = Box::pin(transfer::serve(context, target.into(), batch)).await;
             QueueResponse::Appended(appended.map_err(i16::from))
         }
+        QueueRequest::Registration { group, partition } => QueueResponse::Registration(
+            registration::serve(context, &group, partition.into()).map_err(i16::from),
+        ),
         QueueRequest::Load(partitions) => {
             for partition in partitions {
                 // The coordinator repeats the request, so it does not matter if the leader has changed.

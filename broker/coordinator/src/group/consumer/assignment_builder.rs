@@ -10,14 +10,17 @@ use wire::kafka::{Str, Uuid};
 
 use super::catalog::Catalog;
 use super::entry::{TARGET_PARTITION_BYTES, max_owned_bytes};
+use super::group_type::GroupType;
 use super::member::{Member, MemberInfo, TopicIdPartition};
 use super::regex_resolution::ResolvedRegex;
+use super::share;
 use super::state::Members;
 use crate::group::assignor::{AssignmentSpec, Assignor, TopicSpec, consume_budget};
 use crate::limits;
 
 /// A snapshot of everything needed to compute a target assignment.
 pub struct AssignmentBuilder {
+    pub(super) group_type: GroupType,
     pub(super) epoch: i32,
     /// The topic metadata hash of the current target assignment, if that assignment is for this epoch.
     pub(super) hash: Option<i64>,
@@ -87,11 +90,17 @@ impl AssignmentBuilder {
         };
         let (mut hash, mut partitions, mut bytes) =
             (0, 0, unsubscribed_bytes(&members, &subscribed, budget).await);
+        let group_partitions = subscribed.values().map(|(count, _)| count).sum();
         for (id, (count, classes)) in &subscribed {
             consume_budget(budget, classes.len()).await;
-            (hash, partitions) = (hash_topic(hash, id, *count), partitions + count);
-            bytes += count * TARGET_PARTITION_BYTES
-                + max_owned_bytes(*count, classes.iter().map(|class| spec.classes[*class].len()).sum());
+            let subscribers = classes.iter().map(|class| spec.classes[*class].len()).sum();
+            let assigned = if self.group_type == GroupType::Share {
+                subscribers * share::assignor::window_len(*count, subscribers, group_partitions)
+            } else {
+                *count
+            };
+            (hash, partitions) = (hash_topic(hash, id, *count), partitions + assigned);
+            bytes += assigned * TARGET_PARTITION_BYTES + max_owned_bytes(assigned, subscribers);
         }
         if self.hash == Some(hash) {
             return Outcome::Unchanged(bytes);
@@ -105,9 +114,14 @@ impl AssignmentBuilder {
             topic_ids.push(id);
             spec.topics.push(TopicSpec { classes, owners: vec![None; count] });
         }
-        seed_owners(&mut spec, &topic_ids, &members, budget).await;
-        self.assignor.assign(&mut spec, budget).await;
-        let changed = changed_targets(spec, &topic_ids, &members, budget).await;
+        let targets = if self.group_type == GroupType::Share {
+            share::assignor::assign(&spec, &topic_ids, budget).await
+        } else {
+            seed_owners(&mut spec, &topic_ids, &members, budget).await;
+            self.assignor.assign(&mut spec, budget).await;
+            partitions_by_owner(spec, &topic_ids, budget).await
+        };
+        let changed = changed_targets(targets, &members, budget).await;
         Outcome::Changed(TargetAssignment { epoch: self.epoch, hash, bytes, changed })
     }
 
@@ -184,13 +198,12 @@ async fn seed_owners(
     }
 }
 
-async fn changed_targets(
+async fn partitions_by_owner(
     spec: AssignmentSpec,
     topic_ids: &[Uuid],
-    members: &[(&Str, &Member)],
     budget: &mut impl Pacer,
-) -> Vec<(Str, Arc<[TopicIdPartition]>)> {
-    let mut targets = vec![Vec::new(); members.len()];
+) -> Vec<Vec<TopicIdPartition>> {
+    let mut targets = vec![Vec::new(); spec.class_of.len()];
     for (id, topic) in topic_ids.iter().zip(spec.topics) {
         for (index, owner) in (0..).zip(topic.owners) {
             consume_budget(budget, 1).await;
@@ -198,6 +211,14 @@ async fn changed_targets(
             targets[owner as usize].push((*id, index));
         }
     }
+    targets
+}
+
+async fn changed_targets(
+    targets: Vec<Vec<TopicIdPartition>>,
+    members: &[(&Str, &Member)],
+    budget: &mut impl Pacer,
+) -> Vec<(Str, Arc<[TopicIdPartition]>)> {
     let mut changed = Vec::new();
     for ((id, member), target) in members.iter().zip(targets) {
         consume_budget(budget, 1 + target.len()).await;

@@ -2,23 +2,22 @@
 
 use std::sync::Arc;
 
+use wire::kafka::Str;
 use wire::kafka::consumer_group_describe::{
     DescribedAssignment, DescribedConsumer, DescribedConsumerGroup, DescribedPartitions,
 };
 use wire::kafka::list_groups::ListedGroup;
 use wire::kafka::message::Pacer;
-use wire::kafka::{ErrorCode, Str};
 
 use super::catalog::Catalog;
+use super::group_type::GroupType;
 use super::heartbeat::GroupError;
 use super::member::{TopicIdPartition, by_topic, sorted};
+use super::share;
 use super::state::Members;
 use super::step::ConsumerGroup;
 use crate::group::assignor::consume_budget;
-use crate::group::classic::{CONSUMER_PROTOCOL_TYPE, GroupState};
 use crate::group::group_coordinator::GroupCoordinator;
-use crate::group::member_ids::truncate_str;
-use crate::limits;
 
 /// Kafka's names for the consumer group states.
 ///
@@ -39,12 +38,13 @@ impl<T> ConsumerGroup<T> {
         let ([empty, assigning, reconciling, stable], state) = (CONSUMER_GROUP_STATES, &self.state);
         let name = match (state.members.is_empty(), state.is_assigning(), state.is_stable()) {
             (true, ..) => empty,
+            _ if state.group_type() == GroupType::Share => stable,
             (_, true, _) => assigning,
             (.., false) => reconciling,
             (.., true) => stable,
         };
         let [protocol_type, group_type, group_state] =
-            [CONSUMER_PROTOCOL_TYPE, CONSUMER_PROTOCOL_TYPE, name].map(Str::from_static);
+            [state.group_type().name(), state.group_type().name(), name].map(Str::from_static);
         ListedGroup { group_id: self.id.clone(), protocol_type, group_state, group_type }
     }
 }
@@ -57,18 +57,23 @@ impl<T> GroupCoordinator<T> {
     /// Returns `GROUP_ID_NOT_FOUND` if there is no such consumer group. Clients then fall back to
     /// `DescribeGroups`.
     pub fn describe_consumer_group(&self, id: &str) -> Result<GroupDescription, GroupError> {
-        let exists = self.groups.get(id).is_some_and(|group| group.state() != GroupState::Dead);
-        let Some(group) = self.consumer_groups.get(id).filter(|_| exists) else {
-            let reason = if exists { "is not a consumer group" } else { "not found" };
-            let id = truncate_str(id, limits::GROUP_ID_BYTES_MAX);
-            return Err(GroupError::new(ErrorCode::GroupIdNotFound, format!("Group {id} {reason}.")));
+        self.describe_as(GroupType::Consumer, id)
+    }
+
+    /// Like [`Self::describe_consumer_group`], for a group of any type.
+    pub fn describe_as(&self, group_type: GroupType, id: &str) -> Result<GroupDescription, GroupError> {
+        self.check_group_type(id, group_type)?;
+        let Some(group) = self.consumer_groups.get(id) else { unreachable!("{id} is not a consumer group") };
+        let assignor = match group_type {
+            GroupType::Consumer => group.state.assignor(&self.fx.policy.consumer).name(),
+            GroupType::Share => share::assignor::NAME,
         };
         let summary = DescribedConsumerGroup {
             group_id: group.id.clone(),
             group_state: group.to_listed_group().group_state,
             group_epoch: group.state.group.epoch,
             assignment_epoch: group.state.target.epoch,
-            assignor_name: Str::from_static(group.state.assignor(&self.fx.policy.consumer).name()),
+            assignor_name: Str::from_static(assignor),
             ..DescribedConsumerGroup::default()
         };
         Ok(GroupDescription { summary, members: group.state.members.clone(), catalog: self.catalog() })

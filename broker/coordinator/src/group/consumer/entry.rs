@@ -152,6 +152,7 @@ impl Entry {
                 strings.chain(protocol_sizes).sum::<usize>() + info.topics.bytes()
             }
             EntryKind::Regex(_, Some(resolved)) => resolved.topics.bytes(),
+            EntryKind::Queues(_, Some(queues)) => queues.states.len(),
             _ => 0,
         };
         value_bytes + self.subject().parts().1.map_or(0, |name| name.len())

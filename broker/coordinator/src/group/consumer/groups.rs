@@ -69,9 +69,11 @@ impl<T> ConsumerGroups<T> {
         })
     }
 
-    /// Returns whether the group exists and has members or changes that are not yet durable.
+    /// Returns whether the group exists and has members, queues, or changes that are not yet durable.
     pub(crate) fn is_in_use(&self, id: &str) -> bool {
-        self.get(id).is_some_and(|group| !group.state.members.is_empty() || !group.journal.is_idle())
+        self.get(id).is_some_and(|group| {
+            !group.state.members.is_empty() || !group.state.queues.is_empty() || !group.journal.is_idle()
+        })
     }
 
     /// Returns the tombstones that delete the group, if it exists. The group must not be in use.
@@ -190,6 +192,10 @@ impl<T> GroupCoordinator<T> {
         for id in self.consumer_groups.by_id.keys() {
             self.groups.get_or_create(id, ClientKey::UNKNOWN, self.fx.now.wall_ms);
             self.fx.set_timer(0, TimerKey::Consumer(id.clone(), Timer::StartSessions(Str::default())));
+        }
+        let with_queues = self.consumer_groups.by_id.values().filter(|group| !group.state.queues.is_empty());
+        for id in with_queues.map(|group| group.id.clone()).collect::<Vec<_>>() {
+            self.step(&id, ClientKey::UNKNOWN).resume_queue_jobs();
         }
     }
 

@@ -7,9 +7,11 @@ use wire::kafka::consumer_group_heartbeat::{
     Assignment, ConsumerGroupHeartbeatRequest as Request, ConsumerGroupHeartbeatResponse as Response,
     OwnedPartitions,
 };
+use wire::kafka::consumer_group_records::GroupValue;
 use wire::kafka::{ErrorCode, Str};
 
 use super::entry::EntryKind;
+use super::group_type::GroupType;
 use super::member::{
     CurrentAssignment, JOIN_EPOCH, LEAVE_EPOCH, Member, MemberInfo, ReconcileState, STATIC_LEAVE_EPOCH,
     TopicIdPartition, by_topic, sorted,
@@ -26,7 +28,7 @@ use crate::limits;
 /// The first version in which members generate their own IDs (KIP-1082).
 const CLIENT_GENERATED_ID_MIN_VERSION: i16 = 1;
 /// The rebalance timeout that means "unchanged since the last heartbeat".
-const UNCHANGED_TIMEOUT: i32 = -1;
+pub(super) const UNCHANGED_TIMEOUT: i32 = -1;
 
 /// An error for a consumer group request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -131,6 +133,19 @@ impl<T> GroupCoordinator<T> {
         token: T,
         now: Now,
     ) -> Outputs<T> {
+        self.heartbeat_as(GroupType::Consumer, caller, session, request, token, now)
+    }
+
+    /// Like [`Self::consumer_heartbeat`], for a group of any type.
+    pub fn heartbeat_as(
+        &mut self,
+        group_type: GroupType,
+        caller: &Caller,
+        session: &Session,
+        request: &Request,
+        token: T,
+        now: Now,
+    ) -> Outputs<T> {
         self.fx.now = now;
         let error_reply = |error: GroupError| Reply::ConsumerHeartbeat(error.into());
         let id = if request.member_id.is_empty() {
@@ -138,7 +153,7 @@ impl<T> GroupCoordinator<T> {
         } else {
             request.member_id.clone()
         };
-        if let Err(error) = self.ensure_consumer_group(caller, &id, request) {
+        if let Err(error) = self.ensure_group(group_type, caller, &id, request) {
             self.fx.reply(token, error_reply(error));
         } else {
             let mut step = self.step(&request.group_id, caller.client_key);
@@ -159,8 +174,25 @@ impl<T> GroupCoordinator<T> {
         self.fx.take_outputs()
     }
 
-    fn ensure_consumer_group(
+    /// Creates an empty group with an unused ID. Its first record stores its type.
+    pub(super) fn create_group(
         &mut self,
+        caller: &Caller,
+        id: &Str,
+        group_type: GroupType,
+    ) -> Result<(), GroupError> {
+        self.check_new_group(caller, id, ErrorCode::GroupMaxSizeReached)?;
+        let id = id.detached();
+        self.groups.get_or_create(&id, caller.client_key, self.fx.now.wall_ms);
+        let group = self.consumer_groups.get_or_create(&id, self.fx.member_memory.memory());
+        let value = GroupValue { group_type: group_type as i8, ..group.state.group };
+        self.step(&id, caller.client_key).emit(EntryKind::Group(Some(value)));
+        Ok(())
+    }
+
+    fn ensure_group(
+        &mut self,
+        group_type: GroupType,
         caller: &Caller,
         id: &Str,
         request: &Request,
@@ -178,7 +210,12 @@ impl<T> GroupCoordinator<T> {
             return Err(ErrorCode::CoordinatorNotAvailable.into());
         }
         match request.member_epoch {
-            _ if self.consumer_groups.contains(group) => Ok(()),
+            _ if self.consumer_groups.contains(group) => self.check_group_type(group, group_type),
+            // Only a consumer group can take over the ID of a classic group.
+            _ if group_type != GroupType::Consumer && self.groups.contains_key(group) => {
+                self.check_group_type(group, group_type)
+            }
+            JOIN_EPOCH if group_type != GroupType::Consumer => self.create_group(caller, group, group_type),
             JOIN_EPOCH => self.create_consumer_group(
                 caller,
                 group,
@@ -231,13 +268,23 @@ impl<T> Step<'_, T> {
             return Err(error);
         }
         self.reconcile(&id, report);
+        // Without memory for more queues, a member that has partitions carries on with those.
+        if let Err(error) = self.create_queues_for(&id)
+            && self.group.state.member(&id).current.assigned.is_empty()
+        {
+            self.remove(&id, "subscription is too large");
+            return Err(error);
+        }
         let (state, current) = (&self.group.state, self.group.state.member(&id).current);
         let has_changed = before.current.epoch != epoch
             || !(Arc::ptr_eq(&current, &before.current) || current.assigned == before.current.assigned);
         let expects_more = state.is_assigning()
             || state.has_unresolved_regex(&info)
             || current.progress == ReconcileState::Unreleased;
-        let interval_ms = self.effective_ms(self.fx.policy.consumer.heartbeat);
+        let mut interval_ms = self.effective_ms(self.policy().heartbeat);
+        if self.is_starting_share_member(&id) {
+            interval_ms = interval_ms.min(limits::STARTING_HEARTBEAT_INTERVAL_MS);
+        }
         Ok(Response {
             member_id: Some(id),
             member_epoch: current.epoch,

@@ -285,6 +285,7 @@ fn into_error_reply(reply: Reply, error: ErrorCode) -> Reply {
             (response.error_code, response.members) = (error.code(), Vec::new());
             Reply::Leave(response)
         }
+        Reply::Queues(_) => Reply::Queues(Err(error.into())),
         _ => Reply::ConsumerHeartbeat(GroupError::from(error).into()),
     }
 }

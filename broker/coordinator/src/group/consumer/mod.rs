@@ -12,6 +12,8 @@
 //! [`regex_resolution`] decides when to evaluate a [`subscription_regex`]. [`classic_member`] and
 //! [`conversion`] support online migration between the two protocols.
 //!
+//! Other [types of groups](GroupType), such as [`share`] groups, are variants of consumer groups.
+//!
 //! Each consumer group also has an empty classic group with the same ID, which represents it wherever only
 //! offsets matter. See decision 0029.
 
@@ -21,6 +23,7 @@ mod classic_member;
 mod conversion;
 mod describe;
 mod entry;
+mod group_type;
 mod groups;
 mod heartbeat;
 mod journal;
@@ -29,6 +32,7 @@ mod offsets;
 mod policy;
 mod reconcile;
 mod regex_resolution;
+mod share;
 mod state;
 mod step;
 pub mod subscription_regex;
@@ -39,9 +43,11 @@ pub use catalog::Catalog;
 pub(crate) use conversion::UpgradeRejection;
 pub use describe::{CONSUMER_GROUP_STATES, GroupDescription};
 pub use entry::Entry;
+pub use group_type::GroupType;
 pub use heartbeat::{GroupError, check_heartbeat};
 pub use policy::ConsumerPolicy;
 pub use regex_resolution::{ResolveError, ResolvedRegex};
+pub use share::{GroupQueues, QueueWork, to_consumer_heartbeat};
 pub use step::{Job, JobKind};
 
 pub(crate) use groups::{ConsumerGroups, Timer};

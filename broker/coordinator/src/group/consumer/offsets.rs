@@ -5,6 +5,7 @@ use wire::kafka::consumer_offsets::OffsetCommitValue;
 use wire::kafka::offset_commit::OffsetCommitRequest;
 use wire::kafka::offset_fetch::OffsetFetchRequestGroup;
 
+use super::group_type::GroupType;
 use super::member::{JOIN_EPOCH, Member};
 use super::step::ConsumerGroup;
 use crate::group::group_coordinator::GroupCoordinator;
@@ -22,6 +23,9 @@ impl<T> ConsumerGroup<T> {
         request: &OffsetCommitRequest,
         api_version: i16,
     ) -> Result<(), ErrorCode> {
+        if self.state.group_type() == GroupType::Share {
+            return Err(ErrorCode::GroupIdNotFound);
+        }
         let epoch = request.generation_id_or_member_epoch;
         if epoch < JOIN_EPOCH && self.state.members.is_empty() {
             return Ok(());

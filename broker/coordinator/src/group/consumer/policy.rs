@@ -1,11 +1,11 @@
 //! Configuration of consumer groups.
 
-use broker_model::config::group::{GroupSettings, Timing, assignor_name};
+use broker_model::config::group::{CONSUMER_TIMINGS, GroupSettings, SHARE_TIMINGS, Timing, assignor_name};
 
 use crate::group::assignor::Assignor;
 use crate::limits;
 
-/// The `group.consumer.*` settings.
+/// The settings for one type of group, such as `group.consumer.*`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConsumerPolicy {
     /// The session timeout.
@@ -24,11 +24,34 @@ pub struct ConsumerPolicy {
     pub allows_downgrade: bool,
 }
 
+impl ConsumerPolicy {
+    /// Returns the default settings for share groups.
+    pub(crate) fn default_for_share_groups() -> Self {
+        let timings = [[45_000, 45_000, 60_000], [5_000, 5_000, 15_000], [0, 100, 15_000]];
+        Self::without_choices(Timing::all(SHARE_TIMINGS, timings), limits::MEMBERS_PER_GROUP_MAX)
+    }
+
+    /// Returns the settings for a type of group that has a fixed assignor and cannot migrate.
+    pub(crate) fn without_choices([session, heartbeat, assignment]: [Timing; 3], members_max: usize) -> Self {
+        Self {
+            session,
+            heartbeat,
+            assignment,
+            members_max: members_max.min(limits::MEMBERS_PER_GROUP_MAX),
+            assignors: Vec::new(),
+            allows_upgrade: false,
+            allows_downgrade: false,
+        }
+    }
+}
+
 impl Default for ConsumerPolicy {
     /// Returns Kafka's defaults.
     fn default() -> Self {
-        let [session, heartbeat, assignment] =
-            Timing::all([[45_000, 45_000, 60_000], [5_000, 5_000, 15_000], [0, 1_000, 15_000]]);
+        let [session, heartbeat, assignment] = Timing::all(
+            CONSUMER_TIMINGS,
+            [[45_000, 45_000, 60_000], [5_000, 5_000, 15_000], [0, 1_000, 15_000]],
+        );
         Self {
             session,
             heartbeat,

@@ -1,13 +1,15 @@
 //! Reconciles a member's current assignment with its target assignment.
 //!
 //! A member receives a partition only when no other member owns it. It owns the partition until it
-//! acknowledges the revocation or is removed.
+//! acknowledges the revocation or is removed. In a share group, a member instead receives a partition once its
+//! queue is ready.
 
 use std::sync::Arc;
 
 use wire::kafka::Str;
 
 use super::entry::EntryKind;
+use super::group_type::GroupType;
 use super::member::{
     CurrentAssignment, Member, OwnedPartition, ReconcileState, TopicIdPartition, find_epoch,
 };
@@ -71,6 +73,9 @@ impl<T> Step<'_, T> {
         let epoch = state.target.epoch;
         let available = target.iter().filter_map(|&partition| {
             let is_free = || {
+                if state.group_type() == GroupType::Share {
+                    return self.is_queue_ready(partition);
+                }
                 state.owner_count(partition) == i16::from(find_epoch(&current.revoking, partition).is_some())
             };
             Some((partition, find_epoch(&kept, partition).or_else(|| is_free().then_some(epoch))?))

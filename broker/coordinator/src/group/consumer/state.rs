@@ -8,11 +8,12 @@ use std::hash::{DefaultHasher, Hasher as _};
 use std::sync::Arc;
 
 use rpds::RedBlackTreeMap;
-use wire::kafka::consumer_group_records::{GroupValue, TargetEpochValue};
+use wire::kafka::consumer_group_records::{GroupValue, QueuesValue, TargetEpochValue};
 use wire::kafka::streams_group_heartbeat::Topology;
 use wire::kafka::{ErrorCode, Str};
 
 use super::entry::{Entry, EntryKind};
+use super::group_type::GroupType;
 use super::member::{CurrentAssignment, Member, MemberInfo, ReconcileState, TopicIdPartition};
 use super::policy::ConsumerPolicy;
 use super::regex_resolution::ResolvedRegex;
@@ -39,6 +40,8 @@ pub(super) struct State {
     pub(super) target: TargetEpochValue,
     pub(super) members: Members,
     pub(super) resolved_regexes: BTreeMap<Str, Arc<ResolvedRegex>>,
+    /// The queues of a share group, by topic name.
+    pub(super) queues: BTreeMap<Str, Arc<QueuesValue>>,
     pub(super) counts: Counts,
 }
 
@@ -69,6 +72,7 @@ impl State {
             target: NO_TARGET,
             members: Members::new(),
             resolved_regexes: BTreeMap::new(),
+            queues: BTreeMap::new(),
             counts: Counts::default(),
         }
     }
@@ -80,7 +84,8 @@ impl State {
             EntryKind::TargetEpoch(value) => self.target = value.unwrap_or(NO_TARGET),
             EntryKind::Regex(regex, Some(resolved)) => drop(self.resolved_regexes.insert(regex, resolved)),
             EntryKind::Regex(regex, None) => drop(self.resolved_regexes.remove(&regex)),
-            EntryKind::Queues(..) => {}
+            EntryKind::Queues(topic, Some(queues)) => drop(self.queues.insert(topic, queues)),
+            EntryKind::Queues(topic, None) => drop(self.queues.remove(&topic)),
             EntryKind::Member(id, info) => self.update_member(&id, |member, counts| {
                 counts.add_info(&id, &member.info, -1);
                 member.info = info.unwrap_or_default();
@@ -107,6 +112,10 @@ impl State {
         } else {
             self.members.insert_mut(id.clone(), member);
         }
+    }
+
+    pub(super) fn group_type(&self) -> GroupType {
+        GroupType::from_code(self.group.group_type)
     }
 
     /// Returns a copy of the member, or a default member if there is none with this ID.

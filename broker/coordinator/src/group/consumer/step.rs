@@ -1,6 +1,6 @@
 //! Defines [`ConsumerGroup`] and [`Step`], with the basic operations that add, update and remove members.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -18,6 +18,7 @@ use super::groups::Timer;
 use super::heartbeat::GroupError;
 use super::journal::Journal;
 use super::member::{CurrentAssignment, JOIN_EPOCH, Member, MemberInfo, ReconcileState};
+use super::policy::ConsumerPolicy;
 use super::regex_resolution::RegexResolution;
 use super::state::{State, next_epoch};
 use super::target_assignment::AssignmentProgress;
@@ -41,6 +42,13 @@ pub struct Job {
     _charge: MemoryCharge,
 }
 
+impl Job {
+    /// Returns the ID of the group that submitted the job.
+    pub fn group(&self) -> &Str {
+        &self.group
+    }
+}
+
 impl PartialEq for Job {
     fn eq(&self, other: &Self) -> bool {
         self.incarnation == other.incarnation && self.kind == other.kind
@@ -55,6 +63,9 @@ pub enum JobKind {
     /// Match the regex against the topics that this session may describe, and pass the result to
     /// `on_regex_resolved`.
     ResolveRegex(Str, Session),
+    /// Create or delete a share group's queues on this topic: follow the coordinator's `queue_work` until it is
+    /// done, and pass the results to `on_queues_updated`.
+    UpdateQueues(Str),
 }
 
 /// A group that uses the consumer protocol. Only its state and durable entries survive a coordinator change.
@@ -67,6 +78,8 @@ pub(crate) struct ConsumerGroup<T> {
     pub(super) client_keys: BTreeMap<Str, ClientKey>,
     pub(super) assignment: AssignmentProgress,
     pub(super) regex_resolution: RegexResolution,
+    /// The topics that have a [`JobKind::UpdateQueues`] job.
+    pub(super) queue_jobs: BTreeSet<Str>,
     /// A downgrade that is being written. The group does not change while this is set.
     pub(super) pending_downgrade: Option<PendingDowngrade<T>>,
     /// The group epoch at which a downgrade was last attempted. It is not retried at the same epoch.
@@ -95,6 +108,7 @@ impl<T> ConsumerGroup<T> {
             client_keys: BTreeMap::new(),
             assignment: AssignmentProgress::default(),
             regex_resolution: RegexResolution::default(),
+            queue_jobs: BTreeSet::new(),
             pending_downgrade: None,
             downgrade_attempt_epoch: None,
         }
@@ -152,6 +166,11 @@ impl<T> Step<'_, T> {
         TimerKey::Consumer(self.group.id.clone(), timer)
     }
 
+    /// Returns the settings for the type of this group.
+    pub(super) fn policy(&self) -> &ConsumerPolicy {
+        self.fx.policy.of(self.group.state.group_type())
+    }
+
     /// Returns the effective value of a timing setting for this group, in milliseconds.
     pub(super) fn effective_ms(&self, setting: Timing) -> i32 {
         self.catalog
@@ -161,8 +180,7 @@ impl<T> Step<'_, T> {
 
     pub(super) fn restart_session(&mut self, id: &Str, info: &MemberInfo) {
         let classic_timeout_ms = info.classic.as_ref().map(|classic| classic.session_timeout_ms);
-        let timeout_ms =
-            classic_timeout_ms.unwrap_or_else(|| self.effective_ms(self.fx.policy.consumer.session));
+        let timeout_ms = classic_timeout_ms.unwrap_or_else(|| self.effective_ms(self.policy().session));
         self.fx.set_timer(timeout_ms.into(), self.timer(Timer::Session(id.clone())));
     }
 
@@ -279,9 +297,10 @@ pub(super) fn check_capacity<T>(
     fx: &Effects<T>,
 ) -> Result<(), GroupError> {
     let full = |reason: String| Err(GroupError::new(ErrorCode::GroupMaxSizeReached, reason));
-    let (members_max, expressions) = (fx.policy.consumer.members_max, &state.counts.regexes);
+    let (members_max, expressions) = (fx.policy.of(state.group_type()).members_max, &state.counts.regexes);
     if previous_id.is_none() && state.members.size() >= members_max {
-        return full(format!("The consumer group has reached its maximum of {members_max} members."));
+        let name = state.group_type().name();
+        return full(format!("The {name} group has reached its maximum of {members_max} members."));
     }
     let is_new = info.regex.as_ref().is_some_and(|regex| !expressions.contains_key(regex));
     if is_new && expressions.len() >= limits::REGEXES_PER_GROUP_MAX {

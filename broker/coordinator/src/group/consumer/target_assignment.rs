@@ -94,8 +94,7 @@ impl<T> Step<'_, T> {
     pub(super) fn is_assignment_due(&self) -> bool {
         let (state, progress) = (&self.group.state, &self.group.assignment);
         let interval_elapsed = |computed_at_ms| {
-            self.fx.now.monotonic_ms - computed_at_ms
-                >= self.effective_ms(self.fx.policy.consumer.assignment).into()
+            self.fx.now.monotonic_ms - computed_at_ms >= self.effective_ms(self.policy().assignment).into()
         };
         (state.is_assigning() || progress.version != Some(self.catalog.version()))
             && !progress.is_busy()
@@ -133,6 +132,7 @@ impl<T> Step<'_, T> {
     fn assignment_builder(&self) -> AssignmentBuilder {
         let state = &self.group.state;
         AssignmentBuilder {
+            group_type: state.group_type(),
             epoch: state.group.epoch,
             hash: (!state.is_assigning()).then_some(state.group.metadata_hash),
             members: state.members.clone(),

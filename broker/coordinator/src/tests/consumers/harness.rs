@@ -72,6 +72,8 @@ pub(super) struct Harness {
     pub(super) log: Vec<Bytes>,
     pub(super) appends: VecDeque<Append>,
     pub(super) jobs: VecDeque<(Job, Option<AssignmentResult>)>,
+    /// The jobs that create or delete queues, which the tests of share groups run themselves.
+    pub(super) queue_jobs: Vec<Job>,
     pub(super) replies: BTreeMap<u64, Reply>,
     waiting: BTreeSet<u64>,
     topics: Rc<RefCell<Arc<TestCatalog>>>,
@@ -105,6 +107,7 @@ impl Harness {
             log: Vec::new(),
             appends: VecDeque::new(),
             jobs: VecDeque::new(),
+            queue_jobs: Vec::new(),
             replies: BTreeMap::new(),
             waiting: BTreeSet::new(),
             topics,
@@ -145,7 +148,7 @@ impl Harness {
         })
     }
 
-    fn process_outputs(&mut self, outputs: Outputs<u64>) {
+    pub(super) fn process_outputs(&mut self, outputs: Outputs<u64>) {
         for (token, reply) in outputs.replies {
             assert!(self.waiting.remove(&token), "token {token} received two replies");
             self.replies.insert(token, reply);
@@ -180,6 +183,7 @@ impl Harness {
                     .jobs
                     .extend(builder.map(|builder| (job, builder.build(&mut NoYield).now_or_never())));
             }
+            (JobKind::UpdateQueues(_), None) => return self.queue_jobs.push(job),
             (JobKind::ResolveRegex(regex, _), None) => {
                 let topics = self.topics();
                 let outcome = subscription_regex::resolve(
@@ -228,7 +232,7 @@ impl Harness {
         let outputs = self.coordinator.unload(ErrorCode::NotCoordinator);
         self.process_outputs(outputs);
         assert!(self.waiting.is_empty(), "tokens {:?} received no reply", self.waiting);
-        assert!(self.memory.used() == 0 || !self.jobs.is_empty());
+        assert!(self.memory.used() == 0 || !self.jobs.is_empty() || !self.queue_jobs.is_empty());
         self.appends.clear();
         Self::replay(&self.log, &mut self.coordinator);
         let outputs = self.coordinator.finish_load(self.now);

@@ -9,6 +9,7 @@ use std::rc::Rc;
 use broker_controller::cluster::messages::QuorumStatus;
 use broker_controller::command::Mode;
 use broker_controller::commands::change_cluster::ChangeCluster;
+use broker_coordinator::group::consumer::GroupType;
 use broker_model::metadata::image::MetadataImage;
 use broker_model::metadata::version;
 use wire::kafka::api_versions::{FinalizedFeatureKey, SupportedFeatureKey};
@@ -29,17 +30,20 @@ struct Feature {
     level: i16,
 }
 
-const FEATURES: [Feature; 4] = [
+const FEATURES: [Feature; 5] = [
     GROUPS,
     // Level 0 stands for a static voter set (KIP-853).
     Feature { name: "kraft.version", min_level: 0, level: 0 },
     // The oldest and newest levels of Kafka 4.3, whose request versions this broker implements.
     Feature { name: "metadata.version", min_level: 7, level: 30 },
+    SHARE_GROUPS,
     TRANSACTIONS,
 ];
 
 /// The consumer rebalance protocol (KIP-848).
 const GROUPS: Feature = Feature { name: "group.version", min_level: 0, level: 1 };
+/// Share groups (KIP-932).
+const SHARE_GROUPS: Feature = Feature { name: "share.version", min_level: 0, level: 1 };
 /// The transaction protocol (KIP-890).
 const TRANSACTIONS: Feature = Feature { name: "transaction.version", min_level: 0, level: 2 };
 
@@ -79,6 +83,7 @@ pub fn finalized(context: &Context) -> Vec<FinalizedFeatureKey> {
         .replica_manager
         .as_ref()
         .map(|_| cluster_version_feature(context.shard.image().cluster_version()));
+    let is_enabled = |group_type| consumers::check_protocol_enabled(context, group_type).is_ok();
     let key = |feature: &Feature| FinalizedFeatureKey {
         name: Str::from_static(feature.name),
         max_version_level: feature.level,
@@ -88,7 +93,8 @@ pub fn finalized(context: &Context) -> Vec<FinalizedFeatureKey> {
         .iter()
         .chain(&FEATURES)
         .filter(|feature| feature.name != TRANSACTIONS.name || context.shard.image().supports_transactions())
-        .filter(|feature| feature.name != GROUPS.name || consumers::check_protocol_enabled(context).is_ok())
+        .filter(|feature| feature.name != GROUPS.name || is_enabled(GroupType::Consumer))
+        .filter(|feature| feature.name != SHARE_GROUPS.name || is_enabled(GroupType::Share))
         .filter(|feature| feature.level > 0)
         .map(key)
         .collect()

@@ -123,7 +123,7 @@ fn check_key_type(context: &Context, request: &IncomingRequest, key_type: i8) ->
         KEY_TYPE_GROUP => return Ok(()),
         KEY_TYPE_TRANSACTION if context.shard.image().supports_transactions() => return Ok(()),
         KEY_TYPE_TRANSACTION => UnsupportedFeature::Transactions,
-        KEY_TYPE_SHARE => UnsupportedFeature::ShareGroups,
+        KEY_TYPE_SHARE => UnsupportedFeature::ShareCoordinator,
         _ => return Err((ErrorCode::InvalidRequest, "Unknown coordinator key type.")),
     };
     Err((unsupported::reject(context, request, missing), missing.message()))

@@ -8,6 +8,8 @@ pub mod find_coordinator;
 pub mod offset_commit;
 pub mod offset_delete;
 pub mod offset_fetch;
+pub mod share_groups;
+pub mod share_offsets;
 
 use std::collections::VecDeque;
 use std::collections::{BTreeMap, HashSet};
@@ -514,13 +516,11 @@ pub async fn delete(
         if let Err(code) = request.authorize_group(context, &group, Access::Delete) {
             return vec![DeletableGroupResult { group_id: group, error_code: code.code() }];
         }
-        let (caller, names) = (caller(context, request), vec![group.clone()]);
-        let step = move |groups: &mut GroupCoordinator<Token>, token, now| {
-            groups.delete_groups(&caller, &names, token, now)
-        };
+        let (caller, id) = (caller(context, request), group.clone());
+        let delete = move |runtime: Rc<GroupRuntime>| async move { runtime.delete_group(&caller, id).await };
         // Clients retry on this error.
         let busy = Err(ErrorCode::CoordinatorLoadInProgress);
-        match if parked.is_expired() { busy } else { call_coordinator(context, &group, step).await } {
+        match if parked.is_expired() { busy } else { with_runtime(context, &group, delete).await } {
             Ok(Reply::DeleteGroups(results)) => {
                 if results.iter().all(|result| result.error_code == 0) {
                     context.shard.with_view(&request.session, |view| {
