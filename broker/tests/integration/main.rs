@@ -23,5 +23,6 @@ mod loadgen_commands;
 mod metrics;
 mod old_formats;
 mod protocol;
+mod queues;
 mod quotas;
 mod shutdown;

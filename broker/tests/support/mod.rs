@@ -15,6 +15,7 @@ pub mod metrics;
 pub mod mounts;
 pub mod programs;
 pub mod records;
+pub mod share;
 
 use std::collections::BTreeSet;
 use std::fs::{self, OpenOptions};

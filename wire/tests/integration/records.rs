@@ -534,3 +534,18 @@ fn walk_pauses_in_record_with_many_headers() {
         assert!(pauses > HEADERS / 1000, "{codec}: {pauses} pauses");
     }
 }
+
+#[test]
+fn retain_keeps_the_chosen_records_in_a_valid_batch() {
+    let parse = |bytes: Bytes| Batches::new(bytes).next().unwrap().unwrap();
+    let records = |batch: &Batch| Records::new(batch, LIMIT).unwrap().map(Result::unwrap).collect::<Vec<_>>();
+    let whole = parse(batch(Codec::None, 9));
+    let bytes = wire::kafka::record::retain(&whole, |offset| [2, 3, 7].contains(&offset)).unwrap();
+    // The reference codec checks the length, the CRC and the record count.
+    assert_eq!(oracle::RecordBatchDecoder::decode(&mut bytes.clone()).unwrap().records.len(), 3);
+    let trimmed = parse(bytes);
+    assert_eq!(records(&trimmed), [2, 3, 7].map(|index| records(&whole)[index].clone()));
+    assert_eq!(trimmed.header.next_offset(), 9);
+    assert_eq!(wire::kafka::record::retain(&whole, |_| true), Some(whole.bytes));
+    assert_eq!(wire::kafka::record::retain(&parse(batch(Codec::Lz4, 9)), |_| true), None);
+}
