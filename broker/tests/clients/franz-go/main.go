@@ -30,6 +30,7 @@ func main() {
 	produceChecks()
 	consumeChecks()
 	groupChecks()
+	shareChecks()
 	admin.Close()
 	fmt.Printf("%d passed, 0 failed\n", passed)
 }

@@ -1,4 +1,4 @@
-"""Check runner and record comparison, shared by the kafka-python and aiokafka suites."""
+"""Check runner and record comparison, shared by the Python suites."""
 
 import os
 import ssl

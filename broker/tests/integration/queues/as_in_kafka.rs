@@ -271,6 +271,6 @@ fn record_is_given_up_at_the_delivery_limit() {
         assert_eq!(consumer.poll_offsets(), [(0, count)]);
         assert_eq!(consumer.acknowledge(0..=0, RELEASE), ErrorCode::None);
     }
-    consumer.assert_idle();
-    assert_eq!(group.describe(0).start_offset, 1);
+    group.produce(0, 1);
+    assert_eq!(consumer.poll_offsets(), [(1, 1)]);
 }

@@ -229,7 +229,7 @@ fn deliveries_count_as_consumed_traffic_and_against_the_quota() {
     let response = consumer.fetch(TIMEOUT);
     assert!(delivered(&response).is_empty() && response.throttle_time_ms > 0);
     assert_eq!(group.describe(0).start_offset, 1);
-    metrics::wait_for(&broker, "corelane_read_bytes_total", 500_000.0);
+    metrics::wait_for(&broker, "corelane_fetch_read_bytes_total", 500_000.0);
 }
 
 #[test]

@@ -12,6 +12,7 @@ public final class Suite {
         new ProduceChecks(cluster).run(checks);
         new ConsumeChecks(cluster).run(checks);
         new GroupChecks(cluster).run(checks);
+        new ShareChecks(cluster).run(checks);
         cluster.admin.close();
         checks.close();
     }
