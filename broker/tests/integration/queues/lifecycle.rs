@@ -4,6 +4,7 @@ use wire::kafka::ErrorCode;
 use wire::kafka::alter_share_group_offsets::{
     AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsRequestPartition, AlterShareGroupOffsetsRequestTopic,
 };
+use wire::kafka::batch_builder::NewRecord;
 use wire::kafka::delete_groups::DeleteGroupsRequest;
 use wire::kafka::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 
@@ -52,6 +53,22 @@ fn shutdown_ends_waiting_fetches_and_is_not_a_failed_delivery() {
     assert_eq!(parked.join().unwrap().error_code, 0);
     broker.restart();
     assert!((0..2).all(|partition| group.describe(partition).lag == 1));
+}
+
+#[test]
+fn key_order_survives_a_crash() {
+    let mut broker = Broker::spawn(&[]);
+    let group = ShareGroup::create(&broker, 1, &[], &[("share.ordering", "key")]);
+    group.produce_records(
+        0,
+        &[b"a", b"b", b"a", b"b", b"b"].map(|key| NewRecord { key: Some(key), ..new_record(b"job") }),
+    );
+    let mut consumer = group.consumer("member");
+    assert_eq!(consumer.poll_offsets(), attempt(0..=1, 1));
+    assert_eq!(consumer.acknowledge(1..=1, ACCEPT), ErrorCode::None);
+    broker.kill();
+    broker.restart();
+    assert_eq!(group.consumer("member").poll_offsets(), [(0, 2), (3, 1)]);
 }
 
 #[test]
@@ -172,4 +189,17 @@ fn recreated_group_and_topic_start_afresh() {
     group.produce(0, 1);
     assert_eq!(consumer.acknowledge(0..=0, ACCEPT), ErrorCode::UnknownTopicId);
     assert_eq!(group.consumer("member").poll_offsets(), [(0, 1)]);
+}
+
+#[test]
+fn acknowledgement_is_not_confirmed_without_a_majority() {
+    let nodes = Broker::launch_cluster::<3>(|_| Vec::new());
+    nodes.iter().for_each(Broker::wait_ready);
+    let group = ShareGroup::create(&nodes[0], 1, &[], &[]);
+    group.produce(0, 1);
+    let (leader, mut consumer) = (group.leader(0), group.consumer("member"));
+    consumer.poll();
+    nodes.iter().filter(|node| node.bootstrap() != leader).for_each(Broker::pause);
+    let code = consumer.acknowledge(0..=0, ACCEPT);
+    assert!(matches!(code, ErrorCode::RequestTimedOut | ErrorCode::NotLeaderOrFollower), "{code:?}");
 }
