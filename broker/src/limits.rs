@@ -72,12 +72,14 @@ mod tests {
         let frame_bytes_max = config.network.socket_request_max_bytes as u64;
         let pending_offsets = broker_coordinator::limits::PENDING_BYTES_MAX as u64;
         let clients = Budgets::default().total_bytes(frame_bytes_max) + pending_offsets + INDEXES_BYTES;
-        let retained_state =
-            config.group.bytes_max + config.transaction.bytes_max + config.store.producer_state_bytes;
+        let retained_state = config.group.bytes_max
+            + config.transaction.bytes_max
+            + config.queue.bytes_max
+            + config.store.producer_state_bytes;
         // The 66 MiB cover buffers and batches that are being decompressed or recompressed.
         let shard = config.store.tail_bytes + config.store.dirty_bytes + 66 * MIB + retained_state + clients;
         let total = 60_000_000 + 2 * shard;
-        assert!(total < 1_300_000_000, "{total}");
+        assert!(total < 1_450_000_000, "{total}");
         let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/memory.md");
         let page = std::fs::read_to_string(page).unwrap();
         let formula = format!("producer.state.bytes + {} MiB)", (clients - frame_bytes_max) / MIB);

@@ -309,6 +309,25 @@ impl Partition {
         })
     }
 
+    /// Appends the only batch of a producer epoch, unless the log has a batch of that producer with the same or a
+    /// later epoch. Returns once either is committed, with the handle if this call appended the batch.
+    pub async fn append_once(
+        &self,
+        batch: &PreparedBatch,
+        options: AppendOptions,
+    ) -> Result<Option<AppendHandle>, AppendError> {
+        match self.append(batch, options).await {
+            Ok(appended) if !appended.is_duplicate => {
+                self.wait_for_acks(appended).await.map(|()| Some(appended))
+            }
+            Err(error) if !error.is_sequence_error() => Err(error),
+            _ if is_injected(InjectedBug::RepeatedCopyConfirmedEarly) => Ok(None),
+            Ok(original) => self.wait_for_acks(original).await.map(|()| None),
+            // The log has a later epoch, or this one with another number of records, at an unknown offset.
+            Err(_) => self.wait_until_stable().await.map(|()| None),
+        }
+    }
+
     /// Appends a batch as the leader, provided that `precondition` holds at the moment when it is staged.
     async fn append_if(
         &self,

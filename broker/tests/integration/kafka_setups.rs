@@ -85,6 +85,11 @@ fn upgraded_cluster_keeps_its_min_isr_default_and_gains_subnet_acls() {
     nodes.iter().for_each(Broker::wait_ready);
     let deny = "acl deny ann all --topic t --host 10.0.0.0/8";
     assert!(cli(&nodes[0], deny).unwrap_err().contains("require cluster version 7"));
+    let create_queue = "topic create jobs --config retention.consumed=true";
+    for rejected in [create_queue, "topic create __share_group_state"] {
+        let error = cli(&nodes[0], rejected).unwrap_err();
+        assert!(error.contains("requires cluster version 8") && error.contains("cluster upgrade"), "{error}");
+    }
     for node in &mut nodes {
         node.stop();
         node.unset("cluster.version.max");
@@ -92,6 +97,7 @@ fn upgraded_cluster_keeps_its_min_isr_default_and_gains_subnet_acls() {
     }
     eventually("the cluster is upgraded", || cli(&nodes[0], "cluster upgrade").is_ok());
     eventually("the subnet ACL is accepted", || cli(&nodes[0], deny).is_ok());
+    cli(&nodes[0], create_queue).unwrap();
     cli(&nodes[0], "topic create t").unwrap();
     assert_eq!(described(&nodes[0], "min.insync.replicas --topic t"), "1");
 }

@@ -1,6 +1,6 @@
 //! Defaults that grow with the node's memory.
 //!
-//! The state of producers, groups and transactions is proportional to the number of clients and cannot be
+//! The state of producers, groups, transactions and queues is proportional to the number of clients and cannot be
 //! evicted, so clients are rejected when its memory is full. A fixed limit that suits a small container would
 //! reject an ordinary fleet on a large machine.
 
@@ -20,6 +20,7 @@ impl BrokerConfig {
             ("producer.state.bytes", 16, &mut self.store.producer_state_bytes),
             ("groups.bytes", 32, &mut self.group.bytes_max),
             ("transactions.bytes", 64, &mut self.transaction.bytes_max),
+            ("queues.bytes", 16, &mut self.queue.bytes_max),
         ];
         for (name, divisor, limit) in limits {
             let derived = (memory_bytes / u64::from(shards) / divisor).min(DERIVED_BYTES_MAX);

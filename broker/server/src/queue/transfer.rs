@@ -12,7 +12,6 @@ use broker_shard::queues::{QueueRequest, QueueResponse};
 use broker_shard::validate::{self, PreparedBatch, Rejection, ValidationDepth};
 use broker_shard::{Acks, PartitionId};
 use bytes::Bytes;
-use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::resource::ClientKey;
 use storage::{Purpose, Weight};
 use wire::kafka::ErrorCode;
@@ -56,19 +55,10 @@ async fn append(context: &Context, partition: &Partition, batch: Bytes) -> Resul
     let batch = prepare(context, partition, batch).await.map_err(|rejection| rejection.code)?;
     let options =
         AppendOptions { client_key: ClientKey::UNKNOWN, weight, acks: Acks::All, purpose: Purpose::Data };
-    let confirms_early = is_injected(InjectedBug::RepeatedCopyConfirmedEarly);
-    let committed = match partition.append(&batch, options).await {
-        Ok(appended) if appended.is_duplicate && confirms_early => Ok(()),
-        Ok(appended) => {
-            record_append_metrics(context, partition, &batch, appended);
-            partition.wait_for_acks(appended).await
-        }
-        // The log has a later epoch of the producer, or this one with another number of records. That batch
-        // could still be truncated.
-        Err(error) if error.is_sequence_error() => partition.wait_until_stable().await,
-        Err(error) => Err(error),
-    };
-    committed.map_err(|error| error.code())
+    if let Some(appended) = partition.append_once(&batch, options).await.map_err(|error| error.code())? {
+        record_append_metrics(context, partition, &batch, appended);
+    }
+    Ok(())
 }
 
 /// Applies the target's rules for keys, timestamps and compression, as for a client's batch.

@@ -9,7 +9,7 @@ use futures_util::FutureExt as _;
 use storage::types::LogId;
 use storage::{Catalog, DirectIo, LogSpec, Replicas, StoreOptions};
 use wire::kafka::Uuid;
-use wire::kafka::batch_builder::{BatchBuilder, NewRecord};
+use wire::kafka::batch_builder::{BatchBuilder, NewRecord, Producer};
 use wire::kafka::compression::Codec;
 use wire::kafka::record_batch::BatchHeader;
 
@@ -136,5 +136,36 @@ fn epoch_without_records_resolves_to_previous_epoch() {
             [-1, 2, 3, 4].map(|epoch| partition.epoch_end(epoch)),
             [(-1, -1), (1, 1), (3, 1), (-1, -1)]
         );
+    });
+}
+
+#[test]
+fn repeated_transfer_succeeds_only_once_its_original_is_committed() {
+    with_partition(|partition| async move {
+        let transfer = async |epoch, values: &[&[u8]]| {
+            let mut batch =
+                BatchBuilder::new(Codec::None).producer(Producer { id: 5, epoch, base_sequence: 0 });
+            for value in values {
+                batch.push(&NewRecord { value: Some(value), ..NewRecord::default() });
+            }
+            let bytes = batch.build().unwrap();
+            let header = BatchHeader::parse(&bytes).unwrap();
+            let batch = PreparedBatch { bytes, header, original_header: header, append_time_ms: -1 };
+            let (client_key, weight) = (ClientKey::UNKNOWN, Weight::Light);
+            let options = AppendOptions { client_key, weight, acks: Acks::All, purpose: Purpose::Data };
+            partition.append_once(&batch, options).await.unwrap().is_some()
+        };
+        // The original is followed by a rebuilt batch, a shorter one and one of an earlier epoch.
+        let attempts: [(i16, &[&[u8]]); 4] =
+            [(1, &[b"a", b"b"]), (1, &[b"c", b"d"]), (1, &[b"a"]), (0, &[b"e"])];
+        let mut waiting = attempts.map(|(epoch, values)| Box::pin(transfer(epoch, values)));
+        for attempt in &mut waiting {
+            assert!(attempt.now_or_never().is_none());
+            partition.log.wait_flushed_above(Offset(1)).await.unwrap();
+            assert!(attempt.now_or_never().is_none());
+        }
+        partition.advance_high_watermark(Offset(2));
+        assert_eq!(futures_util::future::join_all(waiting).await, [true, false, false, false]);
+        assert_eq!(partition.log.end_offset(), Offset(2));
     });
 }

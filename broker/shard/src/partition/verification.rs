@@ -150,7 +150,7 @@ impl Partition {
 
     /// Waits until the log's current contents are committed and leadership is confirmed. After that, no
     /// future leader can lack these records or have additional older ones.
-    pub async fn wait_until_stable(&self) -> Result<(), AppendError> {
+    pub(super) async fn wait_until_stable(&self) -> Result<(), AppendError> {
         let (epoch, end) = (self.leadership().epoch, self.log.end_offset());
         self.check_established().map_err(|_| AppendError::NotLeader)?;
         self.log.wait_flushed_above(Offset(end.0 - 1)).await.map_err(AppendError::Storage)?;
