@@ -8,6 +8,7 @@ mod dead_letters;
 mod delivery;
 mod lifecycle;
 mod sessions;
+mod state_log;
 
 use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
