@@ -38,7 +38,7 @@ pub use codec::DecodeError;
 pub use policy::{DeliveryOrder, Policy};
 pub use queue::dead_letters::{DeadLetter, Transfer};
 pub use queue::delivery::{AcquiredRange, Acquisition, Horizon, Readiness, Step};
-pub use queue::persistence::{Clock, LogEpoch, StateEncoder, StoredState, Tombstone};
+pub use queue::persistence::{Clock, LogEpoch, PendingWrite, StateEncoder, StoredState, Tombstone};
 pub use queue::scanning::{BatchContent, RecordInfo};
 pub use queue::settlement::{Acknowledgement, Departure, NotAcquired, Outcome};
 pub use queue::{Counters, DeadReason, Depth, Queue, Stamp};

@@ -27,6 +27,9 @@ use crate::range_map::{ALL, RangeSet, length};
 
 const FORMAT_VERSION: u64 = 1;
 
+/// The number of runs that one step of a load applies.
+const RUNS_PER_STEP: usize = 256;
+
 const ITEM_UPDATE: u8 = 0;
 const ITEM_REPLACEMENT: u8 = 1;
 const ITEM_TOMBSTONE: u8 = 2;
@@ -86,6 +89,18 @@ pub struct StoredState {
     pub tombstones: BTreeMap<String, Tombstone>,
     /// The log's epoch at the last write, or `None` if there was no write.
     pub log_epoch: Option<LogEpoch>,
+}
+
+/// The part of a write that is not applied yet.
+pub struct PendingWrite<'a> {
+    input: Decoder<'a>,
+    now_ms: i64,
+    /// The time since the write was encoded.
+    elapsed_ms: i64,
+    /// The queue whose runs come next, if any.
+    queue: Option<String>,
+    /// The end of that queue's previous run.
+    position: i64,
 }
 
 impl Queue {
@@ -237,36 +252,57 @@ impl StateEncoder {
 impl StoredState {
     /// Applies the next write. After an error, the state is unusable.
     pub fn apply(&mut self, write: &[u8], clock: Clock) -> Result<(), DecodeError> {
-        let input = &mut Decoder(write);
+        let mut pending = self.begin_write(write, clock)?;
+        while self.apply_step(&mut pending)? {}
+        Ok(())
+    }
+
+    /// Like [`Self::apply`], for a caller that yields: the write is applied by [`Self::apply_step`].
+    pub fn begin_write<'a>(
+        &mut self,
+        write: &'a [u8],
+        clock: Clock,
+    ) -> Result<PendingWrite<'a>, DecodeError> {
+        let mut input = Decoder(write);
         let version = input.unsigned()?;
         if version != FORMAT_VERSION {
             return Err(DecodeError::UnknownVersion(version));
         }
         let elapsed_ms = (clock.wall_ms - input.bounded()?).max(0);
         self.log_epoch = Some(LogEpoch { epoch: input.signed()?, start_offset: input.signed()? });
-        while !input.0.is_empty() {
-            let kind: u8 = input.unsigned()?;
-            let name = String::from_utf8(input.bytes()?.to_vec()).map_err(|_| DecodeError::Malformed)?;
-            let stamp = Stamp(input.signed()?, input.signed()?);
-            let queue = match kind {
-                ITEM_TOMBSTONE => {
-                    self.queues.remove(&name);
-                    self.tombstones.insert(name, Tombstone { stamp, deleted_at_ms: input.bounded()? });
-                    continue;
-                }
-                ITEM_REPLACEMENT => {
-                    self.tombstones.remove(&name);
-                    self.queues.remove(&name);
-                    self.queues.entry(name).or_insert_with(|| Queue::new(stamp, 0, Policy::default()))
-                }
-                ITEM_UPDATE => self.queues.get_mut(&name).ok_or(DecodeError::Malformed)?,
-                _ => return Err(DecodeError::Malformed),
-            };
-            queue.stamp = stamp;
-            queue.load_header(input)?;
-            queue.load_runs(input, clock.now_ms, elapsed_ms)?;
+        Ok(PendingWrite { input, now_ms: clock.now_ms, elapsed_ms, queue: None, position: 0 })
+    }
+
+    /// Applies a small part of a write. Returns `false` once nothing is left.
+    pub fn apply_step(&mut self, write: &mut PendingWrite<'_>) -> Result<bool, DecodeError> {
+        if let Some(queue) = write.queue.as_ref().and_then(|name| self.queues.get_mut(name)) {
+            return queue.load_runs(write).map(|()| true);
         }
-        Ok(())
+        let input = &mut write.input;
+        if input.0.is_empty() {
+            return Ok(false);
+        }
+        let kind: u8 = input.unsigned()?;
+        let name = String::from_utf8(input.bytes()?.to_vec()).map_err(|_| DecodeError::Malformed)?;
+        let stamp = Stamp(input.signed()?, input.signed()?);
+        let queue = match kind {
+            ITEM_TOMBSTONE => {
+                self.queues.remove(&name);
+                self.tombstones.insert(name, Tombstone { stamp, deleted_at_ms: input.bounded()? });
+                return Ok(true);
+            }
+            ITEM_REPLACEMENT => {
+                self.tombstones.remove(&name);
+                self.queues.remove(&name);
+                self.queues.entry(name.clone()).or_insert_with(|| Queue::new(stamp, 0, Policy::default()))
+            }
+            ITEM_UPDATE => self.queues.get_mut(&name).ok_or(DecodeError::Malformed)?,
+            _ => return Err(DecodeError::Malformed),
+        };
+        queue.stamp = stamp;
+        queue.load_header(input)?;
+        (write.queue, write.position) = (Some(name), 0);
+        Ok(true)
     }
 }
 
@@ -294,21 +330,17 @@ impl Queue {
         Ok(())
     }
 
-    fn load_runs(
-        &mut self,
-        input: &mut Decoder<'_>,
-        now_ms: i64,
-        elapsed_ms: i64,
-    ) -> Result<(), DecodeError> {
-        let mut position = 0;
-        loop {
+    fn load_runs(&mut self, write: &mut PendingWrite<'_>) -> Result<(), DecodeError> {
+        let (input, now_ms, elapsed_ms) = (&mut write.input, write.now_ms, write.elapsed_ms);
+        for _ in 0..RUNS_PER_STEP {
             // The load itself is not a change. The queue stays new, so its next write describes it completely.
             self.changes.offsets = RangeSet::default();
             let kind: u8 = input.unsigned()?;
             if kind == RUN_END {
-                return Ok(());
+                write.queue = None;
+                break;
             }
-            let range = read_range(input, &mut position)?;
+            let range = read_range(input, &mut write.position)?;
             self.for_each_range(range.clone(), |queue, range, old| queue.transition(range, Some(old), None));
             self.dead.remove(range.clone());
             let state = match kind {
@@ -334,6 +366,7 @@ impl Queue {
             }
             self.transition(range, None, Some(entry));
         }
+        Ok(())
     }
 }
 

@@ -264,3 +264,19 @@ fn damaged_writes_never_panic() {
         let _ = StoredState::default().apply(&write, h.clock());
     }
 }
+
+#[test]
+fn large_snapshot_is_loaded_in_steps() {
+    let mut harness = Harness::new(Policy::default());
+    harness.append_plain(2_000);
+    harness.fetch("a", 2_000);
+    (0..2_000).step_by(2).for_each(|offset| harness.acknowledge("a", offset..offset + 1, Outcome::Accept));
+    harness.commit(true);
+    let (mut stored, mut loaded) = (crate::StoredState::default(), 0);
+    let mut pending = stored.begin_write(&harness.writes[0], harness.clock()).unwrap();
+    while stored.apply_step(&mut pending).unwrap() {
+        let before = std::mem::replace(&mut loaded, stored.queues["group"].depth(2_000).ready);
+        assert!(loaded - before <= 256);
+    }
+    assert_eq!(loaded, 1_000);
+}

@@ -179,7 +179,7 @@ impl Owner {
         'decode: loop {
             let mut stored = StoredState::default();
             for (index, write) in writes.iter().enumerate() {
-                if let Err(cause) = stored.apply(write, clock()) {
+                if let Err(cause) = apply_yielding(&mut stored, write).await {
                     error!(partition = %self.partition.log.name(), %cause, "cannot load the state of queues");
                     if matches!(cause, DecodeError::UnknownVersion(_)) {
                         return None;
@@ -188,7 +188,6 @@ impl Owner {
                     writes = &writes[..index];
                     continue 'decode;
                 }
-                reactor::yield_if_needed().await;
             }
             return Some(stored);
         }
@@ -309,6 +308,17 @@ impl Owner {
                 let _ = owner.partition.delete_records(offset).await;
                 owner.next_deletion_ms.set(now_ms() + MAINTENANCE_INTERVAL_MS * 9 / 10);
             });
+        }
+    }
+}
+
+/// Applies a write in steps, because a snapshot can have a million ranges.
+async fn apply_yielding(stored: &mut StoredState, write: &[u8]) -> Result<(), DecodeError> {
+    let mut pending = stored.begin_write(write, clock())?;
+    loop {
+        reactor::yield_if_needed().await;
+        if !stored.apply_step(&mut pending)? {
+            return Ok(());
         }
     }
 }

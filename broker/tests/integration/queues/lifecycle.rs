@@ -88,6 +88,7 @@ fn many_scattered_locks_survive_a_restart() {
     }
     broker.kill();
     broker.restart();
+    assert_eq!(group.describe(0).lag, count / 2);
     let (mut consumer, mut redelivered) = (group.consumer("next").limited_to(10_000), Vec::new());
     while redelivered.len() < count as usize / 2 {
         redelivered.extend(consumer.poll_offsets());
