@@ -13,7 +13,11 @@ mod state_log;
 use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
+use wire::kafka::metadata::MetadataRequest;
+
 use crate::support::Broker;
+use crate::support::admin::eventually;
+use crate::support::records::TIMEOUT;
 
 /// Returns the broker that these tests share, each with its own topics and groups. The broker stops when the
 /// last reference is dropped.
@@ -27,6 +31,20 @@ fn shared_broker() -> Arc<Broker> {
         *shared = Arc::downgrade(&broker);
         broker
     })
+}
+
+/// Starts three nodes and waits until they serve clients. A node that has just started can still reset a
+/// connection, which real clients retry.
+fn start_cluster(settings: &[&str]) -> [Broker; 3] {
+    let nodes = Broker::launch_cluster(|_| settings.iter().map(|setting| (*setting).to_owned()).collect());
+    for node in &nodes {
+        node.wait_ready();
+        eventually("the node knows all brokers", || {
+            let mut client = wire_client::Client::connect(node.bootstrap(), "test", TIMEOUT).unwrap();
+            client.call(12, &MetadataRequest::default()).is_ok_and(|metadata| metadata.brokers.len() == 3)
+        });
+    }
+    nodes
 }
 
 /// Returns the given offsets, each with the same delivery count.

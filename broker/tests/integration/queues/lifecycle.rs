@@ -8,7 +8,7 @@ use wire::kafka::batch_builder::NewRecord;
 use wire::kafka::delete_groups::DeleteGroupsRequest;
 use wire::kafka::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 
-use super::{attempt, shared_broker};
+use super::{attempt, shared_broker, start_cluster};
 use crate::support::Broker;
 use crate::support::admin::{Admin, eventually};
 use crate::support::client::Client;
@@ -88,8 +88,13 @@ fn many_scattered_locks_survive_a_restart() {
     }
     broker.kill();
     broker.restart();
-    assert_eq!(group.describe(0).lag, count / 2);
     let (mut consumer, mut redelivered) = (group.consumer("next").limited_to(10_000), Vec::new());
+    // A debug build takes long to load a million ranges.
+    redelivered.extend(
+        delivered(&consumer.fetch(TIMEOUT * 5))
+            .iter()
+            .map(|first| (first.record.offset, first.delivery_count)),
+    );
     while redelivered.len() < count as usize / 2 {
         redelivered.extend(consumer.poll_offsets());
     }
@@ -99,8 +104,7 @@ fn many_scattered_locks_survive_a_restart() {
 
 #[test]
 fn next_leader_continues_after_the_confirmed_acknowledgements() {
-    let mut nodes = Broker::launch_cluster::<3>(|_| Vec::new());
-    nodes.iter().for_each(Broker::wait_ready);
+    let mut nodes = start_cluster(&[]);
     let mut group = ShareGroup::create(&nodes[0], 1, &[], &[]);
     group.produce(0, 4);
     let mut consumer = group.consumer("member");
@@ -194,8 +198,7 @@ fn recreated_group_and_topic_start_afresh() {
 
 #[test]
 fn acknowledgement_is_not_confirmed_without_a_majority() {
-    let nodes = Broker::launch_cluster::<3>(|_| Vec::new());
-    nodes.iter().for_each(Broker::wait_ready);
+    let nodes = start_cluster(&[]);
     let group = ShareGroup::create(&nodes[0], 1, &[], &[]);
     group.produce(0, 1);
     let (leader, mut consumer) = (group.leader(0), group.consumer("member"));

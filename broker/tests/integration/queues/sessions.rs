@@ -8,7 +8,7 @@ use wire::kafka::alter_client_quotas::{AlterClientQuotasRequest, EntityData, Ent
 use wire::kafka::create_acls::{AclCreation, CreateAclsRequest};
 use wire::kafka::{ErrorCode, Float64};
 
-use super::{attempt, shared_broker};
+use super::{attempt, shared_broker, start_cluster};
 use crate::support::admin::eventually;
 use crate::support::client::Client;
 use crate::support::records::TIMEOUT;
@@ -234,8 +234,7 @@ fn deliveries_count_as_consumed_traffic_and_against_the_quota() {
 
 #[test]
 fn share_requests_need_the_cluster_version() {
-    let nodes = Broker::launch_cluster::<3>(|_| vec!["cluster.version.max=7".to_owned()]);
-    nodes.iter().for_each(Broker::wait_ready);
+    let nodes = start_cluster(&["cluster.version.max=7"]);
     let (bootstrap, name) = (nodes[0].bootstrap().to_owned(), "early".to_owned());
     let group = ShareGroup {
         bootstrap,
