@@ -140,6 +140,9 @@ fn decoding_never_panics_or_over_allocates() {
         };
     }
     for_each_api!(each);
+    // The list omits these, because the reference codec of the other tests lacks them.
+    each!(streams_group_describe StreamsGroupDescribeRequest StreamsGroupDescribeResponse);
+    each!(streams_group_heartbeat StreamsGroupHeartbeatRequest StreamsGroupHeartbeatResponse);
 
     repeat.doing = "fuzzing values of __consumer_offsets".to_owned();
     for version in 0..=wire::kafka::consumer_offsets::VALUE_VERSION_MAX {

@@ -1,5 +1,5 @@
-//! `corelane group`: lists, describes, resets and deletes groups of the classic and the consumer protocol, and
-//! share groups.
+//! `corelane group`: lists, describes, resets and deletes groups of the classic and the consumer protocol,
+//! streams groups and share groups.
 //!
 //! Lag is the number of offsets from the committed offset, or from the log start offset if that is higher, to
 //! the high watermark.
@@ -16,6 +16,7 @@ use wire::kafka::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
 use wire::kafka::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestGroup};
+use wire::kafka::streams_group_describe::{DescribedStreamsGroup, StreamsGroupDescribeRequest};
 use wire::kafka::{ErrorCode, Str};
 
 use super::cluster::{Cluster, CoordinatorType, IfMissing};
@@ -299,12 +300,21 @@ fn describe_groups(coordinator: &mut Connection, ids: &[Str]) -> Result<Vec<Grou
         }
     }
     if !others.is_empty() && coordinator.supports::<ConsumerGroupDescribeRequest>() {
-        for described in coordinator
-            .call(&ConsumerGroupDescribeRequest { group_ids: others, ..Default::default() })?
-            .groups
-        {
+        let request =
+            ConsumerGroupDescribeRequest { group_ids: std::mem::take(&mut others), ..Default::default() };
+        for described in coordinator.call(&request)?.groups {
+            if is_described(&described.group_id, described.error_code)? {
+                groups.push(Group::consumer(described));
+            } else if described.error_code != ErrorCode::TopicAuthorizationFailed.code() {
+                others.push(described.group_id);
+            }
+        }
+    }
+    if !others.is_empty() && coordinator.supports::<StreamsGroupDescribeRequest>() {
+        let request = StreamsGroupDescribeRequest { group_ids: others, ..Default::default() };
+        for described in coordinator.call(&request)?.groups {
             groups.extend(
-                is_described(&described.group_id, described.error_code)?.then(|| Group::consumer(described)),
+                is_described(&described.group_id, described.error_code)?.then(|| Group::streams(described)),
             );
         }
     }
@@ -406,6 +416,38 @@ impl Group {
         Self {
             id: described.group_id,
             protocol: "consumer",
+            state: described.group_state,
+            members: members.collect(),
+            committed: Offsets::new(),
+        }
+    }
+
+    /// Converts a streams group. Each member is shown with the input partitions of its active tasks.
+    fn streams(described: DescribedStreamsGroup) -> Self {
+        let subtopologies =
+            described.topology.and_then(|topology| topology.subtopologies).unwrap_or_default();
+        let inputs = |id: &Str| {
+            let subtopology = subtopologies.iter().find(|subtopology| subtopology.subtopology_id == *id);
+            subtopology.into_iter().flat_map(|subtopology| {
+                let repartition = subtopology.repartition_source_topics.iter().map(|topic| &topic.name);
+                subtopology.source_topics.iter().chain(repartition)
+            })
+        };
+        let members = described.members.into_iter().map(|member| Member {
+            id: member.member_id,
+            instance_id: member.instance_id,
+            client_id: member.client_id,
+            host: member.client_host,
+            reported_assignment: (member.assignment.active_tasks.iter())
+                .flat_map(|tasks| {
+                    inputs(&tasks.subtopology_id).map(|topic| (topic.clone(), tasks.partitions.clone()))
+                })
+                .collect(),
+            partitions: BTreeSet::new(),
+        });
+        Self {
+            id: described.group_id,
+            protocol: "streams",
             state: described.group_state,
             members: members.collect(),
             committed: Offsets::new(),

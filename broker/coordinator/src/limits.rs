@@ -207,6 +207,17 @@ pub const REGEX_REFRESH_INTERVAL_MS: i64 = 10_000;
 /// Maximum calls queued for a regex thread: one per shard, plus those whose clients have disconnected.
 pub const REGEX_QUEUE_LEN_MAX: usize = 1_024;
 
+/// Maximum subtopologies in the topology of a streams group.
+pub const SUBTOPOLOGIES_MAX: usize = 1_000;
+/// Maximum size of the topology of a streams group in memory. It forms one record, which is smaller.
+pub const TOPOLOGY_BYTES_MAX: usize = 1_000_000;
+/// Maximum client tags of a streams group member. Kafka Streams allows five for rack-aware assignment.
+pub const CLIENT_TAGS_MAX: usize = 32;
+/// Maximum task offsets that are kept for a streams group member. Further ones are ignored.
+pub const TASK_OFFSETS_MAX: usize = 5_000;
+/// How often a streams group member reports its task offsets. Same value as Kafka's default.
+pub const TASK_OFFSET_INTERVAL_MS: i32 = 60_000;
+
 /// The number of a group's committed offsets that are read or stored between yields.
 pub const OFFSETS_PER_YIELD: usize = 2_000;
 /// How long the groups on a corrupt replica wait for another replica to become leader, if data loss is

@@ -26,3 +26,4 @@ mod protocol;
 mod queues;
 mod quotas;
 mod shutdown;
+mod streams_groups;

@@ -17,6 +17,7 @@ use wire::kafka::sync_group::SyncGroupResponse;
 use wire::kafka::{ErrorCode, Str};
 
 use super::appends::{Append, AppendQueue, Completion};
+use super::consumer::streams::StreamsHeartbeatReply;
 use super::consumer::{GroupError, Job, Timer};
 use super::member_ids::MemberIdGenerator;
 use super::memory::{GroupMemory, MemoryCharge};
@@ -63,6 +64,8 @@ pub enum Reply {
     Heartbeat(HeartbeatResponse),
     /// The response to `ConsumerGroupHeartbeat`.
     ConsumerHeartbeat(ConsumerGroupHeartbeatResponse),
+    /// The response to `StreamsGroupHeartbeat`, and the topics to create.
+    StreamsHeartbeat(Box<StreamsHeartbeatReply>),
     /// The response to `LeaveGroup`.
     Leave(LeaveGroupResponse),
     /// The response to `OffsetCommit`.

@@ -189,7 +189,8 @@ impl<T> GroupCoordinator<T> {
             self.fx.reply(token, Reply::Join(response));
             return self.fx.take_outputs();
         }
-        if self.is_consumer_group(&request.group_id) {
+        // An empty streams group turns into a classic group in the same way as an empty consumer group.
+        if self.group_type(&request.group_id).is_some() {
             self.step(&request.group_id, caller.client_key).classic_join(caller, request, token);
             return self.fx.take_outputs();
         }
@@ -218,7 +219,7 @@ impl<T> GroupCoordinator<T> {
             return Err(ErrorCode::InvalidSessionTimeout);
         }
         let mut names = request.protocols.iter().map(|protocol| &protocol.name);
-        if self.group_type(&request.group_id).is_some_and(|group_type| group_type != GroupType::Consumer)
+        if !self.accepts_classic_members(&request.group_id)
             || request.protocols.len() > limits::PROTOCOLS_PER_MEMBER_MAX
             || request.protocol_type.len() > limits::PROTOCOL_NAME_BYTES_MAX
             || names.any(|name| name.len() > limits::PROTOCOL_NAME_BYTES_MAX)

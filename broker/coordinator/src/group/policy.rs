@@ -2,6 +2,7 @@
 
 use broker_model::config::group::GroupSettings;
 
+use super::consumer::streams::StreamsPolicy;
 use super::consumer::{ConsumerPolicy, GroupType};
 use crate::limits;
 
@@ -28,6 +29,8 @@ pub struct GroupPolicy {
     pub consumer: ConsumerPolicy,
     /// The settings for share groups.
     pub share: ConsumerPolicy,
+    /// The settings for streams groups.
+    pub streams: StreamsPolicy,
 }
 
 impl GroupPolicy {
@@ -36,6 +39,7 @@ impl GroupPolicy {
         match group_type {
             GroupType::Consumer => &self.consumer,
             GroupType::Share => &self.share,
+            GroupType::Streams => &self.streams.membership,
         }
     }
 }
@@ -54,6 +58,7 @@ impl Default for GroupPolicy {
             offset_metadata_max: 4_096,
             consumer: ConsumerPolicy::default(),
             share: ConsumerPolicy::default_for_share_groups(),
+            streams: StreamsPolicy::default(),
         }
     }
 }
@@ -70,6 +75,7 @@ impl From<&GroupSettings> for GroupPolicy {
             offsets_sweep_interval_ms: settings.offsets_retention_check_interval_ms.max(1),
             offset_metadata_max: usize::try_from(settings.offset_metadata_max_bytes).unwrap_or(0),
             consumer: settings.into(),
+            streams: settings.into(),
             share: ConsumerPolicy::without_choices(
                 settings.share_timings(),
                 settings.share_max_size as usize,

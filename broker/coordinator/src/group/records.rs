@@ -4,8 +4,8 @@
 //! those, Kafka falls back to a version without a topic ID and then applies the offset to a recreated topic
 //! of the same name.
 //!
-//! [`Record::decode`] reads every version that Kafka has written. Records of share groups and streams groups
-//! decode to `None` and are left in the log.
+//! [`Record::decode`] reads every version that Kafka has written. Kafka's own records for the members of
+//! share groups and streams groups decode to `None` and are left in the log.
 //!
 //! [`next_batch`] encodes records into a record batch, and [`decode_batch`] decodes one.
 

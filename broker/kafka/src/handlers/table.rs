@@ -252,6 +252,10 @@ table! {
                                                     => share::acknowledge::handle;
     Controller, COMMANDS, Serial, Proportional: add_raft_voter::AddRaftVoterRequest => voters::add;
     Controller, COMMANDS, Serial, Proportional: remove_raft_voter::RemoveRaftVoterRequest => voters::remove;
+    Read,       LISTS,    Serial, Varies:       streams_group_heartbeat::StreamsGroupHeartbeatRequest
+                                                    => groups::streams::heartbeat;
+    Describe,   NONE,     Serial, Large:        streams_group_describe::StreamsGroupDescribeRequest
+                                                    => groups::streams::describe;
     Describe,   LISTS,    Serial, Varies:       describe_share_group_offsets::DescribeShareGroupOffsetsRequest
                                                     => groups::share_offsets::describe;
     Write,      LISTS,    Serial, Proportional: alter_share_group_offsets::AlterShareGroupOffsetsRequest

@@ -120,7 +120,8 @@ switching between them, see [Choose a listen mode](../operations/hardware-and-si
 
 const GROUPS_FOOTER: &str = "
 The `consumer.*` settings apply to groups that use the [consumer protocol](../guides/consumer-groups.md). The `share.*` and `errors.*`
-settings apply to share groups. Streams groups are not implemented; their settings are only validated, stored and reported. As in Kafka, none of these settings affects a classic group.
+settings apply to share groups, and the `streams.*` settings to [streams groups](../guides/kafka-streams.md).
+As in Kafka, none of these settings affects a classic group.
 ";
 
 /// Renders the configuration reference as Markdown.

@@ -15,6 +15,9 @@ pub const CONSUMER_TIMINGS: [&str; 3] =
 /// The names of the session timeout, heartbeat interval and assignment interval of a share group.
 pub const SHARE_TIMINGS: [&str; 3] =
     ["share.session.timeout.ms", "share.heartbeat.interval.ms", "share.assignment.interval.ms"];
+/// The names of the session timeout, heartbeat interval and assignment interval of a streams group.
+pub const STREAMS_TIMINGS: [&str; 3] =
+    ["streams.session.timeout.ms", "streams.heartbeat.interval.ms", "streams.assignment.interval.ms"];
 
 const MIGRATION_POLICIES: [&str; 4] = ["bidirectional", "upgrade", "downgrade", "disabled"];
 
@@ -36,8 +39,8 @@ settings! {
         /// holds is never rejected. If not set, it is raised to 1/32 of the node's memory per shard, up to 256 MiB.
         "groups.bytes" => bytes_max: u64 = Some("25165824"), check: Check::AtLeast(1_048_576);
         /// The enabled rebalance protocols. Must include classic. Unlike in Kafka, share groups require
-        /// share to be listed. The streams protocol is not implemented; listing it causes a warning.
-        "group.coordinator.rebalance.protocols" => protocols: Vec<String> = Some("classic,consumer,share"),
+        /// share to be listed.
+        "group.coordinator.rebalance.protocols" => protocols: Vec<String> = Some("classic,consumer,share,streams"),
             check: Check::EachOf(PROTOCOLS);
         /// The session timeout for groups that use the consumer protocol. A member that sends no heartbeat
         /// for this long is removed.
@@ -106,6 +109,45 @@ settings! {
             check: Check::AtLeast(0);
         /// The maximum number of members in a share group. Kafka's default is 200.
         "group.share.max.size" => share_max_size: i32 = Some("10000"), check: Check::Between(1, 10_000);
+        /// The session timeout for streams groups. A member that sends no heartbeat for this long is removed.
+        "group.streams.session.timeout.ms" => streams_session_ms: i32 = Some("45000"),
+            check: Check::AtLeast(1);
+        /// The minimum session timeout for streams groups, including per-group overrides.
+        "group.streams.min.session.timeout.ms" => streams_min_session_ms: i32 = Some("45000"),
+            check: Check::AtLeast(1);
+        /// The maximum session timeout for streams groups, including per-group overrides.
+        "group.streams.max.session.timeout.ms" => streams_max_session_ms: i32 = Some("60000"),
+            check: Check::AtLeast(1);
+        /// The heartbeat interval given to members of streams groups. It is shorter while a member is waiting
+        /// for tasks.
+        "group.streams.heartbeat.interval.ms" => streams_heartbeat_ms: i32 = Some("5000"),
+            check: Check::AtLeast(1);
+        /// The minimum heartbeat interval for streams groups, including per-group overrides.
+        "group.streams.min.heartbeat.interval.ms" => streams_min_heartbeat_ms: i32 = Some("5000"),
+            check: Check::AtLeast(1);
+        /// The maximum heartbeat interval for streams groups, including per-group overrides.
+        "group.streams.max.heartbeat.interval.ms" => streams_max_heartbeat_ms: i32 = Some("15000"),
+            check: Check::AtLeast(1);
+        /// The minimum time between two assignment computations for a streams group.
+        "group.streams.assignment.interval.ms" => streams_assignment_ms: i32 = Some("1000"),
+            check: Check::AtLeast(0);
+        /// The lower bound for the assignment interval of streams groups, including per-group overrides.
+        "group.streams.min.assignment.interval.ms" => streams_min_assignment_ms: i32 = Some("0"),
+            check: Check::AtLeast(0);
+        /// The upper bound for the assignment interval of streams groups, including per-group overrides.
+        "group.streams.max.assignment.interval.ms" => streams_max_assignment_ms: i32 = Some("15000"),
+            check: Check::AtLeast(0);
+        /// The maximum number of members in a streams group. Each stream thread is a member.
+        "group.streams.max.size" => streams_max_size: i32 = Some("2147483647"), check: Check::AtLeast(1);
+        /// The number of standby replicas for each stateful task of a streams group.
+        "group.streams.num.standby.replicas" => streams_standby_replicas: i32 = Some("0"),
+            check: Check::AtLeast(0);
+        /// The maximum number of standby replicas for each task, including per-group overrides.
+        "group.streams.max.standby.replicas" => streams_max_standby_replicas: i32 = Some("2"),
+            check: Check::AtLeast(0);
+        /// How long the first assignment of an empty streams group waits for more members to join.
+        "group.streams.initial.rebalance.delay.ms" => streams_initial_delay_ms: i32 = Some("3000"),
+            check: Check::AtLeast(0);
         /// How long committed offsets are retained after a group becomes empty.
         "offsets.retention.minutes" => offsets_retention_minutes: i32 = Some("10080"), check: Check::AtLeast(1);
         /// How often the coordinator checks for expired offsets.
@@ -125,7 +167,7 @@ settings! {
     }
 }
 
-/// The default and bounds, in milliseconds, of a timeout or interval that can be overridden per group.
+/// The default and bounds of a numeric setting that can be overridden per group, usually a time in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
     /// Name of the group setting. The broker setting has the same name with the prefix `group.`.
@@ -148,6 +190,16 @@ impl Timing {
         })
     }
 
+    /// Builds the number of standby replicas of a streams group.
+    pub fn standby_replicas(default: i32, max: i32) -> Self {
+        Self { name: "streams.num.standby.replicas", min: 0, default, max }
+    }
+
+    /// Builds the initial rebalance delay of a streams group.
+    pub fn initial_rebalance_delay(default: i32) -> Self {
+        Self { name: "streams.initial.rebalance.delay.ms", min: 0, default, max: i32::MAX }
+    }
+
     /// Checks that `value` is within the bounds. The error uses Kafka's wording.
     fn check(self, value: i32) -> Result<(), String> {
         let (side, bound) = match value {
@@ -163,18 +215,6 @@ impl GroupSettings {
     /// Returns whether the rebalance protocol with this name is enabled.
     pub fn has_protocol(&self, name: &str) -> bool {
         self.protocols.iter().any(|protocol| protocol == name)
-    }
-
-    /// Returns a warning if a rebalance protocol is enabled that is not implemented.
-    pub(super) fn warning(&self) -> Option<String> {
-        let missing: Vec<&str> = ["streams"].into_iter().filter(|name| self.has_protocol(name)).collect();
-        (!missing.is_empty()).then(|| {
-            format!(
-                "these protocols in group.coordinator.rebalance.protocols are not implemented, so clients \
-                 cannot use them: {}",
-                missing.join(", ")
-            )
-        })
     }
 
     /// Returns the session timeout, heartbeat interval and assignment interval of the consumer protocol.
@@ -205,6 +245,23 @@ impl GroupSettings {
         )
     }
 
+    /// Returns the session timeout, heartbeat interval and assignment interval of streams groups.
+    pub fn streams_timings(&self) -> [Timing; 3] {
+        Timing::all(
+            STREAMS_TIMINGS,
+            [
+                [self.streams_min_session_ms, self.streams_session_ms, self.streams_max_session_ms],
+                [self.streams_min_heartbeat_ms, self.streams_heartbeat_ms, self.streams_max_heartbeat_ms],
+                [self.streams_min_assignment_ms, self.streams_assignment_ms, self.streams_max_assignment_ms],
+            ],
+        )
+    }
+
+    /// Returns the default and the bounds of the number of standby replicas in a streams group.
+    pub fn standby_replicas(&self) -> Timing {
+        Timing::standby_replicas(self.streams_standby_replicas, self.streams_max_standby_replicas)
+    }
+
     /// Validates the timings of a group. `group_override` returns the group's value for a setting, if it has
     /// one. The error holds the name of the invalid setting and the reason.
     pub fn check_timings(
@@ -212,13 +269,18 @@ impl GroupSettings {
         group_override: impl Fn(&str) -> Option<i32>,
     ) -> Result<(), (&'static str, String)> {
         let value = |timing: Timing| group_override(timing.name).unwrap_or(timing.default);
-        for all @ [session, heartbeat, _] in [self.timings(), self.share_timings()] {
+        for all @ [session, heartbeat, _] in [self.timings(), self.share_timings(), self.streams_timings()] {
             for timing in all {
                 timing.check(value(timing)).map_err(|reason| (timing.name, reason))?;
             }
             if value(session) <= value(heartbeat) {
                 return Err((session.name, format!("must be greater than {}", heartbeat.name)));
             }
+        }
+        let standbys = self.standby_replicas();
+        if value(standbys) > standbys.max {
+            let reason = "must be less than or equal to group.streams.max.standby.replicas";
+            return Err((standbys.name, reason.to_owned()));
         }
         Ok(())
     }

@@ -1,8 +1,7 @@
 //! Per-group settings (KIP-848, KIP-932, KIP-1071).
 //!
 //! A setting takes its default and range from the broker setting with the prefix `group.`, if there is one.
-//! Streams groups are not implemented: their settings are validated against Kafka's default
-//! ranges, stored and reported, but never used. None of these settings affects a classic group.
+//! None of these settings affects a classic group.
 
 use crate::config::definition::{Check, Definition, InvalidValue, Kind, Scope};
 use crate::config::share_config::{
@@ -66,16 +65,21 @@ pub static GROUP_CONFIG: &[Definition] = &[
         "The number of records per partition and minute that may die of the delivery limit; -1 means \
          no limit. Further ones are retried a minute later, because mass failure suggests an outage. \
          Rejected and expired records do not count."),
-    group_setting("streams.session.timeout.ms", Kind::Int, "45000", Check::Between(45_000, 60_000),
-        "The session timeout of streams group members. Not implemented."),
-    group_setting("streams.heartbeat.interval.ms", Kind::Int, "5000", Check::Between(5_000, 15_000),
-        "The heartbeat interval of streams group members. Not implemented."),
-    group_setting("streams.assignment.interval.ms", Kind::Int, "1000", Check::Between(0, 15_000),
-        "The minimum time between two assignment computations for a streams group. Not implemented."),
-    group_setting("streams.num.standby.replicas", Kind::Int, "0", Check::Between(0, 2),
-        "The number of standby replicas for each task of a streams group. Not implemented."),
+    group_setting("streams.session.timeout.ms", Kind::Int, "45000", Check::AtLeast(1),
+        "The session timeout of streams group members. The broker's group.streams.* settings \
+         define the default and the range."),
+    group_setting("streams.heartbeat.interval.ms", Kind::Int, "5000", Check::AtLeast(1),
+        "The heartbeat interval of streams group members. The broker's group.streams.* settings \
+         define the default and the range."),
+    group_setting("streams.assignment.interval.ms", Kind::Int, "1000", Check::AtLeast(0),
+        "The minimum time between two assignment computations for a streams group. The broker's \
+         group.streams.* settings define the default and the range."),
+    group_setting("streams.num.standby.replicas", Kind::Int, "0", Check::AtLeast(0),
+        "The number of standby replicas for each stateful task of a streams group. The broker's \
+         group.streams.* settings define the default and the maximum."),
     group_setting("streams.initial.rebalance.delay.ms", Kind::Int, "3000", Check::AtLeast(0),
-        "How long the first rebalance of a streams group waits for more members. Not implemented."),
+        "How long the first assignment of an empty streams group waits for more members. The broker's \
+         group.streams.initial.rebalance.delay.ms is the default."),
 ];
 
 const fn group_setting(

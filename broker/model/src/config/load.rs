@@ -83,7 +83,6 @@ impl Sources {
         }
         warnings.extend(super::authorizer::warning(&settings).map(str::to_owned));
         let config = BrokerConfig::new(settings)?;
-        warnings.extend(config.group.warning());
         Ok(LoadedConfig { config, warnings })
     }
 

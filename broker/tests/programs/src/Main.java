@@ -23,6 +23,8 @@ public final class Main {
                 case "verifiable" -> new Verifiable(cluster).run();
                 case "connect" -> new Connect(cluster).run();
                 case "streams" -> new Streams(cluster).run();
+                case "streams-groups" -> new StreamsGroups(cluster).run();
+                case "streams-groups-eos" -> new StreamsGroups(cluster).runExactlyOnce();
                 case "mirror" -> new Mirror(new Cluster(property("source")), cluster).run();
                 default -> throw new IllegalArgumentException(arguments[0]);
             }

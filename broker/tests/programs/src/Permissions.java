@@ -15,7 +15,10 @@ import org.apache.kafka.clients.producer.ProducerRecord;
 import org.apache.kafka.common.*;
 import org.apache.kafka.common.acl.*;
 import org.apache.kafka.common.message.ApiVersionsResponseData;
+import org.apache.kafka.common.message.StreamsGroupHeartbeatRequestData;
 import org.apache.kafka.common.protocol.ApiKeys;
+import org.apache.kafka.common.protocol.Errors;
+import org.apache.kafka.common.requests.StreamsGroupHeartbeatRequest;
 import org.apache.kafka.common.resource.*;
 import org.apache.kafka.security.authorizer.AclEntry;
 
@@ -100,6 +103,14 @@ final class Permissions {
             while (member.assignment().isEmpty()) {
                 member.poll(Duration.ofMillis(20));
             }
+        }
+        if (supports(STREAMS_GROUP_DESCRIBE)) {
+            var subtopology = new StreamsGroupHeartbeatRequestData.Subtopology().setSubtopologyId("0").setSourceTopics(List.of("t-one"));
+            var join = new StreamsGroupHeartbeatRequestData().setGroupId("g-streams").setMemberId("m").setProcessId("p")
+                .setRebalanceTimeoutMs(9000).setActiveTasks(List.of()).setStandbyTasks(List.of()).setWarmupTasks(List.of())
+                .setTopology(new StreamsGroupHeartbeatRequestData.Topology().setSubtopologies(List.of(subtopology)));
+            Checks.eventually(() -> Checks.assertEquals(Set.of(Errors.NONE),
+                cluster.call(new StreamsGroupHeartbeatRequest.Builder(join).build()).errorCounts().keySet(), "joining g-streams"));
         }
         if (supports(END_TXN)) {
             var producer = cluster.producer("transactional.id=x-open transaction.timeout.ms=900000");

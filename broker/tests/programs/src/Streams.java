@@ -38,9 +38,7 @@ final class Streams {
             try (Stream<Path> files = Files.walk(Path.of("state"))) {
                 assertEquals(2L, files.filter(file -> file.endsWith("rocksdb/words/CURRENT")).count(), "stores");
             }
-            for (String topic : List.of(CHANGELOG, REPARTITION)) {
-                Transcript.recordStep(topic, cluster.partitions(topic).size() + " partitions, " + cluster.setting(topic, "cleanup.policy"));
-            }
+            recordInternalTopics();
         });
         check("consumed records are purged from the repartition topic", () -> eventually(() ->
             assertTrue(cluster.offset(new TopicPartition(REPARTITION, 0), OffsetSpec.earliest()) > 0, "nothing is deleted")));
@@ -62,8 +60,7 @@ final class Streams {
             write("early", 500);
             application = new ChildJvm("count-2", WordCount.class.getName(), cluster.bootstrap);
             awaitCounts();
-            long restored = application.lines().stream().filter(line -> line.startsWith("restored "))
-                .mapToLong(line -> Long.parseLong(line.split(" ")[1])).sum();
+            long restored = restoredRecords(application);
             assertTrue(restored >= model.size() && restored <= written - 19_500, restored + " restored of " + written + " written");
             application.assertNoErrorsLogged();
         });
@@ -95,23 +92,40 @@ final class Streams {
         }
         check("each word was counted once", () -> {
             application = new ChildJvm("count-last", WordCount.class.getName(), cluster.bootstrap, "exactly_once_v2");
-            Map<String, Long> counts = new TreeMap<>();
-            try (var reader = cluster.consumer("isolation.level=read_committed max.poll.records=1000000")) {
-                reader.assign(List.of(out));
-                eventually(() -> {
-                    for (var item : reader.poll(java.time.Duration.ofSeconds(1))) {
-                        assertInvariant(counts.merge(item.key(), 1L, Long::sum) == Long.parseLong(item.value()), "count out of sequence: " + item);
-                    }
-                    assertEquals(model, counts, "counts");
-                });
-            }
-            OUT.println("     " + (cluster.read("counts").size() - wordCount) + " counts were aborted");
-            Transcript.recordStep("words", wordCount);
+            awaitExactlyOnceCounts();
         });
     }
 
+    /** Waits for the final counts, and asserts that each committed count is one above the previous one. */
+    void awaitExactlyOnceCounts() throws Exception {
+        Map<String, Long> counts = new TreeMap<>();
+        try (var reader = cluster.consumer("isolation.level=read_committed max.poll.records=1000000")) {
+            reader.assign(List.of(new TopicPartition("counts", 0)));
+            eventually(() -> {
+                for (var item : reader.poll(java.time.Duration.ofSeconds(1))) {
+                    assertInvariant(counts.merge(item.key(), 1L, Long::sum) == Long.parseLong(item.value()), "count out of sequence: " + item);
+                }
+                assertEquals(model, counts, "counts");
+            });
+        }
+        OUT.println("     " + (cluster.read("counts").size() - wordCount) + " counts were aborted");
+        Transcript.recordStep("words", wordCount);
+    }
+
+    void recordInternalTopics() throws Exception {
+        for (String topic : List.of(CHANGELOG, REPARTITION)) {
+            Transcript.recordStep(topic, cluster.partitions(topic).size() + " partitions, " + cluster.setting(topic, "cleanup.policy"));
+        }
+    }
+
+    /** Returns the number of changelog records that the application has restored into active tasks. */
+    static long restoredRecords(ChildJvm application) throws Exception {
+        return application.lines().stream().filter(line -> line.startsWith("restored "))
+            .mapToLong(line -> Long.parseLong(line.split(" ")[1])).sum();
+    }
+
     /** Writes lines of 20 words each, drawn from a vocabulary of 500. */
-    private void write(String kind, int lineCount) throws Exception {
+    void write(String kind, int lineCount) throws Exception {
         List<ProducerRecord<String, String>> lines = new ArrayList<>();
         for (int index = 0; index < lineCount; index++) {
             List<String> args = random.ints(20, 0, 500).mapToObj(number -> kind + number).toList();
@@ -124,7 +138,7 @@ final class Streams {
         }
     }
 
-    private void awaitCounts() throws Exception {
+    void awaitCounts() throws Exception {
         eventually(() -> assertTrue(cluster.offset(new TopicPartition("counts", 0), OffsetSpec.latest()) >= wordCount, "counts are missing"));
         Map<String, Long> counts = new TreeMap<>();
         cluster.read("counts").forEach(item -> counts.put(item.key(), Long.parseLong(item.value())));

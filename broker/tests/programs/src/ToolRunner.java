@@ -15,6 +15,7 @@ final class ToolRunner {
         Map.entry("topics", TOOLS + "TopicCommand"),
         Map.entry("configs", "kafka.admin.ConfigCommand"),
         Map.entry("consumer-groups", TOOLS + "consumer.group.ConsumerGroupCommand"),
+        Map.entry("streams-groups", TOOLS + "streams.StreamsGroupCommand"),
         Map.entry("delete-records", TOOLS + "DeleteRecordsCommand"),
         Map.entry("get-offsets", TOOLS + "GetOffsetShell"),
         Map.entry("log-dirs", TOOLS + "LogDirsCommand"),

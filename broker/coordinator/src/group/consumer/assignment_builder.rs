@@ -15,6 +15,7 @@ use super::member::{Member, MemberInfo, TopicIdPartition};
 use super::regex_resolution::ResolvedRegex;
 use super::share;
 use super::state::Members;
+use super::streams::TaskInputs;
 use crate::group::assignor::{AssignmentSpec, Assignor, TopicSpec, consume_budget};
 use crate::limits;
 
@@ -29,6 +30,8 @@ pub struct AssignmentBuilder {
     pub(super) assignor: Assignor,
     pub(super) catalog: Arc<dyn Catalog>,
     pub(super) partitions_max: usize,
+    /// The topology and settings of a streams group.
+    pub(super) tasks: Option<TaskInputs>,
 }
 
 /// The result of running an [`AssignmentBuilder`].
@@ -65,6 +68,9 @@ impl AssignmentBuilder {
     }
 
     async fn compute(&self, budget: &mut impl Pacer) -> Outcome {
+        if let Some(tasks) = &self.tasks {
+            return tasks.compute(self, budget).await;
+        }
         // Order static members first, by instance ID, so that `range` gives them the same partitions after a
         // restart.
         let mut order = BTreeMap::new();
@@ -231,7 +237,7 @@ async fn changed_targets(
 
 /// Adds a topic to the FNV-1a metadata hash. The hash is persisted, so changing it bumps every group's epoch
 /// once.
-fn hash_topic(hash: i64, topic: &Uuid, partitions: usize) -> i64 {
+pub(super) fn hash_topic(hash: i64, topic: &Uuid, partitions: usize) -> i64 {
     let bytes = topic.0.into_iter().chain((partitions as u32).to_be_bytes());
     bytes.fold(hash, |hash, byte| (hash ^ i64::from(byte)).wrapping_mul(0x100_0000_01b3))
 }

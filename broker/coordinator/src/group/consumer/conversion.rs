@@ -54,13 +54,14 @@ pub(super) struct PendingDowngrade<T> {
 
 impl<T> GroupCoordinator<T> {
     /// Creates a consumer group for its first member, upgrading the classic group with this ID if there is
-    /// one.
+    /// one. `first_entries` are written atomically with the group, and can give it another type.
     pub(super) fn create_consumer_group(
         &mut self,
         caller: &Caller,
         id: &Str,
         member_id: &Str,
         member: &Arc<MemberInfo>,
+        first_entries: Vec<EntryKind>,
     ) -> Result<(), GroupError> {
         let id = id.detached();
         check_capacity(&State::new(), member_id, member, None, caller.client_key, &self.fx)?;
@@ -74,6 +75,9 @@ impl<T> GroupCoordinator<T> {
         let members = group.state.members.clone();
         let mut step = self.step(&id, caller.client_key);
         step.records = records;
+        for entry in first_entries {
+            step.emit(entry);
+        }
         for (id, member) in &members {
             step.group.client_keys.insert(id.clone(), caller.client_key);
             step.start_timers(id, member);

@@ -16,6 +16,7 @@ use super::member::{TopicIdPartition, by_topic, sorted};
 use super::share;
 use super::state::Members;
 use super::step::ConsumerGroup;
+use super::streams;
 use crate::group::assignor::consume_budget;
 use crate::group::group_coordinator::GroupCoordinator;
 
@@ -39,6 +40,7 @@ impl<T> ConsumerGroup<T> {
         let name = match (state.members.is_empty(), state.is_assigning(), state.is_stable()) {
             (true, ..) => empty,
             _ if state.group_type() == GroupType::Share => stable,
+            _ if self.streams.is_not_ready() => streams::NOT_READY,
             (_, true, _) => assigning,
             (.., false) => reconciling,
             (.., true) => stable,
@@ -67,6 +69,7 @@ impl<T> GroupCoordinator<T> {
         let assignor = match group_type {
             GroupType::Consumer => group.state.assignor(&self.fx.policy.consumer).name(),
             GroupType::Share => share::assignor::NAME,
+            GroupType::Streams => streams::assignor::NAME,
         };
         let summary = DescribedConsumerGroup {
             group_id: group.id.clone(),

@@ -18,6 +18,7 @@ use super::member::{
     CurrentAssignment, MemberInfo, OwnedPartition, ReconcileState, TopicIdPartition, by_topic, sorted,
 };
 use super::regex_resolution::ResolvedRegex;
+use super::streams;
 use crate::group::assignor::Assignor;
 use crate::group::classic::TopicSet;
 use crate::limits;
@@ -112,6 +113,8 @@ impl Entry {
             EntryKind::Member(_, Some(info)) => {
                 info.topics.count() * SUBSCRIBED_TOPIC_BYTES + info.protocols().len() * PROTOCOL_BYTES
             }
+            // The group also caches the partition counts and the missing topics.
+            EntryKind::Topology(Some(topology)) => streams::topology_bytes(topology),
             _ => self.partition_bytes(),
         };
         ENTRY_BYTES + self.string_bytes() + lists
@@ -149,8 +152,11 @@ impl Entry {
                 let strings = strings.chain([&info.client_id, &info.client_host]).map(|string| string.len());
                 let protocol_sizes =
                     info.protocols().iter().map(|protocol| protocol.name.len() + protocol.metadata.len());
-                strings.chain(protocol_sizes).sum::<usize>() + info.topics.bytes()
+                strings.chain(protocol_sizes).sum::<usize>()
+                    + info.topics.bytes()
+                    + info.streams.as_deref().map_or(0, streams::member_bytes)
             }
+            EntryKind::Topology(Some(topology)) => streams::topology_bytes(topology),
             EntryKind::Regex(_, Some(resolved)) => resolved.topics.bytes(),
             EntryKind::Queues(_, Some(queues)) => queues.states.len(),
             _ => 0,
@@ -241,7 +247,7 @@ fn member_value(info: &MemberInfo) -> MemberValue {
         subscribed_topic_names: info.topics.to_list(),
         subscribed_topic_regex: Some(info.regex.clone().unwrap_or_default()),
         rebalance_timeout_ms: info.rebalance_timeout_ms,
-        streams: None,
+        streams: info.streams.as_deref().cloned(),
         server_assignor: info.assignor.map(|assignor| Str::from_static(assignor.name())),
         protocol: info.classic.clone().map_or(MemberProtocol::Consumer, MemberProtocol::Classic),
     }
@@ -263,6 +269,7 @@ fn decode_member_info(value: &MemberValue) -> MemberInfo {
         regex: value.subscribed_topic_regex.as_ref().filter(|regex| !regex.is_empty()).map(Str::detached),
         rebalance_timeout_ms: value.rebalance_timeout_ms,
         assignor: value.server_assignor.as_deref().and_then(Assignor::from_name),
+        streams: value.streams.as_ref().map(streams::detached).map(Arc::new),
         classic: if let MemberProtocol::Classic(member) = &value.protocol {
             Some(classic(member))
         } else {

@@ -15,11 +15,13 @@ pub enum GroupType {
     Consumer = 0,
     /// Several members read a partition through its queue (KIP-932).
     Share = 1,
+    /// The members own the tasks of a Kafka Streams topology (KIP-1071).
+    Streams = 2,
 }
 
 impl GroupType {
     pub(super) fn from_code(code: i8) -> Self {
-        [Self::Share].into_iter().find(|known| *known as i8 == code).unwrap_or(Self::Consumer)
+        [Self::Share, Self::Streams].into_iter().find(|known| *known as i8 == code).unwrap_or(Self::Consumer)
     }
 
     /// Returns the name of the type, which is also its protocol type and the name of its rebalance protocol.
@@ -27,6 +29,7 @@ impl GroupType {
         match self {
             Self::Consumer => "consumer",
             Self::Share => "share",
+            Self::Streams => "streams",
         }
     }
 }
@@ -49,6 +52,17 @@ impl<T> GroupCoordinator<T> {
             format!("Group {name} not found.")
         };
         Err(GroupError::new(ErrorCode::GroupIdNotFound, message))
+    }
+
+    /// Returns whether the type of a group allows a `JoinGroup`.
+    pub(crate) fn accepts_classic_members(&self, id: &str) -> bool {
+        match self.group_type(id) {
+            None | Some(GroupType::Consumer) => true,
+            Some(GroupType::Share) => false,
+            Some(GroupType::Streams) => {
+                self.consumer_groups.get(id).is_some_and(|group| group.state.members.is_empty())
+            }
+        }
     }
 
     fn is_live(&self, id: &str) -> bool {

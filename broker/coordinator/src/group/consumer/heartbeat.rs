@@ -7,7 +7,7 @@ use wire::kafka::consumer_group_heartbeat::{
     Assignment, ConsumerGroupHeartbeatRequest as Request, ConsumerGroupHeartbeatResponse as Response,
     OwnedPartitions,
 };
-use wire::kafka::consumer_group_records::GroupValue;
+use wire::kafka::consumer_group_records::{GroupValue, StreamsMember};
 use wire::kafka::{ErrorCode, Str};
 
 use super::entry::EntryKind;
@@ -26,7 +26,7 @@ use crate::group::member_ids::truncate_str;
 use crate::limits;
 
 /// The first version in which members generate their own IDs (KIP-1082).
-const CLIENT_GENERATED_ID_MIN_VERSION: i16 = 1;
+pub(super) const CLIENT_GENERATED_ID_MIN_VERSION: i16 = 1;
 /// The rebalance timeout that means "unchanged since the last heartbeat".
 pub(super) const UNCHANGED_TIMEOUT: i32 = -1;
 
@@ -160,7 +160,7 @@ impl<T> GroupCoordinator<T> {
             let outcome = if request.member_epoch < JOIN_EPOCH {
                 step.leave(request)
             } else {
-                step.heartbeat(caller, session, &id, request)
+                step.heartbeat(caller, session, &id, request, None)
             };
             match outcome {
                 Ok(response) if response.assignment.is_some() || !step.records.is_empty() => {
@@ -221,6 +221,7 @@ impl<T> GroupCoordinator<T> {
                 group,
                 id,
                 &Arc::new(updated_info(caller, request, &MemberInfo::default())),
+                Vec::new(),
             ),
             // The group was deleted or downgraded after this member was removed. This error makes the client
             // rejoin, whereas Kafka's `GROUP_ID_NOT_FOUND` would be fatal.
@@ -230,12 +231,14 @@ impl<T> GroupCoordinator<T> {
 }
 
 impl<T> Step<'_, T> {
-    fn heartbeat(
+    /// Handles a heartbeat that does not leave the group. `streams` is set for a member of a streams group.
+    pub(super) fn heartbeat(
         &mut self,
         caller: &Caller,
         session: &Session,
         id: &Str,
         request: &Request,
+        streams: Option<Arc<StreamsMember>>,
     ) -> Result<Response, GroupError> {
         let epoch = request.member_epoch;
         let (id, previous_id) = if epoch == JOIN_EPOCH {
@@ -252,7 +255,8 @@ impl<T> Step<'_, T> {
             self.restart_session(&id, &before.info);
         }
         self.check_writable()?;
-        self.upsert_member(&id, previous_id.as_ref(), updated_info(caller, request, &before.info))?;
+        let info = MemberInfo { streams, ..updated_info(caller, request, &before.info) };
+        self.upsert_member(&id, previous_id.as_ref(), info)?;
         let info = self.group.state.member(&id).info;
         if epoch == JOIN_EPOCH {
             self.restart_session(&id, &info);
@@ -326,7 +330,7 @@ impl<T> Step<'_, T> {
     }
 
     /// Handles a leave heartbeat. A member leaves only once, so this is allowed even if the journal is full.
-    fn leave(&mut self, request: &Request) -> Result<Response, GroupError> {
+    pub(super) fn leave(&mut self, request: &Request) -> Result<Response, GroupError> {
         let (id, member) = self.identify(request)?;
         if request.member_epoch == LEAVE_EPOCH {
             self.remove(&id, "left the group");
@@ -397,6 +401,7 @@ fn updated_info(caller: &Caller, request: &Request, before: &MemberInfo) -> Memb
         },
         assignor: request.server_assignor.as_deref().and_then(Assignor::from_name).or(before.assignor),
         classic: None,
+        streams: None,
     }
 }
 

@@ -14,6 +14,7 @@ use std::rc::Rc;
 
 use reactor::resource::ClientKey;
 use wire::kafka::consumer_group_records::GroupRecordKey;
+use wire::kafka::streams_group_heartbeat::StreamsGroupHeartbeatResponse;
 use wire::kafka::{ErrorCode, Str};
 
 use super::entry::{ENTRY_BYTES, Entry};
@@ -269,6 +270,7 @@ fn reply_bytes(reply: &Reply) -> usize {
             let topics = response.assignment.iter().flat_map(|assignment| &assignment.topic_partitions);
             topics.map(|topic| size_of_val(topic) + size_of_val(&*topic.partitions)).sum()
         }
+        Reply::StreamsHeartbeat(reply) => super::streams::response_bytes(&reply.response),
         Reply::Sync(response) => response.assignment.len(),
         Reply::Leave(response) => size_of_val(&*response.members),
         _ => 0,
@@ -285,6 +287,7 @@ fn into_error_reply(reply: Reply, error: ErrorCode) -> Reply {
             (response.error_code, response.members) = (error.code(), Vec::new());
             Reply::Leave(response)
         }
+        Reply::StreamsHeartbeat(_) => StreamsGroupHeartbeatResponse::from(GroupError::from(error)).into(),
         Reply::Queues(_) => Reply::Queues(Err(error.into())),
         _ => Reply::ConsumerHeartbeat(GroupError::from(error).into()),
     }

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use wire::kafka::consumer_group_records::{ClassicMember, ClassicProtocol};
+use wire::kafka::consumer_group_records::{ClassicMember, ClassicProtocol, StreamsMember};
 use wire::kafka::{Str, Uuid};
 
 use crate::group::assignor::Assignor;
@@ -45,6 +45,7 @@ pub(super) struct MemberInfo {
     pub(super) rebalance_timeout_ms: i32,
     pub(super) assignor: Option<Assignor>,
     pub(super) classic: Option<ClassicMember>,
+    pub(super) streams: Option<Arc<StreamsMember>>,
 }
 
 /// A member's epoch and the partitions that it currently owns.

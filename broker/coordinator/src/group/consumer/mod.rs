@@ -12,7 +12,7 @@
 //! [`regex_resolution`] decides when to evaluate a [`subscription_regex`]. [`classic_member`] and
 //! [`conversion`] support online migration between the two protocols.
 //!
-//! Other [types of groups](GroupType), such as [`share`] groups, are variants of consumer groups.
+//! Other [types of groups](GroupType), [`share`] groups and [`streams`] groups, are variants of consumer groups.
 //!
 //! Each consumer group also has an empty classic group with the same ID, which represents it wherever only
 //! offsets matter. See decision 0029.
@@ -35,6 +35,7 @@ mod regex_resolution;
 mod share;
 mod state;
 mod step;
+pub mod streams;
 pub mod subscription_regex;
 mod target_assignment;
 

@@ -8,6 +8,7 @@ use wire::kafka::offset_fetch::OffsetFetchRequestGroup;
 use super::group_type::GroupType;
 use super::member::{JOIN_EPOCH, Member};
 use super::step::ConsumerGroup;
+use super::streams::{Role, consumer_of};
 use crate::group::group_coordinator::GroupCoordinator;
 
 /// The first `OffsetCommit` version that supports member epochs.
@@ -35,7 +36,11 @@ impl<T> ConsumerGroup<T> {
             return Err(ErrorCode::UnsupportedVersion);
         }
         let mut partitions = request.topics.iter().flat_map(|topic| {
-            topic.partitions.iter().map(|partition| (topic.topic_id, partition.partition_index))
+            // In a streams group, a partition belongs to the owner of the active task that consumes it.
+            let subtopology =
+                self.state.topology.as_ref().and_then(|topology| consumer_of(topology, &topic.name));
+            let id = subtopology.map_or(topic.topic_id, |index| Role::Active.of(index));
+            topic.partitions.iter().map(move |partition| (id, partition.partition_index))
         });
         let owned_at_epoch = |partition| {
             member.current.assignment_epoch(partition).is_some_and(|assigned_at| assigned_at <= epoch)

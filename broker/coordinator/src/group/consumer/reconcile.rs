@@ -24,7 +24,7 @@ pub(super) struct MemberReport<'a> {
 }
 
 impl MemberReport<'_> {
-    fn may_own_any(self, partitions: &[OwnedPartition]) -> bool {
+    pub(super) fn may_own_any(self, partitions: &[OwnedPartition]) -> bool {
         partitions
             .iter()
             .any(|(partition, _)| self.owned.is_none_or(|owned| owned.binary_search(partition).is_ok()))
@@ -43,7 +43,10 @@ impl<T> Step<'_, T> {
         if is_reconciled || report.may_own_any(&current.revoking) {
             return;
         }
-        let mut next = self.next_assignment(&member, report);
+        let mut next = match state.group_type() {
+            GroupType::Streams => state.next_tasks(id, &member, report),
+            _ => self.next_assignment(&member, report),
+        };
         if next == *current {
             return;
         }

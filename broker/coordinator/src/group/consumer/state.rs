@@ -17,6 +17,7 @@ use super::group_type::GroupType;
 use super::member::{CurrentAssignment, Member, MemberInfo, ReconcileState, TopicIdPartition};
 use super::policy::ConsumerPolicy;
 use super::regex_resolution::ResolvedRegex;
+use super::streams;
 use crate::group::assignor::Assignor;
 
 /// The epoch of a new group and of its empty target assignment. Members that join before the first assignment
@@ -53,6 +54,8 @@ pub(super) struct Counts {
     pub(super) protocols: BTreeMap<Str, i32>,
     /// The total number of partitions in all target assignments.
     pub(super) target_partitions: usize,
+    /// The wrapping sum of each member's [`streams::endpoint_hash`].
+    pub(super) endpoints: u64,
     /// `(instance ID, member ID)` for each static member.
     instances: BTreeSet<(Str, Str)>,
     /// Subscribers by hash of the topic name. A collision can only delay the expiration of offsets.
@@ -106,7 +109,9 @@ impl State {
 
     fn update_member(&mut self, id: &Str, update: impl FnOnce(&mut Member, &mut Counts)) {
         let mut member = self.member(id);
+        self.counts.endpoints = self.counts.endpoints.wrapping_sub(streams::endpoint_hash(&member));
         update(&mut member, &mut self.counts);
+        self.counts.endpoints = self.counts.endpoints.wrapping_add(streams::endpoint_hash(&member));
         if member == Member::default() {
             self.members.remove_mut(id);
         } else {
@@ -153,7 +158,9 @@ impl State {
 
     /// Returns whether any member subscribes to `topic`.
     pub(super) fn is_subscribed_to(&self, topic: &str) -> bool {
+        let topology = self.topology.as_ref().filter(|_| !self.members.is_empty());
         self.counts.topic_names.contains_key(&hash_name(topic))
+            || topology.is_some_and(|topology| streams::consumer_of(topology, topic).is_some())
             || self.resolved_regexes.values().any(|resolved| resolved.topics.contains(topic))
     }
 

@@ -21,6 +21,7 @@ use super::member::{CurrentAssignment, JOIN_EPOCH, Member, MemberInfo, Reconcile
 use super::policy::ConsumerPolicy;
 use super::regex_resolution::RegexResolution;
 use super::state::{State, next_epoch};
+use super::streams::TransientState;
 use super::target_assignment::AssignmentProgress;
 use crate::group::effects::{Effects, Reply, TimerKey};
 use crate::group::memory::{GroupMemory, MemoryCharge};
@@ -80,6 +81,7 @@ pub(crate) struct ConsumerGroup<T> {
     pub(super) regex_resolution: RegexResolution,
     /// The topics that have a [`JobKind::UpdateQueues`] job.
     pub(super) queue_jobs: BTreeSet<Str>,
+    pub(super) streams: TransientState,
     /// A downgrade that is being written. The group does not change while this is set.
     pub(super) pending_downgrade: Option<PendingDowngrade<T>>,
     /// The group epoch at which a downgrade was last attempted. It is not retried at the same epoch.
@@ -109,6 +111,7 @@ impl<T> ConsumerGroup<T> {
             assignment: AssignmentProgress::default(),
             regex_resolution: RegexResolution::default(),
             queue_jobs: BTreeSet::new(),
+            streams: TransientState::default(),
             pending_downgrade: None,
             downgrade_attempt_epoch: None,
         }
@@ -241,6 +244,7 @@ impl<T> Step<'_, T> {
         // A first regex bumps the epoch later, once it is resolved.
         let is_first_regex = before.info.regex.is_none() && self.group.state.has_unresolved_regex(&info);
         let subscription_changed = info.topics != before.info.topics
+            || info.streams != before.info.streams
             || (info.assignor != before.info.assignor && previous_id.is_some())
             || (info.regex != before.info.regex && !is_first_regex);
         // An assignment that is being computed still refers to the replaced ID.
@@ -276,6 +280,7 @@ impl<T> Step<'_, T> {
         self.emit(EntryKind::Target(id.clone(), None));
         self.emit(EntryKind::Member(id.clone(), None));
         self.group.client_keys.remove(id);
+        self.group.streams.task_offsets.remove_mut(id);
         self.fx.timers.cancel(&self.timer(Timer::Session(id.clone())));
         self.cancel_rebalance_timeout(id);
     }

@@ -99,6 +99,7 @@ impl<T> Step<'_, T> {
         (state.is_assigning() || progress.version != Some(self.catalog.version()))
             && !progress.is_busy()
             && !state.members.is_empty()
+            && self.remaining_delay_ms() <= 0
             && progress.computed_at_ms.is_none_or(interval_elapsed)
     }
 
@@ -139,6 +140,7 @@ impl<T> Step<'_, T> {
             resolved: state.resolved_regexes.clone(),
             assignor: state.assignor(&self.fx.policy.consumer),
             catalog: self.catalog.clone(),
+            tasks: self.task_inputs(),
             partitions_max: state
                 .counts
                 .target_partitions

@@ -5,3 +5,4 @@ mod assignors;
 mod cases;
 mod harness;
 mod random;
+mod streams;

@@ -30,13 +30,14 @@ struct Feature {
     level: i16,
 }
 
-const FEATURES: [Feature; 5] = [
+const FEATURES: [Feature; 6] = [
     GROUPS,
     // Level 0 stands for a static voter set (KIP-853).
     Feature { name: "kraft.version", min_level: 0, level: 0 },
     // The oldest and newest levels of Kafka 4.3, whose request versions this broker implements.
     Feature { name: "metadata.version", min_level: 7, level: 30 },
     SHARE_GROUPS,
+    STREAMS_GROUPS,
     TRANSACTIONS,
 ];
 
@@ -44,6 +45,8 @@ const FEATURES: [Feature; 5] = [
 const GROUPS: Feature = Feature { name: "group.version", min_level: 0, level: 1 };
 /// Share groups (KIP-932).
 const SHARE_GROUPS: Feature = Feature { name: "share.version", min_level: 0, level: 1 };
+/// Streams groups (KIP-1071).
+const STREAMS_GROUPS: Feature = Feature { name: "streams.version", min_level: 0, level: 1 };
 /// The transaction protocol (KIP-890).
 const TRANSACTIONS: Feature = Feature { name: "transaction.version", min_level: 0, level: 2 };
 
@@ -95,6 +98,7 @@ pub fn finalized(context: &Context) -> Vec<FinalizedFeatureKey> {
         .filter(|feature| feature.name != TRANSACTIONS.name || context.shard.image().supports_transactions())
         .filter(|feature| feature.name != GROUPS.name || is_enabled(GroupType::Consumer))
         .filter(|feature| feature.name != SHARE_GROUPS.name || is_enabled(GroupType::Share))
+        .filter(|feature| feature.name != STREAMS_GROUPS.name || is_enabled(GroupType::Streams))
         .filter(|feature| feature.level > 0)
         .map(key)
         .collect()

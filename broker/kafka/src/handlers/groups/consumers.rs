@@ -31,6 +31,7 @@ pub fn check_protocol_enabled(context: &Context, group_type: GroupType) -> Resul
             " Set group.protocol=classic on the client.",
         ),
         GroupType::Share => (image.supports_share_groups(), ""),
+        GroupType::Streams => (image.supports_streams_groups(), " Set group.protocol=classic on the client."),
     };
     let reason = if !context.config.group.has_protocol(name) {
         format!("The {name} protocol is not enabled in group.coordinator.rebalance.protocols.{advice}")
@@ -129,7 +130,8 @@ async fn validate_heartbeat(
         .map_err(|_| busy)?
 }
 
-async fn check_topics(view: View<'_>, names: impl Iterator<Item = &Str>) -> Result<(), ErrorCode> {
+/// Checks that the client may describe all of these topics.
+pub(super) async fn check_topics(view: View<'_>, names: impl Iterator<Item = &Str>) -> Result<(), ErrorCode> {
     let mut budget = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
     for name in names {
         view.authorize_topic(name, Operation::Describe).map_err(|denied| denied.code)?;

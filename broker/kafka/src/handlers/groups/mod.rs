@@ -10,6 +10,7 @@ pub mod offset_delete;
 pub mod offset_fetch;
 pub mod share_groups;
 pub mod share_offsets;
+pub mod streams;
 
 use std::collections::VecDeque;
 use std::collections::{BTreeMap, HashSet};
@@ -488,6 +489,7 @@ async fn normalize_state_filter(filter: Vec<Str>) -> Vec<Str> {
             .iter()
             .map(|state| state.name())
             .chain(consumer::CONSUMER_GROUP_STATES)
+            .chain([consumer::streams::NOT_READY])
             .find(|name| wanted.trim().eq_ignore_ascii_case(name));
         if let Some(name) = state.filter(|name| !known.contains(&Str::from(*name))) {
             known.push(Str::from(name));

@@ -48,8 +48,8 @@ fn single_node_kraft_file_runs_standalone() {
         .load();
         assert!(loaded.config.cluster.is_none());
         assert_eq!(listeners(&loaded.config), ["PLAINTEXT [::]:9092 localhost:9092"]);
-        let [_ignored, protocols] = loaded.warnings.as_slice() else { panic!("{:?}", loaded.warnings) };
-        assert!(protocols.ends_with("cannot use them: streams"), "{protocols}");
+        let [_ignored] = loaded.warnings.as_slice() else { panic!("{:?}", loaded.warnings) };
+        assert!(loaded.config.group.has_protocol("streams"));
     }
 }
 
