@@ -161,3 +161,84 @@ groups:
         annotations:
           summary: 'A TLS certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}'
           description: 'Replace the certificate file. The broker reloads it without a restart. See docs/operations/security.md.'
+
+  # Each node reports the partitions that it leads, so these rules combine the nodes.
+  - name: corelane-queues
+    rules:
+      - alert: CorelaneQueueBacklogOld
+        expr: max by (job, group, topic) (corelane_queue_oldest_age_seconds) > 3600
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: 'The oldest unfinished record of share group {{ $labels.group }} on topic {{ $labels.topic }} is {{ $value | humanizeDuration }} old'
+          description: '`corelane queue describe` shows what the records wait for. See "A queue falls behind" in docs/operations/troubleshooting.md.'
+
+      - alert: CorelaneQueueWithoutConsumers
+        expr: >-
+          sum by (job, group, topic) (corelane_queue_ready_records) > 0
+          unless on (job, group, topic) (
+            corelane_queue_holding_consumers + corelane_queue_waiting_consumers > 0
+            or increase(corelane_queue_delivered_records_total[5m]) > 0
+          )
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: 'No consumer of share group {{ $labels.group }} takes the {{ $value }} ready records of topic {{ $labels.topic }}'
+          description: 'Start the consumers, or delete the group if it is obsolete. See "A queue falls behind" in docs/operations/troubleshooting.md.'
+
+      - alert: CorelaneQueueBlockedByKey
+        expr: sum by (job, group, topic) (corelane_queue_blocked_partitions) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: 'A key blocks {{ $value }} partitions of topic {{ $labels.topic }} for share group {{ $labels.group }}'
+          description: '`corelane queue describe` shows the key and the offset. See "A key blocks a queue" in docs/operations/troubleshooting.md.'
+
+      - alert: CorelaneDeadLettersWaiting
+        expr: sum by (job, group, topic) (corelane_queue_dead_letter_waiting_records) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: '{{ $value }} dead letters of share group {{ $labels.group }} on topic {{ $labels.topic }} cannot be written'
+          description: 'The records are kept. `corelane queue describe` shows the reason. See "Dead letters cannot be written" in docs/operations/troubleshooting.md.'
+
+      - alert: CorelaneDeadLetterRateHigh
+        expr: >-
+          sum by (job, group, topic) (rate(corelane_queue_dead_lettered_records_total[15m]))
+          / sum by (job, group, topic) (
+            rate(corelane_queue_dead_lettered_records_total[15m]) + rate(corelane_queue_accepted_records_total[15m])
+          ) > 0.01
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: '{{ $value | humanizePercentage }} of the records of share group {{ $labels.group }} on topic {{ $labels.topic }} become dead letters'
+          description: '`corelane queue dead-letters` shows the records and the reasons. See "A queue gives up records" in docs/operations/troubleshooting.md.'
+
+      # In this rule and the next, the second line covers a series that is already above 0 at its first scrape.
+      - alert: CorelaneQueueDiscardsRecords
+        expr: >-
+          sum by (job, group, topic) (increase(corelane_queue_discarded_records_total[30m]) > 0
+          or (corelane_queue_discarded_records_total > 0 unless corelane_queue_discarded_records_total offset 30m))
+        for: 0s
+        labels: { severity: warning }
+        annotations:
+          summary: 'Share group {{ $labels.group }} has given up records of topic {{ $labels.topic }} without a dead-letter topic'
+          description: '`corelane redrive --group GROUP --dead` delivers them again. See "A queue gives up records" in docs/operations/troubleshooting.md.'
+
+      - alert: CorelaneQueueLosesRecords
+        expr: >-
+          sum by (job, group, topic) (increase(corelane_queue_deleted_records_total[30m]) > 0
+          or (corelane_queue_deleted_records_total > 0 unless corelane_queue_deleted_records_total offset 30m))
+        for: 0s
+        labels: { severity: critical }
+        annotations:
+          summary: 'Records of topic {{ $labels.topic }} were deleted before share group {{ $labels.group }} had processed them'
+          description: 'Raise the retention of the topic, or add consumers. See "A queue loses records to retention" in docs/operations/troubleshooting.md.'
+
+      - alert: CorelaneQueueMemoryHigh
+        expr: max by (job, instance) (corelane_memory_used_bytes{kind="queues"} / corelane_memory_limit_bytes{kind="queues"}) > 0.8
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: 'Queues use {{ $value | humanizePercentage }} of their memory on a shard of {{ $labels.instance }}'
+          description: 'At the limit, large queues deliver no new records and no queue is created. See "Queues run out of memory" in docs/operations/troubleshooting.md.'

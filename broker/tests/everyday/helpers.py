@@ -6,9 +6,10 @@ import pathlib
 import subprocess
 import tempfile
 import threading
+import time
 
 from harness import BINARY, WORK, run_cli, eventually
-from confluent_kafka import Producer
+from confluent_kafka import AcknowledgeType, Producer, ShareConsumer
 
 os.environ["XDG_CONFIG_HOME"] = str(WORK)
 
@@ -71,6 +72,25 @@ def leave_open(producer, topic, text):
     producer.produce(topic, text, partition=0)
     assert producer.flush(60) == 0
     return producer
+
+
+def share_consumer(node, group, topic):
+    settings = {"group.id": group, "share.acknowledgement.mode": "explicit", "log_level": 0}
+    consumer = ShareConsumer({"bootstrap.servers": node.address("PLAINTEXT"), **settings})
+    consumer.subscribe([topic])
+    return consumer
+
+
+def settle(node, group, topic, count, outcome="REJECT"):
+    """Acknowledges `count` deliveries of a share group with the same outcome, and leaves the group."""
+    deadline = time.monotonic() + 60
+    with share_consumer(node, group, topic) as consumer:
+        while count > 0:
+            assert time.monotonic() < deadline, f"{group} is missing {count} deliveries"
+            for message in consumer.poll(0.2):
+                consumer.acknowledge(message, AcknowledgeType[outcome])
+                count -= 1
+            consumer.commit_sync()
 
 
 class BackgroundLoop(threading.Thread):

@@ -15,6 +15,7 @@ import urllib.request
 
 from harness import WORK, BrokerTestCase, run_cli, eventually, write_file, free_port, openssl
 from helpers import admin_address, await_ready, leave_open, run, small_disk, transactional, cli_json_lines
+from helpers import settle
 
 MONITORING_DIR = pathlib.Path("../../../deploy/monitoring")
 RULES = (MONITORING_DIR / "alerts.yml").read_text()
@@ -63,13 +64,57 @@ class Monitoring(BrokerTestCase):
             eventually(lambda: self.fired() >= set(names))
         self.assertEqual(set(names) - self.fired(), set())
 
+    def provoke_queue_alerts(self, node):
+        """Causes one problem in each of several queues, and checks that every alert names the right ones."""
+        queues = {
+            "healthy": "",
+            "idle": "",
+            "failing": "--dead-letter-topic dlq.failing",
+            "stuck": "--config errors.deadletterqueue.topic.name=dlq.missing",
+            "careless": "",
+            "trimmed": "",
+            "keyed": "--ordering key --backoff 1h",
+        }
+        for name, options in queues.items():
+            cli_json_lines(node, f"topic create {name} -p 1")
+            cli_json_lines(node, f"queue create {name} -t {name} {options}")
+        eventually(lambda: len(self.query("corelane_queue_ready_records == 0")) == len(queues))
+        two_hours_old = {"value": "x", "timestamp": int(time.time() - 7200) * 1000}
+        cli_json_lines(node, "produce idle --json-lines", json.dumps(two_hours_old))
+        for name, outcome in (("healthy", "ACCEPT"), ("failing", "REJECT"), ("stuck", "REJECT"), ("careless", "REJECT")):
+            cli_json_lines(node, f"produce {name}", "x")
+            settle(node, name, name, 1, outcome)
+        cli_json_lines(node, "produce trimmed", "x")
+        cli_json_lines(node, "topic trim trimmed --before end -y")
+        # The blocked records also take 6.4 MB of queue memory.
+        cli_json_lines(node, "produce keyed -K :", "hot:x\n" * 100_001)
+        settle(node, "keyed", "keyed", 1, "RELEASE")
+        expected = {
+            ("QueueBacklogOld", "idle"),
+            ("QueueWithoutConsumers", "idle"),
+            ("DeadLetterRateHigh", "failing"),
+            ("DeadLettersWaiting", "stuck"),
+            ("QueueDiscardsRecords", "careless"),
+            ("QueueLosesRecords", "trimmed"),
+            ("QueueBlockedByKey", "keyed"),
+            ("QueueMemoryHigh", None),
+        }
+
+        def firing():
+            alerts = self.query('ALERTS{alertname=~"Corelane(Queue|DeadLetter).*"}')
+            return {(item["metric"]["alertname"].removeprefix("Corelane"), item["metric"].get("group")) for item in alerts}
+
+        with contextlib.suppress(AssertionError):
+            eventually(lambda: firing() == expected)
+        self.assertEqual(firing(), expected)
+
     def test_every_alert_fires_and_every_dashboard_panel_has_data(self):
         disk, pem = small_disk(self), WORK / "expiring.pem"
         shutil.copy(WORK / "broker.pem", pem)
         standalone = self.start_node(
             {"log.dirs": disk / "data", "commit.log.bytes": 32 << 20, "cores": 1, "ssl.keystore.location": pem}
         )
-        nodes = self.spawn_cluster({"cores": 1}, {"delete.topic.enable": "false"})
+        nodes = self.spawn_cluster({"cores": 1, "queues.bytes": 7_500_000}, {"delete.topic.enable": "false"})
         await_ready(nodes)
         self.start_prometheus([standalone, *nodes])
         # The state of the test machine alone can trigger these alerts, besides those for the drift.
@@ -98,6 +143,7 @@ class Monitoring(BrokerTestCase):
             "not supported on cluster nodes", run_cli("backup", "create", "none", "--data", nodes[0].broker.data)[1]
         )
         eventually(lambda: self.query('rate(corelane_topic_appended_records_total{topic="wide"}[5m]) > 0'))
+        self.provoke_queue_alerts(nodes[0])
         for panel in json.loads((MONITORING_DIR / "dashboard.json").read_text())["panels"]:
             for target in panel["targets"]:
                 self.assertTrue(
@@ -150,6 +196,8 @@ class Monitoring(BrokerTestCase):
             cli_json_lines(node, f"produce t -p {partition}", "a\nb\nc\n")
         for group, position in (('a"\\\nb', "-3"), ("small", "-1"), ("next", "-2"), ("x" * 300, "-3")):
             node.cli("group", "reset", group, "-t", "t", "--to", position, "-y")
+        node.cli("queue", "create", 'q"\\\nb', "-t", "t")
+        eventually(lambda: node.metric("corelane_queue_ready_records") == 6)
         eventually(
             lambda: (
                 (node.metric("corelane_group_lag_series_omitted"), node.metric("corelane_group_lag_records")) == (2, 10)
