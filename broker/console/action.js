@@ -1,6 +1,6 @@
 // Confirmation dialogs. Every change is confirmed first, and the dialog shows the equivalent CLI command.
 
-import { runCommand, commandLine } from "./call.js";
+import { runCommand, commandLine, option } from "./call.js";
 import { field, h, table, formValues } from "./view.js";
 
 /** Opens a modal dialog, which is removed from the DOM when it closes. */
@@ -25,6 +25,9 @@ export const closeButton = (name) =>
  * - `preview`: columns for the result of a dry run. If set, the first submit runs `args` without
  *   `previewRows` and displays the result, and the second submit passes the displayed rows.
  * - `warning`: describes effects that cannot be undone.
+ * - `stepMs`: runs the command in steps of this length, each with the `cursor` that the previous one printed,
+ *   until there is no cursor or the dialog closes.
+ * - `report(results)`: returns the elements that describe the values that the command has printed so far.
  * - `redirect`: the route to open after success.
  */
 export function action(name, title, spec) {
@@ -40,7 +43,7 @@ export function action(name, title, spec) {
   );
 }
 
-function confirmAction(name, title, { fields = [], args, input, preview, warning, redirect }) {
+function confirmAction(name, title, { fields = [], args, input, preview, warning, stepMs, report, redirect }) {
   const [commandText, errorBox, outcome] = [
     h("pre"),
     h("p", { class: "error", role: "alert" }),
@@ -70,14 +73,23 @@ function confirmAction(name, title, { fields = [], args, input, preview, warning
     updateCommand(null);
   };
   inputs.oninput();
+  async function run() {
+    const [entered, values] = [formValues(form), []];
+    for (;;) {
+      const step = [...option("--time-limit-ms", stepMs), ...option("--cursor", values.at(-1)?.cursor)];
+      const id = Math.floor(Math.random() * 2 ** 53);
+      const result = await runCommand([...args(entered, previewRows), ...step], { input: input?.(entered), id });
+      values.push(...result.values);
+      if (report && values.length) outcome.replaceChildren(...report(values));
+      if (!stepMs || result.code !== 0 || !values.at(-1).cursor || !node.open) return { ...result, values };
+    }
+  }
   form.onsubmit = async (event) => {
     event.preventDefault();
     submit.disabled = inputs.inert = true;
-    const run = runCommand(args(formValues(form), previewRows), {
-      input: input?.(formValues(form)),
-      id: Math.floor(Math.random() * 2 ** 53),
-    });
-    const { code, stderr, values } = await run.catch((error) => ({ stderr: error.message }));
+    if (stepMs) close.textContent = "Stop";
+    const { code, stderr, values } = await run().catch((error) => ({ stderr: error.message }));
+    close.textContent = "Cancel";
     submit.disabled = inputs.inert = false;
     errorBox.textContent = code === 0 ? "" : stderr;
     queueMicrotask(() => close.scrollIntoView({ block: "nearest" }));
@@ -90,7 +102,7 @@ function confirmAction(name, title, { fields = [], args, input, preview, warning
       changes.show(previewRows);
       return outcome.replaceChildren(changes);
     }
-    outcome.replaceChildren(...values.flatMap(renderResult));
+    if (!report) outcome.replaceChildren(...values.flatMap(renderResult));
     inputs.remove();
     submit.remove();
     close.textContent = "Close";

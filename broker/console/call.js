@@ -76,6 +76,9 @@ export const option = (name, value) =>
         ? [`${name}=${value}`]
         : [name, value];
 
+/** Repeats option `name` for each non-empty line of a text area. */
+export const optionPerLine = (name, lines) => lines.split("\n").flatMap((line) => option(name, line.trim()));
+
 /**
  * Builds an argument list. Clients choose the names, so names that start with a dash are placed after `--`.
  */

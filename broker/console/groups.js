@@ -12,7 +12,7 @@ const lagHistory = (id) => lagHistories.get(id) ?? lagHistories.set(id, []).get(
 export function groups(id) {
   if (id !== undefined) return group(id);
   const list = table("Consumer groups", [
-    { key: "group", show: (row) => link("groups", row.group) },
+    { key: "group", show: (row) => link(row.protocol === "share" ? "queues" : "groups", row.group) },
     { key: "lag", bar: true },
     "state",
     "members",
@@ -74,6 +74,7 @@ function group(id) {
   ];
   async function refresh(read) {
     const [description] = await read(command("group describe", [id]));
+    if (description.protocol === "share") return location.replace(route("queues", id));
     summary.show({
       State: description.state,
       Lag: count(description.lag),

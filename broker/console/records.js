@@ -13,7 +13,7 @@ const [LOADED_RECORDS_MAX, LOADED_BYTES_MAX] = [2000, 32 << 20];
 const STEP_MS = 1000;
 const HEADERS_SHOWN_MAX = 200;
 const [NEWEST, OLDEST, COMMITTED] = ["Newest first", "Oldest first", "Committed only"];
-const PREVIEW_BYTES_MAX = 200;
+export const PREVIEW_BYTES_MAX = 200;
 const DETAIL_BYTES_MAX = 1 << 18;
 const FORMAT_FIELD = { name: "format", label: "Show as", choices: ["Text", "JSON", "Hex"] };
 
@@ -34,7 +34,7 @@ function prettyJson(text) {
 }
 
 /** Formats a record's key or value for display. Data that is not valid UTF-8 is always shown as hex. */
-function formatField(record, name, format, maxLength) {
+export function formatField(record, name, format, maxLength) {
   const [text, binary] = [record[name], record[`${name}_base64`]];
   if (text === null) return null;
   const whole = text ?? atob(binary);
@@ -47,10 +47,13 @@ function formatField(record, name, format, maxLength) {
   );
 }
 
-const time = (ms) => (ms < 0 ? null : new Date(ms).toJSON()?.replace("T", " ").slice(0, -1));
+export const time = (ms) => (ms < 0 ? null : new Date(ms).toJSON()?.replace("T", " ").slice(0, -1));
 
 const searchRoute = (topic, query) =>
   route("topics", topic, "records", new URLSearchParams(Object.entries(query).filter(([, value]) => value)).toString());
+
+export const recordRoute = ({ topic, partition, offset }) =>
+  searchRoute(topic, { partition: String(partition), from: String(offset), until: String(offset + 1) });
 
 /** Saves the exact bytes of a record's value as a file. */
 function download(record) {
@@ -66,7 +69,8 @@ function copyButton(name, text) {
   return navigator.clipboard && text != null ? h("button", { type: "button", onclick }, name) : null;
 }
 
-function showRecord(record, format) {
+/** Opens a dialog with a record's key, value and headers, below the optional `details`. */
+export function showRecord(record, format, details = "") {
   const [choice, parts] = [field({ ...FORMAT_FIELD, value: format }), h("div", { class: "stack" })];
   choice.oninput = () => {
     const sections = [
@@ -86,10 +90,9 @@ function showRecord(record, format) {
       }),
     );
   };
-  const { topic, partition, offset } = record;
-  const href = searchRoute(topic, { partition: String(partition), from: String(offset), until: String(offset + 1) });
   dialog(
-    `Record at offset ${offset} in partition ${partition}`,
+    `Record at offset ${record.offset} in partition ${record.partition}`,
+    details,
     choice,
     parts,
     h(
@@ -98,7 +101,7 @@ function showRecord(record, format) {
       closeButton("Close"),
       copyButton("Copy value", record.value),
       record.value !== null && h("button", { type: "button", onclick: () => download(record) }, "Download value"),
-      h("a", { href }, "Link to this record"),
+      h("a", { href: recordRoute(record) }, "Link to this record"),
     ),
   );
   choice.oninput();
@@ -139,11 +142,13 @@ function searchCommand(topic, query, ...options) {
   );
 }
 
+/** Returns a column for a key or value, which shows `placeholder` in place of null. */
+export const codeColumn = (key, placeholder) => ({
+  key,
+  show: (row) => (row[key] === null ? h("small", {}, placeholder) : h("code", {}, row[key])),
+});
+
 function recordTable(format) {
-  const code = (key, placeholder) => ({
-    key,
-    show: (row) => (row[key] === null ? h("small", {}, placeholder) : h("code", {}, row[key])),
-  });
   const openButton = ({ record }) => [
     h(
       "button",
@@ -156,7 +161,8 @@ function recordTable(format) {
     record.transaction && h("span", { class: "bad" }, record.transaction),
   ];
   const columns = [{ title: "Record", show: openButton }, { key: "time", title: "Time (UTC)" }, "partition", "offset"];
-  return table("Records", [...columns, code("key", "null"), code("value", "tombstone")], { empty: "No records." });
+  columns.push(codeColumn("key", "null"), codeColumn("value", "tombstone"));
+  return table("Records", columns, { empty: "No records." });
 }
 
 export function records(name) {

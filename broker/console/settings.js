@@ -1,4 +1,4 @@
-// The settings table of a topic or of the cluster, and the form fields for durations and sizes.
+// The settings table of a topic, a group or the cluster, and the form fields for durations and sizes.
 
 import { action } from "./action.js";
 import { command } from "./call.js";
@@ -11,12 +11,15 @@ const UNITS = {
   ms: { days: 864e5, hours: 36e5, minutes: 6e4, seconds: 1e3, ms: 1 },
   bytes: { TiB: 2 ** 40, GiB: 2 ** 30, MiB: 2 ** 20, KiB: 2 ** 10, bytes: 1 },
 };
+/** The settings that have such a suffix but hold a list. */
+const LISTS = ["share.redelivery.backoff.ms"];
 
-const unitsOf = (setting) => UNITS[setting.match(/\.(ms|bytes)(\.max|\.min)?$/)?.[1]];
+const unitsOf = (setting) =>
+  LISTS.includes(setting) ? undefined : UNITS[setting.match(/\.(ms|bytes)(\.max|\.min)?$/)?.[1]];
 
 /** Returns the value that turns off a setting's limit, if it has one. */
 function unlimitedValue(setting) {
-  if (/^(log\.)?retention\.(ms|bytes)$/.test(setting)) return "-1";
+  if (/^((log\.)?retention\.(ms|bytes)|message\.ttl\.ms)$/.test(setting)) return "-1";
   return /flush\.|max\.compaction\.lag|timestamp\.(before|after)\.max/.test(setting) ? LONG_MAX : undefined;
 }
 
@@ -56,8 +59,11 @@ export function quantityValue(form, name, setting) {
   return amount === "" ? "" : BigInt(Math.round(amount * unitsOf(setting)[unit])).toString();
 }
 
-/** Returns the settings table for the scope that `scopeArgs` selects: a topic, or the cluster if empty. */
-export function settingsPanel(scopeArgs) {
+/**
+ * Returns the settings table for `scope` (topic, group or cluster), which `scopeArgs` selects. `refresh` reads
+ * the rows, and `show` takes them from the caller.
+ */
+export function settingsPanel(scopeArgs, scope) {
   let rows = [];
   function fields(setting) {
     const { value, choices, description } = rows.find((row) => row.setting === setting);
@@ -73,7 +79,7 @@ export function settingsPanel(scopeArgs) {
         fields: () => fields(setting),
         args: (form) => command("config set", [`${setting}=${valueOf(form, setting)}`], scopeArgs),
       }),
-    from === (scopeArgs.length ? "topic" : "cluster") &&
+    from === scope &&
       action("Unset", `Unset ${setting}`, { args: () => command("config unset", [setting], scopeArgs) }),
   ];
   const list = table("All settings", [
@@ -82,11 +88,12 @@ export function settingsPanel(scopeArgs) {
     "from",
     { title: "Actions", show: actions },
   ]);
-  async function refresh(read) {
-    [rows] = await read(command("config get", [], "--all", scopeArgs));
-    list.show(rows.sort((a, b) => (a.from === "default") - (b.from === "default")));
+  function show(newRows) {
+    rows = newRows.sort((a, b) => (a.from === "default") - (b.from === "default"));
+    list.show(rows);
   }
-  return { parts: [list], refresh };
+  const refresh = async (read) => show((await read(command("config get", [], "--all", scopeArgs)))[0]);
+  return { parts: [list], refresh, show };
 }
 
-export const settings = () => ({ title: "Settings", ...settingsPanel([]) });
+export const settings = () => ({ title: "Settings", ...settingsPanel([], "cluster") });

@@ -1,16 +1,13 @@
 // The topic list and the topic detail page.
 
 import { action } from "./action.js";
-import { POSITION_HINT, command, option } from "./call.js";
+import { POSITION_HINT, command, option, optionPerLine } from "./call.js";
 import { records } from "./records.js";
 import { quantityField, quantityValue, settingsPanel } from "./settings.js";
 import { RATE_COLUMNS, route, count, h, link, size, sum, table, tiles, statusLabel } from "./view.js";
 
 /** Number of topics whose offsets and sizes are loaded until the user asks for all of them. */
 const INITIAL_TOPICS_MAX = 500;
-
-/** Repeats option `name` for each non-empty line of a text area. */
-const optionPerLine = (name, lines) => lines.split("\n").flatMap((line) => option(name, line.trim()));
 
 /** The retention fields of the form that creates a topic. */
 const RETENTION = [
@@ -94,7 +91,8 @@ function partitions() {
 }
 
 function topic(name, requestedTab) {
-  const tabs = { Records: records, Partitions: partitions, Settings: () => settingsPanel(option("--topic", name)) };
+  const settings = () => settingsPanel(option("--topic", name), "topic");
+  const tabs = { Records: records, Partitions: partitions, Settings: settings };
   const chosen = Object.keys(tabs).find((tab) => tab.toLowerCase() === requestedTab) ?? "Records";
   const links = Object.keys(tabs).map((tab) =>
     h("a", { href: route("topics", name, tab.toLowerCase()), "aria-current": tab === chosen && "page" }, tab),

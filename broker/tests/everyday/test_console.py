@@ -14,8 +14,9 @@ from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 from playwright.sync_api import expect, sync_playwright
 from helpers import BackgroundLoop, admin_address, await_ready, leave_open, transactional, cli_json, cli_json_lines
+from helpers import settle
 
-PAGES = "overview topics topics/orders topics/orders/partitions topics/orders/settings groups groups/billing transactions connections users quotas nodes settings".split()
+PAGES = "overview topics topics/orders topics/orders/partitions topics/orders/settings groups groups/billing queues queues/shipping queues/shipping/dead-letters queues/shipping/settings transactions connections users quotas nodes settings".split()
 WITH_ACLS = {
     "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
     "super.users": "User:ANONYMOUS;User:pat",
@@ -95,6 +96,18 @@ class Console(BrokerTestCase):
         expect(self.page.locator("dialog")).to_have_count(0)
         return command_line
 
+    def create_shipping_queue(self, node):
+        """Creates a queue with three dead letters and two ready records."""
+        cli_json_lines(node, "topic create parcels -p 3")
+        cli_json_lines(node, "queue create shipping -t parcels --dead-letter-topic dlq.parcels")
+        cli_json_lines(node, "produce parcels -K :", "".join(f'parcel-{n}:{{"weight": -{n}}}\n' for n in (1, 2, 3)))
+        settle(node, "shipping", "parcels", 3)
+        cli_json_lines(node, "produce parcels", "a\nb\n")
+        eventually(lambda: cli_json(node, "queue list")[0]["dead"] == 3)
+
+    def assert_tile(self, name, value):
+        expect(self.page.locator(".tiles div", has=self.page.get_by_text(name, exact=True))).to_have_text(name + value)
+
     def test_every_page_renders_and_is_accessible_on_a_cluster_with_traffic(self):
         nodes = self.spawn_cluster(WITH_ACLS | {"cores": 1, "console.listener.name": "SASL_SSL"}, {})
         await_ready(nodes)
@@ -107,6 +120,7 @@ class Console(BrokerTestCase):
             "quota set --user till --produce 10MiB/s",
         ):
             cli_json_lines(nodes[0], line)
+        self.create_shipping_queue(nodes[0])
         leave_open(transactional(nodes[0], "ledger"), "payments", "x")
         producer = Producer({"bootstrap.servers": nodes[0].address("PLAINTEXT"), "client.id": "till-1", "log_level": 0})
         BackgroundLoop(
@@ -290,6 +304,83 @@ class Console(BrokerTestCase):
             self.run_action("Delete", outcome)
             self.assertEqual(len(cli_json(node, "topic list orders")), topics_left)
 
+    def test_dead_letters_can_be_inspected_and_redriven(self):
+        node = self.start_node({"console.listener.name": "PLAINTEXT"})
+        cli_json_lines(node, "topic create orders -p 1")
+        self.open_console(node)
+        self.assert_shows("Overview")
+        self.navigate("queues")
+        expect(self.page.get_by_text("No queues yet")).to_be_visible()
+        self.check_accessibility("queues-empty")
+        self.run_action("Create", group="billing", topic="orders", limit="1", dead_letter_topic="dlq.orders")
+        expect(self.page.get_by_text("No queues yet")).to_be_hidden()
+        cli_json_lines(node, "produce orders", "".join(f"order-{n}.\n" for n in range(59)))
+        settle(node, "billing", "orders", 59)
+        cli_json_lines(node, "produce orders", MARKUP)
+        settle(node, "billing", "orders", 1, "RELEASE")
+        self.page.get_by_role("link", name="60", exact=True).click()
+        rows = self.page.locator("tbody tr")
+        expect(rows).to_have_count(50)
+        expect(rows.first).to_contain_text(f"Delivery limit1orders-0, offset 59null{MARKUP}")
+        self.press("Open")
+        expect(self.page.get_by_role("dialog")).to_contain_text("Reason: Offset delivery count exceeded")
+        self.check_accessibility("dead-letter")
+        self.press("Close")
+        self.run_action("Redrive offset 59", "Redrove 1 record.")
+        expect(rows.first).to_contain_text("Redriven")
+        self.press("Older")
+        expect(rows).to_have_count(10)
+        expect(rows.last).to_contain_text("Rejected1orders-0, offset 0nullorder-0.")
+        self.press("Newest")
+
+        def values():
+            return [record["value"] for record in cli_json_lines(node, "consume orders -e --from 60")]
+
+        # A stopped redrive leaves the rest for the next one, which takes several steps at this rate.
+        self.press("Redrive all")
+        self.page.locator("[name=rate]").fill("5")
+        self.page.locator("dialog [type=submit]").click()
+        expect(self.page.get_by_role("progressbar")).to_be_visible()
+        self.check_accessibility("redrive-progress")
+        with self.page.expect_response(lambda response: '"redrive"' in (response.request.post_data or "")):
+            self.press("Stop")
+        stopped_at = len(values())
+        self.page.wait_for_timeout(3000)
+        self.assertEqual((len(values()), stopped_at < 60), (stopped_at, True))
+        self.run_action("Redrive all", f"Done. Redrove {60 - stopped_at} records.", rate="5")
+        self.assertEqual(values(), [MARKUP, *(f"order-{n}." for n in range(59))])
+        expect(rows.last).to_contain_text("Redriven")
+
+    def test_queue_page_revives_records_changes_settings_and_shows_problems(self):
+        node = self.start_node({"console.listener.name": "PLAINTEXT"})
+        cli_json_lines(node, "produce orders", "a\nb\n")
+        self.open_console(node)
+        self.assert_shows("Overview")
+        self.navigate("queues")
+        self.run_action("Create", group=MARKUP, topic="orders")
+        settle(node, MARKUP, "orders", 2)
+        self.navigate("groups")
+        self.page.get_by_role("link", name=MARKUP).click()
+        self.assert_tile("Dead", "2")
+        self.page.get_by_role("link", name="Dead letters").click()
+        self.assert_shows("2 records can be delivered again")
+        self.check_accessibility("queue-revivable")
+        self.run_action("Deliver again", "2 records will be delivered again")
+        self.assert_tile("Ready", "2")
+        self.page.get_by_role("link", name="Set errors.deadletterqueue.topic.name").click()
+        self.run_action("Change share.redelivery.backoff.ms", value="1000,5000")
+        self.assert_shows("1000,5000")
+        self.run_action("Unset share.redelivery.backoff.ms")
+        self.run_action("Change errors.deadletterqueue.topic.name", value="dlq.missing")
+        settle(node, MARKUP, "orders", 2)
+        expect(self.page.locator(".problems")).to_contain_text("dlq.missing does not exist")
+        self.assert_tile("Dead", "0 + 2 waiting")
+        self.page.get_by_role("link", name="Partitions").click()
+        self.assert_shows("No consumer is connected")
+        self.check_accessibility("queue-problems")
+        self.run_action("Delete")
+        expect(self.page.get_by_text("No queues yet")).to_be_visible()
+
     def browse_records(self, node):
         rows = self.page.locator("tbody tr")
         self.press("Open")
@@ -403,6 +494,7 @@ class Console(BrokerTestCase):
             future.result()
         cli_json_lines(node, "produce orders", "a record\n" * 1000)
         cli_json_lines(node, "group reset billing -t orders --to 0 -y")
+        self.create_shipping_queue(node)
         self.open_console(node)
         self.log_in("pat")
         times = dict(zip(PAGES, zip(*([self.navigate(page) for page in PAGES] for _ in range(7)))))

@@ -1,0 +1,159 @@
+// The dead letters of a share group, and the actions that deliver them again.
+
+import { action } from "./action.js";
+import { command, option } from "./call.js";
+import { PREVIEW_BYTES_MAX, codeColumn, formatField, recordRoute, showRecord, time } from "./records.js";
+import { count, h, link, patch, route, sum, table } from "./view.js";
+
+/** The number of dead letters that one command loads. */
+const PAGE_RECORDS = 50;
+/** How long one command searches or redrives. */
+const STEP_MS = 2000;
+const REASONS = { rejected: "Rejected", "delivery-limit": "Delivery limit", expired: "Expired" };
+const OTHER_GROUPS_WARNING = "Every group that reads the original topic receives the redriven records as new ones.";
+
+const records = (number) => `${count(number)} ${number === 1 ? "record" : "records"}`;
+const originText = ({ topic, partition, offset }) => `${topic}-${partition}, offset ${offset}`;
+
+function redriveAll(topic) {
+  function report(results) {
+    const [redriven, failed] = ["redriven", "failed"].map((key) => sum(results, (result) => result[key]));
+    const [done, { remaining, cursor }] = [redriven + failed, results.at(-1)];
+    const failures = table("Records that were not redriven", ["partition", "offset", "reason"]);
+    failures.show(results.flatMap((result) => result.failures));
+    const text = `Redrove ${records(redriven)}${failed ? `; ${count(failed)} failed` : ""}.`;
+    return [
+      cursor && h("progress", { value: done, max: done + remaining, "aria-label": "Redrive progress" }),
+      h("p", { class: !cursor && "good" }, cursor ? `${text} ${count(remaining)} remaining.` : `Done. ${text}`),
+      failed > 0 && failures,
+    ].filter(Boolean);
+  }
+  return action("Redrive all", `Redrive all dead letters in ${topic}`, {
+    warning:
+      "The dead letters that have not been redriven yet are sent back to their original topics, including those of " +
+      `other groups that use this dead-letter topic. ${OTHER_GROUPS_WARNING} Closing this dialog stops the redrive, ` +
+      "and the next one continues from there.",
+    fields: [
+      { name: "rate", label: "Records per second", type: "number", min: 1, value: 100, placeholder: "unlimited" },
+      { name: "skip", label: "Skip records that cannot be redriven", type: "checkbox" },
+    ],
+    args: (form) =>
+      command("redrive", [], option("--from", topic), option("--rate", form.rate), option("--skip-failed", form.skip)),
+    stepMs: STEP_MS,
+    report,
+  });
+}
+
+function redriveOne({ topic, partition, offset, origin }) {
+  return action("Redrive", `Redrive offset ${offset} of partition ${partition}`, {
+    warning: `The record is sent back to ${origin.topic}. ${OTHER_GROUPS_WARNING}`,
+    args: () => command("redrive", [], option("--from", topic), "--record", `${partition}/${offset}`),
+    report: ([{ redriven }]) => (redriven ? [h("p", { class: "good" }, `Done. Redrove ${records(redriven)}.`)] : []),
+  });
+}
+
+/** Returns the panel for the records that the group gave up without a dead-letter topic. */
+function revivablePanel(group) {
+  const text = h("p");
+  const revive = action("Deliver again", `Deliver again the records that ${group} gave up`, {
+    warning: "The group's consumers receive these records again, with their delivery counts reset.",
+    args: () => command("redrive", [], option("--group", group), "--dead"),
+    report: ([{ revived }]) => [h("p", { class: "good" }, `Done. ${records(revived)} will be delivered again.`)],
+  });
+  const heading = h("div", { class: "bar" }, h("h2", {}, "Records that were given up"), revive);
+  const node = h("section", { hidden: true }, heading, text);
+  node.show = ({ queues, dead_letter_topic }) => {
+    const revivable = sum(queues, (row) => row.revivable);
+    [node.hidden, revive.hidden] = [!revivable && !!dead_letter_topic, !revivable];
+    const settings = h("a", { href: route("queues", group, "settings") }, "Set errors.deadletterqueue.topic.name");
+    patch(text, [
+      h(
+        "span",
+        {},
+        `${revivable ? records(revivable) : "No records"} can be delivered again. Without a dead-letter topic, the `,
+        "broker remembers the last 10,000 records per partition that were rejected or reached the delivery limit, ",
+        "for as long as their topic retains them. ",
+        dead_letter_topic ? [] : [settings, " to keep and inspect them all."],
+      ),
+    ]);
+  };
+  return node;
+}
+
+function showDeadLetter(letter) {
+  const { origin, content } = letter;
+  const facts = {
+    Reason: letter.message ?? "unknown",
+    Deliveries: count(letter.delivery_count),
+    Origin: origin ? h("a", { href: recordRoute(origin) }, originText(origin)) : "unknown",
+    Content: { copied: "copied into the dead letter", origin: "read from the origin" }[content] ?? letter.error,
+  };
+  const lines = Object.entries(facts).map(([name, value]) => h("p", {}, h("small", {}, `${name}: `), value));
+  showRecord(letter, "JSON", h("div", {}, lines));
+}
+
+function deadLetterTable(tools) {
+  const actions = ({ letter }) => [
+    h(
+      "button",
+      {
+        "aria-label": `Open offset ${letter.offset} of partition ${letter.partition}`,
+        onclick: () => showDeadLetter(letter),
+      },
+      "Open",
+    ),
+    letter.redriven ? h("span", { class: "good" }, "Redriven") : letter.origin && redriveOne(letter),
+  ];
+  const content = (column) => ({
+    ...column,
+    show: (row) => (row.letter.content === "missing" ? h("small", {}, "unavailable") : column.show(row)),
+  });
+  const columns = [
+    { title: "Actions", show: actions },
+    { key: "time", title: "Time (UTC)" },
+    "reason",
+    "deliveries",
+    "origin",
+    content(codeColumn("key", "null")),
+    content(codeColumn("value", "tombstone")),
+  ];
+  return table("Dead letters", columns, { empty: "No dead letters.", tools });
+}
+
+const toRow = (letter) => ({
+  letter,
+  time: time(letter.timestamp),
+  reason: Object.hasOwn(REASONS, letter.reason) ? REASONS[letter.reason] : letter.reason,
+  deliveries: letter.delivery_count,
+  origin: letter.origin && originText(letter.origin),
+  key: formatField(letter, "key", "Text", PREVIEW_BYTES_MAX),
+  value: formatField(letter, "value", "Text", PREVIEW_BYTES_MAX),
+});
+
+/** Returns the tab for a group's dead letters. It follows the newest ones until the user pages back. */
+export function deadLetters(group) {
+  let [cursor, olderCursor] = [null, null];
+  const turnTo = (select) => () => {
+    cursor = select();
+    dispatchEvent(new Event("changed"));
+  };
+  const [newest, older] = [
+    h("button", { type: "button", hidden: true, onclick: turnTo(() => null) }, "Newest"),
+    h("button", { type: "button", hidden: true, onclick: turnTo(() => olderCursor) }, "Older"),
+  ];
+  const topicTools = h("div", { class: "bar" });
+  const [list, revivable] = [deadLetterTable([topicTools, newest, older]), revivablePanel(group)];
+  list.hidden = true;
+  async function refresh(read, description) {
+    const topic = description.dead_letter_topic;
+    revivable.show(description);
+    list.hidden = !topic;
+    if (!topic) return;
+    patch(topicTools, [link("topics", topic), redriveAll(topic)]);
+    const limits = ["--count", PAGE_RECORDS, "--time-limit-ms", STEP_MS];
+    const [page] = await read(command("queue dead-letters", [group], limits, option("--cursor", cursor)));
+    [olderCursor, older.hidden, newest.hidden] = [page.cursor, !page.cursor, !cursor];
+    list.show(page.dead_letters.map(toRow));
+  }
+  return { parts: [revivable, list], refresh, isPaused: () => cursor !== null };
+}

@@ -1,0 +1,177 @@
+// The queue list and the detail page of a share group.
+
+import { action } from "./action.js";
+import { POSITION_HINT, command, option, optionPerLine } from "./call.js";
+import { deadLetters } from "./dead-letters.js";
+import { settingsPanel } from "./settings.js";
+import { count, duration, h, link, patch, route, sum, table, tiles } from "./view.js";
+
+const topicColumn = { key: "topic", show: (row) => (row.topic ? link("topics", row.topic) : "–") };
+const age = (row) => (row.lag ? duration(row.oldest_age_ms) : "–");
+const AGE_COLUMN = { key: "oldest_age_ms", title: "Oldest", show: age };
+
+export function queues(group, tab) {
+  if (group !== undefined) return queue(group, tab);
+  const dead = (row) => [
+    row.dead_letters_waiting > 0 && h("span", { class: "warning" }, `${count(row.dead_letters_waiting)} waiting + `),
+    row.dead ? h("a", { href: route("queues", row.group, "dead-letters") }, count(row.dead)) : count(row.dead),
+  ];
+  const list = table("All queues", [
+    { key: "group", title: "Share group", show: (row) => link("queues", row.group) },
+    topicColumn,
+    { key: "ready", bar: true },
+    "in_flight",
+    "in_backoff",
+    "blocked",
+    { key: "dead", show: dead },
+    AGE_COLUMN,
+    "consumers",
+  ]);
+  const introduction = emptyState();
+  list.hidden = introduction.hidden = true;
+  async function refresh(read) {
+    const [rows] = await read(["queue", "list"]);
+    [list.hidden, introduction.hidden] = [!rows.length, rows.length > 0];
+    list.show(rows.sort((a, b) => b.lag - a.lag));
+  }
+  return { title: "Queues", tools: [createAction()], parts: [introduction, list], refresh };
+}
+
+function emptyState() {
+  return h(
+    "section",
+    {},
+    h("h2", {}, "No queues yet"),
+    h(
+      "p",
+      {},
+      "A queue is a topic that a share group reads. Any number of consumers take records from it and acknowledge ",
+      "each one. Failed records are retried, and can then go to a dead-letter topic.",
+    ),
+    h("p", {}, "Select Create to choose these settings, or start a share consumer with the default ones:"),
+    h("pre", {}, "corelane consume orders --share-group billing"),
+  );
+}
+
+function createAction() {
+  const orders = {
+    "Any order": [],
+    "In order for each key": ["--ordering", "key"],
+    "Highest x-priority header first": ["--priority", "header"],
+    "Highest partition first": ["--priority", "partition"],
+  };
+  return action("Create", "Create a queue", {
+    fields: [
+      { name: "group", label: "Share group", required: true },
+      { name: "topic", label: "Topic", required: true },
+      { name: "from", label: "Start at", value: "beginning", placeholder: POSITION_HINT },
+      { name: "limit", label: "Delivery limit", type: "number", min: 1, placeholder: "broker default" },
+      { name: "backoff", label: "Delays before retries", placeholder: "none; for example 1s,10s,5m or rocketmq" },
+      { name: "dead_letter_topic", label: "Dead-letter topic", placeholder: "none; for example dlq.orders" },
+      { name: "order", label: "Delivery order", choices: Object.keys(orders) },
+      {
+        name: "settings",
+        label: "Other settings (one per line)",
+        lines: 2,
+        placeholder: "share.record.lock.duration.ms=60000",
+      },
+    ],
+    args: (form) =>
+      command(
+        "queue create",
+        [form.group],
+        option("--topic", form.topic),
+        option("--from", form.from),
+        option("--delivery-limit", form.limit),
+        option("--backoff", form.backoff),
+        option("--dead-letter-topic", form.dead_letter_topic),
+        orders[form.order],
+        optionPerLine("--config", form.settings),
+      ),
+  });
+}
+
+function partitionsAndMembers() {
+  const partitions = table("Partitions", [
+    topicColumn,
+    "partition",
+    "start_offset",
+    { key: "ready", bar: true },
+    "in_flight",
+    "in_backoff",
+    "blocked",
+    "dead",
+    AGE_COLUMN,
+  ]);
+  const members = table("Members", ["member", "client_id", "host", "topics", "partitions"], {
+    empty: "No consumer is connected.",
+  });
+  function refresh(_, description) {
+    partitions.show(description.partitions);
+    members.show(description.members);
+  }
+  return { parts: [partitions, members], refresh };
+}
+
+function shareSettings(group) {
+  const { parts, show } = settingsPanel(option("--group", group), "group");
+  return { parts, refresh: (_, description) => show(description.settings) };
+}
+
+/** Returns a panel that lists what holds records up, and is hidden if nothing does. */
+function problemsPanel() {
+  const list = h("ul");
+  const heading = h("h2", { class: "warning" }, "This queue needs attention");
+  const node = h("section", { class: "problems", role: "status", hidden: true }, heading, list);
+  node.show = (problems) => {
+    node.hidden = !problems.length;
+    patch(
+      list,
+      problems.map((problem) => h("li", {}, problem)),
+    );
+  };
+  return node;
+}
+
+function queue(group, requestedTab) {
+  const tabs = [
+    ["partitions", "Partitions", partitionsAndMembers],
+    ["dead-letters", "Dead letters", deadLetters],
+    ["settings", "Settings", shareSettings],
+  ];
+  const [chosen, , createTab] = tabs.find(([name]) => name === requestedTab) ?? tabs[0];
+  const links = tabs.map(([name, title]) =>
+    h("a", { href: route("queues", group, name), "aria-current": name === chosen && "page" }, title),
+  );
+  const [summary, problems, tab] = [tiles(), problemsPanel(), createTab(group)];
+  async function refresh(read) {
+    const [description] = await read(command("queue describe", [group]));
+    const rows = description.queues.filter((row) => row.topic);
+    const isKnown = (key) => rows.every((row) => row[key] != null);
+    const total = (key) => count(isKnown(key) ? sum(rows, (row) => row[key]) : null);
+    const oldest_age_ms = isKnown("oldest_age_ms") ? Math.max(0, ...rows.map((row) => row.oldest_age_ms)) : null;
+    const waiting = sum(rows, (row) => row.dead_letters_waiting);
+    summary.show({
+      Ready: total("ready"),
+      "In flight": total("in_flight"),
+      "In backoff": total("in_backoff"),
+      Dead: [total("dead"), waiting > 0 && h("small", { class: "warning" }, ` + ${count(waiting)} waiting`)],
+      Oldest: age({ lag: description.lag, oldest_age_ms }),
+      Consumers: count(description.members.length),
+    });
+    problems.show(description.problems);
+    await tab.refresh(read, description);
+  }
+  const remove = action("Delete", `Delete ${group}`, {
+    warning: "The group's delivery state is deleted permanently. The records stay in their topics.",
+    args: () => command("group delete", [group]),
+    redirect: route("queues"),
+  });
+  return {
+    title: group,
+    tools: [remove],
+    parts: [summary, problems, h("nav", { "aria-label": "Queue tabs" }, links), ...tab.parts],
+    refresh,
+    isPaused: tab.isPaused,
+  };
+}
