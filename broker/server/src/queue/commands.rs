@@ -11,7 +11,6 @@ use broker_shard::partition::{Isolation, LogBoundary, OffsetQuery, Partition};
 use broker_shard::queues::{
     PartitionKey, QueueCommand, QueueRequest, QueueResponse, QueueStamp, QueueStart, QueueStats,
 };
-use broker_shard::transactions::{ShardRequest, ShardResponse};
 use futures_util::future::join_all;
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::resource::ClientKey;
@@ -19,6 +18,7 @@ use tracing::warn;
 use wire::kafka::{ErrorCode, Str};
 
 use super::handle::{Queue, resolve_config};
+use super::leader_call::call_leader;
 use super::owner::Owner;
 use super::registration;
 use crate::context::Context;
@@ -55,23 +55,21 @@ pub async fn execute(
         }
     }
     drop(image);
-    let call = async |(leader, indexes): (calls::Leader, Vec<usize>)| {
+    let call = async |indexes: Vec<usize>| {
         let mut results = Vec::with_capacity(indexes.len());
         for indexes in indexes.chunks(COMMANDS_PER_CALL) {
+            let first = commands[indexes[0]].0;
             let commands =
                 indexes.iter().map(|&index| (commands[index].0.into(), commands[index].1)).collect();
-            let request = Box::new(QueueRequest::Commands { group: group.to_owned(), commands });
-            let ShardResponse::Queue(response) =
-                calls::call(context, leader, ShardRequest::Queue(request)).await
-            else {
+            let request = QueueRequest::Commands { group: group.to_owned(), commands };
+            let Some(QueueResponse::Commands(outcomes)) = call_leader(context, first, request).await else {
                 break;
             };
-            let QueueResponse::Commands(outcomes) = *response else { break };
             results.extend(indexes.iter().copied().zip(outcomes));
         }
         results
     };
-    for (index, outcome) in join_all(by_leader.into_iter().map(call)).await.into_iter().flatten() {
+    for (index, outcome) in join_all(by_leader.into_values().map(call)).await.into_iter().flatten() {
         results[index] =
             outcome.map_err(|code| ErrorCode::from_code(code).unwrap_or(ErrorCode::UnknownServerError));
     }

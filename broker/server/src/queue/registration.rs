@@ -7,12 +7,11 @@ use std::rc::Rc;
 use broker_coordinator::partition_for;
 use broker_shard::PartitionId;
 use broker_shard::queues::{QueueRequest, QueueResponse, QueueStamp};
-use broker_shard::transactions::{ShardRequest, ShardResponse};
 use wire::kafka::{ErrorCode, Str};
 
 use super::journal::now_ms;
+use super::leader_call::call_leader;
 use crate::context::Context;
-use crate::transactions::calls;
 
 /// How long the absence of a queue is remembered, at most.
 const ABSENCE_LIFETIME_MS: i64 = 1_000;
@@ -55,7 +54,7 @@ pub(super) fn serve(
     group: &str,
     partition: PartitionId,
 ) -> Result<Option<QueueStamp>, ErrorCode> {
-    let runtime = coordinator_index(context, group).and_then(|index| context.groups.get(index));
+    let runtime = coordinator_partition(context, group).and_then(|id| context.groups.get(id.index));
     runtime.ok_or(ErrorCode::NotCoordinator)?.stamp_for_lost_queue(group, partition)
 }
 
@@ -64,28 +63,17 @@ async fn ask_coordinator(
     group: &str,
     partition: PartitionId,
 ) -> Result<Option<QueueStamp>, ErrorCode> {
-    let Some(index) = coordinator_index(context, group) else { return Ok(None) };
-    let leader = {
-        let image = context.shard.image();
-        image.offsets_topic().and_then(|topic| calls::leader_of(&image, topic.partition(index)?))
-    };
-    let request =
-        Box::new(QueueRequest::Registration { group: group.to_owned(), partition: partition.into() });
-    if let Some(leader) = leader
-        && let ShardResponse::Queue(response) =
-            calls::call(context, leader, ShardRequest::Queue(request)).await
-        && let QueueResponse::Registration(Ok(stamp)) = *response
-    {
-        return Ok(stamp);
+    let Some(coordinator) = coordinator_partition(context, group) else { return Ok(None) };
+    let request = QueueRequest::Registration { group: group.to_owned(), partition: partition.into() };
+    match call_leader(context, coordinator, request).await {
+        Some(QueueResponse::Registration(Ok(stamp))) => Ok(stamp),
+        _ => Err(ErrorCode::CoordinatorNotAvailable),
     }
-    Err(ErrorCode::CoordinatorNotAvailable)
 }
 
 /// Returns the partition of `__consumer_offsets` that stores a group, or `None` if that topic does not exist.
-fn coordinator_index(context: &Context, group: &str) -> Option<i32> {
-    context
-        .shard
-        .image()
-        .offsets_topic()
-        .map(|topic| partition_for(group, topic.partitions.len() as u32) as i32)
+fn coordinator_partition(context: &Context, group: &str) -> Option<PartitionId> {
+    let image = context.shard.image();
+    let topic = image.offsets_topic()?;
+    Some(PartitionId { topic: topic.id, index: partition_for(group, topic.partitions.len() as u32) as i32 })
 }

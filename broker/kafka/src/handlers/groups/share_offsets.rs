@@ -34,9 +34,17 @@ use crate::handlers::{Context, IncomingRequest, RequestError, yielding};
 const ITEM_BYTES: usize = 512;
 /// The error for a request that cannot be parked. Clients retry it.
 const BUSY: ErrorCode = ErrorCode::CoordinatorLoadInProgress;
+const NOT_CREATED: AccessError = AccessError {
+    code: ErrorCode::RequestTimedOut,
+    message: "The queue could not be created in time. Check that the partition has a leader.",
+};
 const NO_QUEUE: AccessError = AccessError {
     code: ErrorCode::UnknownTopicOrPartition,
-    message: "The group has no offset information for this topic.",
+    message: "The group has no queue on this partition.",
+};
+const NOTHING_TO_DELETE: AccessError = AccessError {
+    code: ErrorCode::UnknownTopicOrPartition,
+    message: "There is no offset information to delete.",
 };
 
 /// Handles a `DescribeShareGroupOffsets` request.
@@ -249,9 +257,7 @@ async fn alter_queues(
             ));
             positions.push((topic_position, position));
         } else {
-            let message = "The queue could not be created in time. Check that the partition has a leader.";
-            let error =
-                if is_revival { NO_QUEUE } else { AccessError { code: ErrorCode::RequestTimedOut, message } };
+            let error = if is_revival { NO_QUEUE } else { NOT_CREATED };
             topic.partitions[position] = altered_partition(partition.index, Err(error));
         }
     })
@@ -315,7 +321,8 @@ async fn delete_queues(
     });
     let had_queues: BTreeSet<Uuid> = deleted.await??.topics().map(|(_, id, _)| id).collect();
     let result = |(topic_name, found): (Str, Result<(Uuid, usize), AccessError>)| {
-        let outcome = found.and_then(|(id, _)| had_queues.contains(&id).then_some(id).ok_or(NO_QUEUE));
+        let outcome =
+            found.and_then(|(id, _)| had_queues.contains(&id).then_some(id).ok_or(NOTHING_TO_DELETE));
         let (error_code, error_message) = error_fields(outcome.map(drop));
         DeleteShareGroupOffsetsResponseTopic {
             topic_name,
