@@ -15,6 +15,7 @@ macro_rules! for_each_api {
         $each!(alter_configs AlterConfigsRequest AlterConfigsResponse);
         $each!(alter_partition_reassignments AlterPartitionReassignmentsRequest AlterPartitionReassignmentsResponse);
         $each!(alter_replica_log_dirs AlterReplicaLogDirsRequest AlterReplicaLogDirsResponse);
+        $each!(alter_share_group_offsets AlterShareGroupOffsetsRequest AlterShareGroupOffsetsResponse);
         $each!(alter_user_scram_credentials AlterUserScramCredentialsRequest AlterUserScramCredentialsResponse);
         $each!(api_versions ApiVersionsRequest ApiVersionsResponse);
         $each!(consumer_group_describe ConsumerGroupDescribeRequest ConsumerGroupDescribeResponse);
@@ -25,6 +26,7 @@ macro_rules! for_each_api {
         $each!(delete_acls DeleteAclsRequest DeleteAclsResponse);
         $each!(delete_groups DeleteGroupsRequest DeleteGroupsResponse);
         $each!(delete_records DeleteRecordsRequest DeleteRecordsResponse);
+        $each!(delete_share_group_offsets DeleteShareGroupOffsetsRequest DeleteShareGroupOffsetsResponse);
         $each!(delete_topics DeleteTopicsRequest DeleteTopicsResponse);
         $each!(describe_acls DescribeAclsRequest DescribeAclsResponse);
         $each!(describe_client_quotas DescribeClientQuotasRequest DescribeClientQuotasResponse);
@@ -34,6 +36,7 @@ macro_rules! for_each_api {
         $each!(describe_log_dirs DescribeLogDirsRequest DescribeLogDirsResponse);
         $each!(describe_producers DescribeProducersRequest DescribeProducersResponse);
         $each!(describe_quorum DescribeQuorumRequest DescribeQuorumResponse);
+        $each!(describe_share_group_offsets DescribeShareGroupOffsetsRequest DescribeShareGroupOffsetsResponse);
         $each!(describe_topic_partitions DescribeTopicPartitionsRequest DescribeTopicPartitionsResponse);
         $each!(describe_transactions DescribeTransactionsRequest DescribeTransactionsResponse);
         $each!(describe_user_scram_credentials DescribeUserScramCredentialsRequest DescribeUserScramCredentialsResponse);
@@ -62,6 +65,7 @@ macro_rules! for_each_api {
         $each!(sasl_handshake SaslHandshakeRequest SaslHandshakeResponse);
         $each!(share_acknowledge ShareAcknowledgeRequest ShareAcknowledgeResponse);
         $each!(share_fetch ShareFetchRequest ShareFetchResponse);
+        $each!(share_group_describe ShareGroupDescribeRequest ShareGroupDescribeResponse);
         $each!(share_group_heartbeat ShareGroupHeartbeatRequest ShareGroupHeartbeatResponse);
         $each!(sync_group SyncGroupRequest SyncGroupResponse);
         $each!(txn_offset_commit TxnOffsetCommitRequest TxnOffsetCommitResponse);

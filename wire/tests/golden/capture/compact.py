@@ -52,6 +52,7 @@ SUPPORTED_API_KEYS = {
 }
 SUPPORTED_API_KEYS |= {29, 30, 31, 34, 43, 45, 46, 47, 50, 51, 55, 57, 61, 64, 65, 66, 74, 80, 81}
 SUPPORTED_API_KEYS |= {25, 27, 28}
+SUPPORTED_API_KEYS |= {77, 78, 79, 90, 91, 92}
 CLIENT_FRAME_BYTES_MAX = 2500
 PROBE_FRAME_BYTES_MAX = 12000
 # A Fetch exchange below this size is assumed to carry no records.
