@@ -270,7 +270,7 @@ class Sasl(BrokerTestCase):
 
     def test_client_id_cannot_inject_log_lines(self):
         node, name = self.start_node({}), b"x\nforged"
-        # FindCoordinator for a share group is unsupported, so the broker logs the client ID.
+        # FindCoordinator for a share coordinator is unsupported, so the broker logs the client ID.
         RawClient(node, "PLAINTEXT").exchange(sized(b"\0\x0a\0\1\0\0\0\1\0" + bytes([len(name)]) + name + b"\0\1g\2"))
         self.assertIn("x\\nforged", node.log_text())
 

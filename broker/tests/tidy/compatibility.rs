@@ -11,9 +11,6 @@ use wire::kafka::{ApiKey, Message as _, Reader};
 
 use super::root;
 
-/// APIs that are advertised only so that clients fail fast (see `broker/kafka/src/handlers/unsupported.rs`).
-const STUB_APIS: [ApiKey; 1] = [ApiKey::ShareGroupHeartbeat];
-
 fn kafka_api_versions() -> ApiVersionsResponse {
     let text = fs::read_to_string(root().join("wire/tests/golden/kafka-4.3.1/api_versions.txt")).unwrap();
     let hex = text.lines().find_map(|line| line.strip_prefix("v4 response probe ")).unwrap();
@@ -36,7 +33,6 @@ fn compatibility_doc_matches_handler_table() {
         let key = ApiKey::try_from(kafka.api_key).unwrap();
         let ours = match table::rows().iter().find(|row| row.key == key) {
             None => "no".to_owned(),
-            Some(_) if STUB_APIS.contains(&key) => "refused".to_owned(),
             Some(row) => range(*row.advertised.start(), *row.advertised.end()),
         };
         let theirs = range(kafka.min_version, kafka.max_version);

@@ -13,6 +13,7 @@ public final class Main {
                 case "compacted" -> new Compacted(cluster).run();
                 case "heartbeats" -> new Heartbeats(cluster).run();
                 case "groups" -> new Groups(cluster).run();
+                case "share-groups" -> new ShareGroups(cluster).run();
                 case "registry" -> new Registry(cluster).run();
                 case "consoles" -> new Consoles(cluster).run();
                 case "tools" -> new Tools(cluster).run();

@@ -10,6 +10,7 @@ import java.util.regex.*;
 import java.util.stream.*;
 
 import org.apache.kafka.clients.admin.NewTopic;
+import org.apache.kafka.clients.consumer.KafkaShareConsumer;
 import org.apache.kafka.clients.consumer.OffsetAndMetadata;
 import org.apache.kafka.clients.producer.ProducerRecord;
 import org.apache.kafka.common.*;
@@ -20,6 +21,7 @@ import org.apache.kafka.common.protocol.ApiKeys;
 import org.apache.kafka.common.protocol.Errors;
 import org.apache.kafka.common.requests.StreamsGroupHeartbeatRequest;
 import org.apache.kafka.common.resource.*;
+import org.apache.kafka.common.serialization.StringDeserializer;
 import org.apache.kafka.security.authorizer.AclEntry;
 
 /**
@@ -97,6 +99,17 @@ final class Permissions {
         id = create("t-one");
         cluster.settle();
         cluster.consumer("group.id=g-one").commitSync(Map.of(new TopicPartition("t-one", 0), new OffsetAndMetadata(4711)));
+        if (supports(SHARE_GROUP_DESCRIBE)) {
+            Map<String, Object> settings = Map.of("bootstrap.servers", cluster.bootstrap, "group.id", "g-share", "max.poll.interval.ms", 900000);
+            var member = new KafkaShareConsumer<>(settings, new StringDeserializer(), new StringDeserializer());
+            member.subscribe(List.of("t-one"));
+            Checks.eventually(() -> {
+                member.poll(Duration.ofMillis(100));
+                var group = cluster.admin.describeShareGroups(List.of("g-share")).describedGroups().get("g-share");
+                Checks.assertTrue(group.toCompletionStage().toCompletableFuture().handle((found, error) -> String.valueOf(found)).get().contains("t-one"), "no partitions for g-share");
+            });
+            cluster.admin.alterShareGroupOffsets("g-reset", Map.of(new TopicPartition("t-one", 0), 0L)).all().get();
+        }
         if (supports(CONSUMER_GROUP_DESCRIBE)) {
             var member = cluster.consumer("group.id=g-new group.protocol=consumer max.poll.interval.ms=900000");
             member.subscribe(List.of("t-one"));

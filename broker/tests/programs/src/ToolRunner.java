@@ -21,6 +21,7 @@ final class ToolRunner {
         Map.entry("log-dirs", TOOLS + "LogDirsCommand"),
         Map.entry("leader-election", TOOLS + "LeaderElectionCommand"),
         Map.entry("reassign-partitions", TOOLS + "reassign.ReassignPartitionsCommand"),
+        Map.entry("share-groups", TOOLS + "consumer.group.ShareGroupCommand"),
         Map.entry("groups", TOOLS + "GroupsCommand"),
         Map.entry("acls", TOOLS + "AclCommand"),
         Map.entry("metadata-quorum", TOOLS + "MetadataQuorumCommand"),

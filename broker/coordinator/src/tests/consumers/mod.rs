@@ -5,4 +5,5 @@ mod assignors;
 mod cases;
 mod harness;
 mod random;
+mod share_groups;
 mod streams;
