@@ -214,7 +214,7 @@ fn api_versions_lists_only_supported_apis() {
         response.api_keys.iter().find(|entry| entry.api_key == 0).expect("Produce should be listed");
     assert_eq!((produce.min_version, produce.max_version), (0, 13));
     assert!(response.api_keys.iter().all(|entry| entry.min_version <= entry.max_version));
-    for absent in [52, 78] {
+    for absent in [52, 83] {
         assert!(
             response.api_keys.iter().all(|entry| entry.api_key != absent),
             "API {absent} is not implemented"

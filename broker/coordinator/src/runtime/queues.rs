@@ -80,7 +80,7 @@ impl GroupRuntime {
         }
         let are_ready = |groups: &GroupCoordinator<Token>| {
             let Ok(queues) = groups.group_queues(group) else { return true };
-            queues.topics().all(|(name, topic, _)| {
+            queues.by_topic().all(|(name, topic, _)| {
                 let mut indexes = partitions.get(name).into_iter().flatten();
                 indexes.all(|&index| queues.is_ready(name, PartitionId { topic, index }))
             })
@@ -107,7 +107,7 @@ impl GroupRuntime {
         topics: Option<Vec<Str>>,
     ) -> Result<GroupQueues, GroupError> {
         let before = self.with_coordinator(|groups, _| groups.group_queues(group))??;
-        let topics = topics.unwrap_or_else(|| before.topics().map(|(name, ..)| name.clone()).collect());
+        let topics = topics.unwrap_or_else(|| before.by_topic().map(|(name, ..)| name.clone()).collect());
         self.change_queues(|groups, token, now| groups.delete_queues(caller, group, &topics, token, now))
             .await?;
         if self

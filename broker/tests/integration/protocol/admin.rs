@@ -205,7 +205,17 @@ fn api_versions_reports_expected_features() {
     let mut client = Client::new();
     for (version, supported) in [
         (3, &["metadata.version"][..]),
-        (4, &["group.version", "kraft.version", "metadata.version", "transaction.version"]),
+        (
+            4,
+            &[
+                "group.version",
+                "kraft.version",
+                "metadata.version",
+                "share.version",
+                "streams.version",
+                "transaction.version",
+            ],
+        ),
     ] {
         let response = client.call(version, &request);
         assert_eq!(
@@ -217,7 +227,16 @@ fn api_versions_reports_expected_features() {
             .iter()
             .map(|feature| (&*feature.name, feature.max_version_level))
             .collect();
-        assert_eq!(finalized, [("group.version", 1), ("metadata.version", 30), ("transaction.version", 2)]);
+        assert_eq!(
+            finalized,
+            [
+                ("group.version", 1),
+                ("metadata.version", 30),
+                ("share.version", 1),
+                ("streams.version", 1),
+                ("transaction.version", 2)
+            ]
+        );
     }
 }
 

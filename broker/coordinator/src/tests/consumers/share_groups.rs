@@ -108,7 +108,7 @@ impl Harness {
     }
 
     fn queue_count(&self) -> Option<usize> {
-        Some(self.coordinator.group_queues("g").ok()?.topics().map(|(.., count)| count).sum())
+        Some(self.coordinator.group_queues("g").ok()?.by_topic().map(|(.., count)| count).sum())
     }
 
     fn partition(&self, index: i32) -> PartitionId {

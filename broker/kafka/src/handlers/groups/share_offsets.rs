@@ -97,7 +97,7 @@ async fn describe_group(
     let image = context.shard.image();
     let count = match &group.topics {
         Some(topics) => topics.iter().map(|topic| 1 + topic.partitions.len()).sum(),
-        None => queues.topics().map(|(.., count)| 1 + count).sum::<usize>(),
+        None => queues.by_topic().map(|(.., count)| 1 + count).sum::<usize>(),
     };
     park(context, request, *items + count)?;
     *items += count;
@@ -106,7 +106,7 @@ async fn describe_group(
         yielding::collect(topics.into_iter().map(|topic| (topic.topic_name, topic.partitions))).await
     } else {
         let visible = queues
-            .topics()
+            .by_topic()
             .filter(|(_, id, _)| view.unaudited().find(TopicRef::Id(*id), Operation::Describe).is_ok());
         yielding::collect(visible.map(|(name, _, count)| (name.clone(), (0..count as i32).collect()))).await
     };
@@ -319,7 +319,7 @@ async fn delete_queues(
     let deleted = with_runtime(context, &group, move |runtime| async move {
         Ok(runtime.delete_queues(&caller, &id, Some(names.into_iter().collect())).await)
     });
-    let had_queues: BTreeSet<Uuid> = deleted.await??.topics().map(|(_, id, _)| id).collect();
+    let had_queues: BTreeSet<Uuid> = deleted.await??.by_topic().map(|(_, id, _)| id).collect();
     let result = |(topic_name, found): (Str, Result<(Uuid, usize), AccessError>)| {
         let outcome =
             found.and_then(|(id, _)| had_queues.contains(&id).then_some(id).ok_or(NOTHING_TO_DELETE));

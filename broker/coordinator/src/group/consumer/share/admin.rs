@@ -22,7 +22,7 @@ pub struct GroupQueues(BTreeMap<Str, Arc<QueuesValue>>);
 
 impl GroupQueues {
     /// Returns the name, the ID and the number of partitions of each topic. A topic may have been deleted.
-    pub fn topics(&self) -> impl Iterator<Item = (&Str, Uuid, usize)> {
+    pub fn by_topic(&self) -> impl Iterator<Item = (&Str, Uuid, usize)> {
         self.0.iter().map(|(name, queues)| (name, queues.topic_id, queues.states.len()))
     }
 
