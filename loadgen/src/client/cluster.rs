@@ -73,6 +73,8 @@ pub(crate) struct Cluster {
     /// `host:port` by broker ID. Brokers that are missing from later Metadata responses are kept.
     brokers: RefCell<HashMap<i32, String>>,
     metadata_connection: RefCell<Option<Rc<Connection>>>,
+    /// The address that the next metadata connection tries first.
+    last_reachable: RefCell<String>,
 }
 
 impl Cluster {
@@ -83,24 +85,31 @@ impl Cluster {
             timeout: config.timeout,
             brokers: RefCell::default(),
             metadata_connection: RefCell::default(),
+            last_reachable: RefCell::new(config.bootstrap.clone()),
         };
         cluster.connection().await?;
         Ok(cluster)
     }
 
     /// Returns the connection for requests that any broker can handle. If there is none, connects to the
-    /// bootstrap server and falls back to the other known brokers.
+    /// broker that was reachable last, and falls back to the bootstrap server and the other known brokers. A
+    /// paused broker thus costs one timeout, not one per retry.
     async fn connection(&self) -> Result<Rc<Connection>, ClientError> {
         if let Some(connection) = &*self.metadata_connection.borrow() {
             return Ok(connection.clone());
         }
         let mut others: Vec<String> = self.brokers.borrow().values().cloned().collect();
-        let mut opened = Connection::open(&self.config.bootstrap, &self.config.security).await;
+        let first = self.last_reachable.borrow().clone();
+        others.retain(|other| *other != self.config.bootstrap);
+        others.push(self.config.bootstrap.clone());
+        others.retain(|other| *other != first);
+        let mut opened = Connection::open(&first, &self.config.security).await;
         while let Some(other) = others.pop().filter(|_| opened.as_ref().is_err_and(ClientError::is_retriable))
         {
             opened = Connection::open(&other, &self.config.security).await.or(opened);
         }
         let connection = Rc::new(opened?);
+        self.last_reachable.replace(connection.address().to_owned());
         *self.metadata_connection.borrow_mut() = Some(connection.clone());
         Ok(connection)
     }
