@@ -24,6 +24,7 @@ use support::admin::{Admin, eventually};
 use support::faults::Faults;
 use support::metrics::sum;
 use support::mounts::{make_ext4, mount, run, unmount};
+use support::queue_workload::QueueWorkload;
 use support::records::{DeliveryOutcome, Record, assert_topic_contains, client_config, random_bytes, send};
 
 /// Producer settings without retries, which would hide a rejection.
@@ -228,6 +229,32 @@ fn each_documented_remedy_frees_space_without_restart() {
             admin.delete(&topic).unwrap();
         }
     }
+}
+
+/// The group and the share state topic are new. The load generator's own records are rejected until its consumers
+/// have accepted enough of the backlog.
+#[test]
+fn acknowledgements_on_a_full_disk_free_space_with_retention_consumed() {
+    let Some(disk) = LoopDisk::mount(128 << 20) else { return };
+    let settings = ["free.bytes.min=16777216", "dirty.bytes=4194304", "commit.log.bytes=16777216"];
+    let mut broker = Broker::spawn_in(Some(&disk.path().join("data")), &[], &settings);
+    let admin = Admin::new(&broker);
+    let topic = admin.create("jobs", 1);
+    alter(&admin, &topic, "retention.consumed", "true");
+    let (mut backlog, mut random) = (Acknowledged::default(), Rng::with_seed(8));
+    fill(&broker, &topic, &mut backlog, &mut random);
+    assert_rejected(&broker, &topic, &mut backlog, &mut random);
+    let free_bytes = || reactor::fs::free_space(&disk.path()).unwrap();
+    let free_bytes_when_full = free_bytes();
+
+    let args = format!("--topic {topic} --group workers --records 100 --size 100 --consumers 2");
+    assert_eq!(QueueWorkload::start(&broker, &args).verify()["foreign"], backlog.0.len());
+    let backlog_bytes = backlog.0.len() as u64 * 40_000;
+    eventually("most of the backlog is freed", || free_bytes() > free_bytes_when_full + backlog_bytes / 2);
+
+    broker.kill();
+    broker.restart();
+    assert_eq!(QueueWorkload::start(&broker, &args).verify()["foreign"], 0);
 }
 
 #[test]

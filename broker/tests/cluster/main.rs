@@ -8,6 +8,7 @@
 //! - [`mixed_nodes`]: nodes that differ in version, role or settings.
 //! - [`many_topics`]: failover and recovery at scale.
 //! - [`chaos`]: network and disk faults under load.
+//! - [`queues`]: share groups under faults, and in a rolling upgrade.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests should panic on unexpected errors")]
 
 mod chaos;
@@ -15,6 +16,7 @@ mod many_topics;
 mod membership;
 mod mixed_nodes;
 mod proxy;
+mod queues;
 mod replica_faults;
 #[path = "../support/mod.rs"]
 mod support;

@@ -156,6 +156,59 @@ fn soak_passes_within_bounds_and_fails_outside_them() {
     );
 }
 
+fn queue_broker() -> Broker {
+    Broker::spawn(&["offsets.topic.num.partitions=1", "share.coordinator.state.topic.num.partitions=1"])
+}
+
+#[test]
+fn queue_command_accounts_for_every_record() {
+    let (loadgen, broker) = (Loadgen::new(), queue_broker());
+    let live = loadgen.run(
+        &broker,
+        "queue --topic jobs --partitions 2 --records 600 --size 100 --fetch-wait-ms 20 --keys uniform:50 \
+         --key-order --release 0.2 --reject 0.05 --poison 0.05 --delivery-limit 3 --dead-letter-topic dlq.jobs",
+    );
+    assert_eq!(live.count("accepted") + live.count("dead_letters"), 600);
+    assert!(live.count("dead_letters") > 20 && live.count("redeliveries") > 60, "{}", live.stdout);
+    assert_eq!(live.latencies("end_to_end"), 600);
+
+    // With Kafka's window of 2,000 offsets, the held record would have to be redelivered first.
+    let held = loadgen.run(
+        &broker,
+        "queue --topic held --partitions 1 --backlog --records 5000 --size 50 --fetch-wait-ms 20 --hold 1",
+    );
+    assert!(held.stderr.contains("holding 1 records"), "{}", held.stderr);
+    assert_eq!((held.count("accepted"), held.count("redeliveries")), (5000, 0));
+}
+
+/// Each case overrides a group setting, so that the broker breaks a guarantee that the load generator expects.
+#[test]
+fn queue_command_fails_if_a_guarantee_is_broken() {
+    let (loadgen, broker) = (Loadgen::new(), queue_broker());
+    let cases = [
+        ("--keys uniform:2 --key-order --group-config share.ordering=none", "broke the order"),
+        (
+            "--poison 1 --delivery-limit 1 --dead-letter-topic dlq.a --group-config share.delivery.count.limit=2",
+            "exceeded the limit",
+        ),
+        ("--stall-seconds 0.2 --group-config share.auto.offset.reset=latest", "20 records were neither"),
+        (
+            "--stall-seconds 0.2 --reject 1 --dead-letter-topic dlq.a --group-config errors.deadletterqueue.topic.name=",
+            "20 records were neither",
+        ),
+    ];
+    for (index, (options, fault)) in cases.into_iter().enumerate() {
+        let common = "--partitions 1 --backlog --records 20 --consumers 1 --fetch-wait-ms 20";
+        let run = loadgen.try_run(broker.bootstrap(), &format!("queue --topic t{index} {common} {options}"));
+        assert!(
+            run.status == Some(1) && run.stderr.contains(fault),
+            "{options}\n{}{}",
+            run.stdout,
+            run.stderr
+        );
+    }
+}
+
 #[test]
 fn groups_command_churns_members() {
     let (loadgen, broker) = (Loadgen::new(), Broker::spawn(&["group.initial.rebalance.delay.ms=0"]));

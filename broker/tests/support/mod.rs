@@ -14,6 +14,7 @@ pub mod faults;
 pub mod metrics;
 pub mod mounts;
 pub mod programs;
+pub mod queue_workload;
 pub mod records;
 pub mod share;
 
