@@ -1,5 +1,8 @@
 //! End-to-end tests of the command line, running the real binary as both broker and client.
 
+mod queues;
+mod redrive;
+
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::os::unix::net::UnixDatagram;

@@ -1,0 +1,222 @@
+//! Tests of `corelane redrive`.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use serde_json::{Value, json};
+
+use super::queues::{Shell as _, numbered, words};
+use super::{BackgroundCommand, Client as _};
+use crate::support::Broker;
+use crate::support::admin::eventually;
+
+/// Returns the committed records of a topic, in the given format and in offset order within each partition.
+fn committed(broker: &Broker, topic: &str, format: &str) -> Vec<String> {
+    let printed = broker.text(&format!("consume {topic} --committed --exit -f {format}\\n"));
+    printed.lines().map(str::to_owned).collect()
+}
+
+/// Asserts that `topic` has each record of [`numbered`] once, and those of each key in order.
+fn assert_has_numbered(broker: &Broker, topic: &str, count: usize) {
+    let by_key = |lines: Vec<String>| {
+        let mut keys = BTreeMap::<String, Vec<String>>::new();
+        for (key, value) in lines.iter().filter_map(|line| line.split_once(':')) {
+            keys.entry(key.to_owned()).or_default().push(value.to_owned());
+        }
+        keys
+    };
+    let expected = numbered(count).lines().map(str::to_owned).collect();
+    assert_eq!(by_key(committed(broker, topic, "%k:%v")), by_key(expected));
+}
+
+/// Starts a slow redrive from `orders` to `wide`, and waits until it has written something new.
+fn start_slow_redrive(broker: &Broker) -> BackgroundCommand {
+    let written = || broker.json("topic list wide")[0]["records"].as_i64();
+    let before = written();
+    let line = "redrive --from orders --to wide --rate 100";
+    let redrive = BackgroundCommand::start(broker.bootstrap(), &words(line));
+    // The marker of an aborted transaction takes one offset in each partition.
+    eventually("the redrive writes records", || written() > before.map(|records| records + 5));
+    redrive
+}
+
+fn counts(report: &Value) -> [Value; 3] {
+    ["redriven", "failed", "remaining"].map(|name| report[name].clone())
+}
+
+/// Creates the queue `billing` on `orders` with the given options, and rejects all of its `count` records.
+fn reject_all(broker: &Broker, options: &str, count: i64) {
+    broker.text(&format!("queue create billing --topic orders {options}"));
+    broker.text(&format!("consume orders --share-group billing --ack reject -n {count}"));
+    broker.await_figure("dead", count);
+}
+
+#[test]
+fn dead_letters_return_to_their_partitions_once() {
+    let broker = Broker::spawn(&[]);
+    broker.text("topic create orders -p 2");
+    broker.produce("orders -p 1 -H trace=7", "a:0\na:1\na:2\na:3\n");
+    reject_all(&broker, "--dead-letter-topic dlq.orders", 4);
+    assert_eq!(counts(&broker.json("redrive --from dlq.orders --dry-run")), [4, 0, 0]);
+
+    assert_eq!(counts(&broker.json("redrive --from dlq.orders --record 0/2")), [1, 0, 0]);
+    broker.assert_fails("redrive --from dlq.orders --record 0/2", 1, "has already been redriven");
+    broker.assert_fails("redrive --from dlq.orders --record 0/4", 1, "does not exist");
+    let first = broker.json("redrive --from dlq.orders --max 1");
+    assert_eq!(counts(&first), [1, 0, 3]);
+    let letters = broker.json("queue dead-letters billing");
+    assert_eq!(
+        [0, 1, 2, 3].map(|index| letters["dead_letters"][index]["redriven"].clone()),
+        [false, true, false, true]
+    );
+
+    // A record that dies again is beyond the end offsets of the first slice.
+    assert_eq!(broker.text("consume orders --share-group billing --ack reject -n 1"), "2\n");
+    broker.await_figure("dead", 5);
+    let last =
+        broker.json(&format!("redrive --from dlq.orders --cursor {}", first["cursor"].as_str().unwrap()));
+    assert_eq!((counts(&last), &last["cursor"]), ([2, 0, 0].map(Value::from), &Value::Null));
+    assert_eq!(broker.text("redrive --from dlq.orders"), "redrove 1 record from dlq.orders to orders\n");
+    assert_eq!(broker.text("redrive --from dlq.orders"), "redrove 0 records from dlq.orders\n");
+    let copies = ["2", "0", "1", "3", "2"].map(|value| format!("1/a/{value}/trace=7"));
+    assert_eq!(committed(&broker, "orders", "%p/%k/%v/%h")[4..], copies);
+}
+
+#[test]
+fn letters_without_a_copy_are_read_from_their_origin_or_reported() {
+    let broker = Broker::spawn(&[]);
+    broker.text("topic create orders");
+    broker.produce("orders -H trace=7", "a:0\nb:1\nc:2\n");
+    reject_all(
+        &broker,
+        "--dead-letter-topic dlq.orders -c errors.deadletterqueue.copy.record.enable=false",
+        3,
+    );
+    broker.text("topic trim orders --before 1 --yes");
+    let letters = &broker.json("queue dead-letters billing")["dead_letters"];
+    assert_eq!((&letters[0]["content"], &letters[0]["key"]), (&json!("origin"), &json!("c")));
+    assert_eq!(letters[2]["error"], "the original record has been deleted");
+
+    for _ in 0..2 {
+        broker.assert_fails(
+            "redrive --from dlq.orders",
+            1,
+            "offset 0 of partition 0 of orders has been deleted",
+        );
+    }
+    broker.produce("dlq.orders", "not:dead\n");
+    let report = broker.json("redrive --from dlq.orders --skip-failed");
+    assert_eq!(counts(&report), [2, 2, 0]);
+    assert!(report["failures"][1]["reason"].as_str().unwrap().contains("needs --to"), "{report}");
+    assert_eq!(committed(&broker, "orders", "%k%v/%h")[2..], ["b1/trace=7", "c2/trace=7"]);
+}
+
+#[test]
+fn expired_record_gets_a_new_time_to_live() {
+    let broker = Broker::spawn(&[]);
+    broker.text("topic create orders -c message.ttl.ms=1h");
+    broker.ok(
+        &words("produce orders --json-lines"),
+        &format!("{}\n", json!({ "value": "old", "timestamp": two_hours_ago() })),
+    );
+    broker.text("queue create billing --topic orders --dead-letter-topic dlq.orders -c errors.deadletterqueue.copy.record.enable=false");
+    broker.await_figure("dead", 1);
+    assert_eq!(broker.json("queue dead-letters billing")["dead_letters"][0]["reason"], "expired");
+    broker.text("redrive --from dlq.orders");
+    assert_eq!(broker.text("consume orders --share-group billing --exit"), "old\n");
+}
+
+fn two_hours_ago() -> u64 {
+    (std::time::UNIX_EPOCH.elapsed().unwrap().as_secs() - 7_200) * 1_000
+}
+
+#[test]
+fn records_given_up_without_a_dead_letter_topic_are_revived() {
+    let broker = Broker::spawn(&[]);
+    broker.text("topic create orders");
+    broker.produce("orders", "a:0\nb:1\n");
+    reject_all(&broker, "--delivery-limit 3", 2);
+    assert!(broker.text("queue describe billing").contains("corelane redrive --group billing --dead"));
+    assert_eq!(broker.json("redrive --group billing --dead --dry-run")["revived"], 2);
+    assert_eq!(broker.text("redrive --group billing --dead"), "revived 2 dead records of group billing\n");
+    assert_eq!(broker.text("consume orders --share-group billing -n 2 -f %o/%D,"), "0/1,1/1,");
+    assert_eq!(broker.json("redrive --group billing --dead")["revived"], 0);
+    broker.assert_fails("redrive --group billing --dead --rate 5", 2, "cannot be used with");
+    broker.assert_fails("redrive --from orders --group billing", 2, "cannot be used with");
+}
+
+#[test]
+fn backlog_moves_from_the_position_of_a_group_and_is_partitioned_by_key() {
+    let broker = Broker::spawn(&[]);
+    broker.text("topic create orders");
+    broker.text("topic create wide expected -p 5 -c max.message.bytes=300");
+    broker.produce("orders", &("done:1\ndone:2\n".to_owned() + &numbered(100)));
+    broker.text("queue create billing --topic orders");
+    broker.text("consume orders --share-group billing -n 2");
+    broker.text("group reset readers --topic orders --to 90 --yes");
+    let redrive = "redrive --from orders --to wide --from-group";
+    broker.assert_fails(&format!("{redrive} nobody"), 1, "has no position in orders");
+    assert_eq!(counts(&broker.json(&format!("{redrive} readers --dry-run"))), [12, 0, 0]);
+    assert_eq!(counts(&broker.json(&format!("{redrive} billing"))), [100, 0, 0]);
+    assert_has_numbered(&broker, "wide", 100);
+
+    broker.produce("expected", &numbered(7));
+    let placements =
+        |topic| committed(&broker, topic, "%k/%p").into_iter().collect::<std::collections::BTreeSet<_>>();
+    assert_eq!(placements("wide"), placements("expected"));
+}
+
+#[test]
+fn rate_and_time_limit_bound_a_slice() {
+    let broker = Broker::spawn(&[]);
+    broker.text("topic create orders wide");
+    broker.produce("orders", &numbered(500));
+    let started = Instant::now();
+    let slice = broker.json("redrive --from orders --to wide --rate 100 --time-limit-ms 500");
+    let redriven = slice["redriven"].as_u64().unwrap();
+    assert!((10..=60).contains(&redriven) && slice["remaining"] == 500 - redriven, "{slice}");
+    assert!(started.elapsed() >= Duration::from_millis(10 * redriven));
+}
+
+#[test]
+fn killed_interrupted_and_fenced_runs_write_each_record_once() {
+    let broker = Broker::spawn(&[]);
+    broker.text("topic create orders -p 2");
+    broker.text("topic create wide -p 5");
+    broker.produce("orders", &numbered(5_000));
+    for _ in 0..3 {
+        assert_eq!(start_slow_redrive(&broker).stop_with("KILL"), None);
+    }
+    let mut interrupted = start_slow_redrive(&broker);
+    assert_eq!(interrupted.stop_with("INT"), Some(130));
+    assert!(interrupted.output("stdout").ends_with(" left\n"), "{}", interrupted.output("stdout"));
+
+    let mut fenced = start_slow_redrive(&broker);
+    broker.text("redrive --from orders --to wide");
+    fenced.wait_for_output("stderr", "this redrive was fenced");
+    assert_eq!(fenced.child.wait().unwrap().code(), Some(1));
+    assert_has_numbered(&broker, "wide", 5_000);
+}
+
+#[test]
+fn redrive_and_share_consumer_continue_after_a_node_is_killed() {
+    let mut nodes: [Broker; 3] = Broker::launch_cluster(|_| Vec::new());
+    nodes.iter().for_each(Broker::wait_ready);
+    nodes[0].text("cluster wait");
+    nodes[0].text("topic create orders wide -p 3 -r 3");
+    nodes[0].produce("orders", &numbered(300));
+    nodes[0].text("queue create billing --topic wide");
+    let consumer =
+        BackgroundCommand::start(nodes[0].bootstrap(), &words("consume wide --share-group billing"));
+    let mut redrive = start_slow_redrive(&nodes[0]);
+    nodes[0].kill();
+
+    assert!(redrive.child.wait().unwrap().success(), "{}", redrive.output("stderr"));
+    assert_has_numbered(&nodes[1], "wide", 300);
+    nodes[1].await_figure("lag", 0);
+    let mut printed: Vec<usize> =
+        consumer.output("stdout").lines().map(|line| line.parse().unwrap()).collect();
+    printed.sort_unstable();
+    printed.dedup();
+    assert_eq!(printed, (0..300).collect::<Vec<_>>());
+}
