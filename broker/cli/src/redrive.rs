@@ -82,6 +82,13 @@ pub(super) fn run(args: &RedriveArgs) -> Result<(), CliError> {
     let selection = Selection::resolve(&mut router, args, source)?;
     let producer = (!args.dry_run).then(|| Producer::init(&mut router, source)).transpose()?;
     let plan = Plan::new(&mut router, source, &selection, producer.is_some())?;
+    // The earlier run may have had another target, in which case the user may expect all records in this one.
+    if plan.is_resumed && args.to.is_some() && args.cursor.is_none() && args.record.is_none() {
+        let group = checkpoint::group_for(source);
+        note(&format!(
+            "continuing an earlier redrive from {source}; to start over, run `corelane group delete {group}`"
+        ));
+    }
     let mut redrive = Redrive {
         args,
         source,

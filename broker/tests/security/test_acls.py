@@ -9,7 +9,7 @@ import re
 import struct
 import subprocess
 
-from harness import BINARY, PASSWORD_FILE, WORK, BrokerTestCase, Node, run_cli, eventually, free_port
+from harness import BINARY, CA_CERT, PASSWORD_FILE, WORK, BrokerTestCase, Node, run_cli, eventually, free_port
 from raw_client import RawClient, request, sized, string
 
 ENFORCED = {"authorizer.class.name": "StandardAuthorizer", "super.users": "User:ANONYMOUS"}
@@ -226,6 +226,35 @@ class Acls(BrokerTestCase):
         node.broker.kill9()
         node.broker.start()
         self.assertEqual(len(acl(node, "list").splitlines()), 1000 + codes.count(0))
+
+    def test_queue_commands_work_over_tls_with_the_permissions_of_the_guide(self):
+        node = self.start_node(ENFORCED)
+        login = ["--sasl-mechanism", "PLAIN", "--sasl-user", "pat", "--sasl-password-file", PASSWORD_FILE]
+
+        def as_pat(line):
+            return run_cli(*line.split(), "-s", node.address("SASL_SSL"), "--tls-ca", CA_CERT, *login)
+
+        node.cli("topic", "create", "t", "--partitions", 1)
+        node.cli("produce", "t", stdin="precious")
+        acl(node, "allow pat read --topic t --group g")
+        acl(node, "allow pat create,describe-configs --topic dlq.t")
+        acl(node, "allow pat alter-configs --group g")
+        self.assert_exit(as_pat("queue create g --topic t --dead-letter-topic dlq.t"), 0, "created a queue")
+        self.assert_exit(as_pat("consume t --share-group other -n 1"), 1, "group authorization failed")
+        self.assert_exit(as_pat("consume t --share-group g -n 1 --ack reject"), 0, "precious")
+        eventually(lambda: '"dead":1' in as_pat("queue describe g --json")[1])
+        self.assert_exit(as_pat("queue dead-letters g"), 1, "authorization failed")
+        acl(node, "allow pat read --topic dlq.t")
+        self.assert_exit(as_pat("queue dead-letters g"), 0, "precious")
+        for grant in (
+            "write --transactional-id corelane-redrive.dlq.t",
+            "read --group corelane-redrive.dlq.t",
+            "write --topic t",
+        ):
+            self.assert_exit(as_pat("redrive --from dlq.t"), 1, "authorization failed")
+            acl(node, f"allow pat {grant}")
+        self.assert_exit(as_pat("redrive --from dlq.t"), 0, "redrove 1 record")
+        self.assertEqual(node.cli("consume", "t", "--exit"), "precious\nprecious\n")
 
     def test_ineffective_authorizer_settings_are_reported(self):
         self.assert_exit(

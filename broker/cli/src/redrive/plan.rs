@@ -15,6 +15,8 @@ use crate::{group, note};
 pub(super) struct Plan {
     pub(super) ranges: BTreeMap<i32, Range<i64>>,
     pub(super) checkpoints: BTreeMap<i32, Checkpoint>,
+    /// Whether the plan leaves out records that an earlier run has passed.
+    pub(super) is_resumed: bool,
 }
 
 /// The options that select records, in parsed form.
@@ -66,7 +68,7 @@ impl Plan {
                 last_stable_offsets(&mut router.cluster, &topic)?,
             ))
         })?;
-        let mut ranges = BTreeMap::new();
+        let (mut ranges, mut is_resumed) = (BTreeMap::new(), false);
         for (index, log_start) in starts {
             let mut end = ends.get(&index).copied().unwrap_or(log_start);
             let group_offset = selection.group_offsets.get(&index).copied();
@@ -77,8 +79,10 @@ impl Plan {
             if let Some(ends) = &selection.ends {
                 end = end.min(ends.get(&index).copied().unwrap_or(0));
             }
-            let checkpoint = checkpoints.entry(index).or_default();
-            checkpoint.advance_to(log_start.max(group_offset.unwrap_or(0)));
+            let (checkpoint, start) =
+                (checkpoints.entry(index).or_default(), log_start.max(group_offset.unwrap_or(0)));
+            is_resumed |= checkpoint.offset > start;
+            checkpoint.advance_to(start);
             ranges.insert(index, checkpoint.offset..end);
         }
         if let Some((index, offset)) = selection.record {
@@ -95,7 +99,7 @@ impl Plan {
             ranges = BTreeMap::from([(index, offset..offset + 1)]);
         }
         ranges.retain(|_, range| !range.is_empty());
-        Ok(Self { ranges, checkpoints })
+        Ok(Self { ranges, checkpoints, is_resumed })
     }
 
     /// Returns the number of offsets that remain.

@@ -1,6 +1,6 @@
 //! Tests of `corelane redrive`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
@@ -161,9 +161,30 @@ fn backlog_moves_from_the_position_of_a_group_and_is_partitioned_by_key() {
     assert_has_numbered(&broker, "wide", 100);
 
     broker.produce("expected", &numbered(7));
-    let placements =
-        |topic| committed(&broker, topic, "%k/%p").into_iter().collect::<std::collections::BTreeSet<_>>();
+    let placements = |topic| committed(&broker, topic, "%k/%p").into_iter().collect::<BTreeSet<_>>();
     assert_eq!(placements("wide"), placements("expected"));
+}
+
+#[test]
+fn failed_transaction_is_aborted_and_its_copies_are_not_redriven_further() {
+    let broker = Broker::spawn(&[]);
+    broker.text("topic create orders final");
+    broker.text("topic create wide -p 5 -c max.message.bytes=1000");
+    let incompressible: String = std::iter::repeat_with(fastrand::alphanumeric).take(5_000).collect();
+    broker.produce("orders", &format!("{incompressible}\n{}", numbered(20)));
+    broker.assert_fails("redrive --from orders --to wide", 1, "raise the topic's max.message.bytes");
+    assert_ne!(broker.text("consume wide --exit"), "");
+    assert_eq!(broker.text("consume wide --exit --committed"), "");
+
+    broker.text("topic alter wide -c max.message.bytes=1MiB");
+    assert_eq!(counts(&broker.json("redrive --from orders --to wide")), [21, 0, 0]);
+    assert_eq!(counts(&broker.json("redrive --from wide --to final")), [21, 0, 0]);
+    let repeated = broker.run(&words("redrive --from orders --to final"), "");
+    assert!(
+        String::from_utf8_lossy(&repeated.stderr).contains("corelane group delete corelane-redrive.orders")
+    );
+    broker.text("group delete corelane-redrive.orders");
+    assert_eq!(counts(&broker.json("redrive --from orders --to final --dry-run")), [21, 0, 0]);
 }
 
 #[test]
