@@ -237,7 +237,7 @@ class Acls(BrokerTestCase):
         node.cli("topic", "create", "t", "--partitions", 1)
         node.cli("produce", "t", stdin="precious")
         acl(node, "allow pat read --topic t --group g")
-        acl(node, "allow pat create,describe-configs --topic dlq.t")
+        acl(node, "allow pat create,describe,describe-configs --topic dlq.t")
         acl(node, "allow pat alter-configs --group g")
         self.assert_exit(as_pat("queue create g --topic t --dead-letter-topic dlq.t"), 0, "created a queue")
         self.assert_exit(as_pat("consume t --share-group other -n 1"), 1, "group authorization failed")
