@@ -171,7 +171,8 @@ fn failed_transaction_is_aborted_and_its_copies_are_not_redriven_further() {
     broker.text("topic create orders final");
     broker.text("topic create wide -p 5 -c max.message.bytes=1000");
     let incompressible: String = std::iter::repeat_with(fastrand::alphanumeric).take(5_000).collect();
-    broker.produce("orders", &format!("{incompressible}\n{}", numbered(20)));
+    // The next record belongs to another partition, so it is written in the same transaction.
+    broker.produce("orders", &format!("big:{incompressible}\n{}", numbered(20)));
     broker.assert_fails("redrive --from orders --to wide", 1, "raise the topic's max.message.bytes");
     assert_ne!(broker.text("consume wide --exit"), "");
     assert_eq!(broker.text("consume wide --exit --committed"), "");
