@@ -5,13 +5,14 @@ use std::hash::Hash;
 
 use broker_model::config::definition::{Definition, Kind, Scope};
 use broker_model::config::resource::ResourceType;
-use broker_model::config::share_config;
+use broker_model::config::share_config::{self, DEAD_LETTER_TOPIC};
 use broker_model::config::topic_config::{self, Overrides};
 use broker_model::config::{self, definition, group_config, kafka_settings};
 use broker_model::ids::NodeId;
 use broker_model::metadata::describe;
 use broker_model::metadata::image::{MetadataImage, Topic};
 use broker_model::metadata::records::Record;
+use broker_model::metadata::topic_name;
 use broker_model::metadata::version::min_version_of_setting;
 use broker_model::metadata::view::{Access, AccessError, Operation, TopicRef};
 use wire::kafka::{ErrorCode, Str};
@@ -104,6 +105,12 @@ impl Command for AlterConfigs {
         if matches!(resource, Resource::Group(_)) {
             let checked = context.config.group.check_timings(|name| updated.get(name)?.trim().parse().ok());
             let checked = checked.and_then(|()| share_config::check(&updated, &context.config.queue));
+            let dead_letter_topic = updated.get(DEAD_LETTER_TOPIC).filter(|name| !name.is_empty());
+            let checked =
+                checked.and_then(|()| match dead_letter_topic.map(|name| topic_name::check(name)) {
+                    Some(Err(reason)) => Err((DEAD_LETTER_TOPIC, format!("is invalid: {reason}"))),
+                    _ => Ok(()),
+                });
             checked.map_err(|(name, why)| {
                 CommandError::new(ErrorCode::InvalidConfig, format!("{name} {why}"))
             })?;

@@ -3,11 +3,11 @@
 use super::definition::elements;
 use super::queue::QueueSettings;
 use super::topic_config::Overrides;
-use crate::metadata::topic_name;
 
 pub(super) const OFFSET_RESET: &str = "share.auto.offset.reset";
 pub(super) const BACKOFF: &str = "share.redelivery.backoff.ms";
-pub(super) const DEAD_LETTER_TOPIC: &str = "errors.deadletterqueue.topic.name";
+/// The group setting that names the dead-letter topic.
+pub const DEAD_LETTER_TOPIC: &str = "errors.deadletterqueue.topic.name";
 
 /// The delays between RocketMQ's 16 retries, in seconds.
 const ROCKETMQ_BACKOFF_S: [i64; 16] =
@@ -116,8 +116,8 @@ pub fn check(overrides: &Overrides, broker: &QueueSettings) -> Result<(), (&'sta
 /// Checks that a topic's name allows it to receive dead letters. The error completes a sentence about the name.
 pub fn check_dead_letter_topic(name: &str, broker: &QueueSettings) -> Result<(), String> {
     let prefix = &broker.dead_letter_prefix;
-    if topic_name::check(name).is_err() || name.starts_with("__") {
-        Err("must be a valid topic name that does not start with __".to_owned())
+    if name.starts_with("__") {
+        Err("must not start with __".to_owned())
     } else if name.starts_with(prefix) {
         Ok(())
     } else {
