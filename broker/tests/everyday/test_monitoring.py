@@ -81,9 +81,9 @@ class Monitoring(BrokerTestCase):
         eventually(lambda: len(self.query("corelane_queue_ready_records == 0")) == len(queues))
         two_hours_old = {"value": "x", "timestamp": int(time.time() - 7200) * 1000}
         cli_json_lines(node, "produce idle --json-lines", json.dumps(two_hours_old))
-        for name, outcome in (("healthy", "ACCEPT"), ("failing", "REJECT"), ("stuck", "REJECT"), ("careless", "REJECT")):
+        for name in ("healthy", "failing", "stuck", "careless"):
             cli_json_lines(node, f"produce {name}", "x")
-            settle(node, name, name, 1, outcome)
+            settle(node, name, name, 1, "ACCEPT" if name == "healthy" else "REJECT")
         cli_json_lines(node, "produce trimmed", "x")
         cli_json_lines(node, "topic trim trimmed --before end -y")
         # The blocked records also take 6.4 MB of queue memory.
@@ -101,8 +101,8 @@ class Monitoring(BrokerTestCase):
         }
 
         def firing():
-            alerts = self.query('ALERTS{alertname=~"Corelane(Queue|DeadLetter).*"}')
-            return {(item["metric"]["alertname"].removeprefix("Corelane"), item["metric"].get("group")) for item in alerts}
+            alerts = [item["metric"] for item in self.query('ALERTS{alertname=~"Corelane(Queue|DeadLetter).*"}')]
+            return {(labels["alertname"].removeprefix("Corelane"), labels.get("group")) for labels in alerts}
 
         with contextlib.suppress(AssertionError):
             eventually(lambda: firing() == expected)

@@ -8,6 +8,7 @@ mod dead_letters;
 mod delivery;
 mod groups;
 mod lifecycle;
+mod metrics;
 mod sessions;
 mod state_log;
 
