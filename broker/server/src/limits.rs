@@ -183,6 +183,11 @@ pub const QUEUE_DELIVERY_UNCHARGED_BYTES: usize = 128 << 10;
 pub const QUEUE_ERROR_DELAY: Duration = Duration::from_millis(100);
 /// How long a fetch asks about a queue that its owner does not have, before it turns to other partitions.
 pub const QUEUE_LOOKUP_TIMEOUT: Duration = Duration::from_millis(100);
+/// The size of the updates to a partition's queues since their last snapshot below which no snapshot is taken.
+/// The share coordinator keeps these updates in memory.
+pub const QUEUE_SNAPSHOT_AFTER_BYTES_MIN: Knob = Knob::new("QUEUE_SNAPSHOT_AFTER_BYTES_MIN", 4 << 10, 1..512);
+/// The maximum number of records in one transfer to a dead-letter topic.
+pub const TRANSFER_RECORDS_MAX: Knob = Knob::new("TRANSFER_RECORDS_MAX", 2_000, 1..5);
 /// The longest that a connection to the inter-node listener waits because of `max.connection.creation.rate`.
 pub const INTER_NODE_ACCEPT_DELAY_MAX: Duration = Duration::from_millis(500);
 /// The maximum number of leadership checks that one request may trigger for sequence gaps or unknown epochs.

@@ -37,10 +37,12 @@ const CONTROLLER_BYTES_MAX: [Knob; 3] = [
     Knob::new("CONTROLLER_MEDIUM_BYTES_MAX", 3 * MIB / 2, 64 * KIB..MIB),
     Knob::new("CONTROLLER_LARGE_BYTES_MAX", 2 * MIB, 0..2 * MIB),
 ];
-const PARKED_BYTES_MAX: Knob = Knob::new("PARKED_BYTES_MAX", 12 * MIB, KIB..16 * KIB);
+/// The size of the pool for parked requests.
+pub const PARKED_BYTES_MAX: Knob = Knob::new("PARKED_BYTES_MAX", 12 * MIB, KIB..16 * KIB);
 /// The size of the pool for parked produce requests that wait for followers.
 pub const REPLICATING_BYTES_MAX: Knob = Knob::new("REPLICATING_BYTES_MAX", 16 * MIB, KIB..16 * KIB);
-const SESSION_BYTES_MAX: Knob = Knob::new("SESSION_BYTES_MAX", 8 * MIB, KIB..16 * KIB);
+/// The size of the pool for fetch sessions and share sessions.
+pub const SESSION_BYTES_MAX: Knob = Knob::new("SESSION_BYTES_MAX", 8 * MIB, KIB..16 * KIB);
 const RESPONSE_BYTES_MAX: Knob = Knob::new("RESPONSE_BYTES_MAX", 8 * MIB, 0..2 * KIB);
 const UNREAD_BYTES_MAX: Knob = Knob::new("UNREAD_BYTES_MAX", 8 * MIB, 16 * KIB..256 * KIB);
 /// The maximum size of a non-produce frame, regardless of `socket.request.max.bytes`. The strings in such

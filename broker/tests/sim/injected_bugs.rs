@@ -122,19 +122,27 @@ const CLUSTER_BUGS: [InjectedBug; 35] = [
     InjectedBug::StreamOutlivesNode,
 ];
 
-/// Set `INJECTED_BUGS` to a comma-separated list of bug names to test only those, and `INJECTED_BUG_SEEDS` to limit the
-/// number of seeds per bug.
 #[test]
 fn detects_injected_cluster_bugs() {
+    assert_detected(CLUSTER_BUGS, replicated::run);
+}
+
+#[test]
+fn detects_injected_queue_bugs() {
+    for (scenario, bugs) in replicated::queues::scenarios::SCENARIOS {
+        assert_detected(bugs.iter().copied(), scenario);
+    }
+}
+
+/// Asserts that each of `bugs` makes `run` fail for some seed that passes without the bug.
+///
+/// Set `INJECTED_BUGS` to a comma-separated list of bug names to test only those, and `INJECTED_BUG_SEEDS` to limit the
+/// number of seeds per bug.
+fn assert_detected<T>(bugs: impl IntoIterator<Item = InjectedBug>, run: fn(u64, Option<InjectedBug>) -> T) {
     let selected = std::env::var("INJECTED_BUGS").ok();
     let is_selected = |bug: &InjectedBug| {
         selected.as_ref().is_none_or(|all| all.split(',').any(|name| name == format!("{bug:?}")))
     };
-    assert_detected(CLUSTER_BUGS.into_iter().filter(is_selected), replicated::run);
-}
-
-/// Asserts that each of `bugs` makes `run` fail for some seed that passes without the bug.
-fn assert_detected<T>(bugs: impl IntoIterator<Item = InjectedBug>, run: fn(u64, Option<InjectedBug>) -> T) {
     let is_missed = |bug: &InjectedBug| {
         let found = (1..=env_number("INJECTED_BUG_SEEDS").unwrap_or(MAX_SEEDS_PER_RARE_BUG))
             .find(|seed| catch_unwind(AssertUnwindSafe(|| run(*seed, Some(*bug)))).is_err());
@@ -142,7 +150,7 @@ fn assert_detected<T>(bugs: impl IntoIterator<Item = InjectedBug>, run: fn(u64, 
         // The same seed must pass without the bug, or the failure had another cause.
         found.inspect(|seed| drop(run(*seed, None))).is_none()
     };
-    let missed: Vec<InjectedBug> = bugs.into_iter().filter(is_missed).collect();
+    let missed: Vec<InjectedBug> = bugs.into_iter().filter(is_selected).filter(is_missed).collect();
     assert!(missed.is_empty(), "{missed:?} were not detected");
 }
 

@@ -41,6 +41,9 @@ const SEEDS: [(u64, &str); 5] = [
     ),
 ];
 
+/// Seeds of the queue workload, for one node and for three.
+const QUEUE_SEEDS: [u64; 2] = [1, 4];
+
 fn main() {
     // Follow the harness in running nothing if the command line filters for other tests.
     let mut filters = std::env::args().skip(1).filter(|argument| !argument.starts_with('-')).peekable();
@@ -52,6 +55,12 @@ fn main() {
             scope.spawn(move || {
                 run::run(seed, None);
                 println!("seed {seed} passes: {description}");
+            });
+        }
+        for seed in QUEUE_SEEDS {
+            scope.spawn(move || {
+                replicated::queues::run(seed, None);
+                println!("queue seed {seed} passes");
             });
         }
     });

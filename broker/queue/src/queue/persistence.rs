@@ -18,6 +18,8 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use reactor::injected_bugs::{InjectedBug, is_injected};
+
 use super::dead_letters::Transfer;
 use super::{DeadReason, Entry, Queue, Stamp, State};
 use crate::codec::{DecodeError, Decoder, put_bytes, put_signed, put_unsigned};
@@ -125,6 +127,14 @@ impl Queue {
     /// Returns an offset below which no present or future owner of the queue needs any record, or `None` until
     /// a write has committed.
     pub fn committed_start_offset(&self) -> Option<i64> {
+        if is_injected(InjectedBug::RetentionBeforeCommit) {
+            return Some(self.start_offset());
+        }
+        if is_injected(InjectedBug::TrimBeforeDone)
+            && self.records.offset_count() == self.archiving.offset_count()
+        {
+            return Some(self.end);
+        }
         self.changes.committed_start.map(|committed| committed.min(self.start_offset()))
     }
 }
@@ -313,7 +323,11 @@ impl Queue {
         if cursor_count != 1 && cursor_count != PRIORITY_LEVELS {
             return Err(DecodeError::Malformed);
         }
-        self.set_cursors((0..cursor_count).map(|_| input.bounded()).collect::<Result<_, _>>()?);
+        let mut cursors: Vec<_> = (0..cursor_count).map(|_| input.bounded()).collect::<Result<_, _>>()?;
+        if is_injected(InjectedBug::PriorityBacklogLost) {
+            cursors = cursors.into_iter().max().into_iter().collect();
+        }
+        self.set_cursors(cursors);
         self.transfer = None;
         if input.unsigned::<u8>()? != 0 {
             let mut position = 0;
@@ -361,6 +375,7 @@ impl Queue {
             if state == State::Backoff {
                 match input.bounded()? - elapsed_ms {
                     ..=0 => entry.state = State::Available,
+                    _ if is_injected(InjectedBug::BackoffForgotten) => entry.state = State::Available,
                     left_ms => entry.hold = self.holds.add(range.clone(), None, now_ms, left_ms),
                 }
             }

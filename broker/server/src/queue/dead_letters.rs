@@ -31,9 +31,8 @@ use super::journal::now_ms;
 use super::reader::Reader;
 use super::transfer;
 use crate::context::Context;
+use crate::limits::TRANSFER_RECORDS_MAX;
 
-/// The maximum number of records in one transfer.
-const TRANSFER_RECORDS_MAX: usize = 2_000;
 /// The size at which a transfer's batch is complete. Its first record may exceed it.
 const TRANSFER_BYTES_MAX: usize = 1 << 20;
 /// An upper bound for the encoding of a record or a header, apart from its contents.
@@ -172,6 +171,7 @@ async fn find_target(context: &Context, queue: &Queue, name: &str) -> Result<Par
 /// Returns a producer ID and epoch that no batch has had. Each owner draws its own ID, so nothing is stored.
 fn next_producer(context: &Context, queue: &Queue) -> Result<(i64, i16), TransferError> {
     let next = match queue.last_producer.get() {
+        Some(last) if is_injected(InjectedBug::TransferEpochReused) => last,
         Some((id, epoch)) if epoch < i16::MAX - 1 => (id, epoch + 1),
         _ => (producer_ids::generate(&context.shard).map_err(TransferError::Append)?, 0),
     };
@@ -196,7 +196,7 @@ async fn build_batch(
     let producer = Producer { id: transfer.producer_id, epoch: transfer.producer_epoch, base_sequence: 0 };
     let mut builder = BatchBuilder::new(Codec::None).producer(producer);
     let empty_bytes = builder.size();
-    let letters = queue.machine.borrow().dead_letters(TRANSFER_RECORDS_MAX);
+    let letters = queue.machine.borrow().dead_letters(TRANSFER_RECORDS_MAX.count());
     let mut reader = Reader::new(&queue.partition, Isolation::Uncommitted, ClientKey::UNKNOWN);
     let (mut covered, mut records, mut decoded) = (Vec::<Range<i64>>::new(), Vec::new(), 0..0);
     for letter in letters {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use broker_queue::limits::PRIORITY_LEVELS;
 use broker_queue::{AcquiredRange, Acquisition, BatchContent, Horizon, Readiness, RecordInfo, Step};
 use bytes::Bytes;
+use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::resource::ClientKey;
 use reactor::sync::Permit;
 use siphasher::sip::SipHasher13;
@@ -281,7 +282,8 @@ impl Queue {
 
     /// Returns the time against which records expire. Like retention, it does not follow a jump of the clock.
     fn record_time_ms(&self) -> i64 {
-        self.partition.log.age_clock().now_for_records().0
+        let error_ms = if is_injected(InjectedBug::EarlyExpiry) { 200 } else { 0 };
+        self.partition.log.age_clock().now_for_records().0 + error_ms
     }
 }
 

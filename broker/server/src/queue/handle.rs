@@ -216,7 +216,9 @@ impl Queue {
 
     pub(super) fn close(&self) {
         self.is_closed.set(true);
-        self.charge(0);
+        if !is_injected(InjectedBug::QueueMemoryLeaked) {
+            self.charge(0);
+        }
         self.save_last_events();
         self.changed.notify_all();
     }

@@ -64,6 +64,11 @@ impl Queues {
         self.used_bytes.get()
     }
 
+    /// Returns the queue of a group on a partition, if this shard has loaded it and still owns it.
+    pub fn loaded(&self, partition: PartitionId, group: &str) -> Option<Rc<Queue>> {
+        self.owners.borrow().get(&partition).filter(|owner| owner.is_current())?.queue(group)
+    }
+
     /// Returns the latest metrics of all queues on the node. Only one shard has them.
     pub fn series(&self) -> Option<Arc<QueueSeries>> {
         self.series.borrow().clone()

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use futures_util::future::select;
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::sync::Notify;
-use reactor::{Knob, Priority, SchedulingGroup};
+use reactor::{Priority, SchedulingGroup};
 use storage::Watch;
 use storage::types::{LeaderEpoch, Offset};
 use tracing::{error, warn};
@@ -26,12 +26,10 @@ use super::handle::Queue;
 use super::journal::{Journal, now_ms};
 use super::state_log::{StateWriter, WriteKind};
 use crate::context::Context;
+use crate::limits::QUEUE_SNAPSHOT_AFTER_BYTES_MIN;
 
 /// The longest time between two runs of the maintenance task.
 const MAINTENANCE_INTERVAL_MS: i64 = 1_000;
-/// The size of the updates since the last snapshot below which no snapshot is taken. The share
-/// coordinator keeps these updates in memory.
-const SNAPSHOT_AFTER_BYTES_MIN: Knob = Knob::new("QUEUE_SNAPSHOT_AFTER_BYTES_MIN", 4 << 10, 1..512);
 /// The interval at which a new leader checks whether its high watermark is established.
 const ESTABLISHED_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -123,7 +121,7 @@ impl Owner {
         self.status_changed.notify_all();
     }
 
-    fn is_current(&self) -> bool {
+    pub(super) fn is_current(&self) -> bool {
         self.journal.check_open().is_ok() && self.partition.leadership() == self.leadership
     }
 
@@ -157,7 +155,7 @@ impl Owner {
             self.journal.start_write().await;
             // A closed owner has dropped its queues, and must not write a snapshot without them.
             self.journal.check_open().ok()?;
-            let is_snapshot = update_bytes > SNAPSHOT_AFTER_BYTES_MIN.count().max(2 * snapshot_bytes);
+            let is_snapshot = update_bytes > QUEUE_SNAPSHOT_AFTER_BYTES_MIN.count().max(2 * snapshot_bytes);
             let (write, queues) = (self.encode(is_snapshot), self.queues());
             let kind = if is_snapshot {
                 (snapshot_bytes, update_bytes) = (write.len(), 0);
@@ -296,8 +294,11 @@ impl Owner {
         if !self.partition.config().retention_consumed || now_ms() < self.next_deletion_ms.get() {
             return;
         }
-        let needed_from = |queue: &Rc<Queue>| queue.machine.borrow().committed_start_offset();
-        let Some(Some(consumed)) = self.queues.borrow().values().map(needed_from).min() else { return };
+        let needed_from = |queue: Rc<Queue>| queue.machine.borrow().committed_start_offset();
+        let needed = self.queues().into_iter().map(needed_from);
+        let consumed =
+            if is_injected(InjectedBug::RetentionFollowsFastestGroup) { needed.max() } else { needed.min() };
+        let Some(Some(consumed)) = consumed else { return };
         // A follower that falls below the log start offset loses its producer state.
         let offset = consumed.min(self.partition.lowest_in_sync_end());
         if offset > self.partition.log_start_offset() {

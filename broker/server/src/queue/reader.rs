@@ -5,6 +5,7 @@ use std::ops::Range;
 
 use broker_shard::limits::DECOMPRESSED_BATCH_BYTES_MAX;
 use broker_shard::partition::{Isolation, Partition, RackReplica, ReadSpec};
+use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::resource::ClientKey;
 use storage::LogRead;
 use wire::kafka::ErrorCode;
@@ -100,8 +101,9 @@ impl<'a> Reader<'a> {
             if header.attributes.is_control() {
                 aborted_producers.remove(&header.producer_id);
             }
-            let is_aborted =
-                header.attributes.is_transactional() && aborted_producers.contains(&header.producer_id);
+            let is_aborted = header.attributes.is_transactional()
+                && aborted_producers.contains(&header.producer_id)
+                && !is_injected(InjectedBug::AbortedRecordDelivered);
             let is_deliverable = !(is_aborted || header.attributes.is_control() || header.is_empty_batch());
             self.batches.push(ReadBatch { batch, is_deliverable });
         }

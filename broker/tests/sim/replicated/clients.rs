@@ -80,13 +80,13 @@ pub(super) fn writes_once(producer: i64) -> bool {
 }
 
 /// A client of one partition, which tracks its leader or coordinator.
-struct RoutingClient {
+pub(super) struct RoutingClient {
     shared: Shared,
-    random: Random,
-    topic: &'static str,
-    partition: i32,
+    pub(super) random: Random,
+    pub(super) topic: &'static str,
+    pub(super) partition: i32,
     /// The connection to the presumed leader, and its leader epoch.
-    route: Option<(Client, i32)>,
+    pub(super) route: Option<(Client, i32)>,
     /// The connection to a node that returned an error. Real clients keep it and reuse it if that node
     /// becomes the leader again.
     idle_connection: Option<Client>,
@@ -205,7 +205,7 @@ pub(super) fn offset_fetch_request() -> OffsetFetchRequest {
 }
 
 impl RoutingClient {
-    fn new(shared: &Shared, partition: i32, name: &str) -> Self {
+    pub(super) fn new(shared: &Shared, partition: i32, name: &str) -> Self {
         Self {
             shared: shared.clone(),
             random: Random::new(shared.seed, &format!("{name}-{partition}")),
@@ -240,7 +240,7 @@ impl RoutingClient {
         );
     }
 
-    async fn call_any<R: Request>(&self, version: i16, request: &R) -> Option<R::Response> {
+    pub(super) async fn call_any<R: Request>(&self, version: i16, request: &R) -> Option<R::Response> {
         let mut others = self.shared.addresses.clone();
         others
             .retain(|address| self.unresponsive.get() != Some(*address) || self.shared.addresses.len() == 1);
@@ -254,7 +254,7 @@ impl RoutingClient {
 
     /// Looks up the leader if it is unknown, after a random delay. Returns its epoch, or `None` if there is
     /// no leader.
-    async fn route(&mut self) -> Option<i32> {
+    pub(super) async fn route(&mut self) -> Option<i32> {
         if self.route.is_none() {
             pause(&self.random, 60_000).await;
             let topics =
@@ -531,7 +531,7 @@ impl RoutingClient {
         self.route_to_coordinator(0, GROUP).await
     }
 
-    async fn route_to_coordinator(&mut self, key_type: i8, key: &str) -> Option<()> {
+    pub(super) async fn route_to_coordinator(&mut self, key_type: i8, key: &str) -> Option<()> {
         if self.route.is_none() {
             self.connections += 1;
             pause(&self.random, 60_000).await;
@@ -604,7 +604,13 @@ impl RoutingClient {
         if self.shared.ledger.borrow().has_retention { all } else { &all[..1] }
     }
 
-    async fn create_with_retry(&self, name: &str, partitions: i32, replicas: i16, configs: &Configs) {
+    pub(super) async fn create_with_retry(
+        &self,
+        name: &str,
+        partitions: i32,
+        replicas: i16,
+        configs: &Configs,
+    ) {
         while !matches!(
             self.create(name, partitions, replicas, configs).await,
             Some(ErrorCode::None | ErrorCode::TopicAlreadyExists)

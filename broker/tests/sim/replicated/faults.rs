@@ -28,7 +28,7 @@ use super::stale::StalenessChecker;
 use crate::plan::Plan;
 use traps::Trap;
 
-const DISK_BYTES: u64 = 4 << 30;
+pub(super) const DISK_BYTES: u64 = 4 << 30;
 /// Number of simulator steps between two checks of the brokers' internal state.
 const STEPS_PER_CHECK: u64 = 50;
 
@@ -112,6 +112,8 @@ pub(super) fn config(seed: u64, node: usize, count: usize, options: NodeOptions)
         ("log.cleaner.backoff.ms", random.range(100..600).to_string()),
         ("offsets.retention.check.interval.ms", "1000".to_owned()),
         ("transaction.state.log.num.partitions", "2".to_owned()),
+        ("share.coordinator.state.topic.num.partitions", "2".to_owned()),
+        ("group.share.min.record.lock.duration.ms", "100".to_owned()),
         ("log.retention.check.interval.ms", "500".to_owned()),
     ] {
         settings.set(name, &value, None).expect("invalid setting");

@@ -18,6 +18,7 @@ mod faults;
 mod inspect;
 mod ledger;
 mod operator;
+pub(crate) mod queues;
 mod stale;
 mod test_cluster;
 pub(crate) mod transactions;

@@ -14,7 +14,7 @@ use reactor::injected_bugs::InjectedBug;
 use reactor::sim::{DetachedDisk, MachineId, Options, Simulation};
 use reactor::{OpenOptions, blocking, sleep};
 
-use super::faults::{NodeOptions, address, config};
+use super::faults::{DISK_BYTES, NodeOptions, address, config};
 use super::inspect;
 
 pub(super) const SECOND: Duration = Duration::from_secs(1);
@@ -28,6 +28,8 @@ pub(super) struct TestCluster {
     pub(super) nodes: usize,
     /// The options for nodes that are started from now on.
     pub(super) options: NodeOptions,
+    /// The shard count of nodes that are started from now on.
+    pub(super) shards: u32,
     pending_action: Rc<RefCell<Option<Action>>>,
     processes: Rc<RefCell<Vec<Option<Process>>>>,
 }
@@ -40,7 +42,7 @@ struct Process {
 
 impl TestCluster {
     /// Starts a cluster, runs `case` once it has bootstrapped, and returns the result. Panics after `timeout`
-    /// of virtual time.
+    /// of virtual time. A single node runs standalone.
     pub(super) fn run<T: 'static>(
         seed: u64,
         nodes: usize,
@@ -48,23 +50,30 @@ impl TestCluster {
         timeout: Duration,
         case: impl AsyncFnOnce(TestCluster) -> T + 'static,
     ) -> T {
+        let prepare =
+            |sim: &Simulation, _: &mut NodeOptions| injected.into_iter().for_each(|bug| sim.inject_bug(bug));
+        Self::run_prepared(seed, nodes, prepare, timeout, case)
+    }
+
+    /// Like [`Self::run`], but lets `prepare` set knobs and options before the nodes start.
+    pub(super) fn run_prepared<T: 'static>(
+        seed: u64,
+        nodes: usize,
+        prepare: impl FnOnce(&Simulation, &mut NodeOptions),
+        timeout: Duration,
+        case: impl AsyncFnOnce(TestCluster) -> T + 'static,
+    ) -> T {
         crate::init_logging();
-        let sim = Simulation::new(Options::new(seed));
-        injected.inspect(|bug| sim.inject_bug(*bug));
+        let (sim, mut options) = (Simulation::new(Options::new(seed)), NodeOptions::default());
+        prepare(&sim, &mut options);
         simulated::reset_votes();
         let processes = Rc::new(RefCell::new((0..nodes).map(|_| None).collect()));
         let (cluster, outcome) = (
-            TestCluster {
-                seed,
-                nodes,
-                options: NodeOptions::default(),
-                pending_action: Rc::default(),
-                processes,
-            },
+            TestCluster { seed, nodes, options, shards: 2, pending_action: Rc::default(), processes },
             Rc::new(RefCell::new(None)),
         );
         let start = |node| {
-            let machine = sim.machine(4 << 30, None);
+            let machine = sim.machine(DISK_BYTES, None);
             sim.set_address(machine, address(node).ip());
             cluster.spawn(&sim, machine, node);
             machine
@@ -88,12 +97,14 @@ impl TestCluster {
     fn spawn(&self, sim: &Simulation, machine: MachineId, node: usize) {
         let ((stop, stopping), (end, ended)) = (async_channel::bounded(1), async_channel::bounded(1));
         self.processes.borrow_mut()[node] = Some(Process { stop, ended });
-        let mut config = config(self.seed, node, self.nodes, self.options);
+        let mut config = config(self.seed, node, self.nodes.max(2), self.options);
+        config.cluster.take_if(|_| self.nodes == 1);
         // Scripted cases choose what finds corruption. They can enable the scrubber dynamically.
         Arc::make_mut(&mut config.settings).set("log.scrubber.io.max.bytes.per.second", "0", None).unwrap();
+        let shards = self.shards;
         sim.start(machine, move || async move {
             let address = config.listeners[0].address;
-            let broker = Broker::start(config, address, 2).await.unwrap();
+            let broker = Broker::start(config, address, shards).await.unwrap();
             let _ = stopping.recv().await;
             broker.stop().await;
             end.close();
@@ -156,6 +167,11 @@ impl TestCluster {
 
     pub(super) async fn kill(&self, node: usize) {
         self.apply(move |sim, machines| sim.kill(machines[node])).await;
+        self.processes.borrow_mut()[node] = None;
+    }
+
+    pub(super) async fn power_cut(&self, node: usize) {
+        self.apply(move |sim, machines| sim.power_cut(machines[node])).await;
         self.processes.borrow_mut()[node] = None;
     }
 

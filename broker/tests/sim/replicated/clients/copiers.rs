@@ -58,8 +58,8 @@ struct Copier {
     sequences: [i32; 4],
 }
 
-/// Why a copier's incarnation ended.
-enum Exit {
+/// Why a producer's incarnation ended.
+pub(in super::super) enum Exit {
     Crashed,
     Rejected(ErrorCode),
 }
@@ -121,7 +121,7 @@ fn table_key([copier, _, attempt]: Attempt) -> u32 {
 impl RoutingClient {
     /// Retries `request` until it succeeds or fails permanently. It goes to the coordinator for the given key
     /// type and key, or to the partition leader if `coordinator` is `None`.
-    async fn call_with_retry<R: Request>(
+    pub(in super::super) async fn call_with_retry<R: Request>(
         &mut self,
         coordinator: Option<(i8, &Str)>,
         version: i16,
