@@ -64,6 +64,12 @@ impl ReadPosition {
         Self { segment, position, validated_to: position, omitted: (0, 0) }
     }
 
+    /// Returns the position of the batch that starts `bytes` bytes into the read, or `None` if the read omits
+    /// part of the segment.
+    pub fn skip(self, bytes: usize) -> Option<Self> {
+        (self.omitted == (0, 0)).then(|| Self::new(self.segment, self.position + bytes as u64))
+    }
+
     /// Returns the range of the segment that holds up to `max_bytes` bytes of the read, after its first
     /// `skipped`.
     pub(super) fn locate(self, skipped: u64, max_bytes: usize) -> Range<u64> {

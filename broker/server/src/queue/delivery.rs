@@ -11,13 +11,15 @@ use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::resource::ClientKey;
 use reactor::sync::Permit;
 use siphasher::sip::SipHasher13;
+use storage::ReadPosition;
 use wire::kafka::ErrorCode;
+use wire::kafka::compression::Codec;
 use wire::kafka::record::Record;
-use wire::kafka::record_batch::Batch;
 
 use super::handle::Queue;
 use super::journal::now_ms;
 use super::reader::{ReadBatch, Reader};
+use crate::net::outgoing::RecordSource;
 
 /// The header with a record's priority, as a decimal number. Higher numbers are delivered first.
 const PRIORITY_HEADER: &[u8] = b"x-priority";
@@ -32,8 +34,8 @@ const READS_MAX: usize = 64;
 const SCAN_AHEAD_TIME: Duration = Duration::from_secs(1);
 /// The pause after a read that returned nothing, which happens when file descriptors run out.
 const EMPTY_READ_DELAY: Duration = Duration::from_millis(10);
-/// The size from which a batch is cut down to its acquired records, if those are less than half of it.
-const TRIMMED_BATCH_BYTES_MIN: usize = 4 << 10;
+/// The size from which a delivery is cut down to its acquired records, if those are at most half of it.
+const TRIMMED_BYTES_MIN: u64 = 4 << 10;
 
 /// How much one call to [`Queue::acquire`] may take.
 #[derive(Debug, Clone, Copy)]
@@ -54,6 +56,9 @@ pub struct AcquireLimits {
 pub struct Delivery {
     /// Whole batches in offset order. They can contain records that the consumer has not acquired.
     pub batches: Vec<Bytes>,
+    /// Where the batches can be read again, if they are a contiguous part of the log. A slow consumer then holds
+    /// no memory for them.
+    pub source: Option<RecordSource>,
     /// The acquired offsets, in ascending order.
     pub acquired: Vec<AcquiredRange>,
     /// Whether this is a single record that has failed often. The consumer should get no other records with it.
@@ -118,8 +123,18 @@ impl Queue {
         }
         let mut acquired = std::mem::take(&mut pending.acquisition.ranges);
         acquired.sort_unstable_by_key(|range| range.offsets.start);
-        let batches = batches.into_values().map(|(batch, records)| trim(batch, records, &acquired)).collect();
-        Ok(Delivery { batches, acquired, is_isolated: pending.acquisition.is_isolated() })
+        let batches: Vec<_> = batches.into_values().collect();
+        let is_trimmed = is_worth_trimming(&batches);
+        let source = contiguous_position(&batches).filter(|_| !is_trimmed).map(|position| RecordSource {
+            shard: self.shard,
+            partition: self.partition.id,
+            position,
+            reader: limits.client,
+        });
+        let bytes =
+            |(read, _): (ReadBatch, u64)| if is_trimmed { trim(read, &acquired) } else { read.batch.bytes };
+        let batches = batches.into_iter().map(bytes).collect();
+        Ok(Delivery { batches, source, acquired, is_isolated: pending.acquisition.is_isolated() })
     }
 
     /// Returns whether [`Self::acquire`] may find records for a consumer.
@@ -190,7 +205,7 @@ impl Queue {
     async fn fill(
         &self,
         acquisition: &mut Acquisition,
-        batches: &mut BTreeMap<i64, (Batch, u64)>,
+        batches: &mut BTreeMap<i64, (ReadBatch, u64)>,
         limits: AcquireLimits,
     ) -> Result<(), ErrorCode> {
         let mut reader = Reader::new(&self.partition, self.isolation(), limits.client);
@@ -245,7 +260,7 @@ impl Queue {
                 });
                 if records > 0 {
                     batch_bytes += added_bytes;
-                    batches.entry(base).or_insert((read.batch, 0)).1 += records;
+                    batches.entry(base).or_insert((read, 0)).1 += records;
                 }
             } else {
                 self.update(|machine| machine.discard_head(offset..read.offsets().end));
@@ -306,13 +321,32 @@ fn number_header(record: &Record, name: &[u8]) -> Option<i64> {
     std::str::from_utf8(&value).ok()?.trim().parse().ok()
 }
 
-/// Removes the records that were not acquired from a batch, if that is cheap and saves much. Otherwise a
-/// consumer that takes one record at a time would receive the whole batch each time.
-fn trim(batch: Batch, acquired_records: u64, acquired: &[AcquiredRange]) -> Bytes {
-    if batch.bytes.len() < TRIMMED_BATCH_BYTES_MIN || acquired_records * 2 > batch.header.record_count as u64
-    {
-        return batch.bytes;
+/// Returns the position of the first batch, if each of the others directly follows its predecessor in the log.
+fn contiguous_position(batches: &[(ReadBatch, u64)]) -> Option<ReadPosition> {
+    let first = batches.first()?.0.position?;
+    let mut next = first;
+    for (read, _) in batches {
+        next = read.position.filter(|position| *position == next)?.skip(read.batch.bytes.len())?;
     }
+    Some(first)
+}
+
+/// Returns whether [`trim`] would about halve a delivery, given its batches and the number of records acquired
+/// from each. Without trimming, a consumer that takes one record at a time would receive a whole batch each time.
+fn is_worth_trimming(batches: &[(ReadBatch, u64)]) -> bool {
+    let (mut total_bytes, mut saved_bytes) = (0, 0);
+    for (read, acquired) in batches {
+        let (bytes, records) = (read.batch.bytes.len() as u64, read.batch.header.record_count.max(1) as u64);
+        total_bytes += bytes;
+        if read.batch.header.codec() == Ok(Codec::None) {
+            saved_bytes += bytes * records.saturating_sub(*acquired) / records;
+        }
+    }
+    total_bytes >= TRIMMED_BYTES_MIN && saved_bytes * 2 >= total_bytes
+}
+
+/// Removes the records that were not acquired from a batch, unless it is compressed.
+fn trim(ReadBatch { batch, .. }: ReadBatch, acquired: &[AcquiredRange]) -> Bytes {
     let is_acquired = |offset: i64| {
         let next = acquired.partition_point(|range| range.offsets.end <= offset);
         acquired.get(next).is_some_and(|range| range.offsets.contains(&offset))

@@ -4,6 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use broker_model::config::share_config::{ShareConfig, SharePriority};
+use broker_model::ids::ShardId;
 use broker_queue::{Acknowledgement, AcquiredRange, DeliveryOrder, Departure, Horizon, Policy};
 use broker_shard::partition::{Isolation, Partition};
 use broker_shard::queues::QueueStats;
@@ -27,6 +28,7 @@ const SMALL_QUEUE_BYTES: usize = 16 << 10;
 pub struct Queue {
     pub(super) group: Str,
     pub(super) partition: Rc<Partition>,
+    pub(super) shard: ShardId,
     pub(super) machine: RefCell<broker_queue::Queue>,
     pub(super) journal: Rc<Journal>,
     config: RefCell<Rc<ShareConfig>>,
@@ -70,6 +72,7 @@ impl Queue {
         let queue = Self {
             group,
             partition,
+            shard: context.shard.index,
             machine: RefCell::new(machine),
             journal,
             config: RefCell::new(Rc::new(config)),

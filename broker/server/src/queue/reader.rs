@@ -7,7 +7,7 @@ use broker_shard::limits::DECOMPRESSED_BATCH_BYTES_MAX;
 use broker_shard::partition::{Isolation, Partition, RackReplica, ReadSpec};
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::resource::ClientKey;
-use storage::LogRead;
+use storage::{LogRead, ReadPosition};
 use wire::kafka::ErrorCode;
 use wire::kafka::record::{Record, Records};
 use wire::kafka::record_batch::{Batch, Batches};
@@ -18,6 +18,8 @@ pub(super) struct ReadBatch {
     pub(super) batch: Batch,
     /// Whether consumers may see its records. Markers, empty batches and aborted batches are not deliverable.
     pub(super) is_deliverable: bool,
+    /// Where the batch can be read again, if that is known.
+    pub(super) position: Option<ReadPosition>,
 }
 
 /// Reads batches, and keeps those of the last read for further calls.
@@ -92,6 +94,7 @@ impl<'a> Reader<'a> {
         aborted.sort_by_key(|transaction| std::cmp::Reverse(transaction.first_offset));
         let mut aborted_producers = BTreeSet::new();
         self.batches.clear();
+        let mut skipped_bytes = 0;
         for batch in Batches::new(bytes) {
             let batch = batch.map_err(|_| ErrorCode::CorruptMessage)?;
             let header = &batch.header;
@@ -105,7 +108,9 @@ impl<'a> Reader<'a> {
                 && aborted_producers.contains(&header.producer_id)
                 && !is_injected(InjectedBug::AbortedRecordDelivered);
             let is_deliverable = !(is_aborted || header.attributes.is_control() || header.is_empty_batch());
-            self.batches.push(ReadBatch { batch, is_deliverable });
+            let position = outcome.position.and_then(|position| position.skip(skipped_bytes));
+            skipped_bytes += header.size;
+            self.batches.push(ReadBatch { batch, is_deliverable, position });
         }
         Ok(self.cached(offset))
     }

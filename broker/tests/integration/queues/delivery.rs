@@ -6,6 +6,7 @@ use rdkafka::producer::Producer as _;
 use wire::kafka::ErrorCode;
 use wire::kafka::batch_builder::NewRecord;
 use wire::kafka::compression::Codec;
+use wire::kafka::share_fetch::ShareFetchRequest;
 
 use super::{attempt, shared_broker};
 use crate::support::admin::eventually;
@@ -34,6 +35,35 @@ fn one_held_record_does_not_stop_the_partition() {
     }
     fast.assert_idle();
     assert_eq!((group.describe(0).start_offset, group.describe(0).lag), (0, 1));
+}
+
+#[test]
+fn consumers_that_read_slowly_keep_their_connections() {
+    const CONSUMERS: i32 = 10;
+    let broker = shared_broker();
+    let group = ShareGroup::create(&broker, 1, &[], &[]);
+    let values: Vec<_> = (0..4 * CONSUMERS).map(|index| vec![index as u8; 1_000_000]).collect();
+    for value in &values {
+        group.produce_records(0, &[new_record(value)]);
+    }
+    // The unread responses exceed the socket buffers and the `unread` pool together.
+    let start_fetch = |index| {
+        let mut consumer = group.consumer(&format!("slow-{index}")).limited_to(4);
+        consumer.request.max_bytes = 8 << 20;
+        let id = consumer.client.send(2, &consumer.request).unwrap();
+        consumer.client.stream().peek(&mut [0]).unwrap();
+        (consumer, id)
+    };
+    let mut consumers: Vec<_> = (0..CONSUMERS).map(start_fetch).collect();
+    std::thread::sleep(Duration::from_millis(1_500));
+    for (consumer, id) in &mut consumers {
+        let response = consumer.client.receive::<ShareFetchRequest>(2, *id).unwrap();
+        let records = delivered(&response);
+        assert!(!records.is_empty());
+        for Delivered { record, .. } in records {
+            assert!(record.value.unwrap() == values[record.offset as usize]);
+        }
+    }
 }
 
 #[test]

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use broker_model::config::share_config::SharePriority;
 use broker_model::metadata::client_quotas::Quota;
+use broker_server::net::outgoing::{self, Part};
 use broker_server::queue::fetch::{FetchRequest, Fetched, fetch};
 use broker_server::queue::sessions::{self, SessionUpdate, SessionView};
 use broker_server::queue::{self, AcquireLimits, AcquiredRange, Delivery};
@@ -27,7 +28,7 @@ use super::{
     CLOSING_EPOCH, NO_LEADER, OPENING_EPOCH, Rejection, admit, group_by_topic, park_or_grow, redirect,
 };
 use crate::handlers::brokers::AsBroker as _;
-use crate::handlers::response::{Response, respond, respond_yielding, throttle_ms};
+use crate::handlers::response::{Response, respond, throttle_ms};
 use crate::handlers::{Context, IncomingRequest, RequestError};
 use crate::limits;
 
@@ -79,12 +80,13 @@ pub async fn handle(
     if !is_parked && bytes == 0 {
         throttle = throttle.max(limits::PARK_FAILED_THROTTLE);
     }
+    let mut records = Vec::new();
     let body = ShareFetchResponse {
         throttle_time_ms: throttle_ms(throttle),
         acquisition_lock_timeout_ms: config.lock_duration_ms,
-        ..build_response(context, request, fetched, acknowledged)
+        ..build_response(context, request, fetched, acknowledged, &mut records)
     };
-    let mut response = respond_yielding(request, body).await?;
+    let mut response = Response::encode_yielding(request.key, &request.header, body, &mut records).await;
     response.throttle = throttle;
     Ok(response)
 }
@@ -151,11 +153,13 @@ async fn reject(
     respond(request, &ShareFetchResponse { error_code, error_message, ..Default::default() })
 }
 
+/// Builds the response. The records of its partitions are added to `external`.
 fn build_response(
     context: &Context,
     request: &IncomingRequest,
     fetched: Fetched,
     acknowledged: Vec<(PartitionId, ErrorCode)>,
+    external: &mut Vec<outgoing::Records>,
 ) -> ShareFetchResponse {
     let mut codes = BTreeMap::new();
     for (id, code) in acknowledged {
@@ -173,6 +177,9 @@ fn build_response(
         let acknowledge_code = acknowledge_code.unwrap_or(ErrorCode::None);
         let cause = result.as_ref().err().copied();
         let (code, delivery) = (cause.map_or(ErrorCode::None, fetch_error_code), result.unwrap_or_default());
+        let records = Records::External { len: delivery.bytes(), id: external.len() };
+        let parts = delivery.batches.into_iter().map(Part::Memory).collect();
+        external.push(outgoing::Records { parts, source: delivery.source });
         let mut leader = |code| redirect(context, request, id, code, &mut node_endpoints);
         let data = PartitionData {
             partition_index: id.index,
@@ -181,7 +188,7 @@ fn build_response(
             acknowledge_error_code: acknowledge_code.code(),
             acknowledge_error_message: explain(acknowledge_code),
             current_leader: leader(code).or_else(|| leader(acknowledge_code)).unwrap_or(NO_LEADER),
-            records: Records::Bytes(delivery.batches),
+            records,
             acquired_records: delivery.acquired.iter().map(acquired_records).collect(),
         };
         (id, data)
