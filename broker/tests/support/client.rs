@@ -22,6 +22,11 @@ impl Client {
         self.0.call(version, request).expect("the request failed")
     }
 
+    /// Returns the connection, for sending a request without waiting for its response.
+    pub fn connection(&mut self) -> &mut wire_client::Client {
+        &mut self.0
+    }
+
     #[track_caller]
     pub fn ping(&mut self) {
         self.call(0, &ApiVersionsRequest::default());

@@ -38,8 +38,8 @@ settings! {
         /// create more groups once its groups use as much memory as remains free. State that a group already
         /// holds is never rejected. If not set, it is raised to 1/32 of the node's memory per shard, up to 256 MiB.
         "groups.bytes" => bytes_max: u64 = Some("25165824"), check: Check::AtLeast(1_048_576);
-        /// The enabled rebalance protocols. Must include classic. Unlike in Kafka, share groups require
-        /// share to be listed.
+        /// The enabled rebalance protocols. Must include classic. As in Kafka, share groups are available
+        /// whether or not share is listed.
         "group.coordinator.rebalance.protocols" => protocols: Vec<String> = Some("classic,consumer,share,streams"),
             check: Check::EachOf(PROTOCOLS);
         /// The session timeout for groups that use the consumer protocol. A member that sends no heartbeat

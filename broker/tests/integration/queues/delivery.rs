@@ -50,14 +50,14 @@ fn consumers_that_read_slowly_keep_their_connections() {
     let start_fetch = |index| {
         let mut consumer = group.consumer(&format!("slow-{index}")).limited_to(4);
         consumer.request.max_bytes = 8 << 20;
-        let id = consumer.client.send(2, &consumer.request).unwrap();
-        consumer.client.stream().peek(&mut [0]).unwrap();
+        let id = consumer.client.connection().send(2, &consumer.request).unwrap();
+        consumer.client.connection().stream().peek(&mut [0]).unwrap();
         (consumer, id)
     };
     let mut consumers: Vec<_> = (0..CONSUMERS).map(start_fetch).collect();
     std::thread::sleep(Duration::from_millis(1_500));
     for (consumer, id) in &mut consumers {
-        let response = consumer.client.receive::<ShareFetchRequest>(2, *id).unwrap();
+        let response = consumer.client.connection().receive::<ShareFetchRequest>(2, *id).unwrap();
         let records = delivered(&response);
         assert!(!records.is_empty());
         for Delivered { record, .. } in records {

@@ -247,18 +247,17 @@ fn new_coordinator_assigns_the_online_partition_first() {
 }
 
 #[test]
-fn share_groups_need_their_protocol_and_the_cluster_version() {
+fn share_groups_need_only_the_cluster_version() {
     let is_advertised = |broker: &Broker| {
         let request =
             ApiVersionsRequest { client_software_name: "a".into(), client_software_version: "1".into() };
         let features = Client::connect(broker.bootstrap()).call(4, &request).finalized_features;
         features.iter().any(|feature| feature.name == "share.version")
     };
-    assert!(is_advertised(&shared_broker()));
+    assert!(is_advertised(&Broker::spawn(&["group.coordinator.rebalance.protocols=classic,consumer"])));
     let nodes = Broker::launch_cluster::<2>(|_| vec!["cluster.version.max=7".to_owned()]);
     nodes.iter().for_each(Broker::wait_ready);
-    let disabled = Broker::spawn(&["group.coordinator.rebalance.protocols=classic,consumer"]);
-    for broker in [&nodes[0], &disabled] {
+    for broker in &nodes {
         let group = new_group(broker, 1);
         assert_eq!(code(heartbeat(&group, "member", 0).error_code), ErrorCode::UnsupportedVersion);
         assert_eq!(code(alter(&group, &[(0, 0)], false).error_code), ErrorCode::UnsupportedVersion);

@@ -33,7 +33,8 @@ pub fn check_protocol_enabled(context: &Context, group_type: GroupType) -> Resul
         GroupType::Share => (image.supports_share_groups(), ""),
         GroupType::Streams => (image.supports_streams_groups(), " Set group.protocol=classic on the client."),
     };
-    let reason = if !context.config.group.has_protocol(name) {
+    // Kafka ignores this setting for share groups, so configurations from Kafka rarely list them.
+    let reason = if group_type != GroupType::Share && !context.config.group.has_protocol(name) {
         format!("The {name} protocol is not enabled in group.coordinator.rebalance.protocols.{advice}")
     } else if !is_supported {
         format!("The {name} protocol requires a newer cluster version. Run `corelane cluster upgrade` first.")
