@@ -39,23 +39,22 @@ fn one_held_record_does_not_stop_the_partition() {
 
 #[test]
 fn consumers_that_read_slowly_keep_their_connections() {
-    const CONSUMERS: i32 = 10;
-    let broker = shared_broker();
-    let group = ShareGroup::create(&broker, 1, &[], &[]);
-    let values: Vec<_> = (0..4 * CONSUMERS).map(|index| vec![index as u8; 1_000_000]).collect();
+    const CONSUMERS: i32 = 4;
+    let broker = Broker::spawn(&["cores=1"]);
+    let group = ShareGroup::create(&broker, 1, &[("max.message.bytes", "20000000")], &[]);
+    let values: Vec<_> = (0..CONSUMERS).map(|index| vec![index as u8; 10_000_000]).collect();
     for value in &values {
         group.produce_records(0, &[new_record(value)]);
     }
     // The unread responses exceed the socket buffers and the `unread` pool together.
     let start_fetch = |index| {
-        let mut consumer = group.consumer(&format!("slow-{index}")).limited_to(4);
-        consumer.request.max_bytes = 8 << 20;
+        let mut consumer = group.consumer(&format!("slow-{index}")).limited_to(1);
         let id = consumer.client.connection().send(2, &consumer.request).unwrap();
         consumer.client.connection().stream().peek(&mut [0]).unwrap();
         (consumer, id)
     };
     let mut consumers: Vec<_> = (0..CONSUMERS).map(start_fetch).collect();
-    std::thread::sleep(Duration::from_millis(1_500));
+    std::thread::sleep(Duration::from_millis(600));
     for (consumer, id) in &mut consumers {
         let response = consumer.client.connection().receive::<ShareFetchRequest>(2, *id).unwrap();
         let records = delivered(&response);
