@@ -11,6 +11,7 @@ const PAGE_RECORDS = 50;
 const STEP_MS = 2000;
 const REASONS = { rejected: "Rejected", "delivery-limit": "Delivery limit", expired: "Expired" };
 const OTHER_GROUPS_WARNING = "Every group that reads the original topic receives the redriven records as new ones.";
+const TOPIC_HINT = "The topic must exist and have errors.deadletterqueue.group.enable=true.";
 
 const records = (number) => `${count(number)} ${number === 1 ? "record" : "records"}`;
 const originText = ({ topic, partition, offset }) => `${topic}-${partition}, offset ${offset}`;
@@ -73,7 +74,9 @@ function revivablePanel(group) {
         `${revivable ? records(revivable) : "No records"} can be delivered again. Without a dead-letter topic, the `,
         "broker remembers the last 10,000 records per partition that were rejected or reached the delivery limit, ",
         "for as long as their topic retains them. ",
-        dead_letter_topic ? [] : [settings, " to keep and inspect them all."],
+        dead_letter_topic
+          ? []
+          : [settings, " and errors.deadletterqueue.copy.record.enable to keep copies of them. ", TOPIC_HINT],
       ),
     ]);
   };

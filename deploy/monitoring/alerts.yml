@@ -186,6 +186,16 @@ groups:
           summary: 'No consumer of share group {{ $labels.group }} takes the {{ $value }} ready records of topic {{ $labels.topic }}'
           description: 'Start the consumers, or delete the group if it is obsolete. See "A queue falls behind" in docs/operations/troubleshooting.md.'
 
+      - alert: CorelaneQueueLocksExpire
+        expr: >-
+          sum by (job, group, topic) (rate(corelane_queue_lock_expired_records_total[15m]))
+          / sum by (job, group, topic) (rate(corelane_queue_delivered_records_total[15m])) > 0.01
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: '{{ $value | humanizePercentage }} of the deliveries to share group {{ $labels.group }} on topic {{ $labels.topic }} end with an expired lock'
+          description: 'Records may be processed several times. See "Record locks expire" in docs/operations/troubleshooting.md.'
+
       - alert: CorelaneQueueBlockedByKey
         expr: sum by (job, group, topic) (corelane_queue_blocked_partitions) > 0
         for: 5m

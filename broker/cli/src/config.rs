@@ -148,7 +148,7 @@ pub(super) fn parse_key_value(text: &str) -> Result<(&str, String), CliError> {
 }
 
 /// Converts a number with an optional unit into the unit that `key` ends in.
-fn convert_unit(key: &str, value: &str) -> Option<u64> {
+pub(super) fn convert_unit(key: &str, value: &str) -> Option<u64> {
     let (number, unit) = value.split_at(value.find(char::is_alphabetic).unwrap_or(value.len()));
     let factor = match (key.rsplit('.').next(), unit) {
         (Some("ms"), "ms" | "") => Some(1),

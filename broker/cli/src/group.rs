@@ -254,7 +254,7 @@ fn commit(cluster: &mut Cluster, id: &str, offsets: &[((Str, i32), i64)]) -> Res
     Ok(())
 }
 
-fn delete(cluster: &mut Cluster, id: &str) -> Result<(), CliError> {
+pub(super) fn delete(cluster: &mut Cluster, id: &str) -> Result<(), CliError> {
     with_retries(|| {
         let response =
             coordinator(cluster, id)?.call(&DeleteGroupsRequest { groups_names: vec![id.into()] })?;

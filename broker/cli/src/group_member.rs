@@ -168,7 +168,10 @@ impl Member {
                 }
                 _ => {
                     let context = || format!("cannot join group {}", &*self.group);
-                    CliError::check(context, response.error_code, None)?;
+                    let hint = (response.error_code == ErrorCode::InconsistentGroupProtocol.code()).then_some(
+                        "it is a share group, which needs --share-group, or its members use incompatible protocols",
+                    );
+                    CliError::check(context, response.error_code, hint)?;
                 }
             }
             self.id = response.member_id.detached();

@@ -1,9 +1,10 @@
-//! `corelane queue`: creates, lists and describes share groups (KIP-932) as work queues.
+//! `corelane queue`: creates, lists, describes and deletes share groups (KIP-932) as work queues.
 //!
 //! # JSON output
 //!
 //! The *figures* of a queue are `lag`, `ready`, `in_flight`, `in_backoff`, `blocked`, `dead_letters_waiting`,
-//! `dead`, `revivable` and `oldest_age_ms`. A figure is null if it is unknown. Kafka reports only `lag`.
+//! `dead`, `revivable`, `expired_locks` (recent ones only) and `oldest_age_ms`. A figure is null if it is unknown.
+//! Kafka reports only `lag`.
 //!
 //! - `queue list` prints an array with one row per group and topic: `group`, `topic`, `state`, `consumers`,
 //!   `dead_letter_topic` (or null) and the figures. A group without a topic has one row, whose `topic` is null.
@@ -20,20 +21,21 @@
 
 mod create;
 mod dead_letters;
-mod settings;
+pub(super) mod settings;
 
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use wire::kafka::ErrorCode;
 use wire::kafka::describe_share_group_offsets::DescribeShareGroupOffsetsResponsePartition as Partition;
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, IfMissing};
 use super::dead_letter::{Origin, OriginReader};
 use super::error::CliError;
 use super::router::Router;
 use super::share_group::{self, GROUP_TYPE, ShareGroup};
 use super::topic::pluralize;
-use super::{config, group, output};
+use super::{config, group, note, output};
 use crate::args::queues::QueueCommand;
 
 /// The figures that the tables show.
@@ -51,6 +53,12 @@ pub(super) fn run(command: &QueueCommand) -> Result<(), CliError> {
             describe(&mut cluster, &group)
         }
         QueueCommand::DeadLetters(args) => dead_letters::run(args),
+        QueueCommand::Delete { group, yes } => {
+            let mut cluster = Cluster::connect_default()?;
+            ShareGroup::get(&mut cluster, group)?;
+            output::confirm(*yes, &format!("Delete {group} and the delivery state of its queues?"))?;
+            group::delete(&mut cluster, group)
+        }
     }
 }
 
@@ -67,7 +75,14 @@ fn list(cluster: &mut Cluster) -> Result<(), CliError> {
         let settings = settings::fetch(cluster, &group.id).unwrap_or_default();
         rows.extend(queue_rows(group, settings::dead_letter_topic(&settings)));
     }
-    output::list(rows, &[&["group", "topic", "consumers"][..], &FIGURES].concat()).and(outcome)
+    output::list(rows, &[&["group", "topic", "consumers"][..], &FIGURES].concat())?;
+    // The table has no columns for these problems.
+    for group in groups.iter().filter(|_| !output::is_json()) {
+        for problem in waiting_dead_letters(group).take(1).chain(expired_locks(group)) {
+            note(&output::sanitize(&format!("group {}: {problem}", group.id)));
+        }
+    }
+    outcome
 }
 
 /// Prints the description of a share group, for both `queue describe` and `group describe`.
@@ -88,7 +103,10 @@ pub(super) fn describe(cluster: &mut Cluster, group: &ShareGroup) -> Result<(), 
             "partitions": assigned.sum::<usize>(),
         })
     });
-    let problems = problems(&group.id, &partitions);
+    let mut problems = missing_topics(cluster, group);
+    problems.extend(waiting_dead_letters(group).chain(expired_locks(group)));
+    problems.extend(partition_problems(&partitions));
+    problems.extend(revivable_records(group));
     description["dead_letter_topic"] = dead_letter_topic.into();
     description["queues"] = queue_rows(group, dead_letter_topic).into();
     description["partitions"] = partitions.into();
@@ -150,16 +168,12 @@ fn partition_row(group: &ShareGroup, topic: &str, partition: &Partition) -> Valu
 }
 
 /// Explains what holds up the records of the given partition rows.
-fn problems(group: &str, partitions: &[Value]) -> Vec<String> {
+fn partition_problems(partitions: &[Value]) -> Vec<String> {
     let mut problems = Vec::new();
     let count = |row: &Value, figure: &str| row[figure].as_u64().unwrap_or(0) as usize;
     for row in partitions {
         let name = format!("partition {} of {}", row["partition"], row["topic"].as_str().unwrap_or_default());
         problems.extend(row["error"].as_str().map(str::to_owned));
-        if let Some(cause) = row["dead_letter_error"].as_str() {
-            let letters = pluralize(count(row, "dead_letters_waiting"), "dead letter");
-            problems.push(format!("{name} has {letters} waiting, because {cause}"));
-        }
         if let Some(offset) = row["blocking_offset"].as_i64() {
             let key =
                 row["blocking_key"].as_str().map_or_else(String::new, |key| format!(" with key {key:?}"));
@@ -170,12 +184,52 @@ fn problems(group: &str, partitions: &[Value]) -> Vec<String> {
             ));
         }
     }
-    let revivable: usize = partitions.iter().map(|row| count(row, "revivable")).sum();
-    if revivable > 0 {
-        problems.push(format!(
-            "{} died without a dead-letter topic; to retry, run `corelane redrive --group {group} --dead`",
-            pluralize(revivable, "record")
-        ));
-    }
     problems
+}
+
+/// Reports the topics that members subscribe to but that do not exist.
+fn missing_topics(cluster: &mut Cluster, group: &ShareGroup) -> Vec<String> {
+    let names: Vec<_> = group.topic_names().into_iter().filter(|name| !group.has_queue_on(name)).collect();
+    let topics = cluster.metadata(Some(&names), IfMissing::Fail).map(|metadata| metadata.topics);
+    let topics = topics.into_iter().flatten();
+    let missing = topics.filter(|topic| topic.error_code == ErrorCode::UnknownTopicOrPartition.code());
+    missing
+        .filter_map(|topic| {
+            Some(format!("a member subscribes to topic {}, which does not exist", topic.name?))
+        })
+        .collect()
+}
+
+/// Reports each partition whose dead letters cannot be written.
+fn waiting_dead_letters(group: &ShareGroup) -> impl Iterator<Item = String> {
+    group.partitions().filter_map(|(topic, partition)| {
+        let (index, queue) = (partition.partition_index, partition.queue.as_ref()?);
+        let cause = queue.dead_letter_error.as_ref()?;
+        let letters = pluralize(queue.dead_letters_waiting as usize, "dead letter");
+        Some(format!("partition {index} of {topic} has {letters} waiting, because {cause}"))
+    })
+}
+
+/// Reports the locks that have expired recently.
+fn expired_locks(group: &ShareGroup) -> Option<String> {
+    let count = group.total(|queue| queue.expired_locks);
+    (count > 0).then(|| {
+        format!(
+            "{} expired recently, so records may be processed more than once; raise \
+             share.record.lock.duration.ms, or lower share.partition.max.record.locks so that consumers take \
+             fewer records at a time",
+            pluralize(count, "record lock")
+        )
+    })
+}
+
+/// Reports the records that died without a dead-letter topic.
+fn revivable_records(group: &ShareGroup) -> Option<String> {
+    let example = group.revivable_origins().into_iter().next()?;
+    Some(format!(
+        "{} died without a dead-letter topic, including {example}; to retry, run `corelane redrive --group {} \
+         --dead`",
+        pluralize(group.total(|queue| queue.revivable), "record"),
+        group.id
+    ))
 }

@@ -9,16 +9,18 @@ use wire::kafka::alter_share_group_offsets::{
 use wire::kafka::describe_share_group_offsets::{
     DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequestGroup,
     DescribeShareGroupOffsetsResponsePartition as Partition, DescribeShareGroupOffsetsResponseTopic,
+    DescribedQueue,
 };
 use wire::kafka::share_group_describe::{DescribedShareMember, ShareGroupDescribeRequest};
 use wire::kafka::{ErrorCode, Str};
 
 use super::cluster::{Cluster, CoordinatorType};
 use super::connection::Connection;
+use super::dead_letter::Origin;
 use super::error::CliError;
 use super::offsets::Offsets;
 use super::retry::with_retries;
-use super::{note, output};
+use super::{group, note, output};
 
 /// The group type of share groups in `ListGroups`.
 pub(super) const GROUP_TYPE: &str = "share";
@@ -42,9 +44,15 @@ impl ShareGroup {
 
     /// Like [`Self::find`], but the group must exist.
     pub(super) fn get(cluster: &mut Cluster, id: &str) -> Result<Self, CliError> {
-        Self::find(cluster, id)?.ok_or_else(|| {
-            CliError::Failed(format!("share group {id} does not exist; see `corelane queue list`"))
-        })
+        if let Some(group) = Self::find(cluster, id)? {
+            return Ok(group);
+        }
+        let advice = if group::committed_offsets(cluster, id)?.is_some() {
+            format!("{id} is a consumer group, see `corelane group describe {id}`")
+        } else {
+            "see `corelane queue list`".to_owned()
+        };
+        Err(CliError::Failed(format!("share group {id} does not exist; {advice}")))
     }
 
     /// Describes the given groups. Skips those that are not share groups or that the user may not describe.
@@ -90,6 +98,29 @@ impl ShareGroup {
             .flat_map(|topic| topic.partitions.iter().map(|partition| (&topic.topic_name, partition)))
     }
 
+    /// Adds up a figure of the queues that report it.
+    pub(super) fn total(&self, figure: fn(&DescribedQueue) -> i64) -> usize {
+        let queues = self.partitions().filter_map(|(_, partition)| partition.queue.as_ref());
+        queues.map(|queue| figure(queue).max(0) as usize).sum()
+    }
+
+    /// Returns the revivable records that the broker lists: the last of each partition, then the one before
+    /// that, and so on.
+    pub(super) fn revivable_origins(&self) -> Vec<Origin> {
+        let mut ranked = Vec::new();
+        for (topic, partition) in self.partitions() {
+            let offsets = partition.queue.iter().flat_map(|queue| &queue.revivable_offsets);
+            let origin = |&offset: &i64| Origin {
+                topic: topic.to_string(),
+                partition: partition.partition_index,
+                offset,
+            };
+            ranked.extend(offsets.map(origin).enumerate());
+        }
+        ranked.sort_by_key(|(rank, _)| *rank);
+        ranked.into_iter().map(|(_, origin)| origin).collect()
+    }
+
     pub(super) fn has_queue_on(&self, topic: &str) -> bool {
         self.partitions().any(|(name, _)| *name == topic)
     }
@@ -130,6 +161,16 @@ impl ShareGroup {
     }
 }
 
+/// Fails if a consumer group has the name of a share group that is about to be created.
+pub(super) fn check_name_is_free(cluster: &mut Cluster, id: &str) -> Result<(), CliError> {
+    if group::committed_offsets(cluster, id)?.is_some() {
+        return Err(CliError::Failed(format!(
+            "{id} is a consumer group; choose another name, or delete it with `corelane group delete {id}`"
+        )));
+    }
+    Ok(())
+}
+
 /// Returns the combined figures of some queues as a JSON object. A figure is null unless all of them report it.
 pub(super) fn figures(partitions: &[&Partition]) -> Value {
     let lags = partitions
@@ -148,6 +189,7 @@ pub(super) fn figures(partitions: &[&Partition]) -> Value {
         "dead_letters_waiting": sum(|queue| queue.dead_letters_waiting),
         "dead": sum(|queue| queue.dead),
         "revivable": sum(|queue| queue.revivable),
+        "expired_locks": sum(|queue| queue.expired_locks),
         "oldest_age_ms": queues.iter().flatten().map(|queue| queue.oldest_age_ms).max(),
     })
 }
@@ -162,8 +204,7 @@ pub(super) fn set_start_offsets(
     alter(cluster, id, offsets, false).map(drop)
 }
 
-/// Delivers the records of one queue again that were given up without a dead-letter topic, and returns their
-/// number.
+/// Revives the records of one queue that died without a dead-letter topic, and returns their number.
 pub(super) fn revive(cluster: &mut Cluster, id: &str, topic: &Str, index: i32) -> Result<i64, CliError> {
     alter(cluster, id, &[((topic.clone(), index), 0)], true)
 }

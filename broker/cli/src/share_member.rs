@@ -23,7 +23,7 @@ use super::error::CliError;
 use super::format::Format;
 use super::retry::{RETRY_TIMEOUT, RetryState};
 use super::router::RESPONSE_TIMEOUT;
-use super::share_group::ShareGroup;
+use super::share_group::{self, ShareGroup};
 use super::{fetch, interrupt, json_record, note, output};
 use crate::args::records::{Acknowledgement, ConsumeArgs};
 
@@ -51,6 +51,7 @@ pub(super) fn run(args: &ConsumeArgs, group: &str, format: Format) -> Result<(),
         return Err(CliError::Failed("the broker does not support share groups".to_owned()));
     }
     if matches!(ShareGroup::find(&mut cluster, group), Ok(None)) {
+        share_group::check_name_is_free(&mut cluster, group)?;
         note(&format!(
             "there is no share group {group} yet; a new one skips existing records, unless you set it up \
              with `corelane queue create` or share.auto.offset.reset"

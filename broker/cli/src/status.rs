@@ -8,11 +8,12 @@ use broker_model::activity::Rates;
 use serde_json::{Value, json};
 use wire::kafka::describe_cluster::NodeStatus;
 use wire::kafka::describe_log_dirs::DescribeLogDirsResult;
-use wire::kafka::list_groups::ListGroupsRequest;
+use wire::kafka::list_groups::{ListGroupsRequest, ListedGroup};
 
 use super::cluster_state::{Broker, ClusterState, Node};
 use super::error::CliError;
 use super::partition_figures::{add_rates, rates, replica_rates};
+use super::share_group::GROUP_TYPE;
 use super::survey::{BrokerDetails, BrokerSettings, Survey, partition_of};
 use super::topic::pluralize;
 use super::{client_settings, corruption, note};
@@ -41,10 +42,17 @@ pub(super) fn run() -> Result<(), CliError> {
     }
     // The count is complete if every broker that can coordinate a group reports its groups.
     let coordinators = state.brokers.iter().zip(&mut survey.details).filter(|(broker, _)| !broker.is_fenced);
-    let groups: Option<usize> = coordinators.map(|(_, details)| count_groups(details.as_mut()?)).sum();
-    let groups = groups.filter(|_| state.has_controller());
+    let listed: Option<Vec<_>> = coordinators.map(|(_, details)| list_groups(details.as_mut()?)).collect();
+    let listed = listed.filter(|_| state.has_controller());
+    let groups = listed.as_ref().map(|listed| listed.iter().map(Vec::len).sum::<usize>());
     if let Some(groups) = groups {
-        writeln!(out, "{}", pluralize(groups, "consumer group"))?;
+        let all = listed.iter().flatten().flatten();
+        let shared = all.filter(|group| group.group_type.eq_ignore_ascii_case(GROUP_TYPE)).count();
+        write!(out, "{}", pluralize(groups - shared, "consumer group"))?;
+        if shared > 0 {
+            write!(out, ", {}", pluralize(shared, "share group"))?;
+        }
+        writeln!(out)?;
     }
     (report["brokers"], report["groups"]) = (brokers.into(), groups.into());
     survey.finish(report, &out)
@@ -163,10 +171,10 @@ fn summarize_broker(
     Ok(report)
 }
 
-/// Returns the number of groups that a broker coordinates, or `None` if it does not report them.
-fn count_groups(details: &mut BrokerDetails) -> Option<usize> {
+/// Returns the groups that a broker coordinates, or `None` if it does not report them.
+fn list_groups(details: &mut BrokerDetails) -> Option<Vec<ListedGroup>> {
     let groups = details.connection.call(&ListGroupsRequest::default()).ok()?;
-    (groups.error_code == 0).then_some(groups.groups.len())
+    (groups.error_code == 0).then_some(groups.groups)
 }
 
 fn records_bytes(dir: &DescribeLogDirsResult) -> i64 {

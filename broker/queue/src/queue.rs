@@ -142,6 +142,8 @@ pub struct Queue {
     /// The most recent records that were given up without a dead-letter topic.
     dead: RangeSet,
     dead_total: u64,
+    /// The first record that was added to `dead` since [`Queue::take_first_discarded`] was last called.
+    first_discarded: Option<i64>,
     /// The end of the current minute, and the records that have died of the delivery limit in it.
     dead_window: (i64, u64),
     transfer: Option<Transfer>,
@@ -195,6 +197,7 @@ impl Queue {
             draining: None,
             dead: RangeSet::default(),
             dead_total: 0,
+            first_discarded: None,
             dead_window: (i64::MIN, 0),
             transfer: None,
             counts: StateCounts::default(),

@@ -45,7 +45,7 @@ impl<T: Copy + PartialEq> RangeMap<T> {
     }
 
     /// Returns the parts of the ranges that lie within `bounds`, in ascending order.
-    pub(crate) fn within(&self, bounds: Range<i64>) -> impl Iterator<Item = (Range<i64>, T)> {
+    pub(crate) fn within(&self, bounds: Range<i64>) -> impl DoubleEndedIterator<Item = (Range<i64>, T)> {
         let end = bounds.end.max(bounds.start);
         let from = self.ranges.range(..=bounds.start).next_back().map_or(bounds.start, |(first, _)| *first);
         self.ranges

@@ -87,6 +87,10 @@ pub struct QueueStats {
     pub blocking_offset: Option<i64>,
     /// The reason why dead letters cannot be written at the moment, if there is one.
     pub dead_letter_error: Option<String>,
+    /// The highest offsets of the revivable records, in descending order. There are at most 20.
+    pub revivable_offsets: Vec<i64>,
+    /// The number of record locks that have expired since the last five minutes in which none did.
+    pub expired_locks: u64,
 }
 
 /// A request about queues.

@@ -15,7 +15,7 @@ import urllib.request
 
 from harness import WORK, BrokerTestCase, run_cli, eventually, write_file, free_port, openssl
 from helpers import admin_address, await_ready, leave_open, run, small_disk, transactional, cli_json_lines
-from helpers import settle
+from helpers import settle, share_consumer
 
 MONITORING_DIR = pathlib.Path("../../../deploy/monitoring")
 RULES = (MONITORING_DIR / "alerts.yml").read_text()
@@ -73,6 +73,7 @@ class Monitoring(BrokerTestCase):
             "stuck": "--config errors.deadletterqueue.topic.name=dlq.missing",
             "careless": "",
             "trimmed": "",
+            "slow": "--lock-duration 1s --delivery-limit 1000",
             "keyed": "--ordering key --backoff 1h",
         }
         for name, options in queues.items():
@@ -84,6 +85,11 @@ class Monitoring(BrokerTestCase):
         for name in ("healthy", "failing", "stuck", "careless"):
             cli_json_lines(node, f"produce {name}", "x")
             settle(node, name, name, 1, "ACCEPT" if name == "healthy" else "REJECT")
+        cli_json_lines(node, "produce slow", "x")
+        with share_consumer(node, "slow", "slow") as consumer:
+            eventually(lambda: consumer.poll(0.2))
+            eventually(lambda: self.query('corelane_queue_lock_expired_records_total{group="slow"} > 0'))
+        settle(node, "slow", "slow", 1, "ACCEPT")
         cli_json_lines(node, "produce trimmed", "x")
         cli_json_lines(node, "topic trim trimmed --before end -y")
         # The blocked records also take 6.4 MB of queue memory.
@@ -96,6 +102,7 @@ class Monitoring(BrokerTestCase):
             ("DeadLettersWaiting", "stuck"),
             ("QueueDiscardsRecords", "careless"),
             ("QueueLosesRecords", "trimmed"),
+            ("QueueLocksExpire", "slow"),
             ("QueueBlockedByKey", "keyed"),
             ("QueueMemoryHigh", None),
         }

@@ -89,5 +89,9 @@ messages! {
         blocking_offset: i64 [0+] = -1,
         /// The reason why dead letters cannot be written at the moment, if there is one.
         dead_letter_error: Option<Str> [0+],
+        /// The highest offsets of the revivable records, in descending order. There are at most 20.
+        revivable_offsets: Vec<i64> [0+],
+        /// The number of record locks that have expired since the last five minutes in which none did.
+        expired_locks: i64 [0+],
     }
 }

@@ -9,11 +9,13 @@ use super::ServerArgs;
 pub enum QueueCommand {
     /// Set up a share group as a work queue on a topic, or change the settings of an existing one
     #[command(after_help = "\
-A new group reads only committed records, unless you pass --config share.isolation.level=read_uncommitted.
-If the group already reads a topic, it keeps its position there. Use `corelane group reset` to move it.
+A new group reads only committed records, unless you pass --config \
+share.isolation.level=read_uncommitted. If the group already reads a topic, it keeps its position there. Use \
+`corelane group reset` to move it.
 
-Example:
-  corelane queue create billing --topic orders --delivery-limit 4 --backoff 1s,10s,1m --dead-letter-topic dlq.orders")]
+Examples:
+  corelane queue create billing --topic orders --backoff 1s,10s,1m --dead-letter-topic dlq.orders
+  corelane queue create billing --delivery-limit 4")]
     Create(CreateQueueArgs),
     /// List the queues of all share groups, with one row per group and topic
     #[command(visible_alias = "ls")]
@@ -23,8 +25,18 @@ Example:
         /// Share group ID
         group: String,
     },
-    /// Show the latest dead letters of a share group or of a dead-letter topic
+    /// Show the latest dead letters of a share group or of a dead-letter topic; for a group without such a
+    /// topic, show its dead records
     DeadLetters(DeadLettersArgs),
+    /// Delete the delivery state of a share group that has no members; its settings and topics remain
+    #[command(visible_alias = "rm")]
+    Delete {
+        /// Share group ID
+        group: String,
+        /// Skip the confirmation prompt
+        #[arg(long, short)]
+        yes: bool,
+    },
 }
 
 /// Options of `corelane queue create`.
@@ -32,8 +44,8 @@ Example:
 pub struct CreateQueueArgs {
     /// Share group ID
     pub group: String,
-    /// Topic whose records the group processes (repeatable)
-    #[arg(long = "topic", short, value_name = "NAME", required = true, value_delimiter = ',')]
+    /// Topic whose records the group processes (repeatable); required for a new group
+    #[arg(long = "topic", short, value_name = "NAME", value_delimiter = ',')]
     pub topics: Vec<String>,
     /// Where to start: beginning, end, an offset, -N for the last N records of each partition, or a time (see
     /// consume --help)
@@ -49,8 +61,8 @@ pub struct CreateQueueArgs {
     /// group.share.delivery.count.limit]
     #[arg(long, value_name = "N")]
     pub delivery_limit: Option<u16>,
-    /// Delays before the second, third and later deliveries, such as 1s,10s,5m, of which the last repeats; or
-    /// rocketmq for 16 retries from 10s to 2h [default: none]
+    /// Delays before the second, third and later deliveries, such as 1s,10s,5m, of which the last repeats;
+    /// rocketmq for 16 retries from 10s to 2h; or none [default: none]
     #[arg(long, value_name = "DELAY,...")]
     pub backoff: Option<String>,
     /// With key, deliver a record only after the previous record with its key is accepted or dead
@@ -63,8 +75,8 @@ pub struct CreateQueueArgs {
     /// group.share.record.lock.duration.ms]
     #[arg(long, value_name = "DURATION")]
     pub lock_duration: Option<String>,
-    /// Copy dead records to this topic, which is created if it does not exist; by default, its name must start
-    /// with "dlq."
+    /// Copy dead records to this topic, which is created with unlimited retention if it does not exist; by
+    /// default, its name must start with "dlq."; an empty name turns dead letters off
     #[arg(long, value_name = "NAME")]
     pub dead_letter_topic: Option<String>,
     /// Any other group setting (repeatable)
@@ -98,18 +110,24 @@ pub struct DeadLettersArgs {
 #[allow(clippy::struct_excessive_bools, reason = "the flags are independent")]
 #[command(group = ArgGroup::new("copying").multiple(true).conflicts_with_all(["dead", "group"]))]
 #[command(after_help = "\
-The command copies the records that the source has when it starts, and deletes none. It commits its position in the
-consumer group corelane-redrive.SOURCE, in the same transaction as the copies, so the next run continues where this one
+The command copies the records that the source has when it starts, and deletes none. It commits its position in the \
+consumer group corelane-redrive.SOURCE, in the same transaction as the copies, so the next run continues where this one \
 stopped. If a run is killed, consumers with read_uncommitted may see the records of its last transaction twice.
 
 Examples:
-  corelane redrive --from dlq.orders --rate 100                        send dead letters back to where they came from
-  corelane redrive --from dlq.orders --record 0/17                     send one dead letter back
-  corelane redrive --from orders --to orders-wide --from-group billing move the backlog of a group to another topic
-  corelane redrive --group billing --dead                              retry records that died without a dead-letter topic")]
+  Send dead letters back to where they came from:
+    corelane redrive --from dlq.orders --rate 100
+  Send one dead letter back:
+    corelane redrive --from dlq.orders --record 0/17
+  Move the backlog of a group to another topic:
+    corelane redrive --from orders --to orders-wide --from-group billing
+  Revive the dead records of a group that has no dead-letter topic:
+    corelane redrive --group billing --dead")]
+#[command(override_usage = "corelane redrive [OPTIONS] --from <TOPIC>
+       corelane redrive [OPTIONS] --group <GROUP> --dead")]
 pub struct RedriveArgs {
     /// Source topic
-    #[arg(long, value_name = "TOPIC", group = "copying", required_unless_present = "dead")]
+    #[arg(long, value_name = "TOPIC", group = "copying", required_unless_present_any = ["dead", "group"])]
     pub from: Option<String>,
     /// Target topic, in which records are partitioned by key like in the Java client [default: the topic and
     /// partition that each dead letter came from]
@@ -146,8 +164,8 @@ pub struct RedriveArgs {
     /// The share group for --dead
     #[arg(long, short, value_name = "GROUP", requires = "dead")]
     pub group: Option<String>,
-    /// Deliver the records again that the group gave up without a dead-letter topic (the last 10,000 per
-    /// partition)
+    /// Revive the records that died while the group had no dead-letter topic (the last 10,000 per
+    /// partition), so that the group receives them again
     #[arg(long, requires = "group")]
     pub dead: bool,
     /// Show what would be redriven without changing anything

@@ -15,7 +15,7 @@ use crate::position::{Position, Target};
 use crate::router::Router;
 use crate::share_group::{self, ShareGroup};
 use crate::topic::pluralize;
-use crate::{config, group, output, topic};
+use crate::{config, output, topic};
 
 /// The topic setting that allows share groups to write dead letters to a topic.
 const ACCEPTS_DEAD_LETTERS: &str = "errors.deadletterqueue.group.enable";
@@ -28,10 +28,13 @@ pub(super) fn run(args: &CreateQueueArgs) -> Result<(), CliError> {
     }
     let mut router = Router::connect(RETRY_TIMEOUT)?;
     let existing = router.retry(|router| ShareGroup::find(&mut router.cluster, id))?;
-    if existing.is_none() && group::committed_offsets(&mut router.cluster, id)?.is_some() {
-        return Err(CliError::Failed(format!(
-            "{id} is a consumer group; choose another name, or delete it with `corelane group delete {id}`"
-        )));
+    if existing.is_none() {
+        share_group::check_name_is_free(&mut router.cluster, id)?;
+        if args.topics.is_empty() {
+            return Err(CliError::Usage(format!(
+                "share group {id} does not exist; specify a --topic to create it"
+            )));
+        }
     }
     let mut starts = Vec::new();
     for name in &args.topics {
@@ -42,12 +45,17 @@ pub(super) fn run(args: &CreateQueueArgs) -> Result<(), CliError> {
         let is_new = !existing.as_ref().is_some_and(|group| group.has_queue_on(name));
         starts.push((name, is_new.then_some(offsets)));
     }
-    let missing_topic = match &args.dead_letter_topic {
+    let missing_topic = match args.dead_letter_topic.as_deref() {
+        None | Some("") => None,
         Some(name) => (!has_dead_letter_topic(&mut router, name)?).then_some(name),
-        None => None,
     };
 
     let pairs = group_settings(args, existing.is_none(), from)?;
+    if pairs.is_empty() && starts.is_empty() {
+        return Err(CliError::Usage(format!(
+            "share group {id} exists; specify a --topic or a setting to change"
+        )));
+    }
     if !pairs.is_empty() {
         config::alter(&settings::target(id), &pairs, &[])?;
     }
@@ -56,7 +64,8 @@ pub(super) fn run(args: &CreateQueueArgs) -> Result<(), CliError> {
             names: Vec::new(),
             partitions: -1,
             replicas: -1,
-            configs: vec![format!("{ACCEPTS_DEAD_LETTERS}=true")],
+            // A dead letter may be the only copy of its record.
+            configs: vec![format!("{ACCEPTS_DEAD_LETTERS}=true"), "retention.ms=-1".to_owned()],
             if_not_exists: true,
             dry_run: false,
         };
@@ -96,21 +105,50 @@ fn has_dead_letter_topic(router: &mut Router, name: &str) -> Result<bool, CliErr
 /// Returns the group settings that the options stand for, as `key=value`. `--config` overrides the others.
 fn group_settings(args: &CreateQueueArgs, is_new: bool, from: Position) -> Result<Vec<String>, CliError> {
     let delivery_limit = args.delivery_limit.map(|limit| limit.to_string());
+    let backoff = match args.backoff.as_deref() {
+        Some("none") => Some(""),
+        preset @ (None | Some("rocketmq")) => preset,
+        Some(delays) if delays.split(',').all(is_duration) => Some(delays),
+        Some(other) => {
+            return Err(invalid(
+                "--backoff",
+                other,
+                "delays with units such as 1s,10s,5m, rocketmq, or none",
+            ));
+        }
+    };
+    if let Some(text) = args.lock_duration.as_deref().filter(|text| !is_duration(text)) {
+        return Err(invalid("--lock-duration", text, "a duration with a unit, such as 30s or 10m"));
+    }
+    let dead_letter_topic = args.dead_letter_topic.as_deref();
     let implied = [
         ("share.auto.offset.reset", (is_new && from == Position::Beginning).then_some("earliest")),
         // Otherwise the group would also receive the copies that an interrupted redrive has aborted.
         ("share.isolation.level", is_new.then_some("read_committed")),
         ("share.delivery.count.limit", delivery_limit.as_deref()),
-        ("share.redelivery.backoff.ms", args.backoff.as_deref()),
+        ("share.redelivery.backoff.ms", backoff),
         ("share.ordering", args.ordering.as_deref()),
         ("share.priority", args.priority.as_deref()),
         ("share.record.lock.duration.ms", args.lock_duration.as_deref()),
-        (DEAD_LETTER_TOPIC, args.dead_letter_topic.as_deref()),
-        ("errors.deadletterqueue.copy.record.enable", args.dead_letter_topic.as_ref().map(|_| "true")),
+        (DEAD_LETTER_TOPIC, dead_letter_topic),
+        (
+            "errors.deadletterqueue.copy.record.enable",
+            dead_letter_topic.filter(|name| !name.is_empty()).map(|_| "true"),
+        ),
     ];
     let explicit = args.configs.iter().map(|pair| config::parse_key_value(pair));
     let explicit = explicit.collect::<Result<Vec<_>, _>>()?;
     let implied = implied.into_iter().filter(|(name, _)| explicit.iter().all(|(key, _)| key != name));
     let implied = implied.filter_map(|(name, value)| Some(format!("{name}={}", value?)));
     Ok(implied.chain(args.configs.iter().cloned()).collect())
+}
+
+/// Returns whether `text` is zero or a number with a unit of time. A plain number would mean milliseconds, which
+/// is rarely intended.
+fn is_duration(text: &str) -> bool {
+    config::convert_unit("ms", text).is_some_and(|ms| ms == 0 || text.ends_with(char::is_alphabetic))
+}
+
+fn invalid(option: &str, value: &str, expected: &str) -> CliError {
+    CliError::Usage(format!("invalid value '{value}' for {option}: expected {expected}"))
 }

@@ -10,13 +10,16 @@
 //! - `content`: `copied` if the dead letter holds the key, value and headers, `origin` if they were read from
 //!   the origin, or `missing` if that failed. In the last case, `error` says why.
 //! - `redriven`: whether a redrive has passed the dead letter, or null if the user may not see that.
+//!
+//! For a group without a dead-letter topic, the command shows the dead records that the broker lists. `topic` is
+//! then null, and each entry has only `group`, `origin`, `content`, `error` and the record's key, value and headers.
 
 use std::time::Duration;
 
 use serde_json::{Value, json};
 use wire::kafka::record::Record;
 
-use super::settings;
+use super::{settings, waiting_dead_letters};
 use crate::args::queues::DeadLettersArgs;
 use crate::args::records::SearchArgs;
 use crate::dead_letter::{self, HEADER_PREFIX, Origin, OriginReader};
@@ -24,6 +27,8 @@ use crate::error::CliError;
 use crate::position::now_ms;
 use crate::redrive::checkpoint;
 use crate::router::Router;
+use crate::share_group::ShareGroup;
+use crate::topic::pluralize;
 use crate::{json_record, note, output, search};
 
 /// How long an origin may be unreadable before its dead letter is shown without it.
@@ -35,12 +40,25 @@ const CONTENT_FIELDS: [&str; 5] = ["key", "key_base64", "value", "value_base64",
 
 pub(super) fn run(args: &DeadLettersArgs) -> Result<(), CliError> {
     let mut router = Router::connect(RETRY_TIMEOUT)?;
-    let topic = match (&args.topic, &args.group) {
-        (Some(topic), _) => topic.clone(),
-        (None, group) => topic_of(&mut router, group.as_deref().unwrap_or_default())?,
+    if let Some(topic) = &args.topic {
+        return show_topic(args, &mut router, topic);
+    }
+    let id = args.group.as_deref().unwrap_or_default();
+    let settings = settings::fetch(&mut router.cluster, id)?;
+    let Some(topic) = settings::dead_letter_topic(&settings) else {
+        return show_revivable(args, &mut router, id);
     };
+    if !output::is_json()
+        && let Ok(Some(group)) = ShareGroup::find(&mut router.cluster, id)
+    {
+        waiting_dead_letters(&group).for_each(|problem| note(&output::sanitize(&problem)));
+    }
+    show_topic(args, &mut router, topic)
+}
+
+fn show_topic(args: &DeadLettersArgs, router: &mut Router, topic: &str) -> Result<(), CliError> {
     let query = SearchArgs {
-        topic: topic.clone(),
+        topic: topic.to_owned(),
         headers: args.group.iter().map(|group| format!("{HEADER_PREFIX}group={group}")).collect(),
         from: "beginning".to_owned(),
         until: "end".to_owned(),
@@ -51,9 +69,9 @@ pub(super) fn run(args: &DeadLettersArgs) -> Result<(), CliError> {
         cursor: args.cursor.clone(),
         ..SearchArgs::default()
     };
-    let checkpoints = checkpoint::fetch(&mut router, &topic, false).ok();
+    let checkpoints = checkpoint::fetch(router, topic, false).ok();
     let render = |partition, record: &Record, _: Option<&str>| {
-        let mut letter = describe(&topic, partition, record);
+        let mut letter = describe(topic, partition, record);
         let is_redriven = checkpoints.as_ref().map(|checkpoints| {
             checkpoints.get(&partition).is_some_and(|checkpoint| checkpoint.covers(record.offset))
         });
@@ -64,7 +82,7 @@ pub(super) fn run(args: &DeadLettersArgs) -> Result<(), CliError> {
     let summary = search::find(&query, &render, &mut |rendered| {
         let mut letter: Value = serde_json::from_slice(rendered).unwrap_or_default();
         if letter["content"] == "missing" {
-            add_original(&mut letter, &mut router, &mut origins);
+            add_original(&mut letter, router, &mut origins);
         }
         let size_bytes = letter.to_string().len();
         letters.push(letter);
@@ -74,7 +92,9 @@ pub(super) fn run(args: &DeadLettersArgs) -> Result<(), CliError> {
         let page = json!({ "topic": topic, "cursor": summary.cursor, "dead_letters": letters });
         return output::print(&page, |_| String::new());
     }
-    let columns = ["record", "age_ms", "origin", "reason", "deliveries", "redriven", "key", "value"];
+    let mut columns =
+        vec!["record", "age_ms", "group", "origin", "reason", "deliveries", "redriven", "key", "value"];
+    columns.retain(|column| *column != "group" || args.group.is_none());
     output::list(letters.iter().map(row).collect(), &columns)?;
     if let Some(cursor) = summary.cursor {
         note(&format!("for older dead letters, add --cursor {cursor}"));
@@ -82,14 +102,35 @@ pub(super) fn run(args: &DeadLettersArgs) -> Result<(), CliError> {
     Ok(())
 }
 
-fn topic_of(router: &mut Router, group: &str) -> Result<String, CliError> {
-    let settings = settings::fetch(&mut router.cluster, group)?;
-    settings::dead_letter_topic(&settings).map(str::to_owned).ok_or_else(|| {
-        CliError::Failed(format!(
-            "group {group} has no dead-letter topic; to retry the records that it gave up, run `corelane \
-             redrive --group {group} --dead`"
-        ))
-    })
+/// Shows the dead records of a group that has no dead-letter topic, by reading them from their origins.
+fn show_revivable(args: &DeadLettersArgs, router: &mut Router, id: &str) -> Result<(), CliError> {
+    let Some(group) = ShareGroup::find(&mut router.cluster, id)? else {
+        return Err(CliError::Failed(format!(
+            "share group {id} does not exist; see `corelane queue list`, or name a dead-letter topic with --topic"
+        )));
+    };
+    group.partitions().try_for_each(|(topic, partition)| group.check(topic, partition))?;
+    let (mut letters, mut origins) = (Vec::new(), OriginReader::default());
+    for origin in group.revivable_origins().into_iter().take(args.count as usize) {
+        let mut letter =
+            json!({ "group": id, "origin": origin_json(&origin), "content": "missing", "error": null });
+        add_original(&mut letter, router, &mut origins);
+        letters.push(letter);
+    }
+    if output::is_json() {
+        let page = json!({ "topic": null, "cursor": null, "dead_letters": letters });
+        return output::print(&page, |_| String::new());
+    }
+    output::list(letters.iter().map(row).collect(), &["origin", "key", "value"])?;
+    let revivable = pluralize(group.total(|queue| queue.revivable), "dead record");
+    note(&format!(
+        "group {id} has no dead-letter topic; `corelane redrive --group {id} --dead` would revive {revivable}"
+    ));
+    Ok(())
+}
+
+fn origin_json(origin: &Origin) -> Value {
+    json!({ "topic": origin.topic, "partition": origin.partition, "offset": origin.offset })
 }
 
 /// Returns the JSON description of a dead letter, apart from what needs further requests.
@@ -99,11 +140,7 @@ fn describe(topic: &str, partition: i32, record: &Record) -> Value {
     let has_content = origin.is_none() || dead_letter::has_copy(record);
     letter["content"] = if has_content { "copied" } else { "missing" }.into();
     letter["error"] = Value::Null;
-    letter["origin"] = origin
-        .map(
-            |origin| json!({ "topic": origin.topic, "partition": origin.partition, "offset": origin.offset }),
-        )
-        .into();
+    letter["origin"] = origin.as_ref().map(origin_json).into();
     letter["group"] = dead_letter::header(record, "group").into();
     letter["delivery_count"] =
         dead_letter::header(record, "delivery.count").and_then(|count| count.parse::<i64>().ok()).into();
@@ -165,6 +202,7 @@ fn row(letter: &Value) -> Value {
         "record": format!("{}/{}", letter["partition"], letter["offset"]),
         "age_ms": letter["timestamp"].as_i64().map(|timestamp| now_ms().saturating_sub(timestamp).max(0)),
         "origin": origin["topic"].as_str().map(|topic| format!("{topic}/{}/{}", origin["partition"], origin["offset"])),
+        "group": letter["group"],
         "reason": letter["reason"],
         "deliveries": letter["delivery_count"],
         "redriven": letter["redriven"],

@@ -15,13 +15,13 @@ pub(super) fn target(group: &str) -> ConfigTarget {
 }
 
 /// Returns those settings of a group that apply to share groups.
-pub(super) fn fetch(cluster: &mut Cluster, group: &str) -> Result<Vec<Setting>, CliError> {
+pub(crate) fn fetch(cluster: &mut Cluster, group: &str) -> Result<Vec<Setting>, CliError> {
     let mut settings = config::describe(cluster, &target(group))?;
     settings.retain(|setting| setting.name.starts_with("share.") || setting.name.starts_with("errors."));
     Ok(settings)
 }
 
-pub(super) fn dead_letter_topic(settings: &[Setting]) -> Option<&str> {
+pub(crate) fn dead_letter_topic(settings: &[Setting]) -> Option<&str> {
     let setting = settings.iter().find(|setting| setting.name == DEAD_LETTER_TOPIC)?;
     setting.value.as_deref().filter(|name| !name.is_empty())
 }

@@ -1,4 +1,4 @@
-//! `corelane redrive --dead`: delivers the records again that a share group gave up without a dead-letter topic.
+//! `corelane redrive --dead`: revives the records that died while a share group had no dead-letter topic.
 //!
 //! Nothing is copied. The broker remembers the offsets of those records, and makes them available again.
 
@@ -6,10 +6,11 @@ use serde_json::json;
 
 use crate::cluster::Cluster;
 use crate::error::CliError;
-use crate::output;
+use crate::queue::settings;
 use crate::retry::with_retries;
 use crate::share_group::{self, ShareGroup};
 use crate::topic::pluralize;
+use crate::{note, output};
 
 pub(super) fn run(id: &str, dry_run: bool) -> Result<(), CliError> {
     let mut cluster = Cluster::connect_default()?;
@@ -33,6 +34,14 @@ pub(super) fn run(id: &str, dry_run: bool) -> Result<(), CliError> {
         };
         partitions.push(json!({ "topic": &**topic, "partition": index, "revived": revived }));
         total += revived;
+    }
+    if total == 0
+        && let Ok(settings) = settings::fetch(&mut cluster, id)
+        && let Some(topic) = settings::dead_letter_topic(&settings)
+    {
+        note(&format!(
+            "group {id} has a dead-letter topic; to retry its records, run `corelane redrive --from {topic}`"
+        ));
     }
     let report = json!({ "group": id, "dry_run": dry_run, "revived": total, "partitions": partitions });
     let verb = if dry_run { "would revive" } else { "revived" };

@@ -109,7 +109,7 @@ pub(super) const QUEUE_FAMILIES: &[Family] = &[
     family! {
         "corelane_queue_lock_expired_records_total",
         "records whose lock expired before they were acknowledged",
-        "grows: renew the locks, or raise `share.record.lock.duration.ms`",
+        "grows: fetch fewer records at a time, renew the locks, or raise `share.record.lock.duration.ms`",
         |_, events| events[QueueEvent::LockExpired as usize]
     },
     family! {

@@ -62,9 +62,9 @@ pub static GROUP_CONFIG: &[Definition] = &[
         "Whether a dead letter contains the key, value and headers of its record. Otherwise it only \
          names the record's topic, partition and offset."),
     group_setting("share.dead.letters.per.minute.max", Kind::Int, "1000", Check::AtLeast(-1),
-        "The number of records per partition and minute that may die of the delivery limit; -1 means \
-         no limit. Further ones are retried a minute later, because mass failure suggests an outage. \
-         Rejected and expired records do not count."),
+        "How many records per partition and minute may become dead by reaching the delivery limit; -1 \
+         means no limit. Further ones are retried a minute later, because mass failure suggests an \
+         outage. Rejected and expired records do not count."),
     group_setting("streams.session.timeout.ms", Kind::Int, "45000", Check::AtLeast(1),
         "The session timeout of streams group members. The broker's group.streams.* settings \
          define the default and the range."),

@@ -68,14 +68,16 @@ impl QueueSettings {
             ("share.partition.max.record.locks", self.locks_min, self.locks, self.locks_max),
         ];
         for (name, min, default, max) in bounds {
-            let (side, bound) = match group_override(name).unwrap_or(default) {
-                value if value < min => ("greater", "group.share.min."),
-                value if value > max => ("less", "group.share.max."),
+            let value = group_override(name).unwrap_or(default);
+            let (side, prefix, bound) = match value {
+                _ if value < min => ("greater", "group.share.min.", min),
+                _ if value > max => ("less", "group.share.max.", max),
                 _ => continue,
             };
+            let setting = name.replacen("share.", prefix, 1);
             return Err((
                 name,
-                format!("must be {side} than or equal to {}", name.replacen("share.", bound, 1)),
+                format!("must be {side} than or equal to {setting} ({bound}), but is {value}"),
             ));
         }
         Ok(())

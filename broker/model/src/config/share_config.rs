@@ -73,8 +73,7 @@ impl ShareConfig {
         let text = |name: &str| overrides?.get(name).map(String::as_str);
         let is = |name: &str, value: &str| text(name).is_some_and(|text| text.eq_ignore_ascii_case(value));
         let number = |name: &str| text(name)?.parse::<i32>().ok();
-        let default_limit =
-            if is(BACKOFF, "rocketmq") { ROCKETMQ_BACKOFF_S.len() as i32 + 1 } else { broker.delivery_limit };
+        let default_limit = overrides.and_then(preset_delivery_limit).unwrap_or(broker.delivery_limit);
         Self {
             lock_duration_ms: number("share.record.lock.duration.ms").unwrap_or(broker.lock_ms),
             delivery_limit: number("share.delivery.count.limit").unwrap_or(default_limit).clamp(1, 32_767)
@@ -96,6 +95,11 @@ impl ShareConfig {
                 .map_or(1_000, |limit| u64::try_from(limit).unwrap_or(u64::MAX)),
         }
     }
+}
+
+/// Returns the default delivery limit of a group whose backoff is a preset. It replaces the broker's default.
+pub(crate) fn preset_delivery_limit(overrides: &Overrides) -> Option<i32> {
+    overrides.get(BACKOFF)?.eq_ignore_ascii_case("rocketmq").then_some(ROCKETMQ_BACKOFF_S.len() as i32 + 1)
 }
 
 /// Checks the constraints between a group's settings, and between them and the broker's. The error holds the

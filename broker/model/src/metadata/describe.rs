@@ -6,6 +6,7 @@ use crate::config;
 use crate::config::definition::{Definition, Scope, Synonym};
 use crate::config::group_config::GROUP_CONFIG;
 use crate::config::kafka_settings::TUNING;
+use crate::config::share_config::preset_delivery_limit;
 use crate::config::topic_config::{self, Candidate, ConfigSource, Overrides, TOPIC};
 use crate::ids::NodeId;
 use crate::metadata::image::MetadataImage;
@@ -176,13 +177,12 @@ pub fn group(image: &MetadataImage, id: &str) -> Vec<DescribedConfig> {
             .explicit(broker_definition.name)
             .map(|text| inherited(ConfigSource::Static, text));
         let default = inherited(ConfigSource::Default, definition.default.unwrap_or_default());
-        let first = group_value.as_ref().or(static_value.as_ref()).unwrap_or(&default).clone();
-        config_entry(
-            definition,
-            first.value,
-            first.source,
-            group_value.into_iter().chain(static_value).chain([default]).collect(),
-        )
+        let preset =
+            overrides.filter(|_| name == "share.delivery.count.limit").and_then(preset_delivery_limit);
+        let preset = preset.map(|limit| synonym(ConfigSource::Default, &limit.to_string()));
+        let synonyms: Vec<_> =
+            group_value.into_iter().chain(preset).chain(static_value).chain([default]).collect();
+        config_entry(definition, synonyms[0].value.clone(), synonyms[0].source, synonyms)
     };
     GROUP_CONFIG.iter().map(describe).collect()
 }

@@ -105,6 +105,17 @@ impl Queue {
         }
     }
 
+    /// Returns the offsets of the records that [`Self::revive`] would deliver again, in descending order.
+    pub fn revivable_offsets(&self) -> impl Iterator<Item = i64> {
+        self.dead.within(ALL).rev().flat_map(|(range, ())| range.rev())
+    }
+
+    /// Returns the offset of the first record that was given up without a dead-letter topic since the previous
+    /// call.
+    pub fn take_first_discarded(&mut self) -> Option<i64> {
+        self.first_discarded.take()
+    }
+
     /// Delivers the remembered dead records again, as if they were new, and returns their number.
     pub fn revive(&mut self) -> u64 {
         let revived = self.dead.offset_count();
@@ -138,6 +149,7 @@ impl Queue {
         if reason == DeadReason::Expired {
             return;
         }
+        self.first_discarded.get_or_insert(range.start);
         self.counters.discarded += length(&range);
         self.dead_total += length(&range);
         self.dead.insert(range.start.max(self.log_start)..range.end, ());

@@ -181,6 +181,16 @@ fn most_recent_dead_records_can_be_revived() {
 }
 
 #[test]
+fn discarded_records_are_reported_by_offset() {
+    let mut h = with_records(Policy::default(), 6);
+    h.fetch("a", 6);
+    h.acknowledge("a", 3..5, Outcome::Reject);
+    h.acknowledge("a", 1..2, Outcome::Reject);
+    assert_eq!(h.queue.revivable_offsets().collect::<Vec<_>>(), [4, 3, 1]);
+    assert_eq!((h.queue.take_first_discarded(), h.queue.take_first_discarded()), (Some(3), None));
+}
+
+#[test]
 fn key_waits_for_the_commit_of_its_previous_record() {
     let mut h = ordered(DeliveryOrder::Key);
     h.append([Some(1), Some(2), Some(1), None, None, Some(2)].map(|key| (key, 0)));

@@ -21,6 +21,8 @@ use crate::context::Context;
 
 /// The memory below which a queue may grow even if all queues together are at their limit.
 const SMALL_QUEUE_BYTES: usize = 16 << 10;
+/// The number of revivable records whose offsets [`QueueStats`] lists.
+const REVIVABLE_OFFSETS_MAX: usize = 20;
 
 /// The queue of one group on one partition. A consumer is identified by a name that is unique in its group.
 ///
@@ -157,6 +159,8 @@ impl Queue {
             waiting_consumers: self.waiting_consumers.get(),
             blocking_offset: machine.blocking_offset(),
             dead_letter_error: self.dead_letter_error.borrow().clone(),
+            revivable_offsets: machine.revivable_offsets().take(REVIVABLE_OFFSETS_MAX).collect(),
+            expired_locks: self.warnings.lock_expiries.get().recent(now_ms()),
         }
     }
 

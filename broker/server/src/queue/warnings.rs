@@ -1,4 +1,4 @@
-//! Warns about records that a queue drops without processing them, and about a key that blocks it.
+//! Warns about records that a queue drops without processing them, locks that expire, and a key that blocks it.
 
 use std::cell::Cell;
 
@@ -10,6 +10,8 @@ use crate::context::Context;
 
 /// The shortest time between two warnings of the same kind about one queue.
 const WARNING_INTERVAL_MS: i64 = 60_000;
+/// The time without an expired lock after which the earlier ones are no longer reported.
+const LOCK_EXPIRY_MEMORY_MS: i64 = 300_000;
 
 /// The warnings that have been logged about one queue.
 #[derive(Default)]
@@ -17,6 +19,31 @@ pub(super) struct Warnings {
     discarded: Warning,
     deleted: Warning,
     blocked: Warning,
+    lock_expired: Warning,
+    pub(super) lock_expiries: Cell<LockExpiries>,
+}
+
+/// Counts expired locks for as long as they keep expiring, so that a problem that is over is not reported.
+#[derive(Clone, Copy, Default)]
+pub(super) struct LockExpiries {
+    total: u64,
+    recent: u64,
+    /// The monotonic time at which `recent` is forgotten.
+    forget_ms: i64,
+}
+
+impl LockExpiries {
+    pub(super) fn recent(self, now_ms: i64) -> u64 {
+        if now_ms < self.forget_ms { self.recent } else { 0 }
+    }
+
+    fn with_total(self, total: u64, now_ms: i64) -> Self {
+        if total <= self.total {
+            return self;
+        }
+        let recent = self.recent(now_ms) + total - self.total;
+        Self { total, recent, forget_ms: now_ms + LOCK_EXPIRY_MEMORY_MS }
+    }
 }
 
 #[derive(Default)]
@@ -50,14 +77,26 @@ impl Warning {
 impl Queue {
     /// Logs the warnings that are due. Each reports all records since the previous one of its kind.
     pub(super) fn log_warnings(&self, context: &Context) {
-        let (machine, limiter) = (self.machine.borrow(), &context.shard.log_limiter);
-        let (Warnings { discarded, deleted, blocked }, counters) = (&self.warnings, machine.counters());
+        let (mut machine, limiter) = (self.machine.borrow_mut(), &context.shard.log_limiter);
+        let (Warnings { discarded, deleted, blocked, lock_expired, lock_expiries }, counters) =
+            (&self.warnings, machine.counters());
         let (group, log) = (&self.group, &self.partition.log);
         if let Some(records) = discarded.due_increase(counters.discarded)
             && limiter.allows()
         {
             discarded.mark_logged(counters.discarded);
-            warn!(%group, partition = %log.name(), records, "a queue without a dead-letter topic gave up records");
+            let first_offset = machine.take_first_discarded();
+            warn!(
+                %group, partition = %log.name(), records, first_offset,
+                "a queue without a dead-letter topic gave up records"
+            );
+        }
+        lock_expiries.set(lock_expiries.get().with_total(counters.lock_expired, now_ms()));
+        if let Some(records) = lock_expired.due_increase(counters.lock_expired)
+            && limiter.allows()
+        {
+            lock_expired.mark_logged(counters.lock_expired);
+            warn!(%group, partition = %log.name(), records, "locks expired before the records were acknowledged");
         }
         if let Some(records) = deleted.due_increase(counters.deleted)
             && limiter.allows()
@@ -72,5 +111,18 @@ impl Queue {
             blocked.postpone();
             warn!(%group, partition = %log.name(), offset, "a queue is blocked by the records that wait for one key");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn expired_locks_are_forgotten_after_a_quiet_period() {
+        let expiries = LockExpiries::default().with_total(3, 0).with_total(5, 10).with_total(5, 20);
+        let quiet_ms = 10 + LOCK_EXPIRY_MEMORY_MS;
+        assert_eq!((expiries.recent(quiet_ms - 1), expiries.recent(quiet_ms)), (5, 0));
+        assert_eq!(expiries.with_total(6, quiet_ms).recent(quiet_ms), 1);
     }
 }

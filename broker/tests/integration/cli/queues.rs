@@ -92,6 +92,42 @@ fn records_are_retried_and_dead_lettered_as_created() {
         broker.text(&format!("queue dead-letters billing --cursor {}", page["cursor"].as_str().unwrap()));
     assert!(older.lines().count() == 2 && older.contains("orders/0/1  rejected"), "{older}");
     assert_eq!(broker.json("queue dead-letters other --topic dlq.orders")["dead_letters"], json!([]));
+    assert!(broker.text("queue dead-letters --topic dlq.orders").contains("billing  orders/0/1"));
+    assert_eq!(broker.json("config get retention.ms --topic dlq.orders")[0]["value"], "-1");
+}
+
+#[test]
+fn existing_queue_is_changed_and_deleted() {
+    let broker = Broker::spawn(&[]);
+    broker.text("topic create orders");
+    broker.text("queue create billing --topic orders --backoff rocketmq --dead-letter-topic dlq.orders");
+    let limit = || broker.json("config get share.delivery.count.limit --group billing")[0]["value"].clone();
+    assert_eq!(limit(), "17");
+    broker.text("queue create billing --backoff none --dead-letter-topic=");
+    assert_eq!(limit(), "5");
+    assert_eq!(broker.json("queue list")[0]["dead_letter_topic"], Value::Null);
+    assert!(broker.text("status").contains("0 consumer groups, 1 share group\n"));
+    broker.assert_fails("consume orders --group billing", 1, "needs --share-group");
+    broker.text("queue delete billing --yes");
+    assert_eq!(broker.json("queue list"), json!([]));
+}
+
+#[test]
+fn expired_locks_are_logged_and_described() {
+    let broker = Broker::spawn(&[]);
+    broker.text("topic create orders");
+    // The record is larger than a pipe's buffer, so a consumer whose output is not read keeps it.
+    broker.produce("orders", &format!("k:{}\n", "x".repeat(100_000)));
+    broker.text("queue create workers --topic orders --lock-duration 1s");
+    assert_eq!(broker.json("queue describe workers")["problems"], json!([]));
+    let mut command = Command::new(PROGRAM);
+    command.args(words("consume orders --share-group workers -s")).arg(broker.bootstrap());
+    let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
+    broker.await_figure("expired_locks", 1);
+    child.kill().unwrap();
+    child.wait().unwrap();
+    assert!(broker.text("queue describe workers").contains("1 record lock expired recently"));
+    broker.await_log("locks expired before the records were acknowledged");
 }
 
 #[test]
@@ -104,12 +140,19 @@ fn invalid_queue_is_not_created() {
     create("readers --topic orders", "readers is a consumer group");
     create("g --topic orders --dead-letter-topic dead", "must start with 'dlq.'");
     create("g --topic orders --dead-letter-topic dlq.plain", "corelane topic alter dlq.plain");
-    create("g --topic orders --backoff soon --dead-letter-topic dlq.new", "share.redelivery.backoff.ms");
+    create("g --topic orders --backoff 31d --dead-letter-topic dlq.new", "share.redelivery.backoff.ms");
     create("g --topic orders --ordering key --priority header", "share.priority");
+    create("g --topic orders --lock-duration 1d", "(43200000), but is 86400000");
+    for option in ["--backoff 1,2", "--backoff soon", "--lock-duration 30"] {
+        broker.assert_fails(&format!("queue create g --topic orders {option}"), 2, "unit");
+    }
+    broker.assert_fails("queue create g --delivery-limit 3", 2, "specify a --topic");
     assert_eq!(broker.text("topic list"), "dlq.plain\norders\n");
     assert_eq!((broker.json("queue list"), broker.json("config get --group g")), (json!([]), json!([])));
-    broker.assert_fails("queue describe readers", 1, "share group readers does not exist");
-    broker.assert_fails("queue dead-letters g", 1, "has no dead-letter topic");
+    broker.assert_fails("queue describe readers", 1, "does not exist; readers is a consumer group");
+    broker.assert_fails("queue delete readers --yes", 1, "readers is a consumer group");
+    broker.assert_fails("consume orders --share-group readers", 1, "readers is a consumer group");
+    broker.assert_fails("queue dead-letters g", 1, "share group g does not exist");
     broker.assert_fails("consume orders --share-group g --from end", 2, "cannot be used with");
 }
 
@@ -182,4 +225,7 @@ fn describe_explains_waiting_dead_letters_and_names_the_blocking_key() {
         described.contains("1 dead letter waiting, because the dead-letter topic dlq.missing does not exist")
             && described.contains("until the record at offset 1 with key \"hot\" is accepted")
     });
+    broker.assert_fails("queue dead-letters workers", 1, "1 dead letter waiting");
+    let listed = Command::new(PROGRAM).args(words("queue list -s")).arg(broker.bootstrap()).output().unwrap();
+    assert!(String::from_utf8_lossy(&listed.stderr).contains("1 dead letter waiting"));
 }

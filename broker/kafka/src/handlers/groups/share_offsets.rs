@@ -173,6 +173,8 @@ fn described_queue(stats: QueueStats) -> DescribedQueue {
         waiting_consumers: stats.waiting_consumers.cast_signed(),
         blocking_offset: stats.blocking_offset.unwrap_or(-1),
         dead_letter_error: stats.dead_letter_error.map(Str::from),
+        revivable_offsets: stats.revivable_offsets,
+        expired_locks: stats.expired_locks.cast_signed(),
     }
 }
 
