@@ -120,7 +120,12 @@ fn run_under_faults(options: &str) -> serde_json::Value {
             nodes[victim].resume();
         }
         cluster_command_ok(&nodes[victim], &["wait"]);
+        let rejoined = Instant::now();
         await_progress(&nodes[victim], &mut workload, &format!("after {what}"));
+        println!(
+            "round {round}: and again {} ms after the node had rejoined",
+            rejoined.elapsed().as_millis()
+        );
     }
     workload.stop_producing();
     let results = workload.verify();
