@@ -26,6 +26,7 @@
 mod backlog;
 mod codec;
 mod holds;
+mod isolation;
 mod keys;
 pub mod limits;
 mod policy;

@@ -18,5 +18,8 @@ pub const DEAD_RECORDS_MAX: u64 = 10_000;
 /// The longest time by which a lock or backoff is extended so that it can share a timer with others.
 pub const TIMER_SLACK_MS_MAX: i64 = 100;
 
+/// The longest time for which a consumer gets no records, in order to keep a suspect apart from others.
+pub const ISOLATION_MS_MAX: i64 = 5_000;
+
 /// How long a deleted queue is remembered, so that a delayed command cannot create it again.
 pub const TOMBSTONE_LIFETIME_MS: i64 = 3_600_000;

@@ -6,14 +6,14 @@ pub(crate) mod persistence;
 pub(crate) mod scanning;
 pub(crate) mod settlement;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Range;
-use std::rc::Rc;
 
 use reactor::injected_bugs::{InjectedBug, is_injected};
 
 use crate::backlog::Backlog;
 use crate::holds::{HoldId, Holds};
+use crate::isolation::Isolation;
 use crate::keys::Keys;
 use crate::limits::{BLOCKED_RECORDS_MAX, PRIORITY_LEVELS};
 use crate::policy::{DeliveryOrder, Policy};
@@ -124,6 +124,7 @@ pub struct Queue {
     available: BTreeMap<u8, RangeSet>,
     /// The available records that are delivered alone.
     suspects: RangeSet,
+    blocked: RangeSet,
     archiving: RangeSet,
     holds: Holds,
     /// The scanned records that were never delivered, by priority level. Empty unless priorities are in use.
@@ -135,10 +136,7 @@ pub struct Queue {
     keys: Keys,
     /// The offset from which the keys of unfinished records must be read again.
     rescan_from: Option<i64>,
-    /// The consumers that hold a suspect.
-    isolated: BTreeSet<Rc<str>>,
-    /// The consumer that gets no records until it is idle, so that it can take a suspect.
-    draining: Option<Rc<str>>,
+    isolation: Isolation,
     /// The most recent records that were given up without a dead-letter topic.
     dead: RangeSet,
     dead_total: u64,
@@ -156,7 +154,6 @@ pub struct Queue {
 struct StateCounts {
     acquired: u64,
     backoff: u64,
-    blocked: u64,
 }
 
 /// What has changed since the last write was encoded, and what that write will settle.
@@ -186,6 +183,7 @@ impl Queue {
             records: RangeMap::default(),
             available: BTreeMap::new(),
             suspects: RangeSet::default(),
+            blocked: RangeSet::default(),
             archiving: RangeSet::default(),
             holds: Holds::default(),
             backlogs: Vec::new(),
@@ -193,8 +191,7 @@ impl Queue {
             level_cursors: Vec::new(),
             keys: Keys::default(),
             rescan_from: None,
-            isolated: BTreeSet::new(),
-            draining: None,
+            isolation: Isolation::default(),
             dead: RangeSet::default(),
             dead_total: 0,
             first_discarded: None,
@@ -252,7 +249,7 @@ impl Queue {
             ready: available + self.suspects.offset_count() + self.backlog_records + unscanned,
             in_flight: self.counts.acquired,
             in_backoff: self.counts.backoff,
-            blocked: self.counts.blocked,
+            blocked: self.blocked.offset_count(),
             archiving: self.archiving.offset_count(),
             dead: self.dead_total,
             revivable: self.dead.offset_count(),
@@ -272,7 +269,7 @@ impl Queue {
     /// If the queue has stopped scanning because too many records are blocked, returns the offset of a record
     /// that they wait for.
     pub fn blocking_offset(&self) -> Option<i64> {
-        if self.counts.blocked < BLOCKED_RECORDS_MAX {
+        if self.blocked.offset_count() < BLOCKED_RECORDS_MAX {
             return None;
         }
         self.keys.within(ALL).rev().find_map(|offset| self.keys.blocker_of(offset))
@@ -280,7 +277,7 @@ impl Queue {
 
     /// Returns an estimate of the memory that the queue uses.
     pub fn memory_bytes(&self) -> usize {
-        let sets = [&self.suspects, &self.archiving, &self.dead, &self.changes.offsets];
+        let sets = [&self.suspects, &self.blocked, &self.archiving, &self.dead, &self.changes.offsets];
         let set_ranges: usize = self.available.values().chain(sets).map(RangeSet::range_count).sum();
         size_of::<Self>()
             + self.records.range_count() * 40
@@ -301,7 +298,7 @@ impl Queue {
                     self.suspects.remove(range.clone());
                     self.available.entry(old.level).or_default().remove(range.clone());
                 }
-                State::Blocked => self.counts.blocked -= records,
+                State::Blocked => self.blocked.remove(range.clone()),
                 State::Acquired => self.counts.acquired -= records,
                 State::Backoff => self.counts.backoff -= records,
                 State::Archiving(_) => self.archiving.remove(range.clone()),
@@ -324,7 +321,7 @@ impl Queue {
                 self.suspects.insert(range.clone(), ());
             }
             State::Available => self.available.entry(new.level).or_default().insert(range.clone(), ()),
-            State::Blocked => self.counts.blocked += records,
+            State::Blocked => self.blocked.insert(range.clone(), ()),
             State::Acquired => self.counts.acquired += records,
             State::Backoff => self.counts.backoff += records,
             State::Archiving(_) => self.archiving.insert(range.clone(), ()),

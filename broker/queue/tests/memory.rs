@@ -18,9 +18,9 @@ fn isolated_record_in_flight_takes_less_than_60_bytes() {
     let mut queue = Queue::new(Stamp(0, 0), 0, Policy { locks_max: u64::MAX, ..Policy::default() });
     let horizon = Horizon { visible_end: 2 * IN_FLIGHT, admits_new: true, scans_ahead: true };
     for first in (0..2 * IN_FLIGHT).step_by(500) {
-        let mut acquisition = queue.begin("consumer", 500, true);
+        let mut acquisition = queue.begin("consumer", 500, true, 0);
         queue.scan(first, first..first + 500, BatchContent::Opaque);
-        queue.acquire(&mut acquisition, horizon, first..first + 500, &[], first);
+        queue.acquire(&mut acquisition, horizon, first, first..first + 500, &[], first);
         let accept = |offset| Acknowledgement { offsets: offset..offset + 1, outcome: Outcome::Accept };
         queue
             .acknowledge("consumer", &(first..first + 500).step_by(2).map(accept).collect::<Vec<_>>(), 0)

@@ -107,6 +107,8 @@ pub enum QueueRequest {
     Load(Vec<PartitionKey>),
     /// Asks a group's coordinator whether the leader of a partition should have a queue for the group.
     Registration { group: String, partition: PartitionKey },
+    /// Asks the leader of a partition which groups have a queue on it.
+    Groups(PartitionKey),
 }
 
 /// The response to a [`QueueRequest`].
@@ -121,6 +123,8 @@ pub enum QueueResponse {
     Done,
     /// The stamp with which to recreate the queue if it should exist, or a Kafka error code.
     Registration(Result<Option<QueueStamp>, i16>),
+    /// The groups, or `None` if the partition's queues are not loaded.
+    Groups(Option<Vec<String>>),
 }
 
 impl QueueStats {

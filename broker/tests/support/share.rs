@@ -347,6 +347,10 @@ pub fn create_topic(address: &str, name: &str, num_partitions: i32, configs: &[(
 }
 
 pub fn set_configs(address: &str, resource_type: i8, name: &str, configs: &[(&str, &str)]) {
+    assert_eq!(try_set_configs(address, resource_type, name, configs), ErrorCode::None, "{configs:?}");
+}
+
+pub fn try_set_configs(address: &str, resource_type: i8, name: &str, configs: &[(&str, &str)]) -> ErrorCode {
     let config = |(name, value): &(&str, &str)| AlterableConfig {
         name: Str::from(*name),
         config_operation: 0,
@@ -359,7 +363,7 @@ pub fn set_configs(address: &str, resource_type: i8, name: &str, configs: &[(&st
     };
     let request = IncrementalAlterConfigsRequest { resources: vec![resource], validate_only: false };
     let response = Client::connect(address).call(1, &request);
-    assert_eq!(response.responses[0].error_code, 0, "{response:?}");
+    code(response.responses[0].error_code)
 }
 
 /// Returns a record with the current time, and without a key or headers.

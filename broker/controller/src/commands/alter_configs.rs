@@ -115,6 +115,13 @@ impl Command for AlterConfigs {
                 CommandError::new(ErrorCode::InvalidConfig, format!("{name} {why}"))
             })?;
         }
+        if matches!(resource, Resource::Topic(topic) if topic.internal)
+            && topic_config::retains_until_consumed(&updated)
+        {
+            let text =
+                "retention.consumed cannot be set on an internal topic: its coordinator needs the records.";
+            return Err(CommandError::new(ErrorCode::InvalidConfig, text.to_owned()));
+        }
         // An invalid combination that an earlier version accepted must not block unrelated changes.
         if matches!(resource, Resource::Topic(_))
             && let Err(text) = topic_config::check_consistency(&updated)

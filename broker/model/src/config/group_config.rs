@@ -44,7 +44,7 @@ pub static GROUP_CONFIG: &[Definition] = &[
         "Whether a share group receives records of open and aborted transactions."),
     group_setting(OFFSET_RESET, Kind::String, "latest", Check::Any,
         "Where a share group starts reading a topic: earliest, latest, or a duration such as \
-         by_duration:PT1H."),
+         by_duration:PT1H. If it is not set, a topic with retention.consumed is read from its start."),
     group_setting(BACKOFF, Kind::String, "", Check::Any,
         "The delays in milliseconds before the second, third and later deliveries of a record; the \
          last one repeats. The value rocketmq stands for RocketMQ's 16 retries, from 10 seconds to \

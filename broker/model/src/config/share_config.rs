@@ -53,6 +53,8 @@ pub struct ShareConfig {
     pub reads_committed: bool,
     /// `share.auto.offset.reset`.
     pub offset_reset: OffsetReset,
+    /// Whether the group has set `share.auto.offset.reset`.
+    pub has_offset_reset: bool,
     /// `share.redelivery.backoff.ms`.
     pub backoff_ms: Vec<i64>,
     /// Whether `share.ordering` is `key`.
@@ -82,6 +84,7 @@ impl ShareConfig {
             allows_renewal: !is("share.renew.acknowledge.enable", "false"),
             reads_committed: is("share.isolation.level", "read_committed"),
             offset_reset: text(OFFSET_RESET).and_then(parse_offset_reset).unwrap_or(OffsetReset::Latest),
+            has_offset_reset: text(OFFSET_RESET).is_some(),
             backoff_ms: text(BACKOFF).and_then(parse_backoff).unwrap_or_default(),
             orders_by_key: is("share.ordering", "key"),
             priority: match text("share.priority") {
@@ -184,7 +187,10 @@ mod tests {
         let documented = crate::config::group_config::GROUP_CONFIG.iter();
         let documented: Vec<_> = documented.map(|setting| (setting.name, setting.default.unwrap())).collect();
         let explicit = ShareConfig::resolve(Some(&overrides(&documented)), &broker());
-        assert_eq!(explicit, ShareConfig::resolve(None, &broker()));
+        assert_eq!(
+            ShareConfig { has_offset_reset: false, ..explicit },
+            ShareConfig::resolve(None, &broker())
+        );
     }
 
     #[test]

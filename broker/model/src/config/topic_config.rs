@@ -23,7 +23,7 @@ use std::sync::Arc;
 
 use crate::config::Settings;
 use crate::config::definition::{
-    Check, Definition, IgnoredList, InvalidValue, Scope, Synonym, Unsupported, settings,
+    Check, Definition, IgnoredList, InvalidValue, Scope, Synonym, Unsupported, elements, settings,
 };
 use crate::config::log::{
     CLEANUP_POLICIES, CompressionType, Durability, TimestampType, UNSUPPORTED_DURABILITY,
@@ -166,7 +166,8 @@ settings! {
         /// group's dead-letter topic, if it has one. Other consumers are not affected.
         "message.ttl.ms" => message_ttl_ms: i64 = Some("-1"), scope: Scope::Topic, check: Check::AtLeast(-1);
         /// Whether records are deleted as soon as all share groups of the topic have finished them, in addition
-        /// to the other retention limits. Consumer groups are not taken into account.
+        /// to the other retention limits. Consumer groups are not taken into account. Requires
+        /// delete in cleanup.policy.
         "retention.consumed" => retention_consumed: bool = Some("false"), scope: Scope::Topic;
         /// Whether share groups may write their dead letters to this topic.
         "errors.deadletterqueue.group.enable" => accepts_dead_letters: bool = Some("false"), scope: Scope::Topic;
@@ -217,6 +218,10 @@ pub fn check<'a>(overrides: impl IntoIterator<Item = (&'a str, &'a str)>) -> Res
 /// # Errors
 /// Returns Kafka's error message for the conflict.
 pub fn check_consistency(overrides: &Overrides) -> Result<(), String> {
+    let lacks_delete = |policy: &String| !elements(policy).any(|element| element == "delete");
+    if retains_until_consumed(overrides) && overrides.get("cleanup.policy").is_some_and(lacks_delete) {
+        return Err("retention.consumed=true requires delete in cleanup.policy".to_owned());
+    }
     let number = |name: &str| overrides.get(name)?.parse::<i64>().ok();
     match number("min.compaction.lag.ms").zip(number("max.compaction.lag.ms")) {
         Some((min, max)) if min > max => Err(format!(
@@ -224,6 +229,11 @@ pub fn check_consistency(overrides: &Overrides) -> Result<(), String> {
         )),
         _ => Ok(()),
     }
+}
+
+/// Returns whether a topic's overrides enable `retention.consumed`.
+pub fn retains_until_consumed(overrides: &Overrides) -> bool {
+    overrides.get("retention.consumed").is_some_and(|value| value.eq_ignore_ascii_case("true"))
 }
 
 /// The source of a value, with its code in a `DescribeConfigs` response (KIP-226).

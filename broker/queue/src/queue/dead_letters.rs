@@ -122,6 +122,10 @@ impl Queue {
         if self.policy.order == DeliveryOrder::Key {
             self.rescan_from = self.rescan_from.into_iter().chain(self.dead.first_offset()).min();
         }
+        // A record that is unfinished again keeps its key, even if a write was about to free that.
+        for offsets in [&mut self.changes.freed_keys, &mut self.changes.committing_keys] {
+            offsets.retain(|offset| self.dead.get(*offset).is_none());
+        }
         while let Some((range, ())) = self.dead.first_within(ALL) {
             self.forget_dead(range.clone());
             self.transition(range, None, Some(Entry::new(0)));

@@ -85,15 +85,18 @@ impl Acquisition {
 impl Queue {
     /// Starts an acquisition of up to `records_max` records. With `completes_batches`, it may exceed that
     /// number to take the rest of a batch.
-    pub fn begin(&mut self, consumer: &str, records_max: u64, completes_batches: bool) -> Acquisition {
+    pub fn begin(
+        &mut self,
+        consumer: &str,
+        records_max: u64,
+        completes_batches: bool,
+        now_ms: i64,
+    ) -> Acquisition {
         let consumer: Rc<str> = consumer.into();
-        self.isolated.retain(|isolated| self.holds.holds_records(isolated));
-        self.draining.take_if(|draining| self.suspects.is_empty() || !self.holds.holds_records(draining));
-        if !self.suspects.is_empty()
-            && self.holds.holds_records(&consumer)
-            && !self.isolated.contains(&consumer)
-        {
-            self.draining.get_or_insert_with(|| Rc::clone(&consumer));
+        let holds = &self.holds;
+        self.isolation.end_drain_if_done(!self.suspects.is_empty(), |drained| !holds.holds_records(drained));
+        if self.should_drain(&consumer) {
+            self.isolation.drain(&consumer, now_ms);
         }
         Acquisition {
             consumer,
@@ -116,6 +119,8 @@ impl Queue {
     pub fn readiness(&self, consumer: &str, horizon: Horizon) -> Readiness {
         match self.step_for(consumer, None, horizon) {
             Step::Done if self.is_excluded(consumer) => Readiness::Excluded,
+            // The attempt starts the drain.
+            Step::Done if self.should_drain(consumer) => Readiness::Ready,
             Step::Done if self.holds.holds_records(consumer) && !self.suspects.is_empty() => {
                 Readiness::Excluded
             }
@@ -137,22 +142,22 @@ impl Queue {
         }
     }
 
-    /// Acquires records of the batch that a [`Step::Deliver`] named, and returns their number. The queue must
-    /// not have changed since that step. `batch` is the batch's range of offsets, and `expired` lists its
-    /// records whose time to live has ended, in ascending order.
+    /// Acquires records of the first batch that ends after `from`, the offset of a [`Step::Deliver`], and returns
+    /// their number. Does nothing if the queue has moved on since that step. `batch` is the batch's range of
+    /// offsets, or a first part of it, and `expired` lists its records whose time to live has ended, in order.
     pub fn acquire(
         &mut self,
         acquisition: &mut Acquisition,
         horizon: Horizon,
+        from: i64,
         batch: Range<i64>,
         expired: &[i64],
         now_ms: i64,
     ) -> u64 {
-        let Some((source, from)) =
-            self.best_source(&acquisition.consumer, acquisition.source, horizon.visible_end)
-        else {
-            return 0;
-        };
+        let is_current =
+            self.next_step(acquisition, Horizon { scans_ahead: false, ..horizon }) == Step::Deliver(from);
+        let best = self.best_source(&acquisition.consumer, acquisition.source, horizon.visible_end);
+        let Some((source, _)) = best.filter(|_| is_current) else { return 0 };
         if let Source::Level(level) = source {
             self.take_from_backlog(level, batch.end);
         }
@@ -184,7 +189,7 @@ impl Queue {
             acquisition.records_left = acquisition.records_left.saturating_sub(acquired);
             if source == Source::Suspects {
                 acquisition.records_left = 0;
-                self.isolated.insert(Rc::clone(&acquisition.consumer));
+                self.isolation.isolate(&acquisition.consumer, acquisition.ranges[0].offsets.start, now_ms);
             }
         }
         acquired
@@ -209,7 +214,8 @@ impl Queue {
     /// Returns the step that leads to the oldest record that waits for a consumer. After a [`Step::Deliver`],
     /// call [`Self::expire`] in place of [`Self::acquire`].
     pub fn next_step_to_head(&self, horizon: Horizon) -> Step {
-        let indexed = self.available.values().chain([&self.suspects]).filter_map(RangeSet::first_offset);
+        let indexed =
+            self.available.values().chain([&self.suspects, &self.blocked]).filter_map(RangeSet::first_offset);
         let head = indexed.chain(self.backlogs.iter().filter_map(Backlog::first)).min();
         match (self.next_rescan(), head) {
             (Some(offset), _) if offset < horizon.visible_end => Step::Scan(offset),
@@ -220,13 +226,17 @@ impl Queue {
     }
 
     /// Gives up the records at the given ascending offsets because their time to live has ended. A record is
-    /// left alone while it is acquired, in backoff, or behind another one of its key or priority level.
+    /// left alone while it is acquired, in backoff, or behind another one of its priority level.
     pub fn expire(&mut self, offsets: &[i64]) {
         for &offset in offsets {
             if let Some(level) = self.backlogs.iter().position(|backlog| backlog.first() == Some(offset)) {
                 self.take_from_backlog(level as u8, offset + 1);
             }
-            if let Some(entry) = self.records.get(offset).filter(|entry| entry.state == State::Available) {
+            if let Some(entry) = self
+                .records
+                .get(offset)
+                .filter(|entry| matches!(entry.state, State::Available | State::Blocked))
+            {
                 self.counters.expired += 1;
                 self.give_up(offset..offset + 1, entry, DeadReason::Expired);
             }
@@ -268,7 +278,7 @@ impl Queue {
     fn best_source(&self, consumer: &str, source: Option<Source>, visible_end: i64) -> Option<(Source, i64)> {
         if let Some(offset) = self.suspects.first_offset().filter(|offset| *offset < visible_end)
             && source.is_none()
-            && !self.holds.holds_records(consumer)
+            && (!self.holds.holds_records(consumer) || self.isolation.is_overdue(consumer))
         {
             return Some((Source::Suspects, offset));
         }
@@ -288,8 +298,26 @@ impl Queue {
 
     /// Returns whether a consumer must settle the records that it holds before it gets any more.
     fn is_excluded(&self, consumer: &str) -> bool {
-        let is_draining = !self.suspects.is_empty() && self.draining.as_deref() == Some(consumer);
-        (is_draining || self.isolated.contains(consumer)) && self.holds.holds_records(consumer)
+        let is_drained = self.isolation.drained_consumer() == Some(consumer)
+            && !self.isolation.is_overdue(consumer)
+            && !self.suspects.is_empty()
+            && self.holds.holds_records(consumer);
+        is_drained || self.holds_suspect(consumer)
+    }
+
+    fn holds_suspect(&self, consumer: &str) -> bool {
+        let suspect = self.isolation.suspect_of(consumer).and_then(|offset| self.records.get(offset));
+        suspect.is_some_and(|entry| {
+            entry.state == State::Acquired && self.holds.is_held_by(entry.hold, consumer)
+        })
+    }
+
+    /// Returns whether a suspect waits, no consumer is being drained for it, and this one could be.
+    fn should_drain(&self, consumer: &str) -> bool {
+        !self.suspects.is_empty()
+            && self.isolation.drained_consumer().is_none_or(|drained| !self.holds.holds_records(drained))
+            && self.holds.holds_records(consumer)
+            && !self.holds_suspect(consumer)
     }
 
     fn lock(&mut self, acquisition: &mut Acquisition, range: Range<i64>, old: Entry, now_ms: i64) {

@@ -39,11 +39,12 @@ impl Queue {
     }
 
     /// Scans the first batch that ends after `from`, the offset of a [`Step::Scan`](super::delivery::Step).
-    /// `batch` is its range of offsets. Does nothing if the queue has moved on since that step.
-    pub fn scan(&mut self, from: i64, batch: Range<i64>, content: BatchContent<'_>) {
+    /// `batch` is its range of offsets, or a first part of that range. Does nothing if the queue has moved on
+    /// since that step. Returns whether the queue wants the next part.
+    pub fn scan(&mut self, from: i64, batch: Range<i64>, content: BatchContent<'_>) -> bool {
         let is_rescan = self.next_rescan() == Some(from);
         if !(is_rescan || from == self.end) || batch.end <= from {
-            return;
+            return false;
         }
         let first = batch.start.max(from);
         self.discard_missing(from..first);
@@ -68,6 +69,7 @@ impl Queue {
         }
         self.rescan_from = Some(batch.end).filter(|next| is_rescan && *next < self.end);
         self.set_end(self.end.max(batch.end));
+        self.has_room()
     }
 
     /// Finishes the waiting records in `range`, which the log has no records for. This happens after
@@ -147,7 +149,7 @@ impl Queue {
     /// Returns whether the queue has room for more records.
     pub(super) fn has_room(&self) -> bool {
         self.records.range_count() < RANGES_MAX
-            && self.counts.blocked < BLOCKED_RECORDS_MAX
+            && self.blocked.offset_count() < BLOCKED_RECORDS_MAX
             && self.backlog_records < BACKLOG_RECORDS_MAX
     }
 

@@ -94,13 +94,15 @@ impl Queue {
         }
     }
 
-    /// Returns when the next lock or backoff ends.
+    /// Returns when the next lock, backoff or isolation ends.
     pub fn next_deadline_ms(&self) -> Option<i64> {
-        self.holds.next(i64::MIN).map(|(deadline_ms, _)| deadline_ms)
+        let hold_ms = self.holds.next(i64::MIN).map(|(deadline_ms, _)| deadline_ms);
+        hold_ms.into_iter().chain(self.isolation.next_deadline_ms()).min()
     }
 
     /// Ends locks and backoffs that are due. To bound its work, it may leave some for the next call.
     pub fn tick(&mut self, now_ms: i64) {
+        self.isolation.tick(now_ms);
         let mut ranges_left = 1_000;
         while let Some((_, hold)) =
             self.holds.next(i64::MIN).filter(|(deadline_ms, _)| *deadline_ms <= now_ms)

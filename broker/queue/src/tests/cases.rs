@@ -1,7 +1,7 @@
 //! One test per rule of the state machine.
 
 use super::*;
-use crate::limits::{BLOCKED_RECORDS_MAX, DEAD_RECORDS_MAX};
+use crate::limits::{BLOCKED_RECORDS_MAX, DEAD_RECORDS_MAX, ISOLATION_MS_MAX};
 use crate::{DeadLetter, DeadReason, DeliveryOrder, Departure, Readiness, Transfer};
 
 const NONE: [i64; 0] = [];
@@ -138,6 +138,37 @@ fn one_busy_consumer_is_drained_for_a_suspect() {
 }
 
 #[test]
+fn slow_record_and_slow_suspect_stop_their_consumer_only_briefly() {
+    let mut h = with_records(Policy::default(), 10);
+    assert_eq!(h.fetch("pool", 1), [0]);
+    for _ in 0..3 {
+        assert_eq!(h.fetch("pool", 1), [1]);
+        h.acknowledge("pool", 1..2, Outcome::Release);
+    }
+    for expected in [vec![1], vec![2, 3]] {
+        assert_eq!(h.fetch("pool", 2), NONE);
+        h.advance(ISOLATION_MS_MAX);
+        assert_eq!(h.fetch("pool", 2), expected);
+    }
+}
+
+#[test]
+fn revived_record_keeps_its_place_among_its_key() {
+    let mut h = ordered(DeliveryOrder::Key);
+    h.append([(Some(1), 0); 2]);
+    for offset in 0..2 {
+        h.commit(false);
+        assert_eq!(h.fetch("a", 9), [offset]);
+        h.acknowledge("a", offset..offset + 1, Outcome::Reject);
+    }
+    h.queue.revive();
+    assert_eq!(h.fetch("a", 9), [0]);
+    h.acknowledge("a", 0..1, Outcome::Accept);
+    h.commit(false);
+    assert_eq!(h.fetch("a", 9), [1]);
+}
+
+#[test]
 fn mass_failure_is_retried_a_minute_later() {
     let mut h =
         with_records(Policy { delivery_limit: 1, dead_letters_per_minute_max: 2, ..Policy::default() }, 5);
@@ -235,6 +266,20 @@ fn expiry_spares_acquired_records() {
         [DeadLetter { offset: 1, delivery_count: 0, reason: DeadReason::Expired }]
     );
     assert_eq!(h.fetch("b", 9), [2]);
+}
+
+#[test]
+fn blocked_records_expire_without_waiting_for_their_key() {
+    let mut h = ordered(DeliveryOrder::Key);
+    h.append([(Some(1), 0); 4]);
+    h.fetch("a", 9);
+    assert_eq!(h.queue.next_step_to_head(h.horizon()), Step::Deliver(1));
+    h.queue.expire(&[1, 2]);
+    h.commit(false);
+    assert_eq!(h.fetch("b", 9), NONE);
+    h.acknowledge("a", 0..1, Outcome::Accept);
+    h.commit(false);
+    assert_eq!(h.fetch("b", 9), [3]);
 }
 
 #[test]

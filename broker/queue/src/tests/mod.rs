@@ -54,13 +54,14 @@ impl Harness {
     }
 
     fn fetch_ranges(&mut self, consumer: &str, records_max: u64) -> Vec<AcquiredRange> {
-        let (mut acquisition, horizon) = (self.queue.begin(consumer, records_max, false), self.horizon());
+        let (mut acquisition, horizon) =
+            (self.queue.begin(consumer, records_max, false, self.now_ms), self.horizon());
         loop {
             let step = self.queue.next_step(&acquisition, horizon);
             let (Step::Scan(from) | Step::Deliver(from)) = step else { return acquisition.ranges };
             let (offsets, records) = &self.log[self.log.partition_point(|(offsets, _)| offsets.end <= from)];
             if step == Step::Deliver(from) {
-                self.queue.acquire(&mut acquisition, horizon, offsets.clone(), &[], self.now_ms);
+                self.queue.acquire(&mut acquisition, horizon, from, offsets.clone(), &[], self.now_ms);
                 continue;
             }
             let content = match records.as_slice() {

@@ -108,6 +108,7 @@ fn drain(h: &mut Harness, model: &mut Model, checks_keys: bool) {
             model.settled.insert(offset);
         }
     }
+    h.advance(crate::limits::ISOLATION_MS_MAX);
     assert!(
         h.log.iter().flat_map(|(_, records)| records).map(|record| record.offset).eq(model.settled.clone())
     );

@@ -192,7 +192,10 @@ async fn start_offset(
     let config = resolve_config(context, group);
     let isolation = if config.reads_committed { Isolation::Committed } else { Isolation::Uncommitted };
     let latest = partition.boundary(LogBoundary::Latest, isolation)?.offset;
+    // Starting at the end of such a topic would delete its backlog, so a group must ask for that.
+    let keeps_backlog = partition.config().retention_consumed && !config.has_offset_reset;
     match (start, config.offset_reset) {
+        _ if keeps_backlog => Ok(partition.log_start_offset()),
         (QueueStart::Earliest, _) | (_, OffsetReset::Earliest) => Ok(partition.log_start_offset()),
         (_, OffsetReset::Latest) => Ok(latest),
         (_, OffsetReset::ByDuration(age_ms)) => {

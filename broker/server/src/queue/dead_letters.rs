@@ -33,6 +33,8 @@ use super::transfer;
 use crate::context::Context;
 use crate::limits::TRANSFER_RECORDS_MAX;
 
+/// The maximum number of records of a batch that are held in decoded form.
+const DECODED_OFFSETS_MAX: i64 = 8_192;
 /// The size at which a transfer's batch is complete. Its first record may exceed it.
 const TRANSFER_BYTES_MAX: usize = 1 << 20;
 /// An upper bound for the encoding of a record or a header, apart from its contents.
@@ -57,6 +59,8 @@ enum TransferError {
     Read(ErrorCode),
     #[error("the dead-letter topic cannot be written: {0}")]
     Append(ErrorCode),
+    #[error("the disk of the dead-letter topic is full or has failed")]
+    Disk,
     #[error("the queue has closed")]
     Closed,
 }
@@ -115,7 +119,7 @@ async fn transfer_once(context: &Rc<Context>, queue: &Queue) -> Result<(), Trans
         queue.update(broker_queue::Queue::abandon_transfer);
         return Ok(());
     }
-    Err(TransferError::Append(code))
+    Err(if code == ErrorCode::KafkaStorageError { TransferError::Disk } else { TransferError::Append(code) })
 }
 
 /// Chooses the records of the next transfer, builds its batch and commits it.
@@ -204,8 +208,13 @@ async fn build_batch(
         if !is_deleted && !decoded.contains(&letter.offset) {
             let read = reader.batch_at(letter.offset, 0).await.map_err(TransferError::Read)?;
             let read = read.ok_or(TransferError::Read(ErrorCode::OffsetNotAvailable))?;
-            decoded = letter.offset..read.offsets().end;
-            records = read.records().ok_or(TransferError::Read(ErrorCode::CorruptMessage))?;
+            decoded = letter.offset..read.offsets().end.min(letter.offset + DECODED_OFFSETS_MAX);
+            let wanted =
+                read.records().skip_while(|next| next.as_ref().is_ok_and(|at| at.offset < decoded.start));
+            let wanted = wanted.take_while(|next| !next.as_ref().is_ok_and(|at| at.offset >= decoded.end));
+            records = wanted
+                .collect::<Result<_, _>>()
+                .map_err(|_| TransferError::Read(ErrorCode::CorruptMessage))?;
             reactor::yield_if_needed().await;
         }
         let record =
@@ -216,7 +225,11 @@ async fn build_batch(
             let mut dead = DeadRecord::new(queue, &source, letter, copied);
             if is_deleted && record.is_none() {
                 dead.omit("deleted");
-            } else if empty_bytes + dead.bytes_max() > message_bytes_max && copied.is_some() {
+            } else if empty_bytes + dead.bytes_max() > message_bytes_max
+                && copied.is_some()
+                // The copy is then the only one that remains, so it is written in spite of the limit.
+                && !queue.partition.config().retention_consumed
+            {
                 dead.omit("too-large");
             }
             let is_full = builder.size() + dead.bytes_max() > message_bytes_max.min(TRANSFER_BYTES_MAX);

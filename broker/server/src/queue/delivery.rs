@@ -1,30 +1,20 @@
 //! Reads the log for a queue's state machine: to deliver records, and to expire them.
 
 use std::collections::BTreeMap;
-use std::hash::Hasher;
 use std::time::Duration;
 
-use broker_queue::limits::PRIORITY_LEVELS;
-use broker_queue::{AcquiredRange, Acquisition, BatchContent, Horizon, Readiness, RecordInfo, Step};
+use broker_queue::{AcquiredRange, Acquisition, Horizon, Readiness, Step};
 use bytes::Bytes;
-use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::resource::ClientKey;
 use reactor::sync::Permit;
-use siphasher::sip::SipHasher13;
 use storage::ReadPosition;
 use wire::kafka::ErrorCode;
 use wire::kafka::compression::Codec;
-use wire::kafka::record::Record;
 
 use super::handle::Queue;
 use super::journal::now_ms;
 use super::reader::{ReadBatch, Reader};
 use crate::net::outgoing::RecordSource;
-
-/// The header with a record's priority, as a decimal number. Higher numbers are delivered first.
-const PRIORITY_HEADER: &[u8] = b"x-priority";
-/// The header with a record's own time to live, as a decimal number of milliseconds.
-const EXPIRATION_HEADER: &[u8] = b"x-expiration";
 
 /// The maximum size of one read, unless a single batch is larger.
 const READ_BYTES_MAX: usize = 1 << 20;
@@ -113,7 +103,7 @@ impl Queue {
     pub async fn acquire(&self, consumer: &str, limits: AcquireLimits) -> Result<Delivery, ErrorCode> {
         let _reading = self.reading.acquire(1).await;
         let acquisition =
-            self.machine.borrow_mut().begin(consumer, limits.records_max, limits.completes_batches);
+            self.machine.borrow_mut().begin(consumer, limits.records_max, limits.completes_batches, now_ms());
         let mut pending = PendingAcquisition { queue: self, consumer, acquisition };
         let mut batches = BTreeMap::new();
         let filled = self.fill(&mut pending.acquisition, &mut batches, limits).await;
@@ -165,8 +155,8 @@ impl Queue {
         }
     }
 
-    /// Expires records from the head of the queue, up to the first one that is still alive. Returns the
-    /// wall-clock time at which that one expires.
+    /// Expires records from the head of the queue, up to the first one that is still alive. Returns the time
+    /// in milliseconds after which that one or a neighbor expires.
     pub(super) async fn expire_head(&self) -> Option<i64> {
         let mut reader = Reader::new(&self.partition, self.isolation(), ClientKey::UNKNOWN);
         loop {
@@ -178,23 +168,19 @@ impl Queue {
             let read = reader.batch_at(offset, bytes).await.ok()??;
             self.check_open().ok()?;
             if step == Step::Scan(offset) {
-                self.scan(offset, &read);
+                self.scan(offset, &read).await;
             } else if !read.is_deliverable || offset < read.offsets().start {
                 let end = if read.is_deliverable { read.offsets().start } else { read.offsets().end };
                 self.update(|machine| machine.discard_head(offset..end));
             } else {
-                let (expiries, time_ms) = (self.expiries(&read)?, self.record_time_ms());
-                let next = expiries.iter().find(|(at, _)| *at >= offset);
-                let missing = offset..next.map_or(read.offsets().end, |(at, _)| *at);
-                if let Some((_, expires_ms)) =
-                    next.filter(|(at, expires)| *at == offset && *expires > time_ms)
-                {
-                    return Some(reactor::wall_clock_ms().saturating_add(expires_ms - time_ms));
-                }
+                let found = self.inspect(&read, offset).await;
                 self.update(|machine| {
-                    machine.discard_head(missing);
-                    machine.expire(&expired(&expiries, time_ms));
+                    found.missing.iter().for_each(|range| machine.discard_head(range.clone()));
+                    machine.expire(&found.expired);
                 });
+                if self.machine.borrow().next_step_to_head(self.horizon()) == step {
+                    return Some(found.alive_ms);
+                }
             }
             reactor::yield_if_needed().await;
         }
@@ -246,17 +232,17 @@ impl Queue {
                 }
             };
             if step == Step::Scan(offset) {
-                self.scan(offset, &read);
+                self.scan(offset, &read).await;
             } else if read.is_deliverable {
                 let (base, bytes) = (read.offsets().start, read.batch.bytes.len());
                 let added_bytes = if batches.contains_key(&base) { 0 } else { bytes };
                 if !batches.is_empty() && batch_bytes + added_bytes > limits.bytes_max {
                     return Ok(());
                 }
-                let expired = self.expiries(&read).map(|all| expired(&all, self.record_time_ms()));
+                let found = self.inspect(&read, offset).await;
                 let records = self.update(|machine| {
-                    let expired = expired.as_deref().unwrap_or_default();
-                    machine.acquire(acquisition, horizon, read.offsets(), expired, now_ms())
+                    found.missing.iter().for_each(|range| machine.discard_head(range.clone()));
+                    machine.acquire(acquisition, horizon, offset, base..found.end, &found.expired, now_ms())
                 });
                 if records > 0 {
                     batch_bytes += added_bytes;
@@ -268,57 +254,6 @@ impl Queue {
             reactor::yield_if_needed().await;
         }
     }
-
-    fn scan(&self, from: i64, read: &ReadBatch) {
-        let needs_records = read.is_deliverable && self.machine.borrow().needs_records();
-        let records = needs_records.then(|| read.records()).flatten();
-        let records: Option<Vec<_>> = records.map(|records| records.iter().map(describe).collect());
-        let content = match &records {
-            Some(records) => BatchContent::Records(records),
-            None if read.is_deliverable => BatchContent::Opaque,
-            None => BatchContent::Nothing,
-        };
-        self.update(|machine| machine.scan(from, read.offsets(), content));
-    }
-
-    /// Returns each record's offset and the time at which it expires, if the topic has a time to live.
-    fn expiries(&self, read: &ReadBatch) -> Option<Vec<(i64, i64)>> {
-        let topic_ttl_ms = Some(self.partition.config().message_ttl_ms).filter(|ttl_ms| *ttl_ms >= 0)?;
-        let expiry = |record: &Record| {
-            let own_ttl_ms = number_header(record, EXPIRATION_HEADER).filter(|ttl_ms| *ttl_ms >= 0);
-            let ttl_ms = own_ttl_ms.map_or(topic_ttl_ms, |own_ttl_ms| own_ttl_ms.min(topic_ttl_ms));
-            (
-                record.offset,
-                if record.timestamp < 0 { i64::MAX } else { record.timestamp.saturating_add(ttl_ms) },
-            )
-        };
-        Some(read.records()?.iter().map(expiry).collect())
-    }
-
-    /// Returns the time against which records expire. Like retention, it does not follow a jump of the clock.
-    fn record_time_ms(&self) -> i64 {
-        let error_ms = if is_injected(InjectedBug::EarlyExpiry) { 200 } else { 0 };
-        self.partition.log.age_clock().now_for_records().0 + error_ms
-    }
-}
-
-fn expired(expiries: &[(i64, i64)], time_ms: i64) -> Vec<i64> {
-    expiries.iter().filter(|(_, expires_ms)| *expires_ms <= time_ms).map(|(offset, _)| *offset).collect()
-}
-
-fn describe(record: &Record) -> RecordInfo {
-    let hash = |key: &Bytes| {
-        let mut hasher = SipHasher13::new();
-        hasher.write(key);
-        hasher.finish()
-    };
-    let level = number_header(record, PRIORITY_HEADER).unwrap_or(0).clamp(0, PRIORITY_LEVELS as i64 - 1);
-    RecordInfo { offset: record.offset, key: record.key.as_ref().map(hash), level: level as u8 }
-}
-
-fn number_header(record: &Record, name: &[u8]) -> Option<i64> {
-    let value = record.headers.iter().filter(|header| header.key == name).last()?.value?;
-    std::str::from_utf8(&value).ok()?.trim().parse().ok()
 }
 
 /// Returns the position of the first batch, if each of the others directly follows its predecessor in the log.

@@ -13,6 +13,7 @@ use reactor::resource::ClientKey;
 use reactor::sync::{Notify, Semaphore};
 use wire::kafka::{ErrorCode, Str};
 
+use super::inspection::CleanInspection;
 use super::journal::{Commit, Journal, now_ms};
 use super::metrics::Meter;
 use super::reader::Reader;
@@ -46,6 +47,7 @@ pub struct Queue {
     pub(super) waiting_consumers: Cell<u32>,
     /// The average size of a record in the batch that was read last, or 0 before the first read.
     pub(super) record_bytes: Cell<usize>,
+    pub(super) last_inspection: Cell<Option<CleanInspection>>,
     /// The start offset and the timestamp of its record, when they were last read.
     oldest: Cell<(i64, i64)>,
     pub(super) dead_letter_error: RefCell<Option<String>>,
@@ -85,6 +87,7 @@ impl Queue {
             turn: Semaphore::new(1),
             waiting_consumers: Cell::new(0),
             record_bytes: Cell::new(0),
+            last_inspection: Cell::new(None),
             oldest: Cell::new((-1, 0)),
             dead_letter_error: RefCell::default(),
             next_transfer_ms: Cell::new(0),

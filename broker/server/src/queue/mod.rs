@@ -15,6 +15,7 @@ mod dead_letters;
 mod delivery;
 pub mod fetch;
 mod handle;
+mod inspection;
 mod journal;
 mod leader_call;
 pub(crate) mod lifecycle;
@@ -120,6 +121,12 @@ pub(crate) async fn serve(context: &Rc<Context>, request: QueueRequest) -> Queue
         QueueRequest::Registration { group, partition } => QueueResponse::Registration(
             registration::serve(context, &group, partition.into()).map_err(i16::from),
         ),
+        QueueRequest::Groups(partition) => {
+            let owner = Owner::start(context, partition.into()).ok().filter(|owner| owner.is_loaded());
+            let groups =
+                |owner: Rc<Owner>| owner.queues().iter().map(|queue| queue.group.to_string()).collect();
+            QueueResponse::Groups(owner.map(groups))
+        }
         QueueRequest::Load(partitions) => {
             for partition in partitions {
                 // The coordinator repeats the request, so it does not matter if the leader has changed.

@@ -11,6 +11,7 @@ use broker_queue::limits::TOMBSTONE_LIFETIME_MS;
 use broker_queue::{Clock, DecodeError, LogEpoch, StateEncoder, StoredState, Tombstone};
 use broker_shard::PartitionId;
 use broker_shard::partition::{Leadership, Partition, Role};
+use broker_shard::queues::{QueueRequest, QueueResponse};
 use bytes::Bytes;
 use futures_util::future::select;
 use reactor::injected_bugs::{InjectedBug, is_injected};
@@ -24,6 +25,7 @@ use wire::kafka::{ErrorCode, Str};
 use super::dead_letters;
 use super::handle::Queue;
 use super::journal::{Journal, now_ms};
+use super::leader_call::call_leader;
 use super::state_log::{StateWriter, WriteKind};
 use crate::context::Context;
 use crate::limits::QUEUE_SNAPSHOT_AFTER_BYTES_MIN;
@@ -277,7 +279,7 @@ impl Owner {
                 queue.changed.notify_all();
                 reactor::yield_if_needed().await;
             }
-            self.delete_consumed();
+            self.delete_consumed(context);
             reactor::yield_if_needed().await;
             let due = |queue: &Rc<Queue>| {
                 let expiry_ms = if has_ttl { queue.next_expiry_ms.get() } else { i64::MAX };
@@ -290,26 +292,52 @@ impl Owner {
     }
 
     /// With `retention.consumed`, advances the log start offset to the first record that any queue needs.
-    fn delete_consumed(self: &Rc<Self>) {
-        if !self.partition.config().retention_consumed || now_ms() < self.next_deletion_ms.get() {
+    fn delete_consumed(self: &Rc<Self>, context: &Rc<Context>) {
+        let config = self.partition.config();
+        if !(config.retention_consumed && config.has_delete_policy())
+            || now_ms() < self.next_deletion_ms.get()
+        {
             return;
         }
+        if context.shard.image().topic_by_id(&self.partition.id.topic).is_none_or(|topic| topic.internal) {
+            return;
+        }
+        if self.consumed_end().is_some() {
+            self.next_deletion_ms.set(i64::MAX);
+            let (owner, context) = (Rc::clone(self), Rc::clone(context));
+            spawn("queue-retention", async move {
+                if owner.has_all_groups(&context).await
+                    && let Some(offset) = owner.consumed_end()
+                {
+                    // Storage errors are logged, and the next run tries again.
+                    let _ = owner.partition.delete_records(offset).await;
+                }
+                owner.next_deletion_ms.set(now_ms() + MAINTENANCE_INTERVAL_MS * 9 / 10);
+            });
+        }
+    }
+
+    /// Returns the offset below which no queue needs any record, if that is above the log start offset.
+    fn consumed_end(&self) -> Option<i64> {
         let needed_from = |queue: Rc<Queue>| queue.machine.borrow().committed_start_offset();
         let needed = self.queues().into_iter().map(needed_from);
         let consumed =
             if is_injected(InjectedBug::RetentionFollowsFastestGroup) { needed.max() } else { needed.min() };
-        let Some(Some(consumed)) = consumed else { return };
         // A follower that falls below the log start offset loses its producer state.
-        let offset = consumed.min(self.partition.lowest_in_sync_end());
-        if offset > self.partition.log_start_offset() {
-            self.next_deletion_ms.set(i64::MAX);
-            let owner = Rc::clone(self);
-            spawn("queue-retention", async move {
-                // Storage errors are logged, and the next run tries again.
-                let _ = owner.partition.delete_records(offset).await;
-                owner.next_deletion_ms.set(now_ms() + MAINTENANCE_INTERVAL_MS * 9 / 10);
-            });
+        let offset = consumed??.min(self.partition.lowest_in_sync_end());
+        (offset > self.partition.log_start_offset()).then_some(offset)
+    }
+
+    /// Returns whether every group of the topic has its queue on this partition. Their coordinators create the
+    /// queues of an added partition independently, so before its first deletion it is compared with partition 0.
+    async fn has_all_groups(&self, context: &Rc<Context>) -> bool {
+        let first = PartitionId { index: 0, ..self.partition.id };
+        if self.partition.id == first || self.partition.log_start_offset() > 0 {
+            return true;
         }
+        let response = call_leader(context, first, QueueRequest::Groups(first.into())).await;
+        let Some(QueueResponse::Groups(Some(groups))) = response else { return false };
+        groups.iter().all(|group| self.queue(group).is_some())
     }
 }
 
@@ -326,9 +354,8 @@ async fn apply_yielding(stored: &mut StoredState, write: &[u8]) -> Result<(), De
 
 /// Expires the head of a queue, and schedules the next attempt.
 async fn expire(queue: Rc<Queue>) {
-    let expires_ms = queue.expire_head().await;
+    let left_ms = queue.expire_head().await.unwrap_or(i64::MAX);
     // The head changes as consumers make progress, so it is checked again soon in any case.
-    let left_ms = expires_ms.map_or(i64::MAX, |at_ms| at_ms.saturating_sub(reactor::wall_clock_ms()));
     queue.next_expiry_ms.set(now_ms() + left_ms.clamp(10, MAINTENANCE_INTERVAL_MS));
     queue.journal.schedule_maintenance(queue.next_expiry_ms.get());
 }

@@ -10,7 +10,7 @@ use reactor::resource::ClientKey;
 use storage::{LogRead, ReadPosition};
 use wire::kafka::ErrorCode;
 use wire::kafka::record::{Record, Records};
-use wire::kafka::record_batch::{Batch, Batches};
+use wire::kafka::record_batch::{Batch, BatchError, Batches};
 
 /// A batch of the log.
 #[derive(Clone)]
@@ -41,9 +41,11 @@ impl ReadBatch {
         self.batch.header.base_offset..self.batch.header.next_offset()
     }
 
-    /// Decodes the records, or returns `None` if the batch is malformed.
-    pub(super) fn records(&self) -> Option<Vec<Record>> {
-        Records::new(&self.batch, DECOMPRESSED_BATCH_BYTES_MAX).ok()?.collect::<Result<_, _>>().ok()
+    /// Decodes the records. If the batch is malformed, the last item is an error.
+    pub(super) fn records(&self) -> impl Iterator<Item = Result<Record, BatchError>> {
+        let records = Records::new(&self.batch, DECOMPRESSED_BATCH_BYTES_MAX);
+        let error = records.as_ref().err().cloned().map(Err);
+        records.into_iter().flatten().chain(error)
     }
 }
 

@@ -97,6 +97,18 @@ fn record_that_is_too_large_for_the_target_is_marked_as_omitted() {
 }
 
 #[test]
+fn oversized_record_is_copied_if_its_original_will_be_deleted() {
+    let broker = shared_broker();
+    let group = ShareGroup::create(&broker, 1, &[("retention.consumed", "true")], &[COPY]);
+    let target = create_target(&group, &[ENABLE, ("max.message.bytes", "2000")]);
+    group.produce_records(0, &[new_record(&[7; 5_000])]);
+    let mut consumer = group.consumer("member");
+    consumer.poll();
+    assert_eq!(consumer.acknowledge(0..=0, REJECT), ErrorCode::None);
+    assert_eq!(target.consumer("reader").poll()[0].record.value.as_deref(), Some(&[7; 5_000][..]));
+}
+
+#[test]
 fn expired_record_becomes_a_dead_letter_without_a_consumer() {
     let broker = shared_broker();
     let group = ShareGroup::create(&broker, 1, &[("message.ttl.ms", "200")], &[]);

@@ -254,6 +254,29 @@ fn compacted_offsets_are_skipped_and_can_be_acknowledged() {
 }
 
 #[test]
+fn compacted_offsets_do_not_count_toward_the_record_limit() {
+    let broker = Broker::spawn(&["log.cleaner.backoff.ms=20"]);
+    let compaction =
+        [("cleanup.policy", "compact"), ("segment.bytes", "1048576"), ("min.cleanable.dirty.ratio", "0")];
+    let group = ShareGroup::create(&broker, 1, &compaction, &[]);
+    group.produce_records(0, &[[keyed("first")].as_slice(), &[keyed("same"); 99]].concat());
+    let filler = vec![7; 700_000];
+    for key in ["x", "y", "z"] {
+        group.produce_records(0, &[NewRecord { value: Some(&filler), ..keyed(key) }]);
+    }
+    metrics::wait_for(&broker, "corelane_compaction_removed_records_total", 98.0);
+    assert_eq!(group.consumer("member").limited_to(2).poll_offsets(), [(0, 1), (99, 1)]);
+}
+
+#[test]
+fn key_order_holds_across_the_steps_of_a_large_batch() {
+    let broker = shared_broker();
+    let group = ShareGroup::create(&broker, 1, &[("message.ttl.ms", "600000")], &[("share.ordering", "key")]);
+    group.produce_records(0, &[[keyed("same"); 3_000].as_slice(), &[keyed("other")]].concat());
+    assert_eq!(group.consumer("member").poll_offsets(), [(0, 1), (3_000, 1)]);
+}
+
+#[test]
 fn large_uncompressed_batch_is_trimmed_to_the_acquired_records() {
     let broker = shared_broker();
     let group = ShareGroup::create(&broker, 1, &[], &[]);

@@ -5,6 +5,7 @@ use wire::kafka::alter_share_group_offsets::{
     AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsRequestPartition, AlterShareGroupOffsetsRequestTopic,
 };
 use wire::kafka::batch_builder::NewRecord;
+use wire::kafka::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
 use wire::kafka::delete_groups::DeleteGroupsRequest;
 use wire::kafka::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 
@@ -150,6 +151,54 @@ fn consumed_records_are_deleted_once_every_group_has_finished_them() {
     assert_eq!(log_start_offset(&fast), 2);
     assert_eq!(second.acknowledge(2..=2, ACCEPT), ErrorCode::None);
     eventually("all records are deleted", || log_start_offset(&fast) == 6);
+}
+
+#[test]
+fn new_group_with_default_settings_gets_the_backlog_that_it_would_delete() {
+    let broker = shared_broker();
+    let topic = unique_name("queue");
+    let topic_id = create_topic(broker.bootstrap(), &topic, 1, &[("retention.consumed", "true")]);
+    let bootstrap = broker.bootstrap().to_owned();
+    let group = ShareGroup { bootstrap, name: unique_name("workers"), topic, topic_id, partitions: 1 };
+    group.produce(0, 3);
+    group.initialize();
+    assert_eq!(group.consumer("member").poll_offsets(), attempt(0..=2, 1));
+}
+
+#[test]
+fn added_partition_keeps_its_records_for_a_group_without_members() {
+    let broker = Broker::spawn(&[]);
+    let admin = Admin::new(&broker);
+    let idle = ShareGroup::create(&broker, 1, &[("retention.consumed", "true")], &[]);
+    // A deletion delays the next sweep, which creates the queues of groups without members.
+    admin.delete(&admin.create("other", 1)).unwrap();
+    let topics =
+        vec![CreatePartitionsTopic { name: idle.topic.as_str().into(), count: 2, assignments: None }];
+    let request = CreatePartitionsRequest { topics, timeout_ms: 30_000, validate_only: false };
+    assert_eq!(Client::connect(broker.bootstrap()).call(3, &request).results[0].error_code, 0);
+    let idle = ShareGroup { partitions: 2, ..idle };
+    let fast = idle.another(&[]);
+    fast.produce(1, 3);
+    let mut consumer = fast.consumer("member");
+    consumer.poll();
+    assert_eq!(consumer.acknowledge_batches(1, vec![batch(0..=2, &[ACCEPT])], false), ErrorCode::None);
+    std::thread::sleep(std::time::Duration::from_millis(2_100));
+    idle.initialize();
+    assert_eq!(idle.consumer("member").poll_offsets(), attempt(0..=2, 1));
+}
+
+#[test]
+fn retention_consumed_is_rejected_where_records_must_not_be_deleted() {
+    let broker = shared_broker();
+    let compacted = ShareGroup::create(&broker, 1, &[("cleanup.policy", "compact")], &[]);
+    for topic in [compacted.topic.as_str(), "__consumer_offsets"] {
+        let setting = [("retention.consumed", "true")];
+        assert_eq!(
+            try_set_configs(broker.bootstrap(), 2, topic, &setting),
+            ErrorCode::InvalidConfig,
+            "{topic}"
+        );
+    }
 }
 
 #[test]
