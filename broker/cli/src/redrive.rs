@@ -254,7 +254,7 @@ impl Redrive<'_> {
             .map(|((topic, _), batch)| (topic.to_string(), batch.record_count() as u64))
             .collect();
         if let Some(producer) = &mut self.producer {
-            // The first transaction commits all partitions, which keeps their offsets from expiring.
+            // The first transaction commits all partitions, which keeps their offsets from expiring on Kafka.
             let is_due =
                 |index: i32| !self.has_committed || done.as_ref().is_some_and(|done| done.0 == index);
             let checkpoints = self.plan.checkpoints.iter().map(|(index, checkpoint)| (*index, checkpoint));

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use broker_model::config::group::REDRIVE_GROUP_PREFIX;
 use wire::kafka::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopics};
 
 use crate::cluster::CoordinatorType;
@@ -22,7 +23,7 @@ pub(crate) struct Checkpoint {
 
 /// Returns the name of the consumer group, and of the transactional ID, for redrives from a topic.
 pub(super) fn group_for(topic: &str) -> String {
-    format!("corelane-redrive.{topic}")
+    format!("{REDRIVE_GROUP_PREFIX}{topic}")
 }
 
 /// Fetches the checkpoints of the partitions that have one. With `require_stable`, it waits until no transaction

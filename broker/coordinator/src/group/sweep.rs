@@ -9,6 +9,7 @@
 use std::ops::Bound;
 use std::sync::Arc;
 
+use broker_model::config::group::REDRIVE_GROUP_PREFIX;
 use reactor::resource::ClientKey;
 use wire::kafka::consumer_offsets::OffsetCommitValue;
 use wire::kafka::{Str, Uuid};
@@ -171,7 +172,9 @@ impl<T> GroupCoordinator<T> {
         step: &mut SweepStep,
     ) -> Option<(Str, i32)> {
         let group = self.groups.get(id).filter(|group| group.state() != GroupState::Dead)?;
-        let (now_ms, retention_ms) = (self.sweep.started_ms, self.fx.policy.offsets_retention_ms);
+        let now_ms = self.sweep.started_ms;
+        let retention_ms =
+            if id.starts_with(REDRIVE_GROUP_PREFIX) { i64::MAX } else { self.fx.policy.offsets_retention_ms };
         let (topics, consumer_group) = (self.topics.as_deref(), self.consumer_groups.get(id));
         let should_delete = |topic: &Str, value: &OffsetCommitValue| {
             is_topic_deleted(topics, topic, value)

@@ -19,6 +19,10 @@ pub const SHARE_TIMINGS: [&str; 3] =
 pub const STREAMS_TIMINGS: [&str; 3] =
     ["streams.session.timeout.ms", "streams.heartbeat.interval.ms", "streams.assignment.interval.ms"];
 
+/// The prefix of the consumer groups in which `corelane redrive` stores its positions. Their offsets never expire,
+/// because the next run would then repeat every record that its source still has.
+pub const REDRIVE_GROUP_PREFIX: &str = "corelane-redrive.";
+
 const MIGRATION_POLICIES: [&str; 4] = ["bidirectional", "upgrade", "downgrade", "disabled"];
 
 settings! {
@@ -148,7 +152,8 @@ settings! {
         /// How long the first assignment of an empty streams group waits for more members to join.
         "group.streams.initial.rebalance.delay.ms" => streams_initial_delay_ms: i32 = Some("3000"),
             check: Check::AtLeast(0);
-        /// How long committed offsets are retained after a group becomes empty.
+        /// How long committed offsets are retained after a group becomes empty. The positions of corelane
+        /// redrive are retained until their topic or group is deleted.
         "offsets.retention.minutes" => offsets_retention_minutes: i32 = Some("10080"), check: Check::AtLeast(1);
         /// How often the coordinator checks for expired offsets.
         "offsets.retention.check.interval.ms" => offsets_retention_check_interval_ms: i64 = Some("600000"),
