@@ -42,8 +42,8 @@ impl Queue {
     /// `batch` is its range of offsets, or a first part of that range. Does nothing if the queue has moved on
     /// since that step. Returns whether the queue wants the next part.
     pub fn scan(&mut self, from: i64, batch: Range<i64>, content: BatchContent<'_>) -> bool {
-        let is_rescan = self.next_rescan() == Some(from);
-        if !(is_rescan || from == self.end) || batch.end <= from {
+        let is_rescan = self.next_rescan().is_some();
+        if from != self.next_rescan().unwrap_or(self.end) || batch.end <= from {
             return false;
         }
         let first = batch.start.max(from);

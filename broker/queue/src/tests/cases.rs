@@ -169,6 +169,17 @@ fn revived_record_keeps_its_place_among_its_key() {
 }
 
 #[test]
+fn scan_that_began_before_key_order_does_not_cancel_the_rescan() {
+    let mut h = ordered(DeliveryOrder::Offset);
+    h.append([(Some(1), 0); 2]);
+    h.append([(None, 0)]);
+    assert_eq!(h.fetch("a", 1), [0]);
+    h.queue.set_policy(Policy { order: DeliveryOrder::Key, ..Policy::default() });
+    assert!(!h.queue.scan(2, 2..3, BatchContent::Opaque));
+    assert_eq!(h.fetch("b", 9), [2]);
+}
+
+#[test]
 fn mass_failure_is_retried_a_minute_later() {
     let mut h =
         with_records(Policy { delivery_limit: 1, dead_letters_per_minute_max: 2, ..Policy::default() }, 5);
