@@ -170,10 +170,11 @@ impl Checker<'_> {
                 self.plan.ttl.is_some_and(|ttl| age_ms >= ttl.as_millis() as i64)
             }
         };
-        // A record can die once in each generation. Late accepts are confirmed but ignored, as in Kafka.
+        // A record can die once after each reset. Late accepts are confirmed but ignored, as in Kafka.
         let accepts = deliveries.iter().filter(|delivery| self.is_settled_by(delivery, Outcome::Accept));
         let letters = self.group.dead_letters.iter().filter(|other| other.record == letter.record);
-        let is_repeated = accepts.count() + letters.count() > self.group.generations.len();
+        let is_repeated =
+            accepts.count() + letters.count() > self.group.generations.len() + self.group.failed_resets;
         let reason = if !has_cause || (self.settings.reads_committed && message.is_committed == Some(false)) {
             "has no cause"
         } else if is_repeated && !self.plan.may_repeat_records() {

@@ -50,6 +50,8 @@ pub(super) struct Message {
 pub(super) struct GroupHistory {
     /// A new generation begins when the group is reset or deleted.
     pub(super) generations: Vec<Generation>,
+    /// The resets that were retried. Each may have succeeded on some partitions, whose records then start again.
+    pub(super) failed_resets: usize,
     pub(super) dead_letters: Vec<DeadLetter>,
     /// The number of member IDs that have been used.
     pub(super) members: u32,

@@ -294,8 +294,13 @@ async fn change_empty_group<R: Request>(
 ) {
     let name = workload.plan.groups[group].name;
     loop {
-        let Some(response) = call_coordinator(client, name, 0, request).await else { continue };
-        match ErrorCode::from_code(code(&response)).unwrap() {
+        let response = call_coordinator(client, name, 0, request).await;
+        let code = response
+            .map_or(ErrorCode::NetworkException, |response| ErrorCode::from_code(code(&response)).unwrap());
+        if R::API_KEY == AlterShareGroupOffsetsRequest::API_KEY && code.is_retriable() {
+            workload.history.borrow_mut().groups[group].failed_resets += 1;
+        }
+        match code {
             ErrorCode::None => return,
             ErrorCode::NonEmptyGroup => {
                 let members = workload.history.borrow().groups[group].members;
