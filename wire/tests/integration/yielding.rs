@@ -60,8 +60,8 @@ fn arrays_without_pauses<R: Request<Response: Sample>>(version: i16, text_bytes:
 
 #[test]
 fn every_large_response_yields() {
-    // Tagged fields are written without pauses. These hold features, connections, nodes and their status, which the broker
-    // limits.
+    // Tagged fields are written without pauses. These hold features, connections, nodes and their status, and the
+    // latest dead offsets of a queue, which the broker limits.
     let tagged = [
         "ApiVersions 1",
         "ApiVersions 2",
@@ -69,6 +69,7 @@ fn every_large_response_yields() {
         "DescribeCluster 2",
         "DescribeCluster 3",
         "DescribeCluster 4",
+        "DescribeShareGroupOffsets 3",
         "Fetch 3",
         "Produce 3",
     ];

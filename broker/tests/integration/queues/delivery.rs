@@ -272,7 +272,7 @@ fn compacted_offsets_do_not_count_toward_the_record_limit() {
 fn key_order_holds_across_the_steps_of_a_large_batch() {
     let broker = shared_broker();
     let group = ShareGroup::create(&broker, 1, &[("message.ttl.ms", "600000")], &[("share.ordering", "key")]);
-    group.produce_records(0, &[[keyed("same"); 3_000].as_slice(), &[keyed("other")]].concat());
+    group.produce_records(0, &[vec![keyed("same"); 3_000], vec![keyed("other")]].concat());
     assert_eq!(group.consumer("member").poll_offsets(), [(0, 1), (3_000, 1)]);
 }
 

@@ -201,7 +201,9 @@ impl Checker<'_> {
             let deliveries = all.get(&record).map_or(&[][..], Vec::as_slice);
             let mut acknowledgements = deliveries.iter().flat_map(|delivery| &delivery.acknowledgements);
             let is_finished = if self.settings.has_dead_letters {
-                let is_rejected = deliveries.iter().any(|each| self.is_settled_by(each, Outcome::Reject));
+                // If state is lost, a rejected record is delivered again and may then be accepted.
+                let is_rejected = !self.plan.may_repeat_records()
+                    && deliveries.iter().any(|each| self.is_settled_by(each, Outcome::Reject));
                 let is_accepted = acknowledgements.any(|each| each.outcome == Outcome::Accept);
                 (is_accepted && !is_rejected) || self.dead_letter_of(record).is_some()
             } else {
