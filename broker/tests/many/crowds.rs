@@ -31,6 +31,9 @@ const SMALL: (usize, &[usize]) = (100, &[1 << 10]);
 /// Upper bound on the budgets that one kind of request is charged to: frames, work, `parked`, and built and
 /// unread responses.
 const BUDGETS_MB: f64 = 50.0;
+/// The kinds of memory that outlive a connection. A generated `ShareGroupHeartbeat` is valid, so it creates a group
+/// and its queues, and writes to their logs.
+const RETAINED_STATE: [&str; 3] = ["\"groups\"", "\"queues\"", "\"indexes\""];
 
 /// Returns the longest request smaller than `bytes` in which array number `array` is stretched, or `None` if
 /// there is no such request.
@@ -73,12 +76,14 @@ fn await_memory_released(broker: &Broker, what: &str) {
     let started = Instant::now();
     loop {
         let metrics = MetricsSnapshot::take(broker);
-        if metrics.sum("corelane_memory_used_bytes") + metrics.sum("corelane_connections") == 0.0 {
+        let is_request_memory = |sample: &&String| !RETAINED_STATE.iter().any(|kind| sample.contains(kind));
+        let held: Vec<_> = metrics.nonzero("corelane_memory_used_bytes").filter(is_request_memory).collect();
+        if held.is_empty() && metrics.sum("corelane_connections") == 0.0 {
             return;
         }
         assert!(
             started.elapsed() < Duration::from_secs(30),
-            "{what}: memory or connections remain after all clients disconnected"
+            "{what}: memory or connections remain after all clients disconnected: {held:?}"
         );
         std::thread::sleep(Duration::from_millis(5));
     }

@@ -91,6 +91,12 @@ impl MetricsSnapshot {
             .sum()
     }
 
+    /// Returns the names and labels of a metric's samples that are not zero.
+    pub(crate) fn nonzero(&self, name: &str) -> impl Iterator<Item = &String> {
+        let samples = self.samples.iter().filter(move |(key, _)| key.split('{').next() == Some(name));
+        samples.filter(|(_, value)| **value != 0.0).map(|(key, _)| key)
+    }
+
     /// Groups the samples of a metric by task name, merging the shards' values with `merge`.
     fn by_task(&self, name: &str, merge: fn(f64, f64) -> f64) -> BTreeMap<String, f64> {
         let mut all = BTreeMap::new();
