@@ -30,7 +30,7 @@ pub(super) enum AcknowledgeType {
     Reject = 3,
 }
 
-/// What a consumer has learned about an acknowledgement that it sent.
+/// The result of an acknowledgement, as far as its consumer knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum AcknowledgeResult {
     Confirmed,

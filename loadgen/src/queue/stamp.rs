@@ -10,7 +10,7 @@ pub(crate) const STAMP_BYTES: usize = verify::STAMP_BYTES + 16;
 /// The encoding of a record without a predecessor.
 const NO_PREVIOUS: u64 = u64::MAX;
 
-/// What a producer says about a record.
+/// The metadata that a producer writes into a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Stamp {
     pub(crate) id: RecordId,

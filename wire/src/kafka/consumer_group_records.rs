@@ -158,7 +158,7 @@ pub enum GroupRecordKey {
     Current(Str),
     /// The [`RegexValue`] of this subscription regex.
     Regex(Str),
-    /// The [`QueuesValue`] of the topic with this name. Its record type is far from those that Kafka assigns.
+    /// The [`QueuesValue`] of the topic with this name. Its record type is far from the types that Kafka assigns.
     Queues(Str),
     /// The [`Topology`](super::streams_group_heartbeat::Topology) of a streams group.
     Topology,

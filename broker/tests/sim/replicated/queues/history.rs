@@ -45,7 +45,7 @@ pub(super) struct Message {
     pub(super) is_committed: Option<bool>,
 }
 
-/// What has happened in one share group.
+/// The history of one share group.
 #[derive(Default)]
 pub(super) struct GroupHistory {
     /// A new generation begins when the group is reset or deleted.

@@ -47,7 +47,7 @@ impl Owners {
         })
     }
 
-    /// Returns an upper bound for the owner that has served a request which `node` has just answered.
+    /// Returns an upper bound for the owner that served the request to which `node` just responded.
     pub(super) fn after_response(&mut self, node: SocketAddr, group: &'static str, index: i32) -> OwnerId {
         self.current(node, group, index).unwrap_or_else(|| OwnerId::latest(index))
     }
