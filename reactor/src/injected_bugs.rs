@@ -275,6 +275,24 @@ pub enum InjectedBug {
     PriorityBacklogLost,
     /// A closed queue remains charged for its memory.
     QueueMemoryLeaked,
+    /// Timers fire before they are due.
+    EarlyTimer,
+    /// Timers survive the truncation of committed records.
+    OrphanFires,
+    /// A new leader fires timers before it has replayed its log to the end.
+    FiresBeforeReplay,
+    /// A leader fires a timer that was canceled while its record was being read.
+    FiresWithoutRecheck,
+    /// The delayed records of an aborted transaction are delivered.
+    AbortedTimerFires,
+    /// Retention deletes hidden records that are still to be delivered.
+    RetentionDeletesPending,
+    /// A snapshot of the timers omits those that are due.
+    SnapshotOmitsDueTimers,
+    /// A follower returns hidden records to consumers.
+    FollowerShowsHidden,
+    /// A new leader does not load the message IDs of the deduplication window.
+    MessageIdsNotLoaded,
     /// A record whose lock expires is forgotten.
     LostReturn,
     /// A redelivered record stays available to other consumers.

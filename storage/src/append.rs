@@ -208,6 +208,7 @@ impl Log {
             epoch,
             producer,
             transactional: TransactionRole::from_batch(header, append.bytes),
+            is_flagged: header.attributes.is_flagged(),
             allow_time_roll: self.store.rolled.can_roll(),
         };
         self.stage(&append, &incoming)

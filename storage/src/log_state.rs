@@ -6,6 +6,7 @@
 
 pub(crate) mod cleaner_state;
 pub(crate) mod copies;
+pub(crate) mod flagged;
 pub(crate) mod index_budget;
 pub(crate) mod leader_epochs;
 pub(crate) mod notifier;
@@ -33,6 +34,7 @@ use crate::producer_state::{ProducerBatch, ProducerBudget, ProducerState};
 use crate::types::{LeaderEpoch, LogId, Lsn, Offset, SegmentBase, SegmentId, Timestamp};
 use cleaner_state::CleanerState;
 use copies::CopyTracker;
+use flagged::FlaggedBatches;
 use index_budget::IndexBudget;
 use leader_epochs::LeaderEpochs;
 use notifier::Watchers;
@@ -141,6 +143,7 @@ pub(crate) struct LogCore {
     pub(crate) latest_marked_epoch: LeaderEpoch,
     pub(crate) producers: ProducerState,
     pub(crate) transactions: Option<Box<Transactions>>,
+    pub(crate) flagged: Option<Box<FlaggedBatches>>,
     /// The shard's memory budget for the indexes of unfinalized segments.
     index_memory: Rc<IndexBudget>,
     pub(crate) health: Health,
@@ -177,6 +180,7 @@ pub(crate) struct IncomingBatch {
     pub(crate) epoch: LeaderEpoch,
     pub(crate) producer: Option<ProducerBatch>,
     pub(crate) transactional: Option<TransactionRole>,
+    pub(crate) is_flagged: bool,
     /// Whether this batch may trigger a time-based roll.
     pub(crate) allow_time_roll: bool,
 }
@@ -278,6 +282,7 @@ impl LogCore {
             latest_marked_epoch: LeaderEpoch::NONE,
             producers: ProducerState::new(budget),
             transactions: None,
+            flagged: None,
             index_memory,
             health: Health::Serving,
             salvage: Salvage::Absent,
@@ -458,6 +463,9 @@ impl LogCore {
         if let (Some(role), Some(producer)) = (incoming.transactional, &incoming.producer) {
             self.apply_transactional(producer, role);
         }
+        if incoming.is_flagged {
+            self.add_flagged(base_offset..next_offset);
+        }
         let is_from_coordinator =
             |batch: &ProducerBatch| incoming.transactional.is_some() && !batch.has_sequence();
         match (&incoming.producer, self.high_watermark) {
@@ -545,6 +553,7 @@ impl LogCore {
         self.start = to;
         self.start_staged = self.start_staged.max(to);
         self.epochs.truncate_start(to);
+        self.trim_flagged();
         self.advance_high_watermark(to);
         self.changed = true;
         self.remove_segments_below_start()
@@ -617,6 +626,7 @@ impl LogCore {
         self.truncate_cleaned(to);
         self.high_watermark = self.high_watermark.map(|before| before.min(to));
         self.continue_in(next, at.segment.base);
+        self.trim_flagged();
         self.remove_segments_below_start()
     }
 
@@ -631,6 +641,7 @@ impl LogCore {
         self.producers.clear();
         self.transactions.iter_mut().for_each(|transactions| transactions.truncate(Offset::ZERO));
         self.truncate_cleaned(Offset::ZERO);
+        self.flagged = None;
         (self.start, self.start_staged) = (start, start);
         self.high_watermark = self.high_watermark.map(|_| start);
         self.continue_in(next, next.base);

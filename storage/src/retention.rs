@@ -136,6 +136,19 @@ pub(crate) async fn load_segment_mtimes(log: &Log) {
 /// Returns the log start offset that retention requires and the limit responsible, or `None` if there is
 /// nothing to delete.
 fn retention_start(core: &LogCore, now: Timestamp) -> Option<(Offset, RetentionLimit)> {
+    retention_start_below(core, now, core.retention_limit())
+}
+
+/// See [`Log::pinned_bytes`].
+pub(crate) fn pinned_bytes(core: &LogCore, now: Timestamp) -> u64 {
+    let Some((wanted, _)) = retention_start_below(core, now, Offset::MAX) else { return 0 };
+    let pinned = core.segments.iter().skip_while(|segment| segment.next_offset <= core.retention_limit());
+    pinned.take_while(|segment| segment.next_offset <= wanted).map(|segment| segment.bytes).sum()
+}
+
+/// Like [`retention_start`], but deletes no record from `limit` on.
+fn retention_start_below(core: &LogCore, now: Timestamp, limit: Offset) -> Option<(Offset, RetentionLimit)> {
+    let limit = limit.min(core.committed());
     if core.config.retention == Retention::Keep {
         return None;
     }
@@ -149,7 +162,7 @@ fn retention_start(core: &LogCore, now: Timestamp) -> Option<(Offset, RetentionL
         // Size retention deletes a segment only if all of it is in excess, and never deletes the active
         // segment.
         let is_excess = !is_active && excess > 0 && excess >= segment.bytes;
-        if segment.bytes == 0 || segment.next_offset > core.committed() || !(is_expired || is_excess) {
+        if segment.bytes == 0 || segment.next_offset > limit || !(is_expired || is_excess) {
             break;
         }
         excess = excess.saturating_sub(segment.bytes);

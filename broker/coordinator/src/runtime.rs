@@ -703,7 +703,7 @@ impl GroupRuntime {
             // Boxed to keep the enclosing futures small.
             let bytes = Box::pin(next).await.map_err(encode_error)?;
             let header = single_batch(&bytes).map_err(encode_error)?.header;
-            batches.push(PreparedBatch { bytes, header, original_header: header, append_time_ms: -1 });
+            batches.push(PreparedBatch::internal(bytes, header));
             reactor::yield_if_needed().await;
         }
         let mut last = None;

@@ -28,6 +28,7 @@ use reactor::{Priority, SchedulingContext, YieldBudget};
 use crate::append;
 use crate::append::call::ProduceCall;
 use crate::client_keys::ClientKeyHasher;
+use crate::dedup::Deduplication;
 use crate::limits;
 use crate::monitor::Monitor;
 use crate::net::bulk::BulkLimiter;
@@ -36,6 +37,7 @@ use crate::net::unread::UnreadResponses;
 use crate::peer::Peer;
 use crate::queue::{Queues, lifecycle, share_coordinator};
 use crate::replication::ReplicaManager;
+use crate::timers::Timers;
 use crate::transactions::{calls, markers};
 
 /// The per-shard state that all connections and handlers of the shard share.
@@ -58,6 +60,10 @@ pub struct Context {
     pub share_coordinators: ShareRuntimes,
     /// The queues of the partitions that this shard leads.
     pub queues: Queues,
+    /// The delayed records and half messages of this shard's replicas.
+    pub timers: Timers,
+    /// The recent message IDs of the partitions that this shard leads.
+    pub deduplication: Deduplication,
     /// The shutdown signal. Once it is set, requests no longer wait for timeouts.
     pub stopping: ShutdownSignal,
     /// The static configuration, as read at startup.

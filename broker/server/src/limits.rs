@@ -188,6 +188,19 @@ pub const QUEUE_LOOKUP_TIMEOUT: Duration = Duration::from_millis(100);
 pub const QUEUE_SNAPSHOT_AFTER_BYTES_MIN: Knob = Knob::new("QUEUE_SNAPSHOT_AFTER_BYTES_MIN", 4 << 10, 1..512);
 /// The maximum number of records in one transfer to a dead-letter topic.
 pub const TRANSFER_RECORDS_MAX: Knob = Knob::new("TRANSFER_RECORDS_MAX", 2_000, 1..5);
+/// The maximum number of due timers that a replica has taken from its index. It also bounds the copies that a leader
+/// has appended but not committed.
+pub const DUE_TIMERS_MAX: Knob = Knob::new("DUE_TIMERS_MAX", 8_192, 1..8);
+/// The number of timers that a replica buffers in memory, at 16 bytes each, before it writes them to a file.
+pub const TIMERS_PER_RUN: Knob = Knob::new("TIMERS_PER_RUN", 65_536, 1..16);
+/// The number of buffered timers on a shard above which its replicas write smaller files.
+pub const BUFFERED_TIMERS_PER_SHARD_MAX: usize = 1 << 20;
+/// The size of the log that a replica replays between two snapshots of its timers.
+pub const TIMER_SNAPSHOT_AFTER_BYTES: Knob = Knob::new("TIMER_SNAPSHOT_AFTER_BYTES", 64 << 20, 1..4_096);
+/// The number of message IDs on a shard, at up to 57 bytes each, above which deduplication windows are shortened.
+pub const MESSAGE_IDS_PER_SHARD_MAX: usize = 4 << 20;
+/// About how much of its log a new leader reads at most to load a deduplication window.
+pub const DEDUP_LOAD_BYTES_MAX: u64 = 1 << 30;
 /// The longest that a connection to the inter-node listener waits because of `max.connection.creation.rate`.
 pub const INTER_NODE_ACCEPT_DELAY_MAX: Duration = Duration::from_millis(500);
 /// The maximum number of leadership checks that one request may trigger for sequence gaps or unknown epochs.

@@ -417,6 +417,6 @@ async fn trim(outcomes: &mut [ReadOutcome], bytes_max: usize) {
             outcome.omit_records();
             yield_budget.step().await;
         }
-        total += outcome.bytes;
+        total += outcome.counted_bytes();
     }
 }

@@ -29,6 +29,12 @@ pub enum AppendError {
         /// Whether the batch is already in the log, where it may still be committed.
         is_appended: bool,
     },
+    /// A reserved header of one of the records is invalid. The message names it.
+    InvalidHeader(Box<str>),
+    /// The batch has too many records with reserved headers.
+    TooManyReservedHeaders,
+    /// The batch needs the partition's timers or message IDs, which are not up to date yet.
+    Loading,
     /// The log rejected the batch.
     Stage(StageError),
     /// The log accepted the batch but failed to make it durable.
@@ -45,6 +51,11 @@ impl AppendError {
             AppendError::LowInodes => ErrorCode::KafkaStorageError,
             AppendError::NotEnoughReplicas { is_appended: false } => ErrorCode::NotEnoughReplicas,
             AppendError::NotEnoughReplicas { is_appended: true } => ErrorCode::NotEnoughReplicasAfterAppend,
+            AppendError::InvalidHeader(_) => ErrorCode::InvalidRecord,
+            // The Java client splits the batch and resends it.
+            AppendError::TooManyReservedHeaders => ErrorCode::MessageTooLarge,
+            // All clients retry this error, and know that the batch was not stored.
+            AppendError::Loading => ErrorCode::NotEnoughReplicas,
             AppendError::Stage(error) => stage_error_code(error),
             AppendError::Storage(error) => storage_error_code(error),
         }
@@ -71,6 +82,7 @@ impl AppendError {
                 self,
                 AppendError::PredecessorRejected
                     | AppendError::UnknownProducer
+                    | AppendError::InvalidHeader(_)
                     | AppendError::Stage(StageError::Invalid)
             )
     }
@@ -99,6 +111,9 @@ impl AppendError {
             AppendError::Stage(error) => self.has_message().then(|| error.to_string()),
             AppendError::Storage(error) => Some(error.to_string()),
             AppendError::LowInodes => Some(LOW_INODES.to_owned()),
+            AppendError::InvalidHeader(message) => Some(message.to_string()),
+            AppendError::TooManyReservedHeaders => Some(TOO_MANY_RESERVED_HEADERS.to_owned()),
+            AppendError::Loading => Some(LOADING.to_owned()),
             AppendError::NotLeader
             | AppendError::UnconfirmedGap { .. }
             | AppendError::PredecessorRejected
@@ -119,6 +134,13 @@ const NO_SPACE: &str =
 
 /// The error message for an append that can succeed once inodes are freed.
 const LOW_INODES: &str = "the records need a new segment file, but the broker's file system is low on inodes";
+
+/// The error message for a batch that is too large to inspect.
+const TOO_MANY_RESERVED_HEADERS: &str =
+    "the batch has too many records with delays, commands or message IDs; send smaller batches";
+
+/// The error message for a batch that must wait for state that the leader derives from the log.
+const LOADING: &str = "the leader is still loading the partition's timers or message IDs; retry later";
 
 /// The error message for a sequence conflict. Users see it only if their client does not reset its producer
 /// ID automatically.

@@ -77,7 +77,7 @@ pub struct FetchProgress {
 impl FetchProgress {
     /// Starts from the results of the initial read.
     pub fn new(outcomes: Vec<ReadOutcome>) -> FetchProgress {
-        let bytes = outcomes.iter().map(|outcome| outcome.bytes).sum();
+        let bytes = outcomes.iter().map(ReadOutcome::counted_bytes).sum();
         let must_complete = outcomes.iter().any(completes_fetch);
         FetchProgress { outcomes, bytes, must_complete }
     }
@@ -91,7 +91,7 @@ impl FetchProgress {
     /// Replaces the result at `index` after the partition was read again.
     pub fn update(&mut self, index: usize, outcome: ReadOutcome) {
         self.must_complete |= completes_fetch(&outcome);
-        self.bytes = self.bytes - self.outcomes[index].bytes + outcome.bytes;
+        self.bytes = self.bytes - self.outcomes[index].counted_bytes() + outcome.counted_bytes();
         self.outcomes[index] = outcome;
     }
 
@@ -112,7 +112,7 @@ impl FetchProgress {
         indexes: impl Iterator<Item = usize>,
         fetch_limits: &FetchLimits,
     ) -> ReadAllowance {
-        let own: usize = indexes.map(|index| self.outcomes[index].bytes).sum();
+        let own: usize = indexes.map(|index| self.outcomes[index].counted_bytes()).sum();
         let others = self.bytes - own;
         ReadAllowance {
             bytes: fetch_limits.bytes_max.saturating_sub(others),
@@ -209,8 +209,8 @@ impl Shard {
             scarce_files += usize::from(outcome.parts.iter().any(is_scarce));
             self.charge_parts(spec, &mut outcome, &mut uncharged);
             self.record_read_metrics(&partition, &outcome.parts);
-            has_records |= outcome.bytes > 0;
-            remaining = remaining.saturating_sub(outcome.bytes);
+            has_records |= outcome.counted_bytes() > 0;
+            remaining = remaining.saturating_sub(outcome.counted_bytes());
             outcomes.push(outcome);
         }
         if outcomes.iter().any(ReadOutcome::needs_reread) {

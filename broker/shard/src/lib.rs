@@ -2,6 +2,7 @@
 //! them.
 #![forbid(unsafe_code)]
 
+pub mod batch_codec;
 pub mod budgets;
 pub mod codec_yield;
 pub mod error_codes;

@@ -6,6 +6,7 @@
 //! never outlasts the leader epoch in which it began.
 
 mod corruption;
+mod filtering;
 mod offsets;
 mod reads;
 mod verification;
@@ -62,6 +63,7 @@ pub struct Partition {
     /// When a disk error was last logged for this partition.
     error_logged_at: Cell<Option<reactor::Instant>>,
     corruption: corruption::CorruptionState,
+    invisible: filtering::InvisibleRanges,
 }
 
 /// A shard's role for a partition.
@@ -162,6 +164,7 @@ impl Partition {
             verifications: RefCell::default(),
             error_logged_at: Cell::new(None),
             corruption: corruption::CorruptionState::default(),
+            invisible: filtering::InvisibleRanges::default(),
         }
     }
 
@@ -208,6 +211,7 @@ impl Partition {
         self.log.fence(LeaderEpoch(new.epoch.0.saturating_add(i32::from(new.role == Role::Removed))));
         self.leader_status.take();
         self.verifications.take();
+        self.invisible.clear();
         self.leadership_changed_at.set(Some(reactor::now()));
         self.state_changed.notify_all();
         true
@@ -307,6 +311,18 @@ impl Partition {
         self.append_if(batch, options, move || {
             TxnProducer::from_header(&batch.header).is_none_or(|writer| self.is_verified(writer))
         })
+    }
+
+    /// Like [`Self::append`], for a batch that is valid only under the leadership that it was built in.
+    pub async fn append_in(
+        &self,
+        leadership: Leadership,
+        batch: &PreparedBatch,
+        options: AppendOptions,
+    ) -> Result<AppendHandle, AppendError> {
+        let is_verified =
+            || TxnProducer::from_header(&batch.header).is_none_or(|writer| self.is_verified(writer));
+        self.append_if(batch, options, || self.leadership() == leadership && is_verified()).await
     }
 
     /// Appends the only batch of a producer epoch, unless the log has a batch of that producer with the same or a

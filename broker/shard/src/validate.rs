@@ -20,6 +20,7 @@ use wire::kafka::record_validation::{
     self, BatchSummary, BatchValidator, BatchViolation, KeyPolicy, RecordError, RecordViolation,
     ValidationError, ValidationRules,
 };
+use wire::kafka::reserved_headers::ReservedHeaders;
 
 use super::budgets::validation_limiter::{Overloaded, ValidationBudget, WorkSize};
 use crate::limits;
@@ -44,6 +45,21 @@ pub struct PreparedBatch {
     pub original_header: BatchHeader,
     /// The log append time if the topic uses `LogAppendTime`, otherwise -1.
     pub append_time_ms: i64,
+    /// The reserved headers that the records have.
+    pub reserved_headers: ReservedHeaders,
+}
+
+impl PreparedBatch {
+    /// Wraps a batch that the broker has built, and that is stored as it is.
+    pub fn internal(bytes: Bytes, header: BatchHeader) -> Self {
+        Self {
+            bytes,
+            header,
+            original_header: header,
+            append_time_ms: -1,
+            reserved_headers: ReservedHeaders::NONE,
+        }
+    }
 }
 
 /// A batch that has passed validation, but has not been adapted to the topic's settings yet.
@@ -186,8 +202,8 @@ pub async fn check<'a>(
         return Err(too_large(batch.bytes.len(), config));
     }
     compute_crc(&batch.bytes).await.finish(&batch.header).map_err(|error| malformed(&error))?;
-    // A single undecodable batch would block compaction of the partition.
-    let depth = if depth == ValidationDepth::Header && config.is_compacted() {
+    // A single undecodable batch would block compaction of the partition, and delays are in the records.
+    let depth = if depth == ValidationDepth::Header && (config.is_compacted() || config.hides_records()) {
         ValidationDepth::Records
     } else {
         depth
@@ -214,7 +230,7 @@ pub fn involves_compression(records: Option<&[u8]>, config: &TopicConfig) -> boo
 }
 
 /// Computes a batch's CRC, yielding between chunks, because the largest batches take 10 ms or more.
-async fn compute_crc(batch: &[u8]) -> IncrementalCrc {
+pub(crate) async fn compute_crc(batch: &[u8]) -> IncrementalCrc {
     let mut crc = IncrementalCrc::default();
     let mut remaining = &batch[CRC_COVERS_FROM..];
     while let Some((chunk, rest)) = remaining.split_at_checked(limits::CRC_STEP_BYTES) {
@@ -351,10 +367,12 @@ impl ValidatedBatch<'_> {
             // Boxed because this path is rare and would enlarge the future of every connection.
             batch = Box::pin(recompress(&batch, codecs.1, config, decompressed_bytes, work_size)).await?;
         }
-        if accepted.must_restamp {
+        // Only the broker may flag a batch, or a client could forge hidden records.
+        if accepted.must_restamp || batch.header.attributes.is_flagged() {
             // The new header is written when the batch is copied into the log. The other bytes under the CRC
             // are unchanged.
-            let attributes = batch.header.attributes.with_timestamp_type(timestamp_type(config));
+            let attributes =
+                batch.header.attributes.with_timestamp_type(timestamp_type(config)).without_flags();
             let header = BatchHeader { attributes, max_timestamp: accepted.max_timestamp, ..batch.header };
             batch.header = BatchHeader { crc: storage::crc_with_header(&header, &batch.header), ..header };
         }
@@ -362,7 +380,13 @@ impl ValidatedBatch<'_> {
             TimestampType::CreateTime => -1,
             TimestampType::LogAppendTime => now_ms,
         };
-        Ok(PreparedBatch { header: batch.header, bytes: batch.bytes, original_header, append_time_ms })
+        Ok(PreparedBatch {
+            header: batch.header,
+            bytes: batch.bytes,
+            original_header,
+            append_time_ms,
+            reserved_headers: accepted.reserved_headers,
+        })
     }
 }
 

@@ -16,6 +16,7 @@ use broker_model::metadata::partition::{self as described, Replica};
 use broker_model::metadata::topic_name::{OFFSETS_TOPIC, SHARE_TOPIC, TRANSACTIONS_TOPIC, is_internal};
 use broker_server::context::Context;
 use broker_server::replication::ReplicaManager;
+use broker_server::timers;
 use broker_shard::PartitionId;
 use broker_shard::partition::{Leadership, Partition, Role};
 use broker_shard::shard::Shard;
@@ -64,11 +65,12 @@ impl<'a> ShardParts<'a> {
 }
 
 /// Opens the replicas of the initial image.
-pub(super) async fn apply_initial_image(context: &Context, image: &Arc<MetadataImage>) {
+pub(super) async fn apply_initial_image(context: &Rc<Context>, image: &Arc<MetadataImage>) {
     let parts = ShardParts::new(context);
     configure_store(context);
     for topic in image.topics() {
         reconcile_replicas(parts, image, None, topic).await;
+        timers::start_for_topic(context, topic).await;
     }
     parts.replica_manager.inspect(|replica_manager| replica_manager.send_election_reports());
     // Start the coordinators last, so that they load their logs when the rest of startup is done.
@@ -84,6 +86,9 @@ pub(super) async fn apply_image_updates(context: Rc<Context>, updates: Receiver<
     while let Ok(update) = updates.recv().await {
         for change in update.changes.iter() {
             apply(ShardParts::new(&context), &update.image, change).await;
+            if let TopicChange::Created(topic) | TopicChange::Changed { after: topic, .. } = change {
+                timers::start_for_topic(&context, topic).await;
+            }
         }
         context.shard.set_image(update.image.clone());
         configure_store(&context);

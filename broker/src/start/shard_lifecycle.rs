@@ -29,12 +29,14 @@ use broker_security::auth::listener_security::ListenerSecurity;
 use broker_server::append::call::ProduceCall;
 use broker_server::client_keys::ClientKeyHasher;
 use broker_server::context::{self, Context, MeshCall, ShutdownSignal};
+use broker_server::dedup::Deduplication;
 use broker_server::monitor::{self, Monitor};
 use broker_server::net::admission::AcceptRateLimiter;
 use broker_server::net::unread::UnreadResponses;
 use broker_server::net::{listener, sweep};
 use broker_server::queue::Queues;
 use broker_server::replication::ReplicaManager;
+use broker_server::timers::Timers;
 use broker_shard::PartitionId;
 use broker_shard::budgets::connection_counts::ConnectionCounts;
 use broker_shard::mesh::{Mesh, MeshEnd};
@@ -206,6 +208,8 @@ async fn recover(setup: &ShardSetup) -> Result<(Rc<Context>, ShardRecovery), Sta
             config.queue.bytes_max as usize,
         ),
         queues,
+        timers: Timers::default(),
+        deduplication: Deduplication::default(),
         transactions: TransactionRuntimes::new(Rc::clone(&shard), &config.transaction),
         groups: GroupRuntimes::new(runtimes::Shared::new(
             GroupPolicy::from(&config.group),

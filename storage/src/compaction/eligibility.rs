@@ -23,7 +23,8 @@ pub(super) struct Eligibility {
 
 /// Returns the log's eligibility, or `None` if it does not need compaction.
 pub(super) fn evaluate(core: &LogCore, ages: &AgeClock) -> Option<Eligibility> {
-    let config = core.config.compaction?;
+    // Compaction could remove a hidden record before its delivery, or the copy that records the delivery.
+    let config = core.config.compaction.filter(|_| core.flagged.is_none())?;
     if core.segments.len() == 1 || core.health != Health::Serving || core.compaction_backoff().is_some() {
         return None;
     }

@@ -391,6 +391,7 @@ impl RecoveringLog {
         let producer = ProducerBatch::from_header(&header, ClientKey::UNKNOWN).ok().flatten();
         let incoming = IncomingBatch {
             allow_time_roll: false,
+            is_flagged: header.attributes.is_flagged(),
             transactional: TransactionRole::from_batch(&header, payload),
             bytes: u64::from(first.batch_bytes),
             last_offset_delta: header.last_offset_delta,

@@ -13,6 +13,7 @@ pub mod api_key;
 pub mod error_code;
 pub mod frame;
 pub mod header;
+pub mod hidden;
 pub mod reader;
 #[cfg(feature = "sample")]
 pub mod sample;
@@ -27,7 +28,9 @@ pub mod record_batch;
 pub mod record_parts;
 mod record_source;
 pub mod record_validation;
+pub mod record_view;
 pub mod record_walk;
+pub mod reserved_headers;
 
 pub mod add_offsets_to_txn;
 pub mod add_partitions_to_txn;

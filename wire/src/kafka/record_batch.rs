@@ -164,6 +164,8 @@ impl Attributes {
     const TRANSACTIONAL: i16 = 0x10;
     const CONTROL: i16 = 0x20;
     const DELETE_HORIZON: i16 = 0x40;
+    const DELIVERED_COPIES: i16 = 0x2000;
+    const HIDDEN_RECORDS: i16 = 0x4000;
 
     /// Creates attributes with the given codec and timestamp type.
     #[must_use]
@@ -239,6 +241,42 @@ impl Attributes {
     #[must_use]
     pub fn control(self) -> Self {
         Self(self.0 | Self::CONTROL)
+    }
+
+    /// Returns `true` if some records of the batch are [hidden](super::hidden).
+    #[must_use]
+    pub fn has_hidden_records(self) -> bool {
+        self.0 & Self::HIDDEN_RECORDS != 0
+    }
+
+    /// Returns a copy with the flag for [hidden](super::hidden) records set.
+    #[must_use]
+    pub fn with_hidden_records(self) -> Self {
+        Self(self.0 | Self::HIDDEN_RECORDS)
+    }
+
+    /// Returns `true` if the records are the visible copies of [hidden](super::hidden) ones.
+    #[must_use]
+    pub fn has_delivered_copies(self) -> bool {
+        self.0 & Self::DELIVERED_COPIES != 0
+    }
+
+    /// Returns a copy with the flag for the copies of [hidden](super::hidden) records set.
+    #[must_use]
+    pub fn with_delivered_copies(self) -> Self {
+        Self(self.0 | Self::DELIVERED_COPIES)
+    }
+
+    /// Returns `true` if the batch has [hidden](super::hidden) records or their copies.
+    #[must_use]
+    pub fn is_flagged(self) -> bool {
+        self != self.without_flags()
+    }
+
+    /// Returns a copy that is not [flagged](Self::is_flagged).
+    #[must_use]
+    pub fn without_flags(self) -> Self {
+        Self(self.0 & !(Self::HIDDEN_RECORDS | Self::DELIVERED_COPIES))
     }
 }
 

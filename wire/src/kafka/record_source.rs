@@ -6,6 +6,7 @@
 use super::record_batch::RecordFault;
 
 /// A forward-only cursor over record bytes.
+#[derive(Clone)]
 pub(crate) struct SliceSource<'a> {
     bytes: &'a [u8],
     position: usize,

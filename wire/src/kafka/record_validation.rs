@@ -14,6 +14,7 @@
 use super::compression::Codec;
 use super::record_batch::{Batch, BatchError, BatchHeader, HEADER_LEN, NO_TIMESTAMP, TimestampType};
 use super::record_walk::{OffsetGaps, RecordSummary, RecordWalker, Step};
+use super::reserved_headers::ReservedHeaders;
 use crate::limits::{RECORD_BYTES_MIN, RECORD_ERRORS_MAX, RECORDS_PER_COMPRESSED_BYTE_MAX};
 
 /// The topic settings and the time that a batch is validated against.
@@ -138,6 +139,8 @@ pub struct BatchSummary {
     /// Whether the batch must be recompressed before it is stored, because not all consumers can read it (for
     /// example, concatenated streams).
     pub must_recompress: bool,
+    /// The reserved headers that any of the records has. Header-only validation finds none.
+    pub reserved_headers: ReservedHeaders,
 }
 
 /// Fully validates a produced batch, of which only the header has been parsed.
@@ -196,6 +199,7 @@ pub fn validate_header_without_crc(
         max_timestamp,
         record_bytes: bytes,
         must_recompress: false,
+        reserved_headers: ReservedHeaders::NONE,
         must_restamp: header.attributes.timestamp_type() != rules.timestamp_type
             || header.max_timestamp != max_timestamp,
     })
@@ -208,6 +212,7 @@ pub struct BatchValidator<'b> {
     rules: ValidationRules,
     record_errors: Vec<RecordError>,
     largest_timestamp: i64,
+    reserved_headers: ReservedHeaders,
 }
 
 impl<'b> BatchValidator<'b> {
@@ -233,7 +238,14 @@ impl<'b> BatchValidator<'b> {
         let stored = BatchHeader { attributes, ..header };
         let walk =
             RecordWalker::new(&batch.bytes, &stored, rules.decompressed_bytes_max, OffsetGaps::Forbidden)?;
-        Ok(Self { walk, header, rules: *rules, record_errors: Vec::new(), largest_timestamp: NO_TIMESTAMP })
+        Ok(Self {
+            walk,
+            header,
+            rules: *rules,
+            record_errors: Vec::new(),
+            largest_timestamp: NO_TIMESTAMP,
+            reserved_headers: ReservedHeaders::NONE,
+        })
     }
 
     /// Returns the number of bytes decompressed so far.
@@ -248,9 +260,10 @@ impl<'b> BatchValidator<'b> {
     /// # Errors
     /// Returns the first [`ValidationError`] in Kafka's order.
     pub fn advance(&mut self, budget: usize) -> Result<Option<BatchSummary>, ValidationError> {
-        let Self { walk, header, rules, record_errors, largest_timestamp } = self;
+        let Self { walk, header, rules, record_errors, largest_timestamp, reserved_headers } = self;
         let finished = walk.advance(budget, &mut |record| {
             *largest_timestamp = (*largest_timestamp).max(record.timestamp);
+            *reserved_headers = reserved_headers.union(record.reserved_headers);
             if let Some(rule) = check_record(record, header, rules) {
                 record_errors.push(RecordError { index: record.index, rule });
             }
@@ -269,6 +282,7 @@ impl<'b> BatchValidator<'b> {
             max_timestamp,
             record_bytes,
             must_recompress: !walk.is_portable(),
+            reserved_headers: *reserved_headers,
             must_restamp: header.attributes.timestamp_type() != rules.timestamp_type
                 || header.max_timestamp != max_timestamp,
         }))

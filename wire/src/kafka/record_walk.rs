@@ -11,6 +11,7 @@
 use super::compression::{Codec, Decompressor};
 use super::record_batch::{BatchError, BatchHeader, HEADER_LEN, RecordFault};
 use super::record_source::SliceSource;
+use super::reserved_headers::{NAME_BYTES_MAX, ReservedHeaders};
 use crate::limits::{HEADERS_PER_STEP_MAX, RECORD_WORK_BYTES};
 
 /// The metadata of one record, without its contents.
@@ -26,6 +27,8 @@ pub struct RecordSummary {
     pub value_len: Option<usize>,
     /// The number of headers.
     pub header_count: u32,
+    /// The reserved headers among them.
+    pub reserved_headers: ReservedHeaders,
 }
 
 /// A visitor's decision on whether the walk continues.
@@ -45,6 +48,7 @@ struct RecordFields {
     key_len: Option<usize>,
     value_len: Option<usize>,
     header_count: u32,
+    reserved_headers: ReservedHeaders,
 }
 
 /// The offset and timestamp of a record found by a timestamp search.
@@ -252,6 +256,7 @@ impl<'b> RecordWalker<'b> {
             key_len: body.key_len,
             value_len: body.value_len,
             header_count: body.header_count,
+            reserved_headers: body.reserved_headers,
         };
         self.offset_delta_min = delta.saturating_add(1);
         self.count += 1;
@@ -392,7 +397,14 @@ impl PartialRecord {
                 return if self.remaining > 0 { Err(RecordFault::Size) } else { Ok(true) };
             }
             NextField::HeaderKey => {
-                self.begin_skip(source)?.ok_or(RecordFault::NullHeaderKey)?;
+                let len = source.clone().nullable_size()?.ok_or(RecordFault::NullHeaderKey)?;
+                if len <= NAME_BYTES_MAX {
+                    source.varint()?;
+                    let kind = ReservedHeaders::of(source.take(len)?);
+                    self.body.reserved_headers = self.body.reserved_headers.union(kind);
+                } else {
+                    self.begin_skip(source)?;
+                }
                 NextField::HeaderValue
             }
             NextField::HeaderValue => {
@@ -424,13 +436,20 @@ fn parse_fields(source: &mut SliceSource<'_>) -> Result<Option<RecordFields>, Re
     if header_count > HEADERS_PER_STEP_MAX {
         return Ok(None);
     }
+    let mut reserved_headers = ReservedHeaders::NONE;
     for _ in 0..header_count {
-        if skip_nullable(source)?.is_none() {
-            return Err(RecordFault::NullHeaderKey);
-        }
+        let len = source.nullable_size()?.ok_or(RecordFault::NullHeaderKey)?;
+        reserved_headers = reserved_headers.union(ReservedHeaders::of(source.take(len)?));
         skip_nullable(source)?;
     }
-    Ok(Some(RecordFields { timestamp_delta, offset_delta, key_len, value_len, header_count }))
+    Ok(Some(RecordFields {
+        timestamp_delta,
+        offset_delta,
+        key_len,
+        value_len,
+        header_count,
+        reserved_headers,
+    }))
 }
 
 #[inline]

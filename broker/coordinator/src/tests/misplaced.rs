@@ -317,7 +317,7 @@ pub(super) const WRITER: AppendOptions = AppendOptions {
 
 pub(super) fn checked(bytes: Bytes) -> PreparedBatch {
     let header = single_batch(&bytes).unwrap().header;
-    PreparedBatch { bytes, header, original_header: header, append_time_ms: -1 }
+    PreparedBatch::internal(bytes, header)
 }
 
 pub(super) async fn append(partition: &Partition, bytes: Bytes) {

@@ -171,6 +171,27 @@ settings! {
         "retention.consumed" => retention_consumed: bool = Some("false"), scope: Scope::Topic;
         /// Whether share groups may write their dead letters to this topic.
         "errors.deadletterqueue.group.enable" => accepts_dead_letters: bool = Some("false"), scope: Scope::Topic;
+        /// Whether producers may delay records (x-delay, x-delay-level, x-deliver-at) and send half messages
+        /// (x-half). Retention then stops at the oldest record that is still to be delivered. Records that are
+        /// pending when this is turned off are still delivered. It cannot be combined with compaction.
+        "delay.enable" => delay_enable: bool = Some("false"), scope: Scope::Topic;
+        /// The longest delay that a record may ask for. A batch with a longer one is rejected.
+        "delay.ms.max" => delay_ms_max: i64 = Some("2592000000"), scope: Scope::Topic, check: Check::AtLeast(1);
+        /// How long a half message may stay undecided before its first check-back.
+        "half.check.after.ms" => half_check_after_ms: i64 = Some("6000"), scope: Scope::Topic,
+            check: Check::AtLeast(1);
+        /// The time between two check-backs of an undecided half message.
+        "half.check.interval.ms" => half_check_interval_ms: i64 = Some("30000"), scope: Scope::Topic,
+            check: Check::AtLeast(1);
+        /// The number of unanswered check-backs after which the broker rolls a half message back.
+        "half.check.max" => half_check_max: i32 = Some("15"), scope: Scope::Topic, check: Check::AtLeast(1);
+        /// How long a partition remembers the x-msg-id header of a record; 0 disables deduplication. A record that
+        /// repeats an ID within this time is acknowledged but not delivered. Transactional records are exempt. It
+        /// cannot be combined with compaction.
+        "dedup.window.ms" => dedup_window_ms: i64 = Some("0"), scope: Scope::Topic, check: Check::AtLeast(0);
+        /// Whether records are indexed by their key and by their x-keys and x-msg-id headers, so that queries need
+        /// not scan the log and commands can name a record by its message ID.
+        "index.keys" => index_keys: bool = Some("false"), scope: Scope::Topic;
         /// The durability guaranteed by an acknowledgement. The only supported value is fsync: the record has
         /// been synced to disk. This is independent of the replication factor.
         "durability" => durability: Durability = Some("fsync"), scope: Scope::Topic,
@@ -188,6 +209,11 @@ impl TopicConfig {
     /// Returns whether `cleanup.policy` includes `compact`.
     pub fn is_compacted(&self) -> bool {
         self.cleanup_policy.iter().any(|policy| policy == "compact")
+    }
+
+    /// Returns whether the broker acts on the headers of produced records, and may hide some of those records.
+    pub fn hides_records(&self) -> bool {
+        self.delay_enable || self.dedup_window_ms > 0
     }
 
     /// Returns whether `cleanup.policy` includes `delete`.
@@ -223,6 +249,15 @@ pub fn check_consistency(overrides: &Overrides) -> Result<(), String> {
         return Err("retention.consumed=true requires delete in cleanup.policy".to_owned());
     }
     let number = |name: &str| overrides.get(name)?.parse::<i64>().ok();
+    let has_compact = |policy: &String| elements(policy).any(|element| element == "compact");
+    if overrides.get("cleanup.policy").is_some_and(has_compact) {
+        if overrides.get("delay.enable").is_some_and(|value| value.eq_ignore_ascii_case("true")) {
+            return Err("delay.enable=true cannot be combined with compact in cleanup.policy".to_owned());
+        }
+        if number("dedup.window.ms").is_some_and(|window_ms| window_ms > 0) {
+            return Err("dedup.window.ms cannot be combined with compact in cleanup.policy".to_owned());
+        }
+    }
     match number("min.compaction.lag.ms").zip(number("max.compaction.lag.ms")) {
         Some((min, max)) if min > max => Err(format!(
             "conflict topic config setting min.compaction.lag.ms ({min}) > max.compaction.lag.ms ({max})"

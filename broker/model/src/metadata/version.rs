@@ -12,6 +12,7 @@
 //! | 6 | `request_percentage` and `controller_mutation_rate`; a standalone node adopts it with the first |
 //! | 7 | election reports and replication requests for unconfirmed replicas; the initial version; subnet ACLs, with which a standalone node adopts it |
 //! | 8 | share groups, streams groups and their settings; a standalone node adopts it with its first queue or such setting |
+//! | 9 | hidden records, views, filters, the key index and their settings; a standalone node adopts it with its first such setting |
 
 use super::client_quotas::Quota;
 use super::image::{MetadataImage, Node};
@@ -49,6 +50,11 @@ pub const WITH_MIN_ISR_DEFAULT: u8 = 7;
 pub const WITH_SHARE_GROUPS: u8 = 8;
 /// The first version with streams groups (KIP-1071). An older coordinator would lose their members.
 pub const WITH_STREAMS_GROUPS: u8 = 8;
+/// The first version with delayed records, half messages and deduplication. An older replica would expose their
+/// hidden records.
+pub const WITH_HIDDEN_RECORDS: u8 = 9;
+/// The first version with views, `share.filter` and the key index.
+pub const WITH_FILTERS: u8 = 9;
 
 /// Returns the lowest cluster version that supports a topic setting or a group setting. An older node would store
 /// the setting, but neither apply nor describe it.
@@ -60,6 +66,9 @@ pub fn min_version_of_setting(name: &str) -> u8 {
         | "share.ordering"
         | "share.priority"
         | "share.dead.letters.per.minute.max" => WITH_SHARE_GROUPS,
+        "delay.enable" | "delay.ms.max" | "dedup.window.ms" => WITH_HIDDEN_RECORDS,
+        _ if name.starts_with("half.check.") => WITH_HIDDEN_RECORDS,
+        "view.source" | "view.filter" | "share.filter" | "index.keys" => WITH_FILTERS,
         _ if name.starts_with("errors.deadletterqueue.") => WITH_SHARE_GROUPS,
         _ => OLDEST,
     }

@@ -17,6 +17,7 @@ use wire::kafka::error_code::ErrorCode;
 use wire::kafka::record_batch::BatchHeader;
 
 use crate::context::Context;
+use crate::timers::produce;
 
 /// The connection and client from which a batch came, with the request's append options.
 #[derive(Clone, Copy)]
@@ -32,8 +33,8 @@ pub(super) struct BatchSource {
 
 /// Appends a batch, unless an earlier batch from its producer was rejected.
 pub(super) async fn append(
-    context: &Context,
-    partition: &Partition,
+    context: &Rc<Context>,
+    partition: &Rc<Partition>,
     batch: &PreparedBatch,
     source: BatchSource,
 ) -> Result<AppendHandle, AppendError> {
@@ -47,7 +48,7 @@ pub(super) async fn append(
         purpose: Purpose::Data,
     };
     let Some(sequence) = BatchSequence::from_header(&batch.original_header) else {
-        return partition.append(batch, options).await;
+        return produce::append(context, partition, batch, options).await;
     };
     let rejected_batches = &context.shard.rejected_batches;
     let stream_key = (source.client_key, source.stream);
@@ -76,7 +77,7 @@ pub(super) async fn append(
             }
         }
     }
-    let appended = partition.append(batch, options).await;
+    let appended = produce::append(context, partition, batch, options).await;
     if matches!(
         appended,
         Err(AppendError::UnconfirmedGap { .. } | AppendError::Stage(StageError::OutOfOrderSequence { .. }))

@@ -20,6 +20,7 @@ use futures_util::future::{Either, select};
 use reactor::resource::CpuMeter;
 use reactor::{Priority, YieldBudget};
 use storage::Weight;
+use wire::kafka::reserved_headers::ReservedHeaders;
 
 use super::call::ProduceCall;
 use super::in_order::{self, BatchSource};
@@ -27,6 +28,7 @@ use super::{AppendFailure, AppendResult, AppendSuccess, record_append_metrics};
 use crate::client_keys::scheduling_group_for;
 use crate::context::Context;
 use crate::limits;
+use crate::timers::produce;
 
 /// The result of staging one batch. `None` if the partition is not on this shard.
 pub(super) type StageResult = Option<(Rc<Partition>, Result<AppendHandle, AppendError>)>;
@@ -84,8 +86,16 @@ pub async fn serve_produce_calls(context: Rc<Context>, calls: Receiver<ProduceCa
         let is_paused = |(id, _): &(PartitionId, PreparedBatch)| {
             context.shard.partition(*id).is_some_and(|partition| partition.appends_paused())
         };
+        let needs_inspection = |(id, batch): &(PartitionId, PreparedBatch)| {
+            batch.reserved_headers != ReservedHeaders::NONE
+                && context
+                    .shard
+                    .partition(*id)
+                    .is_some_and(|partition| produce::needs_inspection(&partition, batch))
+        };
         let is_short = call.weight == Weight::Light
             && call.appends.len() <= limits::INLINE_APPENDS_MAX
+            && !call.appends.iter().any(needs_inspection)
             && !(context.shard.store.is_staging_large_batch() && call.appends.iter().any(has_large_append))
             && !(context.replica_manager.is_some() && call.appends.iter().any(is_paused));
         if is_short && !slow_calls.has(call.connection) {

@@ -28,6 +28,7 @@ use super::journal::{Journal, now_ms};
 use super::leader_call::call_leader;
 use super::state_log::{StateWriter, WriteKind};
 use crate::context::Context;
+use crate::dedup;
 use crate::limits::QUEUE_SNAPSHOT_AFTER_BYTES_MIN;
 
 /// The longest time between two runs of the maintenance task.
@@ -302,12 +303,12 @@ impl Owner {
         if context.shard.image().topic_by_id(&self.partition.id.topic).is_none_or(|topic| topic.internal) {
             return;
         }
-        if self.consumed_end().is_some() {
+        if self.consumed_end(context).is_some() {
             self.next_deletion_ms.set(i64::MAX);
             let (owner, context) = (Rc::clone(self), Rc::clone(context));
             spawn("queue-retention", async move {
                 if owner.has_all_groups(&context).await
-                    && let Some(offset) = owner.consumed_end()
+                    && let Some(offset) = owner.consumed_end(&context)
                 {
                     // Storage errors are logged, and the next run tries again.
                     let _ = owner.partition.delete_records(offset).await;
@@ -318,13 +319,16 @@ impl Owner {
     }
 
     /// Returns the offset below which no queue needs any record, if that is above the log start offset.
-    fn consumed_end(&self) -> Option<i64> {
+    fn consumed_end(&self, context: &Rc<Context>) -> Option<i64> {
         let needed_from = |queue: Rc<Queue>| queue.machine.borrow().committed_start_offset();
         let needed = self.queues().into_iter().map(needed_from);
         let consumed =
             if is_injected(InjectedBug::RetentionFollowsFastestGroup) { needed.max() } else { needed.min() };
         // A follower that falls below the log start offset loses its producer state.
         let offset = consumed??.min(self.partition.lowest_in_sync_end());
+        // Pending timers and the message IDs of the deduplication window exist only in the log.
+        let offset = offset.min(self.partition.log.retention_limit().0);
+        let offset = offset.min(dedup::first_needed_offset(context, &self.partition));
         (offset > self.partition.log_start_offset()).then_some(offset)
     }
 

@@ -94,7 +94,7 @@ impl Partition {
     }
 
     /// Returns the leader epoch of the record at `offset`, or the current leader epoch at the log end.
-    fn epoch_at(&self, offset: i64) -> i32 {
+    pub(super) fn epoch_at(&self, offset: i64) -> i32 {
         self.log.epoch_at(Offset(offset)).map_or(self.leadership().epoch.0, |epoch| epoch.0)
     }
 

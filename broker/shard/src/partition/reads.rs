@@ -1,5 +1,6 @@
 //! Reads from a single partition for a fetch.
 
+use broker_filter::Filter;
 use broker_model::ids::NodeId;
 use reactor::Priority;
 use reactor::resource::ClientKey;
@@ -7,9 +8,11 @@ use storage::types::Offset;
 use storage::{Log, LogRead, ReadError, ReadPart, ReadPosition, StorageError};
 use wire::kafka::error_code::ErrorCode;
 use wire::kafka::fetch::AbortedTransaction;
+use wire::kafka::record_batch::{Batch, BatchError, Batches};
 
 use super::{Bounds, Leadership, Partition, Role};
 use crate::PartitionId;
+use crate::batch_codec::DecodedBatch;
 use crate::error_codes::storage_error_code;
 
 /// The parameters of a fetch for one partition.
@@ -88,6 +91,8 @@ pub struct ReadOutcome {
     pub position: Option<ReadPosition>,
     /// Whether available records were omitted because of limits shared with other partitions.
     pub is_truncated: bool,
+    /// Whether the data is only an empty batch in place of records that the consumer must not see.
+    pub is_filler: bool,
 }
 
 impl ReadOutcome {
@@ -106,13 +111,19 @@ impl ReadOutcome {
             first_batch_bytes: 0,
             position: None,
             is_truncated: false,
+            is_filler: false,
         }
+    }
+
+    /// Returns the bytes that count towards the minimum and maximum size of a fetch.
+    pub fn counted_bytes(&self) -> usize {
+        if self.is_filler { 0 } else { self.bytes }
     }
 
     /// Drops the record data but keeps its size, so that it can be read again later. This releases the shared
     /// buffers that the records pin.
     pub fn release_records(&mut self) {
-        if self.bytes > 0 {
+        if self.counted_bytes() > 0 {
             (self.parts, self.aborted) = Default::default();
         }
     }
@@ -131,8 +142,18 @@ impl ReadOutcome {
 
 impl Partition {
     /// Reads up to `bytes_max` bytes from `spec.fetch_offset`, stopping at the high watermark or the last
-    /// stable offset.
-    pub async fn read(&self, spec: &ReadSpec, bytes_max: usize) -> ReadOutcome {
+    /// stable offset. Hidden records are left out.
+    pub fn read(&self, spec: &ReadSpec, bytes_max: usize) -> impl Future<Output = ReadOutcome> {
+        self.read_matching(spec, bytes_max, None)
+    }
+
+    /// Like [`Self::read`], but also leaves out the records that do not match `filter`.
+    pub async fn read_matching(
+        &self,
+        spec: &ReadSpec,
+        bytes_max: usize,
+        filter: Option<&Filter>,
+    ) -> ReadOutcome {
         let Leadership { role, epoch } = self.leadership();
         // A follower that has the current epoch start marker has all records of earlier epochs. Any other
         // problem with the request is left for the leader to report.
@@ -143,7 +164,7 @@ impl Partition {
             Err(code) => return ReadOutcome::failed(code),
             Ok(()) => {}
         }
-        let (empty, Bounds { log_start, high_watermark, end, .. }) = (self.empty_outcome(), self.bounds());
+        let Bounds { log_start, end, .. } = self.bounds();
         let (diverging, is_out_of_range) =
             (self.diverging(spec), !(log_start..=end).contains(&Offset(spec.fetch_offset)));
         let may_be_stale = self.status_is(|status| status.is_isolated.get())
@@ -154,7 +175,7 @@ impl Partition {
             return ReadOutcome::failed(ErrorCode::NotLeaderOrFollower);
         }
         if diverging.is_some() {
-            return ReadOutcome { diverging, ..empty };
+            return ReadOutcome { diverging, ..self.empty_outcome() };
         }
         if is_out_of_range {
             // Boxed to keep the future of every connection small.
@@ -168,16 +189,26 @@ impl Partition {
         if let RackReplica::Remote(node) = spec.rack_replica
             && self.status_is(|status| status.try_redirect_to(node))
         {
-            return ReadOutcome { preferred_replica: Some(node), ..empty };
+            return ReadOutcome { preferred_replica: Some(node), ..self.empty_outcome() };
         }
         if spec.fetch_offset >= self.visible_end(spec.isolation).0 || bytes_max == 0 {
-            return empty;
+            return self.empty_outcome();
         }
-        let log = self.log.on_behalf_of(spec.reader);
+        if filter.is_some() || self.has_flagged_batches_from(spec.fetch_offset) {
+            // Boxed to keep the future of every connection small.
+            return Box::pin(self.read_visible(spec, bytes_max, filter)).await;
+        }
+        self.read_stored(spec, spec.fetch_offset, bytes_max).await
+    }
+
+    /// Reads the stored batches from `offset` on, without copying them. They were all visible at the isolation
+    /// level of `spec` when this was first polled.
+    pub(super) async fn read_stored(&self, spec: &ReadSpec, offset: i64, bytes_max: usize) -> ReadOutcome {
+        let (log, empty) = (self.log.on_behalf_of(spec.reader), self.empty_outcome());
         let read = if spec.isolation == Isolation::Committed && log.has_had_transactions() {
-            Box::pin(log.read_committed(Offset(spec.fetch_offset), bytes_max)).await
+            Box::pin(log.read_committed(Offset(offset), bytes_max)).await
         } else {
-            log.read(Offset(spec.fetch_offset), bytes_max, high_watermark)
+            log.read(Offset(offset), bytes_max, Offset(empty.high_watermark))
                 .await
                 .map(|read| (read, Vec::new()))
         };
@@ -202,8 +233,31 @@ impl Partition {
             }
             // File descriptors become available again once other responses are sent.
             Err(ReadError::Storage(cause)) if cause.is_resource_exhausted() => empty,
-            Err(error) => ReadOutcome::failed(self.handle_read_error(&error, spec.fetch_offset)),
+            Err(error) => ReadOutcome::failed(self.handle_read_error(&error, offset)),
         }
+    }
+
+    /// Reads whole batches as they are stored, with their hidden records, for the broker's own use. Any replica can
+    /// be read, up to the high watermark.
+    ///
+    /// The first batch is the one that contains `offset`. More follow up to about `bytes_max` bytes. The result is
+    /// empty if no batch can be read at the moment.
+    ///
+    /// # Errors
+    /// Fails with `OFFSET_OUT_OF_RANGE` if the offset is not in the log, and otherwise like a fetch.
+    pub async fn read_raw(&self, offset: i64, bytes_max: usize) -> Result<Vec<Batch>, ErrorCode> {
+        let read = self.log.read(Offset(offset), bytes_max.max(1), self.log.high_watermark()).await;
+        let read = read.map_err(|error| self.handle_read_error(&error, offset))?;
+        let bytes = read.into_bytes().await.map_err(|_| ErrorCode::KafkaStorageError)?;
+        Batches::new(bytes).collect::<Result<_, _>>().map_err(|_| ErrorCode::CorruptMessage)
+    }
+
+    /// Decompresses a batch of this partition. See [`DecodedBatch`] for how long it may be kept.
+    ///
+    /// # Errors
+    /// Fails if the batch is malformed.
+    pub async fn decode(&self, batch: &Batch) -> Result<DecodedBatch, BatchError> {
+        DecodedBatch::new(&self.store, batch).await
     }
 
     /// Returns the first offset that is not visible at the given isolation level.
@@ -215,7 +269,7 @@ impl Partition {
     }
 
     /// Returns an outcome with the partition's offsets and no records.
-    fn empty_outcome(&self) -> ReadOutcome {
+    pub(super) fn empty_outcome(&self) -> ReadOutcome {
         ReadOutcome {
             high_watermark: self.high_watermark(),
             last_stable_offset: self.log.last_stable_offset().0,

@@ -44,9 +44,7 @@ async fn append(partition: &Partition, acks: Acks) -> Result<AppendHandle, Appen
     let header = BatchHeader::parse(&bytes).unwrap();
     let options =
         AppendOptions { client_key: ClientKey::UNKNOWN, weight: Weight::Light, acks, purpose: Purpose::Data };
-    let appended = partition
-        .append(&PreparedBatch { bytes, header, original_header: header, append_time_ms: -1 }, options)
-        .await?;
+    let appended = partition.append(&PreparedBatch::internal(bytes, header), options).await?;
     partition.log.wait_durable(appended.ticket).await.unwrap();
     Ok(appended)
 }
@@ -150,7 +148,7 @@ fn repeated_transfer_succeeds_only_once_its_original_is_committed() {
             }
             let bytes = batch.build().unwrap();
             let header = BatchHeader::parse(&bytes).unwrap();
-            let batch = PreparedBatch { bytes, header, original_header: header, append_time_ms: -1 };
+            let batch = PreparedBatch::internal(bytes, header);
             let (client_key, weight) = (ClientKey::UNKNOWN, Weight::Light);
             let options = AppendOptions { client_key, weight, acks: Acks::All, purpose: Purpose::Data };
             partition.append_once(&batch, options).await.unwrap().is_some()

@@ -174,12 +174,7 @@ impl Partition {
             acks: Acks::All,
             purpose: Purpose::Coordination,
         };
-        self.append_if(
-            &PreparedBatch { bytes, header, original_header: header, append_time_ms: -1 },
-            options,
-            precondition,
-        )
-        .await
+        self.append_if(&PreparedBatch::internal(bytes, header), options, precondition).await
     }
 
     fn verification(&self, producer: TxnProducer) -> Option<(Stamp, i16)> {

@@ -8,6 +8,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::corrupt::Corrupt;
 use crate::log_state::LogCore;
+use crate::log_state::flagged::FlaggedBatches;
 use crate::log_state::transactions::Transactions;
 use crate::producer_state::UncommittedRecord;
 use crate::types::{LeaderEpoch, Offset, SegmentId, Timestamp};
@@ -51,6 +52,8 @@ const PART_DELETE_HORIZON: u32 = 1;
 /// The part that holds [`Transactions`]. It is not skippable, since aborted records would then appear
 /// committed.
 const PART_TRANSACTIONS: u32 = 2;
+/// The part that holds [`FlaggedBatches`]. It is not skippable, since hidden records would then be delivered.
+const PART_FLAGGED: u32 = 3;
 
 /// A numbered extension of [`LogExtras`].
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq)]
@@ -97,6 +100,11 @@ impl LogExtras {
             skippable: false,
             bytes: transactions.encode(),
         }));
+        extras.parts.extend(core.flagged.as_ref().map(|flagged| Part {
+            number: PART_FLAGGED,
+            skippable: false,
+            bytes: flagged.encode(),
+        }));
         (extras != Self::default()).then(|| Box::new(extras))
     }
 
@@ -113,8 +121,8 @@ impl LogExtras {
     /// after the producer snapshot.
     pub(crate) fn restore(&self, core: &mut LogCore) -> Result<(), Corrupt> {
         let corrupt = |entry, reason| Err(Corrupt { structure: "log record", entry, reason });
-        if let Some(part) = self.parts.iter().find(|part| !part.skippable && part.number != PART_TRANSACTIONS)
-        {
+        let is_known = |part: &Part| matches!(part.number, PART_TRANSACTIONS | PART_FLAGGED);
+        if let Some(part) = self.parts.iter().find(|part| !part.skippable && !is_known(part)) {
             return corrupt(
                 part.number as usize,
                 "this part was written by a newer version of corelane and cannot be read",
@@ -139,6 +147,12 @@ impl LogExtras {
                 return corrupt(0, "transaction state does not match the log");
             };
             core.transactions = Some(Box::new(transactions));
+        }
+        if let Some(part) = self.parts.iter().find(|part| part.number == PART_FLAGGED) {
+            core.flagged = FlaggedBatches::decode(&part.bytes, core.end);
+            if core.flagged.is_none() {
+                return corrupt(0, "the range of hidden records does not match the log");
+            }
         }
         core.latest_marked_epoch = self.latest_marked_epoch.map_or(LeaderEpoch::NONE, LeaderEpoch);
         core.pending_deletion.extend(self.pending_outputs.iter().map(SegmentId::from));

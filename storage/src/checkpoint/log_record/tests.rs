@@ -18,6 +18,7 @@ fn core() -> LogCore {
 fn append(core: &mut LogCore, count: usize) {
     for _ in 0..count {
         let incoming = IncomingBatch {
+            is_flagged: false,
             transactional: None,
             allow_time_roll: false,
             bytes: 100,

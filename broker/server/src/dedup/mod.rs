@@ -1,0 +1,300 @@
+//! Deduplicates records by their `x-msg-id` header within `dedup.window.ms` (decision 0052).
+//!
+//! The leader of a partition keeps the IDs of the window in memory. A record with a known ID is stored as a
+//! [hidden](wire::kafka::hidden) duplicate without its value. It follows its original in the same log, so its
+//! acknowledgement implies that of the original. A new leader loads the IDs from the end of its log before it
+//! appends another record that has one.
+
+mod message_ids;
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use broker_shard::PartitionId;
+use broker_shard::batch_codec::RECORDS_PER_YIELD;
+use broker_shard::error_codes::AppendError;
+use broker_shard::partition::{AppendHandle, Leadership, Partition, Role};
+use reactor::injected_bugs::{InjectedBug, is_injected};
+use reactor::sync::{Notify, Permit, Semaphore};
+use reactor::{Priority, SchedulingGroup, YieldBudget};
+use storage::types::Timestamp;
+use tracing::warn;
+use wire::kafka::hidden::Mark;
+use wire::kafka::record_batch::Batch;
+use wire::kafka::reserved_headers::MESSAGE_ID;
+
+use crate::context::Context;
+use crate::limits;
+pub(crate) use message_ids::MessageId;
+use message_ids::{MessageIds, TABLES};
+
+/// The size of one read while the IDs are loaded.
+const READ_BYTES: usize = 512 << 10;
+/// The interval at which expired IDs are removed.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval at which a load checks whether the rest of the log has been committed or has become readable.
+const LOAD_RETRY_DELAY: Duration = Duration::from_millis(10);
+
+/// The deduplication windows of the partitions that one shard leads.
+#[derive(Default)]
+pub struct Deduplication {
+    windows: RefCell<BTreeMap<PartitionId, Rc<Window>>>,
+}
+
+/// The recent message IDs of one partition, for one leadership.
+struct Window {
+    partition: Rc<Partition>,
+    leadership: Leadership,
+    ids: RefCell<MessageIds>,
+    /// The offset from which the log may have IDs that are not in `ids`.
+    load_from: Cell<Option<i64>>,
+    /// Held from the lookup of a batch's IDs until they are in `ids`.
+    lock: Semaphore,
+    /// Notified when `load_from` changes or the window closes.
+    changed: Notify,
+}
+
+/// The exclusive right to append records with message IDs to a partition.
+pub(crate) struct WindowLock {
+    window: Rc<Window>,
+    /// The log end offset before an append that may have been staged without its IDs being remembered.
+    uncertain_from: Option<i64>,
+    _permit: Permit,
+}
+
+impl Deduplication {
+    /// Returns the number of message IDs in memory.
+    pub fn id_count(&self) -> usize {
+        self.windows.borrow().values().map(|window| window.ids.borrow().len()).sum()
+    }
+}
+
+/// Waits until the message IDs of a partition are loaded, and locks them. The call is cancel-safe.
+///
+/// # Errors
+/// Fails if this shard does not lead the partition, or if its topic no longer deduplicates.
+pub(crate) async fn lock(
+    context: &Rc<Context>,
+    partition: &Rc<Partition>,
+) -> Result<WindowLock, AppendError> {
+    let window = Window::start(context, partition);
+    while window.is_current() {
+        let permit = window.lock.acquire(1).await;
+        if window.load_from.get().is_none() {
+            return Ok(WindowLock { window, uncertain_from: None, _permit: permit });
+        }
+        drop(permit);
+        window.changed.notified().await;
+    }
+    Err(AppendError::NotLeader)
+}
+
+/// Returns the first offset that a new leader needs in order to load the window of a partition that this shard leads.
+pub(crate) fn first_needed_offset(context: &Rc<Context>, partition: &Rc<Partition>) -> i64 {
+    if partition.config().dedup_window_ms == 0 {
+        return i64::MAX;
+    }
+    let window = Window::start(context, partition);
+    let first = window.ids.borrow().first_offset();
+    window.load_from.get().into_iter().chain(first).min().unwrap_or(i64::MAX)
+}
+
+impl WindowLock {
+    /// Adds a mark for each of a batch's `ids` that is a repetition, and returns the others. Both are keyed by offset
+    /// delta.
+    pub(crate) async fn mark_duplicates(
+        &self,
+        ids: &[(i32, MessageId)],
+        marks: &mut Vec<(i32, Mark)>,
+    ) -> Vec<(MessageId, i32)> {
+        self.window.expire();
+        let (mut new_ids, mut budget) = (BTreeMap::new(), YieldBudget::every(RECORDS_PER_YIELD));
+        for &(delta, id) in ids {
+            let known = self.window.ids.borrow().get(id);
+            match known {
+                Some(original) => marks.push((delta, Mark::Duplicate { original })),
+                None => match *new_ids.entry(id).or_insert(delta) {
+                    first if first == delta => {}
+                    first => marks.push((delta, Mark::Duplicate { original: i64::from(first - delta) })),
+                },
+            }
+            budget.step().await;
+        }
+        new_ids.into_iter().collect()
+    }
+
+    /// Awaits the append of a batch, and remembers its new IDs if it succeeds. The call is cancel-safe.
+    pub(crate) async fn remember(
+        mut self,
+        new_ids: Vec<(MessageId, i32)>,
+        append: impl Future<Output = Result<AppendHandle, AppendError>>,
+    ) -> Result<AppendHandle, AppendError> {
+        self.uncertain_from = Some(self.window.partition.bounds().end.0);
+        let appended = append.await?;
+        let (now_ms, window_ms) = (reactor::wall_clock_ms(), self.window.partition.config().dedup_window_ms);
+        let mut budget = YieldBudget::every(RECORDS_PER_YIELD);
+        for (id, delta) in new_ids.into_iter().filter(|_| !appended.is_duplicate) {
+            self.window.ids.borrow_mut().insert(
+                id,
+                appended.base_offset.0 + i64::from(delta),
+                now_ms,
+                window_ms,
+            );
+            budget.step().await;
+        }
+        self.uncertain_from = None;
+        Ok(appended)
+    }
+}
+
+impl Drop for WindowLock {
+    fn drop(&mut self) {
+        if self.uncertain_from.is_some_and(|end| end != self.window.partition.bounds().end.0) {
+            self.window.load_from.set(self.uncertain_from);
+            self.window.changed.notify_all();
+        }
+    }
+}
+
+impl Window {
+    fn start(context: &Rc<Context>, partition: &Rc<Partition>) -> Rc<Self> {
+        let mut windows = context.deduplication.windows.borrow_mut();
+        if let Some(window) = windows.get(&partition.id).filter(|window| window.is_current()) {
+            return Rc::clone(window);
+        }
+        let window = Rc::new(Self {
+            partition: Rc::clone(partition),
+            leadership: partition.leadership(),
+            ids: RefCell::default(),
+            load_from: Cell::new(Some(0)),
+            lock: Semaphore::new(1),
+            changed: Notify::new(),
+        });
+        windows.insert(partition.id, Rc::clone(&window));
+        let task = Rc::clone(&window).run(Rc::clone(context));
+        reactor::spawn_in_group(SchedulingGroup::SYSTEM, Priority::Latency, "dedup", task).detach();
+        window
+    }
+
+    fn is_current(&self) -> bool {
+        self.leadership.role == Role::Leader
+            && self.partition.leadership() == self.leadership
+            && self.partition.config().dedup_window_ms > 0
+    }
+
+    /// Loads and expires the IDs for as long as the window is needed.
+    async fn run(self: Rc<Self>, context: Rc<Context>) {
+        self.load_from.set(Some(self.first_offset_to_load(&context).await));
+        while self.is_current() && !context.stopping.has_begun() {
+            if let Some(offset) = self.load_from.get() {
+                self.load(&context, offset).await;
+            } else {
+                let _ = reactor::timeout(SWEEP_INTERVAL, self.changed.notified()).await;
+                self.sweep(&context).await;
+            }
+        }
+        self.load_from.set(Some(0));
+        self.changed.notify_all();
+        let mut windows = context.deduplication.windows.borrow_mut();
+        if windows.get(&self.partition.id).is_some_and(|current| Rc::ptr_eq(current, &self)) {
+            windows.remove(&self.partition.id);
+        }
+    }
+
+    /// Returns where the window starts according to the timestamps of the records, within the limit of a load.
+    async fn first_offset_to_load(&self, context: &Context) -> i64 {
+        let (log, bounds) = (&self.partition.log, self.partition.bounds());
+        if is_injected(InjectedBug::MessageIdsNotLoaded) {
+            return bounds.end.0;
+        }
+        let start_ms =
+            reactor::wall_clock_ms().saturating_sub(self.partition.config().dedup_window_ms).max(0);
+        let by_time = match log.offset_for_timestamp(Timestamp(start_ms), bounds.high_watermark).await {
+            Ok(found) => found.map_or(bounds.high_watermark, |record| record.offset).0,
+            Err(_) => bounds.log_start.0,
+        };
+        let offsets = (bounds.end.0 - bounds.log_start.0) as u128;
+        let loadable =
+            offsets * u128::from(limits::DEDUP_LOAD_BYTES_MAX) / u128::from(log.size_bytes().max(1));
+        let by_size = bounds.end.0 - loadable.min(offsets) as i64;
+        if by_size > by_time && context.shard.log_limiter.allows() {
+            warn!(partition = %log.name(), "the deduplication window is too large to load; its oldest message IDs are forgotten");
+        }
+        by_time.max(by_size)
+    }
+
+    /// Loads the IDs from `offset` to the current log end, once that is committed. No record with an ID is appended
+    /// meanwhile.
+    async fn load(&self, context: &Context, mut offset: i64) {
+        let end = self.partition.bounds().end.0;
+        let mut budget = YieldBudget::every(RECORDS_PER_YIELD);
+        loop {
+            offset = offset.max(self.partition.log_start_offset());
+            if !self.is_current() || context.stopping.has_begun() {
+                return;
+            }
+            if offset >= end {
+                self.load_from.set(None);
+                return self.changed.notify_all();
+            }
+            let batches = self.partition.read_raw(offset, READ_BYTES).await.unwrap_or_default();
+            if batches.is_empty() {
+                reactor::sleep(LOAD_RETRY_DELAY).await;
+            }
+            for batch in &batches {
+                self.load_batch(batch, &mut budget).await;
+                offset = batch.header.next_offset();
+                budget.step().await;
+            }
+            if context.deduplication.id_count() > limits::MESSAGE_IDS_PER_SHARD_MAX {
+                self.sweep(context).await;
+            }
+        }
+    }
+
+    async fn load_batch(&self, batch: &Batch, budget: &mut YieldBudget) {
+        let header = &batch.header;
+        if header.attributes.is_transactional() || header.attributes.has_delivered_copies() {
+            return;
+        }
+        // A malformed batch was accepted without record validation, before the topic deduplicated.
+        let Ok(decoded) = self.partition.decode(batch).await else { return };
+        let (now_ms, window_ms) = (reactor::wall_clock_ms(), self.partition.config().dedup_window_ms);
+        let time_ms = if header.max_timestamp < 0 { now_ms } else { header.max_timestamp.min(now_ms) };
+        for record in decoded.records().flatten() {
+            if !matches!(Mark::of(header, &record), Some(Mark::Command { .. } | Mark::Duplicate { .. }))
+                && let Some(id) = record.header(MESSAGE_ID).and_then(MessageId::new)
+            {
+                self.ids.borrow_mut().insert(id, record.offset, time_ms, window_ms);
+            }
+            budget.step().await;
+        }
+    }
+
+    fn expire(&self) {
+        let window_ms = self.partition.config().dedup_window_ms;
+        self.ids.borrow_mut().expire_before(reactor::wall_clock_ms().saturating_sub(window_ms));
+    }
+
+    /// Frees the memory of expired IDs. If the shard has too many, the largest windows are shortened.
+    async fn sweep(&self, context: &Context) {
+        self.expire();
+        let (total, windows) =
+            (context.deduplication.id_count(), context.deduplication.windows.borrow().len());
+        let is_over_limit =
+            total > limits::MESSAGE_IDS_PER_SHARD_MAX && self.ids.borrow().len() * windows >= total;
+        if is_over_limit {
+            self.ids.borrow_mut().expire_oldest();
+            if context.shard.log_limiter.allows() {
+                let partition = self.partition.log.name();
+                warn!(%partition, "too many message IDs are in memory; the deduplication window is shortened");
+            }
+        }
+        for _ in 0..if is_over_limit { TABLES } else { TABLES / 8 } {
+            self.ids.borrow_mut().sweep_next_table();
+            reactor::yield_if_needed().await;
+        }
+    }
+}

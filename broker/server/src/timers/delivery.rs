@@ -1,0 +1,233 @@
+//! Delivers due records on the leader, by appending visible copies of them.
+
+use std::io::{Cursor, Write as _};
+use std::time::Duration;
+
+use broker_model::config::log;
+use broker_shard::Acks;
+use broker_shard::batch_codec::{self, RECORDS_PER_YIELD};
+use broker_shard::error_codes::AppendError;
+use broker_shard::partition::AppendOptions;
+use broker_shard::validate::PreparedBatch;
+use reactor::YieldBudget;
+use reactor::injected_bugs::{InjectedBug, is_injected};
+use reactor::resource::ClientKey;
+use storage::{Purpose, StageError, Weight};
+use tracing::{error, warn};
+use wire::kafka::compression::Codec;
+use wire::kafka::hidden::{MARK_HEADER, Mark};
+use wire::kafka::record_batch::{
+    Attributes, BatchError, BatchHeader, NO_PRODUCER_ID, NO_SEQUENCE, TimestampType,
+};
+use wire::kafka::record_view::{HeaderView, RecordHead, write_record};
+use wire::kafka::reserved_headers::{DELAY, DELAY_LEVEL, DELIVER_AT, HALF, ORIGIN_OFFSET, SENT_AT};
+
+use super::leader::Outcome;
+use super::records::{StoredRecord, read_records};
+use super::state::Timer;
+use super::{ReplicaTimers, now_ms};
+use crate::append::record_append_metrics;
+use crate::context::Context;
+
+/// The maximum number of copies in one batch.
+const COPIES_PER_BATCH_MAX: usize = 2_048;
+/// The maximum size of the originals of one batch, unless there is only one.
+const BATCH_BYTES_MAX: usize = 768 << 10;
+/// The size above which a batch waits behind the appends of light producers.
+const LIGHT_BATCH_BYTES_MAX: usize = 64 << 10;
+/// The most that the headers of a copy add to the size of its original.
+const COPY_GROWTH_BYTES: usize = 96;
+/// The pause after an append has failed, as it does on a full disk or with too few replicas.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// The time after which a record that could not be read is tried again. The others are delivered meanwhile.
+const POSTPONE_MS: i64 = 5_000;
+/// The headers of an original that its copy does not have, or has with new values.
+const REPLACED_HEADERS: [&str; 7] =
+    [MARK_HEADER, DELAY, DELAY_LEVEL, DELIVER_AT, HALF, SENT_AT, ORIGIN_OFFSET];
+
+impl ReplicaTimers {
+    /// Delivers due records whenever this replica is the leader.
+    pub(super) async fn deliver(&self, context: &Context) {
+        let mut count = COPIES_PER_BATCH_MAX;
+        loop {
+            let timers = self.next_due(count);
+            if timers.is_empty() {
+                self.changed.notified().await;
+                continue;
+            }
+            let mut offsets: Vec<i64> = timers.iter().map(|timer| timer.offset).collect();
+            offsets.sort_unstable();
+            offsets.dedup();
+            let (leadership, bytes_max) = (self.partition.leadership(), self.batch_bytes_max());
+            let read = read_records(&self.partition, &offsets, bytes_max).await;
+            if self.partition.leadership() != leadership {
+                continue;
+            }
+            // The sizes are known only now, and the records were not read in the order of their timers.
+            let bytes = read.bytes + read.records.len() * COPY_GROWTH_BYTES;
+            count = (read.records.len() * bytes_max / bytes.max(1) * 7 / 8).clamp(1, COPIES_PER_BATCH_MAX);
+            if bytes > bytes_max && timers.len() > 1 {
+                count = count.min(timers.len() - 1);
+                continue;
+            }
+            self.drop_missing(&read.missing);
+            self.postpone(read.failed.iter().map(|(offset, _)| *offset));
+            let find =
+                |timer: &Timer| read.records.binary_search_by_key(&timer.offset, |record| record.offset);
+            let originals =
+                timers.iter().filter_map(|timer| Some(&read.records[find(timer).ok()?])).collect();
+            match self.append_copies(context, originals).await {
+                Ok(()) => reactor::yield_if_needed().await,
+                Err(AppendError::Stage(cause @ (StageError::TooLarge { .. } | StageError::Invalid))) => {
+                    if context.shard.log_limiter.allows() {
+                        let (partition, offset) = (self.partition.log.name(), offsets[0]);
+                        error!(%partition, offset, %cause, "cannot deliver a delayed record; retrying");
+                    }
+                    self.postpone(offsets.into_iter());
+                }
+                Err(_) => reactor::sleep(RETRY_DELAY).await,
+            }
+        }
+    }
+
+    /// Returns up to `count` timers that this replica should deliver now, earliest first.
+    fn next_due(&self, count: usize) -> Vec<Timer> {
+        if !self.is_up_to_date() {
+            return Vec::new();
+        }
+        let (due, now_ms) = (self.due.borrow(), now_ms());
+        let timers = due.iter().filter(|timer| timer.due_ms < now_ms && self.is_deliverable(timer.offset));
+        timers.take(count).copied().collect()
+    }
+
+    fn is_deliverable(&self, offset: i64) -> bool {
+        self.staged_outcome(offset).is_none() && self.state.borrow().is_pending(offset)
+    }
+
+    fn batch_bytes_max(&self) -> usize {
+        BATCH_BYTES_MAX.min(self.partition.config().max_message_bytes as usize)
+    }
+
+    /// Postpones the timers of the records at `offsets`, which are ascending.
+    fn postpone(&self, offsets: impl Iterator<Item = i64>) {
+        let offsets: Vec<i64> = offsets.collect();
+        if offsets.is_empty() {
+            return;
+        }
+        for timer in
+            self.due.borrow_mut().iter_mut().filter(|timer| offsets.binary_search(&timer.offset).is_ok())
+        {
+            timer.due_ms = now_ms() + POSTPONE_MS;
+        }
+    }
+
+    /// Gives up records that the log no longer has, because an operator has had their corrupt batch skipped.
+    fn drop_missing(&self, offsets: &[i64]) {
+        if !offsets.is_empty() {
+            let (partition, records) = (self.partition.log.name(), offsets.len());
+            warn!(%partition, records, "delayed records or half messages were deleted before their delivery");
+            offsets.iter().for_each(|offset| self.state.borrow_mut().resolve(*offset));
+        }
+    }
+
+    /// Appends copies of those `originals` that are still pending.
+    async fn append_copies(
+        &self,
+        context: &Context,
+        mut originals: Vec<&StoredRecord>,
+    ) -> Result<(), AppendError> {
+        let lock = self.lock().await;
+        lock.wait_until(|| true).await?;
+        if !is_injected(InjectedBug::FiresWithoutRecheck) {
+            originals.retain(|original| self.is_deliverable(original.offset));
+        }
+        if originals.is_empty() {
+            return Ok(());
+        }
+        let timestamp_type = match self.partition.config().timestamp_type {
+            log::TimestampType::CreateTime => TimestampType::CreateTime,
+            log::TimestampType::LogAppendTime => TimestampType::LogAppendTime,
+        };
+        let batch = build_copies(&originals, timestamp_type)
+            .await
+            .map_err(|_| AppendError::Stage(StageError::Invalid))?;
+        let weight = if batch.bytes.len() <= LIGHT_BATCH_BYTES_MAX { Weight::Light } else { Weight::Heavy };
+        let options =
+            AppendOptions { client_key: ClientKey::UNKNOWN, weight, acks: Acks::All, purpose: Purpose::Data };
+        let outcomes = originals.iter().map(|original| (original.offset, Outcome::Delivered)).collect();
+        let appended = lock.append(&batch, options, outcomes).await?;
+        record_append_metrics(context, &self.partition, &batch, appended);
+        Ok(())
+    }
+}
+
+/// Builds a batch with a copy of each original. It has the current time, and the codec of the first original.
+async fn build_copies(
+    originals: &[&StoredRecord],
+    timestamp_type: TimestampType,
+) -> Result<PreparedBatch, BatchError> {
+    let size = originals.iter().map(|original| original.view().encoded.len() + COPY_GROWTH_BYTES).sum();
+    let (mut buffer, mut budget) = (batch_codec::batch_buffer(size), YieldBudget::every(RECORDS_PER_YIELD));
+    for (offset_delta, original) in (0..).zip(originals) {
+        write_copy(&mut buffer, offset_delta, original);
+        budget.step().await;
+    }
+    let codec = originals.first().map_or(Ok(Codec::None), |first| first.header.codec())?;
+    let (timestamp, record_count) = (reactor::wall_clock_ms(), originals.len() as i32);
+    let header = BatchHeader {
+        base_offset: 0,
+        size: 0,
+        partition_leader_epoch: -1,
+        crc: 0,
+        attributes: Attributes::new(codec, timestamp_type).with_delivered_copies(),
+        last_offset_delta: record_count - 1,
+        base_timestamp: timestamp,
+        max_timestamp: timestamp,
+        producer_id: NO_PRODUCER_ID,
+        producer_epoch: -1,
+        base_sequence: NO_SEQUENCE,
+        record_count,
+    };
+    let batch = batch_codec::encode(header, buffer).await?;
+    Ok(PreparedBatch::internal(batch.bytes, batch.header))
+}
+
+/// Appends the copy of a record. Its delay becomes a time in the past, so that a mirror does not delay it again.
+fn write_copy(out: &mut Vec<u8>, offset_delta: i32, original: &StoredRecord) {
+    let record = original.view();
+    let due_ms = match Mark::of(&original.header, &record) {
+        Some(Mark::Delayed { due_ms }) => Some(Decimal::new(due_ms)),
+        _ => None,
+    };
+    let (sent_at, origin) = (Decimal::new(record.timestamp), Decimal::new(record.offset));
+    let added = [
+        due_ms.as_ref().map(|due_ms| due_ms.header(DELIVER_AT)),
+        Some(sent_at.header(SENT_AT)),
+        Some(origin.header(ORIGIN_OFFSET)),
+    ];
+    let is_kept =
+        |(name, _): &HeaderView<'_>| REPLACED_HEADERS.iter().all(|replaced| replaced.as_bytes() != *name);
+    let headers = record.headers().filter(is_kept).chain(added.into_iter().flatten());
+    write_record(
+        out,
+        RecordHead { offset_delta, ..RecordHead::default() },
+        record.key,
+        record.value,
+        headers,
+    );
+}
+
+/// The decimal text of a number, on the stack.
+struct Decimal(Cursor<[u8; 20]>);
+
+impl Decimal {
+    fn new(number: i64) -> Self {
+        let mut text = Cursor::new([0; 20]);
+        let Ok(()) = write!(text, "{number}") else { unreachable!("an i64 has at most 20 characters") };
+        Self(text)
+    }
+
+    fn header(&self, name: &'static str) -> HeaderView<'_> {
+        (name.as_bytes(), Some(&self.0.get_ref()[..self.0.position() as usize]))
+    }
+}

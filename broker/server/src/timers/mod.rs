@@ -1,0 +1,181 @@
+//! Delayed records and half messages (decision 0051).
+//!
+//! Such a record is stored in its partition as a [hidden record](wire::kafka::hidden). So is a *command* that
+//! cancels, commits or rolls it back. When it is due, the leader appends a visible *copy*. The log is the only
+//! durable state: a record is pending until a later entry of the same log delivers or cancels it, and every
+//! failover keeps a prefix of that log.
+//!
+//! Every replica derives its timers by replaying the committed records (`replay`), and caches the result on disk
+//! (`index`, `snapshot`). The leader also remembers the commands and copies that it has appended but not replayed
+//! yet (`leader`), so that it never decides twice about a record.
+
+mod commands;
+mod delivery;
+mod index;
+mod leader;
+pub(crate) mod produce;
+pub mod records;
+mod replay;
+mod requests;
+mod snapshot;
+mod state;
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::pin::pin;
+use std::rc::Rc;
+
+use broker_model::metadata::image::Topic;
+use broker_shard::PartitionId;
+use broker_shard::partition::{Partition, Role};
+use futures_util::future::select;
+use reactor::injected_bugs::{InjectedBug, is_injected};
+use reactor::sync::{Notify, Semaphore};
+use reactor::{Priority, SchedulingGroup};
+use wire::kafka::Uuid;
+
+use crate::context::Context;
+use leader::Term;
+use replay::ReplayPosition;
+use state::Timer;
+pub use state::{Status, TimerState};
+
+/// The timers of the replicas on one shard.
+#[derive(Default)]
+pub struct Timers {
+    replicas: RefCell<BTreeMap<PartitionId, Rc<ReplicaTimers>>>,
+    /// The number of timers that all replicas buffer in memory.
+    buffered_timers: Cell<usize>,
+    /// The topics for which an ignored delay header has been logged.
+    warned_topics: RefCell<BTreeSet<Uuid>>,
+}
+
+/// The timers of one replica.
+pub struct ReplicaTimers {
+    /// The replica.
+    pub partition: Rc<Partition>,
+    /// The hidden records, according to the log up to `position`.
+    state: RefCell<TimerState>,
+    position: Cell<ReplayPosition>,
+    /// The earliest timers that are due, taken from the index. They stay here until their copies are replayed.
+    due: RefCell<VecDeque<Timer>>,
+    /// The due time of the earliest timer that is still in the index.
+    next_due_ms: Cell<Option<i64>>,
+    term: RefCell<Option<Term>>,
+    /// Held from the check that a record is pending until the decision about it is in `term`.
+    decision_lock: Semaphore,
+    /// Notified after each step of the replay.
+    changed: Notify,
+}
+
+/// A summary of the timers of one replica.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct TimerStats {
+    /// The number of delayed records and committed half messages that are still to be delivered.
+    pub pending: u64,
+    /// The number of half messages without a decision.
+    pub undecided: u64,
+    /// How long the earliest timer has been due, in milliseconds.
+    pub lag_ms: u64,
+    /// The due time of the earliest timer, in milliseconds since the Unix epoch.
+    pub next_due_ms: Option<i64>,
+    /// The offset up to which the log has been replayed. The other fields describe the log below it.
+    pub replayed_offset: i64,
+}
+
+impl Timers {
+    /// Returns the timers of a replica on this shard, if its topic has delays enabled or its log has hidden records.
+    pub fn get(&self, id: PartitionId) -> Option<Rc<ReplicaTimers>> {
+        self.replicas.borrow().get(&id).cloned()
+    }
+
+    /// Returns the timers of all replicas on this shard that have any.
+    pub fn all(&self) -> Vec<Rc<ReplicaTimers>> {
+        self.replicas.borrow().values().cloned().collect()
+    }
+}
+
+/// Starts the timers of this shard's replicas of a topic that need them. Call this whenever the topic changes.
+pub async fn start_for_topic(context: &Rc<Context>, topic: &Topic) {
+    for partition in &topic.partitions {
+        let id = PartitionId { topic: topic.id, index: partition.index };
+        if let Some(partition) = context.shard.partition(id).filter(|partition| needs_timers(partition)) {
+            ReplicaTimers::start(context, &partition);
+        }
+        reactor::yield_if_needed().await;
+    }
+}
+
+/// Returns the time in milliseconds since the Unix epoch. A timer is due once this is greater than its due time.
+fn now_ms() -> i64 {
+    reactor::wall_clock_ms() + if is_injected(InjectedBug::EarlyTimer) { 200 } else { 0 }
+}
+
+fn needs_timers(partition: &Partition) -> bool {
+    (partition.log.flagged_offsets().is_some() || partition.config().hides_records())
+        && partition.leadership().role != Role::Removed
+}
+
+impl ReplicaTimers {
+    /// Returns the timers of a replica, and starts their task if necessary.
+    fn start(context: &Rc<Context>, partition: &Rc<Partition>) -> Rc<Self> {
+        if let Some(running) = context.timers.get(partition.id)
+            && Rc::ptr_eq(&running.partition, partition)
+        {
+            return running;
+        }
+        let timers = Rc::new(Self {
+            partition: Rc::clone(partition),
+            state: RefCell::default(),
+            position: Cell::default(),
+            due: RefCell::default(),
+            next_due_ms: Cell::new(None),
+            term: RefCell::new(None),
+            decision_lock: Semaphore::new(1),
+            changed: Notify::new(),
+        });
+        context.timers.replicas.borrow_mut().insert(partition.id, Rc::clone(&timers));
+        let task = Rc::clone(&timers).run(Rc::clone(context));
+        reactor::spawn_in_group(SchedulingGroup::SYSTEM, Priority::Latency, "timers", task).detach();
+        timers
+    }
+
+    async fn run(self: Rc<Self>, context: Rc<Context>) {
+        let work = async {
+            select(pin!(self.replay(&context)), pin!(self.deliver(&context))).await;
+        };
+        select(pin!(work), pin!(context.stopping.wait())).await;
+        let mut replicas = context.timers.replicas.borrow_mut();
+        if replicas.get(&self.partition.id).is_some_and(|current| Rc::ptr_eq(current, &self)) {
+            replicas.remove(&self.partition.id);
+        }
+    }
+
+    /// Calls `inspect` with the state of the hidden records below [`TimerStats::replayed_offset`].
+    pub fn with_state<T>(&self, inspect: impl FnOnce(&TimerState) -> T) -> T {
+        inspect(&self.state.borrow())
+    }
+
+    /// Waits until the log is replayed up to `offset`, which takes as long as that offset is not committed. The
+    /// caller should limit the wait.
+    pub async fn wait_replayed(&self, offset: i64) {
+        while self.replayed_offset() < offset {
+            self.changed.notified().await;
+        }
+    }
+
+    /// Returns a summary of the timers.
+    pub fn stats(&self) -> TimerStats {
+        let due = self.due.borrow();
+        let due_times = due.iter().map(|timer| timer.due_ms).chain(self.next_due_ms.get());
+        let next_due_ms = due_times.filter(|due_ms| *due_ms != Timer::AT_ONCE).min();
+        let state = self.state.borrow();
+        TimerStats {
+            pending: state.pending_count(),
+            undecided: state.undecided_count(),
+            lag_ms: next_due_ms.map_or(0, |due_ms| (reactor::wall_clock_ms() - due_ms).max(0) as u64),
+            next_due_ms,
+            replayed_offset: self.replayed_offset(),
+        }
+    }
+}

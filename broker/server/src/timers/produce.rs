@@ -1,0 +1,229 @@
+//! Appends a client's batch that has reserved headers, on the shard that leads its partition.
+//!
+//! Delayed records, half messages, commands and duplicates get a [`Mark`], which hides them. The batch keeps its
+//! offsets and its producer fields, so idempotence and transactions work as for any other batch.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use broker_model::config::topic_config::TopicConfig;
+use broker_shard::batch_codec::{self, RECORDS_PER_YIELD};
+use broker_shard::error_codes::AppendError;
+use broker_shard::partition::{AppendHandle, AppendOptions, Partition, Role};
+use broker_shard::validate::PreparedBatch;
+use reactor::YieldBudget;
+use storage::StageError;
+use tracing::warn;
+use wire::kafka::hidden::{self, Mark};
+use wire::kafka::record_batch::{Batch, BatchError, BatchHeader};
+use wire::kafka::reserved_headers::{MESSAGE_ID, ReservedHeaders};
+
+use super::ReplicaTimers;
+use super::commands::CommandChecker;
+use super::leader::{DecisionLock, Outcome};
+use super::requests::{self, Command, Request, Rules};
+use crate::context::Context;
+use crate::dedup::{self, MessageId};
+
+/// The maximum number of records in a batch that is inspected.
+const RECORDS_MAX: i32 = 131_072;
+/// How long a batch waits for the partition's timers or message IDs before its client is told to retry.
+const LOAD_TIMEOUT: Duration = Duration::from_secs(5);
+/// The number of topics for which an ignored delay is logged.
+const WARNED_TOPICS_MAX: usize = 10_000;
+/// The bytes that a mark adds to a record, at most.
+const MARK_BYTES: usize = 20;
+
+const DELAYS: ReservedHeaders = ReservedHeaders::RELATIVE_DELAY.union(ReservedHeaders::DELIVER_AT);
+
+/// What the records of a batch ask for. Each list holds offset deltas in ascending order.
+#[derive(Default)]
+struct Inspection {
+    marks: Vec<(i32, Mark)>,
+    commands: Vec<(i32, Command)>,
+    message_ids: Vec<(i32, MessageId)>,
+}
+
+/// Returns whether [`append`] decodes the records of a batch, and may wait for more than buffer space.
+pub(crate) fn needs_inspection(partition: &Partition, batch: &PreparedBatch) -> bool {
+    let headers = batch.reserved_headers;
+    headers != ReservedHeaders::NONE && {
+        let config = partition.config();
+        headers.intersects(ReservedHeaders::HALF.union(ReservedHeaders::COMMAND))
+            || (config.delay_enable && headers.intersects(DELAYS))
+            || deduplicates(&config, batch)
+    }
+}
+
+fn deduplicates(config: &TopicConfig, batch: &PreparedBatch) -> bool {
+    config.dedup_window_ms > 0
+        && batch.reserved_headers.intersects(ReservedHeaders::MESSAGE_ID)
+        && !batch.header.attributes.is_transactional()
+}
+
+/// Like [`Partition::append`], but acts on the reserved headers of the records.
+pub(crate) async fn append(
+    context: &Rc<Context>,
+    partition: &Rc<Partition>,
+    batch: &PreparedBatch,
+    options: AppendOptions,
+) -> Result<AppendHandle, AppendError> {
+    if batch.reserved_headers.intersects(DELAYS) && !partition.config().delay_enable {
+        report_ignored_delay(context, partition, batch.reserved_headers);
+    }
+    if needs_inspection(partition, batch) {
+        // Boxed to keep the future of every connection small.
+        return Box::pin(inspect_and_append(context, partition, batch, options)).await;
+    }
+    partition.append(batch, options).await
+}
+
+/// Reports a delay on a topic without `delay.enable`, whose sender probably expects the record to be delayed.
+fn report_ignored_delay(context: &Context, partition: &Partition, headers: ReservedHeaders) {
+    // A delivered record keeps its due time when it is mirrored or forwarded.
+    if !headers.intersects(ReservedHeaders::RELATIVE_DELAY)
+        && headers.intersects(ReservedHeaders::ORIGIN_OFFSET)
+    {
+        return;
+    }
+    let mut warned = context.timers.warned_topics.borrow_mut();
+    if warned.len() < WARNED_TOPICS_MAX && warned.insert(partition.id.topic) {
+        let partition = partition.log.name();
+        warn!(%partition, "a record has a delay header but is delivered at once, because delay.enable is false");
+    }
+}
+
+async fn inspect_and_append(
+    context: &Rc<Context>,
+    partition: &Rc<Partition>,
+    batch: &PreparedBatch,
+    options: AppendOptions,
+) -> Result<AppendHandle, AppendError> {
+    let leadership = partition.leadership();
+    if leadership.role != Role::Leader {
+        return Err(AppendError::NotLeader);
+    }
+    if batch.header.record_count > RECORDS_MAX {
+        return Err(AppendError::TooManyReservedHeaders);
+    }
+    let Inspection { mut marks, commands, message_ids } = inspect(partition, batch).await?;
+    let mut window = None;
+    if !message_ids.is_empty() {
+        let locking = reactor::timeout(LOAD_TIMEOUT, dedup::lock(context, partition));
+        let locked = locking.await.unwrap_or(Err(AppendError::Loading))?;
+        window = Some(locked);
+    }
+    let timers = ReplicaTimers::start(context, partition);
+    let mut decisions = None;
+    if !commands.is_empty() {
+        let checking = reactor::timeout(LOAD_TIMEOUT, check_commands(&timers, &commands, &mut marks));
+        decisions = Some(checking.await.unwrap_or(Err(AppendError::Loading))?);
+    }
+    let new_ids = match &window {
+        Some(window) => window.mark_duplicates(&message_ids, &mut marks).await,
+        None => Vec::new(),
+    };
+    let marked = if marks.is_empty() { None } else { Some(apply_marks(partition, batch, marks).await?) };
+    let batch = marked.as_ref().unwrap_or(batch);
+    if partition.leadership() != leadership {
+        return Err(AppendError::NotLeader);
+    }
+    let appending = async {
+        match decisions {
+            Some((lock, outcomes)) => lock.append(batch, options, outcomes).await,
+            None => partition.append_in(leadership, batch, options).await,
+        }
+    };
+    match window {
+        Some(window) => window.remember(new_ids, appending).await,
+        None => appending.await,
+    }
+}
+
+/// Parses the reserved headers of every record.
+async fn inspect(partition: &Partition, batch: &PreparedBatch) -> Result<Inspection, AppendError> {
+    let config = partition.config();
+    let rules = Rules {
+        now_ms: reactor::wall_clock_ms(),
+        delay_ms_max: config.delay_enable.then_some(config.delay_ms_max),
+        accepts_commands: config.delay_enable || partition.log.flagged_offsets().is_some(),
+        is_transactional: batch.header.attributes.is_transactional(),
+    };
+    let deduplicates = deduplicates(&config, batch);
+    let decoded = partition.decode(&Batch { header: batch.header, bytes: batch.bytes.clone() }).await;
+    let (mut found, mut budget) = (Inspection::default(), YieldBudget::every(RECORDS_PER_YIELD));
+    for record in decoded.map_err(malformed)?.records() {
+        budget.step().await;
+        let record = record.map_err(malformed)?;
+        let delta = record.head.offset_delta;
+        let request = requests::parse(record.headers(), &rules);
+        match request.map_err(|error| AppendError::InvalidHeader(error.to_string().into()))? {
+            None => {}
+            Some(Request::Delay { due_ms }) => found.marks.push((delta, Mark::Delayed { due_ms })),
+            Some(Request::Half) => found.marks.push((delta, Mark::Half { appended_ms: rules.now_ms })),
+            Some(Request::Command(command)) => {
+                found.commands.push((delta, command));
+                continue;
+            }
+        }
+        if deduplicates {
+            found
+                .message_ids
+                .extend(record.header(MESSAGE_ID).and_then(MessageId::new).map(|id| (delta, id)));
+        }
+    }
+    Ok(found)
+}
+
+/// Checks the commands and adds their marks. Returns the lock under which they must be appended, and their outcomes.
+async fn check_commands<'a>(
+    timers: &'a ReplicaTimers,
+    commands: &[(i32, Command)],
+    marks: &mut Vec<(i32, Mark)>,
+) -> Result<(DecisionLock<'a>, Vec<(i64, Outcome)>), AppendError> {
+    let lock = timers.lock().await;
+    let (mut checker, mut budget) =
+        (CommandChecker::new(timers, &lock), YieldBudget::every(RECORDS_PER_YIELD));
+    for (delta, command) in commands {
+        marks.push((
+            *delta,
+            Mark::Command { decision: command.decision, target: checker.check(command).await? },
+        ));
+        budget.step().await;
+    }
+    let outcomes = checker.into_outcomes();
+    Ok((lock, outcomes))
+}
+
+/// Rewrites a batch with `marks`, which are keyed by offset delta. Of two marks for a record, the later one applies.
+async fn apply_marks(
+    partition: &Partition,
+    batch: &PreparedBatch,
+    mut marks: Vec<(i32, Mark)>,
+) -> Result<PreparedBatch, AppendError> {
+    marks.sort_by_key(|(delta, _)| *delta);
+    let decoded = partition.decode(&Batch { header: batch.header, bytes: batch.bytes.clone() }).await;
+    let decoded = decoded.map_err(malformed)?;
+    let mut buffer = batch_codec::batch_buffer(decoded.records_bytes() + marks.len() * MARK_BYTES);
+    let (mut marks, mut budget) = (marks.into_iter().peekable(), YieldBudget::every(RECORDS_PER_YIELD));
+    for record in decoded.records() {
+        let record = record.map_err(malformed)?;
+        match std::iter::from_fn(|| marks.next_if(|(delta, _)| *delta == record.head.offset_delta)).last() {
+            Some((_, mark)) => mark.write(&mut buffer, &record),
+            None => hidden::write_visible(&mut buffer, &record),
+        }
+        budget.step().await;
+    }
+    // Otherwise the stored batch could be too large to decode.
+    if buffer.len() > broker_shard::limits::DECOMPRESSED_BATCH_BYTES_MAX {
+        return Err(AppendError::TooManyReservedHeaders);
+    }
+    let header = BatchHeader { attributes: batch.header.attributes.with_hidden_records(), ..batch.header };
+    let Batch { header, bytes } = batch_codec::encode(header, buffer).await.map_err(malformed)?;
+    Ok(PreparedBatch { bytes, header, ..*batch })
+}
+
+/// Returns the error for a batch that cannot be decoded, although it has passed validation.
+fn malformed(_: BatchError) -> AppendError {
+    AppendError::Stage(StageError::Invalid)
+}

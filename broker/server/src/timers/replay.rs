@@ -1,0 +1,342 @@
+//! Derives the timers of a replica from its committed records, on leaders and followers alike.
+//!
+//! Committed records are truncated only after an unclean election. The replay detects that by the log's leader
+//! epochs, and then starts over, as it does when a file of its index is lost.
+
+use std::io;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use broker_shard::batch_codec::RECORDS_PER_YIELD;
+use reactor::injected_bugs::{InjectedBug, is_injected};
+use reactor::{Instant, YieldBudget};
+use rkyv::{Archive, Deserialize, Serialize};
+use storage::types::Offset;
+use storage::{Log, Watch};
+use tracing::warn;
+use wire::kafka::hidden::{Mark, origin_offset};
+use wire::kafka::marker::TransactionResult;
+use wire::kafka::record_batch::Batch;
+
+use super::index::TimerIndex;
+use super::snapshot::{self, Snapshot};
+use super::state::TimerState;
+use super::{ReplicaTimers, Timers, needs_timers, now_ms};
+use crate::context::Context;
+use crate::limits;
+
+/// The size of one read of the log.
+const READ_BYTES: usize = 512 << 10;
+/// The time after which a snapshot is written even if little was replayed since the last one.
+const SNAPSHOT_INTERVAL: Duration = Duration::from_secs(300);
+/// The pause after a failure to read the log or the index, or to write a run.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The longest sleep while timers are pending, which bounds their lateness if the clock is set forward.
+const SLEEP_MS_MAX: i64 = 1_000;
+/// The longest sleep while no timer is pending.
+const IDLE_SLEEP: Duration = Duration::from_secs(30);
+/// The code of `EIO` on Linux.
+const IO_ERROR: i32 = 5;
+
+/// How far a log has been replayed.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct ReplayPosition {
+    /// The offset below which all batches are applied.
+    offset: i64,
+    /// A committed offset at or above the last applied one, and its leader epoch. While the log has that offset in
+    /// that epoch, it has the records that were applied.
+    witness: Option<(i64, i32)>,
+}
+
+impl ReplayPosition {
+    /// Returns whether the log still has the records that were applied, as far as they are not deleted.
+    fn is_in(&self, log: &Log) -> bool {
+        let is_intact = |(offset, epoch): (i64, i32)| {
+            offset < log.start_offset().0 || (offset < log.end_offset().0 && epoch_at(log, offset) == epoch)
+        };
+        self.witness.is_none_or(is_intact) || is_injected(InjectedBug::OrphanFires)
+    }
+}
+
+fn epoch_at(log: &Log, offset: i64) -> i32 {
+    log.epoch_at(Offset(offset)).map_or(-1, |epoch| epoch.0)
+}
+
+/// The state that only the replaying task uses.
+struct Replay<'a> {
+    timers: &'a ReplicaTimers,
+    shard: &'a Timers,
+    dir: PathBuf,
+    index: TimerIndex,
+    /// The part of [`Timers::buffered_timers`] that is in `index`.
+    counted_timers: usize,
+    /// The log start offset that the state has been trimmed to.
+    log_start: i64,
+    next_spill: Instant,
+    bytes_since_snapshot: u64,
+    snapshot_at: Instant,
+    snapshot_offset: i64,
+}
+
+impl ReplicaTimers {
+    /// Returns the offset below which the state reflects the log.
+    pub fn replayed_offset(&self) -> i64 {
+        let position = self.position.get();
+        if position.is_in(&self.partition.log) { position.offset } else { 0 }
+    }
+
+    /// Follows the log for as long as the replica needs timers.
+    pub(super) async fn replay(&self, context: &Context) {
+        let mut replay = Replay {
+            timers: self,
+            shard: &context.timers,
+            dir: self.partition.log.dir(),
+            index: TimerIndex::default(),
+            counted_timers: 0,
+            log_start: 0,
+            next_spill: reactor::now(),
+            bytes_since_snapshot: 0,
+            snapshot_at: reactor::now(),
+            snapshot_offset: 0,
+        };
+        if let Err(error) = replay.load().await {
+            replay.start_over(&error);
+        }
+        let watch = Watch::new(1);
+        self.partition.watch(&watch, 0);
+        while needs_timers(&self.partition) && !self.partition.log.is_gone() {
+            let pause = replay.step().await;
+            self.forget_replayed_outcomes();
+            self.changed.notify_all();
+            if pause.is_zero() {
+                reactor::yield_if_needed().await;
+            } else {
+                let _ = reactor::timeout(pause, watch.grown()).await;
+            }
+        }
+    }
+}
+
+impl Replay<'_> {
+    /// Restores the last snapshot, if there is one that matches the log.
+    async fn load(&mut self) -> io::Result<()> {
+        let log = &self.timers.partition.log;
+        if log.flagged_offsets().is_none() {
+            return Ok(());
+        }
+        let Some(Snapshot { position, state, index }) = Snapshot::read(&self.dir).await? else {
+            return Ok(());
+        };
+        let state = TimerState::restore(state).ok_or_else(snapshot::corrupt)?;
+        self.index = TimerIndex::restore(&self.dir, index).await?;
+        self.timers.state.replace(state);
+        self.timers.position.set(position);
+        self.snapshot_offset = position.offset;
+        Ok(())
+    }
+
+    /// Discards everything that was derived from the log.
+    fn start_over(&mut self, cause: &dyn std::fmt::Display) {
+        warn!(partition = %self.timers.partition.log.name(), %cause, "rebuilding the timer index from the log");
+        self.timers.state.take();
+        self.timers.position.take();
+        self.timers.due.take();
+        self.timers.require_replay();
+        (self.index, self.log_start, self.snapshot_offset) = (TimerIndex::default(), 0, 0);
+    }
+
+    /// Does a bounded amount of work, and returns how long to wait for the log before the next step.
+    async fn step(&mut self) -> Duration {
+        let log = &self.timers.partition.log;
+        if !self.timers.position.get().is_in(log) {
+            self.start_over(&"committed records were truncated");
+        }
+        let is_readable = self.apply_next_read().await;
+        self.follow_log_start();
+        if let Err(error) = self.take_due_timers().await {
+            let is_lost = matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::InvalidData)
+                || error.raw_os_error() == Some(IO_ERROR);
+            if is_lost && !log.is_gone() {
+                self.start_over(&error);
+                // If this fails, the next start finds the same fault and rebuilds again.
+                let _ = Snapshot::remove(&self.dir).await;
+            }
+            reactor::sleep(RETRY_DELAY).await;
+            return Duration::ZERO;
+        }
+        let replayed = self.timers.replayed_offset();
+        let unresolved = self.timers.state.borrow().oldest_unresolved();
+        let unresolved = unresolved.filter(|_| !is_injected(InjectedBug::RetentionDeletesPending));
+        log.set_retention_limit(Offset(unresolved.map_or(replayed, |offset| offset.min(replayed))));
+        self.write_files().await;
+        if !is_readable {
+            RETRY_DELAY
+        } else if replayed < log.high_watermark().0 {
+            Duration::ZERO
+        } else {
+            self.time_until_due()
+        }
+    }
+
+    /// Applies the next batches below the high watermark. Returns `false` if they cannot be read.
+    async fn apply_next_read(&mut self) -> bool {
+        let (partition, log) = (&self.timers.partition, &self.timers.partition.log);
+        let (from, committed) =
+            (self.timers.position.get().offset.max(log.start_offset().0), log.high_watermark().0);
+        if from > committed || self.timers.position.get().offset == committed {
+            return true;
+        }
+        let witness = Some((committed - 1, epoch_at(log, committed - 1)));
+        let advance_to = |offset| self.timers.position.set(ReplayPosition { offset, witness });
+        // Only flagged batches matter, and the markers of their transactions.
+        let next_flagged = log.flagged_offsets().filter(|flagged| from < flagged.end.0);
+        let next_flagged = next_flagged.map_or(committed, |flagged| flagged.start.0.clamp(from, committed));
+        if from == committed || (from < next_flagged && !self.timers.state.borrow().has_open_transactions()) {
+            advance_to(next_flagged);
+            return true;
+        }
+        // A failure is logged by the partition.
+        let batches = partition.read_raw(from, READ_BYTES).await.unwrap_or_default();
+        let mut budget = YieldBudget::every(RECORDS_PER_YIELD);
+        for batch in batches.iter().take_while(|batch| batch.header.base_offset < committed) {
+            // From here on, the state may depend on any record up to the witness.
+            advance_to(self.timers.position.get().offset);
+            self.apply(batch, &mut budget).await;
+            self.bytes_since_snapshot += batch.bytes.len() as u64;
+            advance_to(batch.header.next_offset());
+            budget.step().await;
+        }
+        !batches.is_empty()
+    }
+
+    async fn apply(&mut self, batch: &Batch, budget: &mut YieldBudget) {
+        let (header, state) = (&batch.header, &self.timers.state);
+        if let Some(result) = TransactionResult::from_marker(header, &batch.bytes) {
+            let overdue = state.borrow_mut().apply_marker(header.producer_id, result);
+            for timer in overdue {
+                self.index.push(timer);
+                budget.step().await;
+            }
+        }
+        if !header.attributes.is_flagged() {
+            return;
+        }
+        // The broker has encoded this batch itself and its CRC is verified, so it is not malformed.
+        let Ok(decoded) = self.timers.partition.decode(batch).await else { return };
+        let transaction = header.attributes.is_transactional().then_some(header.producer_id);
+        for record in decoded.records().flatten() {
+            if let Some(mark) = Mark::of(header, &record) {
+                if let Some(timer) = state.borrow_mut().apply_hidden(record.offset, mark, transaction) {
+                    self.index.push(timer);
+                }
+            } else if let Some(origin) = origin_offset(header, &record) {
+                state.borrow_mut().resolve(origin);
+            }
+            budget.step().await;
+        }
+    }
+
+    /// Drops the timers of deleted records. Only `DeleteRecords` deletes records that are unresolved.
+    fn follow_log_start(&mut self) {
+        let log = &self.timers.partition.log;
+        let (log_start, mut state) = (log.start_offset().0, self.timers.state.borrow_mut());
+        // The first batch of the log may start below the log start offset.
+        if log_start == self.log_start && state.oldest_unresolved().is_none_or(|offset| offset >= log_start) {
+            return;
+        }
+        self.log_start = log_start;
+        let records = state.remove_below(log_start);
+        // After a restart, a snapshot lists records that were delivered and then deleted.
+        if records > 0 && self.timers.is_up_to_date() {
+            warn!(partition = %log.name(), records, "delayed records or half messages were deleted before their delivery");
+        }
+    }
+
+    /// Updates the list of due timers from the state and the index.
+    async fn take_due_timers(&mut self) -> io::Result<()> {
+        let ReplicaTimers { state, due, .. } = self.timers;
+        let now_ms = now_ms();
+        due.borrow_mut().retain(|timer| {
+            let is_pending = state.borrow().is_pending(timer.offset);
+            // The timer was postponed, or the clock was set back.
+            if is_pending && timer.due_ms >= now_ms {
+                self.index.push(*timer);
+            }
+            is_pending && timer.due_ms < now_ms
+        });
+        let mut budget = YieldBudget::every(RECORDS_PER_YIELD);
+        while let Some(timer) = self.index.peek() {
+            let is_pending = state.borrow().is_pending(timer.offset);
+            if is_pending && (timer.due_ms >= now_ms || due.borrow().len() >= limits::DUE_TIMERS_MAX.count())
+            {
+                break;
+            }
+            self.index.pop(&self.dir).await?;
+            if is_pending && !state.borrow_mut().hold(timer) {
+                due.borrow_mut().push_back(timer);
+            }
+            budget.step().await;
+        }
+        if due.borrow().is_empty() {
+            due.take();
+        }
+        self.timers.next_due_ms.set(self.index.peek().map(|timer| timer.due_ms));
+        Ok(())
+    }
+
+    fn time_until_due(&self) -> Duration {
+        let due = self.timers.due.borrow().len();
+        // A full list makes room only when copies are replayed or its timers are postponed.
+        let next = self.index.peek().filter(|_| due < limits::DUE_TIMERS_MAX.count());
+        match next.map(|timer| timer.due_ms.saturating_sub(now_ms()).saturating_add(1)) {
+            None if due == 0 => IDLE_SLEEP,
+            left_ms => Duration::from_millis(left_ms.unwrap_or(SLEEP_MS_MAX).clamp(0, SLEEP_MS_MAX) as u64),
+        }
+    }
+
+    /// Writes a run or a snapshot if one is due. A failure costs only memory or a longer replay. It is normal on a
+    /// full disk, and before the log has a directory.
+    async fn write_files(&mut self) {
+        let ReplicaTimers { state, due, position, .. } = self.timers;
+        let is_shard_full = self.count_buffered() > limits::BUFFERED_TIMERS_PER_SHARD_MAX;
+        let run_timers = limits::TIMERS_PER_RUN.count() / if is_shard_full { 32 } else { 1 };
+        if self.index.buffered() >= run_timers.max(1) && reactor::now() >= self.next_spill {
+            if self.index.spill(&self.dir, |offset| state.borrow().is_pending(offset)).await.is_err() {
+                self.next_spill = reactor::now() + RETRY_DELAY;
+            }
+            self.count_buffered();
+        }
+        let is_stale =
+            position.get().offset != self.snapshot_offset && self.snapshot_at.elapsed() >= SNAPSHOT_INTERVAL;
+        if self.bytes_since_snapshot < limits::TIMER_SNAPSHOT_AFTER_BYTES.get() && !is_stale {
+            return;
+        }
+        (self.bytes_since_snapshot, self.snapshot_at) = (0, reactor::now());
+        self.snapshot_offset = position.get().offset;
+        self.index.drop_resolved_runs(|offsets| state.borrow().has_pending_in(offsets));
+        let written = if self.timers.partition.log.flagged_offsets().is_none() {
+            Snapshot::remove(&self.dir).await
+        } else {
+            let forgets_due = is_injected(InjectedBug::SnapshotOmitsDueTimers);
+            let index = self.index.store(due.borrow().iter().copied().filter(|_| !forgets_due));
+            let state = state.borrow().store();
+            Snapshot { position: position.get(), state, index }.write(&self.dir).await
+        };
+        if written.is_ok() {
+            let _ = self.index.remove_unused_files(&self.dir).await;
+        }
+    }
+
+    /// Updates and returns the number of timers that the shard buffers.
+    fn count_buffered(&mut self) -> usize {
+        let counted = std::mem::replace(&mut self.counted_timers, self.index.buffered());
+        self.shard.buffered_timers.update(|total| total - counted + self.counted_timers);
+        self.shard.buffered_timers.get()
+    }
+}
+
+impl Drop for Replay<'_> {
+    fn drop(&mut self) {
+        self.shard.buffered_timers.update(|total| total - self.counted_timers);
+    }
+}

@@ -1,0 +1,298 @@
+//! The state of a partition's hidden records, as a function of its log. This module does no I/O.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+use reactor::injected_bugs::{InjectedBug, is_injected};
+use rkyv::{Archive, Deserialize, Serialize};
+use roaring::RoaringTreemap;
+use wire::kafka::hidden::{Decision, Mark};
+use wire::kafka::marker::TransactionResult;
+
+/// The time after which the hidden record at an offset is delivered. Timers are ordered by time, then by offset.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Timer {
+    pub(super) due_ms: i64,
+    pub(super) offset: i64,
+}
+
+impl Timer {
+    /// The due time of a committed half message.
+    pub(super) const AT_ONCE: i64 = 0;
+}
+
+/// What the log says about an offset.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Status {
+    /// It has a delayed record that is still to be delivered.
+    Delayed,
+    /// It has a half message without a decision.
+    Undecided,
+    /// It has a committed half message that is still to be delivered.
+    Committed,
+    /// It has a record that was canceled or rolled back, or whose transaction was aborted.
+    Canceled,
+    /// It has a delayed record or half message that was delivered, or any other kind of record.
+    Other,
+}
+
+/// The hidden records of one partition, by their [`Status`].
+#[derive(Debug, Default, PartialEq)]
+pub struct TimerState {
+    delayed: RoaringTreemap,
+    undecided: RoaringTreemap,
+    committed: RoaringTreemap,
+    canceled: RoaringTreemap,
+    /// The open transactions that have delayed records, by producer ID.
+    transactions: BTreeMap<i64, OpenTransaction>,
+    /// The offsets of all `transactions`.
+    transactional: RoaringTreemap,
+}
+
+#[derive(Debug, Default, PartialEq)]
+struct OpenTransaction {
+    offsets: RoaringTreemap,
+    /// The timers that became due while the transaction was open.
+    overdue: Vec<Timer>,
+}
+
+/// A [`TimerState`] in a snapshot. Bitmaps are in the portable Roaring format.
+#[derive(Archive, Serialize, Deserialize)]
+pub(super) struct StoredState {
+    bitmaps: [Vec<u8>; 4],
+    transactions: Vec<(i64, Vec<u8>, Vec<Timer>)>,
+}
+
+impl TimerState {
+    /// Returns the status of an offset.
+    pub fn status(&self, offset: i64) -> Status {
+        let sets = [
+            (&self.delayed, Status::Delayed),
+            (&self.undecided, Status::Undecided),
+            (&self.committed, Status::Committed),
+            (&self.canceled, Status::Canceled),
+        ];
+        sets.into_iter()
+            .find(|(set, _)| set.contains(offset as u64))
+            .map_or(Status::Other, |(_, status)| status)
+    }
+
+    /// Returns the number of delayed records and committed half messages that are still to be delivered.
+    pub fn pending_count(&self) -> u64 {
+        self.delayed.len() + self.committed.len()
+    }
+
+    /// Returns the number of half messages without a decision.
+    pub fn undecided_count(&self) -> u64 {
+        self.undecided.len()
+    }
+
+    /// Returns the first offset from `from` on whose status is [`Status::Delayed`].
+    pub fn next_delayed(&self, from: i64) -> Option<i64> {
+        first_from(&self.delayed, from)
+    }
+
+    /// Returns the first offset from `from` on whose status is [`Status::Undecided`].
+    pub fn next_undecided(&self, from: i64) -> Option<i64> {
+        first_from(&self.undecided, from)
+    }
+
+    /// Returns whether an offset has a delayed record whose transaction is still open.
+    pub fn is_in_open_transaction(&self, offset: i64) -> bool {
+        self.transactional.contains(offset as u64)
+    }
+
+    /// Returns the lowest offset of a record that may still be delivered.
+    pub fn oldest_unresolved(&self) -> Option<i64> {
+        let sets = [&self.delayed, &self.undecided, &self.committed];
+        sets.into_iter().filter_map(RoaringTreemap::min).min().map(|offset| offset as i64)
+    }
+
+    /// Returns whether the record at `offset` is to be delivered when its timer is due.
+    pub(super) fn is_pending(&self, offset: i64) -> bool {
+        self.delayed.contains(offset as u64) || self.committed.contains(offset as u64)
+    }
+
+    pub(super) fn has_pending_in(&self, offsets: &RangeInclusive<i64>) -> bool {
+        let mut firsts =
+            [&self.delayed, &self.committed].into_iter().map(|set| first_from(set, *offsets.start()));
+        firsts.any(|first| first.is_some_and(|first| offsets.contains(&first)))
+    }
+
+    pub(super) fn has_open_transactions(&self) -> bool {
+        !self.transactions.is_empty()
+    }
+
+    /// Applies a hidden record, and returns the timer that it starts. `transaction` is the producer ID if the record
+    /// is transactional. A command about a record that is already decided changes nothing.
+    pub(super) fn apply_hidden(
+        &mut self,
+        offset: i64,
+        mark: Mark,
+        transaction: Option<i64>,
+    ) -> Option<Timer> {
+        match mark {
+            Mark::Delayed { due_ms } => {
+                self.delayed.insert(offset as u64);
+                if let Some(producer) = transaction {
+                    self.transactions.entry(producer).or_default().offsets.insert(offset as u64);
+                    self.transactional.insert(offset as u64);
+                }
+                return Some(Timer { due_ms, offset });
+            }
+            Mark::Half { .. } => _ = self.undecided.insert(offset as u64),
+            Mark::Command { decision, target } => {
+                let source =
+                    if decision == Decision::Cancel { &mut self.delayed } else { &mut self.undecided };
+                if source.remove(target as u64) {
+                    if decision == Decision::Commit {
+                        self.committed.insert(target as u64);
+                        return Some(Timer { due_ms: Timer::AT_ONCE, offset: target });
+                    }
+                    self.canceled.insert(target as u64);
+                }
+            }
+            Mark::Duplicate { .. } => {}
+        }
+        None
+    }
+
+    /// Records that the record at `offset` was delivered, or that the log has lost it.
+    pub(super) fn resolve(&mut self, offset: i64) {
+        for set in [&mut self.delayed, &mut self.committed, &mut self.undecided] {
+            if set.remove(offset as u64) {
+                return;
+            }
+        }
+    }
+
+    /// Applies a transaction marker, and returns the timers that [`Self::hold`] has kept for it.
+    pub(super) fn apply_marker(&mut self, producer: i64, result: TransactionResult) -> Vec<Timer> {
+        let Some(OpenTransaction { offsets, overdue }) = self.transactions.remove(&producer) else {
+            return Vec::new();
+        };
+        self.transactional -= &offsets;
+        if result == TransactionResult::Commit || is_injected(InjectedBug::AbortedTimerFires) {
+            return overdue;
+        }
+        self.delayed -= &offsets;
+        self.canceled |= offsets;
+        Vec::new()
+    }
+
+    /// Keeps a due timer until its transaction ends. Returns `false` if it is not in an open transaction.
+    pub(super) fn hold(&mut self, timer: Timer) -> bool {
+        if !self.is_in_open_transaction(timer.offset) {
+            return false;
+        }
+        let owner = self.transactions.values_mut().find(|open| open.offsets.contains(timer.offset as u64));
+        owner.map(|open| open.overdue.push(timer)).is_some()
+    }
+
+    /// Forgets the offsets below the log start offset. Returns the number of records that were still unresolved.
+    pub(super) fn remove_below(&mut self, log_start: i64) -> u64 {
+        let deleted = ..log_start as u64;
+        self.canceled.remove_range(deleted);
+        let sets = [&mut self.delayed, &mut self.undecided, &mut self.committed];
+        sets.into_iter().map(|set| set.remove_range(deleted)).sum()
+    }
+
+    pub(super) fn store(&self) -> StoredState {
+        let transactions = self.transactions.iter();
+        StoredState {
+            bitmaps: [&self.delayed, &self.undecided, &self.committed, &self.canceled].map(encode_bitmap),
+            transactions: transactions
+                .map(|(producer, open)| (*producer, encode_bitmap(&open.offsets), open.overdue.clone()))
+                .collect(),
+        }
+    }
+
+    /// Returns `None` if a bitmap is malformed.
+    pub(super) fn restore(stored: StoredState) -> Option<Self> {
+        let decode = |bytes: Vec<u8>| RoaringTreemap::deserialize_from(&bytes[..]).ok();
+        let [delayed, undecided, committed, canceled] = stored.bitmaps.map(decode);
+        let mut state = Self {
+            delayed: delayed?,
+            undecided: undecided?,
+            committed: committed?,
+            canceled: canceled?,
+            ..Self::default()
+        };
+        for (producer, offsets, overdue) in stored.transactions {
+            let offsets = decode(offsets)?;
+            state.transactional |= &offsets;
+            state.transactions.insert(producer, OpenTransaction { offsets, overdue });
+        }
+        Some(state)
+    }
+}
+
+fn first_from(set: &RoaringTreemap, from: i64) -> Option<i64> {
+    let below = if from > 0 { set.rank(from as u64 - 1) } else { 0 };
+    set.select(below).map(|offset| offset as i64)
+}
+
+fn encode_bitmap(set: &RoaringTreemap) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(set.serialized_size());
+    let Ok(()) = set.serialize_into(&mut bytes) else { unreachable!("writing to memory cannot fail") };
+    bytes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DELAYED: Mark = Mark::Delayed { due_ms: 50 };
+
+    fn command(state: &mut TimerState, decision: Decision, target: i64) -> Option<Timer> {
+        state.apply_hidden(99, Mark::Command { decision, target }, None)
+    }
+
+    #[test]
+    fn first_decision_about_a_half_message_wins() {
+        let mut state = TimerState::default();
+        for offset in [1, 2] {
+            assert_eq!(state.apply_hidden(offset, Mark::Half { appended_ms: 7 }, None), None);
+        }
+        assert_eq!(
+            command(&mut state, Decision::Commit, 1),
+            Some(Timer { due_ms: Timer::AT_ONCE, offset: 1 })
+        );
+        command(&mut state, Decision::Rollback, 2);
+        for (decision, target) in [(Decision::Rollback, 1), (Decision::Commit, 1), (Decision::Commit, 2)] {
+            assert_eq!(command(&mut state, decision, target), None);
+        }
+        assert_eq!([1, 2].map(|offset| state.status(offset)), [Status::Committed, Status::Canceled]);
+        state.resolve(1);
+        assert_eq!((state.status(1), state.oldest_unresolved()), (Status::Other, None));
+    }
+
+    #[test]
+    fn transactional_timers_wait_for_their_marker_across_a_snapshot() {
+        let mut state = TimerState::default();
+        let timers =
+            [(1, 10), (2, 11)].map(|(offset, id)| state.apply_hidden(offset, DELAYED, Some(id)).unwrap());
+        assert!(timers.iter().all(|timer| state.hold(*timer)));
+        let mut state = TimerState::restore(state.store()).unwrap();
+        assert_eq!(state.apply_marker(10, TransactionResult::Commit), [timers[0]]);
+        assert_eq!(state.apply_marker(11, TransactionResult::Abort), []);
+        assert!(!state.hold(timers[0]) && !state.has_open_transactions());
+        assert_eq!([1, 2].map(|offset| state.status(offset)), [Status::Delayed, Status::Canceled]);
+    }
+
+    #[test]
+    fn searches_cross_the_boundaries_of_bitmap_containers() {
+        let (mut state, offsets) = (TimerState::default(), [0, 5, 70_000, 1 << 32, (5 << 32) + 3]);
+        for offset in offsets {
+            state.apply_hidden(offset, DELAYED, None);
+        }
+        for pair in offsets.windows(2) {
+            assert_eq!(state.next_delayed(pair[0]), Some(pair[0]));
+            assert_eq!(state.next_delayed(pair[0] + 1), Some(pair[1]));
+            assert!(!state.has_pending_in(&(pair[0] + 1..=pair[1] - 1)));
+        }
+        assert_eq!((state.next_delayed(3 << 32), state.next_delayed(6 << 32)), (Some(offsets[4]), None));
+        assert_eq!((state.remove_below(0), state.remove_below(6)), (0, 2));
+        assert_eq!(state.oldest_unresolved(), Some(70_000));
+    }
+}

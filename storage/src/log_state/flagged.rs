@@ -1,0 +1,91 @@
+//! Tracks which part of a log has [flagged batches](wire::kafka::hidden), and keeps retention and compaction away
+//! from the hidden records in them that are still to be delivered.
+//!
+//! Like the transaction state, the range is derived from the batches in log order, in the same way on leaders, on
+//! followers and during recovery. A checkpoint stores it as of the log end offset.
+
+use std::ops::Range;
+
+use super::LogCore;
+use crate::shard_state::handle::Log;
+use crate::types::Offset;
+
+/// The state of a log that has flagged batches.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct FlaggedBatches {
+    /// The offsets from the first flagged batch to the end of the last one. After a truncation, it may be wider.
+    pub(crate) offsets: Range<Offset>,
+    /// Retention deletes nothing from this offset on. It is not durable.
+    retention_limit: Offset,
+}
+
+impl FlaggedBatches {
+    fn new(offsets: Range<Offset>) -> Box<Self> {
+        Box::new(Self { retention_limit: offsets.start, offsets })
+    }
+
+    /// Encodes the range as two little-endian 8-byte integers.
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        [self.offsets.start.0.to_le_bytes(), self.offsets.end.0.to_le_bytes()].concat()
+    }
+
+    /// Decodes the state. Returns `None` if it is invalid for a log that ends at `log_end`.
+    pub(crate) fn decode(bytes: &[u8], log_end: Offset) -> Option<Box<Self>> {
+        let (start, end) = bytes.split_first_chunk()?;
+        let (start, end) = (i64::from_le_bytes(*start), i64::from_le_bytes(end.try_into().ok()?));
+        (0 <= start && start < end && end <= log_end.0).then(|| Self::new(Offset(start)..Offset(end)))
+    }
+}
+
+impl LogCore {
+    /// Records a flagged batch at the end of the log.
+    pub(super) fn add_flagged(&mut self, offsets: Range<Offset>) {
+        match &mut self.flagged {
+            Some(flagged) => flagged.offsets.end = offsets.end,
+            None => self.flagged = Some(FlaggedBatches::new(offsets)),
+        }
+    }
+
+    /// Fits the state to the log, after its start offset has advanced or it was truncated.
+    pub(super) fn trim_flagged(&mut self) {
+        let Some(flagged) = &mut self.flagged else { return };
+        flagged.offsets.end = flagged.offsets.end.min(self.end);
+        flagged.retention_limit = flagged.retention_limit.min(self.end);
+        if flagged.offsets.end <= flagged.offsets.start.max(self.start) {
+            self.flagged = None;
+        }
+    }
+
+    /// See [`Log::retention_limit`].
+    pub(crate) fn retention_limit(&self) -> Offset {
+        self.flagged.as_ref().map_or(Offset::MAX, |flagged| flagged.retention_limit)
+    }
+}
+
+impl Log {
+    /// Returns a range that contains all flagged batches, including staged ones, or `None` if there are none. It
+    /// may start below the log start offset.
+    pub fn flagged_offsets(&self) -> Option<Range<Offset>> {
+        self.cell.core.borrow().flagged.as_ref().map(|flagged| flagged.offsets.clone())
+    }
+
+    /// Returns the first offset that retention must keep because of hidden records, or [`Offset::MAX`] if the log has
+    /// no flagged batches. Until [`Self::set_retention_limit`] is called, it is that of the first flagged batch.
+    pub fn retention_limit(&self) -> Offset {
+        self.cell.core.borrow().retention_limit()
+    }
+
+    /// Declares that committed records have delivered or canceled every hidden record below `offset`. This must be
+    /// declared again after the log is reopened.
+    pub fn set_retention_limit(&self, offset: Offset) {
+        if let Some(flagged) = &mut self.cell.core.borrow_mut().flagged {
+            flagged.retention_limit = offset.max(flagged.offsets.start);
+        }
+    }
+
+    /// Returns the size of the segments that retention would delete now if there were no [retention
+    /// limit](Self::retention_limit).
+    pub fn pinned_bytes(&self) -> u64 {
+        crate::retention::pinned_bytes(&self.cell.core.borrow(), self.store.age_clock.now_for_records())
+    }
+}

@@ -1,0 +1,109 @@
+//! The record headers that have a meaning for Corelane (decision 0051). All numbers are decimal text.
+
+/// Delays the record by this many milliseconds.
+pub const DELAY: &str = "x-delay";
+/// Delays the record by one of the [`DELAY_LEVELS_MS`], counted from 1.
+pub const DELAY_LEVEL: &str = "x-delay-level";
+/// Delays the record until this time, in milliseconds since the Unix epoch.
+pub const DELIVER_AT: &str = "x-deliver-at";
+/// Makes the record a half message. The value names the group that answers its check-backs.
+pub const HALF: &str = "x-half";
+/// Cancels the delayed record with this offset or message ID.
+pub const TIMER_CANCEL: &str = "x-timer-cancel";
+/// Commits the half message with this offset or message ID.
+pub const HALF_COMMIT: &str = "x-half-commit";
+/// Rolls back the half message with this offset or message ID.
+pub const HALF_ROLLBACK: &str = "x-half-rollback";
+/// The message ID that the producer has chosen, for deduplication, queries and commands.
+pub const MESSAGE_ID: &str = "x-msg-id";
+/// Further keys by which the record can be queried, separated by spaces.
+pub const KEYS: &str = "x-keys";
+/// The tag of the record, which filters call `tag`.
+pub const TAG: &str = "x-tag";
+/// The offset of the hidden original of a delivered record. The broker sets it.
+pub const ORIGIN_OFFSET: &str = "x-origin-offset";
+/// The timestamp of the hidden original of a delivered record. The broker sets it.
+pub const SENT_AT: &str = "x-sent-at";
+
+/// The prefix that makes the target of a command a message ID, even if the rest is a number.
+pub const MESSAGE_ID_PREFIX: &str = "id:";
+
+/// The delays of RocketMQ's default `messageDelayLevel`: 1 s, 5 s, 10 s, 30 s, 1 to 10 min, 20 min, 30 min, 1 h
+/// and 2 h.
+pub const DELAY_LEVELS_MS: [i64; 18] = [
+    1_000, 5_000, 10_000, 30_000, 60_000, 120_000, 180_000, 240_000, 300_000, 360_000, 420_000, 480_000,
+    540_000, 600_000, 1_200_000, 1_800_000, 3_600_000, 7_200_000,
+];
+
+/// The length of the longest name that [`ReservedHeaders::of`] recognizes.
+pub(super) const NAME_BYTES_MAX: usize = ORIGIN_OFFSET.len();
+
+/// The kinds of reserved headers that occur in a record or a batch. Validation collects them, so that the broker
+/// decodes only the batches that have any.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct ReservedHeaders(u8);
+
+impl ReservedHeaders {
+    /// No reserved header.
+    pub const NONE: Self = Self(0);
+    /// [`DELAY`] or [`DELAY_LEVEL`].
+    pub const RELATIVE_DELAY: Self = Self(1);
+    /// [`DELIVER_AT`].
+    pub const DELIVER_AT: Self = Self(2);
+    /// [`HALF`].
+    pub const HALF: Self = Self(4);
+    /// [`TIMER_CANCEL`], [`HALF_COMMIT`] or [`HALF_ROLLBACK`].
+    pub const COMMAND: Self = Self(8);
+    /// [`MESSAGE_ID`].
+    pub const MESSAGE_ID: Self = Self(16);
+    /// [`ORIGIN_OFFSET`].
+    pub const ORIGIN_OFFSET: Self = Self(32);
+
+    /// Returns the kind of the header with this name.
+    #[inline]
+    #[must_use]
+    pub fn of(name: &[u8]) -> Self {
+        if name.starts_with(b"x-") { Self::of_extension(name) } else { Self::NONE }
+    }
+
+    fn of_extension(name: &[u8]) -> Self {
+        match name {
+            b"x-delay" | b"x-delay-level" => Self::RELATIVE_DELAY,
+            b"x-deliver-at" => Self::DELIVER_AT,
+            b"x-half" => Self::HALF,
+            b"x-timer-cancel" | b"x-half-commit" | b"x-half-rollback" => Self::COMMAND,
+            b"x-msg-id" => Self::MESSAGE_ID,
+            b"x-origin-offset" => Self::ORIGIN_OFFSET,
+            _ => Self::NONE,
+        }
+    }
+
+    /// Returns the kinds that are in either set.
+    #[inline]
+    #[must_use]
+    pub const fn union(self, other: Self) -> Self {
+        Self(self.0 | other.0)
+    }
+
+    /// Returns whether the sets have a kind in common.
+    #[inline]
+    #[must_use]
+    pub const fn intersects(self, other: Self) -> bool {
+        self.0 & other.0 != 0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_name_that_the_broker_acts_on_is_recognized() {
+        let names = [DELAY, DELAY_LEVEL, DELIVER_AT, HALF, TIMER_CANCEL, HALF_COMMIT, HALF_ROLLBACK];
+        for name in names.into_iter().chain([MESSAGE_ID, ORIGIN_OFFSET]) {
+            assert!(name.len() <= NAME_BYTES_MAX, "{name}");
+            assert_ne!(ReservedHeaders::of(name.as_bytes()), ReservedHeaders::NONE, "{name}");
+        }
+        assert_eq!(ReservedHeaders::of(b"x-delayed"), ReservedHeaders::NONE);
+    }
+}
