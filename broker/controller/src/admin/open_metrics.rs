@@ -185,6 +185,7 @@ mod tests {
             Section::Cluster => "The cluster",
             Section::Topics => "Topics",
             Section::Queues => "Queues",
+            Section::Timers => "Delays, half messages, filters and deduplication",
             Section::Node => "The node",
             Section::Requests => "Requests",
             Section::Connections => "Connections and memory for clients",
