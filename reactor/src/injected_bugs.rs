@@ -293,6 +293,20 @@ pub enum InjectedBug {
     FollowerShowsHidden,
     /// A new leader does not load the message IDs of the deduplication window.
     MessageIdsNotLoaded,
+    /// A fetch numbers the visible records of a batch consecutively, as if it had no hidden ones.
+    HoleMovesOffsets,
+    /// The empty batch that stands for hidden records also covers the offset after them.
+    FillerSkipsRecord,
+    /// A leader forgets the commands that it has appended but not replayed.
+    StagedCommandsForgotten,
+    /// A command is rejected because of a copy or another command that is not committed.
+    RejectsBeforeCommit,
+    /// A leader rejects a command for an offset beyond its log end without a leadership check.
+    UnknownOffsetWithoutLeadershipCheck,
+    /// The checksums of a file of timers are not verified.
+    CorruptTimersTrusted,
+    /// A canceled record keeps retention from deleting its segment.
+    CanceledRecordPinsLog,
     /// A record whose lock expires is forgotten.
     LostReturn,
     /// A redelivered record stays available to other consumers.
