@@ -79,6 +79,7 @@
 #![forbid(unsafe_code)]
 
 mod append;
+mod cache_files;
 mod checkpoint;
 mod checkpointer;
 mod commit_log;
@@ -117,6 +118,7 @@ mod verify;
 mod writeback;
 
 pub use append::{Append, AppendSource, DurabilityTicket, StagedAppend};
+pub use cache_files::is_cache_file_name;
 pub use commit_log::CommitStats;
 pub use commit_log::admission::AppendReservation;
 pub use commit_rate::CommitActivity;

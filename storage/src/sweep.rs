@@ -10,6 +10,7 @@ use std::rc::Rc;
 
 use reactor::injected_bugs::{InjectedBug, is_injected};
 
+use crate::cache_files::is_cache_file_name;
 use crate::deletion::remove_dir;
 use crate::error::StorageError;
 use crate::options::{Catalog, StoreOptions};
@@ -58,7 +59,9 @@ pub(crate) async fn run(inner: Rc<StoreInner>, leftovers: Vec<String>) {
 }
 
 async fn remove_leftover(dir: &Path) -> Result<(), StorageError> {
-    let is_own = |name: &str| is_segment_file_name(name) || aborted_file::is_file_name(name);
+    let is_own = |name: &str| {
+        is_segment_file_name(name) || aborted_file::is_file_name(name) || is_cache_file_name(name)
+    };
     let is_foreign = move |name: &OsStr, is_dir| is_dir || !name.to_str().is_some_and(is_own);
     let foreign = match reactor::fs::find_entries(dir, 1, is_foreign).await {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
