@@ -13,6 +13,8 @@ messages! {
         allow_auto_topic_creation: bool [4+] = true,
         include_cluster_authorized_operations: bool [8-10],
         include_topic_authorized_operations: bool [8+],
+        /// Corelane extension: also reports which topics are views.
+        mark_views: bool [9+ tag 10000 ignorable],
     }
 
     /// A topic, identified by name, or from version 12 by ID if the name is null.
@@ -52,6 +54,8 @@ messages! {
         partitions: Vec<MetadataResponsePartition> [0+],
         /// A bit field of the authorized operations, or `i32::MIN` if not requested.
         topic_authorized_operations: i32 [8+] = i32::MIN,
+        /// Corelane extension: whether the topic is a view, whose partitions are those of another topic.
+        is_view: bool [9+ tag 10000 ignorable],
     }
 
     /// The leader and replicas of one partition.
