@@ -259,20 +259,19 @@ reactor::metrics! {
     }
 }
 
-/// Latency histograms, indexed by API key. Each is allocated on first use.
+/// Latency histograms, indexed by [`ApiKey::index`]. Each is allocated on first use.
 #[derive(Debug)]
 struct Latencies(Vec<OnceCell<Box<Histogram>>>);
 
 impl Default for Latencies {
     fn default() -> Self {
-        let keys = ApiKey::ALL.last().map_or(0, |key| *key as usize + 1);
-        Latencies((0..keys).map(|_| OnceCell::new()).collect())
+        Latencies(ApiKey::ALL.iter().map(|_| OnceCell::new()).collect())
     }
 }
 
 impl Latencies {
     fn snapshot(&self) -> Vec<(ApiKey, HistogramSnapshot)> {
-        ApiKey::ALL.iter().filter_map(|key| Some((*key, self.0[*key as usize].get()?.snapshot()))).collect()
+        ApiKey::ALL.iter().filter_map(|key| Some((*key, self.0[key.index()].get()?.snapshot()))).collect()
     }
 }
 
@@ -295,7 +294,7 @@ impl ErrorCounts {
 impl Metrics {
     /// Records a completed request. `time` is measured from the arrival of its last byte.
     pub fn record_request(&self, key: ApiKey, time: Duration, errors: Option<&ErrorCounts>) {
-        self.latencies.0[key as usize].get_or_init(Box::default).observe(time);
+        self.latencies.0[key.index()].get_or_init(Box::default).observe(time);
         for (code, count) in errors.iter().flat_map(|errors| &errors.0) {
             *self.errors.borrow_mut().entry((key, *code)).or_default() += count;
         }

@@ -1,6 +1,7 @@
 //! The API keys of Kafka 4.3.1 and the first flexible version of each (KIP-482).
 //!
-//! Keys 4 to 7 were removed in Kafka 4.0. The broker does not serve every key listed here.
+//! Keys 4 to 7 were removed in Kafka 4.0. The broker does not serve every key listed here. Keys from
+//! 10000 on are Corelane's own (decision 0056).
 
 use std::fmt;
 
@@ -15,6 +16,12 @@ macro_rules! api_keys {
         impl ApiKey {
             /// All keys in ascending order.
             pub const ALL: &'static [Self] = &[$( Self::$name, )*];
+
+            /// Returns the position of the key in [`Self::ALL`].
+            pub const fn index(self) -> usize {
+                enum Position { $( $name, )* }
+                match self { $( Self::$name => Position::$name as usize, )* }
+            }
 
             /// Returns the API's name in Kafka's schemas.
             pub const fn name(self) -> &'static str {
@@ -132,9 +139,11 @@ api_keys! {
     DescribeShareGroupOffsets = 90, flexible 0+;
     AlterShareGroupOffsets = 91, flexible 0+;
     DeleteShareGroupOffsets = 92, flexible 0+;
+    QueryRecords = 10000, flexible 0+;
+    DescribeRecord = 10001, flexible 0+;
 }
 
-/// The error for an API key that Kafka 4.3.1 does not define.
+/// The error for an API key that neither Kafka 4.3.1 nor Corelane defines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("unknown API key {0}")]
 pub struct UnknownApiKey(pub i16);
@@ -143,6 +152,11 @@ impl ApiKey {
     /// Returns the numeric key.
     pub const fn key(self) -> i16 {
         self as i16
+    }
+
+    /// Returns `true` if the API is Corelane's own. `ApiVersions` lists such APIs only for Corelane's client.
+    pub const fn is_extension(self) -> bool {
+        self.key() >= Self::QueryRecords.key()
     }
 
     /// Returns `true` if `version` uses compact encodings and tagged fields.
@@ -178,8 +192,9 @@ mod tests {
     fn every_key_round_trips_through_its_number() {
         for key in ApiKey::ALL {
             assert_eq!(ApiKey::try_from(key.key()), Ok(*key));
+            assert_eq!(ApiKey::ALL[key.index()], *key);
         }
-        assert_eq!(ApiKey::ALL.len(), 89);
+        assert_eq!(ApiKey::ALL.iter().filter(|key| !key.is_extension()).count(), 89);
     }
 
     #[test]

@@ -3,6 +3,10 @@
 
 use super::types::Str;
 
+/// The `client_software_name` of Corelane's command-line client. Only a client with this name is told about the
+/// [extension APIs](super::ApiKey::is_extension), so that no other client meets an API key that it does not know.
+pub const CORELANE_CLIENT_NAME: &str = "corelane";
+
 messages! {
     api ApiVersions: ApiVersionsRequest -> ApiVersionsResponse, versions 0-4;
     flexible 3+;
