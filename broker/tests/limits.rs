@@ -919,7 +919,7 @@ fn quartile(mut times: Vec<Duration>, quarters: usize) -> Duration {
 
 fn latest_offsets_request(topic: &Str, partitions: i32) -> ListOffsetsRequest {
     let latest =
-        |partition_index| ListOffsetsPartition { partition_index, current_leader_epoch: -1, timestamp: -1 };
+        |partition_index| ListOffsetsPartition { partition_index, timestamp: -1, ..Default::default() };
     let topic = ListOffsetsTopic { name: topic.clone(), partitions: (0..partitions).map(latest).collect() };
     ListOffsetsRequest { replica_id: -1, topics: vec![topic], ..Default::default() }
 }

@@ -474,8 +474,12 @@ impl RoutingClient {
         let current_leader_epoch = self.route().await?;
         let (start, end) =
             self.shared.ledger.borrow().partitions[self.partition as usize].min_bounds(current_leader_epoch);
-        let partitions =
-            vec![ListOffsetsPartition { partition_index: self.partition, current_leader_epoch, timestamp }];
+        let partitions = vec![ListOffsetsPartition {
+            partition_index: self.partition,
+            current_leader_epoch,
+            timestamp,
+            visible_from: -1,
+        }];
         let request = ListOffsetsRequest {
             replica_id: -1,
             topics: vec![ListOffsetsTopic { name: TOPIC.into(), partitions }],

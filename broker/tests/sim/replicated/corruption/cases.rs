@@ -136,8 +136,7 @@ fn corruption_found_by_timestamp_search_outlasts_partial_delete() {
         target.write_with_retry(VICTIM).await;
         corrupt_leader(&cluster, &target).await;
         prevent_rebuild(&target).await;
-        let partitions =
-            vec![ListOffsetsPartition { partition_index: 0, current_leader_epoch: -1, timestamp }];
+        let partitions = vec![ListOffsetsPartition { timestamp, ..Default::default() }];
         let topics = vec![ListOffsetsTopic { name: TOPIC.into(), partitions }];
         let response =
             target.call_leader(7, &ListOffsetsRequest { replica_id: -1, topics, ..Default::default() }).await;
