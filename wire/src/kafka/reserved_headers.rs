@@ -25,6 +25,21 @@ pub const ORIGIN_OFFSET: &str = "x-origin-offset";
 /// The timestamp of the hidden original of a delivered record. The broker sets it.
 pub const SENT_AT: &str = "x-sent-at";
 
+/// The prefix of the headers that describe a check-back. A check-back has no such header of its half message.
+pub const CHECK_PREFIX: &str = "x-half-";
+/// The topic of the half message that a check-back asks about.
+pub const CHECK_TOPIC: &str = "x-half-topic";
+/// The partition of the half message that a check-back asks about.
+pub const CHECK_PARTITION: &str = "x-half-partition";
+/// The offset of the half message that a check-back asks about.
+pub const CHECK_OFFSET: &str = "x-half-offset";
+/// The number of a check-back, counted from 1 by each leader of the half message's partition.
+pub const CHECK_ATTEMPT: &str = "x-half-attempt";
+/// The key of the half message that a check-back asks about, unless that is null.
+pub const CHECK_KEY: &str = "x-half-key";
+/// The parts of its half message that a check-back lacks because of their size: `value`, or `key,value,headers`.
+pub const CHECK_OMITTED: &str = "x-half-omitted";
+
 /// The prefix that makes the target of a command a message ID, even if the rest is a number.
 pub const MESSAGE_ID_PREFIX: &str = "id:";
 
