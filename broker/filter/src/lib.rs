@@ -1,1 +1,140 @@
-//! Record filters.
+//! Record filters: tag expressions, SQL92 selectors and regular expressions (decision 0053).
+//!
+//! Views, share groups, the command line and the console all select records with a [`Filter`]. The language is
+//! described in `docs/reference/filters.md`.
+//!
+//! | module | purpose |
+//! |---|---|
+//! | `expression` | the tree of a filter and its evaluation, independent of any syntax |
+//! | `value` | the values in that tree, their conversions and arithmetic |
+//! | `pattern` | `LIKE` patterns and regular expressions |
+//! | `tags` | the parser of tag expressions |
+//! | `lexer`, `parser` | the parser of SQL92 selectors |
+//!
+//! Evaluation does not allocate per record and cannot fail. It depends only on the record, so every replica
+//! selects the same records.
+
+mod expression;
+mod lexer;
+mod parser;
+mod pattern;
+mod tags;
+mod value;
+
+use std::fmt;
+use std::str::FromStr;
+use std::sync::Arc;
+
+use siphasher::sip::SipHasher13;
+use wire::kafka::record_view::RecordView;
+
+use crate::expression::Condition;
+
+/// The length of the longest filter.
+pub const SOURCE_BYTES_MAX: usize = 4096;
+/// The number of comparisons and arithmetic operators in a filter. A list of tags or an `IN` list counts as one.
+pub const TERMS_MAX: usize = 64;
+/// The depth to which parentheses, `NOT` and signs can be nested.
+pub const DEPTH_MAX: usize = 16;
+/// The size of a compiled regular expression.
+pub const REGEX_BYTES_MAX: usize = 64 << 10;
+
+/// A parsed filter. Clones share the expression, and two filters are equal if their text is.
+#[derive(Clone)]
+pub struct Filter(Arc<Parsed>);
+
+struct Parsed {
+    source: Box<str>,
+    fingerprint: u64,
+    condition: Condition,
+}
+
+/// The reason why a text is not a filter.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("at position {position}: {reason}")]
+pub struct ParseError {
+    /// The position of the error in characters, counted from 1.
+    pub position: usize,
+    /// What is wrong, and how to correct it.
+    pub reason: String,
+}
+
+impl Filter {
+    /// Parses a tag expression (`TagA||TagB`, a single tag or `*`) or an SQL92 selector.
+    ///
+    /// # Errors
+    /// Fails if the text is empty or malformed, exceeds a limit, or compares values that can never be compared.
+    pub fn parse(source: &str) -> Result<Self, ParseError> {
+        if source.len() > SOURCE_BYTES_MAX {
+            let reason = format!("a filter can have at most {SOURCE_BYTES_MAX} bytes");
+            return Err(ParseError::new(source, SOURCE_BYTES_MAX, reason));
+        }
+        if source.trim().is_empty() {
+            return Err(ParseError::new(source, 0, "the filter is empty; use * to select all records"));
+        }
+        let condition = tags::parse(source).unwrap_or_else(|| parser::parse(source))?;
+        let fingerprint = SipHasher13::new().hash(source.as_bytes());
+        Ok(Self(Arc::new(Parsed { source: source.into(), fingerprint, condition })))
+    }
+
+    /// Returns whether the filter is true for `record`. A filter whose value is unknown does not match.
+    #[must_use]
+    pub fn matches(&self, record: &RecordView<'_>) -> bool {
+        self.0.condition.evaluate(record) == Some(true)
+    }
+
+    /// Returns a hash of the filter's text, which is the same on every node.
+    #[must_use]
+    pub fn fingerprint(&self) -> u64 {
+        self.0.fingerprint
+    }
+
+    /// Returns the text that the filter was parsed from.
+    #[must_use]
+    pub fn as_str(&self) -> &str {
+        &self.0.source
+    }
+
+    /// Returns the tag if the filter is a single word. Its author may have meant a header of that name, so tools
+    /// point out how the word is understood.
+    #[must_use]
+    pub fn single_tag(&self) -> Option<&str> {
+        Some(self.as_str().trim()).filter(|word| tags::is_tag(word) && !lexer::is_reserved(word))
+    }
+}
+
+impl FromStr for Filter {
+    type Err = ParseError;
+
+    fn from_str(source: &str) -> Result<Self, ParseError> {
+        Self::parse(source)
+    }
+}
+
+impl PartialEq for Filter {
+    fn eq(&self, other: &Self) -> bool {
+        self.as_str() == other.as_str()
+    }
+}
+
+impl Eq for Filter {}
+
+impl fmt::Display for Filter {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(self.as_str())
+    }
+}
+
+impl fmt::Debug for Filter {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_tuple("Filter").field(&self.as_str()).finish()
+    }
+}
+
+impl ParseError {
+    /// Creates an error at the byte with the index `start`.
+    fn new(source: &str, start: usize, reason: impl Into<String>) -> Self {
+        let preceding = source.char_indices().take_while(|(index, _)| *index < start).count();
+        Self { position: preceding + 1, reason: reason.into() }
+    }
+}
