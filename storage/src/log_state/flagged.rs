@@ -20,8 +20,8 @@ pub(crate) struct FlaggedBatches {
 }
 
 impl FlaggedBatches {
-    fn new(offsets: Range<Offset>) -> Box<Self> {
-        Box::new(Self { retention_limit: offsets.start, offsets })
+    fn new(offsets: Range<Offset>) -> Self {
+        Self { retention_limit: offsets.start, offsets }
     }
 
     /// Encodes the range as two little-endian 8-byte integers.
@@ -30,7 +30,7 @@ impl FlaggedBatches {
     }
 
     /// Decodes the state. Returns `None` if it is invalid for a log that ends at `log_end`.
-    pub(crate) fn decode(bytes: &[u8], log_end: Offset) -> Option<Box<Self>> {
+    pub(crate) fn decode(bytes: &[u8], log_end: Offset) -> Option<Self> {
         let (start, end) = bytes.split_first_chunk()?;
         let (start, end) = (i64::from_le_bytes(*start), i64::from_le_bytes(end.try_into().ok()?));
         (0 <= start && start < end && end <= log_end.0).then(|| Self::new(Offset(start)..Offset(end)))
@@ -42,7 +42,7 @@ impl LogCore {
     pub(super) fn add_flagged(&mut self, offsets: Range<Offset>) {
         match &mut self.flagged {
             Some(flagged) => flagged.offsets.end = offsets.end,
-            None => self.flagged = Some(FlaggedBatches::new(offsets)),
+            None => self.flagged = Some(Box::new(FlaggedBatches::new(offsets))),
         }
     }
 

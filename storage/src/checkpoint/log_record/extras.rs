@@ -149,7 +149,7 @@ impl LogExtras {
             core.transactions = Some(Box::new(transactions));
         }
         if let Some(part) = self.parts.iter().find(|part| part.number == PART_FLAGGED) {
-            core.flagged = FlaggedBatches::decode(&part.bytes, core.end);
+            core.flagged = FlaggedBatches::decode(&part.bytes, core.end).map(Box::new);
             if core.flagged.is_none() {
                 return corrupt(0, "the range of hidden records does not match the log");
             }
