@@ -27,3 +27,4 @@ mod queues;
 mod quotas;
 mod shutdown;
 mod streams_groups;
+mod timers;

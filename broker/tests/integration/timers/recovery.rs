@@ -1,0 +1,60 @@
+//! Timers through crashes, and the loss of their index.
+
+use std::path::PathBuf;
+
+use super::{DELAY_ENABLED, NEXT_HOUR, Topic};
+use crate::support::Broker;
+use crate::support::admin::eventually;
+use crate::support::records::now_ms;
+
+/// Returns the files of the timer index of a topic whose names end with `suffix`.
+fn index_files(broker: &Broker, topic: &Topic, suffix: &str) -> Vec<PathBuf> {
+    let list = |dir: PathBuf| std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
+    let dirs = list(broker.data_dir().join("topics")).filter(|dir| dir.to_string_lossy().contains(&topic.name));
+    dirs.flat_map(list).filter(|file| file.to_string_lossy().ends_with(suffix)).collect()
+}
+
+#[test]
+fn hidden_records_stay_hidden_and_fire_once_across_restarts() {
+    let mut broker = Broker::spawn(&[]);
+    let topic = Topic::create(&broker, &[DELAY_ENABLED]);
+    topic.send(&["before x-delay=1", &format!("never {NEXT_HOUR}")]);
+    assert_eq!(topic.values(1), ["before"]);
+    let offset = topic.send(&["after x-delay=2000", "canceled x-delay=1900"]);
+    topic.send(&[&format!("- x-timer-cancel={}", offset + 1)]);
+    topic.configure(&[("delay.enable", "false")]);
+    // The first start replays the commit log, and the second one reads a checkpoint.
+    broker.kill();
+    broker.restart_with_cores(3);
+    assert_eq!(topic.values(2), ["before", "after"]);
+    broker.stop();
+    broker.restart();
+    topic.configure(&[DELAY_ENABLED]);
+    topic.send(&["last x-delay=100"]);
+    assert_eq!(topic.values(3), ["before", "after", "last"]);
+}
+
+#[test]
+fn corrupt_index_is_rebuilt_from_the_log() {
+    const TIMERS: usize = 70_000;
+    let mut broker = Broker::spawn(&[]);
+    let topic = Topic::create(&broker, &[DELAY_ENABLED]);
+    // The log gets its directory with the first checkpoint.
+    topic.send(&[&format!("never {NEXT_HOUR}")]);
+    broker.stop();
+    broker.restart();
+    let started_ms = now_ms();
+    let spec = format!("timer x-deliver-at={}", started_ms + 8_000);
+    (0..TIMERS / 10_000).for_each(|_| _ = topic.send(&vec![spec.as_str(); 10_000]));
+    eventually("a run is written", || {
+        index_files(&broker, &topic, ".run").iter().any(|file| file.metadata().is_ok_and(|file| file.len() > 1 << 20))
+    });
+    let run = index_files(&broker, &topic, ".run").remove(0);
+    let mut bytes = std::fs::read(&run).unwrap();
+    bytes[500_000] ^= 1;
+    std::fs::write(&run, bytes).unwrap();
+    let received = topic.read(0, TIMERS);
+    broker.await_log("rebuilding the timer index");
+    let origins: Vec<_> = received.iter().map(|copy| copy.number("x-origin-offset")).collect();
+    assert!(origins.into_iter().eq(1..=TIMERS as i64), "each timer must fire once, in offset order");
+}
