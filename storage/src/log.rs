@@ -346,11 +346,17 @@ impl Log {
 
     /// Returns whether a batch would currently be rejected for an out-of-order sequence.
     pub fn is_out_of_order(&self, header: &BatchHeader) -> bool {
-        let Ok(Some(batch)) = ProducerBatch::from_header(header, reactor::resource::ClientKey::UNKNOWN)
-        else {
-            return false;
-        };
-        matches!(self.cell.core.borrow().producers.check(&batch), ProducerCheck::OutOfOrderSequence { .. })
+        matches!(self.check_producer(header), Some(ProducerCheck::OutOfOrderSequence { .. }))
+    }
+
+    /// Returns whether the log has one of its producer's recent batches with the sequence numbers of `header`.
+    pub fn is_duplicate(&self, header: &BatchHeader) -> bool {
+        matches!(self.check_producer(header), Some(ProducerCheck::Duplicate(_)))
+    }
+
+    fn check_producer(&self, header: &BatchHeader) -> Option<ProducerCheck> {
+        let batch = ProducerBatch::from_header(header, reactor::resource::ClientKey::UNKNOWN).ok()??;
+        Some(self.cell.core.borrow().producers.check(&batch))
     }
 
     /// Returns one page of producers with ids greater than `id`, in ascending order. An empty page marks the

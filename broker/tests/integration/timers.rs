@@ -50,9 +50,16 @@ impl Topic {
     /// Returns the base offset of the batch, or the error with its message.
     fn try_send(&self, batch: Bytes) -> Result<i64, (ErrorCode, String)> {
         let partition_data = vec![PartitionProduceData { index: 0, records: Some(batch) }];
-        let topic = TopicProduceData { name: self.name.as_str().into(), partition_data, ..Default::default() };
-        let request = ProduceRequest { acks: -1, timeout_ms: 20_000, topic_data: vec![topic], ..Default::default() };
-        let result = Client::connect(&self.address).call(9, &request).responses.remove(0).partition_responses.remove(0);
+        let topic =
+            TopicProduceData { name: self.name.as_str().into(), partition_data, ..Default::default() };
+        let request =
+            ProduceRequest { acks: -1, timeout_ms: 20_000, topic_data: vec![topic], ..Default::default() };
+        let result = Client::connect(&self.address)
+            .call(9, &request)
+            .responses
+            .remove(0)
+            .partition_responses
+            .remove(0);
         match code(result.error_code) {
             ErrorCode::None => Ok(result.base_offset),
             code => Err((code, result.error_message.unwrap_or_default().to_string())),
@@ -76,7 +83,11 @@ impl Topic {
 
     fn fetch(&self, fetch_offset: i64, max_wait: Duration) -> PartitionData {
         let partition = FetchPartition { fetch_offset, partition_max_bytes: 1 << 20, ..Default::default() };
-        let topic = FetchTopic { topic: self.name.as_str().into(), partitions: vec![partition], ..Default::default() };
+        let topic = FetchTopic {
+            topic: self.name.as_str().into(),
+            partitions: vec![partition],
+            ..Default::default()
+        };
         let request = FetchRequest {
             max_wait_ms: max_wait.as_millis() as i32,
             min_bytes: 1,
@@ -105,7 +116,8 @@ impl Topic {
             assert_eq!(code(fetched.error_code), ErrorCode::None);
             for batch in batches(&fetched) {
                 let records = Records::new(&batch, usize::MAX).unwrap().map(Result::unwrap);
-                let records = records.filter(|record| record.offset >= offset && !batch.header.attributes.is_control());
+                let records =
+                    records.filter(|record| record.offset >= offset && !batch.header.attributes.is_control());
                 received.extend(records.map(Received::new));
                 offset = batch.header.next_offset();
             }
@@ -125,7 +137,10 @@ impl Topic {
 
 impl Received {
     fn new(record: Record) -> Self {
-        Self { value: String::from_utf8_lossy(record.value.as_deref().unwrap_or_default()).into_owned(), record }
+        Self {
+            value: String::from_utf8_lossy(record.value.as_deref().unwrap_or_default()).into_owned(),
+            record,
+        }
     }
 
     fn header_names(&self) -> Vec<String> {
@@ -152,7 +167,9 @@ fn records(mut builder: BatchBuilder, specs: &[&str]) -> Bytes {
 
 /// Returns the batches of a response, after checking that they are what any consumer expects.
 fn batches(partition: &PartitionData) -> Vec<Batch> {
-    let wire::kafka::Records::Bytes(parts) = &partition.records else { panic!("the records must not be null") };
+    let wire::kafka::Records::Bytes(parts) = &partition.records else {
+        panic!("the records must not be null")
+    };
     let batches: Vec<_> = Batches::new(Bytes::from(parts.concat())).map(Result::unwrap).collect();
     for batch in &batches {
         batch.header.verify_crc(&batch.bytes).unwrap();

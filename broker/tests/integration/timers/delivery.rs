@@ -37,7 +37,10 @@ fn records_arrive_once_in_the_order_of_their_due_times_in_every_codec() {
             assert!(copy.record.timestamp >= sent_ms + delay_ms, "{} arrived early", copy.value);
             assert!((sent_ms..copy.record.timestamp).contains(&copy.number("x-sent-at")));
             let own = if origin == 0 { &["own"][..] } else { &[] };
-            assert_eq!(copy.header_names(), [own, &["x-deliver-at", "x-sent-at", "x-origin-offset"]].concat());
+            assert_eq!(
+                copy.header_names(),
+                [own, &["x-deliver-at", "x-sent-at", "x-origin-offset"]].concat()
+            );
         }
         assert!(batches(&topic.fetch(0, TIMEOUT)).iter().all(|batch| batch.header.codec() == Ok(codec)));
     }
@@ -92,7 +95,8 @@ fn cancellation_is_idempotent_and_fails_after_delivery() {
 fn retry_of_an_idempotent_batch_starts_no_second_timer() {
     let broker = Broker::spawn(&[]);
     let topic = Topic::create(&broker, &[DELAY_ENABLED]);
-    let builder = |base_sequence| BatchBuilder::new(Codec::Lz4).producer(Producer { id: 7, epoch: 0, base_sequence });
+    let builder =
+        |base_sequence| BatchBuilder::new(Codec::Lz4).producer(Producer { id: 7, epoch: 0, base_sequence });
     let batch = records(builder(0), &["first x-delay=50"]);
     assert_eq!(topic.try_send(batch.clone()), Ok(0));
     assert_eq!(topic.values(1), ["first"]);
@@ -157,7 +161,10 @@ fn topic_without_delays_delivers_at_once_and_logs_that_once() {
     topic.configure(&[DELAY_ENABLED]);
     let offset = topic.send(&["pending x-delay=1000", "canceled x-delay=3600000"]);
     let compact = [("cleanup.policy", "compact")];
-    assert_eq!(try_set_configs(&topic.address, TOPIC_RESOURCE, &topic.name, &compact), ErrorCode::InvalidConfig);
+    assert_eq!(
+        try_set_configs(&topic.address, TOPIC_RESOURCE, &topic.name, &compact),
+        ErrorCode::InvalidConfig
+    );
     topic.configure(&[("delay.enable", "false")]);
     topic.send(&[&format!("- x-timer-cancel={}", offset + 1)]);
     assert_eq!(topic.values(4)[3], "pending");

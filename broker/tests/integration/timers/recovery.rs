@@ -9,8 +9,10 @@ use crate::support::records::now_ms;
 
 /// Returns the files of the timer index of a topic whose names end with `suffix`.
 fn index_files(broker: &Broker, topic: &Topic, suffix: &str) -> Vec<PathBuf> {
-    let list = |dir: PathBuf| std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
-    let dirs = list(broker.data_dir().join("topics")).filter(|dir| dir.to_string_lossy().contains(&topic.name));
+    let list =
+        |dir: PathBuf| std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
+    let dirs =
+        list(broker.data_dir().join("topics")).filter(|dir| dir.to_string_lossy().contains(&topic.name));
     dirs.flat_map(list).filter(|file| file.to_string_lossy().ends_with(suffix)).collect()
 }
 
@@ -47,7 +49,9 @@ fn corrupt_index_is_rebuilt_from_the_log() {
     let spec = format!("timer x-deliver-at={}", started_ms + 8_000);
     (0..TIMERS / 10_000).for_each(|_| _ = topic.send(&vec![spec.as_str(); 10_000]));
     eventually("a run is written", || {
-        index_files(&broker, &topic, ".run").iter().any(|file| file.metadata().is_ok_and(|file| file.len() > 1 << 20))
+        index_files(&broker, &topic, ".run")
+            .iter()
+            .any(|file| file.metadata().is_ok_and(|file| file.len() > 1 << 20))
     });
     let run = index_files(&broker, &topic, ".run").remove(0);
     let mut bytes = std::fs::read(&run).unwrap();
