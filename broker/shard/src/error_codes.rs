@@ -49,13 +49,14 @@ impl AppendError {
             AppendError::PredecessorRejected => ErrorCode::OutOfOrderSequenceNumber,
             AppendError::UnknownProducer => ErrorCode::UnknownProducerId,
             AppendError::LowInodes => ErrorCode::KafkaStorageError,
-            AppendError::NotEnoughReplicas { is_appended: false } => ErrorCode::NotEnoughReplicas,
+            // All clients retry this error, and know that the batch was not stored.
+            AppendError::NotEnoughReplicas { is_appended: false } | AppendError::Loading => {
+                ErrorCode::NotEnoughReplicas
+            }
             AppendError::NotEnoughReplicas { is_appended: true } => ErrorCode::NotEnoughReplicasAfterAppend,
             AppendError::InvalidHeader(_) => ErrorCode::InvalidRecord,
             // The Java client splits the batch and resends it.
             AppendError::TooManyReservedHeaders => ErrorCode::MessageTooLarge,
-            // All clients retry this error, and know that the batch was not stored.
-            AppendError::Loading => ErrorCode::NotEnoughReplicas,
             AppendError::Stage(error) => stage_error_code(error),
             AppendError::Storage(error) => storage_error_code(error),
         }

@@ -126,7 +126,9 @@ impl ReplicaTimers {
         if !offsets.is_empty() {
             let (partition, records) = (self.partition.log.name(), offsets.len());
             warn!(%partition, records, "delayed records or half messages were deleted before their delivery");
-            offsets.iter().for_each(|offset| self.state.borrow_mut().resolve(*offset));
+            for offset in offsets {
+                self.state.borrow_mut().resolve(*offset);
+            }
         }
     }
 

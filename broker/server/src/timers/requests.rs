@@ -6,7 +6,7 @@ use std::fmt;
 use wire::kafka::hidden::Decision;
 use wire::kafka::record_view::HeaderView;
 use wire::kafka::reserved_headers::{
-    DELAY, DELAY_LEVEL, DELAY_LEVELS_MS, DELIVER_AT, HALF, HALF_COMMIT, HALF_ROLLBACK, MESSAGE_ID_PREFIX,
+    DELAY, DELAY_LEVEL, DELAY_LEVELS_MS, DELIVER_AT, HALF_COMMIT, HALF_ROLLBACK, MESSAGE_ID_PREFIX,
     ReservedHeaders, TIMER_CANCEL,
 };
 
