@@ -1,6 +1,8 @@
 //! `QueryRecords` (key 10000, a Corelane extension): searches partitions for records (decision 0056).
 //!
-//! The request goes to the leader. A response covers a bounded amount of work, and says where to continue.
+//! The request goes to the leader. A response covers a bounded amount of work, and says which offsets remain to be
+//! searched. It may omit partitions. A search by key, message ID or origin offset goes from the newest record to the
+//! oldest, and any other search from the oldest to the newest.
 
 use bytes::Bytes;
 
@@ -128,13 +130,14 @@ messages! {
         partition_index: i32 [0+],
         error_code: i16 [0+],
         log_start_offset: i64 [0+] = -1,
-        /// The offset at which the search ends: the requested one or the high watermark, whichever is lower.
+        high_watermark: i64 [0+] = -1,
+        /// The first offset that remains to be searched.
+        start_offset: i64 [0+] = -1,
+        /// The offset after the last one that remains. The search is complete if this is not above `start_offset`.
         end_offset: i64 [0+] = -1,
-        /// The offset at which to continue. The search is complete once this reaches `end_offset`.
-        next_offset: i64 [0+] = -1,
-        /// Whether the search used the key index.
+        /// Whether the topic has `index.keys`.
         is_indexed: bool [0+],
-        /// The records in offset order.
+        /// The records in the order of the search.
         records: Vec<QueriedRecord> [0+],
         /// The state of the partition's timers, in the scopes `Timers` and `Undecided`.
         timers: Option<TimerSummary> [0+ tag 0],
