@@ -9,7 +9,7 @@ import time
 
 CRC32C_POLYNOMIAL = 0x82F63B78
 TOPIC_ALREADY_EXISTS, UNKNOWN_TOPIC = 36, 3
-PRODUCE, FETCH, METADATA = 0, 1, 3
+PRODUCE, FETCH, LIST_OFFSETS, METADATA = 0, 1, 2, 3
 CREATE_TOPICS, DELETE_TOPICS, DESCRIBE_CONFIGS, INCREMENTAL_ALTER_CONFIGS = 19, 20, 32, 44
 BATCH_HEADER_BYTES = 61
 
@@ -196,7 +196,20 @@ class Client:
 
     def produce(self, topic, value, key=None, timestamp_ms=0):
         """Produces one record to partition 0 with acks=all and returns its offset."""
-        batch = record_batch(value, key, timestamp_ms)
+        return self.produce_batch(topic, record_batch(value, key, timestamp_ms))
+
+    def end_offset(self, topic):
+        """Returns the high watermark of partition 0."""
+        partition = struct.pack(">i", 1) + string(topic) + struct.pack(">iiq", 1, 0, -1)
+        response = self.call(LIST_OFFSETS, 1, struct.pack(">i", -1) + partition)
+        response.take("i"), response.string()
+        _, _, code, _, offset = response.take("iihqq")
+        if code:
+            raise ProtocolError(f"list the offsets of {topic}", code)
+        return offset
+
+    def produce_batch(self, topic, batch):
+        """Produces an encoded batch to partition 0 with acks=all and returns its base offset."""
         partition = struct.pack(">ii", 0, len(batch)) + batch
         topics = struct.pack(">i", 1) + string(topic) + struct.pack(">i", 1) + partition
         response = self.call(PRODUCE, 3, struct.pack(">hhi", -1, -1, 30_000) + topics)

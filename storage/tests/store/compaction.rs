@@ -500,3 +500,21 @@ fn verification_completes_if_end_offset_is_in_empty_batch() {
         });
     });
 }
+
+#[test]
+fn log_is_not_compacted_while_it_has_flagged_batches() {
+    for_each_seed(|simulation, machine| {
+        run_on(simulation, machine, || async {
+            let (store, _) = open(sim_options(), &[]).await;
+            let log = store.create_log(compacted_spec(1, EAGER)).unwrap();
+            append(&store, &log, &flagged(&keyed([0], Some(10), Codec::None))).await;
+            fill(&store, &log, 3).await;
+            store.set_cleaner(Some(CLEANER));
+            sleep(Duration::from_secs(2)).await;
+            assert_eq!(offsets(&log).await.len(), 301);
+            log.delete_records(Offset(1)).await.unwrap();
+            wait_until_compacted(&log).await;
+            assert_eq!(offsets(&log).await.len(), 100);
+        });
+    });
+}

@@ -9,6 +9,7 @@ mod corruption;
 mod data_path;
 mod empty_batches;
 mod first_reads;
+mod flagged;
 mod indexes;
 mod leftovers;
 mod logs;

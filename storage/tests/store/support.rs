@@ -18,7 +18,7 @@ use storage::{
 };
 use wire::kafka::batch_builder::{BatchBuilder, NewRecord, Producer};
 use wire::kafka::compression::Codec;
-use wire::kafka::record_batch::{BatchHeader, Batches};
+use wire::kafka::record_batch::{BatchHeader, Batches, HEADER_LEN, set_crc};
 
 pub(crate) const LEADER: AppendSource = AppendSource::Leader { epoch: LeaderEpoch(1) };
 
@@ -168,4 +168,13 @@ pub(crate) fn flip_bit_on_disk(path: &Path, position: u64) {
     file.write_all_at(&[byte[0] ^ 1], position).and_then(|()| file.sync_all()).unwrap();
     // SAFETY: No pointers are passed, and the descriptor is open.
     assert_eq!(unsafe { libc::posix_fadvise(file.as_raw_fd(), 0, 0, libc::POSIX_FADV_DONTNEED) }, 0);
+}
+
+/// Returns a copy of a batch with the flag for hidden records.
+pub(crate) fn flagged(batch: &Bytes) -> Bytes {
+    let (mut header, mut bytes) = (BatchHeader::parse(batch).unwrap(), batch.to_vec());
+    header.attributes = header.attributes.with_hidden_records();
+    bytes[..HEADER_LEN].copy_from_slice(&header.to_bytes());
+    set_crc(&mut bytes);
+    bytes.into()
 }

@@ -3,6 +3,8 @@ import java.util.Arrays;
 import java.util.List;
 import java.util.Locale;
 import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.Semaphore;
+import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.concurrent.atomic.AtomicLong;
@@ -20,13 +22,15 @@ import org.apache.rocketmq.common.message.MessageExt;
  * A load generator for the RocketMQ workloads that its own benchmarks do not cover. It prints its results as one line
  * of JSON.
  *
- * <p>Usage: RocketLoad NAME_SERVER consume|latency TOPIC RECORDS SIZE ARGUMENT
+ * <p>Usage: RocketLoad NAME_SERVER consume|latency|schedule TOPIC RECORDS SIZE ARGUMENT [TIME]
  *
  * <p>consume reads RECORDS messages in batches of ARGUMENT, timed from the first batch. latency sends ARGUMENT messages
- * per second, and measures from each intended send time until delivery.
+ * per second, and measures from each intended send time until delivery. schedule sends messages that are due at random
+ * times from TIME to ARGUMENT milliseconds later.
  */
 public class RocketLoad {
     static final int WARM_UP_SECONDS = 3;
+    static final int SENDS_IN_FLIGHT = 256;
 
     interface BatchHandler {
         void batch(List<MessageExt> messages);
@@ -153,6 +157,43 @@ public class RocketLoad {
         print(records, (long) records * size, elapsed, extraFields);
     }
 
+    static void schedule(String[] arguments, int records, int size, int spreadMs) throws Exception {
+        DefaultMQProducer producer = new DefaultMQProducer("load");
+        producer.setNamesrvAddr(arguments[0]);
+        producer.setSendMsgTimeout(30_000);
+        producer.start();
+        long firstMs = Long.parseLong(arguments[6]);
+        Semaphore inFlight = new Semaphore(SENDS_IN_FLIGHT);
+        AtomicInteger failed = new AtomicInteger();
+        long started = System.nanoTime();
+        // RocketMQ does not accept delayed messages in batches. A busy broker rejects some, which are sent again.
+        for (int left = records; left > 0; left = failed.getAndSet(0)) {
+            for (int i = 0; i < left; i++) {
+                Message message = new Message(arguments[2], new byte[size]);
+                message.setDeliverTimeMs(firstMs + ThreadLocalRandom.current().nextInt(spreadMs + 1));
+                inFlight.acquire();
+                producer.send(message, new SendCallback() {
+                    @Override
+                    public void onSuccess(SendResult result) {
+                        inFlight.release();
+                    }
+
+                    @Override
+                    public void onException(Throwable error) {
+                        failed.incrementAndGet();
+                        inFlight.release();
+                    }
+                });
+            }
+            inFlight.acquire(SENDS_IN_FLIGHT);
+            inFlight.release(SENDS_IN_FLIGHT);
+            if (failed.get() == left) {
+                throw new IllegalStateException("the broker rejected all " + left + " messages");
+            }
+        }
+        print(records, (long) records * size, System.nanoTime() - started, "");
+    }
+
     static void print(int records, long bytes, long nanoseconds, String extraFields) {
         String template = "{\"records\":%d,\"bytes\":%d,\"seconds\":%.6f%s}%n";
         System.out.print(String.format(Locale.ROOT, template, records, bytes, nanoseconds / 1e9, extraFields));
@@ -160,8 +201,8 @@ public class RocketLoad {
     }
 
     public static void main(String[] arguments) throws Exception {
-        if (arguments.length != 6) {
-            System.err.println("usage: RocketLoad NAME_SERVER consume|latency TOPIC RECORDS SIZE ARGUMENT");
+        if (arguments.length < 6) {
+            System.err.println("usage: RocketLoad NAME_SERVER consume|latency|schedule TOPIC RECORDS SIZE ARGUMENT [TIME]");
             System.exit(2);
         }
         int records = Integer.parseInt(arguments[3]);
@@ -170,6 +211,8 @@ public class RocketLoad {
         try {
             if (arguments[1].equals("consume")) {
                 consume(arguments, records, argument);
+            } else if (arguments[1].equals("schedule")) {
+                schedule(arguments, records, size, argument);
             } else {
                 latency(arguments, records, size, argument);
             }
