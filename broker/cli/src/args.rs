@@ -3,6 +3,7 @@
 pub mod acl;
 pub mod compat;
 pub mod groups;
+pub mod half;
 pub mod host;
 pub mod queues;
 pub mod records;
@@ -74,6 +75,8 @@ pub enum Command {
     Queue(CommandGroup<queues::QueueCommand>),
     /// Send dead letters back to their topics, or move a backlog to another topic
     Redrive(queues::RedriveArgs),
+    /// Commit and roll back half messages, and show their check-backs
+    Half(CommandGroup<half::HalfCommand>),
     /// List, describe and abort transactions
     #[command(alias = "transaction")]
     Transactions(CommandGroup<groups::TransactionCommand>),
@@ -157,6 +160,7 @@ impl Command {
             | Self::Topic(CommandGroup { server, .. })
             | Self::Group(CommandGroup { server, .. })
             | Self::Queue(CommandGroup { server, .. })
+            | Self::Half(CommandGroup { server, .. })
             | Self::Transactions(CommandGroup { server, .. })
             | Self::Config(CommandGroup { server, .. })
             | Self::Quota(CommandGroup { server, .. })

@@ -70,6 +70,7 @@ fn is_allowed_in_console(command: &Command) -> bool {
         C::Topic(_)
         | C::Group(_)
         | C::Queue(_)
+        | C::Half(_)
         | C::Transactions(_)
         | C::Config(_)
         | C::Quota(_)

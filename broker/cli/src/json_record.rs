@@ -25,6 +25,9 @@ const FIELDS: [&str; 10] = [
     "delivery_count",
 ];
 
+/// The number of characters of a key or value that a table shows.
+const SHOWN_CHARACTERS_MAX: usize = 60;
+
 /// The fields of an object as raw JSON, so that numbers keep their full precision.
 type Fields<'a> = BTreeMap<String, &'a RawValue>;
 
@@ -48,6 +51,17 @@ pub(super) fn to_json(topic: &str, partition: i32, record: &Record) -> Value {
         "headers": headers.collect::<Value>(),
     });
     with_bytes(with_bytes(line, "key", record.key.as_deref()), "value", record.value.as_deref())
+}
+
+/// Returns the key or the value of a result of [`to_json`] as a table shows it, or `None` if that is null.
+pub(super) fn shown_field(record: &Value, name: &str) -> Option<String> {
+    match record[name].as_str() {
+        Some(text) if text.chars().count() > SHOWN_CHARACTERS_MAX => {
+            Some(text.chars().take(SHOWN_CHARACTERS_MAX - 1).chain(['…']).collect())
+        }
+        Some(text) => Some(text.to_owned()),
+        None => record.get(format!("{name}_base64")).map(|_| "(binary)".to_owned()),
+    }
 }
 
 /// Adds `bytes` to `object` as a string, or Base64-encoded under `<name>_base64` if they are not UTF-8.

@@ -32,6 +32,7 @@ mod fetch;
 mod format;
 mod group;
 mod group_member;
+mod half;
 mod health;
 mod input;
 mod interrupt;
@@ -97,6 +98,7 @@ fn execute(command: &Command) -> Result<(), CliError> {
         Command::Group(args) => group::run(&args.verb),
         Command::Queue(args) => queue::run(&args.verb),
         Command::Redrive(args) => redrive::run(args),
+        Command::Half(args) => half::run(&args.verb),
         Command::Transactions(args) => transactions::run(&args.verb),
         Command::Config(args) => config::run(&args.verb),
         Command::Quota(args) => quota::run(&args.verb),

@@ -36,7 +36,7 @@ const BATCH_BYTES: usize = 512 << 10;
 const SHOWN_CHARACTERS_MAX: usize = 40;
 const TIMEOUT_MS: i32 = 30_000;
 /// The last `Produce` version that identifies topics by name rather than by ID.
-const VERSION_WITH_NAMES: i16 = 12;
+pub(super) const VERSION_WITH_NAMES: i16 = 12;
 
 /// Runs `corelane produce`.
 pub(super) fn run(args: &ProduceArgs) -> Result<(), CliError> {

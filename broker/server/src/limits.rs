@@ -191,6 +191,10 @@ pub const TRANSFER_RECORDS_MAX: Knob = Knob::new("TRANSFER_RECORDS_MAX", 2_000, 
 /// The maximum number of due timers that a replica has taken from its index. It also bounds the copies that a leader
 /// has appended but not committed.
 pub const DUE_TIMERS_MAX: Knob = Knob::new("DUE_TIMERS_MAX", 8_192, 1..8);
+/// The maximum number of check-backs, or of the broker's rollbacks, in one batch.
+pub const CHECKS_PER_BATCH_MAX: Knob = Knob::new("CHECKS_PER_BATCH_MAX", 1_024, 1..5);
+/// The maximum number of batches of check-backs that a shard builds or writes at a time.
+pub const CHECK_BATCHES_PER_SHARD_MAX: u64 = 8;
 /// The number of timers that a replica buffers in memory, at 16 bytes each, before it writes them to a file.
 pub const TIMERS_PER_RUN: Knob = Knob::new("TIMERS_PER_RUN", 65_536, 1..16);
 /// The number of buffered timers on a shard above which its replicas write smaller files.

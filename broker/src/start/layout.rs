@@ -161,11 +161,11 @@ pub(super) fn log_config(topic: &Topic, partition: &Partition) -> LogConfig {
     let config = &topic.config;
     // Time and size retention apply only with the `delete` policy. -1 means unlimited.
     let bound = |limit: i64| u64::try_from(limit).ok().filter(|_| config.has_delete_policy());
-    // For internal topics, the coordinator deletes what a snapshot supersedes. Retention must not apply,
+    // In its own topic, a coordinator deletes what a snapshot supersedes. Retention must not apply,
     // because the committed offsets of an idle group are old but still valid.
-    let is_internal = topic_name::is_internal(&topic.name);
-    // Internal topics index every batch, so that batches after a corrupt one can still be found.
-    let (index_interval, index_max) = if is_internal {
+    let has_coordinator = topic_name::has_coordinator(&topic.name);
+    // Such topics index every batch, so that batches after a corrupt one can still be found.
+    let (index_interval, index_max) = if has_coordinator {
         (0, limits::OFFSETS_INDEX_BYTES)
     } else {
         let bounds = (limits::INDEX_INTERVAL_BYTES_MIN, limits::INDEX_INTERVAL_BYTES_MAX);
@@ -178,8 +178,8 @@ pub(super) fn log_config(topic: &Topic, partition: &Partition) -> LogConfig {
         segment_index_bytes: config.segment_index_bytes.min(index_max) as u32,
         retention_ms: bound(config.retention_ms),
         retention_bytes: bound(config.retention_bytes),
-        retention: if is_internal { Retention::Keep } else { Retention::Delete },
-        compaction: (config.is_compacted() && !is_internal).then(|| Compaction {
+        retention: if has_coordinator { Retention::Keep } else { Retention::Delete },
+        compaction: (config.is_compacted() && !has_coordinator).then(|| Compaction {
             dirty_millionths: (config.min_cleanable_dirty_ratio * 1e6).round() as u32,
             lag_ms_min: config.min_compaction_lag_ms as u64,
             lag_ms_max: config.max_compaction_lag_ms as u64,

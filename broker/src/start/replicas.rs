@@ -13,7 +13,7 @@ use broker_coordinator::share::runtimes::ShareRuntimes;
 use broker_coordinator::transaction::runtimes::TransactionRuntimes;
 use broker_model::metadata::image::{MetadataImage, Topic, TopicChange};
 use broker_model::metadata::partition::{self as described, Replica};
-use broker_model::metadata::topic_name::{OFFSETS_TOPIC, SHARE_TOPIC, TRANSACTIONS_TOPIC, is_internal};
+use broker_model::metadata::topic_name::{OFFSETS_TOPIC, SHARE_TOPIC, TRANSACTIONS_TOPIC, has_coordinator};
 use broker_server::context::Context;
 use broker_server::replication::ReplicaManager;
 use broker_server::timers;
@@ -249,7 +249,7 @@ async fn remove_files(retired: Vec<DetachedLog>) {
 }
 
 /// Starts the coordinator of each partition that this shard leads, if `topic` is one of the
-/// internal topics. `topics` is the current image if the partitions' logs may contain earlier records,
+/// coordinators' topics. `topics` is the current image if the partitions' logs may contain earlier records,
 /// and `None` for a new topic.
 fn start_coordinators(
     parts: ShardParts<'_>,
@@ -257,7 +257,7 @@ fn start_coordinators(
     topic: &Topic,
     topics: Option<&Arc<MetadataImage>>,
 ) {
-    if !is_internal(&topic.name) {
+    if !has_coordinator(&topic.name) {
         return;
     }
     let configured_count = usize::try_from(parts.offsets_partitions).unwrap_or(0);

@@ -14,6 +14,7 @@ mod data_dirs;
 mod failing_disk;
 mod failover;
 mod fleet;
+mod half_messages;
 mod health;
 mod kafka_setups;
 mod librdkafka;

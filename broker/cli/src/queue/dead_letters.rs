@@ -33,8 +33,6 @@ use crate::{json_record, note, output, search};
 
 /// How long an origin may be unreadable before its dead letter is shown without it.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(3);
-/// The number of characters of a key or value that the table shows.
-const SHOWN_CHARACTERS_MAX: usize = 60;
 /// The fields that hold the contents of a record.
 const CONTENT_FIELDS: [&str; 5] = ["key", "key_base64", "value", "value_base64", "headers"];
 
@@ -190,13 +188,7 @@ fn add_original(letter: &mut Value, router: &mut Router, origins: &mut OriginRea
 
 /// Converts a dead letter into a row of the table.
 fn row(letter: &Value) -> Value {
-    let shown = |name: &str| match letter[name].as_str() {
-        Some(text) if text.chars().count() > SHOWN_CHARACTERS_MAX => {
-            Some(text.chars().take(SHOWN_CHARACTERS_MAX - 1).chain(['…']).collect())
-        }
-        Some(text) => Some(text.to_owned()),
-        None => letter.get(format!("{name}_base64")).map(|_| "(binary)".to_owned()),
-    };
+    let shown = |name: &str| json_record::shown_field(letter, name);
     let origin = &letter["origin"];
     json!({
         "record": format!("{}/{}", letter["partition"], letter["offset"]),

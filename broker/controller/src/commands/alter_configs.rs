@@ -12,9 +12,9 @@ use broker_model::ids::NodeId;
 use broker_model::metadata::describe;
 use broker_model::metadata::image::{MetadataImage, Topic};
 use broker_model::metadata::records::Record;
-use broker_model::metadata::topic_name;
 use broker_model::metadata::version::min_version_of_setting;
 use broker_model::metadata::view::{Access, AccessError, Operation, TopicRef};
+use broker_model::metadata::{internal_topic, topic_name};
 use wire::kafka::{ErrorCode, Str};
 
 use crate::command::{Command, CommandContext, CommandError, Decision, DecisionResult, Mode};
@@ -121,6 +121,10 @@ impl Command for AlterConfigs {
             let text =
                 "retention.consumed cannot be set on an internal topic: its coordinator needs the records.";
             return Err(CommandError::new(ErrorCode::InvalidConfig, text.to_owned()));
+        }
+        if let Resource::Topic(topic) = &resource {
+            internal_topic::check_overrides(&topic.name, &updated)
+                .map_err(|text| CommandError::new(ErrorCode::InvalidConfig, text))?;
         }
         // An invalid combination that an earlier version accepted must not block unrelated changes.
         if matches!(resource, Resource::Topic(_))

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use broker_model::config::topic_config::{self, Overrides};
 use broker_model::metadata::image::MetadataImage;
 use broker_model::metadata::records::Record;
-use broker_model::metadata::version::{WITH_SHARE_GROUPS, min_version_of_setting};
+use broker_model::metadata::version::{WITH_HIDDEN_RECORDS, WITH_SHARE_GROUPS, min_version_of_setting};
 use broker_model::metadata::view::Operation;
 use broker_model::metadata::{internal_topic, topic_name};
 use wire::kafka::{ErrorCode, Str, Uuid};
@@ -107,10 +107,14 @@ pub(super) fn create(context: &mut CommandContext<'_>, topic: &CreateTopic) -> D
     )
     .map_err(|text| CommandError::new(ErrorCode::PolicyViolation, text))?;
     let overrides = new_overrides(context, topic)?;
-    // An older node would compact the state of queues like an ordinary topic.
-    let share_topic = (name == topic_name::SHARE_TOPIC).then_some((name, WITH_SHARE_GROUPS));
+    // An older node would treat these as ordinary topics: compact the state of queues, or let clients write.
+    let internal_topic = match name {
+        topic_name::SHARE_TOPIC => Some((name, WITH_SHARE_GROUPS)),
+        topic_name::HALF_CHECKS_TOPIC => Some((name, WITH_HIDDEN_RECORDS)),
+        _ => None,
+    };
     let settings = overrides.keys().map(|name| (name.as_str(), min_version_of_setting(name)));
-    let adopted_version = context.require_versions(settings.chain(share_topic))?;
+    let adopted_version = context.require_versions(settings.chain(internal_topic))?;
     let id = fresh_id(context.image)?;
     context.partitions_left -= replicas.len();
     if !topic_name::is_internal(name) {
@@ -222,7 +226,15 @@ fn manual_replicas(image: &MetadataImage, topic: &CreateTopic) -> Result<Assignm
 
 fn new_overrides(context: &CommandContext<'_>, topic: &CreateTopic) -> Result<Overrides, CommandError> {
     let mut overrides = Overrides::new();
-    if topic_name::is_internal(&topic.name) {
+    if topic.name == topic_name::HALF_CHECKS_TOPIC {
+        // Check-backs are kept for a day, and deleted in segments of an hour.
+        for (name, value) in
+            [("cleanup.policy", "delete"), ("retention.ms", "86400000"), ("segment.ms", "3600000")]
+        {
+            overrides.insert(name.to_owned(), value.to_owned());
+        }
+    }
+    if topic_name::has_coordinator(&topic.name) {
         // Tools expect these values. Regardless of them, only the coordinator deletes records from an
         // internal topic.
         for (name, value) in [("cleanup.policy", "compact"), ("compression.type", "producer")] {
@@ -251,6 +263,7 @@ fn new_overrides(context: &CommandContext<'_>, topic: &CreateTopic) -> Result<Ov
         overrides.insert(name.as_str().to_owned(), checked_override(name, value)?);
     }
     topic_config::check_consistency(&overrides)
+        .and_then(|()| internal_topic::check_overrides(&topic.name, &overrides))
         .map_err(|text| CommandError::new(ErrorCode::InvalidConfig, text))?;
     Ok(overrides)
 }

@@ -8,19 +8,25 @@
 //! Kafka 4.x rejects writes and record deletion with the same error code, except for writes with client id
 //! `__admin_client`. It does let clients add partitions to these topics and delete them, after which groups
 //! have lost their committed offsets.
+//!
+//! `__half_checks` holds no state, so only writes are forbidden there: they would forge check-backs.
 
 use reactor::injected_bugs::{InjectedBug, is_injected};
 
-use super::topic_name::{self, OFFSETS_TOPIC, SHARE_TOPIC, TRANSACTIONS_TOPIC};
+use super::topic_name::{self, HALF_CHECKS_TOPIC, OFFSETS_TOPIC, SHARE_TOPIC, TRANSACTIONS_TOPIC};
 use super::view::Operation;
 use crate::config::BrokerConfig;
+use crate::config::topic_config::Overrides;
 
 /// Checks whether clients may perform `operation` on `topic`.
 ///
 /// # Errors
 /// Returns a message for the client. The error code is always `INVALID_TOPIC_EXCEPTION`.
 pub(super) fn check(topic: &str, operation: Operation) -> Result<(), &'static str> {
-    if !topic_name::is_internal(topic) {
+    if topic == HALF_CHECKS_TOPIC && operation == Operation::Write {
+        return Err("Cannot append to an internal topic: only the broker writes check-backs.");
+    }
+    if !topic_name::has_coordinator(topic) {
         return Ok(());
     }
     match operation {
@@ -45,7 +51,23 @@ pub(super) fn check(topic: &str, operation: Operation) -> Result<(), &'static st
     }
 }
 
-/// Returns the configured partition count and replication factor of a coordinator's topic, or `None` for
+/// Checks that a topic's overrides cannot make `__half_checks` lose check-backs, or show other records instead.
+///
+/// # Errors
+/// Returns a message for the client. The error code is `INVALID_CONFIG`.
+pub fn check_overrides(topic: &str, overrides: &Overrides) -> Result<(), String> {
+    if topic != HALF_CHECKS_TOPIC {
+        Ok(())
+    } else if overrides.get("cleanup.policy").is_some_and(|policy| policy.contains("compact")) {
+        Err(format!("{topic} cannot be compacted, because all check-backs of a group have the same key."))
+    } else if overrides.contains_key("view.source") {
+        Err(format!("{topic} cannot be a view."))
+    } else {
+        Ok(())
+    }
+}
+
+/// Returns the configured partition count and replication factor of an internal topic, or `None` for
 /// other topics.
 pub fn configured_layout(topic: &str, config: &BrokerConfig) -> Option<(i32, i16)> {
     match topic {
@@ -54,6 +76,8 @@ pub fn configured_layout(topic: &str, config: &BrokerConfig) -> Option<(i32, i16
         }
         TRANSACTIONS_TOPIC => Some((config.transaction.partitions, config.transaction.replication_factor)),
         SHARE_TOPIC => Some((config.queue.state_partitions, config.queue.state_replication_factor)),
+        // A checker needs its committed offsets too, so further replicas would not make it more available.
+        HALF_CHECKS_TOPIC => Some((1, config.group.offsets_topic_replication_factor)),
         _ => None,
     }
 }
@@ -69,7 +93,7 @@ const DEFAULT_COORDINATOR_PARTITIONS: i32 = 50;
 /// Returns a message for the client. The error code is `POLICY_VIOLATION`.
 pub fn check_partitions(topic: &str, partitions: usize, configured: i32) -> Result<(), String> {
     let max_partitions = configured.max(DEFAULT_COORDINATOR_PARTITIONS);
-    if topic_name::is_internal(topic) && partitions > max_partitions as usize {
+    if topic_name::has_coordinator(topic) && partitions > max_partitions as usize {
         let config_prefix = match topic {
             OFFSETS_TOPIC => "offsets.topic",
             TRANSACTIONS_TOPIC => "transaction.state.log",

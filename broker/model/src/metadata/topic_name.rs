@@ -9,15 +9,22 @@ pub const OFFSETS_TOPIC: &str = "__consumer_offsets";
 pub const TRANSACTIONS_TOPIC: &str = "__transaction_state";
 /// The topic in which share coordinators store their state.
 pub const SHARE_TOPIC: &str = "__share_group_state";
+/// The topic to which partition leaders write the check-backs of undecided half messages.
+pub const HALF_CHECKS_TOPIC: &str = "__half_checks";
 
-/// Returns whether `name` is an internal topic, in which a coordinator stores its state.
+/// Returns whether `name` is an internal topic, which the broker creates and which only the broker writes to.
 pub fn is_internal(name: &str) -> bool {
+    has_coordinator(name) || name == HALF_CHECKS_TOPIC
+}
+
+/// Returns whether `name` is an internal topic in which a coordinator stores its state.
+pub fn has_coordinator(name: &str) -> bool {
     matches!(name, OFFSETS_TOPIC | TRANSACTIONS_TOPIC | SHARE_TOPIC)
 }
 
 /// Returns the internal topic that `name` collides with but is not equal to, if any.
 pub fn colliding_internal(name: &str) -> Option<&'static str> {
-    let all = [OFFSETS_TOPIC, TRANSACTIONS_TOPIC, SHARE_TOPIC];
+    let all = [OFFSETS_TOPIC, TRANSACTIONS_TOPIC, SHARE_TOPIC, HALF_CHECKS_TOPIC];
     all.into_iter().find(|internal| *internal != name && *internal == normalized(name))
 }
 

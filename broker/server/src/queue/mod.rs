@@ -26,7 +26,7 @@ mod registration;
 pub mod sessions;
 pub(crate) mod share_coordinator;
 mod state_log;
-mod transfer;
+pub(crate) mod transfer;
 mod warnings;
 
 use std::cell::{Cell, RefCell};

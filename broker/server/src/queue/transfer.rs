@@ -1,7 +1,8 @@
-//! Appends a batch that the broker has built to a partition on any node, at most once.
+//! Appends a batch that the broker has built to a partition on any node: dead letters, or the check-backs of
+//! half messages.
 //!
-//! The target recognizes a repetition by its ordinary producer state. The batch comes from no client, so its
-//! contents are not compared with those of the original.
+//! If the batch has a producer ID, the target recognizes a repetition by its ordinary producer state. The batch
+//! comes from no client, so its contents are not compared with those of the original.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -27,10 +28,10 @@ const LIGHT_BATCH_BYTES_MAX: usize = 64 << 10;
 
 /// Makes one attempt, of a few seconds at most, to append `batch` with `acks=all`.
 ///
-/// The batch must have base sequence 0, and a producer ID and epoch that identify it: a repetition may have
-/// other contents. The call succeeds once the target has committed a batch with that producer ID and the same
-/// or a later epoch.
-pub(super) async fn append_once(
+/// To be appended at most once, the batch must have base sequence 0, and a producer ID and epoch that identify it:
+/// a repetition may have other contents. The call then succeeds once the target has committed a batch with that
+/// producer ID and the same or a later epoch.
+pub(crate) async fn append_once(
     context: &Rc<Context>,
     target: PartitionId,
     batch: Bytes,
@@ -62,7 +63,11 @@ async fn append(context: &Context, partition: &Partition, batch: Bytes) -> Resul
 }
 
 /// Applies the target's rules for keys, timestamps and compression, as for a client's batch.
-async fn prepare(context: &Context, partition: &Partition, batch: Bytes) -> Result<PreparedBatch, Rejection> {
+pub(crate) async fn prepare(
+    context: &Context,
+    partition: &Partition,
+    batch: Bytes,
+) -> Result<PreparedBatch, Rejection> {
     // The sender has sized the batch. It cannot split it if the limit was lowered since.
     let config = TopicConfig { max_message_bytes: i32::MAX, ..TopicConfig::clone(&partition.config()) };
     let budget = context.shard.validation_limiter.budget_for(ClientKey::UNKNOWN, batch.len(), reactor::now());

@@ -353,7 +353,7 @@ impl ReplicaManager {
         topic: &Topic,
         metadata: &described::Partition,
     ) {
-        let (log, is_internal) = (partition.log.id(), topic_name::is_internal(&topic.name));
+        let (log, is_internal) = (partition.log.id(), topic_name::has_coordinator(&topic.name));
         let min_isr = topic.min_isr(metadata);
         let existing = self.replica(log);
         if metadata.is_unreplicated() {

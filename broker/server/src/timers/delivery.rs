@@ -122,7 +122,7 @@ impl ReplicaTimers {
     }
 
     /// Gives up records that the log no longer has, because an operator has had their corrupt batch skipped.
-    fn drop_missing(&self, offsets: &[i64]) {
+    pub(super) fn drop_missing(&self, offsets: &[i64]) {
         if !offsets.is_empty() {
             let (partition, records) = (self.partition.log.name(), offsets.len());
             warn!(%partition, records, "delayed records or half messages were deleted before their delivery");

@@ -7,8 +7,12 @@
 //!
 //! Every replica derives its timers by replaying the committed records (`replay`), and caches the result on disk
 //! (`index`, `snapshot`). The leader also remembers the commands and copies that it has appended but not replayed
-//! yet (`leader`), so that it never decides twice about a record.
+//! yet (`leader`), so that it never decides twice about a record. It asks the application about half messages
+//! that stay undecided (`checks`).
 
+mod check_batch;
+mod check_schedule;
+mod checks;
 mod commands;
 mod delivery;
 mod index;
@@ -48,6 +52,7 @@ pub struct Timers {
     buffered_timers: Cell<usize>,
     /// The topics for which an ignored delay header has been logged.
     warned_topics: RefCell<BTreeSet<Uuid>>,
+    check_permits: checks::CheckPermits,
 }
 
 /// The timers of one replica.
@@ -142,7 +147,8 @@ impl ReplicaTimers {
 
     async fn run(self: Rc<Self>, context: Rc<Context>) {
         let work = async {
-            select(pin!(self.replay(&context)), pin!(self.deliver(&context))).await;
+            let (deliver, check_back) = (pin!(self.deliver(&context)), pin!(self.check_back(&context)));
+            select(pin!(self.replay(&context)), select(deliver, check_back)).await;
         };
         select(pin!(work), pin!(context.stopping.wait())).await;
         let mut replicas = context.timers.replicas.borrow_mut();

@@ -1,0 +1,329 @@
+//! Asks applications about their undecided half messages, and rolls back those that nobody decides.
+//!
+//! After `half.check.after.ms`, and then every `half.check.interval.ms`, the leader writes a *check-back* to
+//! `__half_checks`. The application consumes it and produces a command. One interval after `half.check.max`
+//! check-backs, the leader appends a rollback itself.
+//!
+//! A check-back counts only once it is committed, and the counts are not stored. A failure can therefore cause more
+//! check-backs and a later rollback, but never fewer or an earlier one.
+
+use std::ops::Range;
+use std::rc::Rc;
+use std::time::Duration;
+
+use broker_controller::command::Mode;
+use broker_controller::commands::ensure_topic::EnsureTopic;
+use broker_model::metadata::topic_name::HALF_CHECKS_TOPIC;
+use broker_shard::batch_codec::RECORDS_PER_YIELD;
+use broker_shard::error_codes::AppendError;
+use broker_shard::partition::{AppendOptions, Leadership};
+use broker_shard::{Acks, PartitionId};
+use reactor::resource::ClientKey;
+use reactor::sync::Semaphore;
+use reactor::{Instant, YieldBudget};
+use storage::{Purpose, Weight};
+use tracing::warn;
+use wire::kafka::batch_builder::{BatchBuilder, NewRecord};
+use wire::kafka::compression::Codec;
+use wire::kafka::hidden::Mark;
+use wire::kafka::reserved_headers::HALF_ROLLBACK;
+use wire::kafka::{ErrorCode, Str};
+
+use super::check_batch::CheckBatch;
+use super::check_schedule::{CheckSchedule, Span, slack_ms};
+use super::records::{StoredRecord, read_record, read_records};
+use super::{ReplicaTimers, produce};
+use crate::append::record_append_metrics;
+use crate::context::Context;
+use crate::limits::{CHECK_BATCHES_PER_SHARD_MAX, CHECKS_PER_BATCH_MAX};
+use crate::queue::transfer;
+
+/// The size after which no further half messages are read for a batch of check-backs.
+const READ_BYTES_MAX: usize = 512 << 10;
+/// The shortest pause, which gathers a steady stream of check-backs into batches.
+const PAUSE_MS_MIN: i64 = 100;
+/// The longest pause while half messages are undecided, which bounds the time until a new setting takes effect.
+const PAUSE_MS_MAX: i64 = 1_000;
+/// The pause after a failure.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// How long failures must last before they are logged. Shorter ones are normal during a failover.
+const WARN_AFTER: Duration = Duration::from_secs(10);
+
+/// Limits the batches of check-backs that the partitions of a shard hold in memory.
+pub(super) struct CheckPermits(Semaphore);
+
+impl Default for CheckPermits {
+    fn default() -> Self {
+        Self(Semaphore::new(CHECK_BATCHES_PER_SHARD_MAX))
+    }
+}
+
+/// The reason why check-backs cannot proceed at the moment.
+#[derive(Debug, thiserror::Error)]
+enum CheckError {
+    #[error("{HALF_CHECKS_TOPIC} cannot be created: {0}")]
+    Create(String),
+    #[error("{HALF_CHECKS_TOPIC} cannot be written: {0}")]
+    Write(ErrorCode),
+    #[error("the rollback cannot be written: {0}")]
+    Rollback(ErrorCode),
+}
+
+/// The partition of `__half_checks` that receives the check-backs of a partition.
+struct Target {
+    id: PartitionId,
+    message_bytes_max: usize,
+}
+
+/// The check-backs of one partition, for as long as one leadership lasts and any half message is undecided.
+struct Checks<'a> {
+    timers: &'a ReplicaTimers,
+    context: &'a Rc<Context>,
+    leadership: Leadership,
+    /// The origin of the times in `schedule`.
+    started: Instant,
+    schedule: CheckSchedule,
+}
+
+impl ReplicaTimers {
+    /// Checks undecided half messages whenever this replica is the leader.
+    pub(super) async fn check_back(&self, context: &Rc<Context>) {
+        let mut has_target = false;
+        loop {
+            if self.is_leader() && self.has_undecided() {
+                let (leadership, schedule) = (self.partition.leadership(), CheckSchedule::default());
+                let checks = Checks { timers: self, context, leadership, started: reactor::now(), schedule };
+                // Boxed to keep the task small for partitions without half messages.
+                Box::pin(checks.run()).await;
+            } else if !has_target && self.is_leader() && self.partition.config().delay_enable {
+                // A consumer that subscribes to a missing topic may take minutes to notice its creation.
+                has_target = Box::pin(self.ensure_target(context)).await.is_ok();
+                if !has_target {
+                    reactor::sleep(RETRY_DELAY).await;
+                }
+            } else {
+                self.changed.notified().await;
+            }
+        }
+    }
+
+    fn has_undecided(&self) -> bool {
+        self.state.borrow().next_undecided(0).is_some()
+    }
+
+    /// Returns the target of this partition's check-backs, and creates its topic if that is missing.
+    async fn ensure_target(&self, context: &Context) -> Result<Target, CheckError> {
+        let find = || {
+            let image = context.shard.image();
+            let topic = image.topic(HALF_CHECKS_TOPIC)?;
+            let index = self.partition.id.index % topic.partitions.len() as i32;
+            let message_bytes_max = topic.config.max_message_bytes as usize;
+            Some(Target { id: PartitionId { topic: topic.id, index }, message_bytes_max })
+        };
+        if let Some(target) = find() {
+            return Ok(target);
+        }
+        // The permit keeps all the partitions of a new topic from asking the controller.
+        let _permit = context.timers.check_permits.0.acquire(1).await;
+        if let Some(target) = find() {
+            return Ok(target);
+        }
+        let command = EnsureTopic(Str::from_static(HALF_CHECKS_TOPIC));
+        let outcomes = context.control.propose(vec![command], Mode::Apply).await;
+        let error = outcomes.map_or_else(Some, |outcomes| outcomes.into_iter().find_map(Result::err));
+        let cause =
+            || error.map_or_else(|| "this node's metadata is stale".to_owned(), |error| error.to_string());
+        find().ok_or_else(|| CheckError::Create(cause()))
+    }
+}
+
+impl Checks<'_> {
+    async fn run(mut self) {
+        let (mut failing_since, mut is_logged) = (None, false);
+        while self.timers.partition.leadership() == self.leadership && self.timers.has_undecided() {
+            match self.step().await {
+                Ok(pause_ms) => {
+                    (failing_since, is_logged) = (None, false);
+                    if pause_ms == 0 {
+                        reactor::yield_if_needed().await;
+                    } else {
+                        let pause_ms = pause_ms.clamp(PAUSE_MS_MIN, PAUSE_MS_MAX);
+                        reactor::sleep(Duration::from_millis(pause_ms as u64)).await;
+                    }
+                }
+                Err(cause) => {
+                    let is_lasting = failing_since.get_or_insert_with(reactor::now).elapsed() >= WARN_AFTER;
+                    if is_lasting && !is_logged && self.context.shard.log_limiter.allows() {
+                        let partition = self.timers.partition.log.name();
+                        warn!(%partition, %cause, "cannot check undecided half messages; retrying");
+                        is_logged = true;
+                    }
+                    reactor::sleep(RETRY_DELAY).await;
+                }
+            }
+        }
+    }
+
+    /// Writes up to two batches, so that repeated check-backs and first ones cannot starve each other. Returns the
+    /// time until there may be more to do.
+    async fn step(&mut self) -> Result<i64, CheckError> {
+        if !self.is_current() {
+            return Ok(PAUSE_MS_MIN);
+        }
+        let repeat_in_ms = self.repeat_checks().await?;
+        Ok(repeat_in_ms.min(self.start_checks().await?))
+    }
+
+    /// Checks or rolls back half messages whose interval has passed. Returns the time until more are due.
+    async fn repeat_checks(&mut self) -> Result<i64, CheckError> {
+        let Some(Span { offsets, checks, checked_ms, .. }) = self.schedule.next_span() else {
+            return Ok(PAUSE_MS_MAX);
+        };
+        let config = self.timers.partition.config();
+        // Both times are rounded down.
+        let left_ms = (config.half_check_interval_ms - (self.now_ms() - checked_ms)).saturating_add(1);
+        if left_ms > 0 {
+            return Ok(left_ms);
+        }
+        if checks < config.half_check_max {
+            self.write_checks(offsets, checks, 0).await
+        } else {
+            self.roll_back(offsets, checks).await.map(|()| 0)
+        }
+    }
+
+    /// Checks half messages for the first time. Returns the time until more may be due.
+    async fn start_checks(&mut self) -> Result<i64, CheckError> {
+        let offsets = self.schedule.unchecked_from()..self.timers.replayed_offset();
+        let after_ms = self.timers.partition.config().half_check_after_ms;
+        let Some(first) = self.undecided_in(&offsets).next() else { return Ok(after_ms) };
+        // Most half messages are decided in time, so one record is read before a whole batch is.
+        let first = read_record(&self.timers.partition, first).await.ok().flatten();
+        match first.map_or(0, |first| time_until_age_ms(&first, after_ms)) {
+            0 => self.write_checks(offsets, 0, after_ms).await,
+            left_ms => Ok(left_ms),
+        }
+    }
+
+    /// Writes one batch of check-backs for the first half messages in `offsets`, which have had `checks` so far.
+    /// Stops at one that is younger than `age_ms_min`, and then returns the time until it is old enough.
+    async fn write_checks(
+        &mut self,
+        offsets: Range<i64>,
+        checks: i32,
+        age_ms_min: i64,
+    ) -> Result<i64, CheckError> {
+        let (context, partition) = (self.context, &self.timers.partition);
+        let target = self.timers.ensure_target(context).await?;
+        let _permit = context.timers.check_permits.0.acquire(1).await;
+        let topic = context.shard.image().topic_by_id(&partition.id.topic).map(|topic| topic.name.clone());
+        let Some(topic) = topic.filter(|_| self.is_current()) else { return Ok(PAUSE_MS_MIN) };
+        let wanted = self.next_batch(&offsets);
+        let read = read_records(partition, &wanted, READ_BYTES_MAX).await;
+        if !self.is_current() {
+            return Ok(PAUSE_MS_MIN);
+        }
+        self.timers.drop_missing(&read.missing);
+        let first_read = read.records.first().map_or(i64::MAX, |record| record.offset);
+        if let Some((unreadable, _)) = read.failed.iter().rfind(|(offset, _)| *offset < first_read) {
+            // These records are tried again after an interval, and do not hold up the later ones.
+            self.record(offsets.start..unreadable + 1, checks);
+            return Ok(0);
+        }
+        let readable_end = read.failed.first().map_or(i64::MAX, |(offset, _)| *offset);
+        let mut batch = CheckBatch::new(&topic, partition.id.index, checks + 1, target.message_bytes_max);
+        let (mut count, mut pause_ms, mut budget) = (0, 0, YieldBudget::every(RECORDS_PER_YIELD));
+        for record in read.records.iter().take_while(|record| record.offset < readable_end) {
+            pause_ms = time_until_age_ms(record, age_ms_min);
+            if pause_ms > 0 || !batch.try_push(&record.view(), reactor::wall_clock_ms()) {
+                break;
+            }
+            count += 1;
+            budget.step().await;
+        }
+        let Some(end) = read.records[..count].last().map(|last| last.offset + 1) else { return Ok(pause_ms) };
+        drop(read);
+        let batch = batch.build().map_err(|_| CheckError::Write(ErrorCode::InvalidRecord))?;
+        transfer::append_once(context, target.id, batch).await.map_err(CheckError::Write)?;
+        context.shard.metrics.half_checks.add(count as u64);
+        self.record(offsets.start..end, checks + 1);
+        Ok(pause_ms)
+    }
+
+    /// Rolls back the first half messages in `offsets`. The commands take the same path as those of a client, so a
+    /// decision that arrives first wins.
+    async fn roll_back(&mut self, offsets: Range<i64>, checks: i32) -> Result<(), CheckError> {
+        let (context, partition) = (self.context, &self.timers.partition);
+        let wanted = self.next_batch(&offsets);
+        let (Some(&first_offset), Some(&last_offset)) = (wanted.first(), wanted.last()) else {
+            return Ok(());
+        };
+        let (mut builder, timestamp) = (BatchBuilder::new(Codec::None), reactor::wall_clock_ms());
+        for offset in wanted.iter().map(i64::to_string) {
+            let headers = &[(HALF_ROLLBACK, Some(offset.as_bytes()))];
+            builder.push(&NewRecord { timestamp, headers, ..NewRecord::default() });
+        }
+        let batch = builder.build().map_err(|_| CheckError::Rollback(ErrorCode::InvalidRecord))?;
+        let batch = transfer::prepare(context, partition, batch).await;
+        let batch = batch.map_err(|rejection| CheckError::Rollback(rejection.code))?;
+        let (client_key, weight) = (ClientKey::UNKNOWN, Weight::Light);
+        let options = AppendOptions { client_key, weight, acks: Acks::All, purpose: Purpose::Data };
+        let failed = |error: AppendError| CheckError::Rollback(error.code());
+        let appended = produce::append(context, partition, &batch, options).await;
+        // A command was rejected because its half message has just been committed. The next batch leaves that out.
+        if matches!(appended, Err(AppendError::InvalidHeader(_)))
+            && self.undecided_in(&(first_offset..last_offset + 1)).count() < wanted.len()
+        {
+            return Ok(());
+        }
+        let appended = appended.map_err(failed)?;
+        self.schedule.remove(&(offsets.start..last_offset + 1));
+        record_append_metrics(context, partition, &batch, appended);
+        context.shard.metrics.half_unanswered_rollbacks.add(wanted.len() as u64);
+        if context.shard.log_limiter.allows() {
+            let (partition, records) = (partition.log.name(), wanted.len());
+            warn!(%partition, records, first_offset, last_offset, checks, "rolled back half messages whose check-backs were not answered");
+        }
+        partition.wait_for_acks(appended).await.map_err(failed)
+    }
+
+    /// Returns whether the replayed state and the staged outcomes describe the log of this leadership.
+    fn is_current(&self) -> bool {
+        self.timers.partition.leadership() == self.leadership && self.timers.is_up_to_date()
+    }
+
+    /// Returns the offsets of the undecided half messages in `offsets`.
+    fn undecided_in(&self, offsets: &Range<i64>) -> impl Iterator<Item = i64> {
+        let (timers, end) = (self.timers, offsets.end);
+        let next = move |from| timers.state.borrow().next_undecided(from).filter(|offset| *offset < end);
+        std::iter::successors(next(offsets.start), move |offset| next(offset + 1))
+            .filter(move |offset| timers.staged_outcome(*offset).is_none())
+    }
+
+    /// Returns the first undecided half messages in `offsets`. If there are none, the range leaves the schedule.
+    fn next_batch(&mut self, offsets: &Range<i64>) -> Vec<i64> {
+        let batch: Vec<i64> = self.undecided_in(offsets).take(CHECKS_PER_BATCH_MAX.count()).collect();
+        if batch.is_empty() {
+            self.schedule.remove(offsets);
+        }
+        batch
+    }
+
+    fn record(&mut self, offsets: Range<i64>, checks: i32) {
+        let config = self.timers.partition.config();
+        let slack_ms = slack_ms(config.half_check_interval_ms, config.half_check_max);
+        self.schedule.record(offsets, checks, self.now_ms(), slack_ms);
+    }
+
+    fn now_ms(&self) -> i64 {
+        self.started.elapsed().as_millis() as i64
+    }
+}
+
+/// Returns the time until a half message is `age_ms` old, or 0 if it is. One that a wrong clock has put further than
+/// that into the future counts as old, because it would hold up all later ones.
+fn time_until_age_ms(record: &StoredRecord, age_ms: i64) -> i64 {
+    let Some(Mark::Half { appended_ms }) = record.mark() else { return 0 };
+    let age_now_ms = reactor::wall_clock_ms().saturating_sub(appended_ms);
+    if age_now_ms.saturating_abs() < age_ms { age_ms.saturating_sub(age_now_ms) } else { 0 }
+}

@@ -1,0 +1,100 @@
+//! Commits and rollbacks.
+
+use rdkafka::error::RDKafkaErrorCode;
+use rdkafka::producer::Producer as _;
+
+use super::*;
+use crate::support::records::{Record, TIMEOUT, producer, send_with};
+
+#[test]
+fn first_decision_wins_across_a_restart() {
+    let mut broker = Broker::spawn(&[]);
+    let shop = Shop::create(&broker, &[]);
+    let [committed, rolled_back, undecided] =
+        ["yes", "no", "later"].map(|value| shop.half(value, &[("a", "1")]));
+    shop.produce(TOPIC, &[new_record(b"ordinary")]).unwrap();
+    shop.assert_delivers(&["ordinary"]);
+    let decide = || {
+        shop.decide(COMMIT, committed).unwrap();
+        shop.decide(ROLLBACK, rolled_back).unwrap();
+        let reason = "invalid header x-half-rollback=0: the half message was already committed";
+        assert_rejected(shop.decide(ROLLBACK, committed), reason);
+        assert_rejected(shop.decide(COMMIT, rolled_back), "already rolled back");
+        shop.assert_delivers(&["ordinary", "yes"]);
+    };
+    decide();
+    decide();
+
+    broker.kill();
+    broker.restart();
+    decide();
+    shop.decide(COMMIT, undecided).unwrap();
+    shop.assert_delivers(&["ordinary", "yes", "later"]);
+    let copy = shop.read(TOPIC).into_iter().find(|record| record["value"] == "yes").unwrap();
+    assert_eq!(
+        headers(&copy).map(|(name, _)| name).collect::<Vec<_>>(),
+        ["a", "x-sent-at", "x-origin-offset"]
+    );
+}
+
+#[test]
+fn invalid_decisions_change_nothing() {
+    let broker = Broker::spawn(&[]);
+    let shop = Shop::create(&broker, &[]);
+    let half = shop.half("half", &[]);
+    let ordinary = shop.produce(TOPIC, &[new_record(b"ordinary")]).unwrap();
+    assert_rejected(shop.decide(COMMIT, 99), "x-half-commit=99: partition 0 has no record at offset 99");
+    assert_rejected(shop.decide(ROLLBACK, ordinary), "is not a half message");
+    assert_rejected(shop.decide("x-timer-cancel", half), "use x-half-rollback");
+    let commands = [COMMIT, ROLLBACK].map(|name| [(name, Some(&b"0"[..]))]);
+    let both = commands.each_ref().map(|headers| NewRecord { headers, ..new_record(b"") });
+    assert_rejected(shop.produce(TOPIC, &both).map_err(|(_, message)| message), "another decision");
+
+    let producer = producer(broker.bootstrap(), &[("transactional.id", "shop-1")]);
+    producer.init_transactions(TIMEOUT).unwrap();
+    for (name, value) in [("x-half", GROUP), (COMMIT, "0")] {
+        let headers = vec![(name.to_owned(), Some(value.into()))];
+        producer.begin_transaction().unwrap();
+        let outcomes = send_with(&producer, TOPIC, &mut [Record { headers, ..Record::new(0, b"no".into()) }]);
+        assert_eq!(outcomes, [Err(RDKafkaErrorCode::InvalidRecord)], "{name}");
+        producer.abort_transaction(TIMEOUT).unwrap();
+    }
+
+    shop.decide(ROLLBACK, half).unwrap();
+    shop.assert_delivers(&["ordinary"]);
+}
+
+#[test]
+fn decision_about_a_duplicate_applies_to_its_original() {
+    let broker = Broker::spawn(&[]);
+    let shop = Shop::create(&broker, &[&FREQUENT_CHECKS[..], &[("dedup.window.ms", "600000")]].concat());
+    let [original, duplicate] = ["first", "again"].map(|value| shop.half(value, &[("x-msg-id", "order-7")]));
+    shop.await_checks(original, 2);
+    assert_eq!(shop.checks(duplicate), Vec::<Value>::new());
+
+    shop.decide(COMMIT, duplicate).unwrap();
+    shop.decide(COMMIT, original).unwrap();
+    assert_rejected(shop.decide(ROLLBACK, duplicate), "already committed");
+    shop.assert_delivers(&["first"]);
+}
+
+#[test]
+fn cli_decides_and_shows_check_backs() {
+    let broker = Broker::spawn(&[]);
+    assert_eq!(Shop { bootstrap: broker.bootstrap().to_owned() }.cli("half checks shop").unwrap(), "");
+    let shop = Shop::create(&broker, &[("half.check.after.ms", "1"), ("half.check.interval.ms", "600000")]);
+    let offsets = ["yes", "no"].map(|value| shop.half(value, &[]));
+    shop.await_checks(offsets[1], 1);
+    let checks: Vec<Value> = serde_json::from_str(&shop.cli("half checks shop --json").unwrap()).unwrap();
+    let records: Vec<_> = checks.iter().map(|check| check["record"].as_str().unwrap()).collect();
+    assert_eq!(records, ["paid-orders-0-1", "paid-orders-0-0"]);
+    assert_eq!(shop.cli("half checks other").unwrap(), "");
+
+    assert_eq!(shop.cli("half commit paid-orders-0-0").unwrap(), "committed paid-orders-0-0\n");
+    assert_eq!(shop.cli("half rollback paid-orders-0-1").unwrap(), "rolled back paid-orders-0-1\n");
+    assert_rejected(shop.cli("half commit paid-orders-0-1"), "already rolled back");
+    assert_rejected(shop.cli("half commit paid-orders-1-0"), "partition 1");
+    assert_rejected(shop.cli("half commit typo-0-0"), "topic typo does not exist");
+    assert_rejected(shop.cli("half commit paid-orders"), "TOPIC-PARTITION-OFFSET");
+    shop.assert_delivers(&["yes"]);
+}
