@@ -51,20 +51,18 @@ pub(super) fn check(topic: &str, operation: Operation) -> Result<(), &'static st
     }
 }
 
-/// Checks that a topic's overrides cannot make `__half_checks` lose check-backs, or show other records instead.
+/// Checks that a topic's overrides cannot make `__half_checks` lose check-backs.
 ///
 /// # Errors
 /// Returns a message for the client. The error code is `INVALID_CONFIG`.
 pub fn check_overrides(topic: &str, overrides: &Overrides) -> Result<(), String> {
-    if topic != HALF_CHECKS_TOPIC {
-        Ok(())
-    } else if overrides.get("cleanup.policy").is_some_and(|policy| policy.contains("compact")) {
-        Err(format!("{topic} cannot be compacted, because all check-backs of a group have the same key."))
-    } else if overrides.contains_key("view.source") {
-        Err(format!("{topic} cannot be a view."))
-    } else {
-        Ok(())
+    let is_compacted = overrides.get("cleanup.policy").is_some_and(|policy| policy.contains("compact"));
+    if topic == HALF_CHECKS_TOPIC && is_compacted {
+        return Err(format!(
+            "{topic} cannot be compacted, because all check-backs of a group have the same key."
+        ));
     }
+    Ok(())
 }
 
 /// Returns the configured partition count and replication factor of an internal topic, or `None` for
