@@ -24,6 +24,9 @@ function replication({ leaderless, under_replicated }) {
     : statusLabel(true, "in sync");
 }
 
+/** Marks a view with its source. The filter is in the tooltip. */
+const viewNote = ({ view_of, filter }) => (view_of ? h("small", { title: filter }, ` view of ${view_of}`) : "");
+
 export function topics(name, tab) {
   if (name) return topic(name, tab);
   let [filter, limit] = ["", INITIAL_TOPICS_MAX];
@@ -33,7 +36,7 @@ export function topics(name, tab) {
   };
   const loadAll = h("button", { hidden: true, onclick: () => reload(filter, null) }, "Load all topics");
   const columns = [
-    { key: "topic", show: (row) => link("topics", row.topic) },
+    { key: "topic", show: (row) => h("span", {}, link("topics", row.topic), viewNote(row)) },
     "partitions",
     "replicas",
     { key: "under_replicated", title: "State", show: replication },
@@ -63,12 +66,21 @@ export function topics(name, tab) {
         optionPerLine("--config", form.settings),
       ),
   });
+  const createView = action("Create view", "Create a view", {
+    fields: [
+      { name: "topic", label: "Name", required: true },
+      { name: "source", label: "Source topic", required: true },
+      { name: "filter", label: "Filter", placeholder: "tag = 'paid' AND amount > 10", required: true },
+    ],
+    args: (form) =>
+      command("topic create", [form.topic], option("--view-of", form.source), option("--filter", form.filter)),
+  });
   async function refresh(read) {
     const [rows] = await read(command("topic list", [filter], option("--count", limit && limit + 1)));
     loadAll.hidden = !limit || rows.length <= limit;
     list.show(rows.slice(0, limit ?? Infinity));
   }
-  return { title: "Topics", tools: [create], parts: [list], refresh };
+  return { title: "Topics", tools: [create, createView], parts: [list], refresh };
 }
 
 function partitions() {
@@ -97,17 +109,23 @@ function topic(name, requestedTab) {
   const links = Object.keys(tabs).map((tab) =>
     h("a", { href: route("topics", name, tab.toLowerCase()), "aria-current": tab === chosen && "page" }, tab),
   );
-  const [summary, tab] = [tiles(), tabs[chosen](name)];
+  const [summary, tab, writeTools] = [tiles(), tabs[chosen](name), recordTools(name)];
   async function refresh(read) {
     const [topic] = await read(command("topic describe", [name]));
     const total = (key) =>
       topic.partitions.some((row) => row[key] == null) ? null : sum(topic.partitions, (row) => row[key]);
     const rate = (key) => (total(key) == null ? "–" : `${size(total(key))}/s`);
+    const contents = topic.view_of
+      ? { "View of": link("topics", topic.view_of), Filter: topic.filter ?? "–" }
+      : {
+          Records: count(total("end") && total("end") - total("start")),
+          Size: size(total("size_bytes")),
+          In: rate("in_byte_rate"),
+          Out: rate("out_byte_rate"),
+        };
+    for (const button of writeTools) button.hidden = Boolean(topic.view_of);
     summary.show({
-      Records: count(total("end") && total("end") - total("start")),
-      Size: size(total("size_bytes")),
-      In: rate("in_byte_rate"),
-      Out: rate("out_byte_rate"),
+      ...contents,
       Partitions: count(topic.partitions.length),
       "Replication factor": count(topic.partitions[0].replicas.length),
     });
@@ -115,14 +133,15 @@ function topic(name, requestedTab) {
   }
   return {
     title: name,
-    tools: tools(name),
+    tools: [...writeTools, deleteTool(name)],
     parts: [summary, h("nav", { "aria-label": "Topic tabs" }, links), ...tab.parts],
     refresh,
     isPaused: tab.isPaused,
   };
 }
 
-function tools(name) {
+/** Returns the actions that change the records or partitions of a topic, which a view does not have. */
+function recordTools(name) {
   const partition = (placeholder) => ({ name: "partition", label: "Partition", type: "number", min: 0, placeholder });
   return [
     action("Produce", `Produce a record to ${name}`, {
@@ -174,10 +193,12 @@ function tools(name) {
             ),
       preview: ["partition", "start", "new_start", "records_deleted"],
     }),
-    action("Delete", `Delete ${name}`, {
-      warning: "The topic and all its records are deleted permanently.",
-      args: () => command("topic delete", [name]),
-      redirect: route("topics"),
-    }),
   ];
 }
+
+const deleteTool = (name) =>
+  action("Delete", `Delete ${name}`, {
+    warning: "The topic and all records that it stores are deleted permanently.",
+    args: () => command("topic delete", [name]),
+    redirect: route("topics"),
+  });

@@ -378,7 +378,8 @@ Records and recent changes to topics and settings may be lost. See docs/operatio
 pub enum TopicCommand {
     /// Create topics
     #[command(
-        after_help = "Example:\n  corelane topic create orders --partitions 6 --config retention.ms=7d"
+        after_help = "Examples:\n  corelane topic create orders --partitions 6 --config retention.ms=7d\n  \
+                      corelane topic create paid-orders --view-of orders --filter \"tag = 'paid'\""
     )]
     Create(CreateTopicArgs),
     /// List topics with their partitions, record counts and sizes; prints only names when piped
@@ -481,6 +482,12 @@ pub struct CreateTopicArgs {
     /// Topic setting, such as retention.ms=7d or retention.bytes=10GiB (repeatable)
     #[arg(long = "config", short, alias = "topic-config", value_name = "KEY=VALUE")]
     pub configs: Vec<String>,
+    /// Create a view: a read-only topic with the records of SOURCE that match --filter
+    #[arg(long, value_name = "SOURCE", requires = "filter", conflicts_with_all = ["partitions", "replicas"])]
+    pub view_of: Option<String>,
+    /// Filter of the view, such as "tag = 'paid' AND amount > 10"
+    #[arg(long, value_name = "EXPRESSION", requires = "view_of")]
+    pub filter: Option<String>,
     /// Succeed if a topic already exists
     #[arg(long)]
     pub if_not_exists: bool,

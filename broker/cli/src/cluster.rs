@@ -125,6 +125,7 @@ impl Cluster {
         let request = MetadataRequest {
             topics: topics.map(|topics| topics.iter().map(topic).collect()),
             allow_auto_topic_creation: missing == IfMissing::Create,
+            mark_views: true,
             ..Default::default()
         };
         let response = match self.bootstrap.call(&request) {

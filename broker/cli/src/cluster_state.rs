@@ -260,8 +260,10 @@ impl ClusterState {
         });
         let moving: BTreeMap<_, _> = moving.collect();
         state.reassigning = moving.len();
-        let metadata = cluster.metadata(None, IfMissing::Fail)?;
+        let mut metadata = cluster.metadata(None, IfMissing::Fail)?;
         state.tolerate_denial(permissions::check_none_hidden(&mut cluster, &metadata.topics))?;
+        // The partitions of a view are those of its source, and must not be counted or moved twice.
+        metadata.topics.retain(|topic| !topic.is_view);
         metadata.cluster_id.as_deref().unwrap_or("(no ID)").clone_into(&mut state.id);
         state.apply_brokers(&metadata.brokers);
         for topics in metadata.topics.chunks(TOPICS_PER_REQUEST) {

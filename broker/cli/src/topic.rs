@@ -5,16 +5,19 @@ use std::collections::BTreeMap;
 use std::io::IsTerminal as _;
 use std::time::Duration;
 
+use broker_model::metadata::view_topic::{VIEW_FILTER, VIEW_SOURCE};
 use serde_json::{Value, json};
 use wire::kafka::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
 use wire::kafka::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
 use wire::kafka::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
 use wire::kafka::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
+use wire::kafka::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
 use wire::kafka::metadata::{MetadataResponsePartition, MetadataResponseTopic};
 use wire::kafka::{ErrorCode, Request as _, Str};
 
 use super::cluster::{Cluster, IfMissing};
 use super::error::CliError;
+use super::offsets::TOPICS_PER_REQUEST;
 use super::partition_figures::PartitionFigures;
 use super::position::{self, Position, Target};
 use super::retry::{RETRY_TIMEOUT, RetryState};
@@ -68,11 +71,15 @@ pub(super) fn create(cluster: &mut Cluster, name: &str, args: &CreateTopicArgs) 
         let (key, value) = config::parse_key_value(text)?;
         Ok(CreatableTopicConfig { name: Str::from(key), value: Some(Str::from(value)) })
     };
+    let view_settings = [(VIEW_SOURCE, &args.view_of), (VIEW_FILTER, &args.filter)];
+    let view_settings =
+        view_settings.into_iter().filter_map(|(key, value)| Some(format!("{key}={}", value.as_ref()?)));
+    let settings: Vec<String> = view_settings.chain(args.configs.iter().cloned()).collect();
     let topic = CreatableTopic {
         name: Str::from(name),
         num_partitions: args.partitions,
         replication_factor: args.replicas,
-        configs: args.configs.iter().map(config).collect::<Result<_, CliError>>()?,
+        configs: settings.iter().map(config).collect::<Result<_, CliError>>()?,
         ..Default::default()
     };
     let request = CreateTopicsRequest {
@@ -94,8 +101,9 @@ pub(super) fn create(cluster: &mut Cluster, name: &str, args: &CreateTopicArgs) 
         }
     };
     let verb = if args.dry_run { "would create" } else { "created" };
-    output::print_message(&match result.num_partitions {
-        count @ 1.. => format!("{verb} {name} with {}", pluralize(count as usize, "partition")),
+    output::print_message(&match (result.num_partitions, &args.view_of) {
+        (_, Some(source)) => format!("{verb} {name} as a view of {source}"),
+        (count @ 1.., None) => format!("{verb} {name} with {}", pluralize(count as usize, "partition")),
         _ => format!("{verb} {name}"),
     })
 }
@@ -120,7 +128,7 @@ fn list(cluster: &mut Cluster, topics: &[MetadataResponseTopic]) -> Result<(), C
         "out_byte_rate",
         "under_replicated",
     ];
-    let figures = PartitionFigures::fetch(cluster, topics)?;
+    let (figures, views) = (PartitionFigures::fetch(cluster, topics)?, fetch_views(cluster, topics)?);
     let row = |topic: &MetadataResponseTopic| {
         let keys = || topic.partitions.iter().map(|partition| (name_of(topic), partition.partition_index));
         let count = |matches: fn(&&MetadataResponsePartition) -> bool| {
@@ -130,13 +138,49 @@ fn list(cluster: &mut Cluster, topics: &[MetadataResponseTopic]) -> Result<(), C
             "topic": &*name_of(topic),
             "partitions": topic.partitions.len(),
             "replicas": topic.partitions.first().map(|first| first.replica_nodes.len()),
-            "records": keys().map(|key| figures.bounds.lag(&key, 0)).sum::<Option<i64>>(),
+            "records": keys().map(|key| figures.bounds.lag(&key, 0)).sum::<Option<i64>>().filter(|_| !topic.is_view),
             "leaderless": count(|partition| partition.leader_id < 0),
             "under_replicated": count(|partition| partition.isr_nodes.len() < partition.replica_nodes.len()),
         });
-        figures.add_usage(row, keys())
+        add_view(figures.add_usage(row, keys()), topic, &views)
     };
-    output::list(topics.iter().map(row).collect(), &COLUMNS)
+    let view_column = topics.iter().any(|topic| topic.is_view).then_some("view_of");
+    output::list(
+        topics.iter().map(row).collect(),
+        &COLUMNS.into_iter().chain(view_column).collect::<Vec<_>>(),
+    )
+}
+
+/// The source and filter of each view, by name.
+type Views = BTreeMap<Str, [Option<String>; 2]>;
+
+/// Fetches the settings of the views among `topics`. They are missing if the user may not describe them.
+fn fetch_views(cluster: &mut Cluster, topics: &[MetadataResponseTopic]) -> Result<Views, CliError> {
+    const KEYS: [&str; 2] = [VIEW_SOURCE, VIEW_FILTER];
+    let resource = |topic| DescribeConfigsResource {
+        resource_type: RESOURCE_TOPIC,
+        resource_name: name_of(topic),
+        configuration_keys: Some(KEYS.map(Str::from_static).into()),
+    };
+    let resources: Vec<_> = topics.iter().filter(|topic| topic.is_view).map(resource).collect();
+    let mut views = Views::new();
+    for resources in resources.chunks(TOPICS_PER_REQUEST) {
+        let request = DescribeConfigsRequest { resources: resources.to_vec(), ..Default::default() };
+        for result in cluster.bootstrap().call(&request)?.results {
+            let value = |key| result.configs.iter().find(|setting| &*setting.name == key)?.value.as_deref();
+            views.insert(result.resource_name.clone(), KEYS.map(|key| value(key).map(str::to_owned)));
+        }
+    }
+    Ok(views)
+}
+
+/// Adds the source and filter to the JSON object of a topic, if it is a view.
+fn add_view(mut row: Value, topic: &MetadataResponseTopic, views: &Views) -> Value {
+    if let Some([source, filter]) = views.get(&name_of(topic)) {
+        row["view_of"] = source.as_deref().unwrap_or("(not authorized)").into();
+        row["filter"] = filter.as_deref().into();
+    }
+    row
 }
 
 fn describe(name: &str) -> Result<(), CliError> {
@@ -184,10 +228,14 @@ fn describe(name: &str) -> Result<(), CliError> {
         "partitions": partitions.collect::<Value>(),
         "settings": settings.iter().filter(|setting| setting.config_source == SOURCE_TOPIC).map(config::row).collect::<Value>(),
     });
+    let views = fetch_views(&mut cluster, std::slice::from_ref(&topic))?;
+    let description = add_view(description, &topic, &views);
+    let kind =
+        description["view_of"].as_str().map(|source| format!(", a view of {source}")).unwrap_or_default();
     let factor = topic.partitions.first().map_or(0, |first| first.replica_nodes.len());
     let is_uniform = topic.partitions.iter().all(|partition| partition.replica_nodes.len() == factor);
     let summary = format!(
-        "topic {name}, id {}\n{}, {} {}\n",
+        "topic {name}, id {}{kind}\n{}, {} {}\n",
         topic.topic_id,
         pluralize(topic.partitions.len(), "partition"),
         pluralize(factor, "replica"),
@@ -236,6 +284,9 @@ fn trim(
     let recreated = || CliError::Failed(format!("no records were deleted: topic {name} has been recreated"));
     if id.is_some_and(|id| id != topic_id) {
         return Err(recreated());
+    }
+    if topic.is_view {
+        return Err(CliError::Failed(format!("cannot trim {name}: it is a view; trim its source instead")));
     }
     check_trimmable(&mut cluster, name)?;
     let partitions = position::partitions(&topic, only)?;

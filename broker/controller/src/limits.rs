@@ -41,6 +41,9 @@ pub const TOPIC_PARTITIONS_MAX: usize = 100_000;
 pub const PARTITIONS_PER_REQUEST_MAX: usize = 10_000;
 /// The maximum number of partitions in a cluster. Internal topics are exempt.
 pub const PARTITIONS_MAX: usize = 1_000_000;
+/// The maximum number of partitions that all views together report. They take no resources, except in the response
+/// to a `Metadata` request for all topics.
+pub const VIEW_PARTITIONS_MAX: usize = 1_000_000;
 /// When the shard count changes, partitions keep their slots unless a shard would exceed its even share by
 /// more than that share divided by this number.
 pub const IMBALANCE_TOLERANCE_DIVISOR: usize = 8;

@@ -267,6 +267,11 @@ impl<'a> Staging<'a> {
         }
         let slot = match target {
             Ok(target) => self.validate_and_append(&target, records, version, acks).await,
+            // The code alone does not tell the client that the topic is a view or internal.
+            Err(error) if error.code == ErrorCode::InvalidTopicException => {
+                let reason = self.context.shard.image().operator_view().find_partition(requested).err();
+                Slot::Done(Err(reason.map_or_else(|| error.into(), PartitionError::from)))
+            }
             Err(error) => Slot::failed(error),
         };
         let Some(sequence) = sequence else { return slot };

@@ -177,8 +177,6 @@ pub const SHARE_SESSION_BYTES: usize = 512;
 pub const SHARE_SESSION_PARTITION_BYTES: usize = 48;
 /// The maximum size of the records in one fetch from queues, unless a single batch is larger.
 pub const QUEUE_DELIVERY_BYTES_MAX: usize = 4 << 20;
-/// The size of the records that a fetch from a queue gets even if the `responses` pool is full.
-pub const QUEUE_DELIVERY_UNCHARGED_BYTES: usize = 128 << 10;
 /// How long a fetch from queues is delayed if it has errors and no records.
 pub const QUEUE_ERROR_DELAY: Duration = Duration::from_millis(100);
 /// How long a fetch asks about a queue that its owner does not have, before it turns to other partitions.

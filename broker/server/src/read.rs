@@ -165,7 +165,7 @@ fn resolve(
     request: &ReadRequest,
 ) -> ReadItem {
     let requested =
-        PartitionAccess { topic: partition.topic, index: partition.index, operation: Operation::Read };
+        PartitionAccess { topic: partition.topic, index: partition.index, operation: Operation::Fetch };
     let rack_replica =
         request.rack.as_ref().and_then(|rack| rack.select_replica(context, caller.session, requested));
     let target = rack_replica.map_or_else(
@@ -198,7 +198,7 @@ async fn reauthorize(context: &Context, session: &Session, items: &[ReadItem], o
     let view = image.view_for(session);
     yielding::for_each(items.iter().zip(outcomes), |(item, outcome)| {
         if let Ok((_, spec)) = &item.target
-            && let Err(denied) = view.find(TopicRef::Id(spec.id.topic), Operation::Read)
+            && let Err(denied) = view.find(TopicRef::Id(spec.id.topic), Operation::Fetch)
         {
             // If the topic was deleted in the meantime, return a retriable error instead.
             *outcome = if denied == AccessError::TOPIC {

@@ -6,6 +6,8 @@
 //! that exceeds the time spent by this and all other polling fetches
 //! ([`crate::budgets::fetch_backoff`]).
 
+mod filtered;
+
 use std::future::poll_fn;
 use std::pin::pin;
 use std::task::Poll;
@@ -22,6 +24,7 @@ use storage::types::Offset;
 use storage::{ReadPart, Watch};
 use wire::kafka::error_code::ErrorCode;
 
+use self::filtered::FilteredReads;
 use super::budgets::part_lists::MinimumRead;
 use super::partition::{Partition, ReadOutcome, ReadSpec};
 use super::shard::Shard;
@@ -166,13 +169,13 @@ impl Shard {
     ) -> Vec<ReadOutcome> {
         let ReadAllowance { bytes: mut remaining, mut has_records, cold_read_deadline } = allowance;
         let (mut parts, mut uncharged) = (0, limits::FETCH_PARTS_UNCHARGED.count());
-        let mut scarce_files = 0;
+        let (mut scarce_files, mut filtered) = (0, FilteredReads::default());
         let specs: Vec<&ReadSpec> = specs.into_iter().collect();
         let mut outcomes = Vec::with_capacity(specs.len());
         let mut yield_budget = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
         for spec in &specs {
             yield_budget.step().await;
-            let Some(partition) = self.partition(spec.id) else {
+            let Some((partition, filter)) = self.partition_or_source(spec.id) else {
                 outcomes.push(ReadOutcome::failed(ErrorCode::NotLeaderOrFollower));
                 continue;
             };
@@ -191,12 +194,19 @@ impl Shard {
             };
             let at_part_limit = parts >= limits::FETCH_PARTS_MAX;
             let limit = if at_part_limit { limit.min(1) } else { limit };
+            let filter = filter.as_ref();
             let mut outcome = match cold_read_deadline {
-                None if has_records => read_or_release(partition.read(spec, limit), &mut outcomes).await,
-                None => partition.read(spec, limit).await,
+                None if has_records => {
+                    read_or_release(
+                        self.read_partition(&partition, filter, spec, limit, &mut filtered),
+                        &mut outcomes,
+                    )
+                    .await
+                }
+                None => self.read_partition(&partition, filter, spec, limit, &mut filtered).await,
                 Some(until) => {
                     // Boxed because this path is rare and would enlarge the future of every connection.
-                    let read = Box::pin(partition.read(spec, limit));
+                    let read = Box::pin(self.read_partition(&partition, filter, spec, limit, &mut filtered));
                     let read = reactor::timeout(until.since(reactor::now()), read).await;
                     read.unwrap_or_else(|_elapsed| partition.omitted_outcome())
                 }
@@ -221,13 +231,13 @@ impl Shard {
 
     /// Reads released records again, omitting those that cannot be read quickly.
     async fn reread_released(&self, specs: &[&ReadSpec], outcomes: &mut [ReadOutcome]) {
-        let until = reactor::now() + limits::RECORD_PIN_TIMEOUT;
+        let (until, mut filtered) = (reactor::now() + limits::RECORD_PIN_TIMEOUT, FilteredReads::default());
         for (spec, outcome) in specs.iter().zip(outcomes).filter(|(_, outcome)| outcome.needs_reread()) {
-            let Some(partition) = self.partition(spec.id) else {
+            let Some((partition, filter)) = self.partition_or_source(spec.id) else {
                 *outcome = ReadOutcome::failed(ErrorCode::NotLeaderOrFollower);
                 continue;
             };
-            let read = partition.read(spec, outcome.bytes);
+            let read = self.read_partition(&partition, filter.as_ref(), spec, outcome.bytes, &mut filtered);
             let read = reactor::timeout(until.since(reactor::now()), read).await;
             *outcome = read.unwrap_or_else(|_elapsed| partition.omitted_outcome());
             self.charge_parts(spec, outcome, &mut 0);
@@ -352,8 +362,8 @@ impl Shard {
         let watch = Watch::new(known_watermarks.len());
         let mut yield_budget = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
         for (token, (spec, high_watermark)) in (0..).zip(known_watermarks) {
-            match self.partition(spec.id) {
-                Some(partition) => {
+            match self.partition_or_source(spec.id) {
+                Some((partition, _)) => {
                     partition.watch(&watch, token);
                     if partition.high_watermark() != high_watermark
                         || partition.check_epoch(spec.current_leader_epoch).is_err()

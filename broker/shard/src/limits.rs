@@ -245,6 +245,17 @@ pub const FETCH_PARTS_UNCHARGED: Knob = Knob::new("FETCH_PARTS_UNCHARGED", 32, 1
 /// The maximum number of files that one shard opens for one fetch while half of the descriptors are in use.
 /// Each stays open until it is sent.
 pub const FETCH_SCARCE_FILES_MAX: usize = 4;
+/// The number of reads that may filter records at the same time on one shard. Each holds up to four buffers: the
+/// stored batches, one of them decompressed, its visible records, and the result.
+pub const FILTERED_READS_MAX: Knob = Knob::new("FILTERED_READS_MAX", 4, 1..3);
+/// The maximum size of the batches that a filtered read copies at a time, and of its result, unless a single batch is
+/// larger.
+pub const FILTERED_READ_BYTES_MAX: usize = 1 << 20;
+/// The time after which a fetch starts no further filtered read on a shard. Without it, a fetch that scans thousands
+/// of partitions would outlast its client's request timeout.
+pub const FILTERED_FETCH_TIME_MAX: Duration = Duration::from_millis(500);
+/// The size of the copied records that a fetch or share fetch gets even if the `responses` pool is full.
+pub const COPIES_UNCHARGED_BYTES: usize = 128 << 10;
 /// The overhead of one part in a vectored send, expressed as the bytes that the kernel could copy in the same
 /// time.
 pub const SEND_PART_BYTES: usize = 256;

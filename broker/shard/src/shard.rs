@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use broker_filter::Filter;
 use broker_model::activity::Rates;
 use broker_model::config::running::DynamicSettings;
 use broker_model::config::topic_config::TopicConfig;
@@ -52,6 +53,8 @@ pub struct Shard {
     pub validation_limiter: ValidationLimiter,
     /// Lets one request at a time build a large response.
     pub(crate) large_responses: Rc<FairSemaphore>,
+    /// Limits how many reads filter records at the same time.
+    pub(crate) filtered_reads: Rc<FairSemaphore>,
     /// Bounds the in-memory record bytes that are pinned by responses being sent.
     pub pinned_records: Semaphore,
     /// Computes the backoff of parked fetches that were woken but still have too few records.
@@ -67,7 +70,7 @@ pub struct Shard {
 
 /// A partition that this node leads, as resolved from the metadata image.
 pub struct ResolvedPartition {
-    /// The topic ID and partition index.
+    /// The topic ID and partition index. The topic is a view only if the requested operation allows that.
     pub id: PartitionId,
     /// The shard that owns the partition.
     pub shard: ShardId,
@@ -94,6 +97,7 @@ impl Shard {
             ),
             validation_limiter: ValidationLimiter::new(store.large_decompression(), budgets.write_bytes),
             large_responses: FairSemaphore::new(1),
+            filtered_reads: FairSemaphore::new(limits::FILTERED_READS_MAX.count()),
             pinned_records: Semaphore::new(limits::PINNED_RECORDS_BYTES_MAX.get()),
             fetch_backoff: FetchBackoff::default(),
             log_limiter: LogRateLimiter::default(),
@@ -167,6 +171,18 @@ impl Shard {
     /// Returns the partition with this ID, if the shard has a replica of it.
     pub fn partition(&self, id: PartitionId) -> Option<Rc<Partition>> {
         self.partitions.borrow().get(&id).cloned()
+    }
+
+    /// Like [`Self::partition`], but `id` may also belong to a view. The result is then the partition of its source,
+    /// with the filter that every read must apply.
+    pub fn partition_or_source(&self, id: PartitionId) -> Option<(Rc<Partition>, Option<Filter>)> {
+        if let Some(partition) = self.partition(id) {
+            return Some((partition, None));
+        }
+        let image = self.image.borrow();
+        let view = &image.topic_by_id(&id.topic)?.config;
+        let source = image.topic(view.view_source.as_ref()?)?;
+        Some((self.partition(PartitionId { topic: source.id, ..id })?, Some(view.view_filter.clone()?)))
     }
 
     /// Returns the number of partitions on this shard.

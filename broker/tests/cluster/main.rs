@@ -20,6 +20,7 @@ mod queues;
 mod replica_faults;
 #[path = "../support/mod.rs"]
 mod support;
+mod views;
 
 use std::collections::BTreeSet;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};

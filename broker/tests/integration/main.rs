@@ -29,3 +29,4 @@ mod quotas;
 mod shutdown;
 mod streams_groups;
 mod timers;
+mod views;

@@ -66,6 +66,8 @@ pub(super) fn run(args: &CreateQueueArgs) -> Result<(), CliError> {
             replicas: -1,
             // A dead letter may be the only copy of its record.
             configs: vec![format!("{ACCEPTS_DEAD_LETTERS}=true"), "retention.ms=-1".to_owned()],
+            view_of: None,
+            filter: None,
             if_not_exists: true,
             dry_run: false,
         };

@@ -17,6 +17,7 @@ use broker_model::metadata::view::{Access, AccessError, Operation, TopicRef};
 use broker_model::metadata::{internal_topic, topic_name};
 use wire::kafka::{ErrorCode, Str};
 
+use super::views;
 use crate::command::{Command, CommandContext, CommandError, Decision, DecisionResult, Mode};
 use crate::limits::{
     CONFIG_VALUE_BYTES_MAX, CONFIGURED_GROUP_ID_BYTES_MAX, CONFIGURED_GROUPS_MAX, LIST_ELEMENTS_MAX,
@@ -101,6 +102,9 @@ impl Command for AlterConfigs {
             if current.get(name) != Some(value) {
                 resource.check(name, value)?;
             }
+        }
+        if let Resource::Topic(topic) = resource {
+            views::check_change(context, topic, &updated)?;
         }
         if matches!(resource, Resource::Group(_)) {
             let checked = context.config.group.check_timings(|name| updated.get(name)?.trim().parse().ok());

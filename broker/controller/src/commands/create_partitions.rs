@@ -10,6 +10,7 @@ use super::new_partitions::{
     Assignments, bounded_partition_work, check_limits, manual_assignment, partition_records,
     round_robin_assignment,
 };
+use super::views;
 use crate::command::{Command, CommandContext, CommandError, Decision, DecisionResult, Mode};
 
 /// Increases a topic's partition count.
@@ -55,6 +56,7 @@ impl Command for CreatePartitions {
         }
         let added = wanted - current;
         check_limits(context, name, current, added)?;
+        views::check_limit(context, added * image.views_of(name).count())?;
         let factor = topic.partitions.first().map_or(1, |first| first.target_nodes().len());
         let replicas = match &self.assignments {
             Some(assignments) if assignments.len() != added => {

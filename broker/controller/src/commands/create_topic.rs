@@ -17,6 +17,7 @@ use super::new_partitions::{
     Assignments, bounded_partition_work, check_limits, manual_assignment, partition_records,
     round_robin_assignment,
 };
+use super::views;
 use crate::command::{Command, CommandContext, CommandError, Decision, DecisionResult, Mode};
 use crate::random;
 
@@ -99,7 +100,8 @@ pub(super) fn create(context: &mut CommandContext<'_>, topic: &CreateTopic) -> D
         let text = format!("Topic '{name}' collides with existing topic: {other}");
         return Err(CommandError::new(ErrorCode::InvalidTopicException, text));
     }
-    let replicas = assign_replicas(context, topic)?;
+    let is_view = views::is_view(topic);
+    let replicas = if is_view { Assignments::new() } else { assign_replicas(context, topic)? };
     internal_topic::check_partitions(
         name,
         replicas.len(),
@@ -107,6 +109,11 @@ pub(super) fn create(context: &mut CommandContext<'_>, topic: &CreateTopic) -> D
     )
     .map_err(|text| CommandError::new(ErrorCode::PolicyViolation, text))?;
     let overrides = new_overrides(context, topic)?;
+    let (partitions, factor) = if is_view {
+        views::check_new(context, topic, &overrides)?
+    } else {
+        (replicas.len(), replicas.first().map_or(0, |assignment| assignment.nodes.len()))
+    };
     // An older node would treat these as ordinary topics: compact the state of queues, or let clients write.
     let internal_topic = match name {
         topic_name::SHARE_TOPIC => Some((name, WITH_SHARE_GROUPS)),
@@ -121,8 +128,6 @@ pub(super) fn create(context: &mut CommandContext<'_>, topic: &CreateTopic) -> D
         context.mutated_partitions = replicas.len();
     }
     let mut records = vec![Record::Topic { topic: id.0, name: name.to_owned() }];
-    let (partitions, factor) =
-        (replicas.len() as i32, replicas.first().map_or(0, |assignment| assignment.nodes.len()) as i16);
     records.extend(partition_records(context.image, id, None, replicas));
     records.extend(overrides.iter().map(|(name, value)| Record::TopicConfig {
         topic: id.0,
@@ -133,8 +138,8 @@ pub(super) fn create(context: &mut CommandContext<'_>, topic: &CreateTopic) -> D
     let response = CreatedTopic {
         id: if context.mode == Mode::Apply { id } else { Uuid::ZERO },
         name: topic.name.detached(),
-        partitions,
-        replication_factor: factor,
+        partitions: partitions as i32,
+        replication_factor: factor as i16,
         overrides: Arc::new(overrides),
     };
     Ok(Decision { records, response })

@@ -6,6 +6,7 @@ use broker_model::metadata::records::Record;
 use broker_model::metadata::view::{Access, Operation, TopicRef};
 use wire::kafka::{ErrorCode, Str, Uuid};
 
+use super::views;
 use crate::command::{Command, CommandContext, CommandError, Decision, DecisionResult};
 
 /// The topic to delete.
@@ -57,6 +58,7 @@ impl Command for DeleteTopic {
             view.find(topic_ref, Operation::Describe)?;
         }
         let topic = view.find(topic_ref, Operation::Delete)?;
+        views::check_deletion(context, topic)?;
         context.mutated_partitions = topic.partitions.len();
         let records = vec![Record::RemoveTopic { topic: topic.id.0 }];
         Ok(Decision { records, response: DeletedTopic { id: topic.id, name: topic.name.clone() } })

@@ -4,7 +4,7 @@ use std::hash::Hash;
 use std::sync::Arc;
 
 use broker_model::config::BrokerConfig;
-use broker_model::metadata::image::Topic;
+use broker_model::metadata::image::{MetadataImage, Topic};
 use broker_model::metadata::internal_topic;
 use broker_model::metadata::view::{Operation, TopicRef};
 use wire::kafka::Str;
@@ -29,7 +29,7 @@ impl Command for EnsureTopic {
 
     fn decide(&self, context: &mut CommandContext<'_>) -> DecisionResult<CreatedTopic> {
         if let Ok(topic) = context.view().find(TopicRef::Name(&self.0), Operation::Describe) {
-            return Ok(Decision { records: Vec::new(), response: existing(topic) });
+            return Ok(Decision { records: Vec::new(), response: existing(context.image, topic) });
         }
         context.view().authorize_topic(&self.0, Operation::AutoCreate)?;
         create(context, &auto_create_spec(context.config, &self.0))
@@ -45,12 +45,13 @@ fn auto_create_spec(config: &BrokerConfig, name: &Str) -> CreateTopic {
 }
 
 /// Returns the response for a topic that already exists.
-fn existing(topic: &Topic) -> CreatedTopic {
+fn existing(image: &MetadataImage, topic: &Topic) -> CreatedTopic {
+    let partitions = &image.source_of(topic).partitions;
     CreatedTopic {
         id: topic.id,
         name: topic.name.clone(),
-        partitions: topic.partitions.len() as i32,
-        replication_factor: topic.partitions.first().map_or(0, |first| first.replicas.len()) as i16,
+        partitions: partitions.len() as i32,
+        replication_factor: partitions.first().map_or(0, |first| first.replicas.len()) as i16,
         overrides: Arc::clone(&topic.overrides),
     }
 }

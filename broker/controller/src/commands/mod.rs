@@ -14,3 +14,4 @@ pub mod delete_topic;
 pub mod ensure_topic;
 pub mod new_partitions;
 pub mod reassign_partitions;
+mod views;

@@ -7,6 +7,8 @@
 
 use std::collections::HashSet;
 
+use broker_filter::Filter;
+
 /// The type of a setting as reported to clients (`DescribeConfigs` v3, KIP-569).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
@@ -75,6 +77,8 @@ pub enum Check {
     EachOf(&'static [&'static str]),
     /// A non-empty string or list.
     NotEmpty,
+    /// The value must be a [`Filter`].
+    Filter,
 }
 
 /// The level at which a setting is configured, and whether it can be updated dynamically.
@@ -230,6 +234,7 @@ impl Definition {
             Check::EachOf(choices) if !elements(text).all(|element| choices.contains(&element)) => {
                 Err(format!("String must be one of: {}", choices.join(", ")))
             }
+            Check::Filter => Filter::read(Some(text)).map(drop),
             Check::NotEmpty
                 if text.is_empty() || self.kind == Kind::List && elements(text).next().is_none() =>
             {
@@ -251,6 +256,7 @@ impl Definition {
         let description = match (self.kind, self.check) {
             (_, Check::OneOf(choices)) => format!("one of {}", self.supported_choices(choices)),
             (_, Check::EachOf(choices)) => format!("a list of {}", self.supported_choices(choices)),
+            (_, Check::Filter) => "a tag expression or an SQL92 selector".to_owned(),
             (Kind::Boolean, _) => "true or false".to_owned(),
             (Kind::Int, Check::AtLeast(min)) => format!("an integer from {min} to {}", i32::MAX),
             (_, Check::AtLeast(min)) => format!("an integer of at least {min}"),
@@ -344,6 +350,14 @@ impl Setting for String {
     const KIND: Kind = Kind::String;
     fn read(text: Option<&str>) -> Result<Self, String> {
         Ok(text.ok_or("a value is required")?.trim().to_owned())
+    }
+}
+
+impl Setting for Filter {
+    const KIND: Kind = Kind::String;
+    fn read(text: Option<&str>) -> Result<Self, String> {
+        Self::parse(text.ok_or("a value is required")?.trim())
+            .map_err(|error| format!("The filter is invalid {error}"))
     }
 }
 

@@ -21,6 +21,8 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use broker_filter::Filter;
+
 use crate::config::Settings;
 use crate::config::definition::{
     Check, Definition, IgnoredList, InvalidValue, Scope, Synonym, Unsupported, elements, settings,
@@ -192,6 +194,12 @@ settings! {
         /// Whether records are indexed by their key and by their x-keys and x-msg-id headers, so that queries need
         /// not scan the log and commands can name a record by its message ID.
         "index.keys" => index_keys: bool = Some("false"), scope: Scope::Topic;
+        /// Makes a new topic a view: a read-only topic that stores nothing, and shows those records of this other
+        /// topic that match view.filter. It cannot be changed later, and a view has no other settings.
+        "view.source" => view_source: Option<String> = None, scope: Scope::Topic, check: Check::NotEmpty;
+        /// The filter that selects the records of a view, such as tag = 'paid' AND amount > 10. A change applies to
+        /// all later fetches, also of old records.
+        "view.filter" => view_filter: Option<Filter> = None, scope: Scope::Topic, check: Check::Filter;
         /// The durability guaranteed by an acknowledgement. The only supported value is fsync: the record has
         /// been synced to disk. This is independent of the replication factor.
         "durability" => durability: Durability = Some("fsync"), scope: Scope::Topic,

@@ -3,9 +3,12 @@
 //!
 //! Sizes are computed from string lengths and fixed overheads, not measured.
 
+use broker_filter::REGEX_BYTES_MAX;
+
 use crate::config::topic_config::Overrides;
 use crate::metadata::client_quotas::{QuotaEntity, Quotas};
 use crate::metadata::image::Topic;
+use crate::metadata::view_topic::VIEW_FILTER;
 
 /// How many copies of a string can be in memory at once: at startup, one each in the log's bytes, the decoded
 /// records and the image, plus one in the previous image while the next is built.
@@ -19,7 +22,9 @@ const QUOTA_ENTITY_OVERHEAD_BYTES: u64 = 256;
 
 /// Returns the bytes charged for a topic's name and overrides.
 pub(super) fn topic_bytes(topic: &Topic) -> u64 {
-    string_bytes(&topic.name) + overrides_bytes(&topic.overrides)
+    // Each regular expression in a filter follows a tilde, and is held in compiled form.
+    let expressions = topic.overrides.get(VIEW_FILTER).map_or(0, |filter| filter.matches('~').count());
+    string_bytes(&topic.name) + overrides_bytes(&topic.overrides) + (expressions * REGEX_BYTES_MAX) as u64
 }
 
 /// Returns the bytes charged for a group's overrides, or 0 if it has none.

@@ -446,6 +446,7 @@ impl ImageBuilder {
         for partition in &topic.partitions {
             self.image.unregister_partition(partition);
         }
+        self.image.views.remove(&topic);
         self.image.accounted_bytes -= accounting::topic_bytes(&topic);
         self.note_change(TopicChange::Removed(topic));
         Ok(())
@@ -476,6 +477,7 @@ impl ImageBuilder {
         let before = self.image.topics.insert(Arc::clone(&after));
         self.image.accounted_bytes -= before.as_deref().map_or(0, accounting::topic_bytes);
         self.image.accounted_bytes += accounting::topic_bytes(&after);
+        self.image.views.insert(&after);
         if before.is_none() && topic_name::may_collide(&after.name) {
             self.image.by_normalized_name.insert_mut(topic_name::normalized(&after.name), after.name.clone());
         }

@@ -11,6 +11,7 @@ use crate::config::topic_config::{self, Candidate, ConfigSource, Overrides, TOPI
 use crate::ids::NodeId;
 use crate::metadata::image::MetadataImage;
 use crate::metadata::min_isr::MIN_ISR;
+use crate::metadata::view_topic::{VIEW_FILTER, VIEW_SOURCE};
 
 /// One configuration entry of a resource.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -47,6 +48,14 @@ pub struct DescribedSynonym {
 /// Describes all settings of a topic that has these overrides. `min_isr` is the result of
 /// [`MetadataImage::derived_min_isr`] for the topic.
 pub fn topic(image: &MetadataImage, overrides: &Overrides, min_isr: Option<i32>) -> Vec<DescribedConfig> {
+    if overrides.contains_key(VIEW_SOURCE) {
+        view(image, overrides)
+    } else {
+        stored_topic(image, overrides, min_isr)
+    }
+}
+
+fn stored_topic(image: &MetadataImage, overrides: &Overrides, min_isr: Option<i32>) -> Vec<DescribedConfig> {
     image.with_layers(overrides, |layers| {
         let describe = |definition: &'static Definition| {
             let candidates = match min_isr.filter(|_| definition.name == MIN_ISR) {
@@ -74,6 +83,22 @@ pub fn topic(image: &MetadataImage, overrides: &Overrides, min_isr: Option<i32>)
         };
         TOPIC.iter().map(describe).collect()
     })
+}
+
+/// Describes all settings of a view that has these overrides. Tools expect every topic to have a cleanup policy and
+/// the like, so the other settings are reported as read-only defaults, with the values of the source.
+fn view(image: &MetadataImage, overrides: &Overrides) -> Vec<DescribedConfig> {
+    let mut entries = stored_topic(image, overrides, None);
+    let Some(source) = overrides.get(VIEW_SOURCE).and_then(|name| image.topic(name)) else { return entries };
+    let inherited = stored_topic(image, &source.overrides, image.derived_min_isr_of(source));
+    for (entry, inherited) in entries.iter_mut().zip(inherited) {
+        entry.read_only = entry.name != VIEW_FILTER;
+        if !overrides.contains_key(entry.name) {
+            (entry.value, entry.source, entry.synonyms) =
+                (inherited.value, ConfigSource::Default, Vec::new());
+        }
+    }
+    entries
 }
 
 /// Returns the name under which Kafka reports a topic setting's default: that of the broker setting, and only

@@ -30,6 +30,7 @@ use crate::metadata::topic_name;
 use crate::metadata::topic_table::TopicTable;
 use crate::metadata::users::Users;
 use crate::metadata::version::{self, NodeRoles};
+use crate::metadata::view_topic::ViewIndex;
 
 /// The metadata of a topic.
 #[derive(Debug, Clone, PartialEq)]
@@ -40,7 +41,7 @@ pub struct Topic {
     pub name: Str,
     /// Whether this is an internal topic such as `__consumer_offsets`.
     pub internal: bool,
-    /// The partitions, ordered by index.
+    /// The partitions, ordered by index. A [view](super::view_topic) has none.
     pub partitions: Vec<Partition>,
     /// The settings that were set explicitly on the topic.
     pub overrides: Arc<Overrides>,
@@ -150,6 +151,7 @@ pub struct MetadataImage {
     pub(super) initial_version: Option<u8>,
     pub(super) nodes: BTreeMap<NodeId, Node>,
     pub(super) topics: TopicTable,
+    pub(super) views: ViewIndex,
     /// Topic names that contain '.' or '_', keyed by their normalized form, for collision checks.
     pub(super) by_normalized_name: HashTrieMapSync<String, Str>,
     /// Ordered, because logs are allocated, elected and reported in order of id.
@@ -210,6 +212,7 @@ impl MetadataImage {
             initial_version: None,
             nodes: BTreeMap::new(),
             topics: TopicTable::new(),
+            views: ViewIndex::default(),
             by_normalized_name: HashTrieMapSync::new_sync(),
             live_logs: RedBlackTreeMapSync::new_sync(),
             cluster_overrides: no_overrides,
@@ -274,7 +277,8 @@ impl MetadataImage {
     /// Returns the id of the broker that hosts a partition's replica on `node`. The caller must already have
     /// authorized access to the partition.
     pub fn broker_of_replica(&self, topic: &Uuid, index: i32, node: NodeId) -> Option<i32> {
-        Some(self.broker_at(node, self.topic_by_id(topic)?.partition(index)?.replica_on(node)?.slot))
+        let partition = self.source_of(self.topic_by_id(topic)?).partition(index)?;
+        Some(self.broker_at(node, partition.replica_on(node)?.slot))
     }
 
     /// Returns the first broker id of a node, which represents the node in the quorum.

@@ -35,7 +35,7 @@ pub(super) fn check(topic: &str, operation: Operation) -> Result<(), &'static st
         Operation::Describe | Operation::DescribeConfigs | Operation::Read | Operation::AlterConfigs => {
             Ok(())
         }
-        Operation::Create | Operation::AutoCreate => Ok(()),
+        Operation::ListOffsets | Operation::Fetch | Operation::Create | Operation::AutoCreate => Ok(()),
         Operation::Write if is_injected(InjectedBug::ClientsWriteOffsets) => Ok(()),
         Operation::Write => {
             Err("Cannot append to an internal topic: its coordinator stores its state there.")

@@ -22,3 +22,4 @@ mod topic_table;
 pub mod users;
 pub mod version;
 pub mod view;
+pub mod view_topic;

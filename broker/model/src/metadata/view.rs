@@ -29,8 +29,12 @@ pub enum Operation {
     Describe,
     /// Read the topic's configuration.
     DescribeConfigs,
-    /// Fetch records or commit offsets.
+    /// Look up offsets and leader epochs. Unlike [`Self::Describe`], this finds the partitions of a view.
+    ListOffsets,
+    /// Commit offsets, or read records in any other way than by a fetch.
     Read,
+    /// Fetch records. Unlike [`Self::Read`], this finds the partitions of a view, so its filter must be applied.
+    Fetch,
     /// Produce records.
     Write,
     /// Delete records.
@@ -51,9 +55,9 @@ impl Operation {
     /// Returns the ACL operation that this requires.
     fn access(self) -> Access {
         match self {
-            Self::Describe => Access::Describe,
+            Self::Describe | Self::ListOffsets => Access::Describe,
             Self::DescribeConfigs => Access::DescribeConfigs,
-            Self::Read => Access::Read,
+            Self::Read | Self::Fetch => Access::Read,
             Self::Write => Access::Write,
             Self::DeleteRecords | Self::Delete => Access::Delete,
             Self::Create | Self::AutoCreate => Access::Create,
@@ -102,6 +106,18 @@ impl AccessError {
     /// The ACLs deny the operation on a topic.
     pub const TOPIC: AccessError =
         AccessError { code: ErrorCode::TopicAuthorizationFailed, message: "Topic authorization failed." };
+    /// The topic is a [view](super::view_topic), and the operation needs partitions of its own.
+    pub const VIEW: AccessError = AccessError {
+        code: ErrorCode::InvalidTopicException,
+        message: "The topic is a view, which is read-only and has no partitions of its own. Use its source \
+                  (view.source) instead.",
+    };
+    /// A share group names a [view](super::view_topic).
+    pub const SHARED_VIEW: AccessError = AccessError {
+        code: ErrorCode::InvalidRequest,
+        message: "A share group cannot consume a view. Subscribe to its source (view.source) instead, and set \
+                  share.filter on the group.",
+    };
     const GROUP: AccessError =
         AccessError { code: ErrorCode::GroupAuthorizationFailed, message: "Group authorization failed." };
     const CLUSTER: AccessError =
@@ -209,17 +225,34 @@ impl<'a> View<'a> {
     /// Looks up a topic and authorizes `operation` on it.
     pub fn find(self, topic: TopicRef<'_>, operation: Operation) -> Result<&'a Arc<Topic>, AccessError> {
         let topic = self.find_authorized(topic, operation)?;
+        let changes_logs =
+            matches!(operation, Operation::Write | Operation::DeleteRecords | Operation::CreatePartitions);
+        if changes_logs && topic.is_view() {
+            return Err(AccessError::VIEW);
+        }
         check_internal(&topic.name, operation).map(|()| topic)
     }
 
     /// Looks up a partition and authorizes the operation on its topic.
+    ///
+    /// If the topic is a [view](super::view_topic), the result is the view with the partition of its source. Only
+    /// [`Operation::Fetch`] and [`Operation::ListOffsets`] get that far, so no other request can use a permission on
+    /// a view to reach its source.
     pub fn find_partition(
         self,
         request: PartitionAccess<'_>,
     ) -> Result<(&'a Arc<Topic>, &'a Partition), AccessError> {
         let topic = self.find_authorized(request.topic, request.operation)?;
-        let partition = topic.partition(request.index).ok_or(AccessError::UNKNOWN)?;
+        if topic.is_view() && !matches!(request.operation, Operation::Fetch | Operation::ListOffsets) {
+            return Err(AccessError::VIEW);
+        }
+        let partition = self.partitions_of(topic).get(request.index as usize).ok_or(AccessError::UNKNOWN)?;
         check_internal(&topic.name, request.operation).map(|()| (topic, partition))
+    }
+
+    /// Returns the partitions that consumers of a topic see, which for a view are those of its source.
+    pub fn partitions_of(self, topic: &'a Topic) -> &'a [Partition] {
+        &self.image.source_of(topic).partitions
     }
 
     /// Returns the topics in name order, starting at `name`.

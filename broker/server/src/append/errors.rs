@@ -3,6 +3,7 @@
 //! Many responses can queue behind one that is not being read, and a small request can cause many errors.
 //! Errors are therefore stored compactly and their messages are formatted only on demand.
 
+use broker_model::metadata::view::AccessError;
 use broker_shard::error_codes::AppendError;
 use broker_shard::validate::{Rejection, RejectionReason};
 use wire::kafka::error_code::ErrorCode;
@@ -28,6 +29,7 @@ pub struct PartitionError {
 #[derive(Debug)]
 enum ErrorDetail {
     CodeOnly,
+    Forbidden(&'static str),
     Rejected(RejectionReason),
     Failed(Box<AppendError>),
 }
@@ -41,6 +43,12 @@ impl From<RoutingError> for PartitionError {
             log_start_offset: -1,
             leader,
         }
+    }
+}
+
+impl From<AccessError> for PartitionError {
+    fn from(AccessError { code, message }: AccessError) -> PartitionError {
+        PartitionError { detail: ErrorDetail::Forbidden(message), ..RoutingError::from(code).into() }
     }
 }
 
@@ -72,6 +80,7 @@ impl PartitionError {
     pub fn message(&self) -> Option<String> {
         match &self.detail {
             ErrorDetail::CodeOnly => None,
+            ErrorDetail::Forbidden(message) => Some((*message).to_owned()),
             ErrorDetail::Rejected(reason) => Some(reason.to_string()),
             ErrorDetail::Failed(error) => error.message(),
         }
@@ -90,7 +99,7 @@ impl PartitionError {
     /// Returns the heap bytes that the error retains.
     pub(super) fn retained_bytes(&self) -> usize {
         match &self.detail {
-            ErrorDetail::CodeOnly => 0,
+            ErrorDetail::CodeOnly | ErrorDetail::Forbidden(_) => 0,
             ErrorDetail::Rejected(reason) => size_of_val(reason.records()),
             ErrorDetail::Failed(error) => size_of_val(&**error),
         }

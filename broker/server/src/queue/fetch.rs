@@ -16,6 +16,7 @@ use broker_model::ids::ShardId;
 use broker_model::metadata::client_quotas::Quota;
 use broker_model::metadata::view::Access;
 use broker_shard::PartitionId;
+use broker_shard::limits::COPIES_UNCHARGED_BYTES;
 use bytes::Bytes;
 use futures_channel::oneshot;
 use futures_util::StreamExt;
@@ -30,8 +31,7 @@ use super::sessions::SessionView;
 use super::{AcquireLimits, Delivery, Queue, find};
 use crate::context::Context;
 use crate::limits::{
-    PARTITIONS_PER_YIELD, QUEUE_DELIVERY_BYTES_MAX, QUEUE_DELIVERY_UNCHARGED_BYTES, QUEUE_ERROR_DELAY,
-    QUEUE_LOOKUP_TIMEOUT,
+    PARTITIONS_PER_YIELD, QUEUE_DELIVERY_BYTES_MAX, QUEUE_ERROR_DELAY, QUEUE_LOOKUP_TIMEOUT,
 };
 use crate::peer::Caller;
 use crate::route::Reach;
@@ -306,14 +306,12 @@ async fn acquire_charged(
     context: &Context,
     queue: &Queue,
     consumer: &Consumer,
-    mut limits: AcquireLimits,
+    limits: AcquireLimits,
 ) -> Result<Delivery, ErrorCode> {
-    let (memory, mut reservation) = (&context.shard.memory, None);
-    while reservation.is_none() && limits.bytes_max > QUEUE_DELIVERY_UNCHARGED_BYTES {
-        reservation = memory.responses().try_reserve(limits.client, limits.bytes_max);
-        limits.bytes_max /= if reservation.is_some() { 1 } else { 2 };
-    }
-    let mut delivery = queue.acquire(&consumer.name, limits).await?;
+    let memory = &context.shard.memory;
+    let (bytes_max, reservation) =
+        memory.reserve_copies(limits.client, limits.bytes_max, COPIES_UNCHARGED_BYTES);
+    let mut delivery = queue.acquire(&consumer.name, AcquireLimits { bytes_max, ..limits }).await?;
     let bytes = delivery.bytes();
     if let Some((mut reservation, last)) = reservation.zip(delivery.batches.last_mut()) {
         reservation.force_resize(bytes.min(reservation.bytes()));

@@ -83,6 +83,7 @@ async fn query_lags(
             continue;
         };
         if let Ok(topic) = image.operator_view().find(TopicRef::Name(&key.topic), Operation::Describe)
+            && let topic = image.source_of(topic)
             && let Some(leader) = topic.partition(key.partition).and_then(|partition| leader_of(&image, partition))
             // Nodes at an older cluster version do not accept these calls.
             && image.supports_transactions()

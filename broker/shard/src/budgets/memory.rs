@@ -9,7 +9,7 @@
 use std::rc::Rc;
 
 use broker_model::metrics::MemoryUse;
-use reactor::resource::MemoryPool;
+use reactor::resource::{ClientKey, MemoryPool, Reservation};
 
 use super::part_lists::PartLists;
 use crate::limits::Budgets;
@@ -48,6 +48,23 @@ impl ShardMemory {
     pub fn responses(&self) -> &Rc<MemoryPool> {
         self.reads.apply_releases();
         &self.responses
+    }
+
+    /// Reserves memory in the `responses` pool for up to `bytes_max` bytes of copied records, and returns how many
+    /// may be copied. That is fewer if the pool is short of memory. Up to `uncharged_bytes` need no reservation.
+    pub fn reserve_copies(
+        &self,
+        client: ClientKey,
+        mut bytes_max: usize,
+        uncharged_bytes: usize,
+    ) -> (usize, Option<Reservation>) {
+        while bytes_max > uncharged_bytes {
+            if let Some(reservation) = self.responses().try_reserve(client, bytes_max) {
+                return (bytes_max, Some(reservation));
+            }
+            bytes_max /= 2;
+        }
+        (bytes_max, None)
     }
 
     /// Returns the usage of every pool.

@@ -84,6 +84,12 @@ impl Partition {
                 && is_injected(InjectedBug::FollowerShowsHidden))
     }
 
+    /// Returns whether a read has records to examine, which it may have to leave out.
+    pub(crate) fn must_filter(&self, spec: &ReadSpec, filter: Option<&Filter>) -> bool {
+        (filter.is_some() || self.has_flagged_batches_from(spec.fetch_offset))
+            && spec.fetch_offset < self.visible_end(spec.isolation).0
+    }
+
     /// Like [`Self::read_stored`], but returns only the records that are visible and match `filter`.
     pub(super) async fn read_visible(
         &self,
@@ -121,7 +127,7 @@ impl Partition {
             if !visible.bytes.is_empty() {
                 return ReadOutcome {
                     bytes: visible.bytes.len(),
-                    parts: vec![ReadPart::Memory(visible.bytes.into())],
+                    parts: vec![ReadPart::Memory(visible.bytes.into_boxed_slice().into())],
                     first_batch_bytes: visible.first_batch_bytes,
                     position: None,
                     is_truncated: visible.end < visible_end,

@@ -18,7 +18,7 @@ use crate::error_codes::storage_error_code;
 /// The parameters of a fetch for one partition.
 #[derive(Debug, Clone, Copy)]
 pub struct ReadSpec {
-    /// The partition to read.
+    /// The partition to read, which may belong to a view.
     pub id: PartitionId,
     /// The first offset to read.
     pub fetch_offset: i64,
@@ -194,7 +194,7 @@ impl Partition {
         if spec.fetch_offset >= self.visible_end(spec.isolation).0 || bytes_max == 0 {
             return self.empty_outcome();
         }
-        if filter.is_some() || self.has_flagged_batches_from(spec.fetch_offset) {
+        if self.must_filter(spec, filter) {
             // Boxed to keep the future of every connection small.
             return Box::pin(self.read_visible(spec, bytes_max, filter)).await;
         }

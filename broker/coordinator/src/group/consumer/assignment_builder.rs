@@ -145,6 +145,10 @@ impl AssignmentBuilder {
                 consume_budget(budget, 4).await;
                 remaining = remaining.checked_sub(1)?;
                 let Some((id, count)) = self.catalog.find_topic(name) else { continue };
+                // A view has no queues. A member can have subscribed to its name before it was created.
+                if self.group_type == GroupType::Share && self.catalog.is_view(name) {
+                    continue;
+                }
                 let (_, classes) = topics.entry(id).or_insert((count, Vec::new()));
                 if classes.last() != Some(&class) {
                     classes.push(class);

@@ -9,6 +9,10 @@ pub trait Catalog {
     fn version(&self) -> u64;
     /// Returns the ID and partition count of the named topic.
     fn find_topic(&self, name: &str) -> Option<(Uuid, usize)>;
+    /// Returns whether the named topic is a view.
+    fn is_view(&self, _name: &str) -> bool {
+        false
+    }
     /// Returns the name of the topic with this ID.
     fn topic_name(&self, id: &Uuid) -> Option<&Str>;
     /// Returns the value of a per-group configuration override, if one is set.
@@ -21,7 +25,11 @@ impl Catalog for MetadataImage {
     }
 
     fn find_topic(&self, name: &str) -> Option<(Uuid, usize)> {
-        self.topic(name).map(|topic| (topic.id, topic.partitions.len()))
+        self.topic(name).map(|topic| (topic.id, self.source_of(topic).partitions.len()))
+    }
+
+    fn is_view(&self, name: &str) -> bool {
+        self.topic(name).is_some_and(|topic| topic.is_view())
     }
 
     fn topic_name(&self, id: &Uuid) -> Option<&Str> {

@@ -6,7 +6,7 @@ use broker_coordinator::group::consumer::{GroupError, GroupType, check_heartbeat
 use broker_coordinator::runtime::Token;
 use broker_coordinator::{GroupCoordinator, Reply};
 use broker_model::metadata::version::WITH_CONSUMER_GROUPS;
-use broker_model::metadata::view::{Access, Operation, Resource, View};
+use broker_model::metadata::view::{Access, AccessError, Operation, Resource, TopicRef, View};
 use broker_model::session::Session;
 use broker_shard::codec_yield::CodecYield;
 use reactor::YieldBudget;
@@ -117,6 +117,9 @@ async fn validate_heartbeat(
     }
     check_heartbeat(request.header.api_version, body)?;
     check_topics(view, body.subscribed_topic_names.iter().flatten()).await?;
+    if group_type == GroupType::Share {
+        check_no_views(view, body.subscribed_topic_names.iter().flatten()).await?;
+    }
     let Some(regex) = body.subscribed_topic_regex.clone().filter(|regex| !regex.is_empty()) else {
         return Ok(());
     };
@@ -136,6 +139,19 @@ pub(super) async fn check_topics(view: View<'_>, names: impl Iterator<Item = &St
     let mut budget = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
     for name in names {
         view.authorize_topic(name, Operation::Describe).map_err(|denied| denied.code)?;
+        budget.step().await;
+    }
+    Ok(())
+}
+
+/// Checks that none of the topics that a share group subscribes to is a view.
+async fn check_no_views(view: View<'_>, names: impl Iterator<Item = &Str>) -> Result<(), GroupError> {
+    let mut budget = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
+    for name in names {
+        if view.find(TopicRef::Name(name), Operation::Describe).is_ok_and(|topic| topic.is_view()) {
+            let AccessError { code, message } = AccessError::SHARED_VIEW;
+            return Err(GroupError::new(code, format!("Invalid topic '{name}': {message}")));
+        }
         budget.step().await;
     }
     Ok(())

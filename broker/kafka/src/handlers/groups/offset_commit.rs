@@ -229,10 +229,11 @@ async fn resolve_topic(
     let known = image.view_for(session).unaudited().find(topic_ref(&topic, by_id), Operation::Read).ok()?;
     topic.name = known.name.clone();
     topic.topic_id = known.id;
+    let source = image.source_of(known);
     let mut budget = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
     for partition in std::mem::take(&mut topic.partitions).into_iter().rev() {
         let index = partition.partition_index;
-        if known.partition(index).is_some() && seen.insert((known.id, index)) {
+        if source.partition(index).is_some() && seen.insert((known.id, index)) {
             topic.partitions.push(partition);
         }
         budget.step().await;

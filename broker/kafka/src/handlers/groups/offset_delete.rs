@@ -51,7 +51,9 @@ async fn resolve_topic(view: View<'_>, requested: OffsetDeleteRequestTopic) -> O
     let topic = view.find(TopicRef::Name(&requested.name), Operation::Read);
     let partitions = requested.partitions.iter().map(|partition| {
         let code = match topic {
-            Ok(topic) if topic.partition(partition.partition_index).is_some() => ErrorCode::None,
+            Ok(topic) if (partition.partition_index as usize) < view.partitions_of(topic).len() => {
+                ErrorCode::None
+            }
             Ok(_) => ErrorCode::UnknownTopicOrPartition,
             Err(denied) => denied.code,
         };

@@ -372,7 +372,8 @@ fn find_readable(
     name: &str,
 ) -> Result<(Uuid, usize), AccessError> {
     context.shard.with_view(&request.session, |view| {
-        view.find(TopicRef::Name(name), Operation::Read).map(|topic| (topic.id, topic.partitions.len()))
+        let topic = view.find(TopicRef::Name(name), Operation::Read)?;
+        if topic.is_view() { Err(AccessError::SHARED_VIEW) } else { Ok((topic.id, topic.partitions.len())) }
     })
 }
 

@@ -8,7 +8,7 @@ use std::rc::Rc;
 
 use broker_model::ids::ShardId;
 use broker_model::metadata::topic_name;
-use broker_model::metadata::view::{Operation, PartitionAccess, TopicRef};
+use broker_model::metadata::view::{AccessError, Operation, PartitionAccess, TopicRef};
 use broker_shard::PartitionId;
 use broker_shard::partition::Partition;
 use futures_util::future::join_all;
@@ -77,7 +77,10 @@ pub async fn handle(
 impl Plan {
     async fn add(&mut self, context: &Context, request: &IncomingRequest, requested: TopicRequest) {
         let (topic, invalid) = (TopicRef::Name(&requested.name), topic_name::check(&requested.name).err());
-        let denied = context.shard.image().view_for(&request.session).find(topic, Operation::Read).err();
+        let denied = context.shard.with_view(&request.session, |view| {
+            view.find(topic, Operation::Read)
+                .map_or_else(Some, |topic| topic.is_view().then_some(AccessError::VIEW))
+        });
         let mut partitions = Vec::with_capacity(requested.partition_indexes.len());
         let mut yield_budget = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
         for index in requested.partition_indexes.iter().copied() {

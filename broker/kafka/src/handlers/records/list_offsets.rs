@@ -133,7 +133,8 @@ async fn list_boundaries(
         let OffsetQuery::Boundary(boundary) = query(requested.timestamp, version)? else {
             return Err(ErrorCode::UnknownServerError);
         };
-        let lookup = PartitionAccess { topic: TopicRef::Name(topic), index, operation: Operation::Describe };
+        let lookup =
+            PartitionAccess { topic: TopicRef::Name(topic), index, operation: Operation::ListOffsets };
         let target = context.resolve(&request.session, lookup).map_err(|error| error.code)?;
         Ok((target, (requested.current_leader_epoch, boundary, isolation)))
     };
@@ -182,7 +183,8 @@ impl OffsetSearch<'_> {
         if is_search(query) && reactor::now() >= self.deadline.get() {
             return Err(ErrorCode::RequestTimedOut);
         }
-        let lookup = PartitionAccess { topic: TopicRef::Name(topic), index, operation: Operation::Describe };
+        let lookup =
+            PartitionAccess { topic: TopicRef::Name(topic), index, operation: Operation::ListOffsets };
         // Dropping the sender cancels the search on the owning shard.
         let (_interest, canceled) = oneshot::channel::<()>();
         let (session, isolation) = (&self.request.session, self.isolation);

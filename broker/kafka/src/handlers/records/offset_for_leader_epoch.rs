@@ -84,7 +84,7 @@ fn partition_lookup<'a>(topic: &'a str, requested: &OffsetForLeaderPartition) ->
     PartitionAccess {
         topic: TopicRef::Name(topic),
         index: requested.partition,
-        operation: Operation::Describe,
+        operation: Operation::ListOffsets,
     }
 }
 

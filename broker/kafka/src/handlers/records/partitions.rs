@@ -1,5 +1,7 @@
 //! Helpers for APIs that query many partitions. Each query is routed to the owning shard, and the results are
 //! returned in request order.
+//!
+//! A query of a view runs on its source, without the filter. It must therefore not return records.
 
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap};
@@ -36,7 +38,8 @@ where
     let target = context.resolve(session, requested).map_err(|error| error.code)?;
     context
         .on_shard(target.shard, move |owner| async move {
-            let partition = owner.shard.partition(target.id).ok_or(ErrorCode::NotLeaderOrFollower)?;
+            let (partition, _) =
+                owner.shard.partition_or_source(target.id).ok_or(ErrorCode::NotLeaderOrFollower)?;
             work(partition).await
         })
         .await
@@ -73,8 +76,8 @@ where
             let mut found = Vec::with_capacity(requested.len());
             let mut yield_budget = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
             for (index, id, argument) in requested {
-                let partition = owner.shard.partition(id).ok_or(ErrorCode::NotLeaderOrFollower);
-                found.push((index, partition.and_then(|partition| query(&partition, argument))));
+                let partition = owner.shard.partition_or_source(id).ok_or(ErrorCode::NotLeaderOrFollower);
+                found.push((index, partition.and_then(|(partition, _)| query(&partition, argument))));
                 yield_budget.step().await;
             }
             found

@@ -207,7 +207,8 @@ fn fetch_error_code(cause: ErrorCode) -> ErrorCode {
         | ErrorCode::UnknownTopicOrPartition
         | ErrorCode::KafkaStorageError
         | ErrorCode::CorruptMessage => cause,
-        ErrorCode::GroupIdNotFound => ErrorCode::UnknownTopicOrPartition,
+        // The latter means a view, which has no queues.
+        ErrorCode::GroupIdNotFound | ErrorCode::InvalidTopicException => ErrorCode::UnknownTopicOrPartition,
         _ => ErrorCode::NotLeaderOrFollower,
     }
 }

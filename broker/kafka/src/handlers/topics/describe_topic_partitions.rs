@@ -68,7 +68,7 @@ pub async fn handle(
         remaining -= described.partitions.len();
         let next_partition = first_partition + described.partitions.len() as i32;
         topics.push(described);
-        if (next_partition as usize) < topic.partitions.len() {
+        if (next_partition as usize) < view.partitions_of(topic).len() {
             next_cursor = Some(Cursor { topic_name: name, partition_index: next_partition });
             break;
         }
@@ -121,7 +121,7 @@ fn describe(
     first_partition: i32,
     limit: usize,
 ) -> DescribeTopicPartitionsResponseTopic {
-    let partitions = topic.partitions.iter().skip(first_partition as usize).take(limit);
+    let partitions = image.source_of(topic).partitions.iter().skip(first_partition as usize).take(limit);
     DescribeTopicPartitionsResponseTopic {
         error_code: 0,
         name: Some(topic.name.clone()),

@@ -58,6 +58,9 @@ pub async fn handle(
                         messages.add(|| format!("Unknown election type {election_type}")),
                     ),
                     Err(denied) => (denied.code, messages.add(|| format!("No such topic as {name}"))),
+                    Ok(None) if topic.is_ok_and(|topic| topic.is_view()) => {
+                        partition_changes::view_error(&mut messages)
+                    }
                     Ok(None) => (
                         ErrorCode::UnknownTopicOrPartition,
                         messages.add(|| format!("No such partition as {name}-{index}")),
@@ -85,15 +88,13 @@ pub async fn handle(
         reactor::yield_if_needed().await;
     }
     drop(image);
-    let deadline = wait_for_clean_elections(context, &mut changes).await + election_timeout(body.timeout_ms);
+    let mut deadline =
+        wait_for_clean_elections(context, &mut changes).await + election_timeout(body.timeout_ms);
     let outcomes = partition_changes::propose(context, request, &changes).await?;
     let item_count = results.iter().map(|topic| 1 + topic.partition_result.len()).sum();
-    let parked = request.park_for_disk(context, item_count);
-    let deadline = if let ParkResult::NoCapacity { deadline: park_deadline } = parked {
-        deadline.min(park_deadline)
-    } else {
-        deadline
-    };
+    if let ParkResult::NoCapacity { deadline: park_deadline } = request.park_for_disk(context, item_count) {
+        deadline = deadline.min(park_deadline);
+    }
     for (((topic_position, partition_position), (topic, index, _)), outcome) in
         changes.into_iter().zip(outcomes)
     {

@@ -62,7 +62,7 @@ pub async fn handle(
             let mut partitions = 0;
             yielding::for_each(requested, |requested| {
                 partitions += find(image.view_for(&request.session), requested)
-                    .map_or(0, |topic| topic.partitions.len());
+                    .map_or(0, |topic| image.source_of(topic).partitions.len());
             })
             .await;
             // Do not keep an outdated image alive while waiting.
@@ -92,6 +92,13 @@ pub async fn handle(
                 topic.topic_authorized_operations =
                     image.view_for(&request.session).authorized_operations(Resource::Topic, name);
             }
+        })
+        .await;
+    }
+    if body.mark_views {
+        yielding::for_each(&mut response.topics, |topic| {
+            let found = image.operator_view().find(TopicRef::Id(topic.topic_id), Operation::Describe);
+            topic.is_view = topic.error_code == 0 && found.is_ok_and(|found| found.is_view());
         })
         .await;
     }
@@ -134,7 +141,8 @@ async fn await_failover(context: &Context, session: &Session, requested: &[Metad
     };
     let (image, mut seen, mut last) = (context.shard.image(), HashSet::new(), None);
     for requested in requested {
-        if let Some(topic) = find(image.view_for(session), requested).filter(|topic| seen.insert(topic.id)) {
+        let source = find(image.view_for(session), requested).map(|topic| image.source_of(topic));
+        if let Some(topic) = source.filter(|topic| seen.insert(topic.id)) {
             yielding::for_each(&topic.partitions, |partition| {
                 let id = PartitionId { topic: topic.id, index: partition.index };
                 last = replica_manager.is_failing_over(partition).then_some(id).or(last);
@@ -261,9 +269,10 @@ fn unknown_topic_code(name: &str) -> ErrorCode {
 }
 
 async fn describe(brokers: &Brokers, image: &MetadataImage, topic: &Topic) -> MetadataResponseTopic {
-    let mut partitions = Vec::with_capacity(topic.partitions.len());
+    let source = image.source_of(topic);
+    let mut partitions = Vec::with_capacity(source.partitions.len());
     let mut yield_budget = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
-    for state in &topic.partitions {
+    for state in &source.partitions {
         partitions.push(describe_partition(brokers, image, state));
         yield_budget.step().await;
     }

@@ -2,13 +2,20 @@
 
 use broker_controller::command::{self, Mode};
 use broker_controller::commands::reassign_partitions::{PartitionAction, ReassignPartitions};
-use wire::kafka::Uuid;
+use broker_model::metadata::view::AccessError;
+use wire::kafka::{ErrorCode, Str, Uuid};
 
+use crate::handlers::error_messages::ErrorMessages;
 use crate::handlers::{Context, IncomingRequest, RequestError};
 use crate::limits;
 
 /// The position of a partition in the response: its topic's index, and its index within that topic.
 pub(super) type ResponseIndex = (usize, usize);
+
+/// Returns the error for a partition of a view, which has no replicas or leader of its own to change.
+pub(super) fn view_error(messages: &mut ErrorMessages) -> (ErrorCode, Option<Str>) {
+    (AccessError::VIEW.code, messages.add(|| AccessError::VIEW.message.to_owned()))
+}
 
 /// Proposes the changes and returns the result of each, in order.
 pub(super) async fn propose(

@@ -50,6 +50,9 @@ pub async fn alter(
                 (Err(denied), _) => {
                     (denied.code, messages.add(|| format!("Unable to find a topic named {name}.")))
                 }
+                (Ok(None), _) if topic.is_ok_and(|topic| topic.is_view()) => {
+                    partition_changes::view_error(&mut messages)
+                }
                 (Ok(None), _) => (
                     ErrorCode::UnknownTopicOrPartition,
                     messages.add(|| format!("Unable to find partition {name}:{index}.")),

@@ -1,0 +1,81 @@
+//! Bounds the memory and time of the reads that filter records: those of views, and those of logs with hidden
+//! records.
+//!
+//! Unlike other reads, they copy records. A shard runs only a few at a time, each in steps of limited size, which
+//! bounds their scratch memory. Their results cannot be read again from a log position, so they are charged to the
+//! `responses` pool until they are sent. A client that has used its share of the pool gets smaller responses.
+
+use broker_filter::Filter;
+use reactor::Instant;
+use storage::ReadPart;
+
+use crate::limits;
+use crate::partition::{Partition, ReadOutcome, ReadSpec};
+use crate::shard::Shard;
+
+/// What the filtered reads of one fetch have used on this shard.
+#[derive(Default)]
+pub(super) struct FilteredReads {
+    /// When the first of them started.
+    started: Option<Instant>,
+    /// The size of their results that is not charged to a pool.
+    uncharged_bytes: usize,
+}
+
+impl Shard {
+    /// Like [`Partition::read_matching`], but within the shard's limits if the read has records to filter.
+    pub(super) async fn read_partition(
+        &self,
+        partition: &Partition,
+        filter: Option<&Filter>,
+        spec: &ReadSpec,
+        bytes_max: usize,
+        earlier: &mut FilteredReads,
+    ) -> ReadOutcome {
+        if bytes_max > 0 && partition.must_filter(spec, filter) {
+            // Boxed to keep the future of every connection small.
+            return Box::pin(self.read_filtered(partition, filter, spec, bytes_max, earlier)).await;
+        }
+        partition.read_matching(spec, bytes_max, filter).await
+    }
+
+    async fn read_filtered(
+        &self,
+        partition: &Partition,
+        filter: Option<&Filter>,
+        spec: &ReadSpec,
+        bytes_max: usize,
+        earlier: &mut FilteredReads,
+    ) -> ReadOutcome {
+        if earlier.started.is_some_and(|started| started.elapsed() >= limits::FILTERED_FETCH_TIME_MAX) {
+            return partition.omitted_outcome();
+        }
+        earlier.started.get_or_insert_with(reactor::now);
+        let _permit = self.filtered_reads.acquire(spec.reader).await;
+        let (bytes_max, reservation) = self.memory.reserve_copies(
+            spec.reader,
+            bytes_max.min(limits::FILTERED_READ_BYTES_MAX),
+            limits::COPIES_UNCHARGED_BYTES.saturating_sub(earlier.uncharged_bytes),
+        );
+        if bytes_max == 0 {
+            return partition.omitted_outcome();
+        }
+        let mut outcome = partition.read_matching(spec, bytes_max, filter).await;
+        let (bytes, mut charged_bytes) = (outcome.counted_bytes(), 0);
+        if let (Some(mut reservation), [ReadPart::Memory(copy)]) = (reservation, outcome.parts.as_mut_slice())
+            && bytes > 0
+        {
+            // This can fail only for a single batch above `bytes_max`.
+            let _ = reservation.try_resize(bytes);
+            charged_bytes = reservation.bytes();
+            *copy = self.memory.reads.attach(reservation, std::mem::take(copy));
+        }
+        // A consumer needs one whole batch to make progress, whatever its size, but not a second one.
+        if earlier.uncharged_bytes > 0 && bytes > bytes_max.max(charged_bytes) {
+            outcome.omit_records();
+        } else {
+            earlier.uncharged_bytes += bytes - charged_bytes;
+        }
+        outcome
+    }
+}
