@@ -254,6 +254,10 @@ fn open_segments(data: &Path, copier: &mut Copier) -> Result<Vec<(PathBuf, Sourc
             if name.to_str().is_none_or(|text| text.contains(char::is_control)) || data.join(&name).is_dir() {
                 continue;
             }
+            // The broker rebuilds its caches. They are not frozen, and may be ahead of the records in the backup.
+            if name.file_name().and_then(|name| name.to_str()).is_some_and(storage::is_cache_file_name) {
+                continue;
+            }
             match copier.open(&data.join(&name)) {
                 // The topic was deleted, or no checkpoint references the file.
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
