@@ -224,6 +224,19 @@ reactor::metrics! {
         mutation_throttle_us: Counter => Connections Summed "corelane_mutation_throttle_seconds_total"
             "time that clients were throttled for exceeding `controller_mutation_rate`"
             "grows unexpectedly: `corelane quota list` shows the configured quotas";
+        key_index_bytes: Gauge => Storage Summed "corelane_key_index_bytes"
+            "size of the files of the key indexes of this node's replicas"
+            "";
+        key_index_backlog: Gauge => Storage Summed "corelane_key_index_backlog_records"
+            "committed records on this node that are not in their key index yet; queries scan them"
+            "stays high: the shards are saturated, the disk is full, or a log cannot be read";
+        key_scanned_records: Counter => Storage Summed "corelane_key_lookup_scanned_records_total"
+            "records that queries by key or message ID read because no key index covered them"
+            "grows quickly: set `index.keys=true` on the queried topics, or check the backlog";
+        key_index_rebuilds: Counter => Storage Summed "corelane_key_index_rebuilds_total"
+            "times that a key index was discarded because a file was missing or corrupt, or committed \
+             records were truncated"
+            "grows: the warning in the log names the partition and the cause";
         received_bytes: Counter => Traffic Summed "corelane_received_bytes_total"
             "request bytes received"
             "";

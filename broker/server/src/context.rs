@@ -29,6 +29,7 @@ use crate::append;
 use crate::append::call::ProduceCall;
 use crate::client_keys::ClientKeyHasher;
 use crate::dedup::Deduplication;
+use crate::key_index::KeyIndexes;
 use crate::limits;
 use crate::monitor::Monitor;
 use crate::net::bulk::BulkLimiter;
@@ -64,6 +65,8 @@ pub struct Context {
     pub timers: Timers,
     /// The recent message IDs of the partitions that this shard leads.
     pub deduplication: Deduplication,
+    /// The key indexes of this shard's replicas.
+    pub key_indexes: KeyIndexes,
     /// The shutdown signal. Once it is set, requests no longer wait for timeouts.
     pub stopping: ShutdownSignal,
     /// The static configuration, as read at startup.

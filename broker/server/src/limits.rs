@@ -199,6 +199,21 @@ pub const TIMERS_PER_RUN: Knob = Knob::new("TIMERS_PER_RUN", 65_536, 1..16);
 pub const BUFFERED_TIMERS_PER_SHARD_MAX: usize = 1 << 20;
 /// The size of the log that a replica replays between two snapshots of its timers.
 pub const TIMER_SNAPSHOT_AFTER_BYTES: Knob = Knob::new("TIMER_SNAPSHOT_AFTER_BYTES", 64 << 20, 1..4_096);
+/// The number of words of a record's `x-keys` header that count as keys.
+pub const HEADER_KEYS_PER_RECORD_MAX: usize = 256;
+/// The number of entries that a key index buffers in memory, at 8 bytes each, before it writes them to a file.
+pub const KEYS_PER_RUN: Knob = Knob::new("KEYS_PER_RUN", 32_768, 1..16);
+/// The number of buffered entries on a shard above which its key indexes write smaller files.
+pub const BUFFERED_KEYS_PER_SHARD_MAX: usize = 1 << 20;
+/// The maximum number of entries in a file of a key index. It bounds the time and the disk space for one merge.
+pub const KEYS_PER_MERGED_RUN_MAX: u64 = 32 << 20;
+/// The size of the log that a replica indexes between two snapshots of its key index, if it writes no other file.
+pub const KEY_INDEX_SNAPSHOT_AFTER_BYTES: Knob =
+    Knob::new("KEY_INDEX_SNAPSHOT_AFTER_BYTES", 64 << 20, 1..4_096);
+/// The number of replicas on a shard that read their logs for the key index at the same time.
+pub const KEY_INDEX_READS_MAX: u64 = 4;
+/// The number of key indexes on a shard that merge files or write a snapshot at the same time.
+pub const KEY_INDEX_MERGES_MAX: u64 = 3;
 /// The number of message IDs on a shard, at up to 57 bytes each, above which deduplication windows are shortened.
 pub const MESSAGE_IDS_PER_SHARD_MAX: usize = 4 << 20;
 /// About how much of its log a new leader reads at most to load a deduplication window.

@@ -16,7 +16,7 @@ use broker_model::metadata::partition::{self as described, Replica};
 use broker_model::metadata::topic_name::{OFFSETS_TOPIC, SHARE_TOPIC, TRANSACTIONS_TOPIC, has_coordinator};
 use broker_server::context::Context;
 use broker_server::replication::ReplicaManager;
-use broker_server::timers;
+use broker_server::{key_index, timers};
 use broker_shard::PartitionId;
 use broker_shard::partition::{Leadership, Partition, Role};
 use broker_shard::shard::Shard;
@@ -71,7 +71,9 @@ pub(super) async fn apply_initial_image(context: &Rc<Context>, image: &Arc<Metad
     for topic in image.topics() {
         reconcile_replicas(parts, image, None, topic).await;
         timers::start_for_topic(context, topic).await;
+        key_index::update_for_topic(context, topic).await;
     }
+    key_index::remove_disabled(context, image);
     parts.replica_manager.inspect(|replica_manager| replica_manager.send_election_reports());
     // Start the coordinators last, so that they load their logs when the rest of startup is done.
     for topic in [OFFSETS_TOPIC, TRANSACTIONS_TOPIC, SHARE_TOPIC].iter().filter_map(|name| image.topic(name))
@@ -88,6 +90,7 @@ pub(super) async fn apply_image_updates(context: Rc<Context>, updates: Receiver<
             apply(ShardParts::new(&context), &update.image, change).await;
             if let TopicChange::Created(topic) | TopicChange::Changed { after: topic, .. } = change {
                 timers::start_for_topic(&context, topic).await;
+                key_index::update_for_topic(&context, topic).await;
             }
         }
         context.shard.set_image(update.image.clone());

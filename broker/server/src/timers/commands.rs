@@ -3,7 +3,8 @@
 //!
 //! A rejection is final for the client, so it rests only on committed records.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use broker_shard::error_codes::AppendError;
 use storage::StageError;
@@ -15,11 +16,15 @@ use super::leader::{DecisionLock, Outcome};
 use super::records::read_record;
 use super::requests::{Command, Target};
 use super::state::Status;
+use crate::context::Context;
+use crate::key_index::message_ids::OffsetsById;
 
 /// The checker of the commands of one batch.
 pub(super) struct CommandChecker<'a> {
     timers: &'a ReplicaTimers,
     lock: &'a DecisionLock<'a>,
+    /// The result of [`resolve_message_ids`] for the batch.
+    originals: &'a OffsetsById<'a>,
     /// The decisions of the batch that are the first for their record, by its offset.
     decisions: BTreeMap<i64, Decision>,
 }
@@ -36,20 +41,81 @@ impl From<AppendError> for Failure {
     }
 }
 
+/// Finds the newest delayed record or half message for each message ID that `commands` name, among all records that
+/// were appended before this call. Each wait, for their commit and for the key index, is limited to `timeout`.
+///
+/// The caller should not hold the [`DecisionLock`] yet, because no record is delivered meanwhile.
+pub(super) async fn resolve_message_ids<'a>(
+    context: &Context,
+    timers: &ReplicaTimers,
+    commands: impl Iterator<Item = &'a Command>,
+    timeout: Duration,
+) -> Result<OffsetsById<'a>, AppendError> {
+    let (partition, mut ids) = (&timers.partition, BTreeSet::new());
+    for command in commands {
+        let Target::MessageId(id) = &command.target else { continue };
+        if !partition.config().index_keys {
+            return Err(command.rejection("a command by message ID requires index.keys=true on the topic"));
+        }
+        ids.insert(&**id);
+        reactor::yield_if_needed().await;
+    }
+    if ids.is_empty() {
+        return Ok(OffsetsById::new());
+    }
+    let (leadership, end) = (partition.leadership(), partition.bounds().end.0);
+    let is_leader = || timers.is_leader() && partition.leadership() == leadership;
+    let committed = async {
+        while is_leader() && partition.high_watermark() < end {
+            timers.changed.notified().await;
+        }
+    };
+    reactor::timeout(timeout, committed).await.map_err(|_| AppendError::Loading)?;
+    if !is_leader() {
+        return Err(AppendError::NotLeader);
+    }
+    let index = context.key_indexes.of(partition).ok_or(AppendError::Loading)?;
+    let found = index.find_originals(&ids, end, timeout).await;
+    if is_leader() { found.map_err(read_error) } else { Err(AppendError::NotLeader) }
+}
+
+/// Converts the error of a read into one that the producer retries.
+fn read_error(code: ErrorCode) -> AppendError {
+    match code {
+        // The retry finds that the record was deleted, or that it has become readable.
+        ErrorCode::OffsetOutOfRange | ErrorCode::OffsetNotAvailable => AppendError::Loading,
+        _ => AppendError::Stage(StageError::Offline),
+    }
+}
+
+impl Command {
+    /// Returns the error with which the batch of this command is rejected.
+    pub(super) fn rejection(&self, reason: &str) -> AppendError {
+        AppendError::InvalidHeader(self.error(reason).to_string().into())
+    }
+}
+
 impl<'a> CommandChecker<'a> {
-    pub(super) fn new(timers: &'a ReplicaTimers, lock: &'a DecisionLock<'a>) -> Self {
-        Self { timers, lock, decisions: BTreeMap::new() }
+    pub(super) fn new(
+        timers: &'a ReplicaTimers,
+        lock: &'a DecisionLock<'a>,
+        originals: &'a OffsetsById<'a>,
+    ) -> Self {
+        Self { timers, lock, originals, decisions: BTreeMap::new() }
     }
 
     /// Checks the next command of the batch, and returns the offset of its record. This may wait for the log to be
     /// committed, so the caller should limit the wait.
     pub(super) async fn check(&mut self, command: &Command) -> Result<i64, AppendError> {
-        let checked = async {
-            let offset = self.resolve(&command.target).await?;
-            self.check_at(offset, command.decision).await
-        };
-        checked.await.map_err(|failure| match failure {
-            Failure::Rejected(reason) => AppendError::InvalidHeader(command.error(reason).to_string().into()),
+        let checked = async { self.check_at(self.resolve(&command.target)?, command.decision).await }.await;
+        // A newer leader may have a record with that message ID, or a newer one.
+        if matches!((&checked, &command.target), (Err(Failure::Rejected(_)), Target::MessageId(_)))
+            && !self.timers.partition.confirm_leadership(self.lock.leadership.epoch).await
+        {
+            return Err(AppendError::NotLeader);
+        }
+        checked.map_err(|failure| match failure {
+            Failure::Rejected(reason) => command.rejection(&reason),
             Failure::Unavailable(error) => error,
         })
     }
@@ -59,12 +125,15 @@ impl<'a> CommandChecker<'a> {
         self.decisions.into_iter().map(|(offset, decision)| (offset, Outcome::Decided(decision))).collect()
     }
 
-    async fn resolve(&self, target: &Target) -> Result<i64, Failure> {
+    fn resolve(&self, target: &Target) -> Result<i64, Failure> {
         match target {
             Target::Offset(offset) => Ok(*offset),
-            Target::MessageId(_) => Err(Failure::Rejected(
-                "a command by message ID requires index.keys=true on the topic".to_owned(),
-            )),
+            Target::MessageId(id) => self.originals.get(&**id).copied().ok_or_else(|| {
+                let index = self.timers.partition.id.index;
+                Failure::Rejected(format!(
+                    "partition {index} has no delayed record or half message with that x-msg-id"
+                ))
+            }),
         }
     }
 
@@ -119,14 +188,8 @@ impl<'a> CommandChecker<'a> {
     }
 
     async fn read_mark(&self, offset: i64) -> Result<Option<Mark>, Failure> {
-        match read_record(&self.timers.partition, offset).await {
-            Ok(record) => Ok(record.and_then(|record| record.mark())),
-            // The retry finds that the record was deleted, or that it has become readable.
-            Err(ErrorCode::OffsetOutOfRange | ErrorCode::OffsetNotAvailable) => {
-                Err(AppendError::Loading.into())
-            }
-            Err(_) => Err(AppendError::Stage(StageError::Offline).into()),
-        }
+        let record = read_record(&self.timers.partition, offset).await.map_err(read_error)?;
+        Ok(record.and_then(|record| record.mark()))
     }
 }
 

@@ -11,21 +11,21 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::io;
 use std::ops::RangeInclusive;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use bytes::{Buf, BufMut, BytesMut};
 use reactor::{File, OpenOptions, YieldBudget};
 use rkyv::{Archive, Deserialize, Serialize};
 
+use super::snapshot::FILES;
 use super::state::Timer;
+use crate::log_cache::page_crc;
 
 /// The number of timers in a full page.
 const PAGE_TIMERS: usize = 512;
 const TIMER_BYTES: usize = 16;
 const CRC_BYTES: usize = 4;
 const PAGE_BYTES: usize = PAGE_TIMERS * TIMER_BYTES + CRC_BYTES;
-/// The number of unreferenced runs that one cleanup removes.
-const CLEANUP_FILES_MAX: usize = 4_096;
 
 /// The timers of one replica, earliest first.
 #[derive(Default)]
@@ -118,7 +118,7 @@ impl TimerIndex {
         };
         if let Err(error) = write_run(dir, run.id, &sorted).await {
             // The file may not exist. Any remainder is removed after the next snapshot.
-            let _ = reactor::fs::remove_file(&run_path(dir, run.id)).await;
+            let _ = reactor::fs::remove_file(&FILES.run_path(dir, run.id)).await;
             self.buffer = sorted.into_iter().map(Reverse).collect();
             return Err(error);
         }
@@ -135,15 +135,7 @@ impl TimerIndex {
     pub(super) async fn remove_unused_files(&self, dir: &Path) -> io::Result<()> {
         let mut used: Vec<u64> = self.runs.keys().map(|(_, id)| *id).collect();
         used.sort_unstable();
-        let is_unused = move |name: &std::ffi::OsStr, _: bool| {
-            let id = name.to_str().and_then(|name| name.strip_prefix("timers-")?.strip_suffix(".run"));
-            id.and_then(|id| u64::from_str_radix(id, 16).ok())
-                .is_some_and(|id| used.binary_search(&id).is_err())
-        };
-        for name in reactor::fs::find_entries(dir, CLEANUP_FILES_MAX, is_unused).await? {
-            reactor::fs::remove_file(&dir.join(name)).await?;
-        }
-        Ok(())
+        FILES.remove_unused_runs(dir, |id| used.binary_search(&id).is_ok()).await
     }
 
     /// Returns the contents of the queue together with the timers in `due`, which were taken from it.
@@ -160,7 +152,8 @@ impl TimerIndex {
     /// Fails if a run is missing or has the wrong size.
     pub(super) async fn restore(dir: &Path, stored: StoredIndex) -> io::Result<Self> {
         for run in &stored.runs {
-            if reactor::fs::metadata(&run_path(dir, run.id)).await?.len != file_bytes(run.len as usize) as u64
+            if reactor::fs::metadata(&FILES.run_path(dir, run.id)).await?.len
+                != file_bytes(run.len as usize) as u64
             {
                 return Err(corrupt_run());
             }
@@ -172,17 +165,8 @@ impl TimerIndex {
     }
 }
 
-fn run_path(dir: &Path, id: u64) -> PathBuf {
-    dir.join(format!("timers-{id:016x}.run"))
-}
-
 fn file_bytes(timers: usize) -> usize {
     timers * TIMER_BYTES + timers.div_ceil(PAGE_TIMERS) * CRC_BYTES
-}
-
-/// Returns the checksum of a page. It depends on the page's place, so that a misplaced page is detected.
-fn page_crc(id: u64, page: usize, bytes: &[u8]) -> u32 {
-    crc32c::crc32c_append((id as u32).wrapping_add(page as u32), bytes)
 }
 
 fn corrupt_run() -> io::Error {
@@ -200,7 +184,7 @@ async fn write_run(dir: &Path, id: u64, timers: &[Timer]) -> io::Result<()> {
         bytes.put_u32_le(crc);
         reactor::yield_if_needed().await;
     }
-    let file = File::open(&run_path(dir, id), &OpenOptions::new().write(true).create_new(true)).await?;
+    let file = File::open(&FILES.run_path(dir, id), &OpenOptions::new().write(true).create_new(true)).await?;
     file.write_at(bytes.freeze(), 0).await?;
     file.sync_data().await
 }
@@ -209,7 +193,7 @@ async fn write_run(dir: &Path, id: u64, timers: &[Timer]) -> io::Result<()> {
 async fn read_page(dir: &Path, run: &Run, from: usize) -> io::Result<Vec<Timer>> {
     let page = from / PAGE_TIMERS;
     let length = file_bytes((run.len as usize - page * PAGE_TIMERS).min(PAGE_TIMERS));
-    let file = File::open(&run_path(dir, run.id), &OpenOptions::new().read(true)).await?;
+    let file = File::open(&FILES.run_path(dir, run.id), &OpenOptions::new().read(true)).await?;
     let (read, bytes) =
         file.read_at(BytesMut::with_capacity(length), length, (page * PAGE_BYTES) as u64).await;
     if read? != length {

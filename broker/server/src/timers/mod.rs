@@ -39,8 +39,8 @@ use reactor::{Priority, SchedulingGroup};
 use wire::kafka::Uuid;
 
 use crate::context::Context;
+use crate::log_cache::ReplayPosition;
 use leader::Term;
-use replay::ReplayPosition;
 use state::Timer;
 pub use state::{Status, TimerState};
 

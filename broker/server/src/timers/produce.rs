@@ -3,6 +3,7 @@
 //! Delayed records, half messages, commands and duplicates get a [`Mark`], which hides them. The batch keeps its
 //! offsets and its producer fields, so idempotence and transactions work as for any other batch.
 
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -19,11 +20,12 @@ use wire::kafka::record_batch::{Batch, BatchError, BatchHeader};
 use wire::kafka::reserved_headers::{MESSAGE_ID, ReservedHeaders};
 
 use super::ReplicaTimers;
-use super::commands::CommandChecker;
+use super::commands::{CommandChecker, resolve_message_ids};
 use super::leader::{DecisionLock, Outcome};
-use super::requests::{self, Command, Request, Rules};
+use super::requests::{self, Command, Request, Rules, Target};
 use crate::context::Context;
 use crate::dedup::{self, MessageId};
+use crate::key_index::message_ids::OffsetsById;
 
 /// The maximum number of records in a batch that is inspected.
 const RECORDS_MAX: i32 = 131_072;
@@ -107,16 +109,20 @@ async fn inspect_and_append(
         return Err(AppendError::TooManyReservedHeaders);
     }
     let Inspection { mut marks, commands, message_ids } = inspect(partition, batch).await?;
+    let timers = ReplicaTimers::start(context, partition);
+    let originals =
+        resolve_message_ids(context, &timers, commands.iter().map(|(_, command)| command), LOAD_TIMEOUT)
+            .await?;
     let mut window = None;
     if !message_ids.is_empty() {
         let locking = reactor::timeout(LOAD_TIMEOUT, dedup::lock(context, partition));
         let locked = locking.await.unwrap_or(Err(AppendError::Loading))?;
         window = Some(locked);
     }
-    let timers = ReplicaTimers::start(context, partition);
     let mut decisions = None;
     if !commands.is_empty() {
-        let checking = reactor::timeout(LOAD_TIMEOUT, check_commands(&timers, &commands, &mut marks));
+        let checking =
+            reactor::timeout(LOAD_TIMEOUT, check_commands(&timers, &commands, &originals, &mut marks));
         decisions = Some(checking.await.unwrap_or(Err(AppendError::Loading))?);
     }
     let new_ids = match &window {
@@ -151,8 +157,12 @@ async fn inspect(partition: &Partition, batch: &PreparedBatch) -> Result<Inspect
     };
     let deduplicates = deduplicates(&config, batch);
     let decoded = partition.decode(&Batch { header: batch.header, bytes: batch.bytes.clone() }).await;
+    let decoded = decoded.map_err(malformed)?;
     let (mut found, mut budget) = (Inspection::default(), YieldBudget::every(RECORDS_PER_YIELD));
-    for record in decoded.map_err(malformed)?.records() {
+    // The message IDs of the delayed records and half messages so far, if the batch has commands too.
+    let (has_commands, mut own_ids) =
+        (batch.reserved_headers.intersects(ReservedHeaders::COMMAND), BTreeSet::new());
+    for record in decoded.records() {
         budget.step().await;
         let record = record.map_err(malformed)?;
         let delta = record.head.offset_delta;
@@ -162,9 +172,17 @@ async fn inspect(partition: &Partition, batch: &PreparedBatch) -> Result<Inspect
             Some(Request::Delay { due_ms }) => found.marks.push((delta, Mark::Delayed { due_ms })),
             Some(Request::Half) => found.marks.push((delta, Mark::Half { appended_ms: rules.now_ms })),
             Some(Request::Command(command)) => {
+                if matches!(&command.target, Target::MessageId(id) if own_ids.contains(&**id)) {
+                    return Err(command.rejection(
+                        "the record with that x-msg-id is in the same batch; send the command after its acknowledgement",
+                    ));
+                }
                 found.commands.push((delta, command));
                 continue;
             }
+        }
+        if has_commands && found.marks.last().is_some_and(|(marked, _)| *marked == delta) {
+            own_ids.extend(record.header(MESSAGE_ID));
         }
         if deduplicates {
             found
@@ -179,11 +197,12 @@ async fn inspect(partition: &Partition, batch: &PreparedBatch) -> Result<Inspect
 async fn check_commands<'a>(
     timers: &'a ReplicaTimers,
     commands: &[(i32, Command)],
+    originals: &OffsetsById<'_>,
     marks: &mut Vec<(i32, Mark)>,
 ) -> Result<(DecisionLock<'a>, Vec<(i64, Outcome)>), AppendError> {
     let lock = timers.lock().await;
     let (mut checker, mut budget) =
-        (CommandChecker::new(timers, &lock), YieldBudget::every(RECORDS_PER_YIELD));
+        (CommandChecker::new(timers, &lock, originals), YieldBudget::every(RECORDS_PER_YIELD));
     for (delta, command) in commands {
         marks.push((
             *delta,

@@ -36,6 +36,11 @@ pub struct ReadRecords {
 }
 
 impl StoredRecord {
+    /// Copies a record of the batch with `header`.
+    pub fn new(header: &BatchHeader, record: &RecordView<'_>) -> Self {
+        Self { offset: record.offset, header: *header, encoded: record.encoded.into() }
+    }
+
     /// Returns the record's fields.
     pub fn view(&self) -> RecordView<'_> {
         let Ok(view) = RecordView::parse(&self.header, &self.encoded) else {
@@ -105,11 +110,7 @@ async fn collect(
             if let Some(record) = record.filter(|_| offsets.first() == Some(&offset)) {
                 offsets.split_off_first();
                 found.bytes += record.encoded.len();
-                found.records.push(StoredRecord {
-                    offset,
-                    header: batch.header,
-                    encoded: record.encoded.into(),
-                });
+                found.records.push(StoredRecord::new(&batch.header, &record));
                 if found.bytes > bytes_max {
                     return Ok(());
                 }

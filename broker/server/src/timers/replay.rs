@@ -10,20 +10,20 @@ use std::time::Duration;
 use broker_shard::batch_codec::RECORDS_PER_YIELD;
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::{Instant, YieldBudget};
-use rkyv::{Archive, Deserialize, Serialize};
+use storage::Watch;
 use storage::types::Offset;
-use storage::{Log, Watch};
 use tracing::warn;
 use wire::kafka::hidden::{Mark, origin_offset};
 use wire::kafka::marker::TransactionResult;
 use wire::kafka::record_batch::Batch;
 
 use super::index::TimerIndex;
-use super::snapshot::{self, Snapshot};
+use super::snapshot::{FILES, Snapshot};
 use super::state::TimerState;
 use super::{ReplicaTimers, Timers, needs_timers, now_ms};
 use crate::context::Context;
 use crate::limits;
+use crate::log_cache::{self, ReplayPosition};
 
 /// The size of one read of the log.
 const READ_BYTES: usize = 512 << 10;
@@ -35,32 +35,6 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 const SLEEP_MS_MAX: i64 = 1_000;
 /// The longest sleep while no timer is pending.
 const IDLE_SLEEP: Duration = Duration::from_secs(30);
-/// The code of `EIO` on Linux.
-const IO_ERROR: i32 = 5;
-
-/// How far a log has been replayed.
-#[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct ReplayPosition {
-    /// The offset below which all batches are applied.
-    offset: i64,
-    /// A committed offset at or above the last applied one, and its leader epoch. While the log has that offset in
-    /// that epoch, it has the records that were applied.
-    witness: Option<(i64, i32)>,
-}
-
-impl ReplayPosition {
-    /// Returns whether the log still has the records that were applied, as far as they are not deleted.
-    fn is_in(&self, log: &Log) -> bool {
-        let is_intact = |(offset, epoch): (i64, i32)| {
-            offset < log.start_offset().0 || (offset < log.end_offset().0 && epoch_at(log, offset) == epoch)
-        };
-        self.witness.is_none_or(is_intact) || is_injected(InjectedBug::OrphanFires)
-    }
-}
-
-fn epoch_at(log: &Log, offset: i64) -> i32 {
-    log.epoch_at(Offset(offset)).map_or(-1, |epoch| epoch.0)
-}
 
 /// The state that only the replaying task uses.
 struct Replay<'a> {
@@ -124,10 +98,10 @@ impl Replay<'_> {
         if log.flagged_offsets().is_none() {
             return Ok(());
         }
-        let Some(Snapshot { position, state, index }) = Snapshot::read(&self.dir).await? else {
+        let Some(Snapshot { position, state, index }) = FILES.read_snapshot(&self.dir).await? else {
             return Ok(());
         };
-        let state = TimerState::restore(state).ok_or_else(snapshot::corrupt)?;
+        let state = TimerState::restore(state).ok_or_else(log_cache::corrupt_snapshot)?;
         self.index = TimerIndex::restore(&self.dir, index).await?;
         self.timers.state.replace(state);
         self.timers.position.set(position);
@@ -154,12 +128,10 @@ impl Replay<'_> {
         let is_readable = self.apply_next_read().await;
         self.follow_log_start();
         if let Err(error) = self.take_due_timers().await {
-            let is_lost = matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::InvalidData)
-                || error.raw_os_error() == Some(IO_ERROR);
-            if is_lost && !log.is_gone() {
+            if log_cache::is_lost(&error) && !log.is_gone() {
                 self.start_over(&error);
                 // If this fails, the next start finds the same fault and rebuilds again.
-                let _ = Snapshot::remove(&self.dir).await;
+                let _ = FILES.remove_snapshot(&self.dir).await;
             }
             reactor::sleep(RETRY_DELAY).await;
             return Duration::ZERO;
@@ -186,7 +158,7 @@ impl Replay<'_> {
         if from > committed || self.timers.position.get().offset == committed {
             return true;
         }
-        let witness = Some((committed - 1, epoch_at(log, committed - 1)));
+        let witness = ReplayPosition::at_high_watermark(log).witness;
         let advance_to = |offset| self.timers.position.set(ReplayPosition { offset, witness });
         // Only flagged batches matter, and the markers of their transactions.
         let next_flagged = log.flagged_offsets().filter(|flagged| from < flagged.end.0);
@@ -315,12 +287,12 @@ impl Replay<'_> {
         self.snapshot_offset = position.get().offset;
         self.index.drop_resolved_runs(|offsets| state.borrow().has_pending_in(offsets));
         let written = if self.timers.partition.log.flagged_offsets().is_none() {
-            Snapshot::remove(&self.dir).await
+            FILES.remove_snapshot(&self.dir).await
         } else {
             let forgets_due = is_injected(InjectedBug::SnapshotOmitsDueTimers);
             let index = self.index.store(due.borrow().iter().copied().filter(|_| !forgets_due));
             let state = state.borrow().store();
-            Snapshot { position: position.get(), state, index }.write(&self.dir).await
+            FILES.write_snapshot(&self.dir, Snapshot { position: position.get(), state, index }).await
         };
         if written.is_ok() {
             let _ = self.index.remove_unused_files(&self.dir).await;
