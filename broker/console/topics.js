@@ -116,7 +116,7 @@ function topic(name, requestedTab) {
       topic.partitions.some((row) => row[key] == null) ? null : sum(topic.partitions, (row) => row[key]);
     const rate = (key) => (total(key) == null ? "–" : `${size(total(key))}/s`);
     const contents = topic.view_of
-      ? { "View of": link("topics", topic.view_of), Filter: topic.filter ?? "–" }
+      ? { "View of": link("topics", topic.view_of), Filter: h("small", {}, topic.filter ?? "–") }
       : {
           Records: count(total("end") && total("end") - total("start")),
           Size: size(total("size_bytes")),

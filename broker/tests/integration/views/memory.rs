@@ -3,7 +3,6 @@
 use super::*;
 use crate::support::admin::eventually;
 use crate::support::metrics;
-use crate::support::share::set_configs;
 
 const PARTITIONS: usize = 8;
 const BATCHES_PER_PARTITION: usize = 16;
@@ -77,7 +76,7 @@ fn stalled_readers_of_a_view_hold_bounded_memory() {
 
 #[test]
 fn stalled_readers_of_a_log_with_hidden_records_hold_bounded_memory() {
-    let (broker, _) = start(PARTITIONS as i32, &["cores=1"]);
-    set_configs(broker.bootstrap(), TOPIC_RESOURCE, SOURCE, &[("delay.enable", "true")]);
+    let broker = Broker::spawn(&["cores=1"]);
+    create_topic(broker.bootstrap(), SOURCE, PARTITIONS as i32, &[("delay.enable", "true")]);
     assert_stalled_clients_hold_little(&broker, SOURCE);
 }

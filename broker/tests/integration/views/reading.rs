@@ -270,3 +270,19 @@ fn view_hides_delayed_records_until_they_are_delivered() {
     eventually("the second record is delivered", || !offsets(&fetch(&broker, VIEW, 0)).is_empty());
     assert_eq!(offsets(&fetch(&broker, VIEW, 0)), [2]);
 }
+
+#[test]
+fn view_of_half_checks_shows_one_groups_check_backs() {
+    let (broker, _) = start(1, &[]);
+    let settings =
+        [("delay.enable", "true"), ("half.check.after.ms", "1"), ("half.check.interval.ms", "3600000")];
+    set_configs(broker.bootstrap(), TOPIC_RESOURCE, SOURCE, &settings);
+    eventually("the broker has created the source", || fetch(&broker, "__half_checks", 0).error_code == 0);
+    create_view(&broker, "billing-checks", "__half_checks", "$key = 'billing'");
+    for group in ["shipping", "billing"] {
+        let record = NewRecord { headers: &[("x-half", Some(group.as_bytes()))], ..new_record(b"order") };
+        assert_eq!(try_produce(&broker, SOURCE, 0, build_batch(Codec::None, &[record])).error_code, 0);
+    }
+    eventually("both check-backs are written", || offsets(&fetch(&broker, "__half_checks", 0)).len() == 2);
+    assert_eq!(offsets(&fetch(&broker, "billing-checks", 0)), [1]);
+}
