@@ -12,7 +12,7 @@ use reactor::resource::ClientKey;
 use super::*;
 use crate::command::{Command, CommandContext};
 use crate::commands::alter_client_quotas::AlterClientQuotas;
-use crate::limits::{METADATA_BYTES_MAX, PARTITIONS_MAX, PARTITIONS_PER_REQUEST_MAX};
+use crate::limits::{METADATA_BYTES_MAX, PARTITIONS_MAX, PARTITIONS_PER_REQUEST_MAX, VIEW_PARTITIONS_MAX};
 
 const THROTTLED: &str = "leader.replication.throttled.replicas";
 
@@ -33,6 +33,28 @@ fn partition_limit_is_checked_before_assignment() {
     assert!(started.elapsed() < Duration::from_secs(60), "{:?}", started.elapsed());
     let rejected = outcomes.iter().filter(|outcome| outcome.is_err()).count();
     assert_eq!((outcomes.len(), rejected), (20_000, 19_999));
+    control.stop();
+}
+
+#[test]
+fn partitions_of_views_have_a_limit_of_their_own() {
+    let dir = tempfile::tempdir().unwrap();
+    let control = start(dir.path(), 1, &[("shard.partitions.max", "10010")]);
+    create(&control, topic("orders", 10_000, 1)).unwrap();
+    let view = |number| {
+        let configs = [("view.source", "orders"), ("view.filter", "paid")];
+        let configs = configs.map(|(name, value)| (name.into(), Some(value.into()))).into();
+        CreateTopic { configs, ..topic(&format!("v{number}"), -1, -1) }
+    };
+    let views = (0..VIEW_PARTITIONS_MAX / 10_000).map(view).collect();
+    assert!(wait(control.client().propose(views, Mode::Apply)).unwrap().iter().all(Result::is_ok));
+
+    let grow = CreatePartitions { topic: "orders".into(), count: 10_001, assignments: None };
+    let grown = wait(control.client().propose(vec![grow], Mode::Apply)).unwrap().remove(0);
+    for error in [create(&control, view(usize::MAX)).unwrap_err(), grown.unwrap_err()] {
+        assert!(error.message.starts_with("All views together"), "{error}");
+    }
+    create(&control, topic("other", 10, 1)).unwrap();
     control.stop();
 }
 
