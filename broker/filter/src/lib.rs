@@ -14,6 +14,8 @@
 //! Evaluation does not allocate per record and cannot fail. It depends only on the record, so every replica
 //! selects the same records.
 
+#![forbid(unsafe_code)]
+
 mod expression;
 mod lexer;
 mod parser;
