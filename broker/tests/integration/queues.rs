@@ -6,6 +6,7 @@
 mod as_in_kafka;
 mod dead_letters;
 mod delivery;
+mod filters;
 mod groups;
 mod lifecycle;
 mod metrics;

@@ -3,9 +3,11 @@
 //! A setting takes its default and range from the broker setting with the prefix `group.`, if there is one.
 //! None of these settings affects a classic group.
 
+use broker_filter::Filter;
+
 use crate::config::definition::{Check, Definition, InvalidValue, Kind, Scope};
 use crate::config::share_config::{
-    BACKOFF, DEAD_LETTER_TOPIC, OFFSET_RESET, parse_backoff, parse_offset_reset,
+    BACKOFF, DEAD_LETTER_TOPIC, FILTER, OFFSET_RESET, parse_backoff, parse_offset_reset,
 };
 
 /// The definitions of all group settings.
@@ -55,6 +57,9 @@ pub static GROUP_CONFIG: &[Definition] = &[
     group_setting("share.priority", Kind::String, "none", Check::OneOf(&["none", "header", "partition"]),
         "With header, each partition delivers records with a higher x-priority header (0 to 31) \
          first. With partition, each broker delivers from its higher partitions first."),
+    group_setting(FILTER, Kind::String, "", Check::Any,
+        "A tag expression or SQL92 selector. The share group receives only the records that match \
+         it, and archives the others. If it is empty, the group receives all records."),
     group_setting(DEAD_LETTER_TOPIC, Kind::String, "", Check::Any,
         "The topic that receives a dead letter for each record that is rejected, reaches the \
          delivery limit or expires. It must have errors.deadletterqueue.group.enable=true."),
@@ -100,7 +105,18 @@ pub fn find(name: &str) -> Option<&'static Definition> {
 /// Validates the value of a group setting.
 pub fn check(definition: &Definition, value: &str) -> Result<(), InvalidValue> {
     definition.check(value)?;
+    let invalid = |reason, allowed: &str| InvalidValue {
+        name: definition.name,
+        value: value.to_owned(),
+        reason,
+        allowed: allowed.to_owned(),
+    };
     let allowed = match definition.name {
+        FILTER if !value.trim().is_empty() => {
+            return Filter::parse(value).map(drop).map_err(|error| {
+                invalid(format!("The filter is invalid {error}"), "a tag expression or an SQL92 selector")
+            });
+        }
         OFFSET_RESET if parse_offset_reset(value).is_none() => {
             "either 'earliest', 'latest' or of the format 'by_duration:<PnDTnHnMn.nS>'"
         }
@@ -109,8 +125,7 @@ pub fn check(definition: &Definition, value: &str) -> Result<(), InvalidValue> {
         }
         _ => return Ok(()),
     };
-    let reason = format!("The value must be {allowed}.");
-    Err(InvalidValue { name: definition.name, value: value.to_owned(), reason, allowed: allowed.to_owned() })
+    Err(invalid(format!("The value must be {allowed}."), allowed))
 }
 
 #[cfg(test)]
@@ -122,6 +137,13 @@ mod tests {
         for definition in GROUP_CONFIG {
             check(definition, definition.default.unwrap()).unwrap();
         }
+    }
+
+    #[test]
+    fn invalid_share_filter_is_rejected_with_its_position() {
+        let check = |value| check(find(FILTER).unwrap(), value);
+        assert!(check("paid||refunded").is_ok() && check(" ").is_ok());
+        assert!(check("amount >").unwrap_err().to_string().contains("at position 9: expected"));
     }
 
     #[test]

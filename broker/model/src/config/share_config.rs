@@ -6,6 +6,7 @@ use super::topic_config::Overrides;
 
 pub(super) const OFFSET_RESET: &str = "share.auto.offset.reset";
 pub(super) const BACKOFF: &str = "share.redelivery.backoff.ms";
+pub(super) const FILTER: &str = "share.filter";
 /// The group setting that names the dead-letter topic.
 pub const DEAD_LETTER_TOPIC: &str = "errors.deadletterqueue.topic.name";
 
@@ -61,6 +62,8 @@ pub struct ShareConfig {
     pub orders_by_key: bool,
     /// `share.priority`.
     pub priority: SharePriority,
+    /// `share.filter`, unless it is empty. It is not parsed here, because every share fetch resolves the settings.
+    pub filter: Option<String>,
     /// `errors.deadletterqueue.topic.name`, unless it is empty.
     pub dead_letter_topic: Option<String>,
     /// `errors.deadletterqueue.copy.record.enable`.
@@ -92,6 +95,7 @@ impl ShareConfig {
                 Some("partition") => SharePriority::Partition,
                 _ => SharePriority::None,
             },
+            filter: text(FILTER).filter(|filter| !filter.trim().is_empty()).map(str::to_owned),
             dead_letter_topic: text(DEAD_LETTER_TOPIC).filter(|name| !name.is_empty()).map(str::to_owned),
             copies_dead_records: is("errors.deadletterqueue.copy.record.enable", "true"),
             dead_letters_per_minute_max: number("share.dead.letters.per.minute.max")

@@ -245,12 +245,21 @@ impl Queue {
 
     /// Finishes the waiting records in `range`, which the log has no records for, at every priority level.
     pub fn discard_head(&mut self, range: Range<i64>) {
+        self.discard_gaps(range.start, &[range]);
+    }
+
+    /// Finishes the waiting records in `gaps`: the ascending ranges without a record in the batch of a
+    /// [`Step::Deliver`] at `from`. A priority level that waits at an earlier offset keeps its backlog.
+    pub fn discard_gaps(&mut self, from: i64, gaps: &[Range<i64>]) {
+        let Some(end) = gaps.last().map(|gap| gap.end) else { return };
         for level in 0..self.backlogs.len() {
-            if self.backlogs[level].first().is_some_and(|first| range.contains(&first)) {
-                self.take_from_backlog(level as u8, range.end);
+            if self.backlogs[level].first().is_some_and(|first| first >= from) {
+                self.take_from_backlog(level as u8, end);
             }
         }
-        self.discard_missing(range);
+        for gap in gaps {
+            self.discard_missing(gap.clone());
+        }
     }
 
     fn step_for(&self, consumer: &str, source: Option<Source>, horizon: Horizon) -> Step {

@@ -201,6 +201,7 @@ async fn build_batch(
     let mut builder = BatchBuilder::new(Codec::None).producer(producer);
     let empty_bytes = builder.size();
     let letters = queue.machine.borrow().dead_letters(TRANSFER_RECORDS_MAX.count());
+    // The records may no longer match the group's filter and isolation level.
     let mut reader = Reader::new(&queue.partition, Isolation::Uncommitted, ClientKey::UNKNOWN);
     let (mut covered, mut records, mut decoded) = (Vec::<Range<i64>>::new(), Vec::new(), 0..0);
     for letter in letters {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use broker_model::config::share_config::SharePriority;
 use broker_queue::{AcquiredRange, Acquisition, Horizon, Readiness, Step};
 use bytes::Bytes;
 use reactor::resource::ClientKey;
@@ -13,7 +14,7 @@ use wire::kafka::compression::Codec;
 
 use super::handle::Queue;
 use super::journal::now_ms;
-use super::reader::{ReadBatch, Reader};
+use super::reader::ReadBatch;
 use crate::net::outgoing::RecordSource;
 
 /// The maximum size of one read, unless a single batch is larger.
@@ -22,6 +23,9 @@ const READ_BYTES_MAX: usize = 1 << 20;
 const READS_MAX: usize = 64;
 /// How long a priority queue scans a backlog before it delivers from the part that it has seen.
 const SCAN_AHEAD_TIME: Duration = Duration::from_secs(1);
+/// How long any other queue looks for records among those that are hidden or do not match its filter. The fetch then
+/// returns what it has, or turns to its other partitions and comes back.
+const SKIP_TIME: Duration = Duration::from_millis(20);
 /// The pause after a read that returned nothing, which happens when file descriptors run out.
 const EMPTY_READ_DELAY: Duration = Duration::from_millis(10);
 /// The size from which a delivery is cut down to its acquired records, if those are at most half of it.
@@ -158,9 +162,12 @@ impl Queue {
     /// Expires records from the head of the queue, up to the first one that is still alive. Returns the time
     /// in milliseconds after which that one or a neighbor expires.
     pub(super) async fn expire_head(&self) -> Option<i64> {
-        let mut reader = Reader::new(&self.partition, self.isolation(), ClientKey::UNKNOWN);
+        let mut reader = self.reader(ClientKey::UNKNOWN);
         loop {
             let _reading = self.reading.acquire(1).await;
+            if reader.filter != *self.filter.borrow() {
+                reader = self.reader(ClientKey::UNKNOWN);
+            }
             self.follow_log_start();
             let step = self.machine.borrow().next_step_to_head(self.horizon());
             let (Step::Scan(offset) | Step::Deliver(offset)) = step else { return None };
@@ -175,7 +182,7 @@ impl Queue {
             } else {
                 let found = self.inspect(&read, offset).await;
                 self.update(|machine| {
-                    found.missing.iter().for_each(|range| machine.discard_head(range.clone()));
+                    machine.discard_gaps(offset, &found.missing);
                     machine.expire(&found.expired);
                 });
                 if self.machine.borrow().next_step_to_head(self.horizon()) == step {
@@ -194,9 +201,10 @@ impl Queue {
         batches: &mut BTreeMap<i64, (ReadBatch, u64)>,
         limits: AcquireLimits,
     ) -> Result<(), ErrorCode> {
-        let mut reader = Reader::new(&self.partition, self.isolation(), limits.client);
+        let mut reader = self.reader(limits.client);
         let (started, mut batch_bytes) = (reactor::now(), 0);
-        let mut scans_ahead = true;
+        let has_priorities = self.config().priority == SharePriority::Header;
+        let (scan_time, mut scans_ahead) = (if has_priorities { SCAN_AHEAD_TIME } else { SKIP_TIME }, true);
         loop {
             self.check_open()?;
             self.follow_log_start();
@@ -204,6 +212,9 @@ impl Queue {
             let step = self.machine.borrow().next_step(acquisition, horizon);
             let (Step::Scan(offset) | Step::Deliver(offset)) = step else { return Ok(()) };
             let Some(read) = reader.cached(offset) else {
+                if !scans_ahead && step == Step::Scan(offset) && reader.may_skip_from(offset) {
+                    return Ok(());
+                }
                 if batches.is_empty() {
                     // Reads that yielded nothing hold no memory, and do not count against the limits.
                     (reader.reads, reader.bytes_read) = (0, 0);
@@ -215,9 +226,10 @@ impl Queue {
                 let room = if batches.is_empty() { usize::MAX } else { limits.bytes_max - reader.bytes_read };
                 match reader.batch_at(offset, wanted.min(room).min(READ_BYTES_MAX)).await {
                     Ok(Some(read)) => {
-                        let offsets = read.batch.header.last_offset_delta as usize + 1;
-                        self.record_bytes.set(read.batch.bytes.len().div_ceil(offsets));
-                        scans_ahead = started.elapsed() < SCAN_AHEAD_TIME;
+                        if let records @ 1.. = read.batch.header.record_count {
+                            self.record_bytes.set(read.batch.bytes.len().div_ceil(records as usize));
+                        }
+                        scans_ahead = started.elapsed() < scan_time;
                         reactor::yield_if_needed().await;
                         continue;
                     }
@@ -241,7 +253,7 @@ impl Queue {
                 }
                 let found = self.inspect(&read, offset).await;
                 let records = self.update(|machine| {
-                    found.missing.iter().for_each(|range| machine.discard_head(range.clone()));
+                    machine.discard_gaps(offset, &found.missing);
                     machine.acquire(acquisition, horizon, offset, base..found.end, &found.expired, now_ms())
                 });
                 if records > 0 {

@@ -3,6 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
+use broker_filter::Filter;
 use broker_model::config::share_config::{ShareConfig, SharePriority};
 use broker_model::ids::ShardId;
 use broker_queue::{Acknowledgement, AcquiredRange, DeliveryOrder, Departure, Horizon, Policy};
@@ -35,6 +36,8 @@ pub struct Queue {
     pub(super) machine: RefCell<broker_queue::Queue>,
     pub(super) journal: Rc<Journal>,
     config: RefCell<Rc<ShareConfig>>,
+    /// The parsed form of the filter in `config`.
+    pub(super) filter: RefCell<Option<Filter>>,
     /// The version of the metadata image that `config` was resolved from.
     config_version: Cell<u64>,
     is_closed: Cell<bool>,
@@ -79,6 +82,7 @@ impl Queue {
             shard: context.shard.index,
             machine: RefCell::new(machine),
             journal,
+            filter: RefCell::new(parse_filter(&config)),
             config: RefCell::new(Rc::new(config)),
             config_version: Cell::new(context.shard.image_version()),
             is_closed: Cell::new(false),
@@ -194,6 +198,10 @@ impl Queue {
         if self.config_version.replace(version) != version {
             let config = resolve_config(context, &self.group);
             self.update(|machine| machine.set_policy(policy_for(&config)));
+            if config.filter != self.config.borrow().filter {
+                self.filter.replace(parse_filter(&config));
+                self.oldest.set((-1, 0));
+            }
             self.config.replace(Rc::new(config));
         }
     }
@@ -216,7 +224,14 @@ impl Queue {
         Horizon { visible_end, admits_new, scans_ahead: true }
     }
 
-    pub(super) fn isolation(&self) -> Isolation {
+    /// Returns a reader of the records that the group may receive.
+    pub(super) fn reader(&self, client: ClientKey) -> Reader<'_> {
+        let mut reader = Reader::new(&self.partition, self.isolation(), client);
+        reader.filter.clone_from(&self.filter.borrow());
+        reader
+    }
+
+    fn isolation(&self) -> Isolation {
         if self.config.borrow().reads_committed { Isolation::Committed } else { Isolation::Uncommitted }
     }
 
@@ -244,9 +259,9 @@ impl Queue {
             return 0;
         }
         if self.oldest.get().0 != start {
-            let mut reader = Reader::new(&self.partition, self.isolation(), ClientKey::UNKNOWN);
+            let mut reader = self.reader(ClientKey::UNKNOWN);
             let mut offset = start;
-            // A transaction marker that no consumer has passed yet is not an old record.
+            // Markers, hidden records and records that do not match the filter are not waiting for a consumer.
             let timestamp_ms = loop {
                 match reader.batch_at(offset, 0).await {
                     Ok(Some(read)) if read.is_deliverable => break read.batch.header.max_timestamp,
@@ -264,6 +279,11 @@ impl Queue {
 /// Returns the current settings of a group.
 pub fn resolve_config(context: &Context, group: &str) -> ShareConfig {
     ShareConfig::resolve(context.shard.image().group_overrides(group), &context.config.queue)
+}
+
+/// Parses a group's filter, which was validated when it was set.
+fn parse_filter(config: &ShareConfig) -> Option<Filter> {
+    Filter::parse(config.filter.as_deref()?).ok()
 }
 
 fn policy_for(config: &ShareConfig) -> Policy {

@@ -1,5 +1,5 @@
 //! Decodes the records of a batch for a queue: their keys, priorities and expiry times, and the offsets that
-//! compaction has removed. A batch can have millions of records, so this is done in steps.
+//! compaction or a filter has removed. A batch can have millions of records, so this is done in steps.
 
 use std::hash::Hasher;
 use std::ops::Range;
@@ -50,10 +50,16 @@ impl Queue {
     /// the end of the batch.
     pub(super) async fn scan(&self, mut from: i64, read: &ReadBatch) {
         let Range { start, end } = read.offsets();
+        let mut rest = if read.is_deliverable { BatchContent::Opaque } else { BatchContent::Nothing };
         if read.is_deliverable && self.machine.borrow().needs_records() {
+            rest = BatchContent::Nothing;
             let (mut step, mut budget) = (Vec::new(), YieldBudget::every(RECORDS_PER_YIELD));
             for record in read.records() {
-                let Ok(record) = record else { break };
+                let Ok(record) = record else {
+                    // The consumer decides about malformed records.
+                    rest = BatchContent::Opaque;
+                    break;
+                };
                 step.extend((record.offset >= from).then(|| describe(&record)));
                 if step.len() == RECORDS_PER_STEP {
                     let (offsets, content) = (start..record.offset + 1, BatchContent::Records(&step));
@@ -65,17 +71,15 @@ impl Queue {
                 }
                 budget.step().await;
             }
-            // The rest is either removed by compaction or malformed. The consumer decides about malformed records.
             let decoded_end = step.last().map_or(from, |last| last.offset + 1);
             self.update(|machine| machine.scan(from, start..decoded_end, BatchContent::Records(&step)));
             from = decoded_end;
         }
-        let content = if read.is_deliverable { BatchContent::Opaque } else { BatchContent::Nothing };
-        self.update(|machine| machine.scan(from, start..end, content));
+        self.update(|machine| machine.scan(from, start..end, rest));
     }
 
     /// Inspects some or all of a deliverable batch from the offset `from` on. This decodes nothing unless the batch
-    /// is compacted or the topic has a time to live.
+    /// has gaps or the topic has a time to live.
     pub(super) async fn inspect(&self, read: &ReadBatch, from: i64) -> Inspection {
         let (header, ttl_ms) = (&read.batch.header, self.partition.config().message_ttl_ms);
         let clean = |end, alive_ms| Inspection { end, missing: Vec::new(), expired: Vec::new(), alive_ms };

@@ -1,8 +1,13 @@
 //! Reads whole batches from a partition into memory, on behalf of a queue.
+//!
+//! The batches lack the hidden records and those that do not match the group's filter. As after compaction, a batch
+//! can therefore have gaps, and can start after the requested offset. If a read finds no record at all, it yields an
+//! empty batch that covers the offsets which it has examined.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
 
+use broker_filter::Filter;
 use broker_shard::limits::DECOMPRESSED_BATCH_BYTES_MAX;
 use broker_shard::partition::{Isolation, Partition, RackReplica, ReadSpec};
 use reactor::injected_bugs::{InjectedBug, is_injected};
@@ -27,6 +32,7 @@ pub(super) struct Reader<'a> {
     partition: &'a Partition,
     isolation: Isolation,
     client: ClientKey,
+    pub(super) filter: Option<Filter>,
     /// The offset that the last read started at.
     from: i64,
     batches: Vec<ReadBatch>,
@@ -50,8 +56,23 @@ impl ReadBatch {
 }
 
 impl<'a> Reader<'a> {
+    /// Creates a reader without a filter.
     pub(super) fn new(partition: &'a Partition, isolation: Isolation, client: ClientKey) -> Self {
-        Self { partition, isolation, client, from: 0, batches: Vec::new(), reads: 0, bytes_read: 0 }
+        Self {
+            partition,
+            isolation,
+            client,
+            filter: None,
+            from: 0,
+            batches: Vec::new(),
+            reads: 0,
+            bytes_read: 0,
+        }
+    }
+
+    /// Returns whether a read from `offset` may leave records out, and so may examine far more than it returns.
+    pub(super) fn may_skip_from(&self, offset: i64) -> bool {
+        self.filter.is_some() || self.partition.has_flagged_batches_from(offset)
     }
 
     /// Returns the first batch that ends after `offset`, if the last read included it.
@@ -83,7 +104,7 @@ impl<'a> Reader<'a> {
             rack_replica: RackReplica::None,
             isolation: self.isolation,
         };
-        let outcome = self.partition.read(&spec, spec.bytes_max).await;
+        let outcome = self.partition.read_matching(&spec, spec.bytes_max, self.filter.as_ref()).await;
         if outcome.error != ErrorCode::None {
             return Err(outcome.error);
         }

@@ -9,11 +9,11 @@ use crate::support::admin::eventually;
 use crate::support::share::*;
 
 const TOPIC: &str = "errors.deadletterqueue.topic.name";
-const COPY: (&str, &str) = ("errors.deadletterqueue.copy.record.enable", "true");
-const ENABLE: (&str, &str) = ("errors.deadletterqueue.group.enable", "true");
+pub(super) const COPY: (&str, &str) = ("errors.deadletterqueue.copy.record.enable", "true");
+pub(super) const ENABLE: (&str, &str) = ("errors.deadletterqueue.group.enable", "true");
 
 /// Creates a dead-letter topic for `source`, and returns a group that reads it.
-fn create_target(source: &ShareGroup, configs: &[(&str, &str)]) -> ShareGroup {
+pub(super) fn create_target(source: &ShareGroup, configs: &[(&str, &str)]) -> ShareGroup {
     let topic = format!("dlq.{}", source.topic);
     let topic_id = create_topic(&source.bootstrap, &topic, 1, configs);
     source.configure(&[(TOPIC, &topic)]);
