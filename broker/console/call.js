@@ -4,6 +4,14 @@
 /** Examples of the positions that --from, --to and --before accept. */
 export const POSITION_HINT = "beginning, end, an offset, -10, 2h, yesterday, 2026-01-31T08:30";
 
+/** The form field for --filter. */
+export const FILTER_FIELD = {
+  name: "filter",
+  label: "Filter expression",
+  placeholder: "tag = 'paid' AND amount > 10",
+  title: "An SQL92 selector on headers, $key and $value, or tags such as paid||refunded. A single word is a tag.",
+};
+
 /**
  * Server information and the current login, which is a user name and a session token. The password is sent
  * once and is never stored in the browser. The login survives a reload, but not the closing of the tab.

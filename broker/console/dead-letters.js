@@ -1,7 +1,7 @@
 // The dead letters of a share group, and the actions that deliver them again.
 
 import { action } from "./action.js";
-import { command, option } from "./call.js";
+import { FILTER_FIELD, command, option } from "./call.js";
 import { PREVIEW_BYTES_MAX, codeColumn, formatField, recordRoute, showRecord, time } from "./records.js";
 import { count, h, link, patch, route, sum, table } from "./view.js";
 
@@ -18,11 +18,13 @@ const originText = ({ topic, partition, offset }) => `${topic}-${partition}, off
 
 function redriveAll(topic) {
   function report(results) {
-    const [redriven, failed] = ["redriven", "failed"].map((key) => sum(results, (result) => result[key]));
-    const [done, { remaining, cursor }] = [redriven + failed, results.at(-1)];
+    const total = (key) => sum(results, (result) => result[key]);
+    const [redriven, failed, unmatched] = ["redriven", "failed", "unmatched"].map(total);
+    const [done, { remaining, cursor }] = [redriven + failed + unmatched, results.at(-1)];
     const failures = table("Records that were not redriven", ["partition", "offset", "reason"]);
     failures.show(results.flatMap((result) => result.failures));
-    const text = `Redrove ${records(redriven)}${failed ? `; ${count(failed)} failed` : ""}.`;
+    const others = [failed && `${count(failed)} failed`, unmatched && `${count(unmatched)} did not match the filter`];
+    const text = `${[`Redrove ${records(redriven)}`, ...others.filter(Boolean)].join("; ")}.`;
     return [
       cursor && h("progress", { value: done, max: done + remaining, "aria-label": "Redrive progress" }),
       h("p", { class: !cursor && "good" }, cursor ? `${text} ${count(remaining)} remaining.` : `Done. ${text}`),
@@ -35,11 +37,19 @@ function redriveAll(topic) {
       `other groups that use this dead-letter topic. ${OTHER_GROUPS_WARNING} Closing this dialog stops the redrive, ` +
       "and the next one continues from there.",
     fields: [
+      { ...FILTER_FIELD, help: "With a filter, the dead letters that do not match remain for a later redrive." },
       { name: "rate", label: "Records per second", type: "number", min: 1, value: 100, placeholder: "unlimited" },
       { name: "skip", label: "Skip records that cannot be redriven", type: "checkbox" },
     ],
     args: (form) =>
-      command("redrive", [], option("--from", topic), option("--rate", form.rate), option("--skip-failed", form.skip)),
+      command(
+        "redrive",
+        [],
+        option("--from", topic),
+        option("--filter", form.filter.trim()),
+        option("--rate", form.rate),
+        option("--skip-failed", form.skip),
+      ),
     stepMs: STEP_MS,
     report,
   });

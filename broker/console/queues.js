@@ -1,7 +1,7 @@
 // The queue list and the detail page of a share group.
 
 import { action } from "./action.js";
-import { POSITION_HINT, command, option, optionPerLine } from "./call.js";
+import { FILTER_FIELD, POSITION_HINT, command, option, optionPerLine } from "./call.js";
 import { deadLetters } from "./dead-letters.js";
 import { settingsPanel } from "./settings.js";
 import { count, duration, h, link, patch, route, sum, table, tiles } from "./view.js";
@@ -65,6 +65,7 @@ function createAction() {
       { name: "group", label: "Share group", required: true },
       { name: "topic", label: "Topic", required: true },
       { name: "from", label: "Start at", value: "beginning", placeholder: POSITION_HINT },
+      FILTER_FIELD,
       { name: "limit", label: "Delivery limit", type: "number", min: 1, placeholder: "broker default" },
       { name: "backoff", label: "Delays before retries", placeholder: "none; for example 1s,10s,5m or rocketmq" },
       { name: "dead_letter_topic", label: "Dead-letter topic", placeholder: "none; for example dlq.orders" },
@@ -82,6 +83,7 @@ function createAction() {
         [form.group],
         option("--topic", form.topic),
         option("--from", form.from),
+        option("--filter", form.filter.trim()),
         option("--delivery-limit", form.limit),
         option("--backoff", form.backoff),
         option("--dead-letter-topic", form.dead_letter_topic),

@@ -2,7 +2,7 @@
 // search is part of the URL, so it can be bookmarked and shared.
 
 import { closeButton, dialog } from "./action.js";
-import { POSITION_HINT, command, commandLine, option } from "./call.js";
+import { FILTER_FIELD, POSITION_HINT, command, commandLine, option } from "./call.js";
 import { count, field, h, route, table, formValues } from "./view.js";
 
 /** The number of matches that one press of Search or Load more adds. */
@@ -113,6 +113,7 @@ function searchForm(...buttons) {
     { name: "value", label: "Value contains", placeholder: "any", size: 22 },
     { name: "key", label: "Key", placeholder: "any", size: 10 },
     { name: "header", label: "Header", placeholder: "name=value", size: 12 },
+    { ...FILTER_FIELD, size: 28 },
     { name: "from", label: "From", placeholder: "17, 2h, today", title: POSITION_HINT, size: 14 },
     { name: "until", label: "Until", placeholder: "end", title: POSITION_HINT, size: 14 },
     { name: "partition", label: "Partition", type: "number", min: 0, max: 999999, placeholder: "all" },
@@ -130,11 +131,11 @@ function searchForm(...buttons) {
 
 function searchCommand(topic, query, ...options) {
   // In follow mode, a filter must not scan the whole topic at every refresh.
-  const isFiltered = query.value || query.key || query.header;
+  const isFiltered = query.value || query.key || query.header || query.filter;
   return command(
     "search",
     [topic],
-    ...["value", "key", "header", "until", "partition"].map((name) => option(`--${name}`, query[name])),
+    ...["value", "key", "header", "filter", "until", "partition"].map((name) => option(`--${name}`, query[name])),
     option("--from", query.following && isFiltered ? "1m" : query.from),
     option("--newest-first", query.order !== OLDEST),
     option("--committed", query.isolation === COMMITTED),

@@ -9,6 +9,7 @@ use std::io::Write;
 use std::rc::Rc;
 use std::time::Duration;
 
+use broker_filter::Filter;
 use wire::kafka::ErrorCode;
 use wire::kafka::fetch::PartitionData;
 use wire::kafka::metadata::MetadataResponseTopic;
@@ -20,7 +21,7 @@ use super::format::Format;
 use super::offsets::{LATEST, offsets};
 use super::position::{Position, partitions};
 use super::retry::{RETRY_TIMEOUT, RetryState};
-use super::{corruption, group_member, interrupt, json_record, note, output, share_member};
+use super::{corruption, group_member, interrupt, json_record, note, output, record_filter, share_member};
 use crate::args::records::ConsumeArgs;
 
 /// How long one round of fetches waits for new records, in total.
@@ -39,6 +40,7 @@ pub(super) fn run(args: &ConsumeArgs) -> Result<(), CliError> {
     if args.group.is_some() && args.topics.len() > 1 {
         return Err(CliError::Usage("--group takes only one topic; run one command per topic".to_owned()));
     }
+    let filter = parse_filter(args)?;
     interrupt::install()?;
     if let Some(group) = &args.share_group {
         return share_member::run(args, group, format);
@@ -55,7 +57,7 @@ pub(super) fn run(args: &ConsumeArgs) -> Result<(), CliError> {
             cluster,
             topic,
             positions: BTreeMap::new(),
-            printer: Printer { format, topic: name.clone(), remaining, key },
+            printer: Printer { format, topic: name.clone(), remaining, key, filter: filter.clone() },
             retry_limit,
             only_committed: args.committed || args.isolation_level.as_deref() == Some("read_committed"),
             failing: BTreeMap::new(),
@@ -97,6 +99,19 @@ pub(super) fn run(args: &ConsumeArgs) -> Result<(), CliError> {
     }
 }
 
+/// Parses `--filter`. A member of a group cannot have one, because the group would lose the other records.
+fn parse_filter(args: &ConsumeArgs) -> Result<Option<Filter>, CliError> {
+    let Some(text) = &args.filter else { return Ok(None) };
+    let conflict = match (&args.group, &args.share_group) {
+        (None, None) => return record_filter::parse(text).map(Some),
+        (Some(_), _) => "--group, which would skip the other records; let the group read a view".to_owned(),
+        (_, Some(group)) => {
+            format!("--share-group; filter the whole group with `corelane queue create {group} --filter`")
+        }
+    };
+    Err(CliError::Usage(format!("--filter cannot be used with {conflict}")))
+}
+
 /// Prints records until the requested count is reached.
 #[derive(Debug)]
 pub(super) struct Printer {
@@ -106,6 +121,8 @@ pub(super) struct Printer {
     remaining: Rc<Cell<Option<u64>>>,
     /// If set, only records with this key are printed.
     key: Option<String>,
+    /// If set, only records that match are printed.
+    filter: Option<Filter>,
 }
 
 impl Printer {
@@ -128,7 +145,8 @@ impl Printer {
             for record in batch.records()? {
                 let record = record?;
                 let is_wanted =
-                    self.key.as_ref().is_none_or(|key| record.key.as_deref() == Some(key.as_bytes()));
+                    self.key.as_ref().is_none_or(|key| record.key.as_deref() == Some(key.as_bytes()))
+                        && self.filter.as_ref().is_none_or(|filter| record_filter::matches(filter, &record));
                 if batch.is_aborted || !is_wanted || record.offset < next {
                     continue;
                 }

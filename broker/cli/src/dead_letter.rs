@@ -2,11 +2,13 @@
 
 use std::fmt;
 
+use broker_filter::Filter;
 use broker_model::metadata::topic_name;
 use wire::kafka::record::Record;
 
 use super::error::CliError;
 use super::partition_reader::{PartitionReader, is_out_of_range};
+use super::record_filter::matches_with_contents;
 use super::router::Router;
 
 /// The prefix of the headers that describe a dead letter.
@@ -63,6 +65,20 @@ impl fmt::Display for Origin {
 }
 
 impl OriginReader {
+    /// Returns whether a record matches any of `filters`. A dead letter without a copy is evaluated with the
+    /// contents of its original, for as long as that exists.
+    pub(super) fn matches_any<'a>(
+        &mut self,
+        router: &mut Router,
+        record: &Record,
+        filters: impl IntoIterator<Item = &'a Filter>,
+    ) -> Result<bool, CliError> {
+        let mut filters = filters.into_iter().peekable();
+        let origin = (filters.peek().is_some() && !has_copy(record)).then(|| Origin::of(record)).flatten();
+        let original = origin.map(|origin| self.read(router, &origin)).transpose()?.flatten();
+        Ok(filters.any(|filter| matches_with_contents(filter, record, original.as_ref())))
+    }
+
     /// Returns the record at `origin`, or `None` if it has been deleted.
     pub(super) fn read(&mut self, router: &mut Router, origin: &Origin) -> Result<Option<Record>, CliError> {
         if !origin.has_partition(router)? {

@@ -49,6 +49,7 @@ mod produce;
 mod progress;
 mod queue;
 mod quota;
+mod record_filter;
 mod redrive;
 mod retry;
 mod router;

@@ -11,8 +11,9 @@
 //!
 //! - `from`, `to` (or null), `dry_run`, and `position_group`, the name of the consumer group.
 //! - `redriven` and `failed`: the numbers of records that this run wrote and could not redrive.
+//! - `unmatched`: the number of records that do not match `--filter`, and remain for other runs.
 //! - `remaining`: the number of offsets that are left. A dry run reads as far as a real one would, so the size
-//!   of the job is `redriven + failed + remaining`.
+//!   of the job is `redriven + failed + unmatched + remaining`.
 //! - `targets`: `topic` and `records` for each target topic.
 //! - `failures`: `partition`, `offset` and `reason` for the first 100 failed records.
 //! - `cursor`: null if nothing is left, and otherwise the end offsets.
@@ -35,6 +36,7 @@ use std::io::IsTerminal as _;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
+use broker_filter::Filter;
 use serde_json::{Value, json};
 use wire::kafka::record::Record;
 
@@ -47,7 +49,7 @@ use super::partition_reader::{PartitionReader, is_out_of_range};
 use super::retry::RETRY_TIMEOUT;
 use super::router::Router;
 use super::topic::pluralize;
-use super::{interrupt, note, output, progress};
+use super::{interrupt, note, output, progress, record_filter};
 use crate::args::queues::RedriveArgs;
 
 /// The maximum number of source records in one transaction.
@@ -70,6 +72,7 @@ pub(super) fn run(args: &RedriveArgs) -> Result<(), CliError> {
     if args.to.as_deref() == Some(source) {
         return Err(CliError::Usage("--from and --to must be different topics".to_owned()));
     }
+    let filter = args.filter.as_deref().map(record_filter::parse).transpose()?;
     interrupt::install()?;
     progress::start();
     let mut router = Router::connect(RETRY_TIMEOUT)?;
@@ -81,7 +84,7 @@ pub(super) fn run(args: &RedriveArgs) -> Result<(), CliError> {
     }
     let selection = Selection::resolve(&mut router, args, source)?;
     let producer = (!args.dry_run).then(|| Producer::init(&mut router, source)).transpose()?;
-    let plan = Plan::new(&mut router, source, &selection, producer.is_some())?;
+    let plan = Plan::new(&mut router, source, &selection, filter.as_ref(), producer.is_some())?;
     // The earlier run may have had another target, in which case the user may expect all records in this one.
     if plan.is_resumed && args.to.is_some() && args.cursor.is_none() && args.record.is_none() {
         let group = checkpoint::group_for(source);
@@ -92,6 +95,7 @@ pub(super) fn run(args: &RedriveArgs) -> Result<(), CliError> {
     let mut redrive = Redrive {
         args,
         source,
+        filter,
         router,
         producer,
         plan,
@@ -99,6 +103,7 @@ pub(super) fn run(args: &RedriveArgs) -> Result<(), CliError> {
         deadline: args.time_limit_ms.map(|limit| started + Duration::from_millis(limit.into())),
         has_committed: false,
         targets: BTreeMap::new(),
+        unmatched: 0,
         failed: 0,
         failures: Vec::new(),
     };
@@ -111,6 +116,7 @@ pub(super) fn run(args: &RedriveArgs) -> Result<(), CliError> {
 struct Redrive<'a> {
     args: &'a RedriveArgs,
     source: &'a str,
+    filter: Option<Filter>,
     router: Router,
     /// `None` in a dry run.
     producer: Option<Producer>,
@@ -120,6 +126,7 @@ struct Redrive<'a> {
     has_committed: bool,
     /// The number of committed copies in each target topic.
     targets: BTreeMap<String, u64>,
+    unmatched: u64,
     failed: u64,
     failures: Vec<Value>,
 }
@@ -178,7 +185,7 @@ impl Redrive<'_> {
             if room == 0 || (!std::mem::take(&mut is_first) && started.elapsed() >= COLLECT_TIME_MAX) {
                 return Ok(None);
             }
-            if !self.plan.checkpoints[&partition].covers(offset) {
+            if self.selects(partition, &record)? {
                 match self.copies.route(&mut self.router, partition, record)? {
                     Ok(routed) => {
                         if !self.copies.push(&mut self.router, routed) {
@@ -200,6 +207,18 @@ impl Redrive<'_> {
         }
         range.start = range.end;
         Ok(None)
+    }
+
+    /// Returns whether a record matches the filter, and no earlier run has redriven it.
+    fn selects(&mut self, partition: i32, record: &Record) -> Result<bool, CliError> {
+        let (router, origins) = (&mut self.router, &mut self.copies.origins);
+        if self.plan.checkpoints[&partition].is_done(router, origins, record)? {
+            let error = || plan::already_done(self.source, partition, record.offset);
+            return if self.args.record.is_some() { Err(error()) } else { Ok(false) };
+        }
+        let is_match = self.filter.is_none() || origins.matches_any(router, record, &self.filter)?;
+        self.unmatched += u64::from(!is_match);
+        Ok(is_match)
     }
 
     /// Returns the first record in `range`. If retention has deleted the start of the range, moves it.
@@ -243,9 +262,10 @@ impl Redrive<'_> {
     fn commit(&mut self, done: Option<(i32, Range<i64>)>) -> Result<(), CliError> {
         if let Some((partition, offsets)) = &done {
             let checkpoint = self.plan.checkpoints.entry(*partition).or_default();
-            match self.args.record {
-                Some(_) => offsets.clone().for_each(|offset| checkpoint.insert(offset)),
-                None => checkpoint.advance_to(offsets.end),
+            match (&self.args.record, &self.filter) {
+                (Some(_), _) => offsets.clone().for_each(|offset| checkpoint.insert(offset)),
+                (None, Some(filter)) => checkpoint.advance_matching_to(filter, offsets.end),
+                (None, None) => checkpoint.advance_to(offsets.end),
             }
         }
         let batches = self.copies.take();
@@ -291,6 +311,7 @@ impl Redrive<'_> {
             "position_group": checkpoint::group_for(self.source),
             "redriven": self.redriven(),
             "failed": self.failed,
+            "unmatched": self.unmatched,
             "remaining": self.plan.remaining(),
             "targets": targets.collect::<Value>(),
             "failures": self.failures,
@@ -304,6 +325,9 @@ impl Redrive<'_> {
             }
             if self.failed > 0 {
                 clauses.push(format!("{} cannot be redriven", self.failed));
+            }
+            if self.unmatched > 0 {
+                clauses.push(format!("{} did not match the filter", self.unmatched));
             }
             match self.plan.remaining() {
                 0 => {}

@@ -351,6 +351,30 @@ class Console(BrokerTestCase):
         self.assertEqual(values(), [MARKUP, *(f"order-{n}." for n in range(59))])
         expect(rows.last).to_contain_text("Redriven")
 
+    def test_filters_select_records_to_show_deliver_and_redrive(self):
+        node = self.start_node({"console.listener.name": "PLAINTEXT"})
+        cli_json_lines(node, "topic create orders -p 1")
+        lines = ({"value": f"order-{n}.", "headers": {"amount": str(n)}} for n in range(9))
+        cli_json_lines(node, "produce orders --json-lines", "\n".join(map(json.dumps, lines)))
+        self.open_console(node)
+        self.assert_shows("Overview")
+        self.navigate("topics/orders")
+        self.page.locator("[name=filter]").fill("amount % 4 = 0 AND $value LIKE 'order-%'")
+        self.press("Search")
+        self.page.reload()
+        self.assert_shows("Searched 9 of 9 records and found 3.")
+        self.page.locator("[name=filter]").fill("amount >")
+        self.press("Search")
+        self.assert_shows("invalid --filter at position 9")
+
+        self.navigate("queues")
+        self.run_action("Create", group="billing", topic="orders", filter="amount > 5", dead_letter_topic="dlq.orders")
+        settle(node, "billing", "orders", 3)
+        self.navigate("queues/billing/dead-letters")
+        expect(self.page.locator("tbody tr")).to_have_count(3)
+        self.run_action("Redrive all", "Done. Redrove 1 record; 2 did not match the filter.", filter="amount = 7")
+        expect(self.page.locator("tbody tr", has_text="Redriven")).to_contain_text("order-7.")
+
     def test_queue_page_revives_records_changes_settings_and_shows_problems(self):
         node = self.start_node({"console.listener.name": "PLAINTEXT"})
         cli_json_lines(node, "produce orders", "a\nb\n")

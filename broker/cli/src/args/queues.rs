@@ -71,6 +71,10 @@ pub struct CreateQueueArgs {
     /// Prefer records with a higher x-priority header, or in a higher partition
     #[arg(long, value_parser = ["none", "header", "partition"])]
     pub priority: Option<String>,
+    /// Deliver only records that match this tag expression or SQL92 selector (see consume --help), and archive
+    /// the others; an empty expression removes the filter
+    #[arg(long, value_name = "EXPRESSION")]
+    pub filter: Option<String>,
     /// How long a consumer may hold a record, such as 30s or 10m [default: the broker's
     /// group.share.record.lock.duration.ms]
     #[arg(long, value_name = "DURATION")]
@@ -119,6 +123,8 @@ Examples:
     corelane redrive --from dlq.orders --rate 100
   Send one dead letter back:
     corelane redrive --from dlq.orders --record 0/17
+  Send back only the dead letters with the tag paid:
+    corelane redrive --from dlq.orders --filter paid
   Move the backlog of a group to another topic:
     corelane redrive --from orders --to orders-wide --from-group billing
   Revive the dead records of a group that has no dead-letter topic:
@@ -138,8 +144,12 @@ pub struct RedriveArgs {
     pub from_group: Option<String>,
     /// Redrive only this record of the source; later runs skip it
     #[arg(long, value_name = "PARTITION/OFFSET", group = "copying")]
-    #[arg(conflicts_with_all = ["from_group", "cursor", "max"])]
+    #[arg(conflicts_with_all = ["from_group", "cursor", "max", "filter"])]
     pub record: Option<String>,
+    /// Redrive only records that match this tag expression or SQL92 selector (see consume --help); the others
+    /// remain for later runs
+    #[arg(long, value_name = "EXPRESSION", group = "copying")]
+    pub filter: Option<String>,
     /// Write at most N records per second
     #[arg(long, value_name = "N", group = "copying", value_parser = clap::value_parser!(u32).range(1..))]
     pub rate: Option<u32>,

@@ -123,6 +123,10 @@ pub struct ConsumeArgs {
     /// Print only records with this key (filtered on the client, so all records are fetched)
     #[arg(long, conflicts_with = "group")]
     pub key: Option<String>,
+    /// Print only records that match this tag expression or SQL92 selector, such as 'paid||refunded' or
+    /// "region = 'eu' AND amount > 10" (filtered on the client)
+    #[arg(long, value_name = "EXPRESSION")]
+    pub filter: Option<String>,
     /// Read only committed records: skip those of open and aborted transactions
     #[arg(long, alias = "read-committed")]
     pub committed: bool,
@@ -186,6 +190,9 @@ pub struct SearchArgs {
     /// Match records that have this header, optionally with exactly this value (repeatable)
     #[arg(long = "header", short = 'H', value_name = "NAME[=VALUE]")]
     pub headers: Vec<String>,
+    /// Match records with this tag expression or SQL92 selector (see consume --help)
+    #[arg(long, value_name = "EXPRESSION")]
+    pub filter: Option<String>,
     /// Start of the range to search: beginning, an offset, -N for the last N records of each partition, or a
     /// time
     #[arg(

@@ -15,7 +15,7 @@ use crate::position::{Position, Target};
 use crate::router::Router;
 use crate::share_group::{self, ShareGroup};
 use crate::topic::pluralize;
-use crate::{config, output, topic};
+use crate::{config, output, record_filter, topic};
 
 /// The topic setting that allows share groups to write dead letters to a topic.
 const ACCEPTS_DEAD_LETTERS: &str = "errors.deadletterqueue.group.enable";
@@ -26,6 +26,7 @@ pub(super) fn run(args: &CreateQueueArgs) -> Result<(), CliError> {
     if let Some(name) = args.dead_letter_topic.as_ref().filter(|name| args.topics.contains(name)) {
         return Err(CliError::Usage(format!("{name} cannot be its own dead-letter topic")));
     }
+    args.filter.as_deref().filter(|text| !text.is_empty()).map(record_filter::parse).transpose()?;
     let mut router = Router::connect(RETRY_TIMEOUT)?;
     let existing = router.retry(|router| ShareGroup::find(&mut router.cluster, id))?;
     if existing.is_none() {
@@ -131,6 +132,7 @@ fn group_settings(args: &CreateQueueArgs, is_new: bool, from: Position) -> Resul
         ("share.redelivery.backoff.ms", backoff),
         ("share.ordering", args.ordering.as_deref()),
         ("share.priority", args.priority.as_deref()),
+        ("share.filter", args.filter.as_deref()),
         ("share.record.lock.duration.ms", args.lock_duration.as_deref()),
         (DEAD_LETTER_TOPIC, dead_letter_topic),
         (

@@ -14,6 +14,7 @@
 //! For a group without a dead-letter topic, the command shows the dead records that the broker lists. `topic` is
 //! then null, and each entry has only `group`, `origin`, `content`, `error` and the record's key, value and headers.
 
+use std::cell::RefCell;
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -68,19 +69,23 @@ fn show_topic(args: &DeadLettersArgs, router: &mut Router, topic: &str) -> Resul
         ..SearchArgs::default()
     };
     let checkpoints = checkpoint::fetch(router, topic, false).ok();
+    let reading = RefCell::new((router, OriginReader::default()));
     let render = |partition, record: &Record, _: Option<&str>| {
         let mut letter = describe(topic, partition, record);
-        let is_redriven = checkpoints.as_ref().map(|checkpoints| {
-            checkpoints.get(&partition).is_some_and(|checkpoint| checkpoint.covers(record.offset))
+        let (router, origins) = &mut *reading.borrow_mut();
+        let is_redriven = checkpoints.as_ref().and_then(|checkpoints| {
+            let checkpoint = checkpoints.get(&partition);
+            checkpoint.map_or(Some(false), |checkpoint| checkpoint.is_done(router, origins, record).ok())
         });
         letter["redriven"] = is_redriven.into();
         Ok(letter.to_string().into_bytes())
     };
-    let (mut letters, mut origins) = (Vec::new(), OriginReader::default());
+    let mut letters = Vec::new();
     let summary = search::find(&query, &render, &mut |rendered| {
         let mut letter: Value = serde_json::from_slice(rendered).unwrap_or_default();
         if letter["content"] == "missing" {
-            add_original(&mut letter, router, &mut origins);
+            let (router, origins) = &mut *reading.borrow_mut();
+            add_original(&mut letter, router, origins);
         }
         let size_bytes = letter.to_string().len();
         letters.push(letter);

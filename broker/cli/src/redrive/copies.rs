@@ -45,7 +45,7 @@ pub(super) enum Unroutable {
 /// The copies for the next transaction.
 pub(super) struct Copies<'a> {
     args: &'a RedriveArgs,
-    origins: OriginReader,
+    pub(super) origins: OriginReader,
     batches: BTreeMap<TopicPartition, BatchBuilder>,
     size_bytes: usize,
     /// The `max.message.bytes` of each target topic.

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use broker_filter::Filter;
+
 use super::checkpoint::{self, Checkpoint};
 use crate::args::queues::RedriveArgs;
 use crate::error::CliError;
@@ -58,6 +60,7 @@ impl Plan {
         router: &mut Router,
         source: &str,
         selection: &Selection,
+        filter: Option<&Filter>,
         is_exclusive: bool,
     ) -> Result<Self, CliError> {
         let mut checkpoints = checkpoint::fetch(router, source, is_exclusive)?;
@@ -81,20 +84,16 @@ impl Plan {
             }
             let (checkpoint, start) =
                 (checkpoints.entry(index).or_default(), log_start.max(group_offset.unwrap_or(0)));
-            is_resumed |= checkpoint.offset > start;
+            is_resumed |= checkpoint.start_for(filter) > start;
             checkpoint.advance_to(start);
-            ranges.insert(index, checkpoint.offset..end);
+            ranges.insert(index, checkpoint.start_for(filter)..end);
         }
         if let Some((index, offset)) = selection.record {
-            let problem = match ranges.get(&index) {
-                Some(range) if offset < range.end && checkpoints[&index].covers(offset) => {
-                    Some("has already been redriven, skipped or deleted")
-                }
-                Some(range) if offset < range.end => None,
-                _ => Some("does not exist"),
-            };
-            if let Some(problem) = problem {
-                return Err(CliError::Failed(format!("record {index}/{offset} of {source} {problem}")));
+            if ranges.get(&index).is_none_or(|range| offset >= range.end) {
+                return Err(CliError::Failed(format!("record {index}/{offset} of {source} does not exist")));
+            }
+            if checkpoints[&index].covers(offset) {
+                return Err(already_done(source, index, offset));
             }
             ranges = BTreeMap::from([(index, offset..offset + 1)]);
         }
@@ -113,6 +112,13 @@ impl Plan {
             self.ranges.iter().map(|(index, range)| format!("{index}/{}", range.end)).collect();
         (!ends.is_empty()).then(|| ends.join(","))
     }
+}
+
+/// Returns the error for a `--record` that is done.
+pub(super) fn already_done(source: &str, partition: i32, offset: i64) -> CliError {
+    CliError::Failed(format!(
+        "record {partition}/{offset} of {source} has already been redriven, skipped or deleted"
+    ))
 }
 
 /// Tells the user that the source has lost records before they were redriven.

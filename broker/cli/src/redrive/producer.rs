@@ -109,7 +109,7 @@ impl Producer {
         let response = router.coordinator(CoordinatorType::Group, &self.name)?.call(&request)?;
         response.topics.iter().flat_map(|topic| &topic.partitions).try_for_each(|result| {
             let hint = (result.error_code == ErrorCode::OffsetMetadataTooLarge.code())
-                .then_some("too many records were redriven one by one; redrive the others without --record");
+                .then_some("the position cannot list more single records and filters; redrive the rest without --record and --filter, or raise offset.metadata.max.bytes");
             CliError::check(
                 || format!("cannot commit the offsets of group {}", self.name),
                 result.error_code,

@@ -5,6 +5,7 @@ use wire::kafka::record::Record;
 
 use crate::args::records::SearchArgs;
 use crate::error::CliError;
+use crate::record_filter;
 
 /// The conditions of a search, all of which must hold.
 pub(super) struct Filter<'a> {
@@ -12,6 +13,7 @@ pub(super) struct Filter<'a> {
     value: Option<Regex>,
     /// Header names, each with the required value, if any.
     headers: Vec<(&'a str, Option<&'a str>)>,
+    expression: Option<broker_filter::Filter>,
 }
 
 impl<'a> Filter<'a> {
@@ -26,7 +28,8 @@ impl<'a> Filter<'a> {
             None => (text.as_str(), None),
         };
         let headers = args.headers.iter().map(header).collect();
-        Ok(Self { key: args.key.as_deref(), value: value.transpose()?, headers })
+        let expression = args.filter.as_deref().map(record_filter::parse).transpose()?;
+        Ok(Self { key: args.key.as_deref(), value: value.transpose()?, headers, expression })
     }
 
     pub(super) fn matches(&self, record: &Record) -> bool {
@@ -39,6 +42,7 @@ impl<'a> Filter<'a> {
         };
         equals(self.key, record.key.as_deref())
             && self.headers.iter().all(has_header)
+            && self.expression.as_ref().is_none_or(|filter| record_filter::matches(filter, record))
             && (self.value.as_ref())
                 .is_none_or(|regex| record.value.as_ref().is_some_and(|value| regex.is_match(value)))
     }
