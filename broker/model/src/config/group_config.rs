@@ -3,8 +3,6 @@
 //! A setting takes its default and range from the broker setting with the prefix `group.`, if there is one.
 //! None of these settings affects a classic group.
 
-use broker_filter::Filter;
-
 use crate::config::definition::{Check, Definition, InvalidValue, Kind, Scope};
 use crate::config::share_config::{
     BACKOFF, DEAD_LETTER_TOPIC, FILTER, OFFSET_RESET, parse_backoff, parse_offset_reset,
@@ -105,17 +103,10 @@ pub fn find(name: &str) -> Option<&'static Definition> {
 /// Validates the value of a group setting.
 pub fn check(definition: &Definition, value: &str) -> Result<(), InvalidValue> {
     definition.check(value)?;
-    let invalid = |reason, allowed: &str| InvalidValue {
-        name: definition.name,
-        value: value.to_owned(),
-        reason,
-        allowed: allowed.to_owned(),
-    };
     let allowed = match definition.name {
+        // Unlike `view.filter`, this setting may be empty.
         FILTER if !value.trim().is_empty() => {
-            return Filter::parse(value).map(drop).map_err(|error| {
-                invalid(format!("The filter is invalid {error}"), "a tag expression or an SQL92 selector")
-            });
+            return Definition { check: Check::Filter, ..*definition }.check(value);
         }
         OFFSET_RESET if parse_offset_reset(value).is_none() => {
             "either 'earliest', 'latest' or of the format 'by_duration:<PnDTnHnMn.nS>'"
@@ -125,7 +116,8 @@ pub fn check(definition: &Definition, value: &str) -> Result<(), InvalidValue> {
         }
         _ => return Ok(()),
     };
-    Err(invalid(format!("The value must be {allowed}."), allowed))
+    let reason = format!("The value must be {allowed}.");
+    Err(InvalidValue { name: definition.name, value: value.to_owned(), reason, allowed: allowed.to_owned() })
 }
 
 #[cfg(test)]

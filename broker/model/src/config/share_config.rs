@@ -95,7 +95,7 @@ impl ShareConfig {
                 Some("partition") => SharePriority::Partition,
                 _ => SharePriority::None,
             },
-            filter: text(FILTER).filter(|filter| !filter.trim().is_empty()).map(str::to_owned),
+            filter: text(FILTER).map(str::trim).filter(|filter| !filter.is_empty()).map(str::to_owned),
             dead_letter_topic: text(DEAD_LETTER_TOPIC).filter(|name| !name.is_empty()).map(str::to_owned),
             copies_dead_records: is("errors.deadletterqueue.copy.record.enable", "true"),
             dead_letters_per_minute_max: number("share.dead.letters.per.minute.max")
