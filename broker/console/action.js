@@ -110,7 +110,7 @@ function confirmAction(name, title, { fields = [], args, input, preview, warning
   };
 }
 
-function renderResult({ message, password, sent }) {
+function renderResult({ message, password }) {
   if (password) return [h("p", {}, "Copy the password now. It will not be shown again:"), h("pre", {}, password)];
-  return message || sent ? [h("p", { class: "good" }, `Done: ${message ?? "record produced"}.`)] : [];
+  return message ? [h("p", { class: "good" }, `Done: ${message}.`)] : [];
 }

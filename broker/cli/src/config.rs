@@ -162,6 +162,11 @@ pub(super) fn convert_unit(key: &str, value: &str) -> Option<u64> {
     number.trim().parse::<u64>().ok()?.checked_mul(factor?)
 }
 
+/// Parses zero or a number with a unit of time. A plain number would mean milliseconds, which is rarely intended.
+pub(super) fn parse_duration_ms(text: &str) -> Option<u64> {
+    convert_unit("ms", text).filter(|ms| *ms == 0 || text.ends_with(char::is_alphabetic))
+}
+
 /// Returns the target's resource type, its resource name, and a label for messages.
 fn resource(target: &ConfigTarget) -> (i8, String, String) {
     match target {

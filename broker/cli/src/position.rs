@@ -196,12 +196,18 @@ pub(super) fn now_ms() -> i64 {
 /// Parses a relative or absolute time into a timestamp in milliseconds. As in rpk, a time may start with `@`,
 /// which also allows `@-2h` and Unix timestamps in seconds or, with 13 digits, in milliseconds.
 fn parse_time(text: &str, now: Duration) -> Option<i64> {
-    let Some(rest) = text.strip_prefix('@') else {
-        return parse_relative_time(text, now).or_else(|| parse_datetime(text));
-    };
+    let relative = text.strip_prefix('@').map_or(text, |rest| rest.trim_start_matches('-'));
+    parse_relative_time(relative, now).or_else(|| parse_absolute_time(text))
+}
+
+/// Parses a UTC date and time, a time with a UTC offset as in RFC 3339, or `@` and a Unix timestamp.
+pub(super) fn parse_absolute_time(text: &str) -> Option<i64> {
+    let rest = text.strip_prefix('@').unwrap_or(text);
     match rest.parse::<i64>() {
-        Ok(unix) if unix >= 0 => Some(if rest.len() >= 13 { unix } else { unix * 1000 }),
-        _ => parse_relative_time(rest.trim_start_matches('-'), now).or_else(|| parse_datetime(rest)),
+        Ok(unix) if unix >= 0 && rest != text => Some(if rest.len() >= 13 { unix } else { unix * 1000 }),
+        _ => parse_datetime(rest).or_else(|| {
+            rest.parse::<jiff::Timestamp>().ok().map(jiff::Timestamp::as_millisecond).filter(|ms| *ms >= 0)
+        }),
     }
 }
 
@@ -263,6 +269,17 @@ mod tests {
         }
         assert_eq!(parse_datetime("2024-03-01 00:00:00.250"), Some(1_709_251_200_250));
         assert_eq!(parse_datetime("1969-12-31"), None);
+    }
+
+    #[test]
+    fn absolute_time_may_have_an_offset_but_is_never_relative() {
+        for text in ["2026-01-31T08:30", "2026-01-31T16:30+08:00", "2026-01-31T03:30:00-05:00", "@1769848200"]
+        {
+            assert_eq!(parse_absolute_time(text), Some(1_769_848_200_000), "{text}");
+        }
+        for text in ["2h", "@-2h", "1769848200", "today"] {
+            assert_eq!(parse_absolute_time(text), None, "{text}");
+        }
     }
 
     #[test]

@@ -7,12 +7,17 @@
 //! and broken connections are retried without creating duplicates. Otherwise only retriable errors are
 //! retried, because after a broken connection the records may already be stored.
 //!
-//! The command reports how many records it sent, also after an error or Ctrl-C.
+//! The command reports how many records it sent, also after an error or Ctrl-C. It also prints the ID of each
+//! delayed record and half message, which is needed to cancel or decide it.
+
+mod reserved_headers;
 
 use std::collections::BTreeMap;
 use std::io::{IsTerminal as _, Write as _};
+use std::ops::Range;
 
 use bytes::Bytes;
+use serde_json::json;
 use wire::kafka::Str;
 use wire::kafka::batch_builder::{self, BatchBuilder, NewRecord};
 use wire::kafka::compression::Codec;
@@ -37,6 +42,8 @@ const SHOWN_CHARACTERS_MAX: usize = 40;
 const TIMEOUT_MS: i32 = 30_000;
 /// The last `Produce` version that identifies topics by name rather than by ID.
 pub(super) const VERSION_WITH_NAMES: i16 = 12;
+const ONE_RECORD_PER_MESSAGE_ID: &str = "--msg-id identifies one record, but the input has several; use --whole to \
+     send it as one record, or --json-lines with an x-msg-id header in each";
 
 /// Runs `corelane produce`.
 pub(super) fn run(args: &ProduceArgs) -> Result<(), CliError> {
@@ -49,12 +56,20 @@ pub(super) fn run(args: &ProduceArgs) -> Result<(), CliError> {
     if args.key_separator.as_deref() == Some("") {
         return Err(CliError::Usage("--key-separator must not be empty".to_owned()));
     }
-    let headers = args.headers.iter().map(|text| parse_header(text)).collect::<Result<Vec<_>, _>>()?;
+    if args.msg_id.is_some() && args.files.len() > 1 {
+        return Err(CliError::Usage(ONE_RECORD_PER_MESSAGE_ID.to_owned()));
+    }
+    let reserved = reserved_headers::from_options(args)?;
+    let mut headers = args.headers.iter().map(|text| parse_header(text)).collect::<Result<Vec<_>, _>>()?;
+    headers.extend(reserved.iter().map(|(name, value)| (*name, Some(value.as_bytes()))));
     for file in &args.files {
         file.metadata().map_err(CliError::for_file(file))?;
     }
     interrupt::install()?;
     let mut cluster = Cluster::connect_default()?;
+    if args.hides_records() {
+        reserved_headers::check_delay_enabled(&mut cluster, args)?;
+    }
     let topic = cluster.topic(&args.topic, IfMissing::Create)?;
     let idempotence = match args.acks {
         Acks::All => Idempotence::init(&mut cluster)?,
@@ -76,7 +91,7 @@ pub(super) fn run(args: &ProduceArgs) -> Result<(), CliError> {
     let count = &producer.stats;
     progress::stop();
     if output::is_json() {
-        let summary = serde_json::json!({ "topic": args.topic, "sent": count.sent, "unanswered": count.unacknowledged });
+        let summary = json!({ "topic": args.topic, "sent": count.sent, "unanswered": count.unacknowledged });
         output::print(&summary, |_| String::new())?;
     } else if outcome.is_ok() || count.sent + count.unacknowledged > 0 {
         // Print to standard error, keeping standard output clean for scripts.
@@ -205,7 +220,8 @@ impl Producer<'_> {
                 } else {
                     self.add_line(&line)?;
                 }
-                if !lines.has_line() {
+                // With `--msg-id`, nothing is sent until the record is known to be the only one.
+                if !lines.has_line() && self.args.msg_id.is_none() {
                     self.flush()?;
                 }
             }
@@ -258,6 +274,9 @@ impl Producer<'_> {
     }
 
     fn push(&mut self, record: &NewRecord<'_>) -> Result<(), CliError> {
+        if self.args.msg_id.is_some() && (self.stats.sent > 0 || !self.batches.is_empty()) {
+            return Err(CliError::Usage(ONE_RECORD_PER_MESSAGE_ID.to_owned()));
+        }
         let count = self.topic.partitions.len();
         let partition = self.args.partition.unwrap_or_else(|| {
             record.key.map_or(self.rotation % count, |key| partition_of(key, count)) as i32
@@ -277,36 +296,37 @@ impl Producer<'_> {
         for (partition, batch) in std::mem::take(&mut self.batches) {
             let count = batch.record_count() as usize;
             let records = batch.build().map_err(|error| CliError::Protocol(error.to_string()))?;
-            self.send(partition, &records, count)?;
+            let base_offset = self.send(partition, &records, count)?;
             if let Some(idempotence) = &mut self.idempotence {
                 idempotence.advance(partition, count);
             }
             self.stats.sent += count;
             progress::set_status(self.stats.summary(&self.args.topic));
             self.rotation = self.rotation.wrapping_add(1);
+            if let Some(first) = base_offset.filter(|_| self.args.hides_records()) {
+                print_ids(&self.args.topic, partition, first..first + count as i64)?;
+            }
         }
         Ok(())
     }
 
-    fn send(&mut self, partition: i32, records: &Bytes, count: usize) -> Result<(), CliError> {
+    /// Sends a batch, and returns the offset of its first record if the broker reports that.
+    fn send(&mut self, partition: i32, records: &Bytes, count: usize) -> Result<Option<i64>, CliError> {
         let mut retry = RetryState::new(Some(RETRY_TIMEOUT));
         loop {
             let leader = self.topic.partitions.iter().find(|metadata| metadata.partition_index == partition);
             let leader = leader.map_or(-1, |partition| partition.leader_id);
             self.stats.unacknowledged = count;
-            let outcome = self.send_once(leader, partition, records).and_then(|(code, message)| {
-                let context = || format!("cannot produce to partition {partition} of {}", self.args.topic);
-                CliError::check(context, code, message.as_deref())
-            });
+            let outcome = self.send_once(leader, partition, records);
             let is_outcome_unknown =
                 matches!(outcome, Err(CliError::Unreachable { .. } | CliError::Interrupted));
             if !is_outcome_unknown {
                 self.stats.unacknowledged = 0;
             }
             match outcome {
-                Ok(()) => {
+                Ok(base_offset) => {
                     retry.reset();
-                    return Ok(());
+                    return Ok(base_offset);
                 }
                 Err(error) if self.can_retry(&error) => retry.back_off(error)?,
                 Err(error) => return Err(error),
@@ -346,12 +366,7 @@ impl Producer<'_> {
         }
     }
 
-    fn send_once(
-        &mut self,
-        leader: i32,
-        partition: i32,
-        records: &Bytes,
-    ) -> Result<(i16, Option<String>), CliError> {
+    fn send_once(&mut self, leader: i32, partition: i32, records: &Bytes) -> Result<Option<i64>, CliError> {
         let acks = match self.args.acks {
             Acks::All => -1,
             Acks::Leader => 1,
@@ -369,14 +384,29 @@ impl Producer<'_> {
         if acks == 0 {
             let version = connection.version::<ProduceRequest>(VERSION_WITH_NAMES)?;
             connection.send(&request, version)?;
-            return Ok((0, None));
+            return Ok(None);
         }
         let response = connection.call_with_max_version(&request, VERSION_WITH_NAMES)?;
         let outcome = response.responses.first().and_then(|topic| topic.partition_responses.first());
         let outcome = outcome
             .ok_or_else(|| CliError::Protocol("the response contains no result for the batch".to_owned()))?;
-        Ok((outcome.error_code, outcome.error_message.as_deref().map(str::to_owned)))
+        let context = || format!("cannot produce to partition {partition} of {}", self.args.topic);
+        CliError::check(context, outcome.error_code, outcome.error_message.as_deref())?;
+        Ok((outcome.base_offset >= 0).then_some(outcome.base_offset))
     }
+}
+
+/// Prints one line with the ID of each record, in the form `TOPIC-PARTITION-OFFSET`.
+fn print_ids(topic: &str, partition: i32, offsets: Range<i64>) -> Result<(), CliError> {
+    let line = |offset| {
+        let id = format!("{topic}-{partition}-{offset}");
+        if output::is_json() {
+            json!({ "id": id, "topic": topic, "partition": partition, "offset": offset }).to_string() + "\n"
+        } else {
+            id + "\n"
+        }
+    };
+    output::write(offsets.map(line).collect::<String>().as_bytes())
 }
 
 /// Splits a line at the first occurrence of the separator.

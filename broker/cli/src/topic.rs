@@ -11,7 +11,9 @@ use wire::kafka::create_partitions::{CreatePartitionsRequest, CreatePartitionsTo
 use wire::kafka::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
 use wire::kafka::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
 use wire::kafka::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
-use wire::kafka::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
+use wire::kafka::describe_configs::{
+    DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult as Setting,
+};
 use wire::kafka::metadata::{MetadataResponsePartition, MetadataResponseTopic};
 use wire::kafka::{ErrorCode, Request as _, Str};
 
@@ -222,8 +224,10 @@ fn describe(name: &str) -> Result<(), CliError> {
         }
         settings => settings?,
     };
+    let features = enabled_features(&settings);
     let description = json!({
         "topic": name,
+        "features": (!settings.is_empty()).then_some(&features),
         "id": topic.topic_id.to_string(),
         "partitions": partitions.collect::<Value>(),
         "settings": settings.iter().filter(|setting| setting.config_source == SOURCE_TOPIC).map(config::row).collect::<Value>(),
@@ -235,11 +239,12 @@ fn describe(name: &str) -> Result<(), CliError> {
     let factor = topic.partitions.first().map_or(0, |first| first.replica_nodes.len());
     let is_uniform = topic.partitions.iter().all(|partition| partition.replica_nodes.len() == factor);
     let summary = format!(
-        "topic {name}, id {}{kind}\n{}, {} {}\n",
+        "topic {name}, id {}{kind}\n{}, {} {}\n{}",
         topic.topic_id,
         pluralize(topic.partitions.len(), "partition"),
         pluralize(factor, "replica"),
-        if is_uniform { "each" } else { "for the first partition" }
+        if is_uniform { "each" } else { "for the first partition" },
+        if features.is_empty() { String::new() } else { format!("enabled: {}\n", features.join(", ")) }
     );
     output::print(&description, |description| {
         output::sections([
@@ -248,6 +253,24 @@ fn describe(name: &str) -> Result<(), CliError> {
             output::table(&description["settings"], &["setting", "value"]),
         ])
     })
+}
+
+/// Returns the names of the features for which a topic's settings make the broker act on record headers.
+fn enabled_features(settings: &[Setting]) -> Vec<&'static str> {
+    let is_on = |name: &str| {
+        let value =
+            settings.iter().find(|setting| setting.name == name).and_then(|found| found.value.as_deref());
+        value.is_some_and(|value| {
+            value.eq_ignore_ascii_case("true") || value.parse().is_ok_and(|ms: i64| ms > 0)
+        })
+    };
+    let features = [
+        ("delay.enable", "delayed records"),
+        ("delay.enable", "half messages"),
+        ("dedup.window.ms", "deduplication"),
+        ("index.keys", "key index"),
+    ];
+    features.into_iter().filter_map(|(setting, feature)| is_on(setting).then_some(feature)).collect()
 }
 
 fn add_partitions(name: &str, added: i32) -> Result<(), CliError> {

@@ -6,6 +6,7 @@ import os
 import shutil
 import statistics
 import subprocess
+import time
 import unittest
 import urllib.request
 
@@ -303,6 +304,21 @@ class Console(BrokerTestCase):
             self.press("Cancel")
             self.run_action("Delete", outcome)
             self.assertEqual(len(cli_json(node, "topic list orders")), topics_left)
+
+    def test_produce_form_delays_records(self):
+        node = self.start_node({})
+        node.cli("topic", "create", "reminders", "-p", "1")
+        self.open_console(node)
+        self.log_in("pat")
+        self.navigate("topics/reminders")
+        self.run_action("Produce", "--config delay.enable=true", value="rejected", delay="1s")
+        node.cli("topic", "alter", "reminders", "-c", "delay.enable=true")
+        tomorrow = time.strftime("%Y-%m-%dT%H:%M", time.gmtime(time.time() + 86400))
+        self.assertIn("--at", self.run_action("Produce", "as reminders-0-0.", value="later", delay=tomorrow))
+        self.run_action("Produce", "as reminders-0-1.", value="soon", delay="1s", tag="paid", message_id="m1")
+        self.assertRegex(
+            node.cli("consume", "reminders", "-n", "1", "-f", "%v %h"), "^soon x-tag=paid,x-msg-id=m1,x-deliver-at="
+        )
 
     def test_dead_letters_can_be_inspected_and_redriven(self):
         node = self.start_node({"console.listener.name": "PLAINTEXT"})

@@ -13,6 +13,7 @@ use crate::support::Broker;
 use crate::support::admin::{Admin, eventually};
 use crate::support::metrics::sum;
 use crate::support::programs::build_binary;
+use crate::support::share::create_topic;
 
 /// The load generator binary and a working directory for its files.
 struct Loadgen {
@@ -92,6 +93,25 @@ impl Run {
         let all = self.file["parts"][0]["latencies"].as_array().unwrap();
         let found = all.iter().find(|latency| latency["name"] == name);
         found.unwrap_or_else(|| panic!("no {name} in {all:?}"))["count"].as_u64().unwrap()
+    }
+}
+
+#[test]
+fn consume_passes_hidden_records_to_the_end() {
+    let (loadgen, broker) = (Loadgen::new(), Broker::spawn(&[]));
+    create_topic(broker.bootstrap(), "t", 1, &[("delay.enable", "true")]);
+    let delay_records = || {
+        let args = ["produce", "t", "--delay", "1h", "--server", broker.bootstrap(), "lines"];
+        let mut command = Command::new(env!("CARGO_BIN_EXE_corelane"));
+        assert!(command.args(args).current_dir(loadgen.dir.path()).output().unwrap().status.success());
+    };
+    loadgen.write("lines", "a\nb\n");
+    delay_records();
+    loadgen.run(&broker, "produce --topic t --partitions 1 --records 100");
+    delay_records();
+    for args in ["consume --topic t --check-crcs", "consume --topic t --walk --isolation read_committed"] {
+        let consumed = loadgen.run(&broker, args);
+        assert_eq!((consumed.count("records"), consumed.count("lag")), (100, 0), "{args}");
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, ValueEnum};
 
 use super::ServerArgs;
@@ -38,7 +39,11 @@ pub enum Acknowledgement {
   echo hello | corelane produce orders
   corelane produce orders --key-separator : < pairs.txt      parse lines such as customer-7:{\"total\":12}
   corelane produce scans --whole --header type=pdf *.pdf     send each file as one record
-  corelane consume a --exit --committed --json | corelane produce b --json-lines")]
+  echo remind | corelane produce orders --delay 30m          deliver the record in half an hour
+  corelane consume a --exit --committed --json | corelane produce b --json-lines
+
+With --delay, --at, --delay-level or --half, the command prints the ID of each record as TOPIC-PARTITION-OFFSET.
+These options require delay.enable=true on the topic.")]
 pub struct ProduceArgs {
     /// Topic name; the topic is created if the broker allows automatic creation
     pub topic: String,
@@ -64,6 +69,25 @@ pub struct ProduceArgs {
     /// Add a header to every record (repeatable)
     #[arg(long = "header", short = 'H', value_name = "NAME=VALUE")]
     pub headers: Vec<String>,
+    /// Give every record this tag, by which filters can select it (x-tag)
+    #[arg(long)]
+    pub tag: Option<String>,
+    /// Send one record with this message ID, for deduplication and queries (x-msg-id)
+    #[arg(long, value_name = "ID", value_parser = NonEmptyStringValueParser::new())]
+    pub msg_id: Option<String>,
+    /// Deliver each record this long after it was sent, such as 500ms, 30s, 10m, 2h or 3d (x-delay)
+    #[arg(long, value_name = "DURATION", group = "hidden")]
+    pub delay: Option<String>,
+    /// Deliver the records at this time, such as 2026-01-31T08:30 (UTC), 2026-01-31T16:30+08:00 or @1790000000000
+    /// (x-deliver-at)
+    #[arg(long, value_name = "TIME", group = "hidden")]
+    pub at: Option<String>,
+    /// Delay each record by one of the RocketMQ levels, from 1 (1s) to 18 (2h) (x-delay-level)
+    #[arg(long, value_name = "LEVEL", group = "hidden", value_parser = clap::value_parser!(u8).range(1..=18))]
+    pub delay_level: Option<u8>,
+    /// Send half messages, which are delivered once they are committed; GROUP gets their check-backs (x-half)
+    #[arg(long, value_name = "GROUP", group = "hidden")]
+    pub half: Option<String>,
     /// Send all records to this partition [default: by key hash, or round-robin without a key]
     #[arg(long, short)]
     pub partition: Option<i32>,
@@ -82,6 +106,13 @@ pub struct ProduceArgs {
     /// Connection options.
     #[command(flatten)]
     pub server: ServerArgs,
+}
+
+impl ProduceArgs {
+    /// Returns whether an option asks for delayed records or half messages, which are hidden until their delivery.
+    pub fn hides_records(&self) -> bool {
+        self.delay.is_some() || self.at.is_some() || self.delay_level.is_some() || self.half.is_some()
+    }
 }
 
 /// Options of `corelane consume`.

@@ -147,10 +147,8 @@ fn group_settings(args: &CreateQueueArgs, is_new: bool, from: Position) -> Resul
     Ok(implied.chain(args.configs.iter().cloned()).collect())
 }
 
-/// Returns whether `text` is zero or a number with a unit of time. A plain number would mean milliseconds, which
-/// is rarely intended.
 fn is_duration(text: &str) -> bool {
-    config::convert_unit("ms", text).is_some_and(|ms| ms == 0 || text.ends_with(char::is_alphabetic))
+    config::parse_duration_ms(text).is_some()
 }
 
 fn invalid(option: &str, value: &str, expected: &str) -> CliError {
