@@ -252,3 +252,31 @@ groups:
         annotations:
           summary: 'Queues use {{ $value | humanizePercentage }} of their memory on a shard of {{ $labels.instance }}'
           description: 'At the limit, large queues deliver no new records and no queue is created. See "Queues run out of memory" in docs/operations/troubleshooting.md.'
+
+  # Each node reports the timers of the partitions that it leads.
+  - name: corelane-timers
+    rules:
+      - alert: CorelaneTimersLate
+        expr: max by (job, topic) (corelane_timers_lag_seconds) > 10
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: 'Delayed records of topic {{ $labels.topic }} are {{ $value | humanizeDuration }} late'
+          description: 'The records are kept. Run `corelane status`, and look for a full disk or missing replicas. See "Delayed records are late" in docs/operations/troubleshooting.md.'
+
+      - alert: CorelaneTimersBlockRetention
+        expr: corelane_timers_pinned_bytes / on (job, instance) group_left corelane_disk_size_bytes > 0.05
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: 'Pending records of topic {{ $labels.topic }} keep expired segments on {{ $value | humanizePercentage }} of the disk of {{ $labels.instance }}'
+          description: 'Retention stops at the oldest record that is still to be delivered. See "Pending records block retention" in docs/operations/troubleshooting.md.'
+
+      # With the default settings, this fires about 90 seconds before the broker rolls the half message back.
+      - alert: CorelaneHalfMessagesUndecided
+        expr: max by (job, topic) (corelane_half_oldest_undecided_age_seconds) > 60
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: 'A half message of topic {{ $labels.topic }} has been undecided for {{ $value | humanizeDuration }}'
+          description: 'Its check-backs are not being answered, so the broker will roll it back. See "Half messages stay undecided" in docs/operations/troubleshooting.md.'

@@ -6,6 +6,7 @@
 //! error code and per task name.
 
 pub mod queues;
+pub mod timers;
 
 use std::cell::{OnceCell, RefCell};
 use std::collections::BTreeMap;
@@ -252,6 +253,42 @@ reactor::metrics! {
         appended_bytes: Counter => Traffic Summed "corelane_appended_bytes_total"
             "bytes appended by clients"
             "";
+        timers_scheduled: Counter => Timers Summed "corelane_timers_scheduled_total"
+            "delayed records that were appended, and half messages that were committed"
+            "";
+        timers_delivered: Counter => Timers Summed "corelane_timers_delivered_total"
+            "delayed records and committed half messages that were delivered"
+            "";
+        timers_canceled: Counter => Timers Summed "corelane_timers_canceled_total"
+            "delayed records that were canceled by a command"
+            "";
+        timers_deleted: Counter => Timers Summed "corelane_timers_deleted_total"
+            "delayed records and half messages that were deleted before their delivery"
+            "any increase: a topic was trimmed, or corrupt records were skipped. The log names the partition";
+        timer_index_rebuilds: Counter => Timers Summed "corelane_timer_index_rebuilds_total"
+            "times that a replica discarded a damaged or outdated timer index and rebuilt it from its log"
+            "grows: check the disk. The log gives the cause";
+        ignored_delay_batches: Counter => Timers Summed "corelane_ignored_delay_batches_total"
+            "produced batches with a delay header that was ignored, because their topic lacks `delay.enable`"
+            "any increase: records were delivered at once. The log names the topic";
+        invalid_header_batches: Counter => Timers Summed "corelane_invalid_header_batches_total"
+            "produced batches that were rejected because of an invalid delay, half message or command"
+            "grows: the producer's error names the [header](headers.md). Late cancellations count too";
+        duplicate_records: Counter => Timers Summed "corelane_dedup_duplicate_records_total"
+            "records that were acknowledged but not delivered, because they repeat a message ID"
+            "a large part of all records: a producer may be using one ID for different records";
+        message_ids: Gauge => Timers ByShard "corelane_dedup_message_ids"
+            "message IDs that a `shard` holds in memory for deduplication"
+            "near 4194304: windows are about to be [shortened](../guides/deduplication.md#limits)";
+        dedup_windows_shortened: Counter => Timers Summed "corelane_dedup_windows_shortened_total"
+            "times that a partition forgot message IDs early, because there were too many to hold or to load"
+            "any increase: duplicates may be delivered. Lower `dedup.window.ms`, or spread the topic over more shards";
+        filter_scanned_bytes: Counter => Timers Summed "corelane_filtered_read_scanned_bytes_total"
+            "stored bytes that were read through memory in order to apply a filter or to remove hidden records"
+            "far above the returned bytes on a busy node: give the records that consumers select their own topic";
+        filter_returned_bytes: Counter => Timers Summed "corelane_filtered_read_returned_bytes_total"
+            "bytes that remained of those reads"
+            "";
         /// The bytes returned to fetches from memory.
         read_memory_bytes: Counter;
         /// The bytes returned to fetches from segment files.
@@ -409,6 +446,8 @@ pub struct ShardSnapshot {
     pub lags: std::sync::Arc<ConsumerLags>,
     /// The series of all queues on the node, as computed a few seconds ago. Only one shard has them.
     pub queues: Option<std::sync::Arc<queues::QueueSeries>>,
+    /// The timers of the partitions that the shard leads, as measured a few seconds ago.
+    pub timers: std::sync::Arc<timers::TimersByTopic>,
     /// The sizes and traffic of the shard's partitions, as scanned a few seconds ago.
     pub partition_scan: std::sync::Arc<PartitionScan>,
     /// The node's view of the cluster. Only one shard has it.

@@ -20,6 +20,8 @@ use crate::shard::Shard;
 pub struct TrafficMeter {
     since_scan: Cell<Traffic>,
     rates: Cell<Rates>,
+    /// The bytes that filtered reads have scanned and returned since the last scan.
+    filtered_bytes: Cell<(u64, u64)>,
 }
 
 /// Scans the partitions of one shard.
@@ -37,6 +39,12 @@ impl TrafficMeter {
         let mut sum = self.since_scan.get();
         sum += traffic;
         self.since_scan.set(sum);
+    }
+
+    /// Counts a read that applied a filter or removed hidden records.
+    pub fn add_filtered_read(&self, scanned_bytes: usize, returned_bytes: usize) {
+        self.filtered_bytes
+            .update(|(scanned, returned)| (scanned + scanned_bytes as u64, returned + returned_bytes as u64));
     }
 
     /// Returns the rates between the last two scans.
@@ -58,6 +66,9 @@ impl PartitionScanner {
             if traffic != Traffic::default() {
                 *self.totals.entry(partition.id.topic).or_default() += traffic;
             }
+            let (scanned_bytes, returned_bytes) = partition.traffic.filtered_bytes.take();
+            shard.metrics.filter_scanned_bytes.add(scanned_bytes);
+            shard.metrics.filter_returned_bytes.add(returned_bytes);
             scan.sizes.push((partition.id.topic, partition.log.size_bytes()));
             if partition.failed_file().is_some() {
                 scan.corrupt.add(|| partition.log.name().to_string());

@@ -9,8 +9,8 @@ use broker_model::metrics::{
     BudgetSnapshot, ConsumerLags, MemoryUse, Metrics, ShardSnapshot, SnapshotRequest,
 };
 use broker_server::context::Context;
-use broker_server::queue;
 use broker_server::transactions::lag;
+use broker_server::{queue, timers};
 
 use crate::limits::{STALL_LOG_INTERVAL, STALL_LOG_THRESHOLD};
 
@@ -25,6 +25,9 @@ pub(super) async fn serve_snapshots(context: Rc<Context>, requests: Receiver<Sna
         )
         .detach();
         queue::metrics::spawn(&context);
+    }
+    if context.config.admin_address.is_some() {
+        timers::metrics::spawn(&context);
     }
     while let Ok(reply) = requests.recv().await {
         // The requester may have timed out.
@@ -59,6 +62,8 @@ fn snapshot(context: &Context, lags: Arc<ConsumerLags>) -> ShardSnapshot {
         });
         certificate_us.change(certificate_us.get(), expiries.min().unwrap_or(0));
     }
+    let message_ids = &shard.metrics.message_ids;
+    message_ids.change(message_ids.get(), context.deduplication.id_count() as u64);
     let queued = |lengths: &mut dyn Iterator<Item = usize>| lengths.sum::<usize>() as u64;
     let calls = queued(&mut context.mesh.incoming().iter().map(Receiver::len));
     let appends = queued(&mut context.produce_mesh.incoming().iter().map(Receiver::len));
@@ -76,6 +81,7 @@ fn snapshot(context: &Context, lags: Arc<ConsumerLags>) -> ShardSnapshot {
         groups: context.groups.group_count() as u64,
         lags,
         queues: context.queues.series(),
+        timers: context.timers.gauges(),
         partition_scan: context.monitor.partition_scan(),
         cluster: context.monitor.cluster_report(),
     }

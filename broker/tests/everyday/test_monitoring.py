@@ -115,6 +115,18 @@ class Monitoring(BrokerTestCase):
             eventually(lambda: firing() == expected)
         self.assertEqual(firing(), expected)
 
+    def prepare_timer_alerts(self, node, standalone):
+        """Leaves a half message undecided, and pins 6% of the standalone node's disk."""
+        for name in ("punctual", "undecided"):
+            cli_json_lines(node, f"topic create {name} -p 1 -c delay.enable=true")
+        cli_json_lines(node, "topic create late -p 1 -r 3 -c delay.enable=true -c min.insync.replicas=3")
+        cli_json_lines(node, "produce punctual --delay 1s", "x")
+        cli_json_lines(node, "produce punctual --delay 1d", "x")
+        cli_json_lines(node, "produce undecided --half nobody", "x")
+        cli_json_lines(standalone, "topic create pinned -p 1 -c delay.enable=true -c retention.ms=1s")
+        cli_json_lines(standalone, "produce pinned --delay 1d", "x")
+        cli_json_lines(standalone, "produce pinned", ("x" * 100_000 + "\n") * 240)
+
     def test_every_alert_fires_and_every_dashboard_panel_has_data(self):
         disk, pem = small_disk(self), WORK / "expiring.pem"
         shutil.copy(WORK / "broker.pem", pem)
@@ -129,6 +141,7 @@ class Monitoring(BrokerTestCase):
             self.fired() - {"ConfigDrift", "ClusterDegraded"}, {"DiskFilling", "DiskSlow", "Down", "NodeFenced"}
         )
 
+        self.prepare_timer_alerts(nodes[0], standalone)
         cli_json_lines(nodes[0], "topic create wide -p 3")
         cli_json_lines(nodes[0], "topic create single -p 3 -r 1")
         cli_json_lines(nodes[0], "group reset g -t wide --to 0 -y")
@@ -176,6 +189,8 @@ class Monitoring(BrokerTestCase):
         nodes[0].broker.spawn()
         self.await_alerts("CommittedRecordsTruncated")
 
+        # The record becomes due while its partition has too few replicas.
+        cli_json_lines(nodes[1], "produce late --delay 15s", "x")
         nodes[2].broker.stop()
         cli_json_lines(standalone, "config set log.scrubber.interval.ms=1000")
         standalone.broker.stop()
@@ -192,6 +207,11 @@ class Monitoring(BrokerTestCase):
             time.sleep(1.5)
         run("fallocate", "-l", str(shutil.disk_usage(disk).free - (20 << 20)), disk / "filler")
         self.await_alerts(*re.findall(r"alert: Corelane(\w+)", RULES))
+        timer_alerts = self.query('max_over_time(ALERTS{alertname=~"Corelane(Timers|Half).*"}[1h])')
+        self.assertEqual(
+            {(item["metric"]["alertname"].removeprefix("Corelane"), item["metric"]["topic"]) for item in timer_alerts},
+            {("TimersLate", "late"), ("TimersBlockRetention", "pinned"), ("HalfMessagesUndecided", "undecided")},
+        )
         eventually(
             lambda: self.query(f'ALERTS{{alertname="CorelaneDiskFilling",instance="{admin_address(standalone)}"}}')
         )

@@ -1,5 +1,6 @@
 //! End-to-end tests of the command line, running the real binary as both broker and client.
 
+mod delay_metrics;
 mod delays;
 mod filters;
 mod queues;

@@ -325,7 +325,7 @@ fn warn_and_error_logs_have_fields_and_are_documented() {
 }
 
 /// Data plane log messages that need no rate limiter, grouped by what bounds their rate.
-const RATE_LIMIT_EXEMPT_MESSAGES: [&str; 27] = [
+const RATE_LIMIT_EXEMPT_MESSAGES: [&str; 28] = [
     // The rate limiter's own summary, at most once per second.
     "suppressed client-triggered log messages",
     // Logged once, or with their own backoff.
@@ -356,6 +356,8 @@ const RATE_LIMIT_EXEMPT_MESSAGES: [&str; 27] = [
     "cannot load the state of queues",
     "the log has lost records that a queue had read",
     "the state of a queue was lost; it restarts at the log start offset",
+    // Logged once per topic and shard.
+    "a record has a delay header but is delivered at once, because delay.enable is false",
     // Logged only if there is a bug.
     "failed to encode group records",
 ];

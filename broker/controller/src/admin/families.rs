@@ -17,6 +17,7 @@ use super::PublishedState;
 use super::cluster_families::TopicSeries;
 use super::observer::ShardView;
 use super::process::ProcessStats;
+use super::timer_families::TimerSeries;
 
 /// The data collected for one scrape.
 #[derive(Debug)]
@@ -28,6 +29,7 @@ pub(super) struct Scrape {
     pub(super) process: ProcessStats,
     pub(super) lags: ConsumerLags,
     pub(super) topics: TopicSeries,
+    pub(super) timers: TimerSeries,
 }
 
 pub(super) type Labels = Vec<(&'static str, String)>;

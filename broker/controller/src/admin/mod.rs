@@ -23,6 +23,7 @@ mod process;
 mod queue_families;
 mod sessions;
 mod stream;
+mod timer_families;
 
 use std::io;
 use std::net::SocketAddr;
@@ -270,6 +271,7 @@ async fn metrics(State(node): State<Arc<AdminState>>, headers: HeaderMap) -> Res
         }
     }
     let topics = cluster_families::TopicSeries::select(&shards, &published.image, node.topic_series_max);
+    let timers = timer_families::TimerSeries::select(&shards, &published.image, node.topic_series_max);
     let accepted = headers.get(header::ACCEPT).and_then(|value| value.to_str().ok()).unwrap_or_default();
     match open_metrics::render(families::Scrape {
         uptime,
@@ -279,6 +281,7 @@ async fn metrics(State(node): State<Arc<AdminState>>, headers: HeaderMap) -> Res
         process,
         lags,
         topics,
+        timers,
     }) {
         Ok(page) if accepted.contains("application/openmetrics-text") => {
             ([(header::CONTENT_TYPE, OPEN_METRICS)], page).into_response()

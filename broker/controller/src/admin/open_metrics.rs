@@ -16,6 +16,7 @@ use storage::StoreStats;
 use super::cluster_families::CLUSTER_FAMILIES;
 use super::families::{FAMILIES, Family, Reader, Scrape, Series, by_shard, sum, unlabeled};
 use super::queue_families::QUEUE_FAMILIES;
+use super::timer_families::TIMER_FAMILIES;
 
 /// One microsecond in seconds.
 const MICRO: f64 = 1e-6;
@@ -54,7 +55,7 @@ pub(super) fn to_prometheus_text(page: &str) -> String {
 impl Collector for Scrape {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let mut page = PageEncoder(encoder);
-        for Family { metric, read } in FAMILIES.iter().chain(CLUSTER_FAMILIES).chain(QUEUE_FAMILIES) {
+        for Family { metric, read } in families() {
             match read {
                 Reader::Integer(read) => page.integers(metric, read(self))?,
                 Reader::Float(read) => page.numbers(metric, read(self))?,
@@ -70,6 +71,10 @@ impl Collector for Scrape {
         page.shard_metrics(self, StoreStats::METRICS, |shard| &shard.store)?;
         page.shard_metrics(self, reactor::Stats::METRICS, |shard| &shard.reactor)
     }
+}
+
+fn families() -> impl Iterator<Item = &'static Family> {
+    [FAMILIES, CLUSTER_FAMILIES, QUEUE_FAMILIES, TIMER_FAMILIES].into_iter().flatten()
 }
 
 /// Returns a metric's name without the suffixes that the encoder appends, and its unit.
@@ -168,12 +173,7 @@ mod tests {
     const TABLE_HEAD: &str = "| metric | meaning | when to worry |\n|---|---|---|\n";
 
     fn all_metrics() -> Vec<Metric> {
-        let mut metrics: Vec<Metric> = FAMILIES
-            .iter()
-            .chain(CLUSTER_FAMILIES)
-            .chain(QUEUE_FAMILIES)
-            .map(|family| family.metric)
-            .collect();
+        let mut metrics: Vec<Metric> = families().map(|family| family.metric).collect();
         metrics.extend(CountersSnapshot::METRICS.iter().map(|shard_metric| shard_metric.metric));
         metrics.extend(StoreStats::METRICS.iter().map(|shard_metric| shard_metric.metric));
         metrics.extend(reactor::Stats::METRICS.iter().map(|shard_metric| shard_metric.metric));

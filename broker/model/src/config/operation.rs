@@ -49,8 +49,8 @@ settings! {
         /// names regardless of ACLs.
         "metrics.lag.series.max" => lag_series_max: u32 = Some("1000"), check: Check::Between(0, 10_000);
         /// The maximum number of topics whose traffic and size a node exports as metrics; 0 disables them. The
-        /// topics with the most bytes produced, fetched and stored are chosen. These metrics expose topic names
-        /// regardless of ACLs.
+        /// topics with the most bytes produced, fetched and stored are chosen. The same limit applies separately to
+        /// the metrics of timers. These metrics expose topic names regardless of ACLs.
         "metrics.topic.series.max" => topic_series_max: u32 = Some("1000"), check: Check::Between(0, 10_000);
         /// The log format: text for human-readable lines, or json for one JSON object per line.
         "log.format" => log_format: LogFormat = Some("text"), check: Check::OneOf(LogFormat::WORDS);

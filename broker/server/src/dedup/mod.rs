@@ -219,6 +219,7 @@ impl Window {
         let loadable =
             offsets * u128::from(limits::DEDUP_LOAD_BYTES_MAX) / u128::from(log.size_bytes().max(1));
         let by_size = bounds.end.0 - loadable.min(offsets) as i64;
+        context.shard.metrics.dedup_windows_shortened.add((by_size > by_time).into());
         if by_size > by_time && context.shard.log_limiter.allows() {
             warn!(partition = %log.name(), "the deduplication window is too large to load; its oldest message IDs are forgotten");
         }
@@ -287,6 +288,7 @@ impl Window {
             total > limits::MESSAGE_IDS_PER_SHARD_MAX && self.ids.borrow().len() * windows >= total;
         if is_over_limit {
             self.ids.borrow_mut().expire_oldest();
+            context.shard.metrics.dedup_windows_shortened.add(1);
             if context.shard.log_limiter.allows() {
                 let partition = self.partition.log.name();
                 warn!(%partition, "too many message IDs are in memory; the deduplication window is shortened");

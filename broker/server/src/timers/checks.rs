@@ -223,7 +223,7 @@ impl Checks<'_> {
         if !self.is_current() {
             return Ok(PAUSE_MS_MIN);
         }
-        self.timers.drop_missing(&read.missing);
+        self.timers.drop_missing(context, &read.missing);
         let first_read = read.records.first().map_or(i64::MAX, |record| record.offset);
         if let Some((unreadable, _)) = read.failed.iter().rfind(|(offset, _)| *offset < first_read) {
             // These records are tried again after an interval, and do not hold up the later ones.

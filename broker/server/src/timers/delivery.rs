@@ -13,7 +13,7 @@ use reactor::YieldBudget;
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::resource::ClientKey;
 use storage::{Purpose, StageError, Weight};
-use tracing::{error, warn};
+use tracing::error;
 use wire::kafka::compression::Codec;
 use wire::kafka::hidden::{MARK_HEADER, Mark};
 use wire::kafka::record_batch::{
@@ -70,7 +70,7 @@ impl ReplicaTimers {
                 count = count.min(timers.len() - 1);
                 continue;
             }
-            self.drop_missing(&read.missing);
+            self.drop_missing(context, &read.missing);
             self.postpone(read.failed.iter().map(|(offset, _)| *offset));
             let find =
                 |timer: &Timer| read.records.binary_search_by_key(&timer.offset, |record| record.offset);
@@ -122,10 +122,9 @@ impl ReplicaTimers {
     }
 
     /// Gives up records that the log no longer has, because an operator has had their corrupt batch skipped.
-    pub(super) fn drop_missing(&self, offsets: &[i64]) {
+    pub(super) fn drop_missing(&self, context: &Context, offsets: &[i64]) {
         if !offsets.is_empty() {
-            let (partition, records) = (self.partition.log.name(), offsets.len());
-            warn!(%partition, records, "delayed records or half messages were deleted before their delivery");
+            self.report_deleted(context, offsets.len() as u64);
             for offset in offsets {
                 self.state.borrow_mut().resolve(*offset);
             }
@@ -158,6 +157,7 @@ impl ReplicaTimers {
             AppendOptions { client_key: ClientKey::UNKNOWN, weight, acks: Acks::All, purpose: Purpose::Data };
         let outcomes = originals.iter().map(|original| (original.offset, Outcome::Delivered)).collect();
         let appended = lock.append(&batch, options, outcomes).await?;
+        context.shard.metrics.timers_delivered.add(originals.len() as u64);
         record_append_metrics(context, &self.partition, &batch, appended);
         Ok(())
     }

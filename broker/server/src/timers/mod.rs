@@ -17,6 +17,7 @@ mod commands;
 mod delivery;
 mod index;
 mod leader;
+pub mod metrics;
 pub(crate) mod produce;
 pub mod records;
 mod replay;
@@ -28,8 +29,10 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::pin::pin;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use broker_model::metadata::image::Topic;
+use broker_model::metrics::timers::TimersByTopic;
 use broker_shard::PartitionId;
 use broker_shard::partition::{Partition, Role};
 use futures_util::future::select;
@@ -53,6 +56,8 @@ pub struct Timers {
     /// The topics for which an ignored delay header has been logged.
     warned_topics: RefCell<BTreeSet<Uuid>>,
     check_permits: checks::CheckPermits,
+    /// The latest measurement for the metrics.
+    gauges: RefCell<Arc<TimersByTopic>>,
 }
 
 /// The timers of one replica.

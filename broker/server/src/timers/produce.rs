@@ -22,6 +22,7 @@ use wire::kafka::reserved_headers::{MESSAGE_ID, ReservedHeaders};
 use super::ReplicaTimers;
 use super::commands::{CommandChecker, resolve_message_ids};
 use super::leader::{DecisionLock, Outcome};
+use super::metrics::BatchCounts;
 use super::requests::{self, Command, Request, Rules, Target};
 use crate::context::Context;
 use crate::dedup::{self, MessageId};
@@ -75,7 +76,10 @@ pub(crate) async fn append(
     }
     if needs_inspection(partition, batch) {
         // Boxed to keep the future of every connection small.
-        return Box::pin(inspect_and_append(context, partition, batch, options)).await;
+        let appended = Box::pin(inspect_and_append(context, partition, batch, options)).await;
+        let is_invalid = matches!(appended, Err(AppendError::InvalidHeader(_)));
+        context.shard.metrics.invalid_header_batches.add(is_invalid.into());
+        return appended;
     }
     partition.append(batch, options).await
 }
@@ -88,6 +92,7 @@ fn report_ignored_delay(context: &Context, partition: &Partition, headers: Reser
     {
         return;
     }
+    context.shard.metrics.ignored_delay_batches.add(1);
     let mut warned = context.timers.warned_topics.borrow_mut();
     if warned.len() < WARNED_TOPICS_MAX && warned.insert(partition.id.topic) {
         let partition = partition.log.name();
@@ -129,7 +134,10 @@ async fn inspect_and_append(
         Some(window) => window.mark_duplicates(&message_ids, &mut marks).await,
         None => Vec::new(),
     };
-    let marked = if marks.is_empty() { None } else { Some(apply_marks(partition, batch, marks).await?) };
+    let mut counts = BatchCounts::default();
+    decisions.iter().flat_map(|(_, outcomes)| outcomes).for_each(|(_, outcome)| counts.add_outcome(*outcome));
+    let marked =
+        if marks.is_empty() { None } else { Some(apply_marks(partition, batch, marks, &mut counts).await?) };
     let batch = marked.as_ref().unwrap_or(batch);
     if partition.leadership() != leadership {
         return Err(AppendError::NotLeader);
@@ -140,10 +148,14 @@ async fn inspect_and_append(
             None => partition.append_in(leadership, batch, options).await,
         }
     };
-    match window {
-        Some(window) => window.remember(new_ids, appending).await,
-        None => appending.await,
+    let appended = match window {
+        Some(window) => window.remember(new_ids, appending).await?,
+        None => appending.await?,
+    };
+    if !appended.is_duplicate {
+        counts.record(&context.shard.metrics);
     }
+    Ok(appended)
 }
 
 /// Parses the reserved headers of every record.
@@ -219,6 +231,7 @@ async fn apply_marks(
     partition: &Partition,
     batch: &PreparedBatch,
     mut marks: Vec<(i32, Mark)>,
+    counts: &mut BatchCounts,
 ) -> Result<PreparedBatch, AppendError> {
     marks.sort_by_key(|(delta, _)| *delta);
     let decoded = partition.decode(&Batch { header: batch.header, bytes: batch.bytes.clone() }).await;
@@ -228,7 +241,10 @@ async fn apply_marks(
     for record in decoded.records() {
         let record = record.map_err(malformed)?;
         match std::iter::from_fn(|| marks.next_if(|(delta, _)| *delta == record.head.offset_delta)).last() {
-            Some((_, mark)) => mark.write(&mut buffer, &record),
+            Some((_, mark)) => {
+                mark.write(&mut buffer, &record);
+                counts.add_mark(mark);
+            }
             None => hidden::write_visible(&mut buffer, &record),
         }
         budget.step().await;

@@ -39,6 +39,7 @@ const IDLE_SLEEP: Duration = Duration::from_secs(30);
 /// The state that only the replaying task uses.
 struct Replay<'a> {
     timers: &'a ReplicaTimers,
+    context: &'a Context,
     shard: &'a Timers,
     dir: PathBuf,
     index: TimerIndex,
@@ -63,6 +64,7 @@ impl ReplicaTimers {
     pub(super) async fn replay(&self, context: &Context) {
         let mut replay = Replay {
             timers: self,
+            context,
             shard: &context.timers,
             dir: self.partition.log.dir(),
             index: TimerIndex::default(),
@@ -111,7 +113,10 @@ impl Replay<'_> {
 
     /// Discards everything that was derived from the log.
     fn start_over(&mut self, cause: &dyn std::fmt::Display) {
-        warn!(partition = %self.timers.partition.log.name(), %cause, "rebuilding the timer index from the log");
+        self.context.shard.metrics.timer_index_rebuilds.add(1);
+        if self.context.shard.log_limiter.allows() {
+            warn!(partition = %self.timers.partition.log.name(), %cause, "rebuilding the timer index from the log");
+        }
         self.timers.state.take();
         self.timers.position.take();
         self.timers.due.take();
@@ -220,7 +225,7 @@ impl Replay<'_> {
         let records = state.remove_below(log_start);
         // After a restart, a snapshot lists records that were delivered and then deleted.
         if records > 0 && self.timers.is_up_to_date() {
-            warn!(partition = %log.name(), records, "delayed records or half messages were deleted before their delivery");
+            self.timers.report_deleted(self.context, records);
         }
     }
 

@@ -117,10 +117,12 @@ impl Partition {
             let Ok(stored) = read.into_bytes().await else {
                 return ReadOutcome::failed(ErrorCode::KafkaStorageError);
             };
-            scanned_bytes += stored.len();
+            let stored_bytes = stored.len();
+            scanned_bytes += stored_bytes;
             let Ok(visible) = self.visible_batches(stored, offset, bytes_max, filter).await else {
                 return ReadOutcome::failed(ErrorCode::CorruptMessage);
             };
+            self.traffic.add_filtered_read(stored_bytes, visible.bytes.len());
             if self.leadership() != leadership {
                 return ReadOutcome::failed(ErrorCode::NotLeaderOrFollower);
             }

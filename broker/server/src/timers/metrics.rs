@@ -1,0 +1,106 @@
+//! Counts the hidden records that a leader appends, and measures its timers in the background, so that a scrape only
+//! reads the latest result.
+//!
+//! Followers have the same timers but report nothing, so the sum over all nodes counts each partition once.
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use broker_model::metrics::Metrics;
+use broker_model::metrics::timers::{TimerGauges, TimersByTopic};
+use reactor::Priority;
+use tracing::warn;
+use wire::kafka::hidden::{Decision, Mark};
+
+use super::leader::Outcome;
+use super::records::read_record;
+use super::{ReplicaTimers, TimerStats, Timers};
+use crate::context::Context;
+
+/// The shortest and the longest pause between two measurements.
+const PAUSE_MIN: Duration = Duration::from_secs(1);
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// Between those limits, a pause is this many times as long as the measurement before it.
+const PAUSE_FACTOR: u32 = 20;
+
+/// What one produced batch adds to the counters if it is appended.
+#[derive(Default)]
+pub(super) struct BatchCounts {
+    scheduled: u64,
+    canceled: u64,
+    duplicates: u64,
+}
+
+impl BatchCounts {
+    /// Counts a hidden record. A command counts through its outcome instead, which a repeated one does not have.
+    pub(super) fn add_mark(&mut self, mark: Mark) {
+        self.scheduled += u64::from(matches!(mark, Mark::Delayed { .. }));
+        self.duplicates += u64::from(matches!(mark, Mark::Duplicate { .. }));
+    }
+
+    pub(super) fn add_outcome(&mut self, outcome: Outcome) {
+        self.scheduled += u64::from(outcome == Outcome::Decided(Decision::Commit));
+        self.canceled += u64::from(outcome == Outcome::Decided(Decision::Cancel));
+    }
+
+    pub(super) fn record(&self, metrics: &Metrics) {
+        metrics.timers_scheduled.add(self.scheduled);
+        metrics.timers_canceled.add(self.canceled);
+        metrics.duplicate_records.add(self.duplicates);
+    }
+}
+
+impl Timers {
+    /// Returns the latest measurement of the partitions that this shard leads.
+    pub fn gauges(&self) -> Arc<TimersByTopic> {
+        self.gauges.borrow().clone()
+    }
+}
+
+/// Starts the task that measures the timers of this shard.
+pub fn spawn(context: &Rc<Context>) {
+    reactor::spawn(Priority::Background, "timer-metrics", measure(Rc::clone(context))).detach();
+}
+
+async fn measure(context: Rc<Context>) {
+    loop {
+        let (started_at, mut topics) = (reactor::now(), TimersByTopic::default());
+        for timers in context.timers.all() {
+            if timers.is_leader() {
+                topics.add(timers.partition.id.topic, timers.measure().await);
+            }
+            reactor::yield_if_needed().await;
+        }
+        context.timers.gauges.replace(Arc::new(topics));
+        reactor::sleep((started_at.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX)).await;
+    }
+}
+
+impl ReplicaTimers {
+    /// Counts and logs records that the log has lost before their delivery.
+    pub(super) fn report_deleted(&self, context: &Context, records: u64) {
+        context.shard.metrics.timers_deleted.add(records);
+        if context.shard.log_limiter.allows() {
+            let partition = self.partition.log.name();
+            warn!(%partition, records, "delayed records or half messages were deleted before their delivery");
+        }
+    }
+
+    async fn measure(&self) -> TimerGauges {
+        let oldest_undecided_age_ms = self.oldest_undecided_age_ms().await.unwrap_or(0);
+        let TimerStats { pending, undecided, lag_ms, .. } = self.stats();
+        // Without a pending record, retention waits only for a moment, until the log is replayed.
+        let pinned_bytes = if pending + undecided > 0 { self.partition.log.pinned_bytes() } else { 0 };
+        TimerGauges { lag_ms, pinned_bytes, oldest_undecided_age_ms, undecided, pending }
+    }
+
+    /// Returns `None` if no half message is undecided, or if the oldest one cannot be read.
+    async fn oldest_undecided_age_ms(&self) -> Option<u64> {
+        let offset = self.with_state(|state| state.next_undecided(0))?;
+        let Mark::Half { appended_ms } = read_record(&self.partition, offset).await.ok()??.mark()? else {
+            return None;
+        };
+        u64::try_from(reactor::wall_clock_ms() - appended_ms).ok()
+    }
+}
