@@ -147,10 +147,10 @@ pub(super) fn parse_key_value(text: &str) -> Result<(&str, String), CliError> {
     ))
 }
 
-/// Converts a number with an optional unit into the unit that `key` ends in.
+/// Converts a number with an optional unit into the unit that `key` ends in, or that precedes its `.max`.
 pub(super) fn convert_unit(key: &str, value: &str) -> Option<u64> {
     let (number, unit) = value.split_at(value.find(char::is_alphabetic).unwrap_or(value.len()));
-    let factor = match (key.rsplit('.').next(), unit) {
+    let factor = match (key.trim_end_matches(".max").rsplit('.').next(), unit) {
         (Some("ms"), "ms" | "") => Some(1),
         (Some("ms"), "s") => Some(1_000),
         (Some("ms"), "m" | "min") => Some(60_000),
