@@ -89,7 +89,7 @@ mod tests {
     }
 
     fn partition(index: i32) -> Record {
-        let state = Box::new(PartitionRecord::new([(1, index as u64 + 1)].into_iter(), 0));
+        let state = Box::new(PartitionRecord::new([(1, index as u64 + 1)], 0));
         Record::Partition { topic: SOURCE_ID, index, state }
     }
 
