@@ -7,6 +7,7 @@
 
 mod corruption;
 mod filtering;
+mod invisible_ranges;
 mod offsets;
 mod reads;
 mod verification;
@@ -63,7 +64,7 @@ pub struct Partition {
     /// When a disk error was last logged for this partition.
     error_logged_at: Cell<Option<reactor::Instant>>,
     corruption: corruption::CorruptionState,
-    invisible: filtering::InvisibleRanges,
+    invisible: invisible_ranges::InvisibleRanges,
 }
 
 /// A shard's role for a partition.
@@ -164,7 +165,7 @@ impl Partition {
             verifications: RefCell::default(),
             error_logged_at: Cell::new(None),
             corruption: corruption::CorruptionState::default(),
-            invisible: filtering::InvisibleRanges::default(),
+            invisible: invisible_ranges::InvisibleRanges::default(),
         }
     }
 

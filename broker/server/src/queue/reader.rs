@@ -1,8 +1,8 @@
 //! Reads whole batches from a partition into memory, on behalf of a queue.
 //!
 //! The batches lack the hidden records and those that do not match the group's filter. As after compaction, a batch
-//! can therefore have gaps, and can start after the requested offset. If a read finds no record at all, it yields an
-//! empty batch that covers the offsets which it has examined.
+//! can therefore have gaps, and can start after the requested offset. If a read finds no record at all, it yields a
+//! transaction marker at the last offset that it has examined.
 
 use std::collections::BTreeSet;
 use std::ops::Range;

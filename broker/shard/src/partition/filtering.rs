@@ -1,13 +1,15 @@
 //! Removes from a read the records that its consumer must not see: [hidden records](wire::kafka::hidden), and those
 //! that do not match its [`Filter`].
 //!
-//! The result depends only on the stored bytes and the filter, so every replica returns the same. A batch keeps its
-//! offsets and its codec, as after compaction. A batch without a visible record is left out, and transaction
-//! markers are always kept. If nothing at all is visible, the result is one empty batch, the *filler*, which moves
-//! the consumer past the records that were scanned.
+//! The result depends only on the stored bytes and the filter, so every replica returns the same. Records keep
+//! their offsets and batches their codec, as after compaction. A batch without a visible record is left out, and so are the
+//! transaction markers before the first visible record.
+//!
+//! If nothing is visible, the result is a *filler*, which moves the consumer past the records that were scanned. It
+//! is a commit marker without a producer at the last of their offsets, and is never stored. An empty batch would not
+//! do: librdkafka does not commit the offset after it, and some clients do not even advance past it.
 
-use std::cell::RefCell;
-use std::collections::VecDeque;
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use broker_filter::Filter;
@@ -16,9 +18,11 @@ use reactor::YieldBudget;
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use storage::{LogRead, ReadPart};
 use wire::kafka::ErrorCode;
-use wire::kafka::batch_rewriter::empty_batch;
 use wire::kafka::hidden::is_hidden;
-use wire::kafka::record_batch::{Batch, BatchError, BatchHeader, Batches, HEADER_LEN};
+use wire::kafka::marker::TransactionResult;
+use wire::kafka::record_batch::{
+    Batch, BatchError, BatchHeader, Batches, HEADER_LEN, NO_PRODUCER_ID, NO_TIMESTAMP,
+};
 
 use super::{Partition, ReadOutcome, ReadSpec};
 use crate::batch_codec::{self, DecodedBatch, RECORDS_PER_YIELD};
@@ -27,53 +31,18 @@ use crate::batch_codec::{self, DecodedBatch, RECORDS_PER_YIELD};
 const SCAN_BYTES_MAX: usize = 8 << 20;
 /// The size of the reads that follow one without a visible record.
 const SCAN_STEP_BYTES: usize = 512 << 10;
-/// The number of invisible ranges that a partition remembers.
-const INVISIBLE_RANGES_MAX: usize = 64;
-
-/// The ranges of offsets in which recent reads found nothing visible, each with the fingerprint of the read's
-/// filter. The most recent is last.
-///
-/// A waiting fetch reads from its fetch offset whenever the log grows, and some clients do not advance past a
-/// filler. Without this cache, they would scan the same records again and again.
-#[derive(Default)]
-pub(super) struct InvisibleRanges(RefCell<VecDeque<(Option<u64>, Range<i64>)>>);
 
 /// What a consumer gets of the batches of one read.
 #[derive(Default)]
 struct VisibleBatches {
     bytes: Vec<u8>,
     first_batch_bytes: usize,
+    /// The offset after the last batch in `bytes`.
+    next_fetch_offset: i64,
     /// The offset after the last batch that was examined.
     end: i64,
-}
-
-impl InvisibleRanges {
-    /// Returns the offset up to which nothing is known to be visible from `offset` on.
-    fn end_from(&self, filter: Option<u64>, offset: i64) -> i64 {
-        let ranges = self.0.borrow();
-        let containing = ranges.iter().filter(|(id, range)| *id == filter && range.contains(&offset));
-        containing.map(|(_, range)| range.end).max().unwrap_or(offset)
-    }
-
-    fn insert(&self, filter: Option<u64>, mut new: Range<i64>) {
-        let mut ranges = self.0.borrow_mut();
-        ranges.retain(|(id, range)| {
-            let is_adjacent = *id == filter && range.start <= new.end && new.start <= range.end;
-            if is_adjacent {
-                new = new.start.min(range.start)..new.end.max(range.end);
-            }
-            !is_adjacent
-        });
-        if ranges.len() == INVISIBLE_RANGES_MAX {
-            ranges.pop_front();
-        }
-        ranges.push_back((filter, new));
-    }
-
-    /// Forgets everything, because the log may be truncated.
-    pub(super) fn clear(&self) {
-        self.0.take();
-    }
+    /// The offset of the last transaction marker that was left out, by producer ID.
+    omitted_markers: BTreeMap<i64, i64>,
 }
 
 impl Partition {
@@ -99,11 +68,9 @@ impl Partition {
     ) -> ReadOutcome {
         let (fingerprint, leadership) = (filter.map(Filter::fingerprint), self.leadership());
         let visible_end = self.visible_end(spec.isolation).0;
-        // A filler covers at most `i32::MAX` offsets.
-        let scan_end = visible_end.min(spec.fetch_offset.saturating_add(i32::MAX.into()));
-        let mut offset = self.invisible.end_from(fingerprint, spec.fetch_offset).min(scan_end);
+        let mut offset = self.invisible.end_from(fingerprint, spec.fetch_offset);
         let mut scanned_bytes = 0;
-        while offset < scan_end && scanned_bytes < SCAN_BYTES_MAX {
+        while offset < visible_end && scanned_bytes < SCAN_BYTES_MAX {
             let read_bytes = if scanned_bytes == 0 { bytes_max } else { SCAN_STEP_BYTES };
             let mut outcome = self.read_stored(spec, offset, read_bytes).await;
             if outcome.error != ErrorCode::None {
@@ -127,7 +94,15 @@ impl Partition {
                 return ReadOutcome::failed(ErrorCode::NotLeaderOrFollower);
             }
             if !visible.bytes.is_empty() {
+                self.invisible.insert(fingerprint, visible.next_fetch_offset..visible.end, false);
+                // Without its marker, an aborted transaction would seem to include its producer's later records.
+                let mut aborted = outcome.aborted.into_vec();
+                aborted.retain(|transaction| {
+                    let marker = visible.omitted_markers.get(&transaction.producer_id);
+                    marker.is_none_or(|marker| *marker < transaction.first_offset)
+                });
                 return ReadOutcome {
+                    aborted: aborted.into(),
                     bytes: visible.bytes.len(),
                     parts: vec![ReadPart::Memory(visible.bytes.into_boxed_slice().into())],
                     first_batch_bytes: visible.first_batch_bytes,
@@ -139,10 +114,14 @@ impl Partition {
             if visible.end == offset {
                 break;
             }
-            offset = visible.end;
-            self.invisible.insert(fingerprint, spec.fetch_offset..offset);
+            self.invisible.insert(
+                fingerprint,
+                spec.fetch_offset..visible.end,
+                scanned_bytes >= SCAN_BYTES_MAX,
+            );
+            offset = self.invisible.end_from(fingerprint, spec.fetch_offset);
         }
-        self.filler(spec.fetch_offset..offset.min(scan_end), offset < visible_end)
+        self.filler(spec.fetch_offset..offset.min(visible_end), offset < visible_end)
     }
 
     /// Returns the outcome for a range without visible records. `has_more` says whether records follow it.
@@ -151,12 +130,13 @@ impl Partition {
             return self.empty_outcome();
         }
         // A consumer validates its position with the epoch of the last offset that it has passed.
-        let epoch = self.epoch_at(offsets.end - 1);
-        let batch = empty_batch(offsets.start, (offsets.end - 1 - offsets.start) as i32, epoch);
+        let Ok(batch) = filler_batch(offsets.end - 1, self.epoch_at(offsets.end - 1)) else {
+            return ReadOutcome::failed(ErrorCode::UnknownServerError);
+        };
         ReadOutcome {
-            parts: vec![ReadPart::Memory(Bytes::copy_from_slice(&batch))],
             bytes: batch.len(),
             first_batch_bytes: batch.len(),
+            parts: vec![ReadPart::Memory(batch)],
             is_filler: true,
             is_truncated: has_more,
             ..self.empty_outcome()
@@ -176,7 +156,9 @@ impl Partition {
         for batch in Batches::new(stored) {
             let batch = batch?;
             let end = batch.header.next_offset();
-            if let Some(Batch { header, bytes }) =
+            if batch.header.attributes.is_control() && visible.bytes.is_empty() {
+                visible.omitted_markers.insert(batch.header.producer_id, batch.header.base_offset);
+            } else if let Some(Batch { header, bytes }) =
                 self.visible_batch(batch, from, filter, &mut budget).await?
             {
                 if visible.bytes.is_empty() {
@@ -184,6 +166,7 @@ impl Partition {
                 } else if visible.bytes.len() + bytes.len() > bytes_max {
                     break;
                 }
+                visible.next_fetch_offset = header.next_offset();
                 visible.bytes.extend_from_slice(&header.to_bytes());
                 visible.bytes.extend_from_slice(&bytes[HEADER_LEN..]);
             }
@@ -223,6 +206,8 @@ impl Partition {
                 return Ok(None);
             }
             if header.record_count < stored.record_count {
+                // The consumer then gets a filler for the rest of the batch, if no visible record follows.
+                header.last_offset_delta = (last_offset - header.base_offset) as i32;
                 return batch_codec::encode(header, buffer).await.map(Some);
             }
         }
@@ -231,4 +216,16 @@ impl Partition {
         }
         Ok(Some(Batch { header, bytes: batch.bytes }))
     }
+}
+
+/// Builds the filler that ends at `offset`.
+fn filler_batch(offset: i64, leader_epoch: i32) -> Result<Bytes, BatchError> {
+    let marker = TransactionResult::Commit.to_marker(NO_PRODUCER_ID, -1, -1, NO_TIMESTAMP)?;
+    // The CRC covers neither of these fields.
+    let header = BatchHeader {
+        base_offset: offset,
+        partition_leader_epoch: leader_epoch,
+        ..BatchHeader::parse(&marker)?
+    };
+    Ok([&header.to_bytes()[..], &marker[HEADER_LEN..]].concat().into())
 }

@@ -91,7 +91,7 @@ pub struct ReadOutcome {
     pub position: Option<ReadPosition>,
     /// Whether available records were omitted because of limits shared with other partitions.
     pub is_truncated: bool,
-    /// Whether the data is only an empty batch in place of records that the consumer must not see.
+    /// Whether the data is only a transaction marker in place of records that the consumer must not see.
     pub is_filler: bool,
 }
 

@@ -54,8 +54,10 @@ fn fetch_waits_behind_hidden_records_and_then_moves_past_them() {
     // More than one fetch scans.
     (0..12).for_each(|_| _ = topic.send(&[&hidden]));
     let first = batches(&topic.fetch(0, TIMEOUT));
-    assert!(first.len() == 1 && first[0].header.is_empty_batch() && first[0].header.next_offset() < 12);
-    // A client that does not advance past an empty batch still gets further.
+    assert!(
+        first.len() == 1 && first[0].header.attributes.is_control() && first[0].header.next_offset() < 12
+    );
+    // A client that does not advance past a filler still gets further.
     let started = Instant::now();
     let second = batches(&topic.fetch(0, Duration::from_millis(300)));
     assert!(started.elapsed() >= Duration::from_millis(300), "a filler must not end the wait");

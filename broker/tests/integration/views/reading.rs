@@ -53,7 +53,7 @@ fn fetch_returns_matching_records_at_their_source_offsets() {
     let rest = fetch(&broker, VIEW, 9);
     assert_eq!((offsets(&rest), rest.high_watermark), (vec![], 11));
     let ends: Vec<_> = batches(&rest).map(|batch| batch.header.next_offset()).collect();
-    assert_eq!(ends, [11], "an empty batch moves the consumer to the end");
+    assert_eq!(ends, [11], "a filler moves the consumer to the end");
     assert_eq!(code(fetch(&broker, VIEW, 12).error_code), ErrorCode::OffsetOutOfRange);
 
     set_configs(broker.bootstrap(), TOPIC_RESOURCE, VIEW, &[("view.filter", "tag <> 'paid'")]);

@@ -29,6 +29,9 @@ use crate::handlers::response::{Response, throttle_ms};
 use crate::handlers::{Context, IncomingRequest, RequestError};
 use crate::limits;
 
+/// The first version that gets fillers in place of hidden records. kafka-go, which uses version 10, would deliver
+/// one as a record. An empty batch is no alternative, because it can make kafka-go start over at offset 1.
+const FILLER_MIN_VERSION: i16 = 11;
 /// The first version that identifies topics by ID.
 const TOPIC_ID_MIN_VERSION: i16 = 13;
 /// The first version whose response includes a partition's current leader. The next constant is the first
@@ -148,7 +151,10 @@ async fn build_response(
     let mut external: Vec<Records> = Vec::with_capacity(outcomes.len());
     let mut partition_responses: Vec<PartitionData> = Vec::with_capacity(outcomes.len());
     let (mut node_endpoints, mut yield_budget) = (Vec::new(), YieldBudget::every(64));
-    for ((key, _), (item, outcome)) in plan.partitions.iter().zip(items.iter().zip(outcomes)) {
+    for ((key, _), (item, mut outcome)) in plan.partitions.iter().zip(items.iter().zip(outcomes)) {
+        if outcome.is_filler && version < FILLER_MIN_VERSION {
+            outcome.omit_records();
+        }
         partition_responses.push(PartitionData {
             current_leader: item
                 .leader()
