@@ -2,7 +2,7 @@
 //! streams groups and share groups.
 //!
 //! Lag is the number of offsets from the committed offset, or from the log start offset if that is higher, to
-//! the high watermark.
+//! the high watermark. Hidden records that directly follow the committed offset do not count.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -366,7 +366,9 @@ fn fetch_bounds(cluster: &mut Cluster, groups: &mut [Group]) -> Result<Bounds, C
             );
         }
     }
-    Ok(Bounds::fetch(cluster, &topics))
+    let mut bounds = Bounds::fetch(cluster, &topics);
+    bounds.skip_hidden(cluster, &topics, groups.iter().flat_map(|group| &group.committed));
+    Ok(bounds)
 }
 
 impl Group {

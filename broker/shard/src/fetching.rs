@@ -7,6 +7,7 @@
 //! ([`crate::budgets::fetch_backoff`]).
 
 mod filtered;
+mod next_visible;
 
 use std::future::poll_fn;
 use std::pin::pin;

@@ -1,6 +1,7 @@
 //! Views: read-only topics that show the matching records of another topic.
 
 mod admin;
+mod lag;
 mod memory;
 mod reading;
 
@@ -115,7 +116,8 @@ fn batches(partition: &PartitionData) -> impl Iterator<Item = wire::kafka::recor
 #[track_caller]
 fn offsets(partition: &PartitionData) -> Vec<i64> {
     assert_eq!(code(partition.error_code), ErrorCode::None);
-    let records = batches(partition).flat_map(|batch| Records::new(&batch, usize::MAX).unwrap());
+    let batches = batches(partition).filter(|batch| !batch.header.attributes.is_control());
+    let records = batches.flat_map(|batch| Records::new(&batch, usize::MAX).unwrap());
     records.map(|record| record.unwrap().offset).collect()
 }
 

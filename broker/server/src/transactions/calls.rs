@@ -54,7 +54,7 @@ async fn serve(context: Rc<Context>, version: u64, call: ShardRequest) -> ShardR
         ShardRequest::WriteMarker(request) => {
             ShardResponse::MarkerResults(Box::pin(markers::write(&context, request)).await)
         }
-        ShardRequest::Lag(offsets) => ShardResponse::Lag(lag::local_lags(&context, &offsets)),
+        ShardRequest::Lag(offsets) => ShardResponse::Lag(Box::pin(lag::local_lags(&context, &offsets)).await),
         ShardRequest::Queue(request) => {
             ShardResponse::Queue(Box::new(Box::pin(crate::queue::serve(&context, *request)).await))
         }

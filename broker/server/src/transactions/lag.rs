@@ -14,6 +14,7 @@ use broker_model::metadata::view::{Operation, TopicRef};
 use broker_model::metrics::ConsumerLags;
 use broker_shard::PartitionId;
 use broker_shard::transactions::{ShardRequest, ShardResponse};
+use reactor::resource::ClientKey;
 use wire::kafka::{Str, Uuid};
 
 use crate::context::Context;
@@ -26,6 +27,8 @@ const SCAN_INTERVAL_PER_OFFSET: Duration = Duration::from_micros(200);
 const OFFSETS_PER_STEP: usize = 256;
 /// A leader that takes longer than this is not queried again during the same scan.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a leader scans hidden records for one step.
+const HIDDEN_SCAN_TIME: Duration = Duration::from_millis(500);
 
 /// Recomputes the lag into `latest` for the lifetime of the shard.
 pub async fn run_lag_monitor(context: Rc<Context>, latest: Rc<RefCell<Arc<ConsumerLags>>>) {
@@ -61,13 +64,18 @@ pub async fn run_lag_monitor(context: Rc<Context>, latest: Rc<RefCell<Arc<Consum
 }
 
 /// Returns the lag of each `(topic ID, partition, committed offset)`, or `None` if the partition is not on
-/// this shard.
-pub(super) fn local_lags(context: &Context, offsets: &[([u8; 16], i32, i64)]) -> Vec<Option<u64>> {
-    let lag = |&(topic, index, offset): &([u8; 16], i32, i64)| {
-        let partition = context.shard.partition(PartitionId { topic: Uuid(topic), index })?;
-        Some((partition.high_watermark() - offset.max(partition.log_start_offset())).max(0) as u64)
-    };
-    offsets.iter().map(lag).collect()
+/// this shard. Hidden records that directly follow a committed offset do not count.
+pub(super) async fn local_lags(context: &Context, offsets: &[([u8; 16], i32, i64)]) -> Vec<Option<u64>> {
+    let (mut lags, deadline) = (Vec::with_capacity(offsets.len()), reactor::now() + HIDDEN_SCAN_TIME);
+    for &(topic, index, offset) in offsets {
+        let id = PartitionId { topic: Uuid(topic), index };
+        let next_visible = context.shard.next_visible_offset(id, offset, ClientKey::UNKNOWN, deadline).await;
+        lags.push(context.shard.partition_or_source(id).map(|(partition, _)| {
+            let next = next_visible.unwrap_or(offset).max(partition.log_start_offset());
+            (partition.high_watermark() - next).max(0) as u64
+        }));
+    }
+    lags
 }
 
 async fn query_lags(
@@ -83,8 +91,7 @@ async fn query_lags(
             continue;
         };
         if let Ok(topic) = image.operator_view().find(TopicRef::Name(&key.topic), Operation::Describe)
-            && let topic = image.source_of(topic)
-            && let Some(leader) = topic.partition(key.partition).and_then(|partition| leader_of(&image, partition))
+            && let Some(leader) = image.source_of(topic).partition(key.partition).and_then(|partition| leader_of(&image, partition))
             // Nodes at an older cluster version do not accept these calls.
             && image.supports_transactions()
             && !unresponsive.contains(&leader)

@@ -17,7 +17,7 @@ use crate::support::run_to_exit;
 use crate::support::share::{ShareGroup, set_configs, try_set_configs};
 
 /// Runs a command, and returns its standard output or, if it fails, its standard error.
-fn corelane(broker: &Broker, arguments: &[&str]) -> Result<String, String> {
+pub(super) fn corelane(broker: &Broker, arguments: &[&str]) -> Result<String, String> {
     let output = run_to_exit(
         Command::new(env!("CARGO_BIN_EXE_corelane")).args(arguments).args(["-s", broker.bootstrap()]),
     );

@@ -1,5 +1,5 @@
 //! `ListOffsets`: finds the earliest offset, the latest offset, the offset of the largest timestamp, or the
-//! first offset at or after a timestamp.
+//! first offset at or after a timestamp. As an extension, it finds the next visible offset after a given one.
 
 use std::cell::Cell;
 use std::collections::HashSet;
@@ -47,8 +47,10 @@ pub async fn handle(
 ) -> Result<Response, RequestError> {
     let version = request.header.api_version;
     let isolation = Isolation::from_wire(body.isolation_level);
-    let by_time = |requested: &ListOffsetsPartition| query(requested.timestamp, version).is_ok_and(is_search);
-    let has_search = body.topics.iter().flat_map(|topic| &topic.partitions).any(by_time);
+    let reads_records = |requested: &ListOffsetsPartition| {
+        query(requested.timestamp, version).is_ok_and(is_search) || asks_for_next_visible(requested)
+    };
+    let has_search = body.topics.iter().flat_map(|topic| &topic.partitions).any(reads_records);
     if has_search && request.is_large() {
         yielding::for_each(&mut body.topics, |topic| topic.name = topic.name.detached()).await;
     }
@@ -72,6 +74,7 @@ pub async fn handle(
         topics,
         duplicates,
         deadline,
+        hidden_scan_deadline: reactor::now() + timeout.min(limits::HIDDEN_SCAN_TIME),
         isolation,
     };
     let mut topics = Vec::with_capacity(body.topics.len());
@@ -170,6 +173,8 @@ struct OffsetSearch<'a> {
     duplicates: HashSet<(u32, i32)>,
     /// When searches by timestamp time out.
     deadline: Cell<Instant>,
+    /// When searches for the next visible offset return what they have found so far.
+    hidden_scan_deadline: Instant,
 }
 
 impl OffsetSearch<'_> {
@@ -185,6 +190,16 @@ impl OffsetSearch<'_> {
         }
         let lookup =
             PartitionAccess { topic: TopicRef::Name(topic), index, operation: Operation::ListOffsets };
+        if asks_for_next_visible(requested) {
+            let target = self.context.resolve(&self.request.session, lookup).map_err(|error| error.code)?;
+            let (from, deadline) = (requested.visible_from, self.hidden_scan_deadline);
+            let next = self.context.on_shard(target.shard, move |owner| async move {
+                owner.shard.next_visible_offset(target.id, from, reader, deadline).await
+            });
+            if let Ok(Some(offset)) = Box::pin(next).await {
+                return Ok(TimestampAndOffset { offset, ..TimestampAndOffset::NONE });
+            }
+        }
         // Dropping the sender cancels the search on the owning shard.
         let (_interest, canceled) = oneshot::channel::<()>();
         let (session, isolation) = (&self.request.session, self.isolation);
@@ -214,6 +229,10 @@ impl OffsetSearch<'_> {
             reactor::sleep_until(self.deadline.get()).await;
         }
     }
+}
+
+fn asks_for_next_visible(requested: &ListOffsetsPartition) -> bool {
+    requested.timestamp == EARLIEST && requested.visible_from >= 0
 }
 
 /// Returns whether the query has to read records.
