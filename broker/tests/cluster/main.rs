@@ -9,6 +9,7 @@
 //! - [`many_topics`]: failover and recovery at scale.
 //! - [`chaos`]: network and disk faults under load.
 //! - [`queues`]: share groups under faults, and in a rolling upgrade.
+//! - [`timers`]: delayed records, half messages and deduplication under faults.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests should panic on unexpected errors")]
 
 mod chaos;
@@ -20,6 +21,7 @@ mod queues;
 mod replica_faults;
 #[path = "../support/mod.rs"]
 mod support;
+mod timers;
 mod views;
 
 use std::collections::BTreeSet;

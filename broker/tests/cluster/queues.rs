@@ -36,7 +36,7 @@ const ROLES: [(&str, &str); 4] = [
 /// Time allowed for clients to recover from a fault. It covers several of their timeouts.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
-fn env_number(name: &str) -> Option<u64> {
+pub(crate) fn env_number(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().unwrap())
 }
 
@@ -52,7 +52,7 @@ fn create_topics(node: &Broker) {
 }
 
 /// Returns the index of the node that leads partition 0 of `topic`, according to `node`.
-fn leader_index(node: &Broker, topic: &str) -> usize {
+pub(crate) fn leader_index(node: &Broker, topic: &str) -> usize {
     let client: BaseConsumer = client_config(node.bootstrap(), &[]).create().unwrap();
     let mut leader = 0;
     eventually(&format!("{topic} has a leader"), || {
