@@ -188,7 +188,9 @@ pub const QUEUE_SNAPSHOT_AFTER_BYTES_MIN: Knob = Knob::new("QUEUE_SNAPSHOT_AFTER
 pub const TRANSFER_RECORDS_MAX: Knob = Knob::new("TRANSFER_RECORDS_MAX", 2_000, 1..5);
 /// The maximum number of due timers that a replica has taken from its index. It also bounds the copies that a leader
 /// has appended but not committed.
-pub const DUE_TIMERS_MAX: Knob = Knob::new("DUE_TIMERS_MAX", 8_192, 1..8);
+pub const DUE_TIMERS_MAX: Knob = Knob::new("DUE_TIMERS_MAX", 16_384, 1..8);
+/// The number of replicas on a shard that replay their log at the same time, and the number that deliver records.
+pub const TIMER_READS_PER_SHARD_MAX: u64 = 8;
 /// The maximum number of check-backs, or of the broker's rollbacks, in one batch.
 pub const CHECKS_PER_BATCH_MAX: Knob = Knob::new("CHECKS_PER_BATCH_MAX", 1_024, 1..5);
 /// The maximum number of batches of check-backs that a shard builds or writes at a time.

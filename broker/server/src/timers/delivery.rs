@@ -17,7 +17,7 @@ use tracing::error;
 use wire::kafka::compression::Codec;
 use wire::kafka::hidden::{MARK_HEADER, Mark};
 use wire::kafka::record_batch::{
-    Attributes, BatchError, BatchHeader, NO_PRODUCER_ID, NO_SEQUENCE, TimestampType,
+    Attributes, BatchError, BatchHeader, HEADER_LEN, NO_PRODUCER_ID, NO_SEQUENCE, TimestampType,
 };
 use wire::kafka::record_view::{HeaderView, RecordHead, write_record};
 use wire::kafka::reserved_headers::{DELAY, DELAY_LEVEL, DELIVER_AT, HALF, ORIGIN_OFFSET, SENT_AT};
@@ -28,10 +28,13 @@ use super::state::Timer;
 use super::{ReplicaTimers, now_ms};
 use crate::append::record_append_metrics;
 use crate::context::Context;
+use crate::limits;
 
+/// The size of the originals that are read at once, unless a single one is larger.
+const STEP_BYTES_MAX: usize = 4 << 20;
 /// The maximum number of copies in one batch.
 const COPIES_PER_BATCH_MAX: usize = 2_048;
-/// The maximum size of the originals of one batch, unless there is only one.
+/// The maximum size of a batch before compression, unless it has only one copy.
 const BATCH_BYTES_MAX: usize = 768 << 10;
 /// The size above which a batch waits behind the appends of light producers.
 const LIGHT_BATCH_BYTES_MAX: usize = 64 << 10;
@@ -48,46 +51,72 @@ const REPLACED_HEADERS: [&str; 7] =
 impl ReplicaTimers {
     /// Delivers due records whenever this replica is the leader.
     pub(super) async fn deliver(&self, context: &Context) {
-        let mut count = COPIES_PER_BATCH_MAX;
+        let mut count = limits::DUE_TIMERS_MAX.count();
         loop {
-            let timers = self.next_due(count);
-            if timers.is_empty() {
+            if self.next_due(1).is_empty() {
                 self.changed.notified().await;
                 continue;
             }
-            let mut offsets: Vec<i64> = timers.iter().map(|timer| timer.offset).collect();
-            offsets.sort_unstable();
-            offsets.dedup();
-            let (leadership, bytes_max) = (self.partition.leadership(), self.batch_bytes_max());
-            let read = read_records(&self.partition, &offsets, bytes_max).await;
-            if self.partition.leadership() != leadership {
-                continue;
-            }
-            // The sizes are known only now, and the records were not read in the order of their timers.
-            let bytes = read.bytes + read.records.len() * COPY_GROWTH_BYTES;
-            count = (read.records.len() * bytes_max / bytes.max(1) * 7 / 8).clamp(1, COPIES_PER_BATCH_MAX);
-            if bytes > bytes_max && timers.len() > 1 {
-                count = count.min(timers.len() - 1);
-                continue;
-            }
-            self.drop_missing(context, &read.missing);
-            self.postpone(read.failed.iter().map(|(offset, _)| *offset));
-            let find =
-                |timer: &Timer| read.records.binary_search_by_key(&timer.offset, |record| record.offset);
-            let originals =
-                timers.iter().filter_map(|timer| Some(&read.records[find(timer).ok()?])).collect();
-            match self.append_copies(context, originals).await {
+            let permit = context.timers.delivery_permits.0.acquire(1).await;
+            let delivered = self.deliver_next(context, &mut count).await;
+            drop(permit);
+            match delivered {
                 Ok(()) => reactor::yield_if_needed().await,
-                Err(AppendError::Stage(cause @ (StageError::TooLarge { .. } | StageError::Invalid))) => {
-                    if context.shard.log_limiter.allows() {
-                        let (partition, offset) = (self.partition.log.name(), offsets[0]);
-                        error!(%partition, offset, %cause, "cannot deliver a delayed record; retrying");
-                    }
-                    self.postpone(offsets.into_iter());
-                }
                 Err(_) => reactor::sleep(RETRY_DELAY).await,
             }
         }
+    }
+
+    /// Delivers up to `count` records, and adjusts `count` to their size.
+    ///
+    /// The records are read in offset order, so each batch of the log is read once. The further the delivery is
+    /// behind, the more records share a read.
+    async fn deliver_next(&self, context: &Context, count: &mut usize) -> Result<(), AppendError> {
+        let (timers, leadership) = (self.next_due(*count), self.partition.leadership());
+        reactor::yield_if_needed().await;
+        let mut offsets: Vec<i64> = timers.iter().map(|timer| timer.offset).collect();
+        offsets.sort_unstable();
+        let read = read_records(&self.partition, &offsets, STEP_BYTES_MAX).await;
+        if self.partition.leadership() != leadership {
+            return Ok(());
+        }
+        if let Some(fitting) = (read.records.len() * STEP_BYTES_MAX).checked_div(read.bytes) {
+            *count = (fitting * 7 / 8).max(1);
+        }
+        if read.records.len() + read.missing.len() + read.failed.len() < offsets.len() {
+            // The records that were not read may be the ones that are due first.
+            return Ok(());
+        }
+        self.drop_missing(context, &read.missing);
+        self.postpone(read.failed.iter().map(|(offset, _)| *offset));
+        let find = |timer: &Timer| read.records.binary_search_by_key(&timer.offset, |record| record.offset);
+        let mut originals =
+            timers.iter().filter_map(|timer| Some(&read.records[find(timer).ok()?])).peekable();
+        while let Some(first) = originals.next() {
+            let size = |original: &StoredRecord| original.size() + COPY_GROWTH_BYTES;
+            let (mut batch, mut room) = (vec![first], self.batch_bytes_max().saturating_sub(size(first)));
+            while let Some(next) =
+                originals.next_if(|next| size(next) <= room && batch.len() < COPIES_PER_BATCH_MAX)
+            {
+                room -= size(next);
+                batch.push(next);
+            }
+            match self.append_copies(context, batch).await {
+                Err(AppendError::Stage(cause @ (StageError::TooLarge { .. } | StageError::Invalid))) => {
+                    if context.shard.log_limiter.allows() {
+                        let (partition, offset) = (self.partition.log.name(), first.offset);
+                        error!(%partition, offset, %cause, "cannot deliver a delayed record; retrying");
+                    }
+                    self.postpone(std::iter::once(first.offset));
+                }
+                appended => appended?,
+            }
+            if self.partition.leadership() != leadership {
+                break;
+            }
+            reactor::yield_if_needed().await;
+        }
+        Ok(())
     }
 
     /// Returns up to `count` timers that this replica should deliver now, earliest first.
@@ -105,7 +134,7 @@ impl ReplicaTimers {
     }
 
     fn batch_bytes_max(&self) -> usize {
-        BATCH_BYTES_MAX.min(self.partition.config().max_message_bytes as usize)
+        BATCH_BYTES_MAX.min(self.partition.config().max_message_bytes as usize).saturating_sub(HEADER_LEN)
     }
 
     /// Postpones the timers of the records at `offsets`, which are ascending.
@@ -138,7 +167,9 @@ impl ReplicaTimers {
         mut originals: Vec<&StoredRecord>,
     ) -> Result<(), AppendError> {
         let lock = self.lock().await;
-        lock.wait_until(|| true).await?;
+        if !self.is_up_to_date() {
+            return Err(AppendError::Loading);
+        }
         if !is_injected(InjectedBug::FiresWithoutRecheck) {
             originals.retain(|original| self.is_deliverable(original.offset));
         }
@@ -168,7 +199,7 @@ async fn build_copies(
     originals: &[&StoredRecord],
     timestamp_type: TimestampType,
 ) -> Result<PreparedBatch, BatchError> {
-    let size = originals.iter().map(|original| original.view().encoded.len() + COPY_GROWTH_BYTES).sum();
+    let size = originals.iter().map(|original| original.size() + COPY_GROWTH_BYTES).sum();
     let (mut buffer, mut budget) = (batch_codec::batch_buffer(size), YieldBudget::every(RECORDS_PER_YIELD));
     for (offset_delta, original) in (0..).zip(originals) {
         write_copy(&mut buffer, offset_delta, original);

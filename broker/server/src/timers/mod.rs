@@ -42,6 +42,7 @@ use reactor::{Priority, SchedulingGroup};
 use wire::kafka::Uuid;
 
 use crate::context::Context;
+use crate::limits;
 use crate::log_cache::ReplayPosition;
 use leader::Term;
 use state::Timer;
@@ -58,6 +59,17 @@ pub struct Timers {
     check_permits: checks::CheckPermits,
     /// The latest measurement for the metrics.
     gauges: RefCell<Arc<TimersByTopic>>,
+    replay_permits: ReadPermits,
+    delivery_permits: ReadPermits,
+}
+
+/// Limits how many replicas of a shard hold records in memory for one purpose, since thousands can be busy at once.
+struct ReadPermits(Semaphore);
+
+impl Default for ReadPermits {
+    fn default() -> Self {
+        Self(Semaphore::new(limits::TIMER_READS_PER_SHARD_MAX))
+    }
 }
 
 /// The timers of one replica.

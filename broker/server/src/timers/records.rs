@@ -49,6 +49,11 @@ impl StoredRecord {
         view
     }
 
+    /// Returns the size of the record without compression, in bytes.
+    pub fn size(&self) -> usize {
+        self.encoded.len()
+    }
+
     /// Returns why the record is hidden, or `None` if it is visible.
     pub fn mark(&self) -> Option<Mark> {
         Mark::of(&self.header, &self.view())

@@ -172,6 +172,7 @@ impl Replay<'_> {
             advance_to(next_flagged);
             return true;
         }
+        let _permit = self.shard.replay_permits.0.acquire(1).await;
         // A failure is logged by the partition.
         let batches = partition.read_raw(from, READ_BYTES).await.unwrap_or_default();
         let mut budget = YieldBudget::every(RECORDS_PER_YIELD);
