@@ -141,7 +141,6 @@ class Monitoring(BrokerTestCase):
             self.fired() - {"ConfigDrift", "ClusterDegraded"}, {"DiskFilling", "DiskSlow", "Down", "NodeFenced"}
         )
 
-        self.prepare_timer_alerts(nodes[0], standalone)
         cli_json_lines(nodes[0], "topic create wide -p 3")
         cli_json_lines(nodes[0], "topic create single -p 3 -r 1")
         cli_json_lines(nodes[0], "group reset g -t wide --to 0 -y")
@@ -158,6 +157,8 @@ class Monitoring(BrokerTestCase):
         threading.Timer(2, run, ["fsfreeze", "--unfreeze", disk]).start()
         cli_json_lines(standalone, "produce t", "b")
         self.await_alerts("GroupFallsBehind", "TransactionsTimeOut", "CertificateExpires", "DiskSlow")
+        # Any earlier, these writes would push the one slow commit out of the 99th percentile.
+        self.prepare_timer_alerts(nodes[0], standalone)
         eventually(lambda: self.query('corelane_group_lag_records{group="g",topic="wide"} == 2000'))
         self.assertIn(
             "not supported on cluster nodes", run_cli("backup", "create", "none", "--data", nodes[0].broker.data)[1]
