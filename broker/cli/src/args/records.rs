@@ -42,8 +42,8 @@ pub enum Acknowledgement {
   echo remind | corelane produce orders --delay 30m          deliver the record in half an hour
   corelane consume a --exit --committed --json | corelane produce b --json-lines
 
-With --delay, --at, --delay-level or --half, the command prints the ID of each record as TOPIC-PARTITION-OFFSET.
-These options require delay.enable=true on the topic.")]
+The options --delay, --at, --delay-level and --half require delay.enable=true on the topic.
+With them, the command prints the ID of each record as TOPIC-PARTITION-OFFSET.")]
 pub struct ProduceArgs {
     /// Topic name; the topic is created if the broker allows automatic creation
     pub topic: String,
