@@ -13,13 +13,14 @@ import { groups, transactions } from "./groups.js";
 import { healthPanel } from "./health.js";
 import { nodes } from "./nodes.js";
 import { overview } from "./overview.js";
+import { where } from "./query.js";
 import { queues } from "./queues.js";
 import { settings } from "./settings.js";
 import { topics } from "./topics.js";
 import { route, field, h, formValues } from "./view.js";
 
 const REFRESH_MS = 2000;
-const PAGES = { overview, topics, groups, queues, transactions, connections, users, quotas, nodes, settings };
+const PAGES = { overview, topics, groups, queues, where, transactions, connections, users, quotas, nodes, settings };
 const [main, nav, pause, theme, logout, about] = ["main", "nav", "#pause", "#theme", "#logout", "#about"].map((item) =>
   document.querySelector(item),
 );

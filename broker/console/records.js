@@ -101,7 +101,8 @@ export function showRecord(record, format, details = "") {
       closeButton("Close"),
       copyButton("Copy value", record.value),
       record.value !== null && h("button", { type: "button", onclick: () => download(record) }, "Download value"),
-      h("a", { href: recordRoute(record) }, "Link to this record"),
+      !record.id && h("a", { href: recordRoute(record) }, "Link to this record"),
+      h("a", { href: route("where", `${record.topic}-${record.partition}-${record.offset}`) }, "Where is it?"),
     ),
   );
   choice.oninput();

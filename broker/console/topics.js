@@ -2,8 +2,10 @@
 
 import { action } from "./action.js";
 import { POSITION_HINT, command, option, optionPerLine } from "./call.js";
+import { query } from "./query.js";
 import { records } from "./records.js";
 import { quantityField, quantityValue, settingsPanel } from "./settings.js";
+import { halfMessages, timers } from "./timers.js";
 import { RATE_COLUMNS, route, count, h, link, size, sum, table, tiles, statusLabel } from "./view.js";
 
 /** Number of topics whose offsets and sizes are loaded until the user asks for all of them. */
@@ -27,8 +29,8 @@ function replication({ leaderless, under_replicated }) {
 /** Marks a view with its source. The filter is in the tooltip. */
 const viewNote = ({ view_of, filter }) => (view_of ? h("small", { title: filter }, ` view of ${view_of}`) : "");
 
-export function topics(name, tab) {
-  if (name) return topic(name, tab);
+export function topics(name, tab, tabState) {
+  if (name) return topic(name, tab, tabState);
   let [filter, limit] = ["", INITIAL_TOPICS_MAX];
   const reload = (...query) => {
     [filter, limit] = query;
@@ -102,12 +104,20 @@ function partitions() {
   return { parts: [list], refresh: (_, topic) => list.show(topic.partitions) };
 }
 
-function topic(name, requestedTab) {
+function topic(name, requestedTab, tabState) {
   const settings = () => settingsPanel(option("--topic", name), "topic");
-  const tabs = { Records: records, Partitions: partitions, Settings: settings };
-  const chosen = Object.keys(tabs).find((tab) => tab.toLowerCase() === requestedTab) ?? "Records";
+  const tabs = {
+    Records: records,
+    Query: () => query(name, tabState),
+    Timers: timers,
+    "Half messages": halfMessages,
+    Partitions: partitions,
+    Settings: settings,
+  };
+  const segment = (tab) => tab.toLowerCase().replace(" ", "-");
+  const chosen = Object.keys(tabs).find((tab) => segment(tab) === requestedTab) ?? "Records";
   const links = Object.keys(tabs).map((tab) =>
-    h("a", { href: route("topics", name, tab.toLowerCase()), "aria-current": tab === chosen && "page" }, tab),
+    h("a", { href: route("topics", name, segment(tab)), "aria-current": tab === chosen && "page" }, tab),
   );
   const [summary, tab, writeTools] = [tiles(), tabs[chosen](name), recordTools(name)];
   async function refresh(read) {

@@ -5,6 +5,7 @@ pub mod compat;
 pub mod groups;
 pub mod half;
 pub mod host;
+pub mod queries;
 pub mod queues;
 pub mod records;
 pub mod security;
@@ -69,13 +70,19 @@ pub enum Command {
     Consume(ConsumeArgs),
     /// Find records by value, key or header in all partitions of a topic, ordered by time
     Search(SearchArgs),
+    /// Find records by key, message ID or time, with the help of the topic's key index
+    Query(queries::QueryArgs),
+    /// Show a record's state, and what became of it in every group
+    Where(queries::WhereArgs),
+    /// List and cancel the pending delayed records of a topic
+    Timers(queries::TimersArgs),
     /// List, describe and delete consumer groups and share groups, and reset their offsets
     Group(CommandGroup<groups::GroupCommand>),
     /// Create and inspect work queues (share groups) and their dead letters
     Queue(CommandGroup<queues::QueueCommand>),
     /// Send dead letters back to their topics, or move a backlog to another topic
     Redrive(queues::RedriveArgs),
-    /// Commit and roll back half messages, and show their check-backs
+    /// List, commit and roll back half messages, and show their check-backs
     Half(CommandGroup<half::HalfCommand>),
     /// List, describe and abort transactions
     #[command(alias = "transaction")]
@@ -154,6 +161,9 @@ impl Command {
             Self::Produce(ProduceArgs { server, .. })
             | Self::Consume(ConsumeArgs { server, .. })
             | Self::Search(SearchArgs { server, .. })
+            | Self::Query(queries::QueryArgs { server, .. })
+            | Self::Where(queries::WhereArgs { server, .. })
+            | Self::Timers(queries::TimersArgs { server, .. })
             | Self::Redrive(queues::RedriveArgs { server, .. })
             | Self::Debug(host::DebugArgs { server, .. })
             | Self::Status(server)

@@ -7,7 +7,7 @@ use std::net::{TcpStream, ToSocketAddrs as _};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use wire::kafka::api_versions::ApiVersionsRequest;
+use wire::kafka::api_versions::{ApiVersionsRequest, CORELANE_CLIENT_NAME};
 use wire::kafka::sasl_authenticate::SaslAuthenticateRequest;
 use wire::kafka::sasl_handshake::SaslHandshakeRequest;
 use wire::kafka::{ErrorCode, Request, Str};
@@ -202,6 +202,28 @@ impl Connection {
             }
             error
         })
+    }
+
+    /// Like [`Self::call`], for one of Corelane's own APIs. A broker lists those only for a client that names itself.
+    pub(super) fn call_extension<R: Request>(&mut self, request: &R) -> Result<R::Response, CliError> {
+        if !self.supports::<R>() {
+            let response = self.call(&ApiVersionsRequest {
+                client_software_name: CORELANE_CLIENT_NAME.into(),
+                client_software_version: env!("CARGO_PKG_VERSION").into(),
+            })?;
+            self.versions.extend(
+                response.api_keys.iter().map(|api| (api.api_key, (api.min_version, api.max_version))),
+            );
+        }
+        if !self.supports::<R>() {
+            return Err(CliError::Failed(format!(
+                "the broker at {} does not support {}, so it is Kafka or an older Corelane; upgrade it, or use \
+                 `corelane search`, which works with any broker",
+                self.address,
+                R::API_KEY
+            )));
+        }
+        self.call(request)
     }
 
     /// Like [`Self::call`], but prints `notice` if the response is slow.

@@ -77,6 +77,9 @@ fn is_allowed_in_console(command: &Command) -> bool {
         | C::Connection(_)
         | C::Acl(_)
         | C::Search(_)
+        | C::Query(_)
+        | C::Where(_)
+        | C::Timers(_)
         | C::Status(_) => true,
         C::Cluster(noun) => matches!(
             noun.verb,

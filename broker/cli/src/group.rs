@@ -56,6 +56,14 @@ struct Member {
     partitions: BTreeSet<(Str, i32)>,
 }
 
+/// How far a consumer group has read one partition.
+pub(super) struct GroupPosition {
+    pub(super) group: Str,
+    pub(super) topic: Str,
+    /// The committed offset, or `None` if the partition is assigned but has none yet.
+    pub(super) committed: Option<i64>,
+}
+
 pub(super) fn run(command: &GroupCommand) -> Result<(), CliError> {
     let mut cluster = Cluster::connect_default()?;
     match command {
@@ -111,6 +119,32 @@ pub(super) fn describe_all<T>(
         outcome = outcome.and(found.map(|found| groups.extend(found.into_iter().flatten())));
     }
     Ok((groups, outcome))
+}
+
+/// Returns the positions of all consumer groups in partition `index` of the topics that satisfy `is_wanted`, and the first
+/// error of a broker that did not respond. Groups that the user may not describe are omitted.
+pub(super) fn positions_in(
+    cluster: &mut Cluster,
+    index: i32,
+    is_wanted: impl Fn(&str) -> bool,
+) -> Result<(Vec<GroupPosition>, Result<(), CliError>), CliError> {
+    describe_all(cluster, |coordinator, listed| {
+        let listed = listed.iter().filter(|group| !group.group_type.eq_ignore_ascii_case(GROUP_TYPE));
+        let ids: Vec<_> = listed.map(|group| group.group_id.clone()).collect();
+        let mut positions = Vec::new();
+        for group in describe_groups(coordinator, &ids)? {
+            let assigned = group.members.iter().flat_map(|member| &member.reported_assignment);
+            let assigned = assigned.filter(|(_, indexes)| indexes.contains(&index)).map(|(topic, _)| topic);
+            let committed = group.committed.keys().filter(|key| key.1 == index).map(|(topic, _)| topic);
+            let topics: BTreeSet<&Str> = assigned.chain(committed).filter(|topic| is_wanted(topic)).collect();
+            positions.extend(topics.into_iter().map(|topic| GroupPosition {
+                group: group.id.clone(),
+                topic: topic.clone(),
+                committed: group.committed.get(&(topic.clone(), index)).copied(),
+            }));
+        }
+        Ok(positions)
+    })
 }
 
 /// Returns the number of members and the committed offsets of a consumer group, if it exists.

@@ -65,7 +65,7 @@ pub(super) fn shown_field(record: &Value, name: &str) -> Option<String> {
 }
 
 /// Adds `bytes` to `object` as a string, or Base64-encoded under `<name>_base64` if they are not UTF-8.
-fn with_bytes(mut object: Value, name: &str, bytes: Option<&[u8]>) -> Value {
+pub(super) fn with_bytes(mut object: Value, name: &str, bytes: Option<&[u8]>) -> Value {
     match bytes.map(str::from_utf8).transpose() {
         Ok(text) => object[name] = text.into(),
         Err(_) => object[format!("{name}_base64")] = BASE64_STANDARD.encode(bytes.unwrap_or_default()).into(),

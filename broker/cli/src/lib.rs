@@ -2,7 +2,7 @@
 //! the same commands through `console_call`.
 //!
 //! The commands use the Kafka protocol over blocking sockets, so they also work against Kafka and show
-//! exactly what a client sees.
+//! exactly what a client sees. Only `query`, `where`, `timers` and `half list` need APIs of Corelane's own.
 //!
 //! Exit codes: 0 success, 1 error from the broker or the system, 2 usage error, 3 no broker reachable, 4
 //! cluster unavailable, 130 after Ctrl-C, and 143 after SIGTERM.
@@ -26,6 +26,7 @@ mod context;
 mod corruption;
 mod dead_letter;
 mod debug;
+mod decision;
 mod decommission;
 mod error;
 mod fetch;
@@ -47,9 +48,11 @@ mod permissions;
 mod position;
 mod produce;
 mod progress;
+mod query;
 mod queue;
 mod quota;
 mod record_filter;
+mod record_id;
 mod redrive;
 mod retry;
 mod router;
@@ -58,9 +61,11 @@ mod share_group;
 mod share_member;
 mod status;
 mod survey;
+mod timers;
 mod topic;
 mod transactions;
 mod user;
+mod whereabouts;
 
 use std::io::Write as _;
 use std::process::ExitCode;
@@ -110,6 +115,9 @@ fn execute(command: &Command) -> Result<(), CliError> {
         Command::Produce(args) => produce::run(args),
         Command::Consume(args) => consume::run(args),
         Command::Search(args) => search::run(args),
+        Command::Query(args) => query::run(args),
+        Command::Where(args) => whereabouts::run(args),
+        Command::Timers(args) => timers::run(args),
         Command::Version => output::print_message(Args::command().render_long_version().trim_end()),
         Command::Status(_) => status::run(),
         Command::Health(args) => health::run(args),

@@ -10,6 +10,7 @@ use wire::kafka::metadata::MetadataResponseTopic;
 use super::cluster::Cluster;
 use super::error::CliError;
 use super::offsets::{EARLIEST, LATEST, offsets};
+use super::record_id::RecordId;
 
 const DAY_SECONDS: i64 = 86_400;
 
@@ -186,6 +187,18 @@ pub(super) fn partitions(topic: &MetadataResponseTopic, only: Option<i32>) -> Re
             Err(CliError::Usage(format!("--partition {only}: {name} has partitions 0 to {last}")))
         }
     }
+}
+
+/// Returns the partition of a record, after checking that `topic` has one with that index.
+pub(super) fn partition_of(topic: &MetadataResponseTopic, id: &RecordId) -> Result<i32, CliError> {
+    let last = topic.partitions.len() as i32 - 1;
+    if id.partition > last {
+        return Err(CliError::Failed(format!(
+            "{id}: there is no partition {}; {} has partitions 0 to {last}",
+            id.partition, id.topic
+        )));
+    }
+    Ok(id.partition)
 }
 
 /// Returns the current time in milliseconds since the Unix epoch.

@@ -36,12 +36,12 @@ const BUFFER_BYTES: usize = 16 << 20;
 /// only a few records of each partition fit into its buffer.
 const PARTITION_BYTES_MIN: i32 = 16 << 10;
 /// A search with a time limit also stops after printing this many bytes, to keep console pages small.
-const TIMED_PAGE_BYTES_MAX: usize = 4 << 20;
+pub(super) const TIMED_PAGE_BYTES_MAX: usize = 4 << 20;
 /// How long a partition may be unreadable, for example during a leader election, before the search fails.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Offset ranges by partition.
-type Ranges = BTreeMap<i32, Range<i64>>;
+pub(super) type Ranges = BTreeMap<i32, Range<i64>>;
 
 /// Converts a matching record into its output. The arguments are the partition, the record, and the state of its
 /// transaction unless that is known to be committed.
@@ -133,7 +133,7 @@ fn initial_ranges(
 }
 
 /// Parses a cursor such as `0:15-900,2:7-880`.
-fn parse_cursor(cursor: &str, topic: &MetadataResponseTopic) -> Result<Ranges, CliError> {
+pub(super) fn parse_cursor(cursor: &str, topic: &MetadataResponseTopic) -> Result<Ranges, CliError> {
     let parse = |entry: &str| {
         let (partition, range) = entry.split_once(':')?;
         let (start, end) = range.split_once('-')?;
@@ -144,6 +144,12 @@ fn parse_cursor(cursor: &str, topic: &MetadataResponseTopic) -> Result<Ranges, C
     cursor.split(',').map(parse).collect::<Option<_>>().ok_or_else(|| {
         CliError::Usage("invalid --cursor: pass the cursor that a search of this topic printed".to_owned())
     })
+}
+
+/// Returns the cursor for the ranges that remain to be searched, unless there are none.
+pub(super) fn format_cursor(ranges: impl Iterator<Item = (i32, Range<i64>)>) -> Option<String> {
+    let entries = ranges.map(|(partition, range)| format!("{partition}:{}-{}", range.start, range.end));
+    Some(entries.collect::<Vec<_>>().join(",")).filter(|cursor| !cursor.is_empty())
 }
 
 /// Filters and formats records.
@@ -315,8 +321,6 @@ impl Search<'_> {
     }
 
     fn cursor(&self) -> Option<String> {
-        let ranges = self.remaining_ranges();
-        let entries = ranges.map(|(partition, range)| format!("{partition}:{}-{}", range.start, range.end));
-        Some(entries.collect::<Vec<_>>().join(",")).filter(|cursor| !cursor.is_empty())
+        format_cursor(self.remaining_ranges())
     }
 }

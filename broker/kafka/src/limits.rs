@@ -7,8 +7,8 @@ pub(crate) use broker_coordinator::limits::OFFSETS_PER_YIELD;
 pub(crate) use broker_model::limits::{QUORUM_HEARTBEAT_INTERVAL, THROTTLE_MAX};
 pub(crate) use broker_server::limits::{
     FETCH_ENTRIES_PER_YIELD, LEADERSHIP_CHECKS_PER_REQUEST, PARK_FAILED_PRODUCE_TIMEOUT,
-    PARK_FAILED_READ_TIMEOUT, PARK_FAILED_THROTTLE, PRODUCE_ERROR_DETAILS_MAX, QUEUE_ERROR_DELAY,
-    SHARE_SESSION_PARTITIONS_MAX,
+    PARK_FAILED_READ_TIMEOUT, PARK_FAILED_THROTTLE, PRODUCE_ERROR_DETAILS_MAX, QUERY_READ_BYTES,
+    QUERY_RESULT_BYTES_MAX, QUEUE_ERROR_DELAY, SHARE_SESSION_PARTITIONS_MAX,
 };
 pub use broker_shard::limits::FRAME_WITHOUT_RECORDS_BYTES_MAX;
 pub(crate) use broker_shard::limits::{
@@ -60,6 +60,14 @@ pub const TIMESTAMP_SEARCH_TIMEOUT: Duration = Duration::from_secs(20);
 pub const HIDDEN_SCAN_TIME: Duration = Duration::from_secs(2);
 /// The timeout for timestamp searches if the client has closed its side or the request failed to park.
 pub const TIMESTAMP_SEARCH_TIMEOUT_SHORT: Duration = Duration::from_millis(100);
+/// The number of partitions that one `QueryRecords` response covers. They are searched concurrently.
+pub const QUERY_PARTITIONS_MAX: usize = 8;
+/// The number of records per partition in a `QueryRecords` response.
+pub const QUERY_RECORDS_MAX: usize = 500;
+/// The memory for one partition of a query: a read, the stored records that were found, and their descriptions.
+pub const QUERY_PARTITION_BYTES: usize = QUERY_READ_BYTES + 3 * QUERY_RESULT_BYTES_MAX;
+/// The timeout for one step of a query. The command-line client waits for ten seconds.
+pub const QUERY_TIMEOUT: Duration = Duration::from_secs(8);
 /// Responses up to this size are not charged while they are sent.
 pub const SMALL_RESPONSE_BYTES: usize = 64 << 10;
 /// The total size of the per-partition error messages in one response.

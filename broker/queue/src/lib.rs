@@ -42,4 +42,5 @@ pub use queue::delivery::{AcquiredRange, Acquisition, Horizon, Readiness, Step};
 pub use queue::persistence::{Clock, LogEpoch, PendingWrite, StateEncoder, StoredState, Tombstone};
 pub use queue::scanning::{BatchContent, RecordInfo};
 pub use queue::settlement::{Acknowledgement, Departure, NotAcquired, Outcome};
+pub use queue::status::RecordStatus;
 pub use queue::{Counters, DeadReason, Depth, Queue, Stamp};

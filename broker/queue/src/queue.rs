@@ -5,6 +5,7 @@ pub(crate) mod delivery;
 pub(crate) mod persistence;
 pub(crate) mod scanning;
 pub(crate) mod settlement;
+pub(crate) mod status;
 
 use std::collections::BTreeMap;
 use std::ops::Range;

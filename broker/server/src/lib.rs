@@ -18,6 +18,7 @@ mod log_cache;
 pub mod monitor;
 pub mod net;
 pub mod peer;
+pub mod query;
 pub mod queue;
 pub mod read;
 pub mod replication;

@@ -31,6 +31,12 @@ pub const ISOLATION_TIMEOUT: Duration = Duration::from_millis(500);
 pub const SHUTDOWN_REPLICATION_TIMEOUT: Duration = Duration::from_secs(7);
 /// How often the replicas of compacted partitions report their compaction progress, if it has changed.
 pub const COMPACTION_REPORT_INTERVAL: Duration = Duration::from_secs(1);
+/// The bytes that one step of a query reads and decompresses in a partition.
+pub const QUERY_WORK_BYTES_MAX: usize = 4 << 20;
+/// The size of a read for a query.
+pub const QUERY_READ_BYTES: usize = 256 << 10;
+/// The size of the records after which one step of a query ends in a partition.
+pub const QUERY_RESULT_BYTES_MAX: usize = 64 << 10;
 /// The approximate bytes of producer state in one item of a replication stream.
 pub const STREAM_PRODUCERS_BYTES: Knob = Knob::new("STREAM_PRODUCERS_BYTES", 32 << 10, 1..200);
 /// The longest that one frame delays a throttled reassignment. The rate may have been raised in the meantime.

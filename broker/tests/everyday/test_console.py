@@ -421,6 +421,75 @@ class Console(BrokerTestCase):
         self.run_action("Delete")
         expect(self.page.get_by_text("No queues yet")).to_be_visible()
 
+    def test_messages_are_found_traced_canceled_and_decided(self):
+        node = self.start_node({"console.listener.name": "PLAINTEXT"})
+        # The topic has the name of a subcommand of `timers`.
+        cli_json_lines(node, "topic create cancel -c delay.enable=true -c index.keys=true -c retention.ms=-1")
+        lines = [
+            {"key": f"k{n % 2}", "value": f"order-{n}.", "headers": {"x-msg-id": f"m{n}"}, "timestamp": 10**12 + n}
+            for n in range(120)
+        ]
+        lines += [{"key": MARKUP, "value": f"late-{n}.", "headers": {"x-delay": "3600000"}} for n in range(52)]
+        lines += [{"key": "half", "value": f"half-{n}.", "headers": {"x-half": MARKUP}} for n in range(2)]
+        cli_json_lines(node, "produce cancel --json-lines", "\n".join(map(json.dumps, lines)))
+        cli_json_lines(node, "group reset audit -t cancel --to 8 -y")
+        cli_json_lines(node, "queue create billing -t cancel")
+        self.open_console(node)
+        self.assert_shows("Overview")
+        rows = self.page.locator("tbody tr")
+
+        def find(count, **fields):
+            for name in ("key", "msg-id", "from", "to"):
+                self.page.locator(f"[name={name}]").fill(fields.get(name.replace("-", "_"), ""))
+            self.press("Find")
+            expect(self.page.get_by_role("status")).to_contain_text(f"Found {count} among")
+            expect(rows).to_have_count(count)
+
+        def check_both_widths(name):
+            for width in (340, 1280):
+                self.page.set_viewport_size({"width": width, "height": 860})
+                self.check_accessibility(f"{name}-{width}")
+
+        self.navigate("topics/cancel/query")
+        find(50, key="k1")
+        expect(rows.first).to_contain_text("order-119.")
+        self.press("Next page")
+        expect(rows).to_have_count(10)
+        find(3, **{"from": f"@{10**12 + 5}", "to": f"@{10**12 + 8}"})
+        find(0, key=MARKUP)
+        self.page.get_by_label("Include hidden records").check()
+        find(50, key=MARKUP)
+        find(1, msg_id="m7")
+        self.page.reload()
+        self.page.evaluate(AXE)
+        expect(rows).to_have_count(1)
+        check_both_widths("query")
+        self.page.get_by_role("link", name="cancel-0-7").click()
+        expect(rows.filter(has_text="audit")).to_contain_text("committed offset 8")
+        expect(rows.filter(has_text="billing")).to_contain_text("ready")
+
+        self.navigate("topics/cancel/timers")
+        self.assert_tile("Pending", "52")
+        check_both_widths("timers")
+        self.press("Next page")
+        expect(rows).to_have_count(2)
+        self.assertIn("timers cancel cancel-0-170", self.run_action("Cancel delivery"))
+        self.assert_tile("Pending", "51")
+
+        self.navigate("topics/cancel/half-messages")
+        expect(rows.first).to_contain_text(MARKUP)
+        check_both_widths("half-messages")
+        self.run_action("Commit")
+        self.assert_tile("Undecided", "1")
+        self.run_action("Roll back")
+        self.assert_shows("No half message is undecided")
+        self.page.get_by_role("link", name="Where", exact=True).click()
+        for offset, text in ((170, "was canceled"), (173, "was rolled back"), (172, "delivered copy of cancel-0-172")):
+            self.page.get_by_label("Record ID").fill(f"cancel-0-{offset}")
+            self.press("Show")
+            self.assert_shows(text)
+        check_both_widths("where")
+
     def browse_records(self, node):
         rows = self.page.locator("tbody tr")
         self.press("Open")

@@ -3,8 +3,10 @@
 mod delay_metrics;
 mod delays;
 mod filters;
+mod query;
 mod queues;
 mod redrive;
+mod whereabouts;
 
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};

@@ -27,7 +27,8 @@ fn range(first: i16, last: i16) -> String {
 #[test]
 fn compatibility_doc_matches_handler_table() {
     let kafka_apis = kafka_api_versions().api_keys;
-    assert!(table::rows().iter().all(|row| kafka_apis.iter().any(|api| api.api_key == row.key.key())));
+    let is_in_kafka = |key: ApiKey| kafka_apis.iter().any(|api| api.api_key == key.key());
+    assert!(table::rows().iter().all(|row| is_in_kafka(row.key) != row.key.is_extension()));
     let mut expected = "| key | API | Kafka 4.3 | Corelane |\n|---|---|---|---|\n".to_owned();
     for kafka in kafka_apis {
         let key = ApiKey::try_from(kafka.api_key).unwrap();

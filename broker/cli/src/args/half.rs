@@ -2,20 +2,26 @@
 
 use clap::{Args, Subcommand};
 
+use super::queries::HalfListArgs;
+use crate::record_id::RecordId;
+
 /// Subcommands of `corelane half`.
 #[derive(Debug, Subcommand)]
 pub enum HalfCommand {
+    /// List the half messages of a topic that have no decision, oldest first
+    #[command(visible_alias = "ls")]
+    List(HalfListArgs),
     /// Commit a half message, which delivers it to consumers
     #[command(after_help = "Example:\n  corelane half commit orders-3-1042")]
     Commit {
         /// The half message, as TOPIC-PARTITION-OFFSET
-        record: String,
+        record: RecordId,
     },
     /// Roll back a half message, so that it is never delivered
     #[command(after_help = "Example:\n  corelane half rollback orders-3-1042")]
     Rollback {
         /// The half message, as TOPIC-PARTITION-OFFSET
-        record: String,
+        record: RecordId,
     },
     /// Show the latest check-backs of a group, newest first, including those that it has answered
     Checks(ChecksArgs),

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use broker_model::session::ClientSoftware;
-use wire::kafka::api_versions::{ApiVersion, ApiVersionsRequest, ApiVersionsResponse};
+use wire::kafka::api_versions::{ApiVersion, ApiVersionsRequest, ApiVersionsResponse, CORELANE_CLIENT_NAME};
 use wire::kafka::error_code::ErrorCode;
 
 use super::cluster::features;
@@ -23,7 +23,7 @@ pub async fn handle(
     }
     request.peer.session.borrow_mut().software = ClientSoftware::from_name(&body.client_software_name);
     let body = ApiVersionsResponse {
-        api_keys: api_keys(),
+        api_keys: api_keys(body.client_software_name == CORELANE_CLIENT_NAME),
         supported_features: features::supported(context, request.header.api_version),
         // The epoch must increase with every change, or clients keep their cached features.
         finalized_features_epoch: context.shard.image().version() as i64,
@@ -40,19 +40,19 @@ pub fn unsupported(request: &IncomingRequest) -> Response {
     header.api_version = 0;
     let body = ApiVersionsResponse {
         error_code: ErrorCode::UnsupportedVersion.code(),
-        api_keys: api_keys().into_iter().filter(|entry| entry.api_key == request.key as i16).collect(),
+        api_keys: api_keys(false).into_iter().filter(|entry| entry.api_key == request.key as i16).collect(),
         ..Default::default()
     };
     Response::encode(request.key, &header, &body, &mut [])
 }
 
-fn api_keys() -> Vec<ApiVersion> {
+fn api_keys(includes_extensions: bool) -> Vec<ApiVersion> {
     let entry = |row: &table::ApiEntry| ApiVersion {
         api_key: row.key as i16,
         min_version: *row.advertised.start(),
         max_version: *row.advertised.end(),
     };
-    table::rows().iter().map(entry).collect()
+    table::rows().iter().filter(|row| includes_extensions || !row.key.is_extension()).map(entry).collect()
 }
 
 /// Validates the client's software name and version as Kafka does: only letters, digits, dots and hyphens are

@@ -17,7 +17,9 @@ use super::cluster::{
     describe_log_dirs, features, list_config_resources, quorum, voters,
 };
 use super::groups::{self, find_coordinator, offset_commit, offset_delete, offset_fetch};
-use super::records::{delete_records, describe_producers, fetch, list_offsets, offset_for_leader_epoch};
+use super::records::{
+    delete_records, describe_producers, fetch, list_offsets, offset_for_leader_epoch, query,
+};
 use super::request::decode;
 use super::response::Response;
 use super::security::{acls, cluster_authorization, sasl, scram_credentials};
@@ -262,6 +264,8 @@ table! {
                                                     => groups::share_offsets::alter;
     Write,      LISTS,    Serial, Proportional: delete_share_group_offsets::DeleteShareGroupOffsetsRequest
                                                     => groups::share_offsets::delete;
+    Read,       LISTS,    Serial, Varies:       query_records::QueryRecordsRequest => query::search;
+    Read,       LISTS,    Serial, Varies:       describe_record::DescribeRecordRequest => query::describe;
 }
 
 /// Authorizes, admits and decodes a request other than Produce, and runs its handler.

@@ -11,12 +11,13 @@ use reactor::YieldBudget;
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use siphasher::sip::SipHasher13;
 use wire::kafka::record::Record;
+use wire::kafka::record_view::RecordView;
 
 use super::handle::Queue;
 use super::reader::ReadBatch;
 
 /// The header with a record's priority, as a decimal number. Higher numbers are delivered first.
-const PRIORITY_HEADER: &[u8] = b"x-priority";
+const PRIORITY_HEADER: &str = "x-priority";
 /// The header with a record's own time to live, as a decimal number of milliseconds.
 const EXPIRATION_HEADER: &[u8] = b"x-expiration";
 /// The number of records that the state machine is given at once.
@@ -145,11 +146,24 @@ fn describe(record: &Record) -> RecordInfo {
         hasher.write(key);
         hasher.finish()
     };
-    let level = number_header(record, PRIORITY_HEADER).unwrap_or(0).clamp(0, PRIORITY_LEVELS as i64 - 1);
-    RecordInfo { offset: record.offset, key: record.key.as_ref().map(hash), level: level as u8 }
+    let level = clamp_priority(number_header(record, PRIORITY_HEADER.as_bytes()));
+    RecordInfo { offset: record.offset, key: record.key.as_ref().map(hash), level }
+}
+
+/// Returns the priority level at which a queue scans a record.
+pub(super) fn priority_level(record: &RecordView<'_>) -> u8 {
+    clamp_priority(record.header(PRIORITY_HEADER).and_then(parse_number))
+}
+
+fn clamp_priority(priority: Option<i64>) -> u8 {
+    priority.unwrap_or(0).clamp(0, PRIORITY_LEVELS as i64 - 1) as u8
 }
 
 fn number_header(record: &Record, name: &[u8]) -> Option<i64> {
     let value = record.headers.iter().filter(|header| header.key == name).last()?.value?;
-    std::str::from_utf8(&value).ok()?.trim().parse().ok()
+    parse_number(&value)
+}
+
+fn parse_number(value: &[u8]) -> Option<i64> {
+    std::str::from_utf8(value).ok()?.trim().parse().ok()
 }

@@ -22,6 +22,7 @@ pub(crate) mod lifecycle;
 pub mod metrics;
 mod owner;
 mod reader;
+pub(crate) mod record_state;
 mod registration;
 pub mod sessions;
 pub(crate) mod share_coordinator;

@@ -9,3 +9,4 @@ pub mod list_offsets;
 pub mod offset_for_leader_epoch;
 pub mod partitions;
 pub mod produce;
+pub mod query;

@@ -1,0 +1,45 @@
+//! Sends the command that cancels a delayed record, or that commits or rolls back a half message.
+//!
+//! A decision is an ordinary record with a command header, so it needs `Write` on the topic. Repeating it succeeds,
+//! which makes retries safe without an idempotent producer.
+
+use wire::kafka::batch_builder::{BatchBuilder, NewRecord};
+use wire::kafka::compression::Codec;
+use wire::kafka::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
+
+use super::error::CliError;
+use super::fetch;
+use super::position::{now_ms, partition_of};
+use super::produce::VERSION_WITH_NAMES;
+use super::record_id::RecordId;
+use super::retry::RETRY_TIMEOUT;
+use super::router::{RESPONSE_TIMEOUT, Router};
+
+/// Produces the command `header` for a record to its partition. `verb` names the decision in an error.
+pub(super) fn send(id: &RecordId, header: &str, verb: &str) -> Result<(), CliError> {
+    let (topic, index) = (id.topic.as_str(), id.partition);
+    let (mut batch, offset) = (BatchBuilder::new(Codec::None), id.offset.to_string());
+    let headers = &[(header, Some(offset.as_bytes()))];
+    batch.push(&NewRecord { timestamp: now_ms(), headers, ..NewRecord::default() });
+    let records = Some(batch.build().map_err(|error| CliError::Protocol(error.to_string()))?);
+    let partition_data = vec![PartitionProduceData { index, records }];
+    let request = ProduceRequest {
+        acks: -1,
+        timeout_ms: RESPONSE_TIMEOUT.as_millis() as i32 / 2,
+        topic_data: vec![TopicProduceData { name: topic.into(), partition_data, ..Default::default() }],
+        ..Default::default()
+    };
+    Router::connect(RETRY_TIMEOUT)?.retry(|router| {
+        let metadata = router.topic(topic)?;
+        partition_of(&metadata, id)?;
+        let leader = router.cluster.connection_to(fetch::leader_of(&metadata, index))?;
+        let response = leader.call_with_max_version(&request, VERSION_WITH_NAMES)?;
+        let outcome =
+            CliError::single_result(CliError::single_result(response.responses)?.partition_responses)?;
+        CliError::check(
+            || format!("cannot {verb} {id}"),
+            outcome.error_code,
+            outcome.error_message.as_deref(),
+        )
+    })
+}
