@@ -43,6 +43,8 @@ const SEEDS: [(u64, &str); 5] = [
 
 /// Seeds of the queue workload, for one node and for three.
 const QUEUE_SEEDS: [u64; 2] = [1, 4];
+/// Seeds of the workload for hidden records, for one node and for three.
+const HIDDEN_RECORD_SEEDS: [u64; 2] = [1, 2];
 
 fn main() {
     // Follow the harness in running nothing if the command line filters for other tests.
@@ -61,6 +63,12 @@ fn main() {
             scope.spawn(move || {
                 replicated::queues::run(seed, None);
                 println!("queue seed {seed} passes");
+            });
+        }
+        for seed in HIDDEN_RECORD_SEEDS {
+            scope.spawn(move || {
+                replicated::hidden_records::run(seed, None);
+                println!("hidden record seed {seed} passes");
             });
         }
     });

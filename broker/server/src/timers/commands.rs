@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use broker_shard::error_codes::AppendError;
+use reactor::injected_bugs::{InjectedBug, is_injected};
 use storage::StageError;
 use wire::kafka::ErrorCode;
 use wire::kafka::hidden::{Decision, Mark};
@@ -18,6 +19,8 @@ use super::requests::{Command, Target};
 use super::state::Status;
 use crate::context::Context;
 use crate::key_index::message_ids::OffsetsById;
+
+const ALREADY_DELIVERED: &str = "the record was already delivered";
 
 /// The checker of the commands of one batch.
 pub(super) struct CommandChecker<'a> {
@@ -146,6 +149,11 @@ impl<'a> CommandChecker<'a> {
                     || Failure::Rejected("the same batch has another decision about that record".to_owned());
                 return (*earlier == decision).then_some(offset).ok_or_else(conflict);
             }
+            if is_injected(InjectedBug::RejectsBeforeCommit)
+                && timers.staged_outcome(offset) == Some(Outcome::Delivered)
+            {
+                return Err(Failure::Rejected(ALREADY_DELIVERED.to_owned()));
+            }
             let is_repeat = || timers.staged_outcome(offset) == Some(Outcome::Decided(decision));
             let is_settled = || timers.replayed_offset() > offset && timers.staged_outcome(offset).is_none();
             self.lock.wait_until(|| is_repeat() || is_settled()).await?;
@@ -178,7 +186,9 @@ impl<'a> CommandChecker<'a> {
             return Ok(());
         }
         // A newer leader may have the offset.
-        if !partition.confirm_leadership(self.lock.leadership.epoch).await {
+        if !is_injected(InjectedBug::UnknownOffsetWithoutLeadershipCheck)
+            && !partition.confirm_leadership(self.lock.leadership.epoch).await
+        {
             return Err(AppendError::NotLeader.into());
         }
         Err(Failure::Rejected(format!(
@@ -203,7 +213,7 @@ fn check_repeat(mark: Option<Mark>, status: Status, decision: Decision) -> Resul
             return Ok(());
         }
         (Some(Mark::Half { .. }), Decision::Commit) if !is_canceled => return Ok(()),
-        (Some(Mark::Delayed { .. }), Decision::Cancel) => "the record was already delivered",
+        (Some(Mark::Delayed { .. }), Decision::Cancel) => ALREADY_DELIVERED,
         (Some(Mark::Half { .. }), Decision::Commit) => "the half message was already rolled back",
         (Some(Mark::Half { .. }), Decision::Rollback) => "the half message was already committed",
         (Some(Mark::Half { .. }), Decision::Cancel) => "the record is a half message; use x-half-rollback",

@@ -14,6 +14,7 @@ use std::ops::RangeInclusive;
 use std::path::Path;
 
 use bytes::{Buf, BufMut, BytesMut};
+use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::{File, OpenOptions, YieldBudget};
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -200,7 +201,7 @@ async fn read_page(dir: &Path, run: &Run, from: usize) -> io::Result<Vec<Timer>>
         return Err(corrupt_run());
     }
     let (timers, mut crc) = bytes.split_at(length - CRC_BYTES);
-    if crc.get_u32_le() != page_crc(run.id, page, timers) {
+    if crc.get_u32_le() != page_crc(run.id, page, timers) && !is_injected(InjectedBug::CorruptTimersTrusted) {
         return Err(corrupt_run());
     }
     let decode = |mut timer: &[u8]| Timer { due_ms: timer.get_i64_le(), offset: timer.get_i64_le() };

@@ -140,7 +140,10 @@ impl DecisionLock<'_> {
             let end = appended.base_offset.0 + i64::from(batch.header.last_offset_delta) + 1;
             timers.with_term(|term| {
                 term.batches.push_back((end, outcomes.iter().map(|(offset, _)| *offset).collect()));
-                term.staged.extend(outcomes);
+                let forgets_commands = is_injected(InjectedBug::StagedCommandsForgotten);
+                let is_kept =
+                    |(_, outcome): &(i64, Outcome)| !forgets_commands || *outcome == Outcome::Delivered;
+                term.staged.extend(outcomes.into_iter().filter(is_kept));
             });
             timers.forget_replayed_outcomes();
         }

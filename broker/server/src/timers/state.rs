@@ -105,7 +105,8 @@ impl TimerState {
     /// Returns the lowest offset of a record that may still be delivered.
     pub fn oldest_unresolved(&self) -> Option<i64> {
         let sets = [&self.delayed, &self.undecided, &self.committed];
-        sets.into_iter().filter_map(RoaringTreemap::min).min().map(|offset| offset as i64)
+        let canceled = is_injected(InjectedBug::CanceledRecordPinsLog).then_some(&self.canceled);
+        sets.into_iter().chain(canceled).filter_map(RoaringTreemap::min).min().map(|offset| offset as i64)
     }
 
     /// Returns whether the record at `offset` is to be delivered when its timer is due.

@@ -23,6 +23,7 @@ use wire::kafka::marker::TransactionResult;
 use wire::kafka::record_batch::{
     Batch, BatchError, BatchHeader, Batches, HEADER_LEN, NO_PRODUCER_ID, NO_TIMESTAMP,
 };
+use wire::kafka::record_view::{RecordHead, write_record};
 
 use super::{Partition, ReadOutcome, ReadSpec};
 use crate::batch_codec::{self, DecodedBatch, RECORDS_PER_YIELD};
@@ -130,7 +131,8 @@ impl Partition {
             return self.empty_outcome();
         }
         // A consumer validates its position with the epoch of the last offset that it has passed.
-        let Ok(batch) = filler_batch(offsets.end - 1, self.epoch_at(offsets.end - 1)) else {
+        let last = offsets.end - i64::from(!is_injected(InjectedBug::FillerSkipsRecord));
+        let Ok(batch) = filler_batch(last, self.epoch_at(offsets.end - 1)) else {
             return ReadOutcome::failed(ErrorCode::UnknownServerError);
         };
         ReadOutcome {
@@ -197,7 +199,12 @@ impl Partition {
             for record in decoded.records() {
                 let record = record?;
                 if !is_hidden(&stored, &record) && filter.is_none_or(|filter| filter.matches(&record)) {
-                    buffer.extend_from_slice(record.encoded);
+                    if is_injected(InjectedBug::HoleMovesOffsets) {
+                        let head = RecordHead { offset_delta: header.record_count, ..record.head };
+                        write_record(&mut buffer, head, record.key, record.value, record.headers());
+                    } else {
+                        buffer.extend_from_slice(record.encoded);
+                    }
                     (header.record_count, last_offset) = (header.record_count + 1, record.offset);
                 }
                 budget.step().await;

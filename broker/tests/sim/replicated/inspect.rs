@@ -18,6 +18,7 @@ use storage::types::{LeaderEpoch, LogId, Offset};
 
 use super::clients::TOPIC;
 use super::committed::CommitChecker;
+use super::faults::address;
 use crate::checkers::Verdict;
 use crate::history::Counts;
 
@@ -181,6 +182,24 @@ pub(super) fn epoch(index: i32) -> i32 {
 /// Returns the newest metadata image on any shard.
 pub(super) fn newest_image() -> Option<Arc<MetadataImage>> {
     shards().iter().map(|shard| shard.image()).max_by_key(|image| image.version())
+}
+
+pub(super) fn partition_id(topic: &str, index: i32) -> Option<PartitionId> {
+    Some(PartitionId { topic: newest_image()?.topic(topic)?.id, index })
+}
+
+/// Returns the index of the node that leads a partition.
+pub(super) fn leader_of(topic: &str, index: i32) -> Option<usize> {
+    let image = newest_image()?;
+    let leader = image.topic(topic)?.partition(index)?.leader_replica()?.node;
+    (0..3).find(|node| node_at(&image, address(*node)) == Some(leader))
+}
+
+/// Returns all replicas of a topic on the nodes that are running.
+pub(super) fn replicas(topic: &str) -> Vec<Rc<broker_shard::partition::Partition>> {
+    let id = partition_id(topic, 0).map(|id| id.topic);
+    let all = shards().into_iter().flat_map(|shard| shard.partitions());
+    all.filter(|replica| Some(replica.id.topic) == id).collect()
 }
 
 /// Returns the ID of the node registered at `address`.

@@ -17,13 +17,15 @@ use wire::kafka::remove_raft_voter::RemoveRaftVoterRequest;
 use wire::kafka::unregister_broker::UnregisterBrokerRequest;
 use wire::kafka::{ErrorCode, Request, Uuid};
 
-use super::clients::{Shared, TOPIC, is_verified};
+use super::clients::{RoutingClient, Shared, TOPIC, is_verified};
 use super::inspect;
 use crate::client::Client;
 use crate::workload::pause;
 
 /// Request timeout. It exceeds the time that a metadata change may spend queued and committing.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(12);
+pub(super) const TOPIC_RESOURCE: i8 = 2;
+pub(super) const GROUP_RESOURCE: i8 = 32;
 
 async fn call_any<R: Request>(shared: &Shared, random: &Random, request: &R) -> Option<R::Response> {
     Client::new(*random.pick(&shared.addresses), "operator").call(0, request).await.ok()
@@ -160,5 +162,29 @@ pub(super) async fn unregister(shared: Shared, broker_id: i32, mode: i8) -> bool
             }
             _ => {}
         }
+    }
+}
+
+/// Sets configs of a topic or a group, and retries until that succeeds.
+pub(super) async fn alter_configs(
+    client: &RoutingClient,
+    resource_type: i8,
+    name: &str,
+    configs: Vec<(&str, String)>,
+) {
+    let config = |(name, value): (&str, String)| AlterableConfig {
+        name: name.to_owned().into(),
+        value: Some(value.into()),
+        ..Default::default()
+    };
+    let configs = configs.into_iter().map(config).collect();
+    let resource = AlterConfigsResource { resource_type, resource_name: name.to_owned().into(), configs };
+    let request = IncrementalAlterConfigsRequest { resources: vec![resource], ..Default::default() };
+    while let response = client.call_any(1, &request).await
+        && response.as_ref().is_none_or(|response| response.responses[0].error_code != 0)
+    {
+        let code = response.as_ref().map(|response| response.responses[0].error_code);
+        assert_ne!(code, Some(ErrorCode::InvalidConfig.code()), "{response:?}");
+        pause(&client.random, 300_000).await;
     }
 }

@@ -10,14 +10,16 @@ use async_channel::{Receiver, Sender};
 use broker::start::simulated::{self, Broker};
 use broker_controller::recovery;
 use broker_model::ids::NodeId;
+use futures_util::future::{LocalBoxFuture, join_all};
 use reactor::injected_bugs::InjectedBug;
 use reactor::sim::{DetachedDisk, MachineId, Options, Simulation};
-use reactor::{OpenOptions, blocking, sleep};
+use reactor::{OpenOptions, Priority, blocking, sleep};
 
 use super::faults::{DISK_BYTES, NodeOptions, address, config};
 use super::inspect;
 
 pub(super) const SECOND: Duration = Duration::from_secs(1);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 type Action = Box<dyn FnOnce(&Simulation, &[MachineId])>;
 
@@ -235,5 +237,17 @@ impl TestCluster {
         })
         .await;
         sleep(SECOND / 10).await;
+    }
+}
+
+/// Starts a task for each client, and returns a future that waits for them all.
+pub(super) fn spawn_all(clients: impl IntoIterator<Item = LocalBoxFuture<'static, ()>>) -> impl Future {
+    join_all(clients.into_iter().map(|client| reactor::spawn(Priority::Latency, "client", client)))
+}
+
+/// Polls until `condition` holds.
+pub(super) async fn until(condition: impl Fn() -> bool) {
+    while !condition() {
+        sleep(POLL_INTERVAL).await;
     }
 }

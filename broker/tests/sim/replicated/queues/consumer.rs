@@ -21,8 +21,8 @@ use wire::kafka::share_group_heartbeat::ShareGroupHeartbeatRequest;
 use wire::kafka::{ErrorCode, Request, Str, Uuid};
 
 use super::super::clients::{RoutingClient, TOPIC};
+use super::super::inspect::partition_id;
 use super::history::{Acknowledgement, Call, Delivery, Outcome, RecordId, number_of};
-use super::owners::partition_id;
 use super::{POLL_INTERVAL, Workload, until};
 use crate::client::Client;
 use crate::workload::consumer::concat_records;
@@ -112,7 +112,11 @@ pub(super) async fn heartbeat(
 }
 
 /// Keeps the current member of a consumer in its group, until the consumer leaves.
-async fn keep_membership(mut client: RoutingClient, group: &str, current: Rc<Cell<Option<u32>>>) {
+pub(in super::super) async fn keep_membership(
+    mut client: RoutingClient,
+    group: &str,
+    current: Rc<Cell<Option<u32>>>,
+) {
     while let Some(member) = current.get() {
         let mut epoch = 0;
         while current.get() == Some(member) {
@@ -124,7 +128,7 @@ async fn keep_membership(mut client: RoutingClient, group: &str, current: Rc<Cel
     }
 }
 
-fn member_id(member: u32) -> Str {
+pub(in super::super) fn member_id(member: u32) -> Str {
     format!("member-{member}").into()
 }
 

@@ -1,202 +1,34 @@
-//! Injects faults into the nodes that own queues, store their state or receive their dead letters.
+//! Aims faults at the nodes that own queues, store their state or receive their dead letters.
 
 use std::rc::Rc;
-use std::time::Duration;
 
 use broker::start::simulated;
 use broker_server::context::Context;
 use broker_server::queue::commands;
 use broker_shard::queues::{QueueCommand, QueueStamp, QueueStats};
-use reactor::sim::{Link, Random};
-use reactor::sleep;
-use wire::kafka::elect_leaders::{ElectLeadersRequest, TopicPartitions};
 
 use super::super::clients::TOPIC;
-use super::super::faults::{DISK_BYTES, address};
-use super::super::inspect;
-use super::super::test_cluster::{SECOND, TestCluster};
-use super::owners::{STATE_TOPIC, leader_of, partition_id};
-use super::{DEAD_LETTER_TOPIC, Workload};
-use crate::workload::pause;
+use super::super::fault_injector::{FaultProfile, Faults};
+use super::super::inspect::partition_id;
+use super::super::test_cluster::SECOND;
+use super::DEAD_LETTER_TOPIC;
+use super::owners::STATE_TOPIC;
+use super::plan::{GroupPlan, Plan};
 
-/// The type of an unclean election in `ElectLeaders`.
-const UNCLEAN: i8 = 1;
-
-/// Controls the machines of a run.
-pub(super) struct Faults {
-    pub(super) cluster: TestCluster,
-    random: Random,
-    workload: Rc<Workload>,
+pub(super) fn profile(plan: &Plan) -> FaultProfile {
+    FaultProfile {
+        name: "queue faults",
+        topics: &[TOPIC, TOPIC, STATE_TOPIC, DEAD_LETTER_TOPIC, "__consumer_offsets"],
+        allows_unclean: plan.allows_unclean,
+        special_fault: |faults, _| Box::pin(repeat_old_command(faults)),
+    }
 }
 
-impl Faults {
-    pub(super) fn new(cluster: TestCluster, workload: &Rc<Workload>) -> Self {
-        Self { random: Random::new(cluster.seed, "queue faults"), cluster, workload: Rc::clone(workload) }
-    }
-
-    /// Runs several rounds, each of which injects up to two faults and heals them.
-    pub(super) async fn inject_random(&mut self) {
-        for _ in 0..self.random.range(3..7) {
-            pause(&self.random, 2_000_000).await;
-            for _ in 0..self.random.range(1..3) {
-                let longest_us = if self.cluster.nodes == 1 {
-                    self.inject_node_fault(0).await;
-                    500_000
-                } else {
-                    self.inject_cluster_fault().await;
-                    *self.random.pick(&[100_000, 1_500_000, 4_000_000])
-                };
-                pause(&self.random, longest_us).await;
-            }
-            self.heal().await;
-        }
-        sleep(SECOND).await;
-    }
-
-    /// Ends all faults, and starts the nodes that are down.
-    pub(super) async fn heal(&mut self) {
-        self.cluster
-            .apply(|sim, machines| {
-                sim.slow_disks(1);
-                for &machine in machines {
-                    sim.set_all_links(machine, Link::Healthy);
-                    sim.resume(machine);
-                    sim.delay_disk(machine, Duration::ZERO);
-                    sim.set_capacity(machine, DISK_BYTES);
-                }
-            })
-            .await;
-        for node in 0..self.cluster.nodes {
-            if self.cluster.query(move |sim, machines| sim.has_self_terminated(machines[node])).await {
-                self.cluster.kill(node).await;
-            }
-            self.cluster.shards = *self.random.pick(&[1, 2, 2, 2, 2, 3]);
-            self.cluster.start(node).await;
-        }
-    }
-
-    /// Cuts the power of nodes while all disks are slow, which loses whatever was reported before its sync.
-    pub(super) async fn cut_power_during_writes(&self, nodes: impl IntoIterator<Item = usize>) {
-        let factor = self.random.range(50..400);
-        self.cluster.apply(move |sim, _| sim.slow_disks(factor)).await;
-        pause(&self.random, 800_000).await;
-        for node in nodes {
-            self.cluster.power_cut(node).await;
-        }
-        self.cluster.apply(|sim, _| sim.slow_disks(1)).await;
-    }
-
-    /// Sets the links between a node and its peers. Clients can still reach it.
-    async fn set_peer_links(&self, node: usize, link: Link) {
-        self.cluster
-            .apply(move |sim, machines| {
-                for &other in machines.iter().filter(|other| **other != machines[node]) {
-                    sim.set_links(machines[node], other, link);
-                }
-            })
-            .await;
-    }
-
-    /// Adds `delay` to every later operation on a node's disk.
-    pub(super) async fn delay_disk(&self, node: usize, delay: Duration) {
-        self.cluster.apply(move |sim, machines| sim.delay_disk(machines[node], delay)).await;
-    }
-
-    /// Pauses a node until the others have replaced it, and resumes it with a disk that is too slow to store
-    /// the new metadata.
-    pub(super) async fn depose_unnoticed(&self, node: usize) {
-        self.cluster.apply(move |sim, machines| sim.pause(machines[node])).await;
-        let is_replaced = super::until(|| leader_of(TOPIC, 0).is_some_and(|leader| leader != node));
-        let _ = reactor::timeout(4 * SECOND, is_replaced).await;
-        pause(&self.random, 2_000_000).await;
-        self.delay_disk(node, 3 * SECOND).await;
-        self.cluster.apply(move |sim, machines| sim.resume(machines[node])).await;
-    }
-
-    /// Fills a node's disk, apart from `free_bytes`.
-    pub(super) async fn fill_disk(&self, node: usize, free_bytes: u64) {
-        self.cluster
-            .apply(move |sim, machines| {
-                sim.set_capacity(machines[node], sim.used(machines[node]) + free_bytes);
-            })
-            .await;
-    }
-
-    /// Makes the follower of the first partition take over, although it lacks the latest records.
-    pub(super) async fn elect_uncleanly(&self) {
-        let Some(leader) = leader_of(TOPIC, 0) else { return };
-        let image = inspect::newest_image().unwrap();
-        let replicas = &image.topic(TOPIC).unwrap().partitions[0].replicas;
-        let has_replica = |node: &usize| {
-            let id = inspect::node_at(&image, address(*node));
-            *node != leader && replicas.iter().any(|replica| Some(replica.node) == id)
-        };
-        let Some(follower) = (0..self.cluster.nodes).find(has_replica) else { return };
-        self.cluster.kill(follower).await;
-        sleep(6 * SECOND).await;
-        self.cluster.kill(leader).await;
-        self.cluster.start(follower).await;
-        // The controller would wait for 30 seconds.
-        let topic_partitions = Some(vec![TopicPartitions { topic: TOPIC.into(), partitions: vec![0] }]);
-        let request = ElectLeadersRequest { election_type: UNCLEAN, topic_partitions, timeout_ms: 1_000 };
-        let client = self.workload.client(0, "elections");
-        let elect = async {
-            while leader_of(TOPIC, 0) != Some(follower) {
-                sleep(SECOND / 2).await;
-                client.call_any(2, &request).await;
-            }
-        };
-        let _ = reactor::timeout(10 * SECOND, elect).await;
-    }
-
-    async fn inject_node_fault(&self, node: usize) {
-        let fault = self.random.below(10);
-        tracing::info!(node = node + 1, fault, at = ?reactor::now(), "injecting a node fault");
-        match fault {
-            0..2 => self.cluster.kill(node).await,
-            2..6 => self.cut_power_during_writes([node]).await,
-            6 => {
-                self.cluster.apply(move |sim, machines| sim.resume(machines[node])).await;
-                self.cluster.stop(node).await;
-            }
-            7 => self.fill_disk(node, self.random.below(2 << 20)).await,
-            8 => self.cluster.apply(|sim, _| (0..8).for_each(|_| sim.reset_random_connection())).await,
-            _ => self.repeat_old_command().await,
-        }
-    }
-
-    async fn inject_cluster_fault(&self) {
-        let topic = *self.random.pick(&[TOPIC, TOPIC, STATE_TOPIC, DEAD_LETTER_TOPIC, "__consumer_offsets"]);
-        let any = self.random.below(self.cluster.nodes as u64) as usize;
-        let (node, fault) =
-            (leader_of(topic, self.random.below(2) as i32).unwrap_or(any), self.random.below(14));
-        let other = (node + 1 + self.random.below(2) as usize) % self.cluster.nodes;
-        let delay = Link::Slow(Duration::from_millis(self.random.range(20..1_500)));
-        tracing::info!(node = node + 1, fault, at = ?reactor::now(), "injecting a cluster fault");
-        match fault {
-            0..3 if self.workload.plan.allows_unclean => self.elect_uncleanly().await,
-            0..5 => self.inject_node_fault(node).await,
-            5..7 => self.cluster.apply(move |sim, machines| sim.pause(machines[node])).await,
-            7 => self.set_peer_links(node, Link::Partitioned).await,
-            8 => self.set_peer_links(node, delay).await,
-            9..11 => {
-                let link = *self.random.pick(&[Link::Partitioned, delay]);
-                self.cluster
-                    .apply(move |sim, machines| sim.set_link(machines[node], machines[other], link))
-                    .await;
-            }
-            11 => self.depose_unnoticed(node).await,
-            12 => self.delay_disk(node, Duration::from_millis(self.random.range(50..3_000))).await,
-            _ => self.cut_power_during_writes(0..self.cluster.nodes).await,
-        }
-    }
-
-    /// Delivers a command from before the first group's queues were created, as a deposed group coordinator might.
-    pub(super) async fn repeat_old_command(&self) {
-        let (stamp, group) = (QueueStamp { epoch: -1, offset: 0 }, self.workload.plan.groups[0].name);
-        let command = *self.random.pick(&[QueueCommand::Delete(stamp), QueueCommand::Reset(stamp, 0)]);
-        execute(group, command).await;
-    }
+/// Delivers a command from before the first group's queues were created, as a deposed group coordinator might.
+pub(super) async fn repeat_old_command(faults: &Faults) {
+    let stamp = QueueStamp { epoch: -1, offset: 0 };
+    let command = *faults.random.pick(&[QueueCommand::Delete(stamp), QueueCommand::Reset(stamp, 0)]);
+    execute(GroupPlan::plain().name, command).await;
 }
 
 /// Runs a command on a group's queue of the first partition, without its group coordinator. Returns the state of

@@ -11,7 +11,7 @@
 //!   to see the faults, the deliveries and the brokers' logs.
 
 mod checks;
-mod consumer;
+pub(super) mod consumer;
 mod faults;
 mod history;
 mod operator;
@@ -26,28 +26,26 @@ use std::time::Duration;
 
 use broker::start::simulated;
 use broker_shard::limits::{PARKED_BYTES_MAX, SESSION_BYTES_MAX};
-use futures_util::future::{LocalBoxFuture, join_all};
+use reactor::Priority;
 use reactor::injected_bugs::InjectedBug;
 use reactor::sim::Simulation;
-use reactor::{Priority, sleep};
 
 use super::clients::{RoutingClient, Shared};
+use super::fault_injector::Faults;
 use super::faults::{NodeOptions, address};
 use super::inspect;
-use super::test_cluster::{SECOND, TestCluster};
+use super::test_cluster::{POLL_INTERVAL, SECOND, TestCluster, spawn_all, until};
 use crate::checkers::{Verdict, budgets};
 use crate::history::Counts;
 use crate::{env_number, seed_range};
-use faults::Faults;
 use history::History;
 use plan::Plan;
 
 const DEAD_LETTER_TOPIC: &str = "dlq.orders";
 /// Time allowed for each step at the start and at the end of a run, when there are no faults.
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The size of a memory pool that has room for all consumers of a run.
-const POOL_BYTES_MIN: u64 = 64 << 10;
+pub(super) const POOL_BYTES_MIN: u64 = 64 << 10;
 /// Events that must occur at least once in a batch of runs.
 const REQUIRED_EVENTS: [&str; 15] = [
     "accepts confirmed",
@@ -102,7 +100,7 @@ fn run_plan(
         let addresses = (0..nodes).map(address).collect();
         let shared = Shared { seed, addresses, data_nodes: nodes, ledger: Rc::default() };
         let workload = Rc::new(Workload { history: RefCell::new(History::new(&plan)), plan, shared });
-        let mut faults = Faults::new(cluster, &workload);
+        let mut faults = Faults::new(cluster, &workload.shared, faults::profile(&workload.plan));
         workload.within("the topics to be created", operator::set_up(&workload)).await;
         let consumers = spawn_all(consumer::all(&workload));
         // Otherwise `retention.consumed` would delete records before the last group has a queue.
@@ -124,11 +122,6 @@ fn run_plan(
         workload.clean_up().await;
         workload.shared.ledger.borrow().counts.clone()
     })
-}
-
-/// Starts a task for each client, and returns a future that waits for them all.
-fn spawn_all(clients: impl IntoIterator<Item = LocalBoxFuture<'static, ()>>) -> impl Future {
-    join_all(clients.into_iter().map(|client| reactor::spawn(Priority::Latency, "client", client)))
 }
 
 impl Workload {
@@ -178,12 +171,6 @@ impl Workload {
         };
         let _ = reactor::timeout(STEP_TIMEOUT / 4, until(|| check().is_ok())).await;
         self.verify(check());
-    }
-}
-
-async fn until(condition: impl Fn() -> bool) {
-    while !condition() {
-        sleep(POLL_INTERVAL).await;
     }
 }
 

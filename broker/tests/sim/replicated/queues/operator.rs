@@ -18,27 +18,22 @@ use wire::kafka::describe_share_group_offsets::{
     DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequestGroup,
 };
 use wire::kafka::fetch::{FetchPartition, FetchRequest, FetchTopic};
-use wire::kafka::incremental_alter_configs::{
-    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
-};
 use wire::kafka::record::{Record, Records};
 use wire::kafka::record_batch::Batches;
 use wire::kafka::{ErrorCode, Request};
 
 use super::super::clients::{RoutingClient, TOPIC};
 use super::super::faults::address;
-use super::super::inspect;
-use super::super::operator::reassign_partitions;
+use super::super::inspect::{self, replicas};
+use super::super::operator::{GROUP_RESOURCE, TOPIC_RESOURCE, alter_configs, reassign_partitions};
 use super::super::test_cluster::SECOND;
 use super::history::{DeadLetter, DeadReason, Generation, RecordId, Start, number_of};
-use super::owners::{OwnerId, replicas};
+use super::owners::OwnerId;
 use super::plan::Order;
 use super::{DEAD_LETTER_TOPIC, POLL_INTERVAL, Workload, consumer, until};
 use crate::workload::consumer::concat_records;
 use crate::workload::pause;
 
-const TOPIC_RESOURCE: i8 = 2;
-const GROUP_RESOURCE: i8 = 32;
 const DEAD_LETTERS_ENABLED: &str = "errors.deadletterqueue.group.enable";
 
 /// Creates the topics and configures the groups.
@@ -325,24 +320,6 @@ async fn call_coordinator<R: Request>(
     client.route = None;
     client.route_to_coordinator(0, group).await?;
     client.route.take()?.0.call(version, request).await.ok()
-}
-
-async fn alter_configs(client: &RoutingClient, resource_type: i8, name: &str, configs: Vec<(&str, String)>) {
-    let config = |(name, value): (&str, String)| AlterableConfig {
-        name: name.to_owned().into(),
-        value: Some(value.into()),
-        ..Default::default()
-    };
-    let configs = configs.into_iter().map(config).collect();
-    let resource = AlterConfigsResource { resource_type, resource_name: name.to_owned().into(), configs };
-    let request = IncrementalAlterConfigsRequest { resources: vec![resource], ..Default::default() };
-    while let response = client.call_any(1, &request).await
-        && response.as_ref().is_none_or(|response| response.responses[0].error_code != 0)
-    {
-        let code = response.as_ref().map(|response| response.responses[0].error_code);
-        assert_ne!(code, Some(ErrorCode::InvalidConfig.code()), "{response:?}");
-        pause(&client.random, 300_000).await;
-    }
 }
 
 /// Returns the highest log end offset of a partition of the topic.

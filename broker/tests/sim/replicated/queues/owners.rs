@@ -8,13 +8,11 @@ use std::rc::{Rc, Weak};
 
 use broker::start::simulated;
 use broker_server::queue::Queue;
-use broker_shard::PartitionId;
 use broker_shard::partition::Partition;
 use reactor::{Instant, sleep};
 
 use super::super::clients::TOPIC;
-use super::super::faults::address;
-use super::super::inspect;
+use super::super::inspect::{self, partition_id, replicas};
 use super::{POLL_INTERVAL, Workload};
 
 pub(super) const STATE_TOPIC: &str = "__share_group_state";
@@ -81,24 +79,6 @@ impl OwnerId {
     pub(super) fn latest(index: i32) -> Self {
         Self { leader_epoch: inspect::epoch(index), first_seen: reactor::now() }
     }
-}
-
-pub(super) fn partition_id(topic: &str, index: i32) -> Option<PartitionId> {
-    Some(PartitionId { topic: inspect::newest_image()?.topic(topic)?.id, index })
-}
-
-/// Returns the index of the node that leads a partition.
-pub(super) fn leader_of(topic: &str, index: i32) -> Option<usize> {
-    let image = inspect::newest_image()?;
-    let leader = image.topic(topic)?.partition(index)?.leader_replica()?.node;
-    (0..3).find(|node| inspect::node_at(&image, address(*node)) == Some(leader))
-}
-
-/// Returns all replicas of a topic on the nodes that are running.
-pub(super) fn replicas(topic: &str) -> Vec<Rc<Partition>> {
-    let id = partition_id(topic, 0).map(|id| id.topic);
-    let all = simulated::shards().into_iter().flat_map(|shard| shard.partitions());
-    all.filter(|replica| Some(replica.id.topic) == id).collect()
 }
 
 /// Records the log start offsets of the topic until the run ends.

@@ -17,11 +17,12 @@ use reactor::sleep;
 use storage::limits::IDLE_LOG_WRITES_MAX;
 
 use super::super::clients::TOPIC;
-use super::super::inspect;
+use super::super::fault_injector::Faults;
+use super::super::inspect::{self, leader_of, partition_id, replicas};
 use super::super::test_cluster::SECOND;
-use super::faults::{Faults, execute, on_shard};
+use super::faults::{execute, on_shard, repeat_old_command};
 use super::operator::{enable_dead_letters, resume, suspend};
-use super::owners::{STATE_TOPIC, leader_of, partition_id, replicas};
+use super::owners::STATE_TOPIC;
 use super::plan::{GroupPlan, Order, Placement, Plan};
 use super::{DEAD_LETTER_TOPIC, Workload, run_plan, until};
 use crate::history::Counts;
@@ -163,7 +164,7 @@ fn messages_arrive_late(seed: u64, injected: Option<InjectedBug>) -> Counts {
         let (crashed, old_state) = open_state().await;
         sleep(2 * SECOND).await;
         write_snapshot(ChainId { token: crashed, number: 1 }, old_state.clone()).await;
-        faults.repeat_old_command().await;
+        repeat_old_command(faults).await;
         sleep(2 * SECOND).await;
 
         // An owner writes two snapshots, and a duplicate of the first arrives last.
