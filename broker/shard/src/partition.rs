@@ -326,6 +326,15 @@ impl Partition {
         self.append_if(batch, options, || self.leadership() == leadership && is_verified()).await
     }
 
+    /// Like [`Self::append`], for a batch that the log already has. This never stores the batch.
+    pub async fn append_duplicate(
+        &self,
+        batch: &PreparedBatch,
+        options: AppendOptions,
+    ) -> Result<AppendHandle, AppendError> {
+        self.append_if(batch, options, || self.log.is_duplicate(&batch.header)).await
+    }
+
     /// Appends the only batch of a producer epoch, unless the log has a batch of that producer with the same or a
     /// later epoch. Returns once either is committed, with the handle if this call appended the batch.
     pub async fn append_once(

@@ -7,7 +7,7 @@ use broker_model::config::log;
 use broker_shard::Acks;
 use broker_shard::batch_codec::{self, RECORDS_PER_YIELD};
 use broker_shard::error_codes::AppendError;
-use broker_shard::partition::AppendOptions;
+use broker_shard::partition::{AppendOptions, Leadership};
 use broker_shard::validate::PreparedBatch;
 use reactor::YieldBudget;
 use reactor::injected_bugs::{InjectedBug, is_injected};
@@ -101,7 +101,7 @@ impl ReplicaTimers {
                 room -= size(next);
                 batch.push(next);
             }
-            match self.append_copies(context, batch).await {
+            match self.append_copies(context, leadership, batch).await {
                 Err(AppendError::Stage(cause @ (StageError::TooLarge { .. } | StageError::Invalid))) => {
                     if context.shard.log_limiter.allows() {
                         let (partition, offset) = (self.partition.log.name(), first.offset);
@@ -111,9 +111,7 @@ impl ReplicaTimers {
                 }
                 appended => appended?,
             }
-            if self.partition.leadership() != leadership {
-                break;
-            }
+
             reactor::yield_if_needed().await;
         }
         Ok(())
@@ -160,16 +158,25 @@ impl ReplicaTimers {
         }
     }
 
-    /// Appends copies of those `originals` that are still pending.
+    /// Appends copies of those `originals` that are still pending and due. They were read under `leadership`.
     async fn append_copies(
         &self,
         context: &Context,
+        leadership: Leadership,
         mut originals: Vec<&StoredRecord>,
     ) -> Result<(), AppendError> {
         let lock = self.lock().await;
         if !self.is_up_to_date() {
             return Err(AppendError::Loading);
         }
+        if lock.leadership != leadership {
+            return Err(AppendError::NotLeader);
+        }
+        // The wait for the lock can take seconds, during which the clock may be set back.
+        let now_ms = now_ms();
+        originals.retain(
+            |original| !matches!(original.mark(), Some(Mark::Delayed { due_ms }) if due_ms >= now_ms),
+        );
         if !is_injected(InjectedBug::FiresWithoutRecheck) {
             originals.retain(|original| self.is_deliverable(original.offset));
         }

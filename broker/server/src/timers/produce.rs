@@ -110,6 +110,10 @@ async fn inspect_and_append(
     if leadership.role != Role::Leader {
         return Err(AppendError::NotLeader);
     }
+    // A resent batch must succeed like its original, even if the records that it names have been deleted since.
+    if partition.log.is_duplicate(&batch.header) {
+        return partition.append_duplicate(batch, options).await;
+    }
     if batch.header.record_count > RECORDS_MAX {
         return Err(AppendError::TooManyReservedHeaders);
     }
@@ -152,6 +156,8 @@ async fn inspect_and_append(
         Some(window) => window.remember(new_ids, appending).await?,
         None => appending.await?,
     };
+    // If the setting was turned off while the log's first flagged batch was waiting, the timers have stopped.
+    ReplicaTimers::start(context, partition);
     if !appended.is_duplicate {
         counts.record(&context.shard.metrics);
     }

@@ -130,8 +130,9 @@ impl Replay<'_> {
         if !self.timers.position.get().is_in(log) {
             self.start_over(&"committed records were truncated");
         }
+        let has_gap = self.timers.position.get().offset < log.start_offset().0;
         let is_readable = self.apply_next_read().await;
-        self.follow_log_start();
+        self.follow_log_start(has_gap);
         if let Err(error) = self.take_due_timers().await {
             if log_cache::is_lost(&error) && !log.is_gone() {
                 self.start_over(&error);
@@ -215,7 +216,9 @@ impl Replay<'_> {
     }
 
     /// Drops the timers of deleted records. Only `DeleteRecords` deletes records that are unresolved.
-    fn follow_log_start(&mut self) {
+    ///
+    /// `has_gap` says whether records were deleted before they were replayed. They may include copies and commands.
+    fn follow_log_start(&mut self, has_gap: bool) {
         let log = &self.timers.partition.log;
         let (log_start, mut state) = (log.start_offset().0, self.timers.state.borrow_mut());
         // The first batch of the log may start below the log start offset.
@@ -225,7 +228,7 @@ impl Replay<'_> {
         self.log_start = log_start;
         let records = state.remove_below(log_start);
         // After a restart, a snapshot lists records that were delivered and then deleted.
-        if records > 0 && self.timers.is_up_to_date() {
+        if records > 0 && !has_gap && self.timers.is_up_to_date() {
             self.timers.report_deleted(self.context, records);
         }
     }

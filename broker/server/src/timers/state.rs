@@ -194,6 +194,14 @@ impl TimerState {
     pub(super) fn remove_below(&mut self, log_start: i64) -> u64 {
         let deleted = ..log_start as u64;
         self.canceled.remove_range(deleted);
+        // The marker of a transaction may have been deleted too, before it was replayed.
+        if self.transactional.remove_range(deleted) > 0 {
+            self.transactions.retain(|_, open| {
+                open.offsets.remove_range(deleted);
+                open.overdue.retain(|timer| timer.offset >= log_start);
+                !open.offsets.is_empty()
+            });
+        }
         let sets = [&mut self.delayed, &mut self.undecided, &mut self.committed];
         sets.into_iter().map(|set| set.remove_range(deleted)).sum()
     }
@@ -279,6 +287,18 @@ mod tests {
         assert_eq!(state.apply_marker(11, TransactionResult::Abort), []);
         assert!(!state.hold(timers[0]) && !state.has_open_transactions());
         assert_eq!([1, 2].map(|offset| state.status(offset)), [Status::Delayed, Status::Canceled]);
+    }
+
+    #[test]
+    fn transaction_is_forgotten_when_its_records_are_deleted() {
+        let mut state = TimerState::default();
+        for (offset, producer) in [(1, 10), (2, 11), (5, 11)] {
+            let timer = state.apply_hidden(offset, DELAYED, Some(producer)).unwrap();
+            assert!(state.hold(timer));
+        }
+        state.remove_below(3);
+        assert_eq!(state.apply_marker(11, TransactionResult::Commit), [Timer { due_ms: 50, offset: 5 }]);
+        assert!(!state.has_open_transactions() && !state.is_in_open_transaction(1));
     }
 
     #[test]

@@ -378,6 +378,9 @@ impl Checker<'_> {
             let needs_decision = is_delayed || kind == Kind::Half;
             self.plan.retention != Retention::Forever
                 && (!needs_decision || was_delivered || was_withdrawn || is_aborted)
+        } else if says("is in the same batch") {
+            let id = self.history.messages[fate.numbers[0]].id;
+            batch.numbers.clone().any(|number| id.is_some() && self.history.messages[number].id == id)
         } else if says("the same batch") {
             fate.commands.iter().any(|(other, number)| *other != decision && batch.numbers.contains(number))
         } else if decision == Decision::Cancel {

@@ -137,7 +137,10 @@ impl<'a> Consumer<'a> {
                 }
                 records.push(record);
             }
-            workload.count("fillers fetched", header.is_empty_batch().into());
+            workload.count(
+                "fillers fetched",
+                (header.attributes.is_control() && !header.has_producer_id()).into(),
+            );
             self.position = header.next_offset();
         }
         if is_recorded {

@@ -10,18 +10,19 @@ use reactor::sleep;
 use wire::kafka::hidden::Decision;
 
 use super::super::clients::TOPIC;
+use super::super::fault_injector::Faults;
 use super::super::faults::address;
 use super::super::inspect::{leader_of, replicas};
 use super::super::queues::scenarios::Scenario;
 use super::super::test_cluster::{SECOND, until};
-use super::faults::{Damage, damage_cache_files};
+use super::faults::{Damage, cache_files, damage_cache_files};
 use super::history::{Kind, Outcome};
 use super::plan::{Deduplication, Plan, Retention};
 use super::producer::{Draft, new_producer, prepare, send_new, send_once, send_with_retry};
 use super::{Workload, log_end, run_plan};
 use crate::client::Client;
 use crate::history::Counts;
-use crate::seed_range;
+use crate::{env_number, seed_range};
 
 /// Every scenario, with the injected bugs that it detects.
 pub(crate) const SCENARIOS: [(Scenario, &[InjectedBug]); 14] = [
@@ -35,7 +36,7 @@ pub(crate) const SCENARIOS: [(Scenario, &[InjectedBug]); 14] = [
         ],
     ),
     (node_restarts, &[InjectedBug::MessageIdsNotLoaded]),
-    (copy_is_lost_after_a_snapshot, &[InjectedBug::SnapshotOmitsDueTimers]),
+    (copies_are_lost_after_a_snapshot, &[InjectedBug::SnapshotOmitsDueTimers]),
     (runs_are_corrupted, &[InjectedBug::CorruptTimersTrusted]),
     (delays_outlast_retention, &[InjectedBug::RetentionDeletesPending, InjectedBug::CanceledRecordPinsLog]),
     (
@@ -72,15 +73,20 @@ fn node_restarts(seed: u64, injected: Option<InjectedBug>) -> Counts {
     })
 }
 
-/// A snapshot is written while a half message is due, and the power fails before its copy is durable.
-fn copy_is_lost_after_a_snapshot(seed: u64, injected: Option<InjectedBug>) -> Counts {
-    let plan = Plan { knobs: &[(TIMER_SNAPSHOT_AFTER_BYTES, 1)], ..scripted(seed, 1) };
+/// Snapshots are written while a backlog is being delivered, and the power fails before the next copies are durable.
+fn copies_are_lost_after_a_snapshot(seed: u64, injected: Option<InjectedBug>) -> Counts {
+    let plan = Plan { knobs: &[(TIMER_SNAPSHOT_AFTER_BYTES, 1), (DUE_TIMERS_MAX, 4)], ..scripted(seed, 1) };
     run_plan(plan, injected, async |workload, faults| {
-        let target = store(workload, vec![Kind::Half.into()]).await;
-        faults.delay_disk(0, SECOND / 4).await;
-        decide(workload, Decision::Commit, target).await;
-        workload.within("the copy", until(|| log_end(0) > target + 2)).await;
-        faults.cluster.power_cut(0).await;
+        await_snapshots(workload, faults).await;
+        let is_writing = || replicas(TOPIC).iter().any(|each| each.high_watermark() < log_end(0));
+        for _ in 0..3 {
+            store(workload, vec![Kind::Delayed { delay_ms: 500 }.into(); 40]).await;
+            faults.delay_disk(0, SECOND / 10).await;
+            sleep(2 * SECOND).await;
+            workload.within("copies to be written", until(is_writing)).await;
+            faults.cluster.power_cut(0).await;
+            faults.heal().await;
+        }
     })
 }
 
@@ -221,6 +227,7 @@ fn snapshot_lists_a_deleted_record(seed: u64, injected: Option<InjectedBug>) -> 
     let subscriber = tracing_subscriber::fmt().with_writer(log.reopen().unwrap()).finish();
     let _logging = tracing::subscriber::set_default(subscriber);
     let counts = run_plan(plan, injected, async |workload, faults| {
+        await_snapshots(workload, faults).await;
         let first = store(workload, vec![Kind::Delayed { delay_ms: 500 }.into()]).await;
         sleep(SECOND / 4).await;
         faults.cluster.apply(|sim, _| sim.set_knob(&TIMER_SNAPSHOT_AFTER_BYTES, 1 << 20)).await;
@@ -267,6 +274,14 @@ async fn send_to(workload: &Workload, node: usize, draft: Draft) {
     send_once(workload, &mut Client::new(address(node), "scenario"), &batch).await;
 }
 
+/// Produces to a standalone node until it writes snapshots, which it cannot before the log has a directory.
+async fn await_snapshots(workload: &Workload, faults: &Faults) {
+    while cache_files(faults, 0).await.is_empty() {
+        store(workload, vec![Kind::Delayed { delay_ms: 1 }.into(); 50]).await;
+        sleep(SECOND / 2).await;
+    }
+}
+
 async fn await_leader(workload: &Workload) -> usize {
     let find = async {
         loop {
@@ -279,11 +294,13 @@ async fn await_leader(workload: &Workload) -> usize {
     workload.within("a leader", find).await
 }
 
-/// Set `HIDDEN_RECORD_SCENARIO_SEEDS` to run each scenario with that many seeds.
+/// Set `HIDDEN_RECORD_SCENARIO_SEEDS` to run each scenario with that many seeds, and `SCENARIO` to run only the one with
+/// that index.
 #[test]
 fn hidden_record_scenarios_keep_the_guarantees() {
     let (first, count) = seed_range("HIDDEN_RECORD_SCENARIO_SEEDS", 1);
-    for (index, (scenario, _)) in SCENARIOS.iter().enumerate() {
+    let is_selected = |index| env_number("SCENARIO").is_none_or(|selected| selected == index);
+    for (index, (scenario, _)) in (0..).zip(SCENARIOS).filter(|(index, _)| is_selected(*index)) {
         for seed in first..first + count {
             println!("scenario {index}, seed {seed}: {:?}", scenario(seed, None).0);
         }
