@@ -43,7 +43,8 @@ function listing(verb, topic, { title, empty, columns, actions, figures }) {
   return { parts: [summary, list], refresh, isPaused: () => cursor !== null };
 }
 
-const decision = (name, verb, id, warning) => action(name, `${name} ${id}`, { warning, args: () => command(verb, [id]) });
+const decision = (name, verb, id, warning) =>
+  action(name, `${name} ${id}`, { warning, args: () => command(verb, [id]) });
 
 export const timers = (topic) =>
   listing("timers", topic, {
