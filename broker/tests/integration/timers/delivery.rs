@@ -195,6 +195,8 @@ fn copies_fit_the_size_limit_of_their_topic() {
     let topic = Topic::create(&broker, &[DELAY_ENABLED, ("max.message.bytes", "10000")]);
     let at = now_ms() + 1_000;
     for index in 0..40 {
+        // On a slow machine, the first records are delivered before the last are sent.
+        let at = at.max(now_ms() + 500);
         topic.send(&[&format!("{index:02}{} x-deliver-at={at}", "x".repeat(index * 100))]);
     }
     assert!(topic.values(40).is_sorted());
