@@ -149,6 +149,16 @@ pub fn send_with(
     topic: &str,
     records: &mut [Record],
 ) -> Vec<DeliveryOutcome> {
+    send_polling(producer, topic, records, Duration::from_millis(100))
+}
+
+/// Like [`send_with`], but checks for the delivery reports at the given interval.
+pub fn send_polling(
+    producer: &BaseProducer<DeliveryCollector>,
+    topic: &str,
+    records: &mut [Record],
+    interval: Duration,
+) -> Vec<DeliveryOutcome> {
     for (index, record) in records.iter().enumerate() {
         let mut pending = BaseRecord::<[u8], [u8], usize>::with_opaque_to(topic, index)
             .partition(record.partition)
@@ -168,7 +178,10 @@ pub fn send_with(
             pending = unsent;
         }
     }
-    producer.flush(Timeout::After(TIMEOUT)).unwrap();
+    let deadline = Instant::now() + TIMEOUT;
+    while let Err(error) = producer.flush(Timeout::After(interval)) {
+        assert!(Instant::now() < deadline, "{error}");
+    }
     let outcomes = std::mem::take(&mut *producer.context().0.lock().unwrap());
     assert_eq!(outcomes.len(), records.len(), "every record should get exactly one delivery report");
     for (record, outcome) in records.iter_mut().zip(outcomes.values()) {
