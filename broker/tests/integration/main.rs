@@ -17,6 +17,7 @@ mod fleet;
 mod half_messages;
 mod health;
 mod kafka_setups;
+mod key_index;
 mod librdkafka;
 mod listen;
 mod loadgen;

@@ -89,6 +89,13 @@ mod tests {
         keys
     }
 
+    /// The integration tests rely on these collisions.
+    #[test]
+    fn hashes_are_stable() {
+        assert_eq!([b"c7278", &b"c28897"[..]].map(|key| Key::Record(key).hash()), [0xc483_ee6e; 2]);
+        assert_eq!([b"c43597", b"c81627"].map(|id| Key::Original(id).hash()), [0x1958_c95c; 2]);
+    }
+
     #[test]
     fn record_has_its_key_its_words_its_id_and_the_offset_that_it_refers_to() {
         let mut builder = BatchBuilder::new(Codec::None);
