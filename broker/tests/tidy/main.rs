@@ -152,7 +152,7 @@ const STORAGE_LAYERS: [&[&str]; 13] = [
     &["log_state"],
     &["commit_log", "checkpoint"],
     &["shard_state"],
-    &["segments"],
+    &["segments", "cache_files"],
     &["read", "writeback"],
     &["checkpointer", "incremental_free", "deletion", "sweep", "lost_segments"],
     &["maintenance", "freeze", "recovery", "dir_check"],
