@@ -49,7 +49,7 @@ fn index_is_built_for_existing_records_trimmed_and_removed_with_its_setting() {
     assert_eq!(metric(&broker, "lookup_scanned_records_total"), END);
     assert_eq!(
         search(&broker, by_key("tenth-3"), 10..4_000),
-        Vec::from_iter((1..400).rev().map(|tens| tens * 10 + 3))
+        (1..400).rev().map(|tens| tens * 10 + 3).collect::<Vec<_>>()
     );
 
     configure(&broker, &[INDEXED]);
@@ -95,13 +95,10 @@ fn index_survives_a_restart_and_is_rebuilt_if_a_file_is_corrupt_or_missing() {
     await_indexed(&broker);
     await_runs(&broker, 1);
 
-    let damages: [(&str, fn(PathBuf)); 2] = [
-        (".run", |file| std::fs::remove_file(file).unwrap()),
-        (".snapshot", |file| std::fs::write(file, "garbage").unwrap()),
-    ];
-    for (suffix, damage) in damages {
+    for suffix in [".run", ".snapshot"] {
         broker.stop();
-        index_files(&broker, suffix).into_iter().for_each(damage);
+        let file = index_files(&broker, suffix).remove(0);
+        if suffix == ".run" { std::fs::remove_file(file) } else { std::fs::write(file, "garbage") }.unwrap();
         broker.restart();
         assert_lookups(&broker, 0..END);
         await_indexed(&broker);
@@ -160,7 +157,7 @@ fn compacted_records_are_not_found_and_their_entries_are_dropped() {
     };
     (0..10).for_each(send_round);
     await_indexed(&broker);
-    assert_eq!(find(&broker, "k5"), Vec::from_iter((0..10).rev().map(|round| round * RECORDS + 5)));
+    assert_eq!(find(&broker, "k5"), (0..10).rev().map(|round| round * RECORDS + 5).collect::<Vec<_>>());
     assert!(metric(&broker, "index_bytes") > 0);
 
     configure(&broker, &[("cleanup.policy", "compact")]);
@@ -169,7 +166,7 @@ fn compacted_records_are_not_found_and_their_entries_are_dropped() {
     send_round(10);
     eventually("the remaining entries fit in memory", || metric(&broker, "index_bytes") == 0);
     await_indexed(&broker);
-    assert_eq!(find(&broker, "round-10"), Vec::from_iter((10_000..11_000).rev()));
+    assert_eq!(find(&broker, "round-10"), (10_000..11_000).rev().collect::<Vec<_>>());
 }
 
 #[test]
