@@ -361,6 +361,7 @@ impl Checker<'_> {
                 || self.may_be_abandoned(fate, time_ms));
         let is_delayed = matches!(kind, Kind::Delayed { .. } | Kind::Scheduled { .. });
         let says = |words| reason.contains(words);
+        let is_id_unknown = says("or half message with that x-msg-id");
         self.workload.count("commands that came too late", says("already").into());
         let may_be_ordinary =
             matches!(kind, Kind::Scheduled { .. }) && delivery.is_none_or(|record| record.origin.is_none());
@@ -370,9 +371,9 @@ impl Checker<'_> {
             self.may_be_sent(fate, Decision::Commit, time_ms) && (delivery.is_some() || is_unread)
         } else if says("already rolled back") {
             was_withdrawn
-        } else if says("with that x-msg-id") && may_be_ordinary {
+        } else if is_id_unknown && may_be_ordinary {
             true
-        } else if says("no record at offset") || says("with that x-msg-id") {
+        } else if says("no record at offset") || is_id_unknown {
             // Retention deletes a hidden record only once it is resolved.
             let is_aborted = self.history.batch_of(fate.numbers[0]).is_committed != Some(true);
             let needs_decision = is_delayed || kind == Kind::Half;
