@@ -92,6 +92,7 @@ mod deletion;
 mod dir_check;
 mod disk_claims;
 mod error;
+mod flagged;
 mod freeze;
 mod incremental_free;
 pub mod limits;

@@ -157,7 +157,7 @@ const STORAGE_LAYERS: [&[&str]; 13] = [
     &["checkpointer", "incremental_free", "deletion", "sweep", "lost_segments"],
     &["maintenance", "freeze", "recovery", "dir_check"],
     &["append", "truncate", "log_start", "retention", "log", "skip_corrupt"],
-    &["compaction", "verify", "scrub"],
+    &["compaction", "verify", "scrub", "flagged"],
     &["store"],
     &["resharding"],
 ];

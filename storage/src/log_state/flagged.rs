@@ -7,7 +7,6 @@
 use std::ops::Range;
 
 use super::LogCore;
-use crate::shard_state::handle::Log;
 use crate::types::Offset;
 
 /// The state of a log that has flagged batches.
@@ -16,7 +15,7 @@ pub(crate) struct FlaggedBatches {
     /// The offsets from the first flagged batch to the end of the last one. After a truncation, it may be wider.
     pub(crate) offsets: Range<Offset>,
     /// Retention deletes nothing from this offset on. It is not durable.
-    retention_limit: Offset,
+    pub(crate) retention_limit: Offset,
 }
 
 impl FlaggedBatches {
@@ -56,36 +55,8 @@ impl LogCore {
         }
     }
 
-    /// See [`Log::retention_limit`].
+    /// See [`Log::retention_limit`](crate::Log::retention_limit).
     pub(crate) fn retention_limit(&self) -> Offset {
         self.flagged.as_ref().map_or(Offset::MAX, |flagged| flagged.retention_limit)
-    }
-}
-
-impl Log {
-    /// Returns a range that contains all flagged batches, including staged ones, or `None` if there are none. It
-    /// may start below the log start offset.
-    pub fn flagged_offsets(&self) -> Option<Range<Offset>> {
-        self.cell.core.borrow().flagged.as_ref().map(|flagged| flagged.offsets.clone())
-    }
-
-    /// Returns the first offset that retention must keep because of hidden records, or [`Offset::MAX`] if the log has
-    /// no flagged batches. Until [`Self::set_retention_limit`] is called, it is that of the first flagged batch.
-    pub fn retention_limit(&self) -> Offset {
-        self.cell.core.borrow().retention_limit()
-    }
-
-    /// Declares that committed records have delivered or canceled every hidden record below `offset`. This must be
-    /// declared again after the log is reopened.
-    pub fn set_retention_limit(&self, offset: Offset) {
-        if let Some(flagged) = &mut self.cell.core.borrow_mut().flagged {
-            flagged.retention_limit = offset.max(flagged.offsets.start);
-        }
-    }
-
-    /// Returns the size of the segments that retention would delete now if there were no [retention
-    /// limit](Self::retention_limit).
-    pub fn pinned_bytes(&self) -> u64 {
-        crate::retention::pinned_bytes(&self.cell.core.borrow(), self.store.age_clock.now_for_records())
     }
 }
