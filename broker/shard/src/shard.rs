@@ -1,6 +1,6 @@
 //! The state of one shard: its partitions, its resource limits and the current metadata image.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -20,8 +20,8 @@ use indexmap::IndexMap;
 use reactor::BufferPool;
 use reactor::resource::FairSemaphore;
 use reactor::sync::{Notify, Semaphore};
-use storage::Store;
 use storage::types::LeaderEpoch;
+use storage::{Purpose, Store};
 use wire::kafka::error_code::ErrorCode;
 use wire::kafka::types::Uuid;
 
@@ -63,6 +63,8 @@ pub struct Shard {
     pub log_limiter: LogRateLimiter,
     /// The rejected batches of idempotent producers, which later batches must not overtake.
     pub rejected_batches: RejectedBatches,
+    /// The bytes of flagged batches that were appended since the disk became full. See [`Self::append_flagged`].
+    reserve_used: Cell<usize>,
     image: RefCell<Arc<MetadataImage>>,
     image_changed: Notify,
     partitions: RefCell<IndexMap<PartitionId, Rc<Partition>>>,
@@ -102,6 +104,7 @@ impl Shard {
             fetch_backoff: FetchBackoff::default(),
             log_limiter: LogRateLimiter::default(),
             rejected_batches: RejectedBatches::default(),
+            reserve_used: Cell::new(0),
             image: RefCell::new(image),
             image_changed: Notify::new(),
             partitions: RefCell::default(),
@@ -232,6 +235,28 @@ impl Shard {
             reactor::yield_if_needed().await;
         }
         failed
+    }
+
+    /// Calls `append` with the purpose for a batch of `bytes` bytes that delivers or cancels hidden records.
+    ///
+    /// Those records may be what keeps retention from freeing a full disk. The batch may then use a small part of the
+    /// disk's reserve, most of which remains for the coordinators.
+    pub async fn append_flagged<T, E>(
+        &self,
+        partition: &Partition,
+        bytes: usize,
+        append: impl AsyncFnOnce(Purpose) -> Result<T, E>,
+    ) -> Result<T, E> {
+        if !self.store.is_full() {
+            self.reserve_used.set(0);
+        } else if self.reserve_used.get() + bytes <= limits::FLAGGED_RESERVE_BYTES_MAX
+            && partition.log.pinned_bytes() > 0
+        {
+            return append(Purpose::Coordination)
+                .await
+                .inspect(|_| self.reserve_used.update(|used| used + bytes));
+        }
+        append(Purpose::Data).await
     }
 
     /// Adds a partition to the shard.

@@ -130,10 +130,11 @@ impl Command for AlterConfigs {
             internal_topic::check_overrides(&topic.name, &updated)
                 .map_err(|text| CommandError::new(ErrorCode::InvalidConfig, text))?;
         }
+        let check = |overrides| context.image.with_layers(overrides, |layers| layers.check_consistency());
         // An invalid combination that an earlier version accepted must not block unrelated changes.
         if matches!(resource, Resource::Topic(_))
-            && let Err(text) = topic_config::check_consistency(&updated)
-            && topic_config::check_consistency(&current).err().as_ref() != Some(&text)
+            && let Err(text) = check(&updated)
+            && check(&current).err().as_ref() != Some(&text)
         {
             return Err(CommandError::new(ErrorCode::InvalidConfig, text));
         }

@@ -267,7 +267,9 @@ fn new_overrides(context: &CommandContext<'_>, topic: &CreateTopic) -> Result<Ov
         };
         overrides.insert(name.as_str().to_owned(), checked_override(name, value)?);
     }
-    topic_config::check_consistency(&overrides)
+    context
+        .image
+        .with_layers(&overrides, |layers| layers.check_consistency())
         .and_then(|()| internal_topic::check_overrides(&topic.name, &overrides))
         .map_err(|text| CommandError::new(ErrorCode::InvalidConfig, text))?;
     Ok(overrides)

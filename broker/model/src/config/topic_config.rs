@@ -251,21 +251,12 @@ pub fn check<'a>(overrides: impl IntoIterator<Item = (&'a str, &'a str)>) -> Res
 ///
 /// # Errors
 /// Returns Kafka's error message for the conflict.
-pub fn check_consistency(overrides: &Overrides) -> Result<(), String> {
+fn check_consistency(overrides: &Overrides) -> Result<(), String> {
     let lacks_delete = |policy: &String| !elements(policy).any(|element| element == "delete");
     if retains_until_consumed(overrides) && overrides.get("cleanup.policy").is_some_and(lacks_delete) {
         return Err("retention.consumed=true requires delete in cleanup.policy".to_owned());
     }
     let number = |name: &str| overrides.get(name)?.parse::<i64>().ok();
-    let has_compact = |policy: &String| elements(policy).any(|element| element == "compact");
-    if overrides.get("cleanup.policy").is_some_and(has_compact) {
-        if overrides.get("delay.enable").is_some_and(|value| value.eq_ignore_ascii_case("true")) {
-            return Err("delay.enable=true cannot be combined with compact in cleanup.policy".to_owned());
-        }
-        if number("dedup.window.ms").is_some_and(|window_ms| window_ms > 0) {
-            return Err("dedup.window.ms cannot be combined with compact in cleanup.policy".to_owned());
-        }
-    }
     match number("min.compaction.lag.ms").zip(number("max.compaction.lag.ms")) {
         Some((min, max)) if min > max => Err(format!(
             "conflict topic config setting min.compaction.lag.ms ({min}) > max.compaction.lag.ms ({max})"
@@ -362,6 +353,21 @@ impl Layers<'_> {
         let text = definition.default.map(str::to_owned);
         found.push(Candidate { name: definition.name, text, scale: 1, source: ConfigSource::Default });
         found
+    }
+
+    /// Validates the constraints between a topic's overrides, and between them and the broker's defaults.
+    ///
+    /// # Errors
+    /// Returns a message about the conflict.
+    pub fn check_consistency(&self) -> Result<(), String> {
+        check_consistency(self.topic)?;
+        let Some(config) =
+            self.resolve().ok().filter(|config| config.hides_records() && config.is_compacted())
+        else {
+            return Ok(());
+        };
+        let setting = if config.delay_enable { "delay.enable=true" } else { "dedup.window.ms" };
+        Err(format!("{setting} cannot be combined with compaction; set cleanup.policy=delete on the topic"))
     }
 
     /// Resolves the effective topic configuration.

@@ -264,6 +264,10 @@ impl Window {
         let Ok(decoded) = self.partition.decode(batch).await else { return };
         let (now_ms, window_ms) = (reactor::wall_clock_ms(), self.partition.config().dedup_window_ms);
         let time_ms = if header.max_timestamp < 0 { now_ms } else { header.max_timestamp.min(now_ms) };
+        // The load starts at the first recent timestamp, which may be that of a producer whose clock is ahead.
+        if time_ms < now_ms.saturating_sub(window_ms) {
+            return;
+        }
         for record in decoded.records().flatten() {
             if !matches!(Mark::of(header, &record), Some(Mark::Command { .. } | Mark::Duplicate { .. }))
                 && let Some(id) = record.header(MESSAGE_ID).and_then(MessageId::new)

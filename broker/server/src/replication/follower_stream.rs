@@ -15,6 +15,7 @@ use broker_controller::cluster::{InboundConnection, frame};
 use broker_model::metadata::version::WITH_CORRUPTION_REPORTS;
 use broker_security::transport::Transport;
 use broker_shard::partition::Role;
+use broker_shard::shard::Shard;
 use bytes::Bytes;
 use futures_util::future::{Either, select};
 use reactor::injected_bugs::{InjectedBug, is_injected};
@@ -154,7 +155,7 @@ impl FollowerSession {
     }
 
     /// Stages the batches and returns the offset after the last one.
-    async fn append(&self, bytes: Bytes) -> Result<Offset, StageError> {
+    async fn append(&self, shard: &Shard, bytes: Bytes) -> Result<Offset, StageError> {
         let (mut batches, mut end, mut budget) = (Batches::new(bytes), None, YieldBudget::every(1));
         for batch in batches.by_ref() {
             let batch = batch
@@ -172,11 +173,18 @@ impl FollowerSession {
                 self.replica.is_internal || (batch.header.attributes.is_control() && is_open());
             let purpose = if is_coordination { Purpose::Coordination } else { Purpose::Data };
             let source = AppendSource::Follower { base: Offset(batch.header.base_offset), epoch: self.key.2 };
-            self.replica
-                .partition
-                .log
-                .append(Append { purpose, ..Append::new(&batch.bytes, &batch.header) }, source)
-                .await?;
+            let partition = &self.replica.partition;
+            let append = async |purpose| {
+                partition
+                    .log
+                    .append(Append { purpose, ..Append::new(&batch.bytes, &batch.header) }, source)
+                    .await
+            };
+            if batch.header.attributes.is_flagged() {
+                shard.append_flagged(partition, batch.bytes.len(), append).await?;
+            } else {
+                append(purpose).await?;
+            }
             end = Some(Offset(batch.header.next_offset()));
             budget.step().await;
         }
@@ -312,7 +320,7 @@ impl FollowerStream {
                 self.has_confirmed.notify_one();
                 None
             }
-            ReplicaRequest::Batches(_) => match session.append(bytes).await {
+            ReplicaRequest::Batches(_) => match session.append(&self.manager.shard, bytes).await {
                 Ok(end) => Some(PendingResponse::Batches(session, end)),
                 Err(error) => {
                     if !matches!(error, StageError::Fenced | StageError::NotAtEnd { .. } | StageError::Gone) {

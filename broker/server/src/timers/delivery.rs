@@ -194,7 +194,7 @@ impl ReplicaTimers {
         let options =
             AppendOptions { client_key: ClientKey::UNKNOWN, weight, acks: Acks::All, purpose: Purpose::Data };
         let outcomes = originals.iter().map(|original| (original.offset, Outcome::Delivered)).collect();
-        let appended = lock.append(&batch, options, outcomes).await?;
+        let appended = lock.append(&context.shard, &batch, options, outcomes).await?;
         context.shard.metrics.timers_delivered.add(originals.len() as u64);
         record_append_metrics(context, &self.partition, &batch, appended);
         Ok(())

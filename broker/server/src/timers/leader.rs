@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use broker_shard::error_codes::AppendError;
 use broker_shard::partition::{AppendHandle, AppendOptions, Leadership, Role};
+use broker_shard::shard::Shard;
 use broker_shard::validate::PreparedBatch;
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::sync::Permit;
@@ -128,13 +129,21 @@ impl DecisionLock<'_> {
     /// Appends a batch that has the first `outcomes` for some hidden records. The call is cancel-safe.
     pub(super) async fn append(
         self,
+        shard: &Shard,
         batch: &PreparedBatch,
         options: AppendOptions,
         outcomes: Vec<(i64, Outcome)>,
     ) -> Result<AppendHandle, AppendError> {
         let (timers, partition) = (self.timers, &self.timers.partition);
         let mut uncertain = UncertainAppend { timers: Some(timers), log_end: partition.bounds().end.0 };
-        let appended = partition.append_in(self.leadership, batch, options).await?;
+        let append = async |purpose| {
+            partition.append_in(self.leadership, batch, AppendOptions { purpose, ..options }).await
+        };
+        let appended = if outcomes.len() == batch.header.record_count as usize {
+            shard.append_flagged(partition, batch.bytes.len(), append).await?
+        } else {
+            append(options.purpose).await?
+        };
         uncertain.timers = None;
         if !appended.is_duplicate && partition.leadership() == self.leadership {
             let end = appended.base_offset.0 + i64::from(batch.header.last_offset_delta) + 1;

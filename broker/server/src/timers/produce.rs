@@ -148,7 +148,7 @@ async fn inspect_and_append(
     }
     let appending = async {
         match decisions {
-            Some((lock, outcomes)) => lock.append(batch, options, outcomes).await,
+            Some((lock, outcomes)) => lock.append(&context.shard, batch, options, outcomes).await,
             None => partition.append_in(leadership, batch, options).await,
         }
     };

@@ -60,6 +60,19 @@ impl ReplicaTimers {
         if position.is_in(&self.partition.log) { position.offset } else { 0 }
     }
 
+    /// Logs that hidden records keep the log from being compacted as configured. Returns whether it did.
+    fn warn_if_not_compacted(&self, context: &Context) -> bool {
+        let log = &self.partition.log;
+        let Some(flagged) = log.flagged_offsets().filter(|_| log.config().compaction.is_some()) else {
+            return false;
+        };
+        if !context.shard.log_limiter.allows() {
+            return false;
+        }
+        warn!(partition = %log.name(), below = %flagged.end, "the partition is not compacted while it has hidden records");
+        true
+    }
+
     /// Follows the log for as long as the replica needs timers.
     pub(super) async fn replay(&self, context: &Context) {
         let mut replay = Replay {
@@ -80,7 +93,9 @@ impl ReplicaTimers {
         }
         let watch = Watch::new(1);
         self.partition.watch(&watch, 0);
+        let mut has_warned = false;
         while needs_timers(&self.partition) && !self.partition.log.is_gone() {
+            has_warned = has_warned || self.warn_if_not_compacted(context);
             let pause = replay.step().await;
             self.forget_replayed_outcomes();
             self.changed.notify_all();

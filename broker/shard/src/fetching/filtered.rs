@@ -32,6 +32,15 @@ impl Shard {
         bytes_max: usize,
         earlier: &mut FilteredReads,
     ) -> ReadOutcome {
+        // A consumer that has read all of a view may have committed an offset long before the end of its source.
+        // Reporting that offset as out of range would make it skip the matches that are still in the log.
+        let log_start = filter.map_or(0, |_| partition.log_start_offset());
+        let clamped = (0..log_start).contains(&spec.fetch_offset).then_some(ReadSpec {
+            fetch_offset: log_start,
+            last_fetched_epoch: -1,
+            ..*spec
+        });
+        let spec = clamped.as_ref().unwrap_or(spec);
         if bytes_max > 0 && partition.must_filter(spec, filter) {
             // Boxed to keep the future of every connection small.
             return Box::pin(self.read_filtered(partition, filter, spec, bytes_max, earlier)).await;

@@ -195,10 +195,14 @@ impl Partition {
         if !stored.attributes.is_control() && (filter.is_some() || stored.attributes.has_hidden_records()) {
             let decoded = DecodedBatch::new(&self.store, &batch).await?;
             let (mut buffer, mut last_offset) = (batch_codec::batch_buffer(0), -1);
+            let log_start = self.log_start_offset();
             header.record_count = 0;
             for record in decoded.records() {
                 let record = record?;
-                if !is_hidden(&stored, &record) && filter.is_none_or(|filter| filter.matches(&record)) {
+                if record.offset >= log_start
+                    && !is_hidden(&stored, &record)
+                    && filter.is_none_or(|filter| filter.matches(&record))
+                {
                     if is_injected(InjectedBug::HoleMovesOffsets) {
                         let head = RecordHead { offset_delta: header.record_count, ..record.head };
                         write_record(&mut buffer, head, record.key, record.value, record.headers());

@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
-use wire::kafka::batch_builder::{BatchBuilder, Producer};
+use wire::kafka::batch_builder::{BatchBuilder, NewRecord, Producer};
 use wire::kafka::compression::Codec;
 
 use super::{DELAY_ENABLED, Topic, records};
 use crate::support::Broker;
+use crate::support::records::now_ms;
+use crate::support::share::{build_batch, new_record};
 
 const ONE_HOUR: (&str, &str) = ("dedup.window.ms", "3600000");
 
@@ -71,4 +73,19 @@ fn resent_delayed_record_has_one_timer_which_either_offset_cancels() {
     topic.send(&[kept]);
     topic.send(&["last x-delay=2200"]);
     assert_eq!(topic.values(2), ["kept", "last"]);
+}
+
+#[test]
+fn future_timestamp_does_not_revive_expired_ids_after_a_crash() {
+    let mut broker = Broker::spawn(&[]);
+    let topic = Topic::create(&broker, &[ONE_HOUR]);
+    for (id, minutes) in [("ahead", 10), ("expired", -61)] {
+        let (headers, timestamp) = ([("x-msg-id", Some(id.as_bytes()))], now_ms() + minutes * 60_000);
+        let record = NewRecord { timestamp, headers: &headers, ..new_record(id.as_bytes()) };
+        topic.try_send(build_batch(Codec::None, &[record])).unwrap();
+    }
+    broker.kill();
+    broker.restart();
+    topic.send(&["new x-msg-id=expired"]);
+    assert_eq!(topic.values(2), ["ahead", "expired", "new"]);
 }

@@ -239,3 +239,17 @@ fn share_group_gets_a_delayed_record_and_does_not_delete_it_before() {
     eventually("all records are deleted", || topic.fetch(4, Duration::ZERO).log_start_offset == 4);
     assert_eq!(group.describe(0).lag, 0);
 }
+
+#[test]
+fn conflict_with_compaction_is_rejected_or_logged() {
+    let broker = Broker::spawn(&["log.cleanup.policy=compact"]);
+    let compacted = Topic::create(&broker, &[]);
+    for setting in [DELAY_ENABLED, ("dedup.window.ms", "1")] {
+        let code = try_set_configs(&compacted.address, TOPIC_RESOURCE, &compacted.name, &[setting]);
+        assert_eq!(code, ErrorCode::InvalidConfig);
+    }
+    let topic = Topic::create(&broker, &[DELAY_ENABLED, ("cleanup.policy", "delete")]);
+    topic.send(&["soon x-delay=500"]);
+    topic.configure(&[("delay.enable", "false"), ("cleanup.policy", "compact")]);
+    broker.await_log("is not compacted while it has hidden records");
+}

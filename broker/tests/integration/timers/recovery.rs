@@ -1,8 +1,13 @@
 //! Timers through crashes, and the loss of their index.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
-use super::{DELAY_ENABLED, NEXT_HOUR, Topic};
+use wire::kafka::ErrorCode;
+use wire::kafka::batch_builder::BatchBuilder;
+use wire::kafka::compression::Codec;
+
+use super::{DELAY_ENABLED, NEXT_HOUR, Topic, records};
 use crate::support::Broker;
 use crate::support::admin::eventually;
 use crate::support::records::now_ms;
@@ -61,4 +66,23 @@ fn corrupt_index_is_rebuilt_from_the_log() {
     broker.await_log("rebuilding the timer index");
     let origins: Vec<_> = received.iter().map(|copy| copy.number("x-origin-offset")).collect();
     assert!(origins.into_iter().eq(1..=TIMERS as i64), "each timer must fire once, in offset order");
+}
+
+#[test]
+fn records_that_pin_a_full_disk_can_be_delivered_and_canceled() {
+    let mut broker = Broker::spawn(&["log.retention.check.interval.ms=50"]);
+    let topic =
+        Topic::create(&broker, &[DELAY_ENABLED, ("segment.bytes", "1048576"), ("retention.bytes", "1")]);
+    topic.send(&[&format!("canceled {NEXT_HOUR}"), "delivered x-delay=3000"]);
+    (0..3).for_each(|_| _ = topic.send(&[&"x".repeat(600_000)]));
+    broker.stop();
+    // The disk counts as full, but more than half of the reserve is free.
+    let free_bytes = reactor::fs::free_space(&broker.data_dir()).unwrap();
+    broker.set(&format!("free.bytes.min={}", free_bytes / 2 * 3));
+    broker.restart();
+    let ordinary = topic.try_send(records(BatchBuilder::new(Codec::None), &["ordinary"]));
+    assert_eq!(ordinary.unwrap_err().0, ErrorCode::KafkaStorageError);
+    assert_eq!(topic.read(5, 1)[0].value, "delivered");
+    topic.send(&["- x-timer-cancel=0"]);
+    eventually("retention resumes", || topic.fetch(5, Duration::ZERO).log_start_offset == 4);
 }

@@ -286,3 +286,12 @@ fn view_of_half_checks_shows_one_groups_check_backs() {
     eventually("both check-backs are written", || offsets(&fetch(&broker, "__half_checks", 0)).len() == 2);
     assert_eq!(offsets(&fetch(&broker, "billing-checks", 0)), [1]);
 }
+
+#[test]
+fn fetch_below_the_log_start_of_a_view_continues_there() {
+    let (broker, _) = start(1, &[]);
+    produce(&broker, 0, &["paid", "new", "new", "paid"]);
+    crate::support::admin::Admin::new(&broker).delete_records(SOURCE, 0, 2).unwrap();
+    assert_eq!(offsets(&fetch(&broker, VIEW, 1)), [3]);
+    assert_eq!(code(fetch(&broker, SOURCE, 1).error_code), ErrorCode::OffsetOutOfRange);
+}
