@@ -107,16 +107,17 @@ impl MessageIds {
         }
     }
 
-    /// Removes the expired entries from one table.
-    pub(super) fn sweep_next_table(&mut self) {
+    /// Removes the expired entries from one table. Returns `false` if no table has any.
+    pub(super) fn sweep_next_table(&mut self) -> bool {
         let Some(table) = self.tables.get_mut(self.next_sweep).filter(|_| self.unswept_tables > 0) else {
-            return;
+            return false;
         };
         let before = table.len();
         table.retain(|_, offset| *offset >= self.live_from);
         table.shrink_to(table.len() * 2);
         self.len -= before - table.len();
         (self.next_sweep, self.unswept_tables) = ((self.next_sweep + 1) % TABLES, self.unswept_tables - 1);
+        true
     }
 }
 
@@ -134,7 +135,7 @@ mod tests {
         (0..1_000).for_each(|offset| ids.insert(id(offset), offset, offset * 10, 5_000));
         ids.expire_before(5_000);
         assert_eq!([499, 500].map(|offset| ids.get(id(offset))), [None, Some(500)]);
-        (0..TABLES).for_each(|_| ids.sweep_next_table());
+        while ids.sweep_next_table() {}
         assert_eq!((ids.len(), ids.first_offset()), (500, Some(500)));
     }
 

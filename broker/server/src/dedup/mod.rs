@@ -41,6 +41,8 @@ const LOAD_RETRY_DELAY: Duration = Duration::from_millis(10);
 #[derive(Default)]
 pub struct Deduplication {
     windows: RefCell<BTreeMap<PartitionId, Rc<Window>>>,
+    /// The sum of [`Window::counted_ids`].
+    counted_ids: Cell<usize>,
 }
 
 /// The recent message IDs of one partition, for one leadership.
@@ -48,6 +50,8 @@ struct Window {
     partition: Rc<Partition>,
     leadership: Leadership,
     ids: RefCell<MessageIds>,
+    /// The size of `ids` when it was last counted, which is at least once a second.
+    counted_ids: Cell<usize>,
     /// The offset from which the log may have IDs that are not in `ids`.
     load_from: Cell<Option<i64>>,
     /// Held from the lookup of a batch's IDs until they are in `ids`.
@@ -168,6 +172,7 @@ impl Window {
             partition: Rc::clone(partition),
             leadership: partition.leadership(),
             ids: RefCell::default(),
+            counted_ids: Cell::new(0),
             load_from: Cell::new(Some(0)),
             lock: Semaphore::new(1),
             changed: Notify::new(),
@@ -195,6 +200,8 @@ impl Window {
                 self.sweep(&context).await;
             }
         }
+        self.ids.take();
+        self.count_ids(&context);
         self.load_from.set(Some(0));
         self.changed.notify_all();
         let mut windows = context.deduplication.windows.borrow_mut();
@@ -249,7 +256,7 @@ impl Window {
                 offset = batch.header.next_offset();
                 budget.step().await;
             }
-            if context.deduplication.id_count() > limits::MESSAGE_IDS_PER_SHARD_MAX {
+            if self.count_ids(context) > limits::MESSAGE_IDS_PER_SHARD_MAX {
                 self.sweep(context).await;
             }
         }
@@ -286,8 +293,7 @@ impl Window {
     /// Frees the memory of expired IDs. If the shard has too many, the largest windows are shortened.
     async fn sweep(&self, context: &Context) {
         self.expire();
-        let (total, windows) =
-            (context.deduplication.id_count(), context.deduplication.windows.borrow().len());
+        let (total, windows) = (self.count_ids(context), context.deduplication.windows.borrow().len());
         let is_over_limit =
             total > limits::MESSAGE_IDS_PER_SHARD_MAX && self.ids.borrow().len() * windows >= total;
         if is_over_limit {
@@ -299,8 +305,18 @@ impl Window {
             }
         }
         for _ in 0..if is_over_limit { TABLES } else { TABLES / 8 } {
-            self.ids.borrow_mut().sweep_next_table();
+            if !self.ids.borrow_mut().sweep_next_table() {
+                break;
+            }
             reactor::yield_if_needed().await;
         }
+        self.count_ids(context);
+    }
+
+    /// Updates this window's part of the number of IDs on the shard, and returns that number.
+    fn count_ids(&self, context: &Context) -> usize {
+        let (total, len) = (&context.deduplication.counted_ids, self.ids.borrow().len());
+        total.set(total.get() - self.counted_ids.replace(len) + len);
+        total.get()
     }
 }
