@@ -255,7 +255,10 @@ impl Owner {
     /// Runs timers and starts background work. Returns when the owner closes.
     async fn maintain(self: &Rc<Self>, context: &Rc<Context>) {
         while self.is_current() {
+            // Without a consumer, nothing else moves a queue past hidden records, which would count as ready.
+            let has_hidden = self.partition.log.flagged_offsets().is_some();
             let has_ttl = self.partition.config().message_ttl_ms >= 0;
+            let checks_head = |queue: &Queue| has_ttl || (has_hidden && queue.waiting_consumers.get() == 0);
             for queue in self.queues() {
                 queue.refresh_config(context);
                 queue.follow_log_start();
@@ -272,7 +275,7 @@ impl Owner {
                     queue.next_transfer_ms.set(i64::MAX);
                     spawn("dead-letters", dead_letters::transfer_all(Rc::clone(context), Rc::clone(&queue)));
                 }
-                if has_ttl && queue.next_expiry_ms.get() <= now_ms() {
+                if checks_head(&queue) && queue.next_expiry_ms.get() <= now_ms() {
                     queue.next_expiry_ms.set(i64::MAX);
                     spawn("queue-expiry", expire(Rc::clone(&queue)));
                 }
@@ -283,7 +286,7 @@ impl Owner {
             self.delete_consumed(context);
             reactor::yield_if_needed().await;
             let due = |queue: &Rc<Queue>| {
-                let expiry_ms = if has_ttl { queue.next_expiry_ms.get() } else { i64::MAX };
+                let expiry_ms = if checks_head(queue) { queue.next_expiry_ms.get() } else { i64::MAX };
                 queue.maintenance_due_ms(&queue.machine.borrow()).min(expiry_ms)
             };
             let next_ms =

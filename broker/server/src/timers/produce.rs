@@ -77,8 +77,13 @@ pub(crate) async fn append(
     if needs_inspection(partition, batch) {
         // Boxed to keep the future of every connection small.
         let appended = Box::pin(inspect_and_append(context, partition, batch, options)).await;
-        let is_invalid = matches!(appended, Err(AppendError::InvalidHeader(_)));
-        context.shard.metrics.invalid_header_batches.add(is_invalid.into());
+        if let Err(AppendError::InvalidHeader(cause)) = &appended {
+            context.shard.metrics.invalid_header_batches.add(1);
+            // librdkafka does not show the message of the response to its application.
+            if context.shard.log_limiter.allows() {
+                warn!(partition = %partition.log.name(), %cause, "rejected a batch with an invalid reserved header");
+            }
+        }
         return appended;
     }
     partition.append(batch, options).await

@@ -91,6 +91,7 @@ fn cancellation_is_idempotent_and_fails_after_delivery() {
         let message = topic.rejection(&["innocent", &format!("- {header}")]);
         assert!(message.contains(header) && message.contains(reason), "{message}");
     }
+    broker.await_log("x-timer-cancel=1: the record was already delivered");
 }
 
 #[test]
@@ -252,4 +253,17 @@ fn conflict_with_compaction_is_rejected_or_logged() {
     topic.send(&["soon x-delay=500"]);
     topic.configure(&[("delay.enable", "false"), ("cleanup.policy", "compact")]);
     broker.await_log("is not compacted while it has hidden records");
+}
+
+#[test]
+fn queue_without_consumers_does_not_count_pending_records_as_ready() {
+    let broker = Broker::spawn(&[]);
+    let group = ShareGroup::create(&broker, 1, &[DELAY_ENABLED], &[]);
+    let topic = Topic { address: broker.bootstrap().to_owned(), name: group.topic.clone() };
+    topic.send(&[format!("pending {NEXT_HOUR}").as_str(); 5]);
+    eventually("nothing is ready", || group.stats().ready == 0);
+    topic.send(&["soon x-delay=1"]);
+    assert_eq!(topic.values(1), ["soon"]);
+    eventually("only the copy is ready", || group.stats().ready == 1);
+    assert_eq!(group.consumer("member").poll_offsets(), [(6, 1)]);
 }
