@@ -29,6 +29,7 @@ export const closeButton = (name) =>
  *   until there is no cursor or the dialog closes.
  * - `report(results)`: returns the elements that describe the values that the command has printed so far.
  * - `redirect`: the route to open after success.
+ * - `dismiss`: the name of the button that closes the dialog without a change, "Cancel" by default.
  */
 export function action(name, title, spec) {
   return h(
@@ -43,13 +44,14 @@ export function action(name, title, spec) {
   );
 }
 
-function confirmAction(name, title, { fields = [], args, input, preview, warning, stepMs, report, redirect }) {
+function confirmAction(name, title, spec) {
+  const { fields = [], args, input, preview, warning, stepMs, report, redirect, dismiss = "Cancel" } = spec;
   const [commandText, errorBox, outcome] = [
     h("pre"),
     h("p", { class: "error", role: "alert" }),
     h("div", { class: "stack", role: "status" }),
   ];
-  const [submit, close] = [h("button", { type: "submit", class: warning && "danger" }), closeButton("Cancel")];
+  const [submit, close] = [h("button", { type: "submit", class: warning && "danger" }), closeButton(dismiss)];
   const inputs = h("div", { class: "stack" }, warning && h("p", {}, warning), (fields.call?.() ?? fields).map(field));
   const node = dialog(
     title,
@@ -89,7 +91,7 @@ function confirmAction(name, title, { fields = [], args, input, preview, warning
     submit.disabled = inputs.inert = true;
     if (stepMs) close.textContent = "Stop";
     const { code, stderr, values } = await run().catch((error) => ({ stderr: error.message }));
-    close.textContent = "Cancel";
+    close.textContent = dismiss;
     submit.disabled = inputs.inert = false;
     errorBox.textContent = code === 0 ? "" : stderr;
     queueMicrotask(() => close.scrollIntoView({ block: "nearest" }));

@@ -35,8 +35,8 @@ export const toRow = (record) => ({
   id: record.id,
   state: record.state,
   time: time(record.timestamp),
-  key: formatField(record, "key", "Text", PREVIEW_BYTES_MAX),
-  value: formatField(record, "value", "Text", PREVIEW_BYTES_MAX),
+  key: record.marker ? null : formatField(record, "key", "Text", PREVIEW_BYTES_MAX),
+  value: record.marker ?? formatField(record, "value", "Text", PREVIEW_BYTES_MAX),
 });
 
 function recordTable(title, options) {
@@ -139,6 +139,8 @@ export function where(id) {
   records.hidden = groups.hidden = true;
   async function refresh(read) {
     if (!id) return;
+    if (!/.-\d+-\d+$/.test(id))
+      throw new Error(`${id} is not a record ID such as orders-3-1042. To find a message ID, use the topic's Query tab.`);
     const args = command("where", [id]);
     const [report] = await read(args);
     const sentences = [...report.records.map((record) => record.description), ...report.notes];

@@ -43,15 +43,15 @@ function listing(verb, topic, { title, empty, columns, actions, figures }) {
   return { parts: [summary, list], refresh, isPaused: () => cursor !== null };
 }
 
-const decision = (name, verb, id, warning) =>
-  action(name, `${name} ${id}`, { warning, args: () => command(verb, [id]) });
+const decision = (name, verb, id, warning, dismiss) =>
+  action(name, `${name} ${id}`, { warning, dismiss, args: () => command(verb, [id]) });
 
 export const timers = (topic) =>
   listing("timers", topic, {
     title: "Pending delayed records",
-    empty: "No delayed record is pending. Delays require delay.enable=true on the topic.",
+    empty: "No delayed record is pending.",
     columns: [{ key: "due", title: "Due (UTC)" }, STATE_COLUMN],
-    actions: ({ id }) => [decision("Cancel delivery", "timers cancel", id, "The record is never delivered.")],
+    actions: ({ id }) => [decision("Cancel delivery", "timers cancel", id, "The record is never delivered.", "Keep")],
     figures: (page) => ({
       Pending: count(page.pending),
       "Next due in": duration(page.next_due_timestamp && Math.max(0, page.next_due_timestamp - Date.now())),

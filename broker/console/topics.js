@@ -119,6 +119,7 @@ function topic(name, requestedTab, tabState) {
   const links = Object.keys(tabs).map((tab) =>
     h("a", { href: route("topics", name, segment(tab)), "aria-current": tab === chosen && "page" }, tab),
   );
+  const hiddenRecordLinks = links.filter((node) => ["Timers", "Half messages"].includes(node.textContent));
   const [summary, tab, writeTools] = [tiles(), tabs[chosen](name), recordTools(name)];
   async function refresh(read) {
     const [topic] = await read(command("topic describe", [name]));
@@ -133,7 +134,7 @@ function topic(name, requestedTab, tabState) {
           In: rate("in_byte_rate"),
           Out: rate("out_byte_rate"),
         };
-    for (const button of writeTools) button.hidden = Boolean(topic.view_of);
+    for (const node of [...writeTools, ...hiddenRecordLinks]) node.hidden = Boolean(topic.view_of);
     summary.show({
       ...contents,
       Partitions: count(topic.partitions.length),
@@ -188,7 +189,7 @@ function recordTools(name) {
       args: (form) => command("topic add-partitions", [name, form.count]),
     }),
     action("Trim", `Trim ${name}`, {
-      warning: "The records are deleted permanently.",
+      warning: "The records are deleted permanently. Pending delayed records and half messages among them are never delivered.",
       fields: [
         { name: "before", label: "Delete records before", placeholder: POSITION_HINT, required: true },
         partition("all"),

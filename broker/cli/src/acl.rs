@@ -38,6 +38,12 @@ pub(super) fn run(command: &AclCommand) -> Result<(), CliError> {
     }
 }
 
+/// Returns whether the broker reports that it has no authorizer.
+pub(super) fn is_disabled(connection: &mut Connection) -> bool {
+    let response = connection.call(&describe_request(Resource::Cluster as i8, None));
+    response.is_ok_and(|response| response.error_code == ErrorCode::SecurityDisabled.code())
+}
+
 fn row(acl: &Acl) -> serde_json::Value {
     serde_json::json!({
         "user": acl.principal.strip_prefix(USER_PREFIX).filter(|name| !name.starts_with(USER_PREFIX)).unwrap_or(&acl.principal),
@@ -116,15 +122,7 @@ fn find(connection: &mut Connection, resource_args: &ResourceArgs) -> Result<BTr
     filters.extend(filters.is_empty().then_some((ANY, None)));
     let mut found = BTreeSet::new();
     for (resource_type_filter, resource_name_filter) in filters {
-        let response = connection.call(&DescribeAclsRequest {
-            resource_type_filter,
-            resource_name_filter,
-            pattern_type_filter: MATCH,
-            principal_filter: None,
-            host_filter: None,
-            operation: ANY,
-            permission_type: ANY,
-        })?;
+        let response = connection.call(&describe_request(resource_type_filter, resource_name_filter))?;
         check(|| "cannot describe ACLs".to_owned(), response.error_code, response.error_message.as_deref())?;
         let unknown = || CliError::Protocol("an ACL has an unknown type code".to_owned());
         for (resource, entry) in response
@@ -144,6 +142,18 @@ fn find(connection: &mut Connection, resource_args: &ResourceArgs) -> Result<BTr
         }
     }
     Ok(found)
+}
+
+fn describe_request(resource_type_filter: i8, resource_name_filter: Option<Str>) -> DescribeAclsRequest {
+    DescribeAclsRequest {
+        resource_type_filter,
+        resource_name_filter,
+        pattern_type_filter: MATCH,
+        principal_filter: None,
+        host_filter: None,
+        operation: ANY,
+        permission_type: ANY,
+    }
 }
 
 fn delete(connection: &mut Connection, rule: &RuleArgs, permission: Permission) -> Result<(), CliError> {

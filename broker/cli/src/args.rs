@@ -442,7 +442,8 @@ pub enum TopicCommand {
     /// Delete the oldest records of a topic
     #[command(
         alias = "trim-prefix",
-        after_help = "Examples:\n  corelane topic trim orders --before 7d --dry-run\n  corelane topic trim orders --before end --yes"
+        after_help = "Pending delayed records and half messages in the range are deleted too, and never delivered.\n\n\
+                      Examples:\n  corelane topic trim orders --before 7d --dry-run\n  corelane topic trim orders --before end --yes"
     )]
     Trim {
         /// Topic name

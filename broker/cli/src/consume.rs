@@ -28,6 +28,8 @@ use crate::args::records::ConsumeArgs;
 pub(super) const FETCH_WAIT: Duration = Duration::from_millis(500);
 /// How long `--exit` retries unreadable records that no other replica can supply.
 const ONLY_REPLICA_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long the initial lookup of offsets is retried, which is enough for a leader election.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Runs `corelane consume`.
 pub(super) fn run(args: &ConsumeArgs) -> Result<(), CliError> {
@@ -66,11 +68,14 @@ pub(super) fn run(args: &ConsumeArgs) -> Result<(), CliError> {
             return group_member::run(fetcher, group, from, exit);
         }
         let partitions = partitions(&fetcher.topic, args.partition)?;
-        fetcher.positions = from.resolve(&mut fetcher.cluster, &fetcher.topic, &partitions)?;
+        fetcher.positions =
+            fetcher.retry_lookup(|cluster, topic| from.resolve(cluster, topic, &partitions))?;
         for warning in from.warnings(&fetcher.positions) {
             note(&warning);
         }
-        let ends = if exit { Some(offsets(&mut fetcher.cluster, &fetcher.topic, LATEST)?) } else { None };
+        let ends = exit
+            .then(|| fetcher.retry_lookup(|cluster, topic| offsets(cluster, topic, LATEST)))
+            .transpose()?;
         fetchers.push((fetcher, ends, RetryState::new(retry_limit)));
     }
     loop {
@@ -216,6 +221,21 @@ impl Fetcher {
             Err(error) => return Err(error),
         }
         Ok(())
+    }
+
+    /// Looks up offsets, and retries transient errors with new metadata for up to [`LOOKUP_TIMEOUT`].
+    fn retry_lookup<T>(
+        &mut self,
+        lookup: impl Fn(&mut Cluster, &MetadataResponseTopic) -> Result<T, CliError>,
+    ) -> Result<T, CliError> {
+        let mut retry = RetryState::new(Some(LOOKUP_TIMEOUT));
+        loop {
+            match lookup(&mut self.cluster, &self.topic) {
+                Err(error) if error.is_transient() => retry.back_off(error)?,
+                outcome => return outcome.inspect(|_| retry.reset()),
+            }
+            self.reconnect()?;
+        }
     }
 
     /// Sends one fetch to each leader, waiting up to `wait` in total, and prints the returned records.

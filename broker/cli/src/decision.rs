@@ -14,6 +14,7 @@ use super::produce::VERSION_WITH_NAMES;
 use super::record_id::RecordId;
 use super::retry::RETRY_TIMEOUT;
 use super::router::{RESPONSE_TIMEOUT, Router};
+use super::topic::check_not_view;
 
 /// Produces the command `header` for a record to its partition. `verb` names the decision in an error.
 pub(super) fn send(id: &RecordId, header: &str, verb: &str) -> Result<(), CliError> {
@@ -30,7 +31,10 @@ pub(super) fn send(id: &RecordId, header: &str, verb: &str) -> Result<(), CliErr
         ..Default::default()
     };
     Router::connect(RETRY_TIMEOUT)?.retry(|router| {
-        let metadata = router.topic(topic)?;
+        let metadata = router
+            .find_topic(topic)?
+            .ok_or_else(|| CliError::Failed(format!("topic {topic} does not exist")))?;
+        check_not_view(&mut router.cluster, &metadata)?;
         partition_of(&metadata, id)?;
         let leader = router.cluster.connection_to(fetch::leader_of(&metadata, index))?;
         let response = leader.call_with_max_version(&request, VERSION_WITH_NAMES)?;
@@ -39,7 +43,16 @@ pub(super) fn send(id: &RecordId, header: &str, verb: &str) -> Result<(), CliErr
         CliError::check(
             || format!("cannot {verb} {id}"),
             outcome.error_code,
-            outcome.error_message.as_deref(),
+            outcome.error_message.as_deref().map(without_header),
         )
     })
+}
+
+/// Removes from the broker's error message what it says about the header, which the user has not written.
+fn without_header(message: &str) -> &str {
+    let Some((_, reason)) = message.strip_prefix("invalid header ").and_then(|rest| rest.split_once(": "))
+    else {
+        return message;
+    };
+    reason.split_once("; for a message ID").map_or(reason, |(reason, _)| reason)
 }

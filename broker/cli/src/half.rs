@@ -51,7 +51,7 @@ fn show_checks(args: &ChecksArgs) -> Result<(), CliError> {
             Ok(rendered.len())
         })?;
     }
-    output::list(checks, &["record", "attempt", "age_ms", "key", "value"])
+    output::list(checks, &["id", "attempt", "age_ms", "key", "value"])
 }
 
 /// Returns a check-back as in `consume --json`, with the further fields `record` and `attempt`, or else its table row.
@@ -70,7 +70,7 @@ fn describe(partition: i32, check: &Record) -> Value {
         });
     }
     let id = [CHECK_TOPIC, CHECK_PARTITION, CHECK_OFFSET].map(|name| header(name).unwrap_or_default());
-    described["record"] = id.join("-").into();
+    described[if output::is_json() { "record" } else { "id" }] = id.join("-").into();
     described["attempt"] = header(CHECK_ATTEMPT).and_then(|attempt| attempt.parse::<i32>().ok()).into();
     described
 }

@@ -278,6 +278,12 @@ impl Producer<'_> {
             return Err(CliError::Usage(ONE_RECORD_PER_MESSAGE_ID.to_owned()));
         }
         let count = self.topic.partitions.len();
+        if count > 1
+            && self.args.partition.is_none()
+            && let Err(error) = reserved_headers::reject_commands_by_offset(record.headers)
+        {
+            return self.flush().and(Err(error));
+        }
         let partition = self.args.partition.unwrap_or_else(|| {
             record.key.map_or(self.rotation % count, |key| partition_of(key, count)) as i32
         });

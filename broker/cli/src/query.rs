@@ -80,8 +80,11 @@ pub(super) fn run(args: &QueryArgs) -> Result<(), CliError> {
             pluralize(page.records.len(), "record")
         ));
     } else if page.records.is_empty() {
-        let hint = "; to include pending delayed records and half messages, add --hidden";
-        note(&format!("found no record{}", if args.hidden { "" } else { hint }));
+        note(if args.hidden || topic.is_view {
+            "found no record"
+        } else {
+            "found no visible record; add --hidden to include delayed records, half messages and duplicates"
+        });
     }
     if has_key && !page.is_indexed && page.searched_offsets >= INDEX_HINT_OFFSETS_MIN {
         note(&format!(

@@ -11,17 +11,24 @@ use super::query::found::{FoundRecord, format_time};
 use super::query::pager::{Page, Pager, RETRY_TIMEOUT};
 use super::router::Router;
 use super::search::{Ranges, parse_cursor};
-use super::{decision, note, output};
-use crate::args::queries::{HalfListArgs, PageArgs, TimersArgs, TimersCommand};
+use super::topic::{check_not_view, config_target, is_enabled};
+use super::{config, decision, note, output};
+use crate::args::queries::{PageArgs, PendingListArgs, TimersArgs, TimersCommand};
 
 /// Runs `corelane timers`.
 pub(super) fn run(args: &TimersArgs) -> Result<(), CliError> {
-    if let Some(TimersCommand::Cancel { record }) = &args.verb {
-        decision::send(record, TIMER_CANCEL, "cancel")?;
-        return output::print_message(&format!("canceled {record}"));
+    match &args.verb {
+        None => list_timers(args.topic.as_deref().unwrap_or_default(), &args.page),
+        Some(TimersCommand::List(args)) => list_timers(&args.topic, &args.page),
+        Some(TimersCommand::Cancel { record }) => {
+            decision::send(record, TIMER_CANCEL, "cancel")?;
+            output::print_message(&format!("canceled {record}"))
+        }
     }
-    let topic = args.topic.as_deref().unwrap_or_default();
-    let mut page = fetch(topic, QueryScope::Timers, &args.page)?;
+}
+
+fn list_timers(topic: &str, args: &PageArgs) -> Result<(), CliError> {
+    let mut page = fetch(topic, QueryScope::Timers, args)?;
     page.records.sort_by_key(|found| found.record.due_ms);
     let row = |found: &FoundRecord| {
         let mut row = found.row();
@@ -34,7 +41,7 @@ pub(super) fn run(args: &TimersArgs) -> Result<(), CliError> {
 }
 
 /// Runs `corelane half list`.
-pub(super) fn list_undecided(args: &HalfListArgs) -> Result<(), CliError> {
+pub(super) fn list_undecided(args: &PendingListArgs) -> Result<(), CliError> {
     let page = fetch(&args.topic, QueryScope::Undecided, &args.page)?;
     let row = |found: &FoundRecord| {
         let mut row = found.row();
@@ -49,6 +56,7 @@ pub(super) fn list_undecided(args: &HalfListArgs) -> Result<(), CliError> {
 fn fetch(name: &str, scope: QueryScope, args: &PageArgs) -> Result<Page, CliError> {
     let mut router = Router::connect(RETRY_TIMEOUT)?;
     let topic = router.cluster.topic(name, IfMissing::Fail)?;
+    check_not_view(&mut router.cluster, &topic)?;
     // A partition that the cursor does not name has no more records, but it still contributes to the counts.
     let end = if args.cursor.is_some() { 0 } else { i64::MAX };
     let mut ranges: Ranges =
@@ -57,7 +65,14 @@ fn fetch(name: &str, scope: QueryScope, args: &PageArgs) -> Result<Page, CliErro
         ranges.extend(parse_cursor(cursor, &topic)?);
     }
     let request = QueryRecordsRequest { topic: name.into(), scope: scope.code(), ..Default::default() };
-    Pager::new(request, ranges).with_limits(args).run(&mut router)
+    let page = Pager::new(request, ranges).with_limits(args).run(&mut router)?;
+    if page.records.is_empty()
+        && config::describe(&mut router.cluster, &config_target(name))
+            .is_ok_and(|settings| !is_enabled(&settings, "delay.enable"))
+    {
+        note(&format!("topic {name} does not have delay.enable=true"));
+    }
+    Ok(page)
 }
 
 fn print(

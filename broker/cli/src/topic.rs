@@ -176,6 +176,22 @@ fn fetch_views(cluster: &mut Cluster, topics: &[MetadataResponseTopic]) -> Resul
     Ok(views)
 }
 
+/// Returns the source of a topic that is a view, if the user may describe its settings.
+pub(super) fn source_of_view(
+    cluster: &mut Cluster,
+    topic: &MetadataResponseTopic,
+) -> Result<Option<String>, CliError> {
+    Ok(fetch_views(cluster, std::slice::from_ref(topic))?.into_values().find_map(|[source, _]| source))
+}
+
+/// Fails with the name of the source if the topic is a view. If the user may not see that name, this succeeds and
+/// leaves the rejection to the broker.
+pub(super) fn check_not_view(cluster: &mut Cluster, topic: &MetadataResponseTopic) -> Result<(), CliError> {
+    source_of_view(cluster, topic)?.map_or(Ok(()), |source| {
+        Err(CliError::Failed(format!("{} is a read-only view; use its source, {source}", &*name_of(topic))))
+    })
+}
+
 /// Adds the source and filter to the JSON object of a topic, if it is a view.
 fn add_view(mut row: Value, topic: &MetadataResponseTopic, views: &Views) -> Value {
     if let Some([source, filter]) = views.get(&name_of(topic)) {
@@ -224,7 +240,8 @@ fn describe(name: &str) -> Result<(), CliError> {
         }
         settings => settings?,
     };
-    let features = enabled_features(&settings);
+    // A view reports the settings of its source, but nothing can be produced to it.
+    let features = if topic.is_view { Vec::new() } else { enabled_features(&settings) };
     let description = json!({
         "topic": name,
         "features": (!settings.is_empty()).then_some(&features),
@@ -257,20 +274,22 @@ fn describe(name: &str) -> Result<(), CliError> {
 
 /// Returns the names of the features for which a topic's settings make the broker act on record headers.
 fn enabled_features(settings: &[Setting]) -> Vec<&'static str> {
-    let is_on = |name: &str| {
-        let value =
-            settings.iter().find(|setting| setting.name == name).and_then(|found| found.value.as_deref());
-        value.is_some_and(|value| {
-            value.eq_ignore_ascii_case("true") || value.parse().is_ok_and(|ms: i64| ms > 0)
-        })
-    };
     let features = [
         ("delay.enable", "delayed records"),
         ("delay.enable", "half messages"),
         ("dedup.window.ms", "deduplication"),
         ("index.keys", "key index"),
     ];
-    features.into_iter().filter_map(|(setting, feature)| is_on(setting).then_some(feature)).collect()
+    features
+        .into_iter()
+        .filter_map(|(setting, feature)| is_enabled(settings, setting).then_some(feature))
+        .collect()
+}
+
+/// Returns whether a setting is `true` or a positive number.
+pub(super) fn is_enabled(settings: &[Setting], name: &str) -> bool {
+    let value = settings.iter().find(|setting| setting.name == name).and_then(|found| found.value.as_deref());
+    value.is_some_and(|value| value.eq_ignore_ascii_case("true") || value.parse().is_ok_and(|ms: i64| ms > 0))
 }
 
 fn add_partitions(name: &str, added: i32) -> Result<(), CliError> {
@@ -311,7 +330,8 @@ fn trim(
     if topic.is_view {
         return Err(CliError::Failed(format!("cannot trim {name}: it is a view; trim its source instead")));
     }
-    check_trimmable(&mut cluster, name)?;
+    let settings = config::describe(&mut cluster, &config_target(name)).unwrap_or_default();
+    check_trimmable(name, &settings)?;
     let partitions = position::partitions(&topic, only)?;
     let starts = Position::Beginning.resolve(&mut cluster, &topic, &partitions)?;
     let new_starts = before.resolve(&mut cluster, &topic, only)?;
@@ -319,6 +339,12 @@ fn trim(
     let rows = new_starts.iter().map(|(index, offset)| json!({ "topic_id": topic_id, "partition": index, "start": starts[index], "new_start": offset, "records_deleted": deleted_count(index) }));
     output::list(rows.collect(), &["partition", "start", "new_start", "records_deleted"])?;
     let records = pluralize(new_starts.keys().map(deleted_count).sum::<i64>() as usize, "record");
+    if is_enabled(&settings, "delay.enable") {
+        note(&format!(
+            "pending delayed records and half messages in this range are deleted and never delivered; see \
+             `corelane timers {name}` and `corelane half list {name}`"
+        ));
+    }
     if !output::should_apply(confirm, &format!("Delete {records} from {name}?"))? {
         return Ok(());
     }
@@ -355,8 +381,7 @@ fn trim(
 
 /// Fails if the topic's cleanup policy forbids deleting records. If the user may not read the policy, the
 /// broker still enforces it later.
-fn check_trimmable(cluster: &mut Cluster, name: &str) -> Result<(), CliError> {
-    let settings = config::describe(cluster, &config_target(name)).unwrap_or_default();
+fn check_trimmable(name: &str, settings: &[Setting]) -> Result<(), CliError> {
     let policy = settings.iter().find(|setting| &*setting.name == "cleanup.policy");
     match policy.and_then(|policy| policy.value.as_deref()) {
         Some(policy) if !policy.contains("delete") => {

@@ -26,7 +26,8 @@ use super::query::pager::{Pager, RETRY_TIMEOUT};
 use super::record_id::RecordId;
 use super::router::Router;
 use super::search::{self, Ranges};
-use super::{fetch, output};
+use super::topic::source_of_view;
+use super::{acl, fetch, output};
 use crate::args::queries::WhereArgs;
 use crate::args::records::SearchArgs;
 
@@ -38,9 +39,15 @@ const FIRST_SEARCH_OFFSETS: i64 = 1_024;
 /// Runs `corelane where`.
 pub(super) fn run(args: &WhereArgs) -> Result<(), CliError> {
     let mut router = Router::connect(RETRY_TIMEOUT)?;
-    partition_of(&router.cluster.topic(&args.record.topic, IfMissing::Fail)?, &args.record)?;
+    let topic = router.cluster.topic(&args.record.topic, IfMissing::Fail)?;
+    partition_of(&topic, &args.record)?;
     let (mut chain, mut notes, mut groups, mut outcome) = (Vec::new(), Vec::new(), Vec::new(), Ok(()));
-    let mut next = Some(args.record.clone());
+    let mut first = args.record.clone();
+    if let Some(source) = source_of_view(&mut router.cluster, &topic)? {
+        notes.push(format!("{} is a view of {source}, and has the same offsets.", first.topic));
+        first.topic = source;
+    }
+    let mut next = Some(first);
     while let Some(id) = next.take() {
         let described = match describe(&mut router, &id) {
             Err(error) if is_out_of_range(&error) && !chain.is_empty() => {
@@ -65,9 +72,12 @@ pub(super) fn run(args: &WhereArgs) -> Result<(), CliError> {
             for delivery in &described.share_groups {
                 groups.push(share_group_row(&id, delivery, deadline)?);
             }
-            notes.extend(
-                groups.is_empty().then(|| "No group that you may describe reads this partition.".to_owned()),
-            );
+            if groups.is_empty() && listed.is_ok() {
+                // The brokers omit the groups that the user may not describe without saying so.
+                let limit =
+                    if acl::is_disabled(router.cluster.bootstrap()) { "" } else { " that you may describe" };
+                notes.push(format!("No group{limit} reads this partition."));
+            }
             outcome = listed;
         } else if found.state == RecordState::Delivered {
             next = find_copy(&mut router, &found)?;

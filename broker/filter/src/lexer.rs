@@ -68,7 +68,7 @@ pub(crate) fn tokenize(source: &str) -> Result<Vec<Token<'_>>, ParseError> {
     loop {
         rest = rest.trim_start();
         let start = source.len() - rest.len();
-        let (kind, length) = scan(rest).map_err(|reason| ParseError::new(source, start, reason))?;
+        let (kind, length) = scan(source, rest).map_err(|reason| ParseError::new(source, start, reason))?;
         tokens.push(Token { kind, text: &rest[..length], start });
         if kind == Kind::End {
             return Ok(tokens);
@@ -77,8 +77,8 @@ pub(crate) fn tokenize(source: &str) -> Result<Vec<Token<'_>>, ParseError> {
     }
 }
 
-/// Returns the kind and the length in bytes of the token at the start of `rest`.
-fn scan(rest: &str) -> Result<(Kind, usize), String> {
+/// Returns the kind and the length in bytes of the token at the start of `rest`, which is the end of `source`.
+fn scan(source: &str, rest: &str) -> Result<(Kind, usize), String> {
     let Some(first) = rest.chars().next() else { return Ok((Kind::End, 0)) };
     match first {
         '\'' => Ok((Kind::Text, quoted_length(rest, first)?)),
@@ -92,10 +92,19 @@ fn scan(rest: &str) -> Result<(Kind, usize), String> {
                 return Err(format!("unexpected {symbol}; {advice}"));
             }
             let symbol = SYMBOLS.iter().find(|symbol| rest.starts_with(**symbol));
-            let symbol = symbol.ok_or_else(|| format!("unexpected character {first:?}"))?;
+            let symbol = symbol.ok_or_else(|| unexpected_character(source, first))?;
             Ok((Kind::Symbol, symbol.len()))
         }
     }
+}
+
+/// Returns the reason for rejecting a character. A filter that is a single word was probably meant as a tag.
+fn unexpected_character(source: &str, unexpected: char) -> String {
+    let (word, reason) = (source.trim(), format!("unexpected character {unexpected:?}"));
+    if word.contains(|character: char| character.is_whitespace() || "'\"=<>~|".contains(character)) {
+        return reason;
+    }
+    format!("{reason}; if this is a tag, write tag = '{word}'")
 }
 
 fn is_name_character(character: char) -> bool {

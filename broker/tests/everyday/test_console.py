@@ -473,6 +473,8 @@ class Console(BrokerTestCase):
         check_both_widths("timers")
         self.press("Next page")
         expect(rows).to_have_count(2)
+        self.press("Cancel delivery")
+        self.press("Keep")
         self.assertIn("timers cancel cancel-0-170", self.run_action("Cancel delivery"))
         self.assert_tile("Pending", "51")
 
@@ -489,6 +491,17 @@ class Console(BrokerTestCase):
             self.press("Show")
             self.assert_shows(text)
         check_both_widths("where")
+        self.navigate("where/order-1")
+        self.assert_shows("order-1 is not a record ID")
+
+        cli_json_lines(node, "topic create plain")
+        cli_json_lines(node, "topic create paid --view-of cancel --filter paid")
+        self.navigate("topics/plain/timers")
+        self.assert_shows("topic plain does not have delay.enable=true")
+        self.navigate("topics/paid/query")
+        expect(self.page.get_by_label("Topic tabs").get_by_role("link")).to_have_text(
+            ["Records", "Query", "Partitions", "Settings"]
+        )
 
     def browse_records(self, node):
         rows = self.page.locator("tbody tr")

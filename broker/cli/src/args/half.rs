@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand};
 
-use super::queries::HalfListArgs;
+use super::queries::PendingListArgs;
 use crate::record_id::RecordId;
 
 /// Subcommands of `corelane half`.
@@ -10,17 +10,19 @@ use crate::record_id::RecordId;
 pub enum HalfCommand {
     /// List the half messages of a topic that have no decision, oldest first
     #[command(visible_alias = "ls")]
-    List(HalfListArgs),
+    List(PendingListArgs),
     /// Commit a half message, which delivers it to consumers
     #[command(after_help = "Example:\n  corelane half commit orders-3-1042")]
     Commit {
-        /// The half message, as TOPIC-PARTITION-OFFSET
+        /// The half message
+        #[arg(value_name = "TOPIC-PARTITION-OFFSET")]
         record: RecordId,
     },
     /// Roll back a half message, so that it is never delivered
     #[command(after_help = "Example:\n  corelane half rollback orders-3-1042")]
     Rollback {
-        /// The half message, as TOPIC-PARTITION-OFFSET
+        /// The half message
+        #[arg(value_name = "TOPIC-PARTITION-OFFSET")]
         record: RecordId,
     },
     /// Show the latest check-backs of a group, newest first, including those that it has answered

@@ -72,7 +72,7 @@ pub struct PageArgs {
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "\
 Requires read on the topic and describe on the cluster. Only groups that you may describe are shown.
-To find the ID of a record, use `corelane query`.
+To find the ID of a record, use `corelane query`. The ID of a record in a view stands for that in its source.
 
 Example:
   corelane where orders-3-1042")]
@@ -116,6 +116,9 @@ pub struct TimersArgs {
 /// Subcommands of `corelane timers`.
 #[derive(Debug, Subcommand)]
 pub enum TimersCommand {
+    /// List the pending delayed records of a topic; the same as `corelane timers TOPIC`
+    #[command(visible_alias = "ls")]
+    List(PendingListArgs),
     /// Cancel a delayed record, so that it is never delivered; requires write on the topic
     Cancel {
         /// The delayed record
@@ -124,10 +127,10 @@ pub enum TimersCommand {
     },
 }
 
-/// Options of `corelane half list`.
+/// Options of `corelane timers list` and `corelane half list`.
 #[derive(Debug, Args)]
 #[command(after_help = "Requires read on the topic and describe on the cluster.")]
-pub struct HalfListArgs {
+pub struct PendingListArgs {
     /// Topic name
     pub topic: String,
     /// Paging options.

@@ -1,7 +1,9 @@
 //! The options of `corelane produce` that stand for [reserved headers](wire::kafka::reserved_headers).
 
 use wire::kafka::ErrorCode;
-use wire::kafka::reserved_headers::{DELAY, DELAY_LEVEL, DELIVER_AT, HALF, MESSAGE_ID, TAG};
+use wire::kafka::reserved_headers::{
+    DELAY, DELAY_LEVEL, DELIVER_AT, HALF, HALF_COMMIT, HALF_ROLLBACK, MESSAGE_ID, TAG, TIMER_CANCEL,
+};
 
 use crate::args::records::ProduceArgs;
 use crate::cluster::Cluster;
@@ -37,8 +39,8 @@ pub(super) fn check_delay_enabled(cluster: &mut Cluster, args: &ProduceArgs) -> 
             // The broker itself rejects a half message.
             if args.half.is_none() {
                 note(&format!(
-                    "not authorized to describe the settings of topic {name}; without delay.enable=true, it \
-                     delivers the records at once"
+                    "cannot check that topic {name} has delay.enable=true, which requires describe-configs; if it \
+                     does not, the records are not delayed"
                 ));
             }
             return Ok(());
@@ -55,6 +57,25 @@ pub(super) fn check_delay_enabled(cluster: &mut Cluster, args: &ProduceArgs) -> 
         )),
         None => fail("the broker does not support delayed records or half messages".to_owned()),
     }
+}
+
+/// Fails if a header is a command that names its record by offset. This is for a record whose partition the user has
+/// not chosen, in which that offset may belong to another record.
+pub(super) fn reject_commands_by_offset(headers: &[(&str, Option<&[u8]>)]) -> Result<(), CliError> {
+    for &(name, value) in headers {
+        let alternative = match name {
+            TIMER_CANCEL => "timers cancel",
+            HALF_COMMIT => "half commit",
+            HALF_ROLLBACK => "half rollback",
+            _ => continue,
+        };
+        if String::from_utf8_lossy(value.unwrap_or_default()).trim().parse::<i64>().is_ok() {
+            return Err(CliError::Usage(format!(
+                "{name} with an offset requires --partition; or use `corelane {alternative} TOPIC-PARTITION-OFFSET`"
+            )));
+        }
+    }
+    Ok(())
 }
 
 fn parse_delay(text: &str) -> Result<u64, CliError> {

@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 use wire::kafka::query_records::{QueriedHeader, QueriedRecord, RecordState};
+use wire::kafka::record::ControlRecord;
 use wire::kafka::reserved_headers::HALF;
 
 use crate::error::CliError;
@@ -61,6 +62,7 @@ impl FoundRecord {
             "appended_timestamp": known(record.appended_ms),
             "related_offset": known(record.related_offset),
             "half_group": self.half_group(),
+            "marker": self.marker(),
         });
         with_bytes(with_bytes(object, "key", record.key.as_deref()), "value", record.value.as_deref())
     }
@@ -68,12 +70,16 @@ impl FoundRecord {
     /// Returns a table row with the [`COLUMNS`].
     pub(crate) fn row(&self) -> Value {
         let shown = |bytes: Option<&[u8]>| shown_field(&with_bytes(json!({}), "field", bytes), "field");
+        let (key, value) = match self.marker() {
+            Some(outcome) => (None, Some(outcome.as_bytes())),
+            None => (self.record.key.as_deref(), self.record.value.as_deref()),
+        };
         json!({
             "id": self.id.to_string(),
             "time": format_time(self.record.timestamp),
             "state": self.state_name(),
-            "key": shown(self.record.key.as_deref()),
-            "value": shown(self.record.value.as_deref()),
+            "key": shown(key),
+            "value": shown(value),
         })
     }
 
@@ -121,6 +127,16 @@ impl FoundRecord {
             RecordState::CommitCommand => format!("{id} is a command that commits {related}."),
             RecordState::RollbackCommand => format!("{id} is a command that rolls back {related}."),
             RecordState::Marker => format!("{id} is a marker that ends a transaction."),
+        }
+    }
+
+    /// Returns how a transaction marker ends its transaction.
+    fn marker(&self) -> Option<&'static str> {
+        match ControlRecord::parse(self.record.key.as_deref().filter(|_| self.state == RecordState::Marker)?)?
+        {
+            ControlRecord::Abort => Some("abort"),
+            ControlRecord::Commit => Some("commit"),
+            ControlRecord::Other(_) => None,
         }
     }
 

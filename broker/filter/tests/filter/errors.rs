@@ -26,6 +26,7 @@ fn likely_mistakes_are_rejected_with_advice() {
         ("coupon = NULL", 10, "use IS NULL"),
         ("paid OR refunded", 6, "TagA||TagB"),
         ("a = 1 AND urgent", 17, "= TRUE"),
+        ("order#paid", 6, "write tag = 'order#paid'"),
         ("a == 1", 3, "use ="),
         ("a = 1 && b = 2", 7, "use AND"),
         ("a = 1 || b = 2", 7, "use OR"),

@@ -109,8 +109,7 @@ impl AccessError {
     /// The topic is a [view](super::view_topic), and the operation needs partitions of its own.
     pub const VIEW: AccessError = AccessError {
         code: ErrorCode::InvalidTopicException,
-        message: "The topic is a view, which is read-only and has no partitions of its own. Use its source \
-                  (view.source) instead.",
+        message: "The topic is a view, which is read-only. Use its source (view.source) instead.",
     };
     /// A share group names a [view](super::view_topic).
     pub const SHARED_VIEW: AccessError = AccessError {

@@ -11,6 +11,7 @@ use reactor::injected_bugs::{InjectedBug, is_injected};
 use storage::StageError;
 use wire::kafka::ErrorCode;
 use wire::kafka::hidden::{Decision, Mark};
+use wire::kafka::reserved_headers::MESSAGE_ID_PREFIX;
 
 use super::ReplicaTimers;
 use super::leader::{DecisionLock, Outcome};
@@ -58,7 +59,9 @@ pub(super) async fn resolve_message_ids<'a>(
     for command in commands {
         let Target::MessageId(id) = &command.target else { continue };
         if !partition.config().index_keys {
-            return Err(command.rejection("a command by message ID requires index.keys=true on the topic"));
+            return Err(command.rejection(
+                "expected an offset such as 5, or a message ID if the topic has index.keys=true",
+            ));
         }
         ids.insert(&**id);
         reactor::yield_if_needed().await;
@@ -118,7 +121,11 @@ impl<'a> CommandChecker<'a> {
             return Err(AppendError::NotLeader);
         }
         checked.map_err(|failure| match failure {
-            Failure::Rejected(reason) => command.rejection(&reason),
+            Failure::Rejected(reason) => match command.target {
+                Target::Offset(number @ 0..) if !self.is_in_log(number) => command
+                    .rejection(&format!("{reason}; for a message ID, write {MESSAGE_ID_PREFIX}{number}")),
+                _ => command.rejection(&reason),
+            },
             Failure::Unavailable(error) => error,
         })
     }
@@ -180,9 +187,14 @@ impl<'a> CommandChecker<'a> {
         }
     }
 
+    fn is_in_log(&self, offset: i64) -> bool {
+        let bounds = self.timers.partition.bounds();
+        (bounds.log_start.0..bounds.end.0).contains(&offset)
+    }
+
     async fn check_in_log(&self, offset: i64) -> Result<(), Failure> {
         let (partition, bounds) = (&self.timers.partition, self.timers.partition.bounds());
-        if (bounds.log_start.0..bounds.end.0).contains(&offset) {
+        if self.is_in_log(offset) {
             return Ok(());
         }
         // A newer leader may have the offset.

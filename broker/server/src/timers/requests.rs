@@ -152,20 +152,27 @@ fn parse_header((name, value): HeaderView<'_>, rules: &Rules) -> Result<Option<R
 
 /// Returns the delay that a header asks for in milliseconds, which is negative for a time in the past.
 fn parse_delay(name: &[u8], value: &[u8], now_ms: i64) -> Result<i64, &'static str> {
-    let number = number(value).filter(|number| *number >= 0);
+    let number = number(value);
     if name == DELAY.as_bytes() {
-        number.ok_or("expected a number of milliseconds as decimal text")
+        match number {
+            Some(delay_ms @ 0..) => Ok(delay_ms),
+            Some(_) => Err("a delay cannot be negative"),
+            None => Err("expected a number of milliseconds as decimal text"),
+        }
     } else if name == DELAY_LEVEL.as_bytes() {
         // As in RocketMQ, level 0 means no delay.
-        let delay_ms =
-            number.and_then(|level| [0].iter().chain(&DELAY_LEVELS_MS).nth(level as usize).copied());
+        let delay_ms = number
+            .and_then(|level| [0].iter().chain(&DELAY_LEVELS_MS).nth(usize::try_from(level).ok()?).copied());
         delay_ms.ok_or("expected a level from 1 to 18 as decimal text")
     } else {
         debug_assert_eq!(name, DELIVER_AT.as_bytes());
-        let time_ms = number.filter(|time| !SECONDS_SINCE_EPOCH.contains(time));
-        time_ms
-            .map(|time_ms| time_ms - now_ms)
-            .ok_or("expected milliseconds since the Unix epoch as decimal text")
+        match number {
+            Some(time) if SECONDS_SINCE_EPOCH.contains(&time) => {
+                Err("this looks like seconds; expected milliseconds since the Unix epoch")
+            }
+            Some(time_ms @ 0..) => Ok(time_ms - now_ms),
+            _ => Err("expected milliseconds since the Unix epoch as decimal text"),
+        }
     }
 }
 
@@ -214,6 +221,8 @@ mod tests {
             "x-delay=7200001",
             "x-delay=9223372036854775807",
             "x-delay-level=19",
+            "x-delay-level=-1",
+            "x-deliver-at=-1",
             "x-deliver-at=1700000005",
             "x-half=",
             "x-timer-cancel=",
@@ -227,6 +236,8 @@ mod tests {
                 "{headers}"
             );
         }
+        assert!(parsed("x-delay=-1", &RULES).unwrap_err().ends_with("cannot be negative"));
+        assert!(parsed("x-deliver-at=1700000005", &RULES).unwrap_err().contains("looks like seconds"));
         let transactional = Rules { is_transactional: true, ..RULES };
         assert!(parsed("x-half=g", &transactional).unwrap_err().contains("transaction"));
         let disabled = Rules { delay_ms_max: None, accepts_commands: false, ..RULES };

@@ -49,6 +49,7 @@ fn produce_explains_why_it_sends_nothing() {
         ("missing --delay-level 1", 1, "run `corelane topic create missing --config delay.enable=true`"),
         ("delays --delay 2h", 1, "invalid header x-delay=7200000: a delay of 7200000 ms exceeds"),
         ("delays -H x-timer-cancel=9", 1, "invalid header x-timer-cancel=9: partition 0 has no record"),
+        ("delays -H x-timer-cancel=1042", 1, "; for a message ID, write id:1042"),
         ("delays --msg-id m", 2, "--msg-id identifies one record"),
     ];
     for (options, code, message) in cases {
@@ -67,6 +68,42 @@ fn produce_explains_why_it_sends_nothing() {
     let described = broker.text("topic describe delays");
     assert!(described.contains("\nenabled: delayed records, half messages, deduplication\n"), "{described}");
     assert_eq!(broker.json("topic describe plain")["features"], json!([]));
+}
+
+#[test]
+fn command_by_offset_requires_a_partition_if_there_are_several() {
+    let broker = Broker::spawn(&[]);
+    broker.text("topic create t -p 2 -c delay.enable=true -c index.keys=true");
+    broker.ok(&words("produce t -k a --delay 1h --msg-id 7"), "late");
+    let json_line = r#"{"value": "", "headers": {"x-half-rollback": "0"}}"#;
+    for (options, alternative) in [
+        ("-H x-timer-cancel=0", "timers cancel"),
+        ("-H x-half-commit=0", "half commit"),
+        ("--json-lines", "half rollback"),
+    ] {
+        let output = broker.run(&words(&format!("produce t {options}")), json_line);
+        let error = String::from_utf8(output.stderr).unwrap();
+        assert!(error.contains(&format!("requires --partition; or use `corelane {alternative} ")), "{error}");
+        assert_eq!(output.status.code(), Some(2));
+    }
+    assert_eq!(broker.json("timers list t")["pending"], 1);
+    broker.ok(&words("produce t -k a -H x-timer-cancel=id:7"), "\n");
+    assert_eq!(broker.json("timers list t")["pending"], 0);
+}
+
+#[test]
+fn notes_depend_on_whether_the_topic_has_delays() {
+    let broker = Broker::spawn(&[]);
+    let notes = |line: String| String::from_utf8(broker.run(&words(&line), "").stderr).unwrap();
+    for (topic, has_delays) in [("plain", false), ("delays", true)] {
+        broker.text(&format!("topic create {topic} -c delay.enable={has_delays}"));
+        let trim = notes(format!("topic trim {topic} --before end --dry-run"));
+        assert_eq!(trim.contains("never delivered"), has_delays, "{trim}");
+        for command in ["timers", "half list"] {
+            let list = notes(format!("{command} {topic}"));
+            assert_eq!(list.contains("does not have delay.enable=true"), !has_delays, "{list}");
+        }
+    }
 }
 
 #[test]

@@ -151,6 +151,10 @@ fn hidden_records_are_omitted_and_transactional_ones_are_marked() {
     assert_eq!(states(" --key k --hidden"), all);
     assert!(query(&broker, "--id orders-0-4").0.is_empty());
     assert_eq!(fields(&query(&broker, "--id orders-0-2 --hidden").0, "state"), ["marker"]);
+    for (offset, outcome) in [(2, "abort"), (5, "commit")] {
+        let table = broker.text(&format!("query --id orders-0-{offset} --hidden"));
+        assert!(table.split_whitespace().collect::<Vec<_>>().ends_with(&["marker", "-", outcome]), "{table}");
+    }
     let timers = broker.json("timers orders");
     assert_eq!(
         fields(timers["records"].as_array().unwrap(), "id state"),
@@ -220,6 +224,8 @@ fn permissions_limit_records_views_and_groups() {
     for header in ["x-tag=new", "x-tag=paid", "x-tag=paid -H x-delay=3600000"] {
         broker.produce(&by("admin", &format!("orders -H {header}")), "k:v\n");
     }
+    let notes = broker.json(&by("operator", "where orders-0-0"))["notes"].take();
+    assert_eq!(notes, json!(["No group that you may describe reads this partition."]));
     for line in [
         "group reset public-a -t orders -t paid -t secret --to 0 -y",
         "group reset private-a -t orders --to 0 -y",

@@ -4,8 +4,9 @@ use serde_json::Value;
 use wire::kafka::ErrorCode;
 use wire::kafka::batch_builder::NewRecord;
 
+use super::Client as _;
 use super::query::{all_values, fields, numbers, produce_orders};
-use super::queues::Shell;
+use super::queues::{Shell, words};
 use crate::support::Broker;
 use crate::support::admin::eventually;
 use crate::support::records::now_ms;
@@ -109,6 +110,27 @@ fn timers_are_counted_paged_and_canceled() {
     broker.produce("orders -p 0", "k:v\n");
     let end = broker.json("topic describe orders")["partitions"][0]["end"].as_i64().unwrap();
     broker.assert_fails(&format!("timers cancel orders-0-{}", end - 1), 1, "is not a delayed record");
+    let error = |line| broker.fails(&words(line)).1;
+    assert_eq!(error("timers cancel typo-0-1"), "corelane: topic typo does not exist\n");
+    let missing = error("timers cancel orders-0-999");
+    assert!(
+        missing.contains("cancel orders-0-999: partition 0 has no record") && !missing.contains("id:"),
+        "{missing}"
+    );
+}
+
+#[test]
+fn record_of_a_view_is_looked_up_in_its_source() {
+    let broker = Broker::spawn(&[]);
+    broker.text("topic create orders -c delay.enable=true");
+    broker.produce("orders -H x-tag=paid", "k:0\n");
+    broker.text("topic create paid --view-of orders --filter paid");
+    assert_eq!(chain(&broker, "paid-0-0"), ["orders-0-0 visible"]);
+    assert_eq!(broker.json("where orders-0-0")["notes"][0], "No group reads this partition.");
+    for line in ["timers paid", "half list paid", "timers cancel paid-0-0"] {
+        broker.assert_fails(line, 1, "paid is a read-only view; use its source, orders");
+    }
+    assert!(!broker.text("topic describe paid").contains("enabled:"));
 }
 
 #[test]
@@ -195,5 +217,7 @@ fn commands_ask_each_leader_and_survive_the_loss_of_one() {
     };
     check(&nodes[2]);
     nodes[0].kill();
+    // The metadata still names the dead leader, so the lookup of the initial offsets has to be retried.
+    assert_eq!(nodes[1].text("consume orders --exit").lines().count(), 600);
     check(&nodes[1]);
 }

@@ -39,7 +39,7 @@ fn command_applies_to_the_newest_hidden_record_with_its_id() {
     let plain = with_id("x-tag", "plain", "a");
     let records = [delayed("a"), delayed("a"), plain.clone(), with_id("x-half", "g", "7"), delayed("b")];
     assert_eq!(send(&broker, Codec::Zstd, records), Ok(0));
-    assert!(send_one(&broker, cancel("a")).unwrap_err().contains("requires index.keys=true"));
+    assert!(send_one(&broker, cancel("a")).unwrap_err().contains("if the topic has index.keys=true"));
     configure(&broker, &[INDEXED]);
     fill(&broker, "k", 5..RECORDS_PER_RUN + 100);
     await_indexed(&broker);
