@@ -295,7 +295,7 @@ pub enum InjectedBug {
     MessageIdsNotLoaded,
     /// A fetch numbers the visible records of a batch consecutively, as if it had no hidden ones.
     HoleMovesOffsets,
-    /// The empty batch that stands for hidden records also covers the offset after them.
+    /// The filler that stands for hidden records also covers the offset after them.
     FillerSkipsRecord,
     /// A leader forgets the commands that it has appended but not replayed.
     StagedCommandsForgotten,
