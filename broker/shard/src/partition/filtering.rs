@@ -33,6 +33,14 @@ const SCAN_BYTES_MAX: usize = 8 << 20;
 /// The size of the reads that follow one without a visible record.
 const SCAN_STEP_BYTES: usize = 512 << 10;
 
+/// The conditions that a record must meet besides not being hidden.
+#[derive(Clone, Copy)]
+struct Selection<'a> {
+    filter: Option<&'a Filter>,
+    /// The log start offset of the response. A view's consumer may be below it, and would not skip deleted records.
+    log_start: i64,
+}
+
 /// What a consumer gets of the batches of one read.
 #[derive(Default)]
 struct VisibleBatches {
@@ -87,7 +95,8 @@ impl Partition {
             };
             let stored_bytes = stored.len();
             scanned_bytes += stored_bytes;
-            let Ok(visible) = self.visible_batches(stored, offset, bytes_max, filter).await else {
+            let selection = Selection { filter, log_start: outcome.log_start_offset };
+            let Ok(visible) = self.visible_batches(stored, offset, bytes_max, selection).await else {
                 return ReadOutcome::failed(ErrorCode::CorruptMessage);
             };
             self.traffic.add_filtered_read(stored_bytes, visible.bytes.len());
@@ -151,7 +160,7 @@ impl Partition {
         stored: Bytes,
         from: i64,
         bytes_max: usize,
-        filter: Option<&Filter>,
+        selection: Selection<'_>,
     ) -> Result<VisibleBatches, BatchError> {
         let mut visible = VisibleBatches { end: from, ..VisibleBatches::default() };
         let mut budget = YieldBudget::every(RECORDS_PER_YIELD);
@@ -161,7 +170,7 @@ impl Partition {
             if batch.header.attributes.is_control() && visible.bytes.is_empty() {
                 visible.omitted_markers.insert(batch.header.producer_id, batch.header.base_offset);
             } else if let Some(Batch { header, bytes }) =
-                self.visible_batch(batch, from, filter, &mut budget).await?
+                self.visible_batch(batch, from, selection, &mut budget).await?
             {
                 if visible.bytes.is_empty() {
                     visible.first_batch_bytes = bytes.len();
@@ -184,7 +193,7 @@ impl Partition {
         &self,
         batch: Batch,
         from: i64,
-        filter: Option<&Filter>,
+        Selection { filter, log_start }: Selection<'_>,
         budget: &mut YieldBudget,
     ) -> Result<Option<Batch>, BatchError> {
         let stored = batch.header;
@@ -195,7 +204,6 @@ impl Partition {
         if !stored.attributes.is_control() && (filter.is_some() || stored.attributes.has_hidden_records()) {
             let decoded = DecodedBatch::new(&self.store, &batch).await?;
             let (mut buffer, mut last_offset) = (batch_codec::batch_buffer(0), -1);
-            let log_start = self.log_start_offset();
             header.record_count = 0;
             for record in decoded.records() {
                 let record = record?;

@@ -144,6 +144,9 @@ impl<'a> Consumer<'a> {
             self.position = header.next_offset();
         }
         if is_recorded {
+            // A view serves a fetch below its log start offset from there.
+            let from = if self.router.topic == VIEW { from.max(response.log_start_offset) } else { from };
+            records.retain(|record| record.offset >= from);
             self.record(from, &records);
         }
     }
