@@ -8,6 +8,7 @@
 use broker_filter::Filter;
 use reactor::Instant;
 use storage::ReadPart;
+use wire::kafka::ErrorCode;
 
 use crate::limits;
 use crate::partition::{Partition, ReadOutcome, ReadSpec};
@@ -45,7 +46,14 @@ impl Shard {
             // Boxed to keep the future of every connection small.
             return Box::pin(self.read_filtered(partition, filter, spec, bytes_max, earlier)).await;
         }
-        partition.read_matching(spec, bytes_max, filter).await
+        let outcome = partition.read_matching(spec, bytes_max, filter).await;
+        let is_empty =
+            outcome.error == ErrorCode::None && outcome.bytes == 0 && outcome.preferred_replica.is_none();
+        if clamped.is_some() && is_empty && bytes_max > 0 {
+            // The consumer must still get past the deleted offsets.
+            return partition.filler(spec.fetch_offset - 1..spec.fetch_offset, false);
+        }
+        outcome
     }
 
     async fn read_filtered(

@@ -135,7 +135,7 @@ impl Partition {
     }
 
     /// Returns the outcome for a range without visible records. `has_more` says whether records follow it.
-    fn filler(&self, offsets: Range<i64>, has_more: bool) -> ReadOutcome {
+    pub(crate) fn filler(&self, offsets: Range<i64>, has_more: bool) -> ReadOutcome {
         if offsets.is_empty() {
             return self.empty_outcome();
         }

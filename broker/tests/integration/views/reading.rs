@@ -294,4 +294,7 @@ fn fetch_below_the_log_start_of_a_view_continues_there() {
     crate::support::admin::Admin::new(&broker).delete_records(SOURCE, 0, 2).unwrap();
     assert_eq!(offsets(&fetch(&broker, VIEW, 1)), [3]);
     assert_eq!(code(fetch(&broker, SOURCE, 1).error_code), ErrorCode::OffsetOutOfRange);
+    crate::support::admin::Admin::new(&broker).delete_records(SOURCE, 0, 4).unwrap();
+    let ends: Vec<_> = batches(&fetch(&broker, VIEW, 1)).map(|batch| batch.header.next_offset()).collect();
+    assert_eq!(ends, [4], "a filler moves the consumer to the end of an empty log");
 }
