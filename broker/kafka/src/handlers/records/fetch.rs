@@ -32,6 +32,9 @@ use crate::limits;
 /// The first version that gets fillers in place of hidden records. kafka-go, which uses version 10, would deliver
 /// one as a record. An empty batch is no alternative, because it can make kafka-go start over at offset 1.
 const FILLER_MIN_VERSION: i16 = 11;
+/// How long a response without its filler is held back. kafka-go reconnects if an empty response below the high
+/// watermark arrives before its own deadline, which it rounds down to the milliseconds of `max_wait_ms`.
+const OMITTED_FILLER_DELAY: Duration = Duration::from_millis(2);
 /// The first version that identifies topics by ID.
 const TOPIC_ID_MIN_VERSION: i16 = 13;
 /// The first version whose response includes a partition's current leader. The next constant is the first
@@ -87,6 +90,12 @@ pub async fn handle(
     });
     let ReadResult { items, outcomes, throttle } =
         read(context, &request.caller(context), &request.permit, partitions, &parameters).await;
+    if version < FILLER_MIN_VERSION
+        && outcomes.iter().all(|outcome| outcome.is_filler)
+        && !outcomes.is_empty()
+    {
+        Box::pin(reactor::sleep(OMITTED_FILLER_DELAY)).await;
+    }
     let mut response =
         build_response(context, request, plan, parameters.isolation, throttle, &items, outcomes).await;
     drop_in_chunks(items).await;
