@@ -287,7 +287,7 @@ pub enum InjectedBug {
     AbortedTimerFires,
     /// Retention deletes hidden records that are still to be delivered.
     RetentionDeletesPending,
-    /// A snapshot of the timers omits those that are due.
+    /// A snapshot omits the timers that are due.
     SnapshotOmitsDueTimers,
     /// A follower returns hidden records to consumers.
     FollowerShowsHidden,

@@ -17,7 +17,7 @@ use super::reserved_headers::ORIGIN_OFFSET;
 /// The last header of a hidden record.
 pub const MARK_HEADER: &str = "__hidden";
 
-/// What a command decides about an earlier hidden record of its partition.
+/// The effect of a command on an earlier hidden record of its partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Decision {
     /// The delayed record is not delivered.
@@ -43,7 +43,7 @@ pub enum Mark {
     },
     /// The record is a command.
     Command {
-        /// What the command decides.
+        /// The effect of the command.
         decision: Decision,
         /// The offset of the record that it decides about.
         target: i64,

@@ -50,7 +50,7 @@ coded_enum! {
 }
 
 coded_enum! {
-    /// What the log says about a record.
+    /// The state of a record according to the log.
     enum RecordState {
         /// Every consumer can read the record.
         Visible = 0,

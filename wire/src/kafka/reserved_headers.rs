@@ -6,7 +6,7 @@ pub const DELAY: &str = "x-delay";
 pub const DELAY_LEVEL: &str = "x-delay-level";
 /// Delays the record until this time, in milliseconds since the Unix epoch.
 pub const DELIVER_AT: &str = "x-deliver-at";
-/// Makes the record a half message. The value names the group that answers its check-backs.
+/// Makes the record a half message. The value names the group that handles its check-backs.
 pub const HALF: &str = "x-half";
 /// Cancels the delayed record with this offset or message ID.
 pub const TIMER_CANCEL: &str = "x-timer-cancel";
