@@ -38,6 +38,7 @@ use crate::net::unread::UnreadResponses;
 use crate::peer::Peer;
 use crate::queue::{Queues, lifecycle, share_coordinator};
 use crate::replication::ReplicaManager;
+use crate::service::ServiceSlot;
 use crate::timers::Timers;
 use crate::transactions::{calls, markers};
 
@@ -67,6 +68,8 @@ pub struct Context {
     pub deduplication: Deduplication,
     /// The key indexes of this shard's replicas.
     pub key_indexes: KeyIndexes,
+    /// The state of the messaging layer, which serves AMQP queues.
+    pub messaging: ServiceSlot,
     /// The shutdown signal. Once it is set, requests no longer wait for timeouts.
     pub stopping: ShutdownSignal,
     /// The static configuration, as read at startup.

@@ -23,6 +23,7 @@ pub mod queue;
 pub mod read;
 pub mod replication;
 pub mod route;
+pub mod service;
 pub mod throttle;
 pub mod timers;
 pub mod transactions;

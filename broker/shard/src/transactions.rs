@@ -10,6 +10,7 @@
 #![allow(missing_docs)]
 
 use broker_model::activity::NodeReport;
+use bytes::Bytes;
 use rkyv::{Archive, Deserialize, Serialize};
 use wire::kafka::record_batch::BatchHeader;
 
@@ -104,6 +105,8 @@ pub enum ShardRequest {
     NodeReport,
     /// Requires cluster version 8.
     Queue(Box<QueueRequest>),
+    /// An encoded request to the messaging layer. Requires cluster version 10.
+    Messaging(Box<Bytes>),
 }
 
 /// The response to a [`ShardRequest`].
@@ -121,6 +124,7 @@ pub enum ShardResponse {
     /// The report is boxed because the size of this enum is part of the format that older nodes read.
     NodeReport(Box<NodeReport>),
     Queue(Box<QueueResponse>),
+    Messaging(Box<Bytes>),
 }
 
 impl ShardRequest {
@@ -131,6 +135,7 @@ impl ShardRequest {
                 QueueRequest::Append(_, batch) => batch.len(),
                 _ => 0,
             },
+            Self::Messaging(request) => request.len(),
             _ => 0,
         }
     }

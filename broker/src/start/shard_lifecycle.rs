@@ -16,6 +16,7 @@ use broker_coordinator::transaction::runtimes::TransactionRuntimes;
 use broker_coordinator::{GroupPolicy, Record, partition_for};
 use broker_kafka::handlers::KafkaProtocol;
 use broker_kafka::handlers::brokers::Brokers;
+use broker_messaging::Messaging;
 use broker_model::config::BrokerConfig;
 use broker_model::config::listener::ListenerId;
 use broker_model::ids::ShardId;
@@ -37,6 +38,7 @@ use broker_server::net::unread::UnreadResponses;
 use broker_server::net::{listener, sweep};
 use broker_server::queue::Queues;
 use broker_server::replication::ReplicaManager;
+use broker_server::service::ServiceSlot;
 use broker_server::timers::Timers;
 use broker_shard::PartitionId;
 use broker_shard::budgets::connection_counts::ConnectionCounts;
@@ -113,6 +115,7 @@ pub(super) async fn run(setup: ShardSetup) {
         replicas::apply_image_updates(context.clone(), updates.clone()),
     )
     .detach();
+    let _messaging = Messaging::start(&context);
     context::spawn_mesh_servers(&context);
     reactor::spawn(Priority::Latency, "group-relocation", relocate_misplaced_groups(context.clone()))
         .detach();
@@ -212,6 +215,7 @@ async fn recover(setup: &ShardSetup) -> Result<(Rc<Context>, ShardRecovery), Sta
         timers: Timers::default(),
         deduplication: Deduplication::default(),
         key_indexes: KeyIndexes::default(),
+        messaging: ServiceSlot::default(),
         transactions: TransactionRuntimes::new(Rc::clone(&shard), &config.transaction),
         groups: GroupRuntimes::new(runtimes::Shared::new(
             GroupPolicy::from(&config.group),

@@ -22,6 +22,7 @@ use crate::config::topic_config::{Layers, Overrides, TopicConfig};
 use crate::ids::{NodeId, ShardId, ShardSlot};
 use crate::metadata::acls::Acls;
 use crate::metadata::client_quotas::ClientQuotas;
+use crate::metadata::messaging::vhost::Definitions;
 use crate::metadata::min_isr::REPLICATED_MIN_ISR;
 use crate::metadata::partition::{Partition, Replica};
 use crate::metadata::records::EndpointRecord;
@@ -164,6 +165,7 @@ pub struct MetadataImage {
     pub(super) client_quotas: Arc<ClientQuotas>,
     pub(super) users: Users,
     pub(super) acls: Acls,
+    pub(super) messaging: Definitions,
     /// The configuration of topics without overrides.
     pub(super) default_config: Arc<TopicConfig>,
     /// Like `default_config`, for topics whose replication factor raises their default `min.insync.replicas`.
@@ -222,6 +224,7 @@ impl MetadataImage {
             client_quotas: Arc::default(),
             users: Users::default(),
             acls: Acls::new(authorizer),
+            messaging: Definitions::default(),
             replicated_config: default_config.with_min_isr(REPLICATED_MIN_ISR),
             default_config: Arc::new(default_config),
             stale_from: None,
@@ -536,6 +539,11 @@ impl MetadataImage {
     /// Returns the ACLs.
     pub fn acls(&self) -> &Acls {
         &self.acls
+    }
+
+    /// Returns the virtual hosts with their exchanges, queues and bindings.
+    pub fn messaging(&self) -> &Definitions {
+        &self.messaging
     }
 
     /// Returns the client quotas.

@@ -11,6 +11,7 @@ pub mod client_quotas;
 pub mod describe;
 pub mod image;
 pub mod internal_topic;
+pub mod messaging;
 pub mod min_isr;
 pub mod partition;
 pub mod reassignment;

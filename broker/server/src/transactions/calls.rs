@@ -58,6 +58,10 @@ async fn serve(context: Rc<Context>, version: u64, call: ShardRequest) -> ShardR
         ShardRequest::Queue(request) => {
             ShardResponse::Queue(Box::new(Box::pin(crate::queue::serve(&context, *request)).await))
         }
+        ShardRequest::Messaging(request) => {
+            let response = context.messaging.serve(*request).await;
+            response.map_or(ShardResponse::Retry, |response| ShardResponse::Messaging(Box::new(response)))
+        }
         ShardRequest::NodeReport => context
             .monitor
             .node_report()

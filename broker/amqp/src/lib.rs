@@ -1,0 +1,19 @@
+//! The AMQP 0-9-1 front end.
+#![forbid(unsafe_code)]
+
+use std::rc::Rc;
+
+use broker_messaging::Messaging;
+use broker_model::config::listener::ListenerId;
+use broker_server::net::admission::AcceptRateLimiter;
+use reactor::TcpListener;
+
+/// Starts the task that accepts AMQP connections on a listener.
+pub fn spawn_acceptor(
+    _messaging: &Rc<Messaging>,
+    _id: ListenerId,
+    _listener: Rc<TcpListener>,
+    _rate_limiter: Rc<AcceptRateLimiter>,
+) {
+    todo!()
+}

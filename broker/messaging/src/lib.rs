@@ -1,0 +1,77 @@
+//! The messaging model of AMQP, without its wire format: exchanges, bindings and queues that push messages to their
+//! consumers (decision 0057).
+//!
+//! The shard that holds a client's connection is its *gateway*. The shard that holds the messages of a queue is that
+//! queue's *host*: the leader of its partition or, for a temporary queue, the shard that declared it. A gateway can
+//! reach every host in the cluster, so a client may connect to any node.
+//!
+//! | module | runs on | purpose |
+//! |---|---|---|
+//! | [`auth`] | gateway | authentication, and the permissions of a client |
+//! | [`declare`] | gateway | declares, binds and deletes queues and exchanges |
+//! | [`admin`] | gateway | changes virtual hosts, users, permissions and policies |
+//! | [`publish`] | gateway | routes messages, sends them to their hosts in batches, and reports confirms |
+//! | [`consume`] | gateway | consumers, prefetch and acknowledgements, across failovers |
+//! | [`host`] | host | a queue's consumers, and the order in which they are served |
+//! | `store` | host | a queue's messages: in a partition, in a stream or in memory |
+//! | [`temporary`] | all | tells every shard about temporary queues and their bindings |
+//! | [`stats`] | all | connections, channels and message counts, for the management API |
+#![forbid(unsafe_code)]
+
+pub mod admin;
+pub mod auth;
+pub mod calls;
+pub mod consume;
+pub mod dead_letter;
+pub mod declare;
+pub mod host;
+pub mod limits;
+pub mod message;
+pub mod publish;
+pub mod stats;
+mod store;
+pub mod temporary;
+pub mod topology;
+
+use std::cell::RefCell;
+use std::rc::Rc;
+
+use broker_server::context::Context;
+
+pub use message::Message;
+pub use topology::Topology;
+
+/// The messaging state of one shard. It exists on every node, because any node can host a queue.
+pub struct Messaging {
+    /// The shard.
+    pub context: Rc<Context>,
+    /// The connections and channels of this shard, and its message counts.
+    pub stats: stats::Registry,
+    topology: RefCell<Option<Rc<Topology>>>,
+    publishing: publish::Publishing,
+    consuming: consume::Consuming,
+    hosts: host::Hosts,
+    temporary: temporary::Directory,
+}
+
+impl Messaging {
+    /// Creates the state of a shard and starts its background tasks. The caller must keep the result for as long as
+    /// the shard runs.
+    pub fn start(context: &Rc<Context>) -> Rc<Self> {
+        let messaging = Rc::new(Self {
+            context: Rc::clone(context),
+            stats: stats::Registry::default(),
+            topology: RefCell::default(),
+            publishing: publish::Publishing::default(),
+            consuming: consume::Consuming::default(),
+            hosts: host::Hosts::default(),
+            temporary: temporary::Directory::default(),
+        });
+        context.messaging.register(&messaging);
+        declare::start(&messaging);
+        host::start(&messaging);
+        stats::start(&messaging);
+        temporary::start(&messaging);
+        messaging
+    }
+}

@@ -1,0 +1,168 @@
+//! The messages of a queue on its host.
+//!
+//! A store knows which messages are ready and who holds the others. It expires them, enforces length limits and
+//! sends dead letters. It knows nothing about prefetch limits or about which consumer is served next.
+#![allow(missing_docs, reason = "the rkyv derives generate undocumented types")]
+
+mod log;
+mod memory;
+mod stream;
+
+use std::ops::Range;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use broker_model::metadata::messaging::queue::{QueueDefinition, QueueStorage, QueueType};
+use bytes::Bytes;
+use futures_util::future::LocalBoxFuture;
+use reactor::resource::ClientKey;
+use rkyv::{Archive, Deserialize, Serialize};
+use wire::amqp::{Exception, Table};
+
+use crate::{Message, Messaging};
+
+/// Identifies something that takes messages from one store: a consumer, or a channel's `basic.get` calls.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct HolderId(pub(crate) u64);
+
+/// The way in which a delivery ends.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Settlement {
+    /// The message was processed.
+    Acknowledge,
+    /// The message returns to its place in the queue, and will be marked as redelivered.
+    Requeue,
+    /// The message is dead-lettered or dropped.
+    Reject,
+    /// The message never reached the client. It returns to its place, and the delivery does not count.
+    Undelivered,
+}
+
+/// A message with its place in a store.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone)]
+pub struct StoredMessage {
+    pub offset: i64,
+    pub is_redelivered: bool,
+    pub message: Message,
+}
+
+/// The number of messages in a store.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Depth {
+    pub ready: u64,
+    pub unacknowledged: u64,
+    /// The messages that wait until their dead-letter exchange accepts them.
+    pub dead_letters_waiting: u64,
+    /// The approximate size of the messages on disk, or in memory for a temporary queue.
+    pub bytes: u64,
+}
+
+/// The number of messages that each event has affected since a store was opened.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct StoreCounters {
+    pub published: u64,
+    pub delivered: u64,
+    pub redelivered: u64,
+    pub acknowledged: u64,
+    pub dead_lettered: u64,
+    /// Messages that were rejected, expired or pushed out without a dead-letter exchange.
+    pub dropped: u64,
+}
+
+/// The reason why a store cannot serve a request.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum StoreError {
+    #[error("the queue is not hosted here, or is temporarily unavailable")]
+    Unavailable,
+    #[error("the queue does not exist")]
+    Deleted,
+    /// A `reject-publish` limit, or the memory of a temporary queue, admits only the first `accepts` messages of the
+    /// batch. Nothing was appended.
+    #[error("the queue is full")]
+    Full { accepts: u32 },
+    #[error("the disk is full")]
+    DiskFull,
+    /// The operation failed with this Kafka error code, and repeating it will not help.
+    #[error("the operation failed with error code {0}")]
+    Failed(i16),
+}
+
+/// How much one call to [`Store::take`] may return. The first message is returned whatever its size.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct TakeLimits {
+    pub(crate) messages_max: u32,
+    pub(crate) bytes_max: usize,
+    pub(crate) client: ClientKey,
+}
+
+pub(crate) type StoreFuture<'a, T> = LocalBoxFuture<'a, Result<T, StoreError>>;
+
+/// The messages of one queue part, for one leader epoch.
+pub(crate) trait Store {
+    /// Appends a batch of records that [`Message::push_to`] has built, and waits until it is committed and ready
+    /// for consumers. If the batch has a producer ID, a repetition succeeds without being appended.
+    fn append(&self, batch: Bytes, client: ClientKey) -> StoreFuture<'_, ()>;
+
+    /// Registers a holder with the arguments of its consumer. A stream starts at its `x-stream-offset`.
+    fn add_holder<'a>(
+        &'a self,
+        holder: HolderId,
+        arguments: &'a Table,
+    ) -> LocalBoxFuture<'a, Result<(), Exception>>;
+
+    /// Forgets a holder, and requeues the messages that it holds.
+    fn remove_holder(&self, holder: HolderId);
+
+    /// Returns whether [`Self::take`] may find a message for a holder.
+    fn has_messages(&self, holder: HolderId) -> bool;
+
+    /// Hands the next ready messages to a holder, in delivery order. There may be none. Calls must not overlap.
+    fn take(&self, holder: HolderId, limits: TakeLimits) -> StoreFuture<'_, Vec<StoredMessage>>;
+
+    /// Settles messages. Offsets that the holder does not hold are ignored.
+    fn settle(&self, holder: HolderId, offsets: Range<i64>, settlement: Settlement);
+
+    /// Tells the store whether any consumer could take a message now. A message with a time to live of 0 is delivered
+    /// only then.
+    fn set_has_demand(&self, has_demand: bool);
+
+    /// Waits until all settlements so far are committed.
+    fn commit(&self) -> StoreFuture<'_, ()>;
+
+    /// Waits until [`Self::has_messages`] or [`Self::is_closed`] may have changed. The wait starts with this call, not
+    /// with the first poll.
+    fn changed(&self) -> LocalBoxFuture<'_, ()>;
+
+    /// Removes the ready messages, and returns their number once that is committed.
+    fn purge(&self) -> StoreFuture<'_, u64>;
+
+    /// Returns up to `count` of the next ready messages, without changing their state.
+    fn peek(&self, count: u32) -> StoreFuture<'_, Vec<StoredMessage>>;
+
+    fn depth(&self) -> Depth;
+
+    fn counters(&self) -> StoreCounters;
+
+    /// Applies the settings after a policy has changed.
+    fn set_definition(&self, queue: Arc<QueueDefinition>);
+
+    /// Returns whether the store has ended, because of [`Self::close`] or because it has lost its state, as in a
+    /// leader change. Its holders are then gone.
+    fn is_closed(&self) -> bool;
+
+    /// Stops the store's tasks and frees its memory.
+    fn close(&self);
+}
+
+/// Opens the store of a queue part that this shard hosts, and waits until its state is loaded.
+pub(crate) async fn open(
+    messaging: &Rc<Messaging>,
+    queue: Arc<QueueDefinition>,
+    partition: i32,
+) -> Result<Rc<dyn Store>, StoreError> {
+    match (queue.storage, queue.kind) {
+        (QueueStorage::Temporary { .. }, _) => Ok(memory::open(messaging, queue)),
+        (_, QueueType::Stream) => stream::open(messaging, queue, partition).await,
+        _ => log::open(messaging, queue, partition).await,
+    }
+}

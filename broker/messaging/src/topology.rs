@@ -1,0 +1,125 @@
+//! A shard's view of all exchanges, queues and bindings: the stored ones and the temporary ones.
+#![allow(missing_docs, reason = "the rkyv derives generate undocumented types")]
+
+use std::pin::pin;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use broker_model::metadata::image::MetadataImage;
+use broker_model::metadata::messaging::bindings::Bindings;
+use broker_model::metadata::messaging::exchange::Exchange;
+use broker_model::metadata::messaging::queue::{QueueDefinition, QueueStorage};
+use broker_model::metadata::messaging::vhost::Vhost;
+use futures_util::future::select;
+use rkyv::{Archive, Deserialize, Serialize};
+use wire::kafka::Uuid;
+
+use crate::Messaging;
+use crate::calls::ShardAddress;
+use crate::temporary::TemporaryQueues;
+
+/// The unit that has one host: a queue, or one partition of a queue with `x-source`.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct QueuePart {
+    /// The ID of the queue.
+    pub queue: [u8; 16],
+    /// The partition index. It is 0 unless the queue has `x-source`.
+    pub partition: i32,
+}
+
+/// The host of a queue. A host with another address or epoch knows nothing about this one's consumers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct HostLocation {
+    pub address: ShardAddress,
+    /// The leader epoch of the partition, or 0 for a temporary queue.
+    pub epoch: i32,
+}
+
+/// An immutable snapshot of the topology.
+pub struct Topology {
+    /// The cluster metadata.
+    pub image: Arc<MetadataImage>,
+    pub(crate) temporary: Arc<TemporaryQueues>,
+}
+
+impl Messaging {
+    /// Returns the current topology. The result is the same `Rc` until something changes, so callers can cache what
+    /// they derive from it.
+    pub fn topology(&self) -> Rc<Topology> {
+        let mut cached = self.topology.borrow_mut();
+        let is_current = |topology: &&Rc<Topology>| {
+            topology.image.version() == self.context.shard.image_version()
+                && Arc::ptr_eq(&topology.temporary, &self.temporary.queues.borrow())
+        };
+        if let Some(topology) = cached.as_ref().filter(is_current) {
+            return Rc::clone(topology);
+        }
+        let temporary = Arc::clone(&self.temporary.queues.borrow());
+        Rc::clone(cached.insert(Rc::new(Topology { image: self.context.shard.image(), temporary })))
+    }
+
+    /// Waits for the next change to the topology.
+    pub async fn topology_changed(&self) {
+        let shard = &self.context.shard;
+        select(
+            pin!(shard.wait_for_image(shard.image_version() + 1)),
+            pin!(self.temporary.changed.notified()),
+        )
+        .await;
+    }
+}
+
+impl Topology {
+    /// Returns a virtual host.
+    pub fn vhost(&self, name: &str) -> Option<&Arc<Vhost>> {
+        self.image.messaging().vhost(name)
+    }
+
+    /// Returns an exchange.
+    pub fn exchange(&self, vhost: &str, name: &str) -> Option<&Arc<Exchange>> {
+        self.vhost(vhost)?.exchanges.get(name)
+    }
+
+    /// Returns a queue. A stored queue hides a temporary one with its name.
+    pub fn queue(&self, vhost: &str, name: &str) -> Option<&Arc<QueueDefinition>> {
+        self.vhost(vhost)?.queues.get(name).or_else(|| self.temporary.queue(vhost, name))
+    }
+
+    /// Returns the queue with this ID.
+    pub fn queue_by_id(&self, id: &Uuid) -> Option<&Arc<QueueDefinition>> {
+        self.image.messaging().queue_by_id(id).or_else(|| self.temporary.queue_by_id(id))
+    }
+
+    /// Returns the stored queues of a virtual host, followed by its temporary queues.
+    pub fn queues<'a>(&'a self, vhost: &'a Vhost) -> impl Iterator<Item = &'a Arc<QueueDefinition>> {
+        vhost.queues.values().chain(self.temporary.queues(&vhost.name))
+    }
+
+    /// Returns the stored bindings of a virtual host, followed by those of its temporary queues.
+    pub fn bindings<'a>(&'a self, vhost: &'a Vhost) -> impl Iterator<Item = &'a Bindings> {
+        [&vhost.bindings].into_iter().chain(self.temporary.bindings(&vhost.name))
+    }
+
+    /// Returns the parts of a queue. There are none if the topic of its `x-source` was deleted.
+    pub fn parts_of(&self, queue: &QueueDefinition) -> impl ExactSizeIterator<Item = QueuePart> + use<> {
+        let partitions =
+            |id: Uuid| self.image.topic_by_id(&id).map_or(0, |topic| topic.partitions.len() as i32);
+        let id = queue.id.0;
+        (0..queue.topic().map_or(1, partitions)).map(move |partition| QueuePart { queue: id, partition })
+    }
+
+    /// Returns the host of a part, or `None` if the queue does not exist or its partition has no live leader.
+    pub fn host_of(&self, part: QueuePart) -> Option<HostLocation> {
+        match self.queue_by_id(&Uuid(part.queue))?.storage {
+            QueueStorage::Temporary { node, shard, .. } => {
+                Some(HostLocation { address: ShardAddress::new(node, shard), epoch: 0 })
+            }
+            QueueStorage::Topic(topic) | QueueStorage::Source(topic) => {
+                let partition = self.image.topic_by_id(&topic)?.partition(part.partition)?;
+                let leader = self.image.live_leader(partition)?;
+                let address = ShardAddress::new(leader.node, self.image.shard_of(leader));
+                Some(HostLocation { address, epoch: partition.leader_epoch.0 })
+            }
+        }
+    }
+}
