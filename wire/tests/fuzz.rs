@@ -142,6 +142,7 @@ fn decoding_never_panics_or_over_allocates() {
     for_each_api!(each);
     // The list omits these, because the reference codec of the other tests lacks them.
     each!(describe_record DescribeRecordRequest DescribeRecordResponse);
+    each!(management ManagementRequest ManagementResponse);
     each!(query_records QueryRecordsRequest QueryRecordsResponse);
     each!(streams_group_describe StreamsGroupDescribeRequest StreamsGroupDescribeResponse);
     each!(streams_group_heartbeat StreamsGroupHeartbeatRequest StreamsGroupHeartbeatResponse);

@@ -141,6 +141,7 @@ api_keys! {
     DeleteShareGroupOffsets = 92, flexible 0+;
     QueryRecords = 10000, flexible 0+;
     DescribeRecord = 10001, flexible 0+;
+    Management = 10002, flexible 0+;
 }
 
 /// The error for an API key that neither Kafka 4.3.1 nor Corelane defines.

@@ -82,6 +82,7 @@ pub mod list_groups;
 pub mod list_offsets;
 pub mod list_partition_reassignments;
 pub mod list_transactions;
+pub mod management;
 pub mod marker;
 pub mod metadata;
 pub mod offset_commit;
