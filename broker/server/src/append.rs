@@ -11,6 +11,7 @@ pub mod call;
 mod errors;
 mod in_flight;
 mod in_order;
+pub mod local;
 mod pending;
 mod remote;
 mod result;

@@ -53,6 +53,11 @@ impl DecodedBatch {
         RecordViews::new(&self.header, &self.records)
     }
 
+    /// Returns the buffer from which [`Self::records`] borrows. A clone of it does not hold the permit.
+    pub fn buffer(&self) -> &Bytes {
+        &self.records
+    }
+
     /// Returns the uncompressed size of the records.
     pub fn records_bytes(&self) -> usize {
         self.records.len()

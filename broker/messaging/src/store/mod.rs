@@ -4,6 +4,7 @@
 //! sends dead letters. It knows nothing about prefetch limits or about which consumer is served next.
 #![allow(missing_docs, reason = "the rkyv derives generate undocumented types")]
 
+mod append;
 mod log;
 mod memory;
 mod stream;

@@ -21,7 +21,7 @@ mod leader_call;
 pub(crate) mod lifecycle;
 pub mod metrics;
 mod owner;
-mod reader;
+pub mod reader;
 pub(crate) mod record_state;
 mod registration;
 pub mod sessions;

@@ -19,36 +19,39 @@ use wire::kafka::record_batch::{Batch, BatchError, Batches};
 
 /// A batch of the log.
 #[derive(Clone)]
-pub(super) struct ReadBatch {
-    pub(super) batch: Batch,
+pub struct ReadBatch {
+    /// The batch, which may be compressed.
+    pub batch: Batch,
     /// Whether consumers may see its records. Markers, empty batches and aborted batches are not deliverable.
-    pub(super) is_deliverable: bool,
+    pub is_deliverable: bool,
     /// Where the batch can be read again, if that is known.
-    pub(super) position: Option<ReadPosition>,
+    pub position: Option<ReadPosition>,
 }
 
 /// Reads batches, and keeps those of the last read for further calls.
-pub(super) struct Reader<'a> {
+pub struct Reader<'a> {
     partition: &'a Partition,
     isolation: Isolation,
     client: ClientKey,
-    pub(super) filter: Option<Filter>,
+    /// The filter that records must match.
+    pub filter: Option<Filter>,
     /// The offset that the last read started at.
     from: i64,
     batches: Vec<ReadBatch>,
     /// The number of reads so far.
-    pub(super) reads: usize,
+    pub reads: usize,
     /// The size of all reads so far.
-    pub(super) bytes_read: usize,
+    pub bytes_read: usize,
 }
 
 impl ReadBatch {
-    pub(super) fn offsets(&self) -> Range<i64> {
+    /// Returns the offsets that the batch covers.
+    pub fn offsets(&self) -> Range<i64> {
         self.batch.header.base_offset..self.batch.header.next_offset()
     }
 
     /// Decodes the records. If the batch is malformed, the last item is an error.
-    pub(super) fn records(&self) -> impl Iterator<Item = Result<Record, BatchError>> {
+    pub fn records(&self) -> impl Iterator<Item = Result<Record, BatchError>> {
         let records = Records::new(&self.batch, DECOMPRESSED_BATCH_BYTES_MAX);
         let error = records.as_ref().err().cloned().map(Err);
         records.into_iter().flatten().chain(error)
@@ -57,7 +60,7 @@ impl ReadBatch {
 
 impl<'a> Reader<'a> {
     /// Creates a reader without a filter.
-    pub(super) fn new(partition: &'a Partition, isolation: Isolation, client: ClientKey) -> Self {
+    pub fn new(partition: &'a Partition, isolation: Isolation, client: ClientKey) -> Self {
         Self {
             partition,
             isolation,
@@ -71,12 +74,12 @@ impl<'a> Reader<'a> {
     }
 
     /// Returns whether a read from `offset` may leave records out, and so may examine far more than it returns.
-    pub(super) fn may_skip_from(&self, offset: i64) -> bool {
+    pub fn may_skip_from(&self, offset: i64) -> bool {
         self.filter.is_some() || self.partition.has_flagged_batches_from(offset)
     }
 
     /// Returns the first batch that ends after `offset`, if the last read included it.
-    pub(super) fn cached(&self, offset: i64) -> Option<ReadBatch> {
+    pub fn cached(&self, offset: i64) -> Option<ReadBatch> {
         let index = self.batches.partition_point(|read| read.offsets().end <= offset);
         self.batches.get(index).filter(|_| offset >= self.from).cloned()
     }
@@ -86,11 +89,7 @@ impl<'a> Reader<'a> {
     ///
     /// # Errors
     /// Fails with `OFFSET_OUT_OF_RANGE` if the offset was deleted, and otherwise like a fetch.
-    pub(super) async fn batch_at(
-        &mut self,
-        offset: i64,
-        bytes_max: usize,
-    ) -> Result<Option<ReadBatch>, ErrorCode> {
+    pub async fn batch_at(&mut self, offset: i64, bytes_max: usize) -> Result<Option<ReadBatch>, ErrorCode> {
         if let Some(cached) = self.cached(offset) {
             return Ok(Some(cached));
         }

@@ -5,26 +5,20 @@
 //! comes from no client, so its contents are not compared with those of the original.
 
 use std::rc::Rc;
-use std::time::Duration;
 
 use broker_model::config::topic_config::TopicConfig;
-use broker_shard::partition::{AppendOptions, Partition};
+use broker_shard::PartitionId;
+use broker_shard::partition::Partition;
 use broker_shard::queues::{QueueRequest, QueueResponse};
 use broker_shard::validate::{self, PreparedBatch, Rejection, ValidationDepth};
-use broker_shard::{Acks, PartitionId};
 use bytes::Bytes;
 use reactor::resource::ClientKey;
-use storage::{Purpose, Weight};
 use wire::kafka::ErrorCode;
 
 use super::leader_call::call_leader;
+use crate::append::local::{self, APPEND_TIMEOUT};
 use crate::append::record_append_metrics;
 use crate::context::Context;
-
-/// How long the target's leader works on one attempt.
-const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
-/// The size above which a batch waits behind the appends of light producers.
-const LIGHT_BATCH_BYTES_MAX: usize = 64 << 10;
 
 /// Makes one attempt, of a few seconds at most, to append `batch` with `acks=all`.
 ///
@@ -52,10 +46,8 @@ pub(super) async fn serve(context: &Context, target: PartitionId, batch: Bytes) 
 }
 
 async fn append(context: &Context, partition: &Partition, batch: Bytes) -> Result<(), ErrorCode> {
-    let weight = if batch.len() <= LIGHT_BATCH_BYTES_MAX { Weight::Light } else { Weight::Heavy };
+    let options = local::options(batch.len(), ClientKey::UNKNOWN);
     let batch = prepare(context, partition, batch).await.map_err(|rejection| rejection.code)?;
-    let options =
-        AppendOptions { client_key: ClientKey::UNKNOWN, weight, acks: Acks::All, purpose: Purpose::Data };
     if let Some(appended) = partition.append_once(&batch, options).await.map_err(|error| error.code())? {
         record_append_metrics(context, partition, &batch, appended);
     }

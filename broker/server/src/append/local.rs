@@ -1,0 +1,95 @@
+//! Appends a batch that the broker has built to a partition that this shard leads, with `acks=all`.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use broker_model::config::log::{CompressionType, TimestampType};
+use broker_shard::Acks;
+use broker_shard::error_codes::AppendError;
+use broker_shard::partition::{AppendHandle, AppendOptions, Partition};
+use broker_shard::validate::PreparedBatch;
+use bytes::Bytes;
+use reactor::resource::ClientKey;
+use storage::{Purpose, StageError, Weight};
+use wire::kafka::ErrorCode;
+use wire::kafka::record_batch::single_batch;
+
+use super::record_append_metrics;
+use crate::context::Context;
+use crate::queue::transfer;
+use crate::timers::produce;
+
+/// How long one attempt may take.
+pub const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
+/// The size above which a batch waits behind the appends of light producers.
+const LIGHT_BATCH_BYTES_MAX: usize = 64 << 10;
+
+/// The reason why a batch is not known to be committed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum LocalAppendError {
+    /// The disk has no room for the batch, which was not appended.
+    #[error("the disk is full")]
+    DiskFull,
+    /// The error that a Kafka producer would get.
+    #[error("the append failed with {0}")]
+    Other(ErrorCode),
+}
+
+/// Appends an uncompressed batch, and waits until it is committed or [`APPEND_TIMEOUT`] has passed.
+///
+/// The topic's settings apply, including delays and deduplication, but not its size limit. If the batch has a
+/// producer ID, a repetition is recognized by its sequence numbers, and succeeds once its original is committed.
+pub async fn append(
+    context: &Rc<Context>,
+    partition: &Rc<Partition>,
+    batch: Bytes,
+    client: ClientKey,
+) -> Result<AppendHandle, LocalAppendError> {
+    let attempt = async {
+        let batch = prepare(context, partition, batch).await?;
+        let options = options(batch.bytes.len(), client);
+        let staged = match produce::append(context, partition, &batch, options).await {
+            Ok(staged) => staged,
+            Err(error) => return Err(partition.resolve_error(error, &mut 1).await.into()),
+        };
+        record_append_metrics(context, partition, &batch, staged);
+        partition.wait_for_acks(staged).await?;
+        Ok(staged)
+    };
+    let timed_out = Err(LocalAppendError::Other(ErrorCode::RequestTimedOut));
+    reactor::timeout(APPEND_TIMEOUT, attempt).await.unwrap_or(timed_out)
+}
+
+/// Returns the options for a batch of `batch_bytes` bytes that the broker has built.
+pub(crate) fn options(batch_bytes: usize, client_key: ClientKey) -> AppendOptions {
+    let weight = if batch_bytes <= LIGHT_BATCH_BYTES_MAX { Weight::Light } else { Weight::Heavy };
+    AppendOptions { client_key, weight, acks: Acks::All, purpose: Purpose::Data }
+}
+
+/// Validates a batch only if the topic has a setting that depends on its records, or that changes it.
+async fn prepare(
+    context: &Context,
+    partition: &Partition,
+    batch: Bytes,
+) -> Result<PreparedBatch, LocalAppendError> {
+    let config = partition.config();
+    let is_stored_unchanged = !config.hides_records()
+        && !config.is_compacted()
+        && config.timestamp_type == TimestampType::CreateTime
+        && matches!(config.compression_type, CompressionType::Producer | CompressionType::Uncompressed);
+    if is_stored_unchanged {
+        let batch = single_batch(&batch).map_err(|_| LocalAppendError::Other(ErrorCode::CorruptMessage))?;
+        return Ok(PreparedBatch::internal(batch.bytes, batch.header));
+    }
+    let prepared = Box::pin(transfer::prepare(context, partition, batch)).await;
+    prepared.map_err(|rejection| LocalAppendError::Other(rejection.code))
+}
+
+impl From<AppendError> for LocalAppendError {
+    fn from(error: AppendError) -> Self {
+        match error {
+            AppendError::LowInodes | AppendError::Stage(StageError::NoSpace) => Self::DiskFull,
+            error => Self::Other(error.code()),
+        }
+    }
+}
