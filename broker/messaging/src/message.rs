@@ -10,17 +10,47 @@
 //! | headers `x-priority`, `x-expiration`, `x-delay` | the priority level, time to live and delay, if they apply |
 //! | other headers | the message's own headers with a string, number or Boolean value, as text |
 //!
-//! A record without the header `amqp` comes from a Kafka producer. Its headers become string headers.
+//! The other headers are copies for Kafka consumers and filters, and AMQP consumers never see them. They exclude names
+//! that start with `amqp` or that the broker acts on, and their number and size are limited.
+//!
+//! A record without a valid header `amqp` comes from a Kafka producer, and is delivered as a persistent message:
+//!
+//! | part of the record | part of the message |
+//! |---|---|
+//! | value | the body, which is empty for a null value |
+//! | key | the header `x-message-group` |
+//! | timestamp | the property `timestamp`, in seconds |
+//! | header `content-type` | the property `content_type` |
+//! | other headers | strings if they are UTF-8, and otherwise byte arrays, as far as they fit into a frame |
 #![allow(missing_docs, reason = "the rkyv derives generate undocumented types")]
+
+use std::fmt::{self, Write as _};
+use std::ops::Range;
 
 use broker_model::metadata::messaging::queue::QueueDefinition;
 use bytes::Bytes;
 use rkyv::{Archive, Deserialize, Serialize};
-use wire::amqp::Table;
-use wire::amqp::properties::Properties;
+use smallvec::SmallVec;
+use wire::amqp::properties::{self, Properties};
+use wire::amqp::table::{self, ValueView};
+use wire::amqp::{Table, Value};
 use wire::kafka::Str;
-use wire::kafka::batch_builder::BatchBuilder;
+use wire::kafka::batch_builder::{BatchBuilder, NewRecord};
 use wire::kafka::record_view::RecordView;
+use wire::kafka::reserved_headers::{self, ReservedHeaders};
+
+use crate::limits::{
+    CONVERTED_HEADERS_BYTES_MAX, COPIED_HEADERS_BYTES_MAX, COPIED_HEADERS_MAX, DELAY_MS_MAX,
+    STORED_PROPERTIES_BYTES_MAX,
+};
+
+const PROPERTIES_HEADER: &str = "amqp";
+const EXCHANGE_HEADER: &str = "amqp.exchange";
+const ROUTING_KEY_HEADER: &str = "amqp.key";
+const PRIORITY_HEADER: &str = "x-priority";
+const EXPIRATION_HEADER: &str = "x-expiration";
+const GROUP_HEADER: &str = "x-message-group";
+const CONTENT_TYPE_HEADER: &str = "content-type";
 
 /// A message. Its parts are usually slices of a larger buffer, which they keep alive.
 #[derive(Archive, Serialize, Deserialize, Debug, Clone, Default, PartialEq, Eq)]
@@ -59,7 +89,10 @@ impl Message {
     /// Returns a copy that keeps no larger buffer alive.
     #[must_use]
     pub fn detached(&self) -> Self {
-        todo!()
+        let parts = [&self.exchange, &self.routing_key, &self.properties, &self.body].map(|part| &part[..]);
+        let mut copy = Bytes::from(parts.concat());
+        let [exchange, routing_key, properties, body] = parts.map(|part| copy.split_to(part.len()));
+        Self { exchange, routing_key, properties, body }
     }
 
     /// Changes the headers, and encodes the properties again.
@@ -72,14 +105,169 @@ impl Message {
         self.properties = encoded.into();
     }
 
+    /// Returns the delay that the header `x-delay` asks for. As in RabbitMQ, a value that is not a positive number or
+    /// that is too large means no delay.
+    pub(crate) fn delay_ms(&self) -> Option<i64> {
+        let delay_ms = match self.properties().header(reserved_headers::DELAY)? {
+            ValueView::String(text) => std::str::from_utf8(text).ok()?.parse().ok()?,
+            ValueView::Scalar(Value::Float(number)) => number as i64,
+            ValueView::Scalar(Value::Double(number)) => number as i64,
+            other => other.as_integer()?,
+        };
+        (1..=DELAY_MS_MAX).contains(&delay_ms).then_some(delay_ms)
+    }
+
     /// Appends the message to a batch for `queue`.
-    pub(crate) fn push_to(&self, _batch: &mut BatchBuilder, _queue: &QueueDefinition, _timestamp_ms: i64) {
-        todo!()
+    pub(crate) fn push_to(&self, batch: &mut BatchBuilder, queue: &QueueDefinition, timestamp_ms: i64) {
+        let properties = self.properties();
+        let mut numbers = Numbers::default();
+        let mut texts = SmallVec::<[(&str, Text<'_>); 12]>::new();
+        if queue.is_delay_queue {
+            // The time to live starts only in the queue to which the message is routed after its delay.
+            texts.extend(self.delay_ms().map(|delay_ms| (reserved_headers::DELAY, numbers.add(delay_ms))));
+        } else {
+            let level = queue.priority_level(properties.priority);
+            texts.extend((level > 0).then(|| (PRIORITY_HEADER, numbers.add(level))));
+            texts.extend(properties.expiration.map(|text| (EXPIRATION_HEADER, Text::Borrowed(text))));
+        }
+        let (mut key, mut bytes_left) = (None, COPIED_HEADERS_BYTES_MAX);
+        for (name, value) in table::entries(properties.headers.unwrap_or_default()) {
+            if name == GROUP_HEADER.as_bytes() && key.is_none() {
+                key = numbers.text_of(&value);
+            }
+            if texts.len() < COPIED_HEADERS_MAX
+                && let Ok(name) = std::str::from_utf8(name)
+                && is_copied(name)
+                && let Some(text) = numbers.text_of(&value)
+                && let Some(rest) = bytes_left.checked_sub(name.len() + numbers.get(&text).len())
+            {
+                bytes_left = rest;
+                texts.push((name, text));
+            }
+        }
+
+        let encoded = if self.properties.is_empty() { properties::NONE } else { &self.properties };
+        let mut headers = SmallVec::<[(&str, Option<&[u8]>); 16]>::new();
+        headers.push((PROPERTIES_HEADER, Some(encoded)));
+        headers.push((EXCHANGE_HEADER, Some(&self.exchange)));
+        headers.push((ROUTING_KEY_HEADER, Some(&self.routing_key)));
+        headers.extend(texts.iter().map(|(name, text)| (*name, Some(numbers.get(text)))));
+        let key = key.as_ref().map(|key| numbers.get(key));
+        batch.push(&NewRecord { timestamp: timestamp_ms, key, value: Some(&self.body), headers: &headers });
     }
 
     /// Converts a record of `queue`, which must borrow from `buffer`. A record from a Kafka producer appears to have
     /// been published to the queue through the default exchange. Malformed `amqp` headers are ignored.
-    pub(crate) fn from_record(_record: &RecordView<'_>, _buffer: &Bytes, _queue: &QueueDefinition) -> Self {
-        todo!()
+    pub(crate) fn from_record(record: &RecordView<'_>, buffer: &Bytes, queue: &QueueDefinition) -> Self {
+        let find = |name: &str| record.headers().find(|(key, _)| *key == name.as_bytes())?.1;
+        let name = |header| Some(buffer.slice_ref(short_string(find(header)?)?.as_bytes()));
+        let body = buffer.slice_ref(record.value.unwrap_or_default());
+        let stored = find(PROPERTIES_HEADER).filter(|encoded| {
+            encoded.len() <= STORED_PROPERTIES_BYTES_MAX && Properties::parse_and_validate(encoded).is_ok()
+        });
+        let (exchange, routing_key, properties) = match stored {
+            Some(encoded) => (name(EXCHANGE_HEADER), name(ROUTING_KEY_HEADER), buffer.slice_ref(encoded)),
+            None => (None, None, properties_of_kafka_record(record)),
+        };
+        let routing_key = routing_key.unwrap_or_else(|| queue.name.as_bytes().clone());
+        Self { exchange: exchange.unwrap_or_default(), routing_key, properties, body }
     }
+}
+
+/// The value of a record header.
+enum Text<'a> {
+    Borrowed(&'a [u8]),
+    /// A part of a [`Numbers`] buffer.
+    Number(Range<usize>),
+}
+
+/// The decimal text of the numbers in the headers of one record.
+#[derive(Default)]
+struct Numbers(SmallVec<[u8; 128]>);
+
+impl Numbers {
+    fn add(&mut self, number: impl fmt::Display) -> Text<'static> {
+        let start = self.0.len();
+        // Writing to memory cannot fail.
+        let _ = write!(self, "{number}");
+        Text::Number(start..self.0.len())
+    }
+
+    fn text_of<'a>(&mut self, value: &ValueView<'a>) -> Option<Text<'a>> {
+        Some(match value {
+            ValueView::String(text) => Text::Borrowed(text),
+            ValueView::Scalar(Value::Boolean(true)) => Text::Borrowed(b"true"),
+            ValueView::Scalar(Value::Boolean(false)) => Text::Borrowed(b"false"),
+            ValueView::Scalar(Value::Float(number)) => self.add(number),
+            ValueView::Scalar(Value::Double(number)) => self.add(number),
+            ValueView::Scalar(Value::Timestamp(seconds)) => self.add(seconds),
+            other => self.add(other.as_integer()?),
+        })
+    }
+
+    fn get<'a>(&'a self, text: &Text<'a>) -> &'a [u8] {
+        match text {
+            Text::Borrowed(text) => text,
+            Text::Number(range) => &self.0[range.clone()],
+        }
+    }
+}
+
+impl fmt::Write for Numbers {
+    fn write_str(&mut self, text: &str) -> fmt::Result {
+        self.0.extend_from_slice(text.as_bytes());
+        Ok(())
+    }
+}
+
+/// Returns whether a header of a message may become a header of its record.
+fn is_copied(name: &str) -> bool {
+    matches!(ReservedHeaders::of(name.as_bytes()), ReservedHeaders::NONE | ReservedHeaders::MESSAGE_ID)
+        && !matches!(name, PRIORITY_HEADER | EXPIRATION_HEADER | reserved_headers::SENT_AT)
+        && !name.starts_with(PROPERTIES_HEADER)
+        && !name.starts_with(reserved_headers::CHECK_PREFIX)
+}
+
+/// Returns the text if AMQP can send it as a name.
+fn short_string(bytes: &[u8]) -> Option<&str> {
+    std::str::from_utf8(bytes).ok().filter(|text| u8::try_from(text.len()).is_ok())
+}
+
+fn properties_of_kafka_record(record: &RecordView<'_>) -> Bytes {
+    let (mut headers, mut content_type) = (Vec::new(), None);
+    if record.key.is_some() {
+        put_header(&mut headers, GROUP_HEADER, record.key);
+    }
+    for (name, value) in record.headers() {
+        match short_string(name) {
+            None | Some(PROPERTIES_HEADER | EXCHANGE_HEADER | ROUTING_KEY_HEADER) => {}
+            Some(GROUP_HEADER) if record.key.is_some() => {}
+            Some(CONTENT_TYPE_HEADER) if value.and_then(short_string).is_some() => content_type = value,
+            Some(name) => put_header(&mut headers, name, value),
+        }
+    }
+    let properties = Properties {
+        content_type,
+        headers: (!headers.is_empty()).then_some(&headers[..]),
+        delivery_mode: Some(properties::PERSISTENT),
+        timestamp: u64::try_from(record.timestamp).ok().map(|timestamp_ms| timestamp_ms / 1_000),
+        ..Properties::default()
+    };
+    let mut encoded = Vec::with_capacity(16 + headers.len() + content_type.map_or(0, <[u8]>::len));
+    properties.encode(&mut encoded);
+    encoded.into()
+}
+
+/// Appends an entry to an encoded table, unless the table would become too large. `name` must be a short string.
+fn put_header(table: &mut Vec<u8>, name: &str, value: Option<&[u8]>) {
+    const FRAMING_BYTES: usize = 6;
+    if table.len() + FRAMING_BYTES + name.len() + value.map_or(0, <[u8]>::len) > CONVERTED_HEADERS_BYTES_MAX {
+        return;
+    }
+    table.push(name.len() as u8);
+    table.extend_from_slice(name.as_bytes());
+    let Some(value) = value else { return table.push(b'V') };
+    table.push(if std::str::from_utf8(value).is_ok() { b'S' } else { b'x' });
+    table.extend((value.len() as u32).to_be_bytes());
+    table.extend_from_slice(value);
 }
