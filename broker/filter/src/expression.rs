@@ -4,11 +4,37 @@
 //! must bound the depth of the trees that it builds.
 
 use std::cmp::Ordering;
+use std::mem::discriminant;
+use std::sync::Arc;
 
 use wire::kafka::record_view::RecordView;
 
 use crate::pattern::Pattern;
 use crate::value::{Arithmetic, Comparison, Number, Value};
+
+/// The record or message for which an expression is evaluated.
+pub(crate) trait Subject<'a> {
+    /// Whether headers have types. If they do, text is never converted to a number or a Boolean value.
+    const IS_TYPED: bool;
+
+    /// Returns the value of a header.
+    fn header_value(&self, name: &str) -> Option<Value<'a>>;
+
+    /// Returns the subject if it is a Kafka record.
+    fn record(&self) -> Option<&RecordView<'a>>;
+}
+
+impl<'a> Subject<'a> for RecordView<'a> {
+    const IS_TYPED: bool = false;
+
+    fn header_value(&self, name: &str) -> Option<Value<'a>> {
+        self.header(name).map(Value::Text)
+    }
+
+    fn record(&self) -> Option<&Self> {
+        Some(self)
+    }
+}
 
 /// An expression that is true, false or unknown.
 #[derive(Debug)]
@@ -41,6 +67,8 @@ pub(crate) enum Operand {
     /// The size of the value in bytes.
     Size,
     Arithmetic(Box<Self>, Arithmetic, Box<Self>),
+    /// The truth value of a condition.
+    Truth(Arc<Condition>),
 }
 
 impl Condition {
@@ -50,35 +78,41 @@ impl Condition {
         Self::InTexts(operand, texts)
     }
 
-    /// Returns the truth value for `record`, or `None` if it is unknown.
-    pub(crate) fn evaluate(&self, record: &RecordView<'_>) -> Option<bool> {
+    /// Returns the truth value for `subject`, or `None` if it is unknown.
+    pub(crate) fn evaluate<'a, S: Subject<'a>>(&'a self, subject: &S) -> Option<bool> {
         match self {
             Self::Constant(value) => Some(*value),
-            Self::Not(condition) => condition.evaluate(record).map(|value| !value),
-            Self::And(conditions) => Self::combine(conditions, false, record),
-            Self::Or(conditions) => Self::combine(conditions, true, record),
+            Self::Not(condition) => condition.evaluate(subject).map(|value| !value),
+            Self::And(conditions) => Self::combine(conditions, false, subject),
+            Self::Or(conditions) => Self::combine(conditions, true, subject),
             Self::Compare(left, operator, right) => {
-                operator.apply(left.evaluate(record)?, right.evaluate(record)?)
+                let (left, right) = (left.evaluate(subject)?, right.evaluate(subject)?);
+                if S::IS_TYPED && discriminant(&left) != discriminant(&right) {
+                    return Some(*operator == Comparison::NotEqual);
+                }
+                operator.apply(left, right)
             }
-            Self::IsNull(operand) => Some(operand.evaluate(record).is_none()),
+            Self::IsNull(operand) => Some(operand.evaluate(subject).is_none()),
             Self::InTexts(operand, texts) => {
-                let value = operand.evaluate(record)?.text()?;
+                let Some(value) = operand.evaluate(subject)?.text() else {
+                    return S::IS_TYPED.then_some(false);
+                };
                 Some(texts.binary_search_by(|text| text.as_bytes().cmp(value)).is_ok())
             }
             Self::InNumbers(operand, numbers) => {
-                let value = operand.evaluate(record)?.number()?;
+                let value = operand.number(subject)?;
                 Some(numbers.iter().any(|number| number.compare(value) == Some(Ordering::Equal)))
             }
-            Self::Matches(operand, pattern) => Some(pattern.matches(operand.evaluate(record)?.text()?)),
+            Self::Matches(operand, pattern) => Some(pattern.matches(operand.evaluate(subject)?.text()?)),
         }
     }
 
     /// Evaluates `AND` or `OR`. One condition with the value `decisive` decides the result, even if others are
     /// unknown.
-    fn combine(conditions: &[Self], decisive: bool, record: &RecordView<'_>) -> Option<bool> {
+    fn combine<'a>(conditions: &'a [Self], decisive: bool, subject: &impl Subject<'a>) -> Option<bool> {
         let mut result = Some(!decisive);
         for condition in conditions {
-            match condition.evaluate(record) {
+            match condition.evaluate(subject) {
                 Some(value) if value == decisive => return Some(decisive),
                 Some(_) => {}
                 None => result = None,
@@ -89,22 +123,27 @@ impl Condition {
 }
 
 impl Operand {
-    fn evaluate<'a>(&'a self, record: &RecordView<'a>) -> Option<Value<'a>> {
+    fn evaluate<'a>(&'a self, subject: &impl Subject<'a>) -> Option<Value<'a>> {
         let integer = |value| Some(Value::Number(Number::Integer(value)));
         match self {
             Self::Text(text) => Some(Value::Text(text.as_bytes())),
             Self::Number(number) => Some(Value::Number(*number)),
             Self::Boolean(value) => Some(Value::Boolean(*value)),
-            Self::Header(name) => record.header(name).map(Value::Text),
-            Self::Key => record.key.map(Value::Text),
-            Self::Value => record.value.map(Value::Text),
-            Self::Timestamp => integer(record.timestamp),
-            Self::Offset => integer(record.offset),
-            Self::Size => integer(record.value.map_or(0, <[u8]>::len) as i64),
+            Self::Header(name) => subject.header_value(name),
+            Self::Key => subject.record()?.key.map(Value::Text),
+            Self::Value => subject.record()?.value.map(Value::Text),
+            Self::Timestamp => integer(subject.record()?.timestamp),
+            Self::Offset => integer(subject.record()?.offset),
+            Self::Size => integer(subject.record()?.value.map_or(0, <[u8]>::len) as i64),
             Self::Arithmetic(left, operator, right) => {
-                let (left, right) = (left.evaluate(record)?.number()?, right.evaluate(record)?.number()?);
+                let (left, right) = (left.number(subject)?, right.number(subject)?);
                 operator.apply(left, right).map(Value::Number)
             }
+            Self::Truth(condition) => condition.evaluate(subject).map(Value::Boolean),
         }
+    }
+
+    fn number<'a, S: Subject<'a>>(&'a self, subject: &S) -> Option<Number> {
+        self.evaluate(subject).filter(|value| !S::IS_TYPED || matches!(value, Value::Number(_)))?.number()
     }
 }

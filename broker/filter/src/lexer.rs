@@ -111,7 +111,8 @@ fn is_name_character(character: char) -> bool {
     character.is_alphanumeric() || "_$.".contains(character)
 }
 
-fn prefix_length(text: &str, accepts: impl Fn(char) -> bool) -> usize {
+/// Returns the length in bytes of the longest prefix of `text` whose characters are all accepted.
+pub(crate) fn prefix_length(text: &str, accepts: impl Fn(char) -> bool) -> usize {
     text.find(|character| !accepts(character)).unwrap_or(text.len())
 }
 

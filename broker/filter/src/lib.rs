@@ -10,13 +10,16 @@
 //! | `pattern` | `LIKE` patterns and regular expressions |
 //! | `tags` | the parser of tag expressions |
 //! | `lexer`, `parser` | the parser of SQL92 selectors |
+//! | `erlang_term`, `jms` | the parser of JMS selectors, which `rabbitmq-jms` sends as Erlang terms |
 //!
 //! Evaluation does not allocate per record and cannot fail. It depends only on the record, so every replica
 //! selects the same records.
 
 #![forbid(unsafe_code)]
 
+mod erlang_term;
 mod expression;
+mod jms;
 mod lexer;
 mod parser;
 mod pattern;
@@ -31,6 +34,7 @@ use siphasher::sip::SipHasher13;
 use wire::kafka::record_view::RecordView;
 
 use crate::expression::Condition;
+pub use crate::jms::JmsSelector;
 
 /// The length of the longest filter.
 pub const SOURCE_BYTES_MAX: usize = 4096;
@@ -40,6 +44,10 @@ pub const TERMS_MAX: usize = 64;
 pub const DEPTH_MAX: usize = 16;
 /// The size of a compiled regular expression.
 pub const REGEX_BYTES_MAX: usize = 64 << 10;
+/// The length of the longest JMS selector, as an Erlang term.
+pub const JMS_BYTES_MAX: usize = 64 << 10;
+/// The depth to which a JMS selector can be nested. Each operator in a chain such as `a OR b OR c` adds a level.
+pub const JMS_DEPTH_MAX: usize = 128;
 
 /// A parsed filter. Clones share the expression, and two filters are equal if their text is.
 #[derive(Clone)]

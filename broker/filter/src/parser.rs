@@ -23,7 +23,7 @@ use crate::pattern::{Part, Pattern};
 use crate::value::{Arithmetic, Comparison, Number};
 use crate::{DEPTH_MAX, ParseError, TERMS_MAX};
 
-const COMPARISONS: [(&str, Comparison); 7] = [
+pub(crate) const COMPARISONS: [(&str, Comparison); 7] = [
     ("=", Comparison::Equal),
     ("<>", Comparison::NotEqual),
     ("!=", Comparison::NotEqual),
@@ -32,8 +32,9 @@ const COMPARISONS: [(&str, Comparison); 7] = [
     (">", Comparison::Greater),
     (">=", Comparison::GreaterOrEqual),
 ];
-const SUM_OPERATORS: [(&str, Arithmetic); 2] = [("+", Arithmetic::Add), ("-", Arithmetic::Subtract)];
-const PRODUCT_OPERATORS: [(&str, Arithmetic); 3] =
+pub(crate) const SUM_OPERATORS: [(&str, Arithmetic); 2] =
+    [("+", Arithmetic::Add), ("-", Arithmetic::Subtract)];
+pub(crate) const PRODUCT_OPERATORS: [(&str, Arithmetic); 3] =
     [("*", Arithmetic::Multiply), ("/", Arithmetic::Divide), ("%", Arithmetic::Remainder)];
 const FIELDS: [(&str, Operand); 5] = [
     ("$key", Operand::Key),
@@ -435,7 +436,7 @@ fn type_of(operand: &Operand) -> Option<Type> {
     match operand {
         Operand::Header(_) | Operand::Key | Operand::Value => None,
         Operand::Text(_) => Some(Type::Text),
-        Operand::Boolean(_) => Some(Type::Boolean),
+        Operand::Boolean(_) | Operand::Truth(_) => Some(Type::Boolean),
         Operand::Number(_)
         | Operand::Timestamp
         | Operand::Offset

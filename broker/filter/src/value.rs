@@ -82,7 +82,8 @@ impl Number {
         }
     }
 
-    fn finite(value: f64) -> Option<Self> {
+    /// Returns `value` as a number, unless it is infinite or NaN.
+    pub(crate) fn finite(value: f64) -> Option<Self> {
         value.is_finite().then_some(Self::Float(value))
     }
 

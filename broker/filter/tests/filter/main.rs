@@ -2,6 +2,7 @@
 
 mod errors;
 mod evaluation;
+mod jms;
 mod random;
 
 use broker_filter::Filter;

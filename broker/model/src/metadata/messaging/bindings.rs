@@ -1,11 +1,25 @@
 //! Bindings, indexed for routing.
 
+mod headers;
+#[cfg(test)]
+mod tests;
+mod topic;
+
 use std::sync::Arc;
 
-use wire::amqp::{Exception, Table};
+use broker_filter::JmsSelector;
+use rpds::RedBlackTreeMapSync;
+use wire::amqp::{Exception, ReplyCode, Table, Value};
 use wire::kafka::Str;
 
+use self::headers::HeaderMatch;
+use self::topic::PatternTrie;
 use super::exchange::ExchangeKind;
+
+/// The length of the longest routing key of a binding. It also bounds the depth of the trie of patterns.
+const ROUTING_KEY_BYTES_MAX: usize = 255;
+/// The argument that holds the selector of a binding from an `x-jms-topic` exchange.
+const JMS_SELECTOR: &str = "rjms_erlang_selector";
 
 /// The target of a binding, by name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -16,7 +30,7 @@ pub enum Destination {
     Exchange(Str),
 }
 
-/// A binding. The order of its arguments does not distinguish it from another.
+/// A binding. Neither the order of its arguments nor the width of their integers distinguishes it from another.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Binding {
     /// The name of the exchange whose messages it matches.
@@ -29,61 +43,221 @@ pub struct Binding {
     pub arguments: Table,
 }
 
+/// The bindings of one virtual host. Clones share their contents, and a change copies only what it touches.
+#[derive(Debug, Clone, Default)]
+pub struct Bindings {
+    by_source: Map<Str, Source>,
+    by_destination: Map<Destination, Set>,
+    count: usize,
+}
+
+type Map<K, V> = RedBlackTreeMapSync<K, V>;
+type Set = Map<Arc<Identity>, Arc<Entry>>;
+
+/// The canonical form of a binding, by which bindings are compared and ordered.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Identity {
+    destination: Destination,
+    routing_key: Str,
+    arguments: Vec<u8>,
+    source: Str,
+}
+
+#[derive(Debug)]
+struct Entry {
+    binding: Arc<Binding>,
+    rule: Rule,
+}
+
+/// The messages that a binding matches.
+#[derive(Debug)]
+enum Rule {
+    EqualKey,
+    Pattern,
+    Always,
+    Never,
+    Headers(HeaderMatch),
+    Selector(JmsSelector),
+}
+
+/// The bindings of one exchange. Each is in `all`, and in the one index that suits its rule.
+#[derive(Debug, Clone, Default)]
+struct Source {
+    all: Set,
+    by_key: Map<Str, Set>,
+    by_pattern: PatternTrie,
+    /// The bindings that are tested one by one.
+    scanned: Set,
+}
+
 impl Binding {
     /// Checks the arguments that an exchange of this kind interprets, such as `x-match`.
-    pub fn validate(&self, _kind: ExchangeKind) -> Result<(), Exception> {
-        todo!()
+    pub fn validate(&self, kind: ExchangeKind) -> Result<(), Exception> {
+        self.rule(kind).map(drop)
+    }
+
+    fn rule(&self, kind: ExchangeKind) -> Result<Rule, Exception> {
+        let rule = match kind {
+            _ if self.routing_key.len() > ROUTING_KEY_BYTES_MAX => {
+                Err(format!("a routing key can have at most {ROUTING_KEY_BYTES_MAX} bytes"))
+            }
+            ExchangeKind::Direct => Ok(Rule::EqualKey),
+            ExchangeKind::Fanout => Ok(Rule::Always),
+            ExchangeKind::Topic => Ok(Rule::Pattern),
+            ExchangeKind::Headers => HeaderMatch::parse(&self.arguments).map(Rule::Headers),
+            ExchangeKind::JmsTopic => match self.arguments.get(JMS_SELECTOR).and_then(Value::as_str) {
+                Some(selector) => JmsSelector::parse(selector)
+                    .map(Rule::Selector)
+                    .map_err(|error| format!("cannot parse selector {error}")),
+                None => Ok(Rule::Never),
+            },
+        };
+        rule.map_err(|reason| ReplyCode::PreconditionFailed.because(reason))
+    }
+
+    fn identity(&self) -> Identity {
+        let mut arguments = self.arguments.clone();
+        arguments.0.sort_by(|(left, _), (right, _)| left.cmp(right));
+        for (_, value) in &mut arguments.0 {
+            if let Some(integer) = value.as_integer() {
+                *value = Value::Long(integer);
+            }
+        }
+        Identity {
+            destination: self.destination.clone(),
+            routing_key: self.routing_key.clone(),
+            arguments: arguments.to_bytes(),
+            source: self.source.clone(),
+        }
     }
 }
 
-/// The bindings of one virtual host. Clones share their contents, and a change copies only what it touches.
-#[derive(Debug, Clone, Default)]
-pub struct Bindings {}
-
 impl Bindings {
     /// Adds a binding whose source has this kind, unless it exists. An invalid one matches nothing.
-    pub fn insert(&mut self, _kind: ExchangeKind, _binding: Arc<Binding>) {
-        todo!()
+    pub fn insert(&mut self, kind: ExchangeKind, binding: Arc<Binding>) {
+        let identity = Arc::new(binding.identity());
+        if self.entry(&identity).is_none() {
+            let entry = Arc::new(Entry { rule: binding.rule(kind).unwrap_or(Rule::Never), binding });
+            self.edit_sets(&entry, &|set| set.insert_mut(Arc::clone(&identity), Arc::clone(&entry)));
+            self.count += 1;
+        }
     }
 
     /// Removes a binding, if it exists.
-    pub fn remove(&mut self, _binding: &Binding) {
-        todo!()
+    pub fn remove(&mut self, binding: &Binding) {
+        let identity = binding.identity();
+        if let Some(entry) = self.entry(&identity).cloned() {
+            self.edit_sets(&entry, &|set| {
+                assert!(set.remove_mut(&identity), "a binding is in all its indexes");
+            });
+            self.count -= 1;
+        }
     }
 
     /// Returns whether the binding exists.
-    pub fn contains(&self, _binding: &Binding) -> bool {
-        todo!()
+    pub fn contains(&self, binding: &Binding) -> bool {
+        self.entry(&binding.identity()).is_some()
     }
 
     /// Returns the number of bindings.
     pub fn count(&self) -> usize {
-        todo!()
+        self.count
     }
 
     /// Returns all bindings, ordered by source.
     pub fn all(&self) -> impl Iterator<Item = &Arc<Binding>> {
-        std::iter::empty()
+        self.by_source.values().flat_map(|source| members(&source.all))
     }
 
     /// Returns the bindings whose source is this exchange.
-    pub fn with_source(&self, _exchange: &str) -> impl Iterator<Item = &Arc<Binding>> {
-        std::iter::empty()
+    pub fn with_source<'a>(&'a self, exchange: &str) -> impl Iterator<Item = &'a Arc<Binding>> + use<'a> {
+        self.by_source.get(exchange).into_iter().flat_map(|source| members(&source.all))
     }
 
     /// Returns the bindings to a destination.
-    pub fn with_destination(&self, _destination: &Destination) -> impl Iterator<Item = &Arc<Binding>> {
-        std::iter::empty()
+    pub fn with_destination<'a>(
+        &'a self,
+        destination: &Destination,
+    ) -> impl Iterator<Item = &'a Arc<Binding>> + use<'a> {
+        self.by_destination.get(destination).into_iter().flat_map(members)
     }
 
     /// Calls `found` for each binding of an exchange that matches a routing key and an encoded table of headers.
     pub fn route<'a>(
         &'a self,
-        _exchange: &str,
-        _routing_key: &str,
-        _headers: &[u8],
-        _found: &mut dyn FnMut(&'a Destination),
+        exchange: &str,
+        routing_key: &str,
+        headers: &[u8],
+        found: &mut dyn FnMut(&'a Destination),
     ) {
-        todo!()
+        let Some(source) = self.by_source.get(exchange) else { return };
+        let mut visit = |set: &'a Set| {
+            // Creating an iterator allocates.
+            if !set.is_empty() {
+                for entry in set.values().filter(|entry| entry.rule.accepts(headers)) {
+                    found(&entry.binding.destination);
+                }
+            }
+        };
+        if let Some(set) = source.by_key.get(routing_key) {
+            visit(set);
+        }
+        source.by_pattern.find(routing_key, &mut visit);
+        visit(&source.scanned);
+    }
+
+    fn entry(&self, identity: &Identity) -> Option<&Arc<Entry>> {
+        self.by_source.get(&identity.source)?.all.get(identity)
+    }
+
+    /// Applies `edit` to every set to which an entry belongs.
+    fn edit_sets(&mut self, entry: &Entry, edit: &dyn Fn(&mut Set)) {
+        let Binding { source, destination, routing_key, .. } = &*entry.binding;
+        edit_value(&mut self.by_destination, destination, Set::is_empty, edit);
+        let edit_source = |source: &mut Source| {
+            edit(&mut source.all);
+            match entry.rule {
+                Rule::EqualKey => edit_value(&mut source.by_key, routing_key, Set::is_empty, edit),
+                Rule::Pattern => source.by_pattern.edit(routing_key, edit),
+                Rule::Always | Rule::Never | Rule::Headers(_) | Rule::Selector(_) => {
+                    edit(&mut source.scanned);
+                }
+            }
+        };
+        edit_value(&mut self.by_source, source, |source| source.all.is_empty(), edit_source);
+    }
+}
+
+impl Rule {
+    /// Returns whether a message that the index has selected by its routing key also has suitable headers.
+    fn accepts(&self, headers: &[u8]) -> bool {
+        match self {
+            Self::EqualKey | Self::Pattern | Self::Always => true,
+            Self::Never => false,
+            Self::Headers(rule) => rule.matches(headers),
+            Self::Selector(selector) => selector.matches(headers),
+        }
+    }
+}
+
+fn members(set: &Set) -> impl Iterator<Item = &Arc<Binding>> {
+    set.values().map(|entry| &entry.binding)
+}
+
+/// Edits a value of a map in which empty values are absent.
+fn edit_value<K: Ord + Clone, V: Clone + Default>(
+    map: &mut Map<K, V>,
+    key: &K,
+    is_empty: fn(&V) -> bool,
+    edit: impl FnOnce(&mut V),
+) {
+    if !map.contains_key(key) {
+        map.insert_mut(key.clone(), V::default());
+    }
+    if let Some(value) = map.get_mut(key) {
+        edit(value);
+        if is_empty(value) {
+            map.remove_mut(key);
+        }
     }
 }
