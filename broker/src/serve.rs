@@ -18,7 +18,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::time::Instant;
 
 use broker_cli::args::ServeArgs;
-use broker_model::config::listener::{Addresses, Listener};
+use broker_model::config::listener::{Addresses, Listener, Service};
 use broker_model::config::operation::ConsoleAccess;
 use broker_model::config::{BrokerConfig, ConfigError, LoadedConfig};
 use reactor::{SyncMethod, signal};
@@ -151,7 +151,7 @@ fn check(loaded: Result<LoadedConfig, ConfigError>) -> ExitCode {
     for warning in warnings {
         print_stderr(&warning);
     }
-    for listener in &config.listeners {
+    for listener in config.kafka_listeners() {
         let (host, port) = (listener.advertised_host.as_str(), listener.advertised_port);
         if (host, port).to_socket_addrs().is_err() {
             print_stderr(&format!(
@@ -166,7 +166,11 @@ fn check(loaded: Result<LoadedConfig, ConfigError>) -> ExitCode {
         .map(|listener| {
             let (address, host, port) =
                 (listener.address, &listener.advertised_host, listener.advertised_port);
-            format!("the broker would listen on {address}, advertised as {host}:{port}")
+            if listener.protocol.service() == Service::Kafka {
+                format!("the broker would listen on {address}, advertised as {host}:{port}")
+            } else {
+                format!("the broker would listen on {address} for {}", listener.protocol.word())
+            }
         })
         .collect();
     let text = format!(

@@ -29,7 +29,7 @@ use broker_controller::{ControlPlane, ControlThread};
 use broker_kafka::net::port_probe;
 use broker_model::config::BrokerConfig;
 use broker_model::config::broker_ids::IDS_PER_NODE;
-use broker_model::config::listener::{Addresses, Listener, ListenerId, find_conflict};
+use broker_model::config::listener::{Addresses, Listener, ListenerId, Service, find_conflict};
 use broker_model::config::server::ListenMode;
 use broker_security::auth::listener_security::ListenerSecurity;
 use broker_server::net::listener;
@@ -203,7 +203,9 @@ fn listener_addresses(
     shared: SocketAddr,
     shards: u32,
 ) -> Result<Addresses, StartError> {
-    let mode = config.server.listen;
+    // Only Kafka clients can be directed to the port of a shard.
+    let is_kafka = listener.protocol.service() == Service::Kafka;
+    let mode = if is_kafka { config.server.listen } else { ListenMode::Shared };
     let no_port = || StartError::NoPorts { shared, shards };
     let advertised = SocketAddr::new(shared.ip(), listener.advertised_port);
     Addresses::new(advertised, mode, shards).ok_or_else(no_port)?;

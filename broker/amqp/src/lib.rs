@@ -13,7 +13,7 @@ pub fn spawn_acceptor(
     _messaging: &Rc<Messaging>,
     _id: ListenerId,
     _listener: Rc<TcpListener>,
-    _rate_limiter: Rc<AcceptRateLimiter>,
+    _rate_limiter: Rc<Option<AcceptRateLimiter>>,
 ) {
     todo!()
 }

@@ -210,6 +210,9 @@ pub struct ServeArgs {
     #[arg(long, value_name = "HOST:PORT")]
     #[allow(clippy::doc_markdown, reason = "the doc comment is help text")]
     pub listen: Option<String>,
+    /// Also serve these protocols; amqp listens on port 5672, and on 15672 for the management API (repeatable)
+    #[arg(long, value_name = "PROTOCOL,...")]
+    pub enable: Vec<String>,
     /// All nodes of the cluster, including this one; use the same list on every node
     #[arg(long, value_name = "HOST[:PORT],...")]
     pub cluster: Option<String>,
@@ -242,6 +245,9 @@ impl ServeArgs {
             let with_name =
                 if listen.contains("://") { listen.clone() } else { format!("PLAINTEXT://{listen}") };
             flags.push(("--listen", "listeners", with_name));
+        }
+        if !self.enable.is_empty() {
+            flags.push(("--enable", "enable", self.enable.join(",")));
         }
         Sources {
             file: self.config.clone(),
@@ -539,6 +545,8 @@ mod tests {
         assert_eq!(flags[0], ("--cores", "cores", "2".to_owned()));
         assert_eq!(flags[1], ("--data", "log.dirs", "/d".to_owned()));
         assert_eq!(flags[2], ("--listen", "listeners", "PLAINTEXT://1.2.3.4:5".to_owned()));
+        let args = Args::try_parse_from(["corelane", "--enable", "a,b", "--enable", "c"]).unwrap();
+        assert_eq!(args.serve.sources().flags, [("--enable", "enable", "a,b,c".to_owned())]);
         let args = Args::try_parse_from(["corelane", "serve", "--set", "a=b", "--set", "c=d"]).unwrap();
         assert!(matches!(args.command, Some(Command::Serve(serve)) if serve.set == ["a=b", "c=d"]));
     }

@@ -465,7 +465,7 @@ fn node_records(config: &BrokerConfig, image: &MetadataImage) -> Result<Vec<Reco
         startup_records.push(Record::Cluster { id: id.to_string() });
     }
     let endpoints: Vec<_> = config
-        .listeners
+        .kafka_listeners()
         .iter()
         .map(|listener| EndpointRecord {
             listener: listener.name.clone(),

@@ -11,6 +11,7 @@
 //! [`BrokerConfig`] holds the typed startup values, and [`running`] holds the values that can be updated
 //! dynamically.
 
+pub mod amqp;
 pub mod authorizer;
 pub mod bootstrap_user;
 pub mod broker_ids;
@@ -50,11 +51,12 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use amqp::Administrators;
 use bootstrap_user::BootstrapUser;
 use broker_ids::DIRECT_NODE_MAX;
 use definition::{Definition, InvalidValue, Kind, elements};
 use group::GroupSettings;
-use listener::{Listener, ListenerId, Protocol};
+use listener::{Listener, ListenerId, Protocol, Service};
 use log::LogSettings;
 use network::NetworkSettings;
 use operation::OperationSettings;
@@ -66,7 +68,7 @@ use transaction::TransactionSettings;
 pub use load::{LoadedConfig, Sources};
 
 /// Returns the broker setting tables with their titles, in documentation order.
-pub fn sections() -> [(&'static str, &'static [Definition]); 10] {
+pub fn sections() -> [(&'static str, &'static [Definition]); 11] {
     [
         ("Node", server::SERVER),
         ("Connections, requests and fetches", network::NETWORK),
@@ -75,6 +77,7 @@ pub fn sections() -> [(&'static str, &'static [Definition]); 10] {
         ("Topic creation and topic defaults", log::LOG),
         ("Consumer groups", group::GROUP),
         ("Queues and share groups", queue::QUEUE),
+        ("AMQP", amqp::AMQP),
         ("Transactions", transaction::TRANSACTION),
         ("Storage", store::STORE),
         ("Monitoring, console and logging", operation::OPERATION),
@@ -266,8 +269,11 @@ pub struct BrokerConfig {
     pub admin_address: Option<SocketAddr>,
     /// Per-address connection limits from `max.connections.per.ip.overrides`.
     connections_max_by_address: BTreeMap<IpAddr, i32>,
-    /// The listeners with their bind and advertised addresses. Never empty.
+    /// The listeners with their bind and advertised addresses. The [Kafka listeners](Self::kafka_listeners) come
+    /// first, and there is at least one.
     pub listeners: Vec<Listener>,
+    /// The users who may administer the broker over AMQP and the management API without any permissions.
+    pub administrators: Administrators,
     /// Cluster membership settings, or `None` for a standalone node.
     pub cluster: Option<cluster::ClusterConfig>,
     /// The SCRAM user to create at startup if the cluster has none.
@@ -352,6 +358,7 @@ impl BrokerConfig {
         Ok(Self {
             cluster,
             bootstrap_user,
+            administrators: Administrators::from_settings(&settings, &listeners).map_err(to_error)?,
             has_served: true,
             server,
             network,
@@ -380,6 +387,13 @@ impl BrokerConfig {
     pub fn max_connections_for(&self, address: IpAddr) -> i32 {
         let overridden = self.connections_max_by_address.get(&address).copied();
         overridden.unwrap_or(self.network.max_connections_per_ip)
+    }
+
+    /// Returns the listeners for Kafka clients and other nodes, which are the only ones that may be advertised.
+    /// Their indexes are their [`ListenerId`]s.
+    pub fn kafka_listeners(&self) -> &[Listener] {
+        let count = self.listeners.partition_point(|listener| listener.protocol.service() == Service::Kafka);
+        &self.listeners[..count]
     }
 
     /// Returns whether other cluster nodes may connect on the given listener. If either that listener or the
@@ -434,6 +448,53 @@ mod tests {
                 .map_err(|invalid| ConfigError(invalid.to_string()))?;
         }
         BrokerConfig::new(settings)
+    }
+
+    fn describe_listeners(pairs: &[(&str, &str)]) -> Vec<String> {
+        let describe = |listener: &Listener| {
+            format!("{} {} {}", listener.name, listener.protocol.word(), listener.address)
+        };
+        config_with(pairs).unwrap().listeners.iter().map(describe).collect()
+    }
+
+    #[test]
+    fn amqp_listeners_follow_the_kafka_listeners_and_accept_no_peers() {
+        let pairs = [
+            ("listeners", "AMQP://0.0.0.0:1,WEB://[::1]:2,PLAINTEXT://127.0.0.1:3"),
+            ("listener.security.protocol.map", "WEB:MANAGEMENTS,PLAINTEXT:PLAINTEXT"),
+            ("cluster", "127.0.0.1,127.0.0.2"),
+        ];
+        assert_eq!(
+            describe_listeners(&pairs),
+            ["PLAINTEXT PLAINTEXT 127.0.0.1:3", "AMQP AMQP 0.0.0.0:1", "WEB MANAGEMENTS [::1]:2"]
+        );
+        let config = config_with(&pairs).unwrap();
+        assert_eq!(config.kafka_listeners().len(), 1);
+        assert_eq!([0, 1, 2].map(|index| config.accepts_peers_on(ListenerId(index))), [true, false, false]);
+        assert!(config_with(&[pairs[0], pairs[1], ("inter.broker.listener.name", "AMQP")]).is_err());
+        assert!(config_with(&[("listeners", "AMQP://127.0.0.1:1")]).is_err());
+    }
+
+    #[test]
+    fn enable_adds_the_missing_listeners_like_the_first_kafka_listener() {
+        let enabled = |listeners| describe_listeners(&[("listeners", listeners), ("enable", "amqp")]);
+        assert_eq!(
+            enabled("PLAINTEXT://127.0.0.2:1")[1..],
+            ["AMQP AMQP 127.0.0.2:5672", "MANAGEMENT MANAGEMENT 127.0.0.2:15672"]
+        );
+        assert_eq!(
+            enabled("SASL_SSL://:1,PLAINTEXT://127.0.0.1:2")[2..],
+            ["AMQPS AMQPS [::]:5671", "MANAGEMENTS MANAGEMENTS [::]:15671"]
+        );
+        assert_eq!(
+            enabled("AMQPS://[::1]:2,PLAINTEXT://127.0.0.1:1")[1..],
+            ["AMQPS AMQPS [::1]:2", "MANAGEMENT MANAGEMENT 127.0.0.1:15672"]
+        );
+        let map = ("listener.security.protocol.map", "MANAGEMENT:PLAINTEXT");
+        let taken = [("listeners", "MANAGEMENT://127.0.0.1:1"), map];
+        assert_eq!(describe_listeners(&taken), ["MANAGEMENT PLAINTEXT 127.0.0.1:1"]);
+        assert!(config_with(&[taken[0], map, ("enable", "amqp")]).is_err());
+        assert!(config_with(&[("enable", "smtp")]).is_err());
     }
 
     #[test]

@@ -161,7 +161,7 @@ fn shard_setups(
     let (listening_tx, listening) = bounded(count as usize);
     let (mut setups, mut stops, mut listen) = (Vec::new(), Vec::new(), Vec::new());
     let ids = BrokerIds::new(config.server.listen);
-    let listeners = config.listeners.iter().zip(addresses);
+    let listeners = config.kafka_listeners().iter().zip(addresses);
     let brokers: Vec<Brokers> =
         listeners.map(|(listener, bound)| Brokers::new(ids, listener, bound)).collect();
     let (commit_activity, claims) = (Arc::default(), Arc::default());

@@ -73,7 +73,7 @@ pub(super) async fn join(
     (config.server.node_id, config.has_served) = (node, membership.has_served);
     // Store the ID so that `DescribeConfigs` reports it. This cannot fail, because the ID is valid.
     let _ = Arc::make_mut(&mut config.settings).set("node.id", &node.to_string(), None);
-    let endpoints = config.listeners.iter().zip(addresses).map(|(listener, bound)| EndpointRecord {
+    let endpoints = config.kafka_listeners().iter().zip(addresses).map(|(listener, bound)| EndpointRecord {
         listener: listener.name.clone(),
         host: listener.advertised_host.clone(),
         port: if listener.advertised_port == 0 { bound.shared.port() } else { listener.advertised_port },

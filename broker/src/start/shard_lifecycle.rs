@@ -18,7 +18,7 @@ use broker_kafka::handlers::KafkaProtocol;
 use broker_kafka::handlers::brokers::Brokers;
 use broker_messaging::Messaging;
 use broker_model::config::BrokerConfig;
-use broker_model::config::listener::ListenerId;
+use broker_model::config::listener::{ListenerId, Service};
 use broker_model::ids::ShardId;
 use broker_model::metadata::acls::audit;
 use broker_model::metadata::image::{MetadataImage, Owner};
@@ -71,7 +71,7 @@ pub(super) struct ShardSetup {
     pub(super) produce_mesh_end: MeshEnd<ProduceCall>,
     pub(super) mesh_end: MeshEnd<MeshCall>,
     pub(super) addresses: Vec<(ListenerId, SocketAddr)>,
-    /// The brokers to advertise on each listener.
+    /// The brokers to advertise on each Kafka listener.
     pub(super) brokers: Vec<Brokers>,
     pub(super) security: Vec<Arc<ListenerSecurity>>,
     pub(super) commit_activity: Arc<CommitActivity>,
@@ -115,7 +115,7 @@ pub(super) async fn run(setup: ShardSetup) {
         replicas::apply_image_updates(context.clone(), updates.clone()),
     )
     .detach();
-    let _messaging = Messaging::start(&context);
+    let messaging = Messaging::start(&context);
     context::spawn_mesh_servers(&context);
     reactor::spawn(Priority::Latency, "group-relocation", relocate_misplaced_groups(context.clone()))
         .detach();
@@ -158,7 +158,12 @@ pub(super) async fn run(setup: ShardSetup) {
     let rate_limiter = Rc::new(AcceptRateLimiter::for_shard(rate, context.mesh.shards()));
     let kafka = Rc::new(KafkaProtocol::new(&context, setup.brokers.clone()));
     for (id, listener) in &listeners {
-        kafka.spawn_acceptor(context.clone(), *id, listener.clone(), rate_limiter.clone());
+        let (id, listener, rate_limiter) = (*id, listener.clone(), rate_limiter.clone());
+        match context.config.listeners[id.0].protocol.service() {
+            Service::Kafka => kafka.spawn_acceptor(context.clone(), id, listener, rate_limiter),
+            Service::Amqp => broker_amqp::spawn_acceptor(&messaging, id, listener, rate_limiter),
+            Service::Management => broker_management::spawn_acceptor(&messaging, id, listener, rate_limiter),
+        }
     }
     let _ = stop.recv().await;
     if let Some(replica_manager) = &context.replica_manager {

@@ -132,16 +132,21 @@ impl Spawner for SimulatedThreads {
 
 impl Broker {
     /// Starts a broker on the calling reactor's simulated machine, with one reactor for the control plane and
-    /// one for each of the `shards` shards. Returns once clients can connect.
+    /// one for each of the `shards` shards. Returns once clients can connect. The first listener binds
+    /// `address`, and the others bind their configured ports on the same host.
     ///
     /// # Errors
     /// Fails in the same cases as a real broker's startup.
     pub async fn start(config: BrokerConfig, address: SocketAddr, shards: u32) -> Result<Broker, StartError> {
         let running = Rc::new(Running::default());
         let mut threads = SimulatedThreads(running.clone());
-        let addresses = super::listener_addresses(&config, &config.listeners[0], address, shards)?;
+        let mut addresses = vec![super::listener_addresses(&config, &config.listeners[0], address, shards)?];
+        for listener in &config.listeners[1..] {
+            let shared = SocketAddr::new(address.ip(), listener.address.port());
+            addresses.push(super::listener_addresses(&config, listener, shared, shards)?);
+        }
         let security = load_security(&config)?;
-        let started = bring_up(config, vec![addresses], security, shards, &mut threads).await?;
+        let started = bring_up(config, addresses, security, shards, &mut threads).await?;
         Ok(Broker { started, running })
     }
 

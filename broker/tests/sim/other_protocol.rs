@@ -183,7 +183,8 @@ async fn start_broker() -> (Broker, SocketAddr) {
     let jaas = r#"org.apache.kafka.common.security.plain.PlainLoginModule required user_alice="secret";"#;
     let mut settings = Settings::default();
     for (name, value) in [
-        ("listeners", "PLAINTEXT://127.0.0.1:9092,SASL_PLAINTEXT://127.0.0.1:7000"),
+        // The test binds a port of its own, and borrows only the security settings of the second listener.
+        ("listeners", "PLAINTEXT://127.0.0.1:9092,SASL_PLAINTEXT://127.0.0.1:7001"),
         ("sasl.enabled.mechanisms", "PLAIN"),
         ("listener.name.sasl_plaintext.plain.sasl.jaas.config", jaas),
         ("log.dirs", "/data"),

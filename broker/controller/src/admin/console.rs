@@ -112,7 +112,7 @@ impl Console {
         addresses: &[Addresses],
         security: &[Arc<ListenerSecurity>],
     ) -> Result<Self, ConfigError> {
-        let listeners = &config.listeners;
+        let listeners = config.kafka_listeners();
         let index = match &config.operation.console_listener {
             None => listeners
                 .iter()
@@ -125,7 +125,7 @@ impl Console {
                     config
                         .settings
                         .for_listener(name, None)
-                        .config_error(("console.listener.name", "no listener has this name".to_owned()))
+                        .config_error(("console.listener.name", "no Kafka listener has this name".to_owned()))
                 })?,
         };
         let (listener, Addresses { shared, per_shard: of_shards }) = (&listeners[index], &addresses[index]);

@@ -12,7 +12,7 @@ use crate::ids::ShardId;
 pub(super) const UNRESOLVED_HOST: &str = "cannot resolve this host";
 
 choice! {
-    /// The security protocol of a listener.
+    /// The security protocol of a listener. Except for Kafka's four, it also selects the [`Service`].
     pub enum Protocol {
         /// No encryption and no authentication.
         Plaintext = "PLAINTEXT",
@@ -22,16 +22,50 @@ choice! {
         SaslPlaintext = "SASL_PLAINTEXT",
         /// SASL authentication over TLS.
         SaslSsl = "SASL_SSL",
+        /// AMQP 0-9-1 without encryption.
+        Amqp = "AMQP",
+        /// AMQP 0-9-1 over TLS.
+        Amqps = "AMQPS",
+        /// RabbitMQ's management API over HTTP.
+        Management = "MANAGEMENT",
+        /// RabbitMQ's management API over HTTPS.
+        Managements = "MANAGEMENTS",
     }
 }
+
+/// The kind of client that a listener serves.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Service {
+    /// Kafka clients, and other nodes.
+    Kafka,
+    /// AMQP 0-9-1 clients.
+    Amqp,
+    /// Clients of RabbitMQ's management API.
+    Management,
+}
+
+/// The listeners that `enable` adds: the word that selects each, and its protocol and port without and with TLS.
+const OPTIONAL_LISTENERS: [(&str, [(Protocol, u16); 2]); 2] = [
+    ("amqp", [(Protocol::Amqp, 5672), (Protocol::Amqps, 5671)]),
+    ("amqp", [(Protocol::Management, 15672), (Protocol::Managements, 15671)]),
+];
 
 impl Protocol {
     /// Returns whether connections use TLS.
     pub fn has_tls(self) -> bool {
-        matches!(self, Self::Ssl | Self::SaslSsl)
+        matches!(self, Self::Ssl | Self::SaslSsl | Self::Amqps | Self::Managements)
     }
 
-    /// Returns whether clients authenticate with SASL.
+    /// Returns the kind of client that the listener serves.
+    pub fn service(self) -> Service {
+        match self {
+            Self::Plaintext | Self::Ssl | Self::SaslPlaintext | Self::SaslSsl => Service::Kafka,
+            Self::Amqp | Self::Amqps => Service::Amqp,
+            Self::Management | Self::Managements => Service::Management,
+        }
+    }
+
+    /// Returns whether Kafka clients authenticate with SASL.
     pub fn has_sasl(self) -> bool {
         matches!(self, Self::SaslPlaintext | Self::SaslSsl)
     }
@@ -42,7 +76,7 @@ impl Protocol {
 pub struct ListenerId(pub usize);
 
 impl ListenerId {
-    /// The first listener, which always exists.
+    /// The first listener, which always exists and serves Kafka clients.
     pub const FIRST: ListenerId = ListenerId(0);
 }
 
@@ -146,8 +180,8 @@ struct Endpoint {
     port: u16,
 }
 
-/// Builds the node's listeners from its settings. Controller listeners are skipped, except that one
-/// comes last if it is the inter-broker listener.
+/// Builds the node's listeners from its settings. Kafka listeners come first. Controller listeners are
+/// skipped, except that one is the last Kafka listener if it is the inter-broker listener.
 ///
 /// # Errors
 /// Fails if an address cannot be parsed or resolved, a name is duplicated, a security protocol is unknown, or
@@ -167,7 +201,7 @@ pub fn listeners(settings: &ServerSettings) -> Result<Vec<Listener>, ListenerErr
         let matching = advertised.iter().find(|candidate| candidate.name == endpoint.name);
         let source = matching.unwrap_or(&endpoint);
         let (advertised_host, advertised_port) = (default_host(&source.host), source.port);
-        if matches!(advertised_host.as_str(), "0.0.0.0" | "::") {
+        if protocol.service() == Service::Kafka && matches!(advertised_host.as_str(), "0.0.0.0" | "::") {
             let setting = if matching.is_some() { "advertised.listeners" } else { "listeners" };
             let reason = format!(
                 "clients cannot connect to {advertised_host}; set advertised.listeners to a host that \
@@ -195,8 +229,10 @@ pub fn listeners(settings: &ServerSettings) -> Result<Vec<Listener>, ListenerErr
             "no listener with this name is defined in listeners",
         ));
     }
+    let (mut listeners, others): (Vec<_>, Vec<_>) =
+        listeners.into_iter().partition(|listener| listener.protocol.service() == Service::Kafka);
     if listeners.is_empty() {
-        return Err(listener_error("listeners", "", "at least one client listener is required"));
+        return Err(listener_error("listeners", "", "at least one listener for Kafka clients is required"));
     }
     if let Some(name) = &settings.inter_broker_listener
         && controllers.first().is_some_and(|controller| controller.eq_ignore_ascii_case(name))
@@ -210,10 +246,34 @@ pub fn listeners(settings: &ServerSettings) -> Result<Vec<Listener>, ListenerErr
         return Err(listener_error(
             "inter.broker.listener.name",
             name,
-            "no listener with this name is defined in listeners",
+            "no Kafka listener with this name is defined in listeners",
         ));
     }
+    listeners.extend(others);
+    add_enabled_listeners(&mut listeners, &settings.enable)?;
     Ok(listeners)
+}
+
+/// Adds a listener for each enabled service that has none. It has the host of the first Kafka listener, and uses
+/// TLS if that listener does.
+fn add_enabled_listeners(listeners: &mut Vec<Listener>, enabled: &[String]) -> Result<(), ListenerError> {
+    for (word, variants) in OPTIONAL_LISTENERS {
+        let first = &listeners[ListenerId::FIRST.0];
+        let (protocol, port) = variants[usize::from(first.protocol.has_tls())];
+        let is_configured = listeners.iter().any(|known| known.protocol.service() == protocol.service());
+        if is_configured || !enabled.iter().any(|enabled| enabled == word) {
+            continue;
+        }
+        let name = protocol.word().to_owned();
+        if listeners.iter().any(|known| known.name == name) {
+            let reason = format!("a listener with another protocol is already named {name}; rename it");
+            return Err(listener_error("enable", word, &reason));
+        }
+        let mut added = Listener { name, protocol, advertised_port: port, ..first.clone() };
+        added.address.set_port(port);
+        listeners.push(added);
+    }
+    Ok(())
 }
 
 /// Returns the first of the controller listeners, or `None` if there is none or it is invalid.
@@ -222,7 +282,9 @@ pub(super) fn controller_listener(settings: &ServerSettings) -> Option<Listener>
     let mut endpoints = settings.listeners.iter().filter_map(|text| parse_endpoint(text));
     let endpoint = endpoints.find(|endpoint| endpoint.name.eq_ignore_ascii_case(name))?;
     let protocol = match mapped_protocol(&endpoint, &settings.protocol_map) {
-        Some(protocol) => Protocol::read(Some(&protocol)).ok()?,
+        Some(protocol) => {
+            Protocol::read(Some(&protocol)).ok().filter(|found| found.service() == Service::Kafka)?
+        }
         // As in Kafka, a controller listener needs no entry in the map.
         None => Protocol::Plaintext,
     };
@@ -286,6 +348,9 @@ fn security_protocol(endpoint: &Endpoint, map: &[String]) -> Result<Protocol, Li
     let Some(protocol_name) = &mapped_protocol(endpoint, map) else {
         let (name, likely) =
             (&endpoint.name, Protocol::read(Some(&endpoint.name)).unwrap_or(Protocol::Plaintext));
+        if likely.service() != Service::Kafka {
+            return Ok(likely);
+        }
         let advice =
             format!("this listener has no security protocol; add {name}:{} to {map_setting}", likely.word());
         return Err(listener_error("listeners", &endpoint.text, &advice));

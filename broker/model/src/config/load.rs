@@ -83,6 +83,7 @@ impl Sources {
         }
         warnings.extend(super::authorizer::warning(&settings).map(str::to_owned));
         let config = BrokerConfig::new(settings)?;
+        warnings.extend(super::amqp::warning(&config.settings, &config.listeners));
         Ok(LoadedConfig { config, warnings })
     }
 

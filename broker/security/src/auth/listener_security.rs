@@ -5,7 +5,7 @@ use std::io;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use broker_model::config::listener::{Listener, ListenerId};
+use broker_model::config::listener::{Listener, ListenerId, Service};
 use broker_model::config::security::{self, ADMIN_PORT, ClientAuth, SecuritySettings, SettingError};
 use broker_model::config::{BrokerConfig, ConfigError};
 use tracing::{info, warn};
@@ -122,7 +122,13 @@ impl ListenerSecurity {
             return Err(scoped.config_error(("principal.builder.class", JAVA_CLASS_UNSUPPORTED.to_owned())));
         }
         let is_exposed = !address.ip().is_loopback() && !is_peer_only;
+        // The other services always require authentication.
+        let is_kafka = protocol.service() == Service::Kafka;
+        if is_exposed && !is_kafka && !protocol.has_tls() {
+            warnings.push(format!("passwords are sent to {address} unencrypted; use {}S", protocol.word()));
+        }
         let is_open = is_exposed
+            && is_kafka
             && !protocol.has_sasl()
             && !(protocol.has_tls() && settings.client_auth == ClientAuth::Required);
         if is_open {
