@@ -43,7 +43,6 @@ mod offsets;
 mod output;
 mod partition_figures;
 mod partition_reader;
-mod partitioner;
 mod permissions;
 mod position;
 mod produce;

@@ -23,12 +23,12 @@ use wire::kafka::batch_builder::{self, BatchBuilder, NewRecord};
 use wire::kafka::compression::Codec;
 use wire::kafka::init_producer_id::InitProducerIdRequest;
 use wire::kafka::metadata::MetadataResponseTopic;
+use wire::kafka::partitioner::partition_of;
 use wire::kafka::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 
 use super::cluster::{Cluster, IfMissing};
 use super::error::{CliError, is_retriable};
 use super::input::{Lines, ReadAhead};
-use super::partitioner::partition_of;
 use super::position::{now_ms, partitions};
 use super::retry::{RETRY_TIMEOUT, RetryState};
 use super::topic::pluralize;

@@ -23,7 +23,17 @@ pub fn client_quota<'a>(context: &Context, quota: Quota, caller: &Caller<'a>) ->
 /// Charges `amount` (bytes, or nanoseconds of CPU time) to the client's quota, and returns the throttle time.
 pub async fn charge(context: &Rc<Context>, quota: Quota, caller: &Caller<'_>, amount: usize) -> Duration {
     let Some(limit) = client_quota(context, quota, caller) else { return Duration::ZERO };
-    let (account, rate) = (QuotaBuckets::account(&limit), limit.rate);
+    charge_to(context, quota, &limit, amount).await
+}
+
+/// Like [`charge`], for a caller that has already looked up the limit that applies.
+pub async fn charge_to(
+    context: &Rc<Context>,
+    quota: Quota,
+    limit: &EffectiveQuota<'_>,
+    amount: usize,
+) -> Duration {
+    let (account, rate) = (QuotaBuckets::account(limit), limit.rate);
     let shard = QuotaBuckets::shard_of(&account, context.mesh.shards());
     let charge = move |owner: Rc<Context>| async move {
         owner.quota_buckets.charge(quota, &account, rate, amount, reactor::now())

@@ -23,6 +23,7 @@ pub mod writer;
 pub mod batch_builder;
 pub mod batch_rewriter;
 pub mod compression;
+pub mod partitioner;
 pub mod record;
 pub mod record_batch;
 pub mod record_parts;

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use wire::kafka::Str;
 use wire::kafka::batch_builder::{BatchBuilder, NewRecord};
 use wire::kafka::compression::Codec;
+use wire::kafka::partitioner::partition_of;
 use wire::kafka::record::Record;
 use wire::kafka::record_batch::HEADER_LEN;
 
@@ -13,7 +14,6 @@ use super::producer::TopicPartition;
 use crate::args::queues::RedriveArgs;
 use crate::dead_letter::{self, HEADER_PREFIX, Origin, OriginReader};
 use crate::error::CliError;
-use crate::partitioner::partition_of;
 use crate::position::now_ms;
 use crate::router::Router;
 use crate::{config, topic};

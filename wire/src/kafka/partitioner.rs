@@ -1,7 +1,8 @@
 //! Maps keys to partitions exactly like the Java client's default partitioner.
 
 /// Returns the partition for `key` in a topic with `count` partitions.
-pub(super) fn partition_of(key: &[u8], count: usize) -> usize {
+#[must_use]
+pub fn partition_of(key: &[u8], count: usize) -> usize {
     (murmur2(key) & 0x7fff_ffff) as usize % count.max(1)
 }
 
