@@ -47,6 +47,7 @@ pub struct Messaging {
     pub context: Rc<Context>,
     /// The connections and channels of this shard, and its message counts.
     pub stats: stats::Registry,
+    passwords: auth::PasswordCache,
     topology: RefCell<Option<Rc<Topology>>>,
     publishing: publish::Publishing,
     consuming: consume::Consuming,
@@ -61,6 +62,7 @@ impl Messaging {
         let messaging = Rc::new(Self {
             context: Rc::clone(context),
             stats: stats::Registry::default(),
+            passwords: auth::PasswordCache::default(),
             topology: RefCell::default(),
             publishing: publish::Publishing::default(),
             consuming: consume::Consuming::default(),
@@ -68,6 +70,7 @@ impl Messaging {
             temporary: temporary::Directory::default(),
         });
         context.messaging.register(&messaging);
+        auth::start(&messaging);
         declare::start(&messaging);
         host::start(&messaging);
         stats::start(&messaging);

@@ -1,5 +1,12 @@
 //! The limits of the messaging layer.
 
+// Authentication and permissions.
+
+/// The number of verified passwords that a shard remembers.
+pub(crate) const VERIFIED_PASSWORDS_MAX: usize = 4096;
+/// The number of names for which a client remembers that it has a permission, for each permission.
+pub(crate) const GRANTED_NAMES_MAX: usize = 64;
+
 // Messages.
 
 /// The size of the largest message body, as in RabbitMQ 4.

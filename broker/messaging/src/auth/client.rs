@@ -1,0 +1,221 @@
+//! The permissions of a user in a virtual host.
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use broker_model::metadata::messaging::queue::{QueueDefinition, QueueStorage};
+use broker_model::metadata::messaging::vhost::{Permission, Permissions};
+use broker_model::metadata::view::{Operation, TopicRef};
+use wire::amqp::{Exception, ReplyCode};
+use wire::kafka::Str;
+
+use super::User;
+use crate::limits::GRANTED_NAMES_MAX;
+use crate::{Messaging, Topology};
+
+/// The name by which permissions refer to the default exchange.
+const DEFAULT_EXCHANGE: &str = "amq.default";
+
+/// The kind of object that a name refers to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Resource {
+    /// A queue.
+    Queue,
+    /// An exchange.
+    Exchange,
+}
+
+/// A user in a virtual host: one AMQP connection, or one request to the management API.
+#[derive(Debug)]
+pub struct Client {
+    /// The user.
+    pub user: User,
+    /// The name of the virtual host.
+    pub vhost: Str,
+    /// The ID of the connection on this shard. `None` for a management request, which cannot own an exclusive queue.
+    pub connection: Option<u64>,
+    grants: RefCell<Grants>,
+}
+
+/// A client's permissions, with the names that they have recently matched.
+#[derive(Debug, Default)]
+struct Grants {
+    /// The version of the image that `permissions` was read from.
+    image_version: Option<u64>,
+    permissions: Option<Arc<Permissions>>,
+    /// The matching names for each [`Permission`].
+    names: [BTreeSet<Box<str>>; 3],
+}
+
+impl Client {
+    /// Opens a virtual host.
+    ///
+    /// # Errors
+    /// Fails with `NOT_ALLOWED` if it does not exist, or if the user has no permissions in it.
+    pub fn open(
+        messaging: &Messaging,
+        user: User,
+        vhost: &str,
+        connection: Option<u64>,
+    ) -> Result<Rc<Self>, Exception> {
+        let topology = messaging.topology();
+        if topology.vhost(vhost).is_none() {
+            return Err(ReplyCode::NotAllowed.because(format!("vhost {vhost} not found")));
+        }
+        let client = Self { user, vhost: vhost.into(), connection, grants: RefCell::default() };
+        client.check_vhost_access(&topology, ReplyCode::NotAllowed)?;
+        Ok(Rc::new(client))
+    }
+
+    /// Checks that the user and the virtual host still exist, and that the user still has access.
+    ///
+    /// # Errors
+    /// Fails with `CONNECTION_FORCED`.
+    pub fn check_still_allowed(&self, messaging: &Messaging) -> Result<(), Exception> {
+        let (topology, code) = (messaging.topology(), ReplyCode::ConnectionForced);
+        if self.user.is_deleted(&topology.image) {
+            return Err(code.because(format!("user '{}' is deleted", self.user.name)));
+        }
+        if topology.vhost(&self.vhost).is_none() {
+            return Err(code.because(format!("vhost '{}' is down", self.vhost)));
+        }
+        self.check_vhost_access(&topology, code)
+    }
+
+    /// Checks a permission. Repeating a check is cheap enough for every publish.
+    ///
+    /// # Errors
+    /// Fails with `ACCESS_REFUSED`.
+    pub fn authorize(
+        &self,
+        messaging: &Messaging,
+        permission: Permission,
+        resource: Resource,
+        name: &str,
+    ) -> Result<(), Exception> {
+        if self.user.is_superuser {
+            return Ok(());
+        }
+        let (mut grants, image_version) = (self.grants.borrow_mut(), messaging.context.shard.image_version());
+        if grants.image_version != Some(image_version) {
+            grants.update(image_version, self.permissions_in(&messaging.topology(), &self.vhost));
+        }
+        let name = if resource == Resource::Exchange && name.is_empty() { DEFAULT_EXCHANGE } else { name };
+        if grants.allows(permission, name) {
+            return Ok(());
+        }
+        let access = match permission {
+            Permission::Configure => "configure",
+            Permission::Write => "write",
+            Permission::Read => "read",
+        };
+        let kind = match resource {
+            Resource::Queue => "queue",
+            Resource::Exchange => "exchange",
+        };
+        Err(self.access_denied(access, kind, name))
+    }
+
+    /// Checks the Kafka ACL on the topic of a queue with `x-source`. Other queues need none.
+    ///
+    /// Without an authorizer, a topic that belongs to another queue requires the permission on that queue instead.
+    /// Otherwise `x-source` would expose the queues of every virtual host.
+    ///
+    /// # Errors
+    /// Fails with `ACCESS_REFUSED`.
+    pub fn authorize_source(
+        &self,
+        messaging: &Messaging,
+        queue: &QueueDefinition,
+        operation: Operation,
+    ) -> Result<(), Exception> {
+        let QueueStorage::Source(id) = queue.storage else { return Ok(()) };
+        let topology = messaging.topology();
+        let image = &topology.image;
+        // A deleted topic has nothing left to protect.
+        let Some(topic) = image.topic_by_id(&id) else { return Ok(()) };
+        let (permission, access) = match operation {
+            Operation::Write => (Permission::Write, "write"),
+            _ => (Permission::Read, "read"),
+        };
+        let may_access_owner = || {
+            let queues = image.messaging().queues_of_topic(&id);
+            queues.filter(|owner| owner.storage == QueueStorage::Topic(id)).all(|owner| {
+                let permissions = self.permissions_in(&topology, &owner.vhost);
+                permissions.is_some_and(|permissions| permissions.allows(permission, &owner.name))
+            })
+        };
+        if image.view_for(&self.user.session).find(TopicRef::Id(id), operation).is_ok()
+            && (self.user.is_superuser || image.acls().are_enforced() || may_access_owner())
+        {
+            return Ok(());
+        }
+        Err(self.access_denied(access, "Kafka topic", &topic.name))
+    }
+
+    /// Returns a queue of the virtual host. This checks no permission.
+    ///
+    /// # Errors
+    /// Fails with `NOT_FOUND`, or with `RESOURCE_LOCKED` if the queue is exclusive to another connection.
+    pub fn find_queue(&self, messaging: &Messaging, name: &str) -> Result<Arc<QueueDefinition>, Exception> {
+        let (topology, context, vhost) = (messaging.topology(), &messaging.context, &self.vhost);
+        let Some(queue) = topology.queue(vhost, name) else {
+            return Err(ReplyCode::NotFound.because(format!("no queue '{name}' in vhost '{vhost}'")));
+        };
+        if let QueueStorage::Temporary { node, shard, owner: owner @ Some(_) } = queue.storage
+            && (node.0, shard, owner) != (context.config.server.node_id, context.shard.index, self.connection)
+        {
+            return Err(ReplyCode::ResourceLocked.because(format!(
+                "cannot obtain exclusive access to locked queue '{name}' in vhost '{vhost}'. It could be \
+                 originally declared on another connection or the exclusive property value does not match that \
+                 of the original declaration."
+            )));
+        }
+        Ok(Arc::clone(queue))
+    }
+
+    fn permissions_in<'a>(&self, topology: &'a Topology, vhost: &str) -> Option<&'a Arc<Permissions>> {
+        topology.vhost(vhost)?.permissions.get(&self.user.name)
+    }
+
+    fn check_vhost_access(&self, topology: &Topology, code: ReplyCode) -> Result<(), Exception> {
+        if self.user.is_superuser || self.permissions_in(topology, &self.vhost).is_some() {
+            return Ok(());
+        }
+        Err(code.because(format!("access to vhost '{}' refused for user '{}'", self.vhost, self.user.name)))
+    }
+
+    fn access_denied(&self, access: &str, kind: &str, name: &str) -> Exception {
+        let (vhost, user) = (&self.vhost, &self.user.name);
+        let reason =
+            format!("{access} access to {kind} '{name}' in vhost '{vhost}' refused for user '{user}'");
+        ReplyCode::AccessRefused.because(reason)
+    }
+}
+
+impl Grants {
+    /// Switches to the permissions of another image. The matching names stay valid if those have not changed.
+    fn update(&mut self, image_version: u64, permissions: Option<&Arc<Permissions>>) {
+        if self.permissions.as_ref().map(Arc::as_ptr) != permissions.map(Arc::as_ptr) {
+            *self = Self { permissions: permissions.cloned(), ..Self::default() };
+        }
+        self.image_version = Some(image_version);
+    }
+
+    fn allows(&mut self, permission: Permission, name: &str) -> bool {
+        let names = &mut self.names[permission as usize];
+        if names.contains(name) {
+            return true;
+        }
+        let is_allowed = self.permissions.as_ref().is_some_and(|patterns| patterns.allows(permission, name));
+        if is_allowed {
+            if names.len() >= GRANTED_NAMES_MAX {
+                names.clear();
+            }
+            names.insert(name.into());
+        }
+        is_allowed
+    }
+}

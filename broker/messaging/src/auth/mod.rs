@@ -1,0 +1,225 @@
+//! Authenticates clients, and checks their permissions in a virtual host.
+//!
+//! Users are shared with Kafka clients. A password is checked against the user's SCRAM credential or, if there is
+//! none, against a hash imported from RabbitMQ.
+
+mod client;
+mod password;
+
+use broker_model::config::listener::Service;
+use broker_model::metadata::image::MetadataImage;
+use broker_model::metrics::CloseReason;
+use broker_model::session::{Principal, Session};
+use broker_server::net::handshake::report_rejection;
+use broker_server::peer::Peer;
+use reactor::resource::ClientKey;
+use tracing::info;
+use wire::kafka::Str;
+
+pub use self::client::{Client, Resource};
+pub(crate) use self::password::PasswordCache;
+use crate::Messaging;
+
+/// The name and the password of the development user.
+pub const GUEST: &str = "guest";
+
+/// An authenticated user.
+#[derive(Debug, Clone)]
+pub struct User {
+    /// The user name.
+    pub name: Str,
+    /// The session against which Kafka ACLs and quotas are checked.
+    pub session: Session,
+    /// The key to which the user's memory and CPU time are charged.
+    pub key: ClientKey,
+    /// Whether the user has every tag and permission without any record: the development user `guest`, a user in
+    /// `super.users`, or the bootstrap user.
+    pub is_superuser: bool,
+    method: Method,
+}
+
+/// How a user was authenticated.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Method {
+    Password,
+    Certificate,
+    /// As the development user, which is not stored.
+    Guest,
+}
+
+/// The access to the management API that a user's tags grant. Each level includes the lower ones.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Role {
+    /// No access.
+    None,
+    /// The tag `management`.
+    Management,
+    /// The tag `policymaker`. Unlike the others, it is not included in [`Role::Monitoring`].
+    Policymaker,
+    /// The tag `monitoring`.
+    Monitoring,
+    /// The tag `administrator`.
+    Administrator,
+}
+
+/// Verifies a password, and on success sets the principal of an AMQP connection. A failure is counted and logged, and
+/// is reported only after `connection.failed.authentication.delay.ms`.
+pub async fn authenticate(messaging: &Messaging, peer: &Peer, name: &str, password: &[u8]) -> Option<User> {
+    let context = &messaging.context;
+    let verified = verify(messaging, peer, name, password).await;
+    match verified.and_then(|method| User::new(messaging, peer, name, method)) {
+        Ok(user) => {
+            // Each HTTP request has its own credentials, so it must not inherit the user of the previous one.
+            if context.config.listeners[user.session.listener.0].protocol.service() != Service::Management {
+                peer.session.borrow_mut().principal = user.session.principal.clone();
+            }
+            context.shard.metrics.logins.add(1);
+            Some(user)
+        }
+        Err(reason) => {
+            report_rejection(context, peer, CloseReason::Authentication, &reason);
+            reactor::sleep(context.security_for(peer).failure_delay).await;
+            None
+        }
+    }
+}
+
+/// Returns the user that the connection's TLS client certificate identifies, for the mechanism `EXTERNAL`.
+pub fn certificate_user(messaging: &Messaging, peer: &Peer) -> Option<User> {
+    let Principal::User(name) = peer.session.borrow().principal.clone() else { return None };
+    User::new(messaging, peer, &name, Method::Certificate).ok()
+}
+
+/// Returns whether the development user `guest` can currently log in on this node.
+pub fn is_guest_enabled(messaging: &Messaging) -> bool {
+    guest_disabled_reason(messaging).is_none()
+}
+
+impl User {
+    fn new(messaging: &Messaging, peer: &Peer, name: &str, method: Method) -> Result<Self, String> {
+        let context = &messaging.context;
+        Ok(Self {
+            name: name.into(),
+            session: Session { principal: Principal::from_user_name(name)?, ..peer.session.borrow().clone() },
+            key: context.client_keys.key_for(peer.address(), name),
+            is_superuser: method == Method::Guest || context.config.administrators.names.contains(name),
+            method,
+        })
+    }
+
+    /// Returns whether the user's tags currently grant a role.
+    pub fn has_role(&self, messaging: &Messaging, role: Role) -> bool {
+        let topology = messaging.topology();
+        let tags = topology.image.messaging().user(&self.name).map_or(&[][..], |user| &user.tags);
+        self.is_superuser || role == Role::None || tags.iter().any(|tag| Role::from_tag(tag).includes(role))
+    }
+
+    /// Returns whether the user was deleted after authenticating. The development user counts as deleted once a real
+    /// user has its name.
+    fn is_deleted(&self, image: &MetadataImage) -> bool {
+        match self.method {
+            Method::Password => !has_password(image, &self.name),
+            Method::Guest => has_password(image, GUEST),
+            Method::Certificate => false,
+        }
+    }
+}
+
+impl Role {
+    fn from_tag(tag: &str) -> Self {
+        match tag {
+            "administrator" => Self::Administrator,
+            "monitoring" => Self::Monitoring,
+            "policymaker" => Self::Policymaker,
+            "management" => Self::Management,
+            _ => Self::None,
+        }
+    }
+
+    fn includes(self, other: Self) -> bool {
+        self >= other && (self, other) != (Self::Monitoring, Self::Policymaker)
+    }
+}
+
+/// Logs once for the node whether `guest` can log in, if any listener would accept it.
+pub(crate) fn start(messaging: &Messaging) {
+    let (config, shard) = (&messaging.context.config, &messaging.context.shard);
+    if shard.index.index() != 0 || config.kafka_listeners().len() == config.listeners.len() {
+        return;
+    }
+    if let Some(reason) = guest_disabled_reason(messaging) {
+        info!(reason, "the development user guest is disabled");
+    } else {
+        info!(
+            "guest/guest is an AMQP administrator, for development; set amqp.guest.enable=false to disable it"
+        );
+    }
+}
+
+/// Checks a password. The error is the reason for the log, which never contains the name of an unknown user because
+/// that may be a password typed into the wrong field.
+async fn verify(messaging: &Messaging, peer: &Peer, name: &str, password: &[u8]) -> Result<Method, String> {
+    let context = &messaging.context;
+    if name == GUEST && password == GUEST.as_bytes() && is_guest_enabled(messaging) {
+        return Ok(Method::Guest);
+    }
+    let (credential, has_credential) = {
+        let image = &messaging.topology().image;
+        let has_credential = image.users().credentials(name).next().is_some();
+        if !has_credential
+            && let Some((algorithm, hash)) = imported_hash(image, name)
+            && password::matches_imported_hash(algorithm, hash, password)
+        {
+            // Most exports contain guest/guest as an administrator, which RabbitMQ accepts only from loopback.
+            if name == GUEST && !peer.address().ip().is_loopback() {
+                return Err("the imported user guest can connect only from loopback".to_owned());
+            }
+            return Ok(Method::Password);
+        }
+        // Hash the password even for an unknown user, so that all failures take the same time.
+        (image.users().credential_or_decoy(name, None), has_credential)
+    };
+    let verifying = messaging.passwords.verify(&context.crypto_pool, &credential, password);
+    let matches = verifying.await.map_err(|error| error.to_string())? && has_credential;
+    // The credential may have changed in the meantime.
+    let image = &messaging.topology().image;
+    if matches && image.users().credentials(name).any(|current| *current == credential) {
+        return Ok(Method::Password);
+    }
+    Err(match guest_disabled_reason(messaging) {
+        Some(reason) if name == GUEST && !has_password(image, name) => {
+            format!("the development user guest is disabled because {reason}; create a user")
+        }
+        _ if name == GUEST || has_password(image, name) => format!("invalid password for user {name}"),
+        _ => "unknown user".to_owned(),
+    })
+}
+
+fn guest_disabled_reason(messaging: &Messaging) -> Option<&'static str> {
+    let exists = || has_password(&messaging.topology().image, GUEST).then_some("a user named guest exists");
+    messaging.context.config.administrators.guest_disabled_reason.or_else(exists)
+}
+
+fn has_password(image: &MetadataImage, name: &str) -> bool {
+    image.users().credentials(name).next().is_some() || imported_hash(image, name).is_some()
+}
+
+fn imported_hash<'a>(image: &'a MetadataImage, name: &str) -> Option<&'a (String, Vec<u8>)> {
+    image.messaging().user(name)?.password_hash.as_ref()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tags_grant_the_same_roles_as_in_rabbitmq() {
+        let roles = [Role::Management, Role::Policymaker, Role::Monitoring, Role::Administrator];
+        let granted = |tag| roles.map(|role| Role::from_tag(tag).includes(role));
+        assert_eq!(granted("impersonator"), [false; 4]);
+        assert_eq!(granted("management"), [true, false, false, false]);
+        assert_eq!(granted("policymaker"), [true, true, false, false]);
+        assert_eq!(granted("monitoring"), [true, false, true, false]);
+        assert_eq!(granted("administrator"), [true; 4]);
+    }
+}

@@ -1,0 +1,124 @@
+//! Verifies passwords against SCRAM credentials, and against hashes imported from RabbitMQ.
+
+use std::cell::{OnceCell, RefCell};
+use std::collections::BTreeSet;
+use std::io;
+
+use broker_security::auth::crypto_pool::CryptoPool;
+use ring::{digest, hmac};
+use subtle::ConstantTimeEq as _;
+use wire::scram::Credential;
+
+use crate::limits::VERIFIED_PASSWORDS_MAX;
+
+/// The length of the salt at the start of a RabbitMQ password hash.
+const IMPORTED_SALT_BYTES: usize = 4;
+
+/// The passwords that a shard has verified. Verifying one takes milliseconds, and every management request has one.
+///
+/// An entry is a keyed hash of a credential and its password, so it cannot match after the credential has changed.
+#[derive(Default)]
+pub(crate) struct PasswordCache {
+    key: OnceCell<hmac::Key>,
+    verified: RefCell<BTreeSet<Vec<u8>>>,
+}
+
+impl PasswordCache {
+    /// Returns whether the credential was derived from `password`.
+    ///
+    /// # Errors
+    /// Fails if the crypto thread or the kernel's random numbers are unavailable.
+    pub(super) async fn verify(
+        &self,
+        pool: &CryptoPool,
+        credential: &Credential,
+        password: &[u8],
+    ) -> io::Result<bool> {
+        let Some(text) = str::from_utf8(password).ok().filter(|text| !text.is_empty()) else {
+            return Ok(false);
+        };
+        let entry = self.entry(credential, password)?;
+        if self.verified.borrow().contains(&entry) {
+            return Ok(true);
+        }
+        let (credential, text) = (credential.clone(), text.to_owned());
+        let matches = pool.run(move || credential.verify_password(&text)).await?;
+        if matches {
+            let mut verified = self.verified.borrow_mut();
+            if verified.len() >= VERIFIED_PASSWORDS_MAX {
+                verified.clear();
+            }
+            verified.insert(entry);
+        }
+        Ok(matches)
+    }
+
+    fn entry(&self, credential: &Credential, password: &[u8]) -> io::Result<Vec<u8>> {
+        let key = if let Some(key) = self.key.get() {
+            key
+        } else {
+            let secret = reactor::blocking::random_bytes::<32>()?;
+            self.key.get_or_init(|| hmac::Key::new(hmac::HMAC_SHA256, &secret))
+        };
+        let mut signing = hmac::Context::with_key(key);
+        signing.update(&password.len().to_be_bytes());
+        signing.update(password);
+        signing.update(&credential.stored_key);
+        Ok(signing.sign().as_ref().to_vec())
+    }
+}
+
+/// Returns whether `password` matches a RabbitMQ hash, which is a salt followed by the digest of the salt and the
+/// password. As in RabbitMQ, an empty password never matches. Neither does a hash of the obsolete MD5 algorithm.
+pub(super) fn matches_imported_hash(algorithm: &str, hash: &[u8], password: &[u8]) -> bool {
+    let algorithm = match algorithm {
+        "rabbit_password_hashing_sha256" => &digest::SHA256,
+        "rabbit_password_hashing_sha512" => &digest::SHA512,
+        _ => return false,
+    };
+    let Some((salt, expected)) = hash.split_at_checked(IMPORTED_SALT_BYTES) else { return false };
+    let actual = digest::digest(algorithm, &[salt, password].concat());
+    !password.is_empty() && bool::from(actual.as_ref().ct_eq(expected))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::num::NonZeroU32;
+
+    use broker_model::ids::ShardId;
+    use wire::scram::Hash;
+
+    use super::*;
+
+    #[test]
+    fn imported_hash_matches_only_its_password_and_algorithm() {
+        let sha256 = "rabbit_password_hashing_sha256";
+        let hash = b"\x90\x8d\xc6\x0a\xa5\xb9\x24\xb3\x09\x6b\x88\x97\xd6\x5a\x3b\x5f\x80\xfa\
+                     \x5d\xb6\x2a\x94\xb8\x31\x22\xcd\xf4\xf8\xfe\xad\x10\xd5\x15\xd8\xf3\x91";
+        assert!(matches_imported_hash(sha256, hash, b"test12"));
+        assert!(!matches_imported_hash(sha256, hash, b"test13"));
+        assert!(!matches_imported_hash("rabbit_password_hashing_sha512", hash, b"test12"));
+        for length in 0..hash.len() {
+            assert!(!matches_imported_hash(sha256, &hash[..length], b"test12"));
+        }
+    }
+
+    #[test]
+    fn cached_password_does_not_match_a_changed_credential() {
+        let credential = |password| {
+            let salted = Hash::Sha256.salt_password(password, b"salt", NonZeroU32::MIN);
+            Credential::new(Hash::Sha256, b"salt", NonZeroU32::MIN, &salted)
+        };
+        let run = move || async move {
+            let (cache, pool) = (PasswordCache::default(), CryptoPool::for_shard(ShardId(0)));
+            let (old, new) = (credential("old"), credential("new"));
+            for _ in 0..2 {
+                assert!(cache.verify(&pool, &old, b"old").await.unwrap());
+                assert!(!cache.verify(&pool, &old, b"new").await.unwrap());
+                assert!(!cache.verify(&pool, &new, b"old").await.unwrap());
+            }
+            assert_eq!(cache.verified.borrow().len(), 1);
+        };
+        reactor::Builder::new("test").run(run).unwrap();
+    }
+}
