@@ -25,6 +25,7 @@ fn describe_record(image: &MetadataImage, record: &Record) -> Option<String> {
         Record::Acl(acl) => format!("created ACL: {acl}"),
         Record::RemoveAcl(acl) => format!("deleted ACL: {acl}"),
         Record::User(user) => format!("{} a password of user {}", verb(user.credential.is_some()), user.name),
+        Record::Messaging(record) => format!("{record:?}"),
         Record::Topic { name, .. } => format!("created topic {name}"),
         Record::RemoveTopic { topic } => format!("deleted topic {}", topic_name(topic)?),
         Record::Partition { topic, .. } | Record::Reassignment { topic, .. } => {

@@ -449,6 +449,7 @@ fn initial_image(
         }
         startup_records.extend(placement::reshard_records(&image, wanted));
     }
+    startup_records.extend(commands::messaging::transient_removals(&image));
     if !startup_records.is_empty() {
         image = image.apply(&startup_records).map_err(ControlError::Inconsistent)?.image;
     }

@@ -66,6 +66,24 @@ pub const CLIENT_ID_BYTES_MAX: usize = 1 << 10;
 pub const QUOTA_ENTITIES_MAX: usize = 10_000;
 /// The maximum number of SCRAM users, which together take at most 32 MiB.
 pub const USERS_MAX: usize = 10_000;
+/// The maximum number of virtual hosts. Exchanges, queues and bindings are limited by [`METADATA_BYTES_MAX`].
+pub const VHOSTS_MAX: usize = 10_000;
+/// The maximum number of policies in a virtual host. Each new queue is matched against all of them.
+pub const POLICIES_PER_VHOST_MAX: usize = 1_000;
+/// The maximum size of the attributes of a virtual host or a user, in bytes.
+pub const ATTRIBUTES_BYTES_MAX: usize = 8 << 10;
+/// The number of queues that one step of deleting a virtual host removes.
+pub const QUEUES_DELETED_PER_STEP: usize = 200;
+/// The `max.message.bytes` of a queue's topic. It fits a 16 MiB body with its headers.
+pub const QUEUE_BATCH_BYTES_MAX: i64 = 20 << 20;
+/// The `segment.bytes` of a queue's topic. Consumed messages leave the disk in whole segments.
+pub const QUEUE_SEGMENT_BYTES: i64 = 16 << 20;
+/// The `segment.bytes` of a stream that does not specify it, as in RabbitMQ.
+pub const STREAM_SEGMENT_BYTES: i64 = 500_000_000;
+/// The `delay.ms.max` of the topic of a delayed exchange. RabbitMQ's plugin accepts delays below this value.
+pub const EXCHANGE_DELAY_MS_MAX: i64 = 1 << 32;
+/// The replication factor of a queue's topic if the default is lower and there are enough nodes.
+pub const QUEUE_REPLICAS_MIN: usize = 3;
 /// The total size limit for ACLs, as counted by `Acl::bytes`. It allows 100,000 ACLs with 39 bytes of strings
 /// each. One response can list them all.
 pub const ACLS_BYTES_MAX: usize = 16 << 20;

@@ -403,6 +403,7 @@ impl Capacity {
     pub fn needed_by(records: &[Record]) -> Capacity {
         let need = |record: &Record| match record {
             Record::RemoveTopic { .. } => Capacity::DeletionsOnly,
+            Record::Messaging(record) if record.is_removal() => Capacity::DeletionsOnly,
             Record::Topic { .. } => Capacity::Unrestricted,
             // This is a new partition. Leader and ISR changes of existing ones must be possible on a full
             // disk.

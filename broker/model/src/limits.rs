@@ -45,3 +45,15 @@ pub const REQUEST_THROTTLE_MAX: Duration = Duration::from_secs(1);
 /// The length of Kafka's default quota window, which is 11 samples of one second. `controller_mutation_rate`
 /// allows a burst of this many seconds, and `request_percentage` forgets older debt.
 pub const QUOTA_WINDOW_SECONDS: f64 = 11.0;
+/// The maximum length in bytes of a routing key, and of the name of a virtual host, exchange, queue or policy.
+pub const DEFINITION_NAME_BYTES_MAX: usize = 255;
+/// The maximum encoded size of the arguments of a queue, exchange or binding, and of the definition of a policy.
+pub const ARGUMENTS_BYTES_MAX: usize = 32 << 10;
+/// The number of bytes of a virtual host's name that its topic prefix keeps.
+pub const NAMESPACE_STEM_BYTES_MAX: usize = 128;
+/// The maximum length of a permission or policy pattern in bytes.
+pub const PATTERN_BYTES_MAX: usize = 4 << 10;
+/// The maximum size of each automaton that a permission or policy pattern compiles to.
+pub const PATTERN_COMPILED_BYTES_MAX: usize = 1 << 20;
+/// The number of backtracking steps after which a permission or policy pattern counts as not matching.
+pub const PATTERN_BACKTRACKS_MAX: usize = 20_000;

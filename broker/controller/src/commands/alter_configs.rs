@@ -17,6 +17,7 @@ use broker_model::metadata::view::{Access, AccessError, Operation, TopicRef};
 use broker_model::metadata::{internal_topic, topic_name};
 use wire::kafka::{ErrorCode, Str};
 
+use super::messaging::topics as queue_topics;
 use super::views;
 use crate::command::{Command, CommandContext, CommandError, Decision, DecisionResult, Mode};
 use crate::limits::{
@@ -105,6 +106,7 @@ impl Command for AlterConfigs {
         }
         if let Resource::Topic(topic) = resource {
             views::check_change(context, topic, &updated)?;
+            queue_topics::check_change(context.image, topic, &updated)?;
         }
         if matches!(resource, Resource::Group(_)) {
             let checked = context.config.group.check_timings(|name| updated.get(name)?.trim().parse().ok());

@@ -9,11 +9,13 @@ use bytes::Bytes;
 use wire::kafka::{ErrorCode, Str};
 use wire::scram::{Credential, Hash, ITERATIONS_MAX, ITERATIONS_MIN, SALT_BYTES_MAX};
 
+use super::messaging::users::after_credential_change;
 use crate::command::{Command, CommandContext, CommandError, Decision, DecisionResult};
 use crate::limits::USER_BYTES_MAX;
 use crate::limits::USERS_MAX;
 
 /// Sets or deletes a user's credential for one mechanism.
+#[derive(Clone)]
 pub struct AlterUser {
     /// The user name.
     pub name: Str,
@@ -24,6 +26,7 @@ pub struct AlterUser {
 }
 
 /// A salted password (RFC 5802, section 3).
+#[derive(Clone)]
 pub struct SaltedPassword {
     /// The salt, chosen by the client.
     pub salt: Bytes,
@@ -49,15 +52,7 @@ impl Command for AlterUser {
 
     fn decide(&self, context: &mut CommandContext<'_>) -> DecisionResult<()> {
         let (users, mut records) = (context.image.users(), Vec::new());
-        if self.name.is_empty() {
-            return Err(unacceptable("Username must not be empty"));
-        }
-        if self.name.len() > USER_BYTES_MAX || self.name.contains(char::is_control) {
-            return Err(unacceptable(format!(
-                "A username may be at most {USER_BYTES_MAX} bytes long and must not contain control \
-                 characters"
-            )));
-        }
+        check_user_name(&self.name)?;
         let hash = Hash::from_code(self.mechanism).ok_or_else(|| {
             CommandError::new(ErrorCode::UnsupportedSaslMechanism, "Unknown SCRAM mechanism")
         })?;
@@ -86,6 +81,7 @@ impl Command for AlterUser {
         }
         let random_secret = reactor::blocking::random_bytes()
             .map_err(|error| CommandError::new(ErrorCode::UnknownServerError, error.to_string()))?;
+        records.extend(after_credential_change(context.image, &self.name, hash, credential.is_some()));
         records.push(users.record(&self.name, hash, credential, random_secret));
         Ok(Decision { records, response: () })
     }
@@ -108,6 +104,19 @@ impl SaltedPassword {
         }
         Ok(Credential::new(hash, &self.salt, iterations, &self.salted))
     }
+}
+
+/// Checks that a user may have this name.
+pub(super) fn check_user_name(name: &str) -> Result<(), CommandError> {
+    if name.is_empty() {
+        return Err(unacceptable("Username must not be empty"));
+    }
+    if name.len() > USER_BYTES_MAX || name.contains(char::is_control) {
+        return Err(unacceptable(format!(
+            "A username may be at most {USER_BYTES_MAX} bytes long and must not contain control characters"
+        )));
+    }
+    Ok(())
 }
 
 fn unacceptable(message: impl Into<String>) -> CommandError {

@@ -6,6 +6,7 @@ use broker_model::metadata::image::MetadataImage;
 use broker_model::metadata::view::{Operation, TopicRef};
 use wire::kafka::{ErrorCode, Str};
 
+use super::messaging::topics as queue_topics;
 use super::new_partitions::{
     Assignments, bounded_partition_work, check_limits, manual_assignment, partition_records,
     round_robin_assignment,
@@ -54,6 +55,12 @@ impl Command for CreatePartitions {
                 "The topic {name} currently has {current} partition(s); {count} would not be an increase."
             ));
         }
+        queue_topics::check_unowned(
+            image,
+            topic,
+            ErrorCode::InvalidPartitions,
+            "It must have one partition.",
+        )?;
         let added = wanted - current;
         check_limits(context, name, current, added)?;
         views::check_limit(context, added * image.views_of(name).count())?;

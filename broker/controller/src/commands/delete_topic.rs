@@ -6,6 +6,7 @@ use broker_model::metadata::records::Record;
 use broker_model::metadata::view::{Access, Operation, TopicRef};
 use wire::kafka::{ErrorCode, Str, Uuid};
 
+use super::messaging::topics as queue_topics;
 use super::views;
 use crate::command::{Command, CommandContext, CommandError, Decision, DecisionResult};
 
@@ -59,8 +60,16 @@ impl Command for DeleteTopic {
         }
         let topic = view.find(topic_ref, Operation::Delete)?;
         views::check_deletion(context, topic)?;
+        queue_topics::check_unowned(
+            context.image,
+            topic,
+            ErrorCode::PolicyViolation,
+            "Delete that instead.",
+        )?;
         context.mutated_partitions = topic.partitions.len();
-        let records = vec![Record::RemoveTopic { topic: topic.id.0 }];
+        let readers = context.image.messaging().queues_of_topic(&topic.id);
+        let mut records: Vec<_> = readers.flat_map(|queue| queue_topics::removal_records(queue)).collect();
+        records.push(Record::RemoveTopic { topic: topic.id.0 });
         Ok(Decision { records, response: DeletedTopic { id: topic.id, name: topic.name.clone() } })
     }
 }

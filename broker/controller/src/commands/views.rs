@@ -7,6 +7,7 @@ use broker_model::metadata::view_topic::{VIEW_FILTER, VIEW_SOURCE};
 use wire::kafka::{ErrorCode, Str};
 
 use super::create_topic::CreateTopic;
+use super::messaging::topics as queue_topics;
 use crate::command::{CommandContext, CommandError};
 use crate::limits::VIEW_PARTITIONS_MAX;
 
@@ -29,6 +30,8 @@ pub(super) fn check_new(
         return Err(CommandError::new(ErrorCode::InvalidTopicException, text));
     }
     let source = find_source(context, overrides)?;
+    // The view would prevent the deletion of the queue.
+    queue_topics::check_unowned(context.image, source, ErrorCode::InvalidConfig, "It cannot have views.")?;
     let partitions = source.partitions.len();
     let factor = source.partitions.first().map_or(0, |first| first.target_nodes().len());
     // Some tools cannot leave these out, so the values of the source are accepted too.

@@ -1,5 +1,5 @@
-//! Estimates the memory that client-supplied metadata takes: names, configuration overrides and quotas.
-//! Partitions are limited by count instead.
+//! Estimates the memory that client-supplied metadata takes: names, configuration overrides, quotas and AMQP
+//! definitions. Partitions are limited by count instead.
 //!
 //! Sizes are computed from string lengths and fixed overheads, not measured.
 
@@ -8,6 +8,8 @@ use broker_filter::REGEX_BYTES_MAX;
 use crate::config::topic_config::Overrides;
 use crate::metadata::client_quotas::{QuotaEntity, Quotas};
 use crate::metadata::image::Topic;
+use crate::metadata::messaging::pattern::needs_compiling;
+use crate::metadata::records::messaging::MessagingRecord;
 use crate::metadata::view_topic::VIEW_FILTER;
 
 /// How many copies of a string can be in memory at once: at startup, one each in the log's bytes, the decoded
@@ -19,6 +21,12 @@ const OVERRIDES_OVERHEAD_BYTES: u64 = 1_200;
 const SETTING_OVERHEAD_BYTES: u64 = 64;
 /// The overhead of one quota entity, excluding its names.
 const QUOTA_ENTITY_OVERHEAD_BYTES: u64 = 256;
+/// The overhead of one AMQP definition with its index entries, excluding its strings.
+const DEFINITION_OVERHEAD_BYTES: u64 = 768;
+/// The size of the exchanges that a new virtual host has.
+const PREDECLARED_EXCHANGES_BYTES: u64 = 2 << 10;
+/// The typical size of a compiled permission or policy pattern.
+const PATTERN_OVERHEAD_BYTES: u64 = 8 << 10;
 
 /// Returns the bytes charged for a topic's name and overrides.
 pub(super) fn topic_bytes(topic: &Topic) -> u64 {
@@ -35,6 +43,18 @@ pub(super) fn group_bytes(id: &str, overrides: &Overrides) -> u64 {
 /// Returns the bytes charged for an entity's quotas, or 0 if it has none.
 pub(super) fn quota_bytes(entity: QuotaEntity<'_>, quotas: Option<&Quotas>) -> u64 {
     quotas.map_or(0, |_| QUOTA_ENTITY_OVERHEAD_BYTES + entity.name_bytes() as u64 * STRING_COPIES)
+}
+
+/// Returns the bytes charged for the definition that a record creates.
+pub(super) fn definition_bytes(record: &MessagingRecord) -> u64 {
+    let compiled = |pattern: &String| if needs_compiling(pattern) { PATTERN_OVERHEAD_BYTES } else { 0 };
+    let derived = match record {
+        MessagingRecord::Namespace { .. } => PREDECLARED_EXCHANGES_BYTES,
+        MessagingRecord::Policy { pattern, .. } => compiled(pattern),
+        MessagingRecord::Permissions { patterns, .. } => patterns.iter().map(compiled).sum(),
+        _ => 0,
+    };
+    DEFINITION_OVERHEAD_BYTES + derived + record.bytes() as u64 * STRING_COPIES
 }
 
 fn overrides_bytes(overrides: &Overrides) -> u64 {

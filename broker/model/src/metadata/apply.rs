@@ -277,6 +277,7 @@ impl ImageBuilder {
             }
             Record::Acl(acl) => self.image.acls.add(acl).map_err(inconsistent)?,
             Record::RemoveAcl(acl) => self.image.acls.remove(acl).map_err(inconsistent)?,
+            Record::Messaging(record) => self.image.messaging.apply(record).map_err(InconsistentMetadata)?,
             Record::Local(_) => {
                 return Err(inconsistent("a node-local record appears among the cluster's records"));
             }

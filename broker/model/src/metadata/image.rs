@@ -453,9 +453,10 @@ impl MetadataImage {
         self.partition_count
     }
 
-    /// Returns the estimated memory, in bytes, used by topic names, configuration overrides and quotas.
+    /// Returns the estimated memory, in bytes, used by topic names, configuration overrides, quotas and AMQP
+    /// definitions.
     pub fn accounted_bytes(&self) -> u64 {
-        self.accounted_bytes
+        self.accounted_bytes + self.messaging.bytes
     }
 
     /// Returns the number of replicas on each local shard. Trailing shards without replicas may be omitted.

@@ -11,6 +11,7 @@
 
 pub mod acl;
 pub mod local;
+pub mod messaging;
 pub mod registration;
 pub mod user;
 mod v1;
@@ -207,6 +208,8 @@ pub enum Record {
         /// The version, which never changes.
         version: u8,
     },
+    /// Changes a namespace, or one of the AMQP definitions.
+    Messaging(Box<messaging::MessagingRecord>),
 }
 
 impl Record {
@@ -245,6 +248,7 @@ impl Record {
             | Self::InitialVersion { .. }
             | Self::Roles { .. }
             | Self::ProducerIds { .. } => 0,
+            Self::Messaging(record) => record.bytes(),
             Self::User(user) => user.bytes(),
             Self::Acl(acl) | Self::RemoveAcl(acl) => acl.text_bytes(),
             Self::Registration(registration) => registration.address.len(),

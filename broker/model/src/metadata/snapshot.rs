@@ -50,6 +50,7 @@ impl MetadataImage {
         records.extend(self.users.snapshot_records());
         records.extend(self.acls.list(None).map(|acl| Record::Acl(Box::new(acl.as_ref().clone()))));
         self.topics().for_each(|topic| topic_records(topic, &mut records));
+        records.extend(self.messaging.snapshot_records().map(Record::from));
         records.push(Record::NextLogId { next: self.next_log.0 });
         records.push(Record::ProducerIds { next: self.next_producer_id });
         records

@@ -13,6 +13,7 @@
 //! | 7 | election reports and replication requests for unconfirmed replicas; the initial version; subnet ACLs, with which a standalone node adopts it |
 //! | 8 | share groups, streams groups and their settings; a standalone node adopts it with its first queue or such setting |
 //! | 9 | hidden records, views, filters, the key index and their settings; a standalone node adopts it with its first such setting |
+//! | 10 | namespaces, AMQP definitions and messaging calls; a standalone node adopts it with its first definition |
 
 use super::client_quotas::Quota;
 use super::image::{MetadataImage, Node};
@@ -55,6 +56,8 @@ pub const WITH_STREAMS_GROUPS: u8 = 8;
 pub const WITH_HIDDEN_RECORDS: u8 = 9;
 /// The first version with views, `share.filter` and the key index.
 pub const WITH_FILTERS: u8 = 9;
+/// The first version with namespaces, AMQP definitions, and the calls between nodes that serve AMQP queues.
+pub const WITH_MESSAGING: u8 = 10;
 
 /// Returns the lowest cluster version that supports a topic setting or a group setting. An older node would store
 /// the setting, but neither apply nor describe it.
@@ -95,6 +98,7 @@ impl Record {
             Self::User(_) => WITH_USERS,
             Self::Acl(_) | Self::RemoveAcl(_) => WITH_ACLS,
             Self::InitialVersion { .. } => WITH_MIN_ISR_DEFAULT,
+            Self::Messaging(_) => WITH_MESSAGING,
             _ => OLDEST,
         }
     }
@@ -114,6 +118,11 @@ impl MetadataImage {
     /// Returns whether streams groups are supported. They always are on a standalone node.
     pub fn supports_streams_groups(&self) -> bool {
         self.supports(WITH_STREAMS_GROUPS)
+    }
+
+    /// Returns whether AMQP queues and exchanges are supported. They always are on a standalone node.
+    pub fn supports_messaging(&self) -> bool {
+        self.supports(WITH_MESSAGING)
     }
 
     fn supports(&self, version: u8) -> bool {

@@ -95,7 +95,7 @@ impl ReplicaTimers {
                 let checks = Checks { timers: self, context, leadership, started: reactor::now(), schedule };
                 // Boxed to keep the task small for partitions without half messages.
                 Box::pin(checks.run()).await;
-            } else if !has_target && self.is_leader() && self.partition.config().delay_enable {
+            } else if !has_target && self.is_leader() && self.expects_half_messages(context) {
                 // A consumer that subscribes to a missing topic may take minutes to notice its creation.
                 has_target = Box::pin(self.ensure_target(context)).await.is_ok();
                 if !has_target {
@@ -105,6 +105,12 @@ impl ReplicaTimers {
                 self.changed.notified().await;
             }
         }
+    }
+
+    /// Returns whether producers may send half messages. The topic of a delayed AMQP exchange only has delays.
+    fn expects_half_messages(&self, context: &Context) -> bool {
+        self.partition.config().delay_enable
+            && context.shard.image().messaging().owner_of_topic(&self.partition.id.topic).is_none()
     }
 
     fn has_undecided(&self) -> bool {

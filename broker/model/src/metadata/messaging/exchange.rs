@@ -7,6 +7,20 @@ use wire::kafka::Str;
 
 use super::queue::QueueDefinition;
 
+/// The type of an exchange that delays messages.
+pub const DELAYED_TYPE: &str = "x-delayed-message";
+
+/// The exchanges that every virtual host has, and whether each is internal.
+pub(super) const PREDECLARED: [(&str, ExchangeKind, bool); 7] = [
+    ("", ExchangeKind::Direct, false),
+    ("amq.direct", ExchangeKind::Direct, false),
+    ("amq.fanout", ExchangeKind::Fanout, false),
+    ("amq.headers", ExchangeKind::Headers, false),
+    ("amq.match", ExchangeKind::Headers, false),
+    ("amq.rabbitmq.trace", ExchangeKind::Topic, true),
+    ("amq.topic", ExchangeKind::Topic, false),
+];
+
 /// How an exchange matches messages with its bindings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ExchangeKind {
@@ -46,6 +60,30 @@ pub struct Exchange {
 impl Exchange {
     /// Returns the type with which the exchange was declared, such as `topic` or `x-delayed-message`.
     pub fn type_name(&self) -> &'static str {
-        todo!()
+        if self.delay_queue.is_some() { DELAYED_TYPE } else { self.kind.name() }
     }
+}
+
+impl ExchangeKind {
+    /// Returns the name of the exchange type.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Direct => "direct",
+            Self::Fanout => "fanout",
+            Self::Topic => "topic",
+            Self::Headers => "headers",
+            Self::JmsTopic => "x-jms-topic",
+        }
+    }
+
+    /// Returns the kind with this name.
+    pub fn from_name(name: &str) -> Option<Self> {
+        let all = [Self::Direct, Self::Fanout, Self::Topic, Self::Headers, Self::JmsTopic];
+        all.into_iter().find(|kind| kind.name() == name)
+    }
+}
+
+/// Returns whether only the broker may create or delete an exchange with this name.
+pub fn is_reserved_name(name: &str) -> bool {
+    name.is_empty() || name.starts_with("amq.")
 }

@@ -3,8 +3,13 @@
 //!
 //! Temporary queues use the same types, but are not part of the metadata image.
 
+mod apply;
+pub mod arguments;
 pub mod bindings;
+pub mod declaration;
 pub mod exchange;
+pub mod pattern;
 pub mod policy;
 pub mod queue;
+mod settings;
 pub mod vhost;

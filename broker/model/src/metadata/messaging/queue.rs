@@ -1,13 +1,17 @@
 //! Queues and their settings.
 
-use wire::amqp::{Exception, Table};
+use wire::amqp::Table;
 use wire::kafka::{Str, Uuid};
 
-use super::vhost::Vhost;
 use crate::ids::{NodeId, ShardId};
 
 /// The prefix of the share groups that hold the state of AMQP queues. Kafka clients cannot use these groups.
 pub const GROUP_PREFIX: &str = "__amqp";
+
+/// The highest priority level of a stored queue.
+const PRIORITY_LEVEL_MAX: u8 = 31;
+/// The highest `priority` property that a quorum queue treats as normal.
+const QUORUM_NORMAL_PRIORITY_MAX: u8 = 4;
 
 /// The value of `x-queue-type`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -42,7 +46,7 @@ pub enum QueueStorage {
 /// A queue.
 #[derive(Debug, Clone, PartialEq)]
 pub struct QueueDefinition {
-    /// A random ID, which tells the queue apart from earlier ones with its name.
+    /// A random ID, which distinguishes the queue from earlier ones with its name.
     pub id: Uuid,
     /// The name of the virtual host.
     pub vhost: Str,
@@ -95,7 +99,7 @@ pub struct QueueSettings {
     pub dead_letter_exchange: Option<Str>,
     /// `x-dead-letter-routing-key`.
     pub dead_letter_routing_key: Option<Str>,
-    /// `x-max-priority`, or 0 for a queue without priorities.
+    /// `x-max-priority`, or 0 for a queue without priorities. It is 1 for a quorum queue, which has two levels.
     pub priority_max: u8,
     /// `x-delivery-limit`: how often a message may be redelivered.
     pub delivery_limit: Option<u16>,
@@ -105,6 +109,19 @@ pub struct QueueSettings {
     pub consumer_timeout_ms: Option<i64>,
     /// `x-filter`, for a queue with `x-source`. It is a valid [`broker_filter::Filter`].
     pub filter: Option<String>,
+    /// The retention of a stream, which the controller copies into the settings of its topic.
+    pub retention: StreamRetention,
+}
+
+/// The limits on the data that a stream keeps.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct StreamRetention {
+    /// `x-max-age`.
+    pub age_ms: Option<i64>,
+    /// `x-max-length-bytes`.
+    pub bytes: Option<i64>,
+    /// `x-stream-max-segment-size-bytes`.
+    pub segment_bytes: Option<i64>,
 }
 
 impl QueueDefinition {
@@ -122,22 +139,43 @@ impl QueueDefinition {
     }
 
     /// Returns the priority level, below 32, at which the queue keeps a message with this `priority` property.
-    pub fn priority_level(&self, _priority: Option<u8>) -> u8 {
-        todo!()
+    pub fn priority_level(&self, priority: Option<u8>) -> u8 {
+        let (priority, max) = (priority.unwrap_or(0), self.settings.priority_max);
+        if self.kind == QueueType::Quorum {
+            u8::from(priority > QUORUM_NORMAL_PRIORITY_MAX)
+        } else if max <= PRIORITY_LEVEL_MAX {
+            priority.min(max)
+        } else {
+            // Rounding up keeps every explicit priority ahead of messages without one.
+            (u16::from(priority.min(max)) * u16::from(PRIORITY_LEVEL_MAX)).div_ceil(max.into()) as u8
+        }
     }
 }
 
-impl QueueSettings {
-    /// Validates the arguments of a queue, and combines them with the policy of `vhost` that matches it.
-    ///
-    /// # Errors
-    /// Fails with `PRECONDITION_FAILED` if an argument is invalid, or is not allowed for the type.
-    pub fn resolve(
-        _vhost: &Vhost,
-        _name: &str,
-        _kind: QueueType,
-        _arguments: &Table,
-    ) -> Result<Self, Exception> {
-        todo!()
+impl QueueType {
+    /// Returns the value of `x-queue-type`.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Classic => "classic",
+            Self::Quorum => "quorum",
+            Self::Stream => "stream",
+        }
+    }
+
+    /// Returns the type with this name.
+    pub fn from_name(name: &str) -> Option<Self> {
+        [Self::Classic, Self::Quorum, Self::Stream].into_iter().find(|kind| kind.name() == name)
+    }
+}
+
+impl Overflow {
+    /// Returns the behaviour for a value of `x-overflow`.
+    pub fn from_name(name: &str) -> Option<Self> {
+        match name {
+            "drop-head" => Some(Self::DropHead),
+            "reject-publish" => Some(Self::RejectPublish),
+            "reject-publish-dlx" => Some(Self::RejectPublishDlx),
+            _ => None,
+        }
     }
 }

@@ -1,0 +1,185 @@
+//! Changes the [AMQP definitions](broker_model::metadata::messaging), atomically with the topics of their queues.
+//!
+//! The sender checks the permissions in the virtual host. Kafka ACLs are checked here. Every change can be repeated
+//! after a timeout.
+
+mod routing;
+pub(super) mod topics;
+pub(super) mod users;
+mod vhosts;
+
+use std::hash::Hash;
+
+use broker_model::metadata::image::MetadataImage;
+use broker_model::metadata::messaging::arguments::check_name;
+use broker_model::metadata::messaging::bindings::Binding;
+use broker_model::metadata::messaging::declaration::{ExchangeDeclaration, QueueDeclaration};
+use broker_model::metadata::messaging::policy::Policy;
+use broker_model::metadata::messaging::vhost::{Vhost, VhostAttributes};
+use broker_model::metadata::records::Record;
+use broker_model::metadata::records::messaging::MessagingRecord;
+use broker_model::metadata::version::WITH_MESSAGING;
+use wire::amqp::{Exception, ReplyCode};
+use wire::kafka::{Str, Uuid};
+
+use crate::command::{Command, CommandContext, CommandError, Decision, DecisionResult};
+pub(crate) use routing::transient_removals;
+pub use users::PasswordChange;
+
+/// One change to the definitions.
+#[derive(Clone)]
+pub enum ChangeDefinitions {
+    /// Creates or updates the virtual host with this name.
+    PutVhost(Str, VhostAttributes),
+    /// Changes the virtual host with this name, which must exist.
+    InVhost(Str, VhostChange),
+    /// Creates or updates the user with this name, password and tags.
+    PutUser(Str, PasswordChange, Vec<String>),
+    /// Deletes the user with this name, with all credentials and permissions.
+    DeleteUser(Str),
+    /// Sets the name of the cluster.
+    SetClusterName(Str),
+}
+
+/// A change within one virtual host.
+#[derive(Clone)]
+pub enum VhostChange {
+    /// Deletes the virtual host, or a part of it if it is large.
+    Delete,
+    /// Creates an exchange unless one has its name.
+    DeclareExchange(ExchangeDeclaration),
+    /// Deletes an exchange if it exists.
+    DeleteExchange {
+        /// The name of the exchange.
+        name: Str,
+        /// Whether to fail if it is the source of a stored binding.
+        if_unused: bool,
+    },
+    /// Creates a stored queue unless one has its name.
+    DeclareQueue(QueueDeclaration),
+    /// Deletes the queue with this ID if it exists.
+    DeleteQueue(Uuid),
+    /// Adds a binding to an exchange or a stored queue unless it exists.
+    Bind(Binding),
+    /// Removes a binding if it exists.
+    Unbind(Binding),
+    /// Creates or replaces a policy.
+    PutPolicy(Policy),
+    /// Deletes the policy with this name.
+    DeletePolicy(Str),
+    /// Sets the `configure`, `write` and `read` patterns of a user.
+    PutPermissions(Str, [String; 3]),
+    /// Removes the permissions of a user.
+    DeletePermissions(Str),
+}
+
+/// The effect of a successful change.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Effect {
+    /// The object did not exist before.
+    Created,
+    /// The object was updated or deleted, or was already as requested.
+    Done,
+    /// Only a part of the work is done. The sender must repeat the change.
+    Partial,
+}
+
+/// The reason why a change is not made.
+#[derive(Debug, thiserror::Error)]
+enum Rejection {
+    /// The change violates a rule of AMQP.
+    #[error(transparent)]
+    Invalid(#[from] Exception),
+    /// A command on which the change builds has failed.
+    #[error(transparent)]
+    Failed(#[from] CommandError),
+}
+
+/// The records of a change, with its effect.
+type Planned = Result<(Vec<Record>, Effect), Rejection>;
+
+impl Command for ChangeDefinitions {
+    type Response = Result<Effect, Exception>;
+
+    fn key(&self) -> impl Hash + Eq {}
+
+    fn duplicate_error(&self) -> Option<CommandError> {
+        None
+    }
+
+    fn decide(&self, context: &mut CommandContext<'_>) -> DecisionResult<Self::Response> {
+        let adopted_version = context.require_versions([("AMQP", WITH_MESSAGING)].into_iter())?;
+        match self.plan(context) {
+            Ok((mut records, effect)) => {
+                // The commands for topics and users may have adopted an older version.
+                records.retain(|record| !matches!(record, Record::Version { .. }));
+                if let Some(version) = adopted_version.filter(|_| !records.is_empty()) {
+                    records.insert(0, version);
+                }
+                Ok(Decision { records, response: Ok(effect) })
+            }
+            Err(Rejection::Invalid(error)) => Ok(Decision { records: Vec::new(), response: Err(error) }),
+            Err(Rejection::Failed(error)) => Err(error),
+        }
+    }
+}
+
+impl ChangeDefinitions {
+    fn plan(&self, context: &mut CommandContext<'_>) -> Planned {
+        match self {
+            Self::PutVhost(name, attributes) => vhosts::put(context.image, name, attributes),
+            Self::InVhost(name, change) => change.plan(context, find_vhost(context.image, name)?),
+            Self::PutUser(name, password, tags) => users::put(context, name, password, tags),
+            Self::DeleteUser(name) => users::delete(context.image, name),
+            Self::SetClusterName(name) => {
+                check_name("the cluster name", name)?;
+                Ok((vec![MessagingRecord::ClusterName { name: name.to_string() }.into()], Effect::Done))
+            }
+        }
+    }
+}
+
+impl VhostChange {
+    fn plan(&self, context: &mut CommandContext<'_>, vhost: &Vhost) -> Planned {
+        match self {
+            Self::Delete => Ok(vhosts::delete(vhost)),
+            Self::DeclareExchange(exchange) => routing::declare_exchange(context, vhost, exchange),
+            Self::DeleteExchange { name, if_unused } => routing::delete_exchange(vhost, name, *if_unused),
+            Self::DeclareQueue(queue) => routing::declare_queue(context, vhost, queue),
+            Self::DeleteQueue(id) => {
+                let queue =
+                    context.image.messaging().queue_by_id(id).filter(|queue| queue.vhost == vhost.name);
+                Ok((
+                    queue.into_iter().flat_map(|queue| topics::removal_records(queue)).collect(),
+                    Effect::Done,
+                ))
+            }
+            Self::Bind(binding) => routing::bind(vhost, binding),
+            Self::Unbind(binding) => {
+                let removal = || MessagingRecord::RemoveBinding(binding.to_record(&vhost.name)).into();
+                Ok((Vec::from_iter(vhost.bindings.contains(binding).then(removal)), Effect::Done))
+            }
+            Self::PutPolicy(policy) => vhosts::put_policy(context, vhost, policy),
+            Self::DeletePolicy(name) => vhosts::delete_policy(context, vhost, name),
+            Self::PutPermissions(user, patterns) => {
+                users::put_permissions(context.image, vhost, user, patterns)
+            }
+            Self::DeletePermissions(user) => users::delete_permissions(vhost, user),
+        }
+    }
+}
+
+/// Returns a virtual host, or fails with `NOT_FOUND`.
+pub fn find_vhost<'a>(image: &'a MetadataImage, name: &str) -> Result<&'a Vhost, Exception> {
+    let vhost = image.messaging().vhost(name).map(AsRef::as_ref);
+    vhost.ok_or_else(|| ReplyCode::NotFound.because(format!("vhost '{name}' not found")))
+}
+
+/// Returns the plan that replaces the record `current` of an object, if it has one, by `wanted`.
+fn put(current: Option<&MessagingRecord>, wanted: MessagingRecord) -> (Vec<Record>, Effect) {
+    match current {
+        Some(current) if *current == wanted => (Vec::new(), Effect::Done),
+        Some(_) => (vec![wanted.into()], Effect::Done),
+        None => (vec![wanted.into()], Effect::Created),
+    }
+}

@@ -1,0 +1,128 @@
+//! Creates and deletes exchanges, queues and bindings.
+
+use broker_model::metadata::image::MetadataImage;
+use broker_model::metadata::messaging::arguments::{Subject, check_table};
+use broker_model::metadata::messaging::bindings::Binding;
+use broker_model::metadata::messaging::declaration::{ExchangeDeclaration, QueueDeclaration};
+use broker_model::metadata::messaging::exchange::{Exchange, is_reserved_name};
+use broker_model::metadata::messaging::vhost::Vhost;
+use broker_model::metadata::records::Record;
+use broker_model::metadata::records::messaging::{ExchangeRecord, MessagingRecord, QueueRecord};
+use wire::amqp::ReplyCode;
+use wire::kafka::{ErrorCode, Uuid};
+
+use super::{Effect, Planned, topics};
+use crate::command::{CommandContext, CommandError};
+use crate::random;
+
+/// Returns the records that delete the queues and exchanges that are not durable. A standalone node writes them at
+/// startup. A cluster keeps running while a node restarts, so it keeps them.
+pub(crate) fn transient_removals(image: &MetadataImage) -> Vec<Record> {
+    let mut records = Vec::new();
+    for vhost in image.messaging().vhosts().filter(|_| image.registrations().is_none()) {
+        let queues = vhost.queues.values().filter(|queue| !queue.is_durable);
+        records.extend(queues.flat_map(|queue| topics::removal_records(queue)));
+        let exchanges = vhost.exchanges.values().filter(|exchange| !exchange.is_durable);
+        records.extend(exchanges.flat_map(|exchange| exchange_removal(vhost, exchange)));
+    }
+    records
+}
+
+pub(super) fn declare_exchange(
+    context: &mut CommandContext<'_>,
+    vhost: &Vhost,
+    exchange: &ExchangeDeclaration,
+) -> Planned {
+    let name = &exchange.name;
+    if vhost.exchanges.contains_key(name) {
+        return Ok((Vec::new(), Effect::Done));
+    }
+    if is_reserved_name(name) {
+        let reason = format!("exchange name '{name}' contains reserved prefix 'amq.*'");
+        return Err(ReplyCode::AccessRefused.because(reason).into());
+    }
+    let kind = exchange.validate(&vhost.name)?;
+    let (mut records, mut delay_queue) = (Vec::new(), None);
+    if exchange.is_delayed() {
+        let id = new_queue_id()?;
+        let created = topics::create_for_delays(context, vhost, id)?;
+        (records, delay_queue) = (created.records, Some((id.0, created.response.id.0)));
+    }
+    let record = ExchangeRecord {
+        vhost: vhost.name.to_string(),
+        name: name.to_string(),
+        kind: kind.name().to_owned(),
+        is_durable: exchange.is_durable,
+        is_auto_delete: exchange.is_auto_delete,
+        is_internal: exchange.is_internal,
+        arguments: exchange.arguments.to_bytes(),
+        delay_queue,
+    };
+    records.push(MessagingRecord::Exchange(record).into());
+    Ok((records, Effect::Created))
+}
+
+pub(super) fn delete_exchange(vhost: &Vhost, name: &str, if_unused: bool) -> Planned {
+    let subject = Subject::exchange(&vhost.name, name);
+    if is_reserved_name(name) {
+        return Err(ReplyCode::AccessRefused
+            .because(format!("deletion of system {subject} not allowed"))
+            .into());
+    }
+    if if_unused && vhost.bindings.with_source(name).next().is_some() {
+        return Err(subject.in_use().into());
+    }
+    let records = vhost.exchanges.get(name).map(|exchange| exchange_removal(vhost, exchange));
+    Ok((records.unwrap_or_default(), Effect::Done))
+}
+
+pub(super) fn declare_queue(
+    context: &mut CommandContext<'_>,
+    vhost: &Vhost,
+    queue: &QueueDeclaration,
+) -> Planned {
+    if vhost.queues.contains_key(&queue.name) {
+        return Ok((Vec::new(), Effect::Done));
+    }
+    let ((kind, settings), id) = (queue.validate(vhost)?, new_queue_id()?);
+    let (mut records, topic) = if let Some(source) = queue.source() {
+        (Vec::new(), topics::find_source(context, Subject::queue(&vhost.name, &queue.name), source)?)
+    } else {
+        let created = topics::create_for_queue(context, vhost, id, &queue.name, kind, settings.retention)?;
+        (created.records, created.response.id)
+    };
+    let record = QueueRecord {
+        id: id.0,
+        vhost: vhost.name.to_string(),
+        name: queue.name.to_string(),
+        kind: kind.name().to_owned(),
+        is_durable: queue.is_durable,
+        is_auto_delete: queue.is_auto_delete,
+        arguments: queue.arguments.to_bytes(),
+        topic: topic.0,
+        owns_topic: queue.source().is_none(),
+    };
+    records.push(MessagingRecord::Queue(record).into());
+    Ok((records, Effect::Created))
+}
+
+pub(super) fn bind(vhost: &Vhost, binding: &Binding) -> Planned {
+    check_table(&binding.arguments)?;
+    binding.validate(vhost.check_ends(binding)?)?;
+    if vhost.bindings.contains(binding) {
+        return Ok((Vec::new(), Effect::Done));
+    }
+    Ok((vec![MessagingRecord::Binding(binding.to_record(&vhost.name)).into()], Effect::Created))
+}
+
+fn exchange_removal(vhost: &Vhost, exchange: &Exchange) -> Vec<Record> {
+    if let Some(queue) = &exchange.delay_queue {
+        return topics::removal_records(queue).collect();
+    }
+    let (vhost, name) = (vhost.name.to_string(), exchange.name.to_string());
+    vec![MessagingRecord::RemoveExchange { vhost, name }.into()]
+}
+
+fn new_queue_id() -> Result<Uuid, CommandError> {
+    random::uuid().map_err(|error| CommandError::new(ErrorCode::UnknownServerError, error.to_string()))
+}

@@ -1,0 +1,201 @@
+//! The topics of queues: their names and settings, and the Kafka requests that they reject.
+
+use broker_model::config::topic_config::Overrides;
+use broker_model::metadata::image::{MetadataImage, Topic};
+use broker_model::metadata::messaging::arguments::{SOURCE, Subject};
+use broker_model::metadata::messaging::queue::{QueueDefinition, QueueStorage, QueueType, StreamRetention};
+use broker_model::metadata::messaging::vhost::Vhost;
+use broker_model::metadata::records::Record;
+use broker_model::metadata::records::messaging::MessagingRecord;
+use broker_model::metadata::topic_name;
+use broker_model::metadata::view::{AccessError, Operation, TopicRef};
+use wire::amqp::{Exception, ReplyCode};
+use wire::kafka::{ErrorCode, Str, Uuid};
+
+use crate::command::{CommandContext, CommandError, DecisionResult};
+use crate::commands::create_topic::{CreateTopic, CreatedTopic, create};
+use crate::limits::{
+    EXCHANGE_DELAY_MS_MAX, QUEUE_BATCH_BYTES_MAX, QUEUE_REPLICAS_MIN, QUEUE_SEGMENT_BYTES,
+    STREAM_SEGMENT_BYTES,
+};
+
+/// The lowest valid `segment.bytes`.
+const SEGMENT_BYTES_MIN: i64 = 1 << 20;
+
+/// The settings that Kafka clients cannot change on the topic of a queue, because the queue would lose or reject
+/// messages.
+const PROTECTED_SETTINGS: [&str; 13] = [
+    "cleanup.policy",
+    "compression.type",
+    "dedup.window.ms",
+    "delay.enable",
+    "delay.ms.max",
+    "max.message.bytes",
+    "message.timestamp.after.max.ms",
+    "message.timestamp.before.max.ms",
+    "message.ttl.ms",
+    "retention.bytes",
+    "retention.consumed",
+    "retention.ms",
+    "unclean.leader.election.enable",
+];
+
+type Setting = (&'static str, String);
+
+/// Rejects a Kafka request if the topic belongs to a queue. `advice` ends the error message.
+pub(in crate::commands) fn check_unowned(
+    image: &MetadataImage,
+    topic: &Topic,
+    code: ErrorCode,
+    advice: &str,
+) -> Result<(), CommandError> {
+    let Some(queue) = image.messaging().owner_of_topic(&topic.id) else { return Ok(()) };
+    let owner = if queue.is_delay_queue { Subject::exchange } else { Subject::queue };
+    let owner = owner(&queue.vhost, &queue.name);
+    Err(CommandError::new(code, format!("Topic '{}' belongs to the AMQP {owner}. {advice}", topic.name)))
+}
+
+/// Checks that the overrides of any topic may become `updated`, as far as queues are concerned.
+pub(in crate::commands) fn check_change(
+    image: &MetadataImage,
+    topic: &Topic,
+    updated: &Overrides,
+) -> Result<(), CommandError> {
+    match PROTECTED_SETTINGS.into_iter().find(|name| updated.get(*name) != topic.overrides.get(*name)) {
+        Some(name) => {
+            check_unowned(image, topic, ErrorCode::InvalidConfig, &format!("Its {name} cannot be changed."))
+        }
+        None => Ok(()),
+    }
+}
+
+/// Returns the records that delete a queue, or the exchange of a delay queue, with the topic that it owns.
+pub(in crate::commands) fn removal_records(queue: &QueueDefinition) -> impl Iterator<Item = Record> + use<> {
+    let (vhost, name) = (queue.vhost.to_string(), queue.name.to_string());
+    let definition = if queue.is_delay_queue {
+        MessagingRecord::RemoveExchange { vhost, name }
+    } else {
+        MessagingRecord::RemoveQueue { vhost, name }
+    };
+    let topic = match queue.storage {
+        QueueStorage::Topic(topic) => Some(Record::RemoveTopic { topic: topic.0 }),
+        QueueStorage::Source(_) | QueueStorage::Temporary { .. } => None,
+    };
+    std::iter::once(definition.into()).chain(topic)
+}
+
+/// Creates the topic of a queue. It is named after the queue if that name is free and the user may create it.
+pub(super) fn create_for_queue(
+    context: &mut CommandContext<'_>,
+    vhost: &Vhost,
+    id: Uuid,
+    name: &str,
+    kind: QueueType,
+    retention: StreamRetention,
+) -> DecisionResult<CreatedTopic> {
+    let (image, preferred) = (context.image, format!("{}{name}", vhost.prefix));
+    let is_available = topic_name::check(&preferred).is_ok()
+        && !topic_name::normalized(&preferred).starts_with("__")
+        && !image.has_topic(&preferred)
+        && image.colliding(&preferred).is_none()
+        && !image.messaging().is_in_other_namespace(vhost, &preferred)
+        && context.view().unaudited().authorize_topic(&preferred, Operation::Create).is_ok();
+    let name = if is_available { preferred } else { generated_name(vhost, id) };
+    let settings =
+        if kind == QueueType::Stream { stream_settings(retention).into() } else { queue_settings() };
+    create_topic(context, name, settings)
+}
+
+/// Creates the topic in which the messages of a delayed exchange wait.
+pub(super) fn create_for_delays(
+    context: &mut CommandContext<'_>,
+    vhost: &Vhost,
+    id: Uuid,
+) -> DecisionResult<CreatedTopic> {
+    let mut settings = queue_settings();
+    settings
+        .extend([("delay.enable", true.to_string()), ("delay.ms.max", EXCHANGE_DELAY_MS_MAX.to_string())]);
+    create_topic(context, generated_name(vhost, id), settings)
+}
+
+/// Returns the ID of the topic that `x-source` names.
+pub(super) fn find_source(
+    context: &CommandContext<'_>,
+    queue: Subject<'_>,
+    name: &str,
+) -> Result<Uuid, Exception> {
+    let topic = context.view().find(TopicRef::Name(name), Operation::Read).map_err(|error| {
+        if error == AccessError::TOPIC {
+            let user = context.session.principal.user().unwrap_or_default();
+            ReplyCode::AccessRefused.because(format!("user '{user}' has no Kafka ACL to read topic '{name}'"))
+        } else {
+            ReplyCode::NotFound.because(format!("no topic '{name}' for {SOURCE} of {queue}"))
+        }
+    })?;
+    let problem = if topic.internal {
+        "is an internal topic"
+    } else if topic.is_view() {
+        "is a view; use its source with x-filter"
+    } else if context.image.messaging().owner_of_topic(&topic.id).is_some() {
+        "belongs to another queue"
+    } else {
+        return Ok(topic.id);
+    };
+    Err(queue.invalid_argument(SOURCE, format!("topic '{name}' {problem}")))
+}
+
+/// Returns the records that update the topic of a stream whose retention has changed.
+pub(super) fn retention_records(stream: &QueueDefinition) -> impl Iterator<Item = Record> + use<> {
+    let topic = stream.topic().unwrap_or_default().0;
+    let record =
+        move |(name, value): Setting| Record::TopicConfig { topic, name: name.into(), value: Some(value) };
+    stream_settings(stream.settings.retention).into_iter().map(record)
+}
+
+fn generated_name(vhost: &Vhost, id: Uuid) -> String {
+    format!("{}amqp-{id}", vhost.prefix)
+}
+
+fn queue_settings() -> Vec<Setting> {
+    let unlimited =
+        StreamRetention { segment_bytes: Some(QUEUE_SEGMENT_BYTES), ..StreamRetention::default() };
+    stream_settings(unlimited).into_iter().chain([("retention.consumed", true.to_string())]).collect()
+}
+
+fn stream_settings(retention: StreamRetention) -> [Setting; 3] {
+    let segment_bytes = retention.segment_bytes.unwrap_or(STREAM_SEGMENT_BYTES);
+    [
+        ("retention.ms", retention.age_ms.unwrap_or(-1)),
+        ("retention.bytes", retention.bytes.unwrap_or(-1)),
+        ("segment.bytes", segment_bytes.clamp(SEGMENT_BYTES_MIN, i32::MAX.into())),
+    ]
+    .map(|(name, value)| (name, value.to_string()))
+}
+
+/// Creates a topic with one partition. It overrides every broker default that could make a queue lose messages.
+fn create_topic(
+    context: &mut CommandContext<'_>,
+    name: String,
+    mut settings: Vec<Setting>,
+) -> DecisionResult<CreatedTopic> {
+    settings.extend([
+        ("cleanup.policy", "delete".to_owned()),
+        ("compression.type", "producer".to_owned()),
+        ("max.message.bytes", QUEUE_BATCH_BYTES_MAX.to_string()),
+        ("unclean.leader.election.enable", false.to_string()),
+    ]);
+    let default_factor = usize::try_from(context.config.log.default_replication_factor).unwrap_or(1);
+    let factor = default_factor.max(QUEUE_REPLICAS_MIN).min(context.image.assignable_nodes().count()).max(1);
+    let topic = CreateTopic {
+        name: name.into(),
+        partitions: 1,
+        replication_factor: factor as i16,
+        assignments: Vec::new(),
+        configs: settings
+            .into_iter()
+            .map(|(name, value)| (Str::from_static(name), Some(value.into())))
+            .collect(),
+    };
+    context.charge_values(topic.configs.iter().map(|(_, value)| value));
+    create(context, &topic)
+}

@@ -1,0 +1,135 @@
+//! Changes users and their permissions. A user exists while it has SCRAM credentials or attributes.
+
+use broker_model::metadata::image::MetadataImage;
+use broker_model::metadata::messaging::arguments::precondition_failed;
+use broker_model::metadata::messaging::vhost::{Permissions, UserAttributes, Vhost};
+use broker_model::metadata::records::Record;
+use broker_model::metadata::records::messaging::MessagingRecord;
+use wire::amqp::{Exception, ReplyCode};
+use wire::kafka::Str;
+use wire::scram::Hash;
+
+use super::vhosts::check_attributes;
+use super::{Effect, Planned};
+use crate::command::{Command as _, CommandContext};
+use crate::commands::alter_user::{AlterUser, SaltedPassword, check_user_name};
+use crate::limits::USERS_MAX;
+
+/// The development user has no record, but setup scripts grant it permissions.
+const DEVELOPMENT_USER: &str = "guest";
+
+/// How a user authenticates after a change.
+#[derive(Clone)]
+pub enum PasswordChange {
+    /// As before.
+    Unchanged,
+    /// Not with a password.
+    Remove,
+    /// With one password, salted for each SCRAM mechanism.
+    Scram(Vec<(Hash, SaltedPassword)>),
+    /// With the password of this RabbitMQ hash, given with the name of its algorithm.
+    Imported(String, Vec<u8>),
+}
+
+/// Returns the record that must accompany a Kafka request which sets or deletes a user's credential for `hash`.
+///
+/// A new password replaces an imported one. Deleting the last credential deletes the user, so that a later user with
+/// that name inherits no permissions.
+pub(in crate::commands) fn after_credential_change(
+    image: &MetadataImage,
+    name: &str,
+    hash: Hash,
+    is_set: bool,
+) -> Option<Record> {
+    if is_set {
+        let user = image.messaging().user(name).filter(|user| user.password_hash.is_some())?;
+        return Some(UserAttributes { tags: user.tags.clone(), password_hash: None }.to_record(name).into());
+    }
+    let is_last = image.users().credentials(name).all(|credential| credential.hash == hash);
+    (is_last && image.messaging().mentions_user(name))
+        .then(|| MessagingRecord::RemoveUser { name: name.to_owned() }.into())
+}
+
+pub(super) fn put(
+    context: &mut CommandContext<'_>,
+    name: &Str,
+    password: &PasswordChange,
+    tags: &[String],
+) -> Planned {
+    check_user_name(name)?;
+    let image = context.image;
+    let current = image.messaging().user(name);
+    if current.is_none() && image.messaging().users().len() >= USERS_MAX {
+        return Err(precondition_failed(format!("the limit of {USERS_MAX} users is reached")).into());
+    }
+    let (mut records, mut password_hash) = (Vec::new(), None);
+    match password {
+        PasswordChange::Unchanged => password_hash = current.and_then(|user| user.password_hash.clone()),
+        PasswordChange::Remove => records.extend(credential_removals(image, name)),
+        PasswordChange::Scram(passwords) => {
+            for (hash, password) in passwords {
+                let command = AlterUser {
+                    name: name.clone(),
+                    mechanism: hash.code(),
+                    password: Some(password.clone()),
+                };
+                records.extend(command.decide(context)?.records);
+            }
+        }
+        PasswordChange::Imported(algorithm, hash) => {
+            records.extend(credential_removals(image, name));
+            password_hash = Some((algorithm.clone(), hash.clone()));
+        }
+    }
+    let attributes = UserAttributes { tags: tags.to_vec(), password_hash }.to_record(name);
+    check_attributes(&attributes)?;
+    records.push(attributes.into());
+    Ok((records, if exists(image, name) { Effect::Done } else { Effect::Created }))
+}
+
+pub(super) fn delete(image: &MetadataImage, name: &str) -> Planned {
+    if !exists(image, name) {
+        return Err(not_found(name).into());
+    }
+    let removal = MessagingRecord::RemoveUser { name: name.to_owned() };
+    Ok((credential_removals(image, name).chain([removal.into()]).collect(), Effect::Done))
+}
+
+pub(super) fn put_permissions(
+    image: &MetadataImage,
+    vhost: &Vhost,
+    user: &str,
+    patterns: &[String; 3],
+) -> Planned {
+    if !exists(image, user) && user != DEVELOPMENT_USER {
+        return Err(not_found(user).into());
+    }
+    let wanted = Permissions::new(patterns).map_err(precondition_failed)?.to_record(&vhost.name, user);
+    let current = vhost.permissions.get(user).map(|current| current.to_record(&vhost.name, user));
+    Ok(super::put(current.as_ref(), wanted))
+}
+
+pub(super) fn delete_permissions(vhost: &Vhost, user: &str) -> Planned {
+    if !vhost.permissions.contains_key(user) {
+        let reason = format!("user '{user}' has no permissions in vhost '{}'", vhost.name);
+        return Err(ReplyCode::NotFound.because(reason).into());
+    }
+    let removal = MessagingRecord::RemovePermissions { vhost: vhost.name.to_string(), user: user.to_owned() };
+    Ok((vec![removal.into()], Effect::Done))
+}
+
+fn exists(image: &MetadataImage, name: &str) -> bool {
+    image.messaging().user(name).is_some() || image.users().credentials(name).next().is_some()
+}
+
+fn not_found(name: &str) -> Exception {
+    ReplyCode::NotFound.because(format!("user '{name}' not found"))
+}
+
+fn credential_removals<'a>(image: &'a MetadataImage, name: &'a str) -> impl Iterator<Item = Record> {
+    // A credential exists, so the shared secret does too, and the one given here is not used.
+    image
+        .users()
+        .credentials(name)
+        .map(move |credential| image.users().record(name, credential.hash, None, [0; 32]))
+}

@@ -1,0 +1,103 @@
+//! Creates and deletes virtual hosts and their policies.
+
+use broker_model::metadata::image::MetadataImage;
+use broker_model::metadata::messaging::arguments::{check_name, precondition_failed};
+use broker_model::metadata::messaging::policy::Policy;
+use broker_model::metadata::messaging::vhost::{Vhost, VhostAttributes};
+use broker_model::metadata::records::Record;
+use broker_model::metadata::records::messaging::MessagingRecord;
+use wire::amqp::{Exception, ReplyCode};
+
+use super::{Effect, Planned, topics};
+use crate::command::CommandContext;
+use crate::limits::{ATTRIBUTES_BYTES_MAX, POLICIES_PER_VHOST_MAX, QUEUES_DELETED_PER_STEP, VHOSTS_MAX};
+
+pub(super) fn put(image: &MetadataImage, name: &str, attributes: &VhostAttributes) -> Planned {
+    check_name("the vhost name", name)?;
+    if name.is_empty() {
+        return Err(precondition_failed("the vhost name is empty").into());
+    }
+    let definitions = image.messaging();
+    let (current, wanted) = match definitions.vhost(name) {
+        Some(vhost) => (Some(vhost.to_record(&vhost.attributes)), vhost.to_record(attributes)),
+        None if definitions.vhosts().len() >= VHOSTS_MAX => {
+            let reason = format!("cannot create vhost '{name}': vhost limit of {VHOSTS_MAX} is reached");
+            return Err(precondition_failed(reason).into());
+        }
+        None => (None, Vhost::new(name, &definitions.new_prefix(name)).to_record(attributes)),
+    };
+    check_attributes(&wanted)?;
+    Ok(super::put(current.as_ref(), wanted))
+}
+
+/// Deletes some queues of a virtual host and, if those were the last, the virtual host itself. Permissions are
+/// revoked in the first step, so that clients stop declaring queues.
+pub(super) fn delete(vhost: &Vhost) -> (Vec<Record>, Effect) {
+    let delay_queues = vhost.exchanges.values().filter_map(|exchange| exchange.delay_queue.as_ref());
+    let mut queues = vhost.queues.values().chain(delay_queues);
+    let step = queues.by_ref().take(QUEUES_DELETED_PER_STEP);
+    let mut records: Vec<_> = step.flat_map(|queue| topics::removal_records(queue)).collect();
+    if queues.next().is_none() {
+        records.push(MessagingRecord::RemoveNamespace { name: vhost.name.to_string() }.into());
+        return (records, Effect::Done);
+    }
+    records.extend(vhost.permissions.keys().map(|user| {
+        Record::from(MessagingRecord::RemovePermissions {
+            vhost: vhost.name.to_string(),
+            user: user.to_string(),
+        })
+    }));
+    (records, Effect::Partial)
+}
+
+pub(super) fn put_policy(context: &mut CommandContext<'_>, vhost: &Vhost, policy: &Policy) -> Planned {
+    policy.validate()?;
+    let current = vhost.policies.get(&policy.name).map(|current| current.to_record(&vhost.name));
+    if current.is_none() && vhost.policies.size() >= POLICIES_PER_VHOST_MAX {
+        let reason = format!("the limit of {POLICIES_PER_VHOST_MAX} policies in a vhost is reached");
+        return Err(precondition_failed(reason).into());
+    }
+    let (mut records, effect) = super::put(current.as_ref(), policy.to_record(&vhost.name));
+    records.extend(retention_changes(context, vhost, &policy.name, Some(policy.clone()))?);
+    Ok((records, effect))
+}
+
+pub(super) fn delete_policy(context: &mut CommandContext<'_>, vhost: &Vhost, name: &str) -> Planned {
+    if !vhost.policies.contains_key(name) {
+        return Err(ReplyCode::NotFound
+            .because(format!("no policy '{name}' in vhost '{}'", vhost.name))
+            .into());
+    }
+    let mut records = retention_changes(context, vhost, name, None)?;
+    records
+        .push(MessagingRecord::RemovePolicy { vhost: vhost.name.to_string(), name: name.to_owned() }.into());
+    Ok((records, Effect::Done))
+}
+
+/// Checks the size of the record of a virtual host or a user.
+pub(super) fn check_attributes(record: &MessagingRecord) -> Result<(), Exception> {
+    if record.bytes() > ATTRIBUTES_BYTES_MAX {
+        return Err(precondition_failed(format!(
+            "the attributes are larger than {ATTRIBUTES_BYTES_MAX} bytes"
+        )));
+    }
+    Ok(())
+}
+
+/// Returns the records that update the topics of streams when a policy is replaced or removed.
+fn retention_changes(
+    context: &mut CommandContext<'_>,
+    vhost: &Vhost,
+    name: &str,
+    policy: Option<Policy>,
+) -> Result<Vec<Record>, Exception> {
+    context.work += (vhost.queues.size() + vhost.exchanges.size()) as u64;
+    let mut changed = vhost.clone().set_policy(name, policy).map_err(precondition_failed)?;
+    changed.retain(|after| {
+        vhost
+            .queues
+            .get(&after.name)
+            .is_some_and(|before| before.settings.retention != after.settings.retention)
+    });
+    Ok(changed.iter().flat_map(|stream| topics::retention_records(stream)).collect())
+}
