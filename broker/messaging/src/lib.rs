@@ -52,6 +52,7 @@ pub struct Messaging {
     publishing: publish::Publishing,
     consuming: consume::Consuming,
     hosts: host::Hosts,
+    read_cache: Rc<store::ReadCache>,
     temporary: temporary::Directory,
 }
 
@@ -67,6 +68,7 @@ impl Messaging {
             publishing: publish::Publishing::default(),
             consuming: consume::Consuming::default(),
             hosts: host::Hosts::default(),
+            read_cache: Rc::default(),
             temporary: temporary::Directory::default(),
         });
         context.messaging.register(&messaging);

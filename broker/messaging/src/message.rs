@@ -47,8 +47,8 @@ use crate::limits::{
 const PROPERTIES_HEADER: &str = "amqp";
 const EXCHANGE_HEADER: &str = "amqp.exchange";
 const ROUTING_KEY_HEADER: &str = "amqp.key";
-const PRIORITY_HEADER: &str = "x-priority";
-const EXPIRATION_HEADER: &str = "x-expiration";
+pub(crate) const PRIORITY_HEADER: &str = "x-priority";
+pub(crate) const EXPIRATION_HEADER: &str = "x-expiration";
 const GROUP_HEADER: &str = "x-message-group";
 const CONTENT_TYPE_HEADER: &str = "content-type";
 

@@ -18,6 +18,12 @@ impl Backlog {
         self.first
     }
 
+    /// Returns the offsets in ascending order.
+    pub(crate) fn offsets(&self) -> impl Iterator<Item = i64> {
+        let mut bytes = self.deltas.iter().copied();
+        std::iter::successors(self.first, move |offset| Some(offset + take_unsigned(|| bytes.next())? as i64))
+    }
+
     pub(crate) fn push(&mut self, offset: i64) {
         if self.first.is_some() {
             assert!(offset > self.last, "offsets must be scanned in order");

@@ -8,7 +8,11 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use crate::limits::TIMER_SLACK_MS_MAX;
-use crate::range_map::{length, push_merged};
+use crate::policy::Policy;
+use crate::range_map::{length, merged, push_merged};
+
+/// The number of ranges that a hold may list beyond twice its records.
+const STALE_RANGES_MAX: u64 = 64;
 
 /// The name of the consumer that holds a lock, or `None` for a backoff.
 pub(crate) type Holder = Option<Rc<str>>;
@@ -40,7 +44,10 @@ impl Holds {
     /// Adds `range` to a hold that lasts for at least `duration_ms`, and returns that hold.
     pub(crate) fn add(&mut self, range: Range<i64>, holder: Holder, now_ms: i64, duration_ms: i64) -> HoldId {
         let slack_ms = (duration_ms / 16).clamp(1, TIMER_SLACK_MS_MAX);
-        let deadline_ms = (now_ms + duration_ms + slack_ms - 1).div_euclid(slack_ms) * slack_ms;
+        let deadline_ms = match duration_ms {
+            Policy::NO_EXPIRY => i64::MAX,
+            _ => (now_ms + duration_ms + slack_ms - 1).div_euclid(slack_ms) * slack_ms,
+        };
         if let Some(consumer) = &holder {
             *self.by_consumer.entry(Rc::clone(consumer)).or_default() += length(&range);
         }
@@ -84,6 +91,23 @@ impl Holds {
         {
             self.range_count -= hold.ranges.len();
             self.by_deadline.remove(&(hold.deadline_ms, hold.holder));
+        }
+    }
+
+    /// Forgets the ranges that have left a hold without a deadline, once they are the majority. Such a hold lasts
+    /// for as long as its consumer has any record. `still_held` returns the parts of a range that are in the hold.
+    pub(crate) fn prune<I: Iterator<Item = Range<i64>>>(
+        &mut self,
+        id: HoldId,
+        still_held: impl FnMut(Range<i64>) -> I,
+    ) {
+        if let Some(hold) = self.by_id.get_mut(&id)
+            && hold.deadline_ms == i64::MAX
+            && hold.ranges.len() as u64 > 2 * hold.records + STALE_RANGES_MAX
+        {
+            self.range_count -= hold.ranges.len();
+            hold.ranges = merged(std::mem::take(&mut hold.ranges)).into_iter().flat_map(still_held).collect();
+            self.range_count += hold.ranges.len();
         }
     }
 

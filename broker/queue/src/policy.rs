@@ -15,9 +15,10 @@ pub enum DeliveryOrder {
 /// The settings of a queue. They may change at any time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Policy {
-    /// How long a consumer may hold a record without acknowledging or renewing it.
+    /// How long a consumer may hold a record without acknowledging or renewing it, or [`Self::NO_EXPIRY`].
     pub lock_duration_ms: i64,
-    /// The number of deliveries after which a record that is not accepted is dead. At least 1.
+    /// The number of deliveries after which a record that is not accepted is dead, from 1 up to
+    /// [`Self::NO_DELIVERY_LIMIT`].
     pub delivery_limit: u16,
     /// The maximum number of records that all consumers together may hold.
     pub locks_max: u64,
@@ -30,6 +31,8 @@ pub struct Policy {
     /// The number of records per minute that may die of the delivery limit. Further ones are retried in the
     /// next minute, because mass failure suggests an outage and not bad records.
     pub dead_letters_per_minute_max: u64,
+    /// Whether records that are given up without a dead-letter topic can be revived.
+    pub remembers_dead: bool,
 }
 
 impl Default for Policy {
@@ -43,11 +46,22 @@ impl Default for Policy {
             order: DeliveryOrder::Offset,
             has_dead_letter_target: false,
             dead_letters_per_minute_max: u64::MAX,
+            remembers_dead: true,
         }
     }
 }
 
 impl Policy {
+    /// The lock duration with which locks never expire.
+    pub const NO_EXPIRY: i64 = i64::MAX;
+    /// The delivery limit with which records are delivered any number of times, and never become suspects.
+    pub const NO_DELIVERY_LIMIT: u16 = u16::MAX;
+
+    /// Returns whether a record dies if the delivery with the given number fails.
+    pub(crate) fn is_last_delivery(&self, deliveries: u16) -> bool {
+        deliveries >= self.delivery_limit && self.delivery_limit != Self::NO_DELIVERY_LIMIT
+    }
+
     /// Returns the delay after a record has failed its delivery with the given number, counted from 1.
     pub(crate) fn backoff_after(&self, deliveries: u16) -> i64 {
         let index = usize::from(deliveries.saturating_sub(1));
@@ -57,6 +71,6 @@ impl Policy {
     /// Returns whether a record has failed so often that it is delivered alone. Otherwise a record that
     /// crashes its consumer would take its neighbors to the delivery limit too (KAFKA-17541).
     pub(crate) fn is_suspect(&self, deliveries: u16) -> bool {
-        deliveries >= self.delivery_limit.div_ceil(2).max(2)
+        deliveries >= self.delivery_limit.div_ceil(2).max(2) && self.delivery_limit != Self::NO_DELIVERY_LIMIT
     }
 }

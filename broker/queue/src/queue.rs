@@ -6,6 +6,7 @@ pub(crate) mod persistence;
 pub(crate) mod scanning;
 pub(crate) mod settlement;
 pub(crate) mod status;
+mod waiting;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -34,6 +35,8 @@ pub enum DeadReason {
     DeliveryLimit,
     /// Its time to live ended.
     Expired,
+    /// Newer records pushed it out of a queue with a length limit.
+    Overflow,
 }
 
 /// The number of records in each state.
@@ -72,7 +75,8 @@ pub struct Counters {
     pub lock_expired: u64,
     /// Records that were written to the dead-letter topic.
     pub dead_lettered: u64,
-    /// Records that were rejected or reached the delivery limit without a dead-letter topic.
+    /// Records that were rejected or reached the delivery limit without a dead-letter topic. Unless the policy
+    /// remembers dead records, this includes expired ones.
     pub discarded: u64,
     /// Records whose time to live ended.
     pub expired: u64,
@@ -373,11 +377,12 @@ impl Queue {
         if self.backlog_records == 0 && self.level_cursors.is_empty() {
             return vec![self.end];
         }
-        let cursor = |level: usize| {
-            let scanned = self.level_cursors.get(level).map_or(self.end, |cursor| self.end.max(*cursor));
-            self.backlogs.get(level).and_then(Backlog::first).unwrap_or(scanned)
-        };
-        (0..PRIORITY_LEVELS).map(cursor).collect()
+        (0..PRIORITY_LEVELS).map(|level| self.cursor(level)).collect()
+    }
+
+    fn cursor(&self, level: usize) -> i64 {
+        let scanned = self.level_cursors.get(level).map_or(self.end, |cursor| self.end.max(*cursor));
+        self.backlogs.get(level).and_then(Backlog::first).unwrap_or(scanned)
     }
 
     /// Drops the backlogs and resumes scanning at the given [cursors](Self::cursors).

@@ -56,6 +56,11 @@ impl<T: Copy + PartialEq> RangeMap<T> {
             .filter(|(range, _)| !range.is_empty())
     }
 
+    /// Returns every offset in ascending order.
+    pub(crate) fn offsets(&self) -> impl Iterator<Item = i64> {
+        self.within(ALL).flat_map(|(range, _)| range)
+    }
+
     pub(crate) fn first_within(&self, bounds: Range<i64>) -> Option<(Range<i64>, T)> {
         self.within(bounds).next()
     }
@@ -123,6 +128,19 @@ pub(crate) fn push_merged(ranges: &mut Vec<Range<i64>>, range: Range<i64>) {
         Some(last) if last.end == range.start => last.end = range.end,
         _ => ranges.push(range),
     }
+}
+
+/// Sorts ranges, and merges adjacent and overlapping ones.
+pub(crate) fn merged(mut ranges: Vec<Range<i64>>) -> Vec<Range<i64>> {
+    ranges.sort_by_key(|range| range.start);
+    ranges.dedup_by(|next, last| {
+        let is_joined = next.start <= last.end;
+        if is_joined {
+            last.end = last.end.max(next.end);
+        }
+        is_joined
+    });
+    ranges
 }
 
 #[cfg(test)]

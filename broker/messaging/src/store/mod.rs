@@ -21,6 +21,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 use wire::amqp::{Exception, Table};
 
 use crate::{Message, Messaging};
+pub(crate) use log::ReadCache;
 
 /// Identifies something that takes messages from one store: a consumer, or a channel's `basic.get` calls.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

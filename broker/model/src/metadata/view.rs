@@ -15,6 +15,7 @@ use super::acls::Permissions;
 use super::acls::audit::{self, Outcome};
 use super::image::{MetadataImage, Topic};
 use super::internal_topic;
+use super::messaging::queue::GROUP_PREFIX;
 use super::partition::Partition;
 use super::records::acl::CLUSTER;
 pub use super::records::acl::{Access, Resource};
@@ -163,8 +164,11 @@ impl<'a> View<'a> {
         check_internal(name, operation)
     }
 
-    /// Authorizes an operation on a group.
+    /// Authorizes an operation on a group. No client has access to the groups of AMQP queues.
     pub fn authorize_group(self, id: &str, access: Access) -> Result<(), AccessError> {
+        if id.starts_with(GROUP_PREFIX) {
+            return Err(AccessError::GROUP);
+        }
         self.check(access, Resource::Group, id, AccessError::GROUP)
     }
 

@@ -42,22 +42,25 @@ impl Queue {
     /// Returns the records of the current transfer. If there is none, returns the first `records_max` records
     /// that wait for one.
     pub fn dead_letters(&self, records_max: usize) -> Vec<DeadLetter> {
-        let letters = |range: Range<i64>| {
-            self.records.within(range).flat_map(|(range, entry)| {
-                range.filter_map(move |offset| match entry.state {
-                    State::Archiving(reason) => {
-                        Some(DeadLetter { offset, delivery_count: entry.deliveries, reason })
-                    }
-                    _ => None,
-                })
-            })
-        };
         match &self.transfer {
-            Some(transfer) => transfer.sources.iter().cloned().flat_map(letters).collect(),
-            None => {
-                self.archiving.within(ALL).flat_map(|(range, ())| letters(range)).take(records_max).collect()
+            Some(transfer) => {
+                transfer.sources.iter().flat_map(|range| self.dead_letters_within(range.clone())).collect()
             }
+            None => self.dead_letters_within(ALL).take(records_max).collect(),
         }
+    }
+
+    /// Returns the records within `bounds` that wait for their dead letter, in ascending order.
+    pub fn dead_letters_within(&self, bounds: Range<i64>) -> impl Iterator<Item = DeadLetter> {
+        let ranges = self.archiving.within(bounds).flat_map(|(range, ())| self.records.within(range));
+        ranges.flat_map(|(range, entry)| {
+            range.filter_map(move |offset| match entry.state {
+                State::Archiving(reason) => {
+                    Some(DeadLetter { offset, delivery_count: entry.deliveries, reason })
+                }
+                _ => None,
+            })
+        })
     }
 
     /// Returns the transfer that has begun and not ended, if there is one.
@@ -77,14 +80,20 @@ impl Queue {
     /// Finishes the records of the current transfer, because the target has committed their copies.
     pub fn complete_transfer(&mut self) {
         for sources in self.abandon_transfer().into_iter().flat_map(|transfer| transfer.sources) {
-            self.for_each_range(sources, |queue, range, entry| {
-                if matches!(entry.state, State::Archiving(_)) {
-                    queue.counters.dead_lettered += length(&range);
-                    queue.dead_total += length(&range);
-                    queue.transition(range, Some(entry), None);
-                }
-            });
+            self.finish_dead_letters(sources);
         }
+    }
+
+    /// Finishes the records within `offsets` whose dead letters are written. A driver that calls this without a
+    /// transfer writes each dead letter at least once.
+    pub fn finish_dead_letters(&mut self, offsets: Range<i64>) {
+        self.for_each_range(offsets, |queue, range, entry| {
+            if matches!(entry.state, State::Archiving(_)) {
+                queue.counters.dead_lettered += length(&range);
+                queue.dead_total += length(&range);
+                queue.transition(range, Some(entry), None);
+            }
+        });
     }
 
     /// Ends the current transfer without finishing its records, which then wait for another.
@@ -150,6 +159,10 @@ impl Queue {
 
     fn discard(&mut self, range: Range<i64>, entry: Entry, reason: DeadReason) {
         self.transition(range.clone(), Some(entry), None);
+        if !self.policy.remembers_dead {
+            self.counters.discarded += length(&range);
+            return;
+        }
         if reason == DeadReason::Expired {
             return;
         }

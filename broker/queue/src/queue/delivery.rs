@@ -65,7 +65,7 @@ pub struct Acquisition {
 
 /// Where an acquisition takes its records from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Source {
+pub(super) enum Source {
     Level(u8),
     Suspects,
 }
@@ -229,17 +229,7 @@ impl Queue {
     /// left alone while it is acquired, in backoff, or behind another one of its priority level.
     pub fn expire(&mut self, offsets: &[i64]) {
         for &offset in offsets {
-            if let Some(level) = self.backlogs.iter().position(|backlog| backlog.first() == Some(offset)) {
-                self.take_from_backlog(level as u8, offset + 1);
-            }
-            if let Some(entry) = self
-                .records
-                .get(offset)
-                .filter(|entry| matches!(entry.state, State::Available | State::Blocked))
-            {
-                self.counters.expired += 1;
-                self.give_up(offset..offset + 1, entry, DeadReason::Expired);
-            }
+            self.give_up_waiting(offset, DeadReason::Expired);
         }
     }
 
@@ -262,7 +252,7 @@ impl Queue {
         }
     }
 
-    fn step_for(&self, consumer: &str, source: Option<Source>, horizon: Horizon) -> Step {
+    pub(super) fn step_for(&self, consumer: &str, source: Option<Source>, horizon: Horizon) -> Step {
         if self.is_excluded(consumer) || self.counts.acquired >= self.policy.locks_max {
             return Step::Done;
         }
@@ -301,7 +291,7 @@ impl Queue {
             .filter(|(best, _)| source.is_none_or(|source| source == *best))
     }
 
-    fn may_scan(&self, horizon: Horizon) -> bool {
+    pub(super) fn may_scan(&self, horizon: Horizon) -> bool {
         horizon.admits_new && self.end < horizon.visible_end && self.has_room()
     }
 
@@ -338,6 +328,10 @@ impl Queue {
         let hold = self.holds.add(range.clone(), holder, now_ms, self.policy.lock_duration_ms);
         let new = Entry { state: State::Acquired, deliveries, hold, ..old };
         self.transition(range.clone(), Some(old), Some(new));
+        self.holds.prune(hold, |added| {
+            let held = self.records.within(added).filter(|(_, entry)| entry.hold == hold);
+            held.map(|(range, _)| range)
+        });
         match acquisition.ranges.last_mut() {
             Some(last) if last.offsets.end == range.start && last.delivery_count == deliveries => {
                 last.offsets.end = range.end;

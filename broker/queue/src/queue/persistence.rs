@@ -44,6 +44,8 @@ const RUN_BACKOFF: u8 = 4;
 const RUN_REJECTED: u8 = 5;
 const RUN_AT_LIMIT: u8 = 6;
 const RUN_EXPIRED: u8 = 7;
+/// Only AMQP queues have this state, so it is written from cluster version 10 on.
+const RUN_OVERFLOW: u8 = 8;
 
 /// A reading of both clocks. Timers use the monotonic one; the wall clock only carries backoffs over a
 /// failover, and can shorten but never extend them.
@@ -226,6 +228,7 @@ impl StateEncoder {
                 State::Archiving(DeadReason::Rejected) => RUN_REJECTED,
                 State::Archiving(DeadReason::DeliveryLimit) => RUN_AT_LIMIT,
                 State::Archiving(DeadReason::Expired) => RUN_EXPIRED,
+                State::Archiving(DeadReason::Overflow) => RUN_OVERFLOW,
             });
             self.add_range(&range, position);
             self.out.push(entry.level);
@@ -368,6 +371,7 @@ impl Queue {
                 RUN_REJECTED => State::Archiving(DeadReason::Rejected),
                 RUN_AT_LIMIT => State::Archiving(DeadReason::DeliveryLimit),
                 RUN_EXPIRED => State::Archiving(DeadReason::Expired),
+                RUN_OVERFLOW => State::Archiving(DeadReason::Overflow),
                 _ => return Err(DecodeError::Malformed),
             };
             let level: u8 = input.unsigned()?;

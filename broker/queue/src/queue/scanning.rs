@@ -155,10 +155,15 @@ impl Queue {
 
     /// Makes the backlog of a level available up to `end`.
     pub(super) fn take_from_backlog(&mut self, level: u8, end: i64) {
-        while let Some(offset) = self.backlogs.get_mut(usize::from(level)).and_then(|all| all.pop_below(end))
+        while let Some(backlog) = self.backlogs.get_mut(usize::from(level))
+            && let Some(first) = backlog.pop_below(end)
         {
-            self.backlog_records -= 1;
-            self.transition(offset..offset + 1, None, Some(Entry::new(level)));
+            let mut run = first..first + 1;
+            while backlog.pop_below(end.min(run.end + 1)).is_some() {
+                run.end += 1;
+            }
+            self.backlog_records -= length(&run);
+            self.transition(run, None, Some(Entry::new(level)));
         }
     }
 

@@ -72,16 +72,28 @@ impl Queue {
                 return Err(NotAcquired { offset: next });
             }
         }
+        // Overlapping acknowledgements may already have settled a range.
         for Acknowledgement { offsets, outcome } in acknowledgements {
-            self.for_each_range(offsets.clone(), |queue, range, entry| {
-                // Overlapping acknowledgements may already have settled the range.
-                if queue.is_acquired_by(entry, consumer) {
-                    queue.settle(consumer, range, entry, *outcome, now_ms);
-                }
-            });
+            self.settle_held(consumer, offsets.clone(), *outcome, now_ms);
         }
         self.free_keys_early_if_injected();
         Ok(())
+    }
+
+    /// Applies an outcome to the records within `offsets` that a consumer holds, and ignores the others.
+    pub fn settle_held(&mut self, consumer: &str, offsets: Range<i64>, outcome: Outcome, now_ms: i64) {
+        self.for_each_range(offsets, |queue, range, entry| {
+            if queue.is_acquired_by(entry, consumer) {
+                queue.settle(consumer, range, entry, outcome, now_ms);
+            }
+        });
+    }
+
+    /// Returns the offsets within `bounds` that a consumer holds, in ascending order.
+    pub fn held_offsets(&self, consumer: &str, bounds: Range<i64>) -> impl Iterator<Item = i64> {
+        let held =
+            self.records.within(bounds).filter(move |(_, entry)| self.is_acquired_by(*entry, consumer));
+        held.flat_map(|(range, _)| range)
     }
 
     /// Releases all records that a consumer holds.
@@ -177,7 +189,7 @@ impl Queue {
     /// Handles records whose delivery has failed.
     fn retry(&mut self, mut range: Range<i64>, entry: Entry, uses_backoff: bool, now_ms: i64) {
         let mut delay_ms = if uses_backoff { self.policy.backoff_after(entry.deliveries) } else { 0 };
-        if entry.deliveries >= self.policy.delivery_limit && !is_injected(InjectedBug::DeliveryLimitIgnored) {
+        if self.policy.is_last_delivery(entry.deliveries) && !is_injected(InjectedBug::DeliveryLimitIgnored) {
             if self.dead_window.0 <= now_ms {
                 self.dead_window = (now_ms + MINUTE_MS, 0);
             }

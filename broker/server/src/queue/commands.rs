@@ -172,7 +172,7 @@ fn check_stamp(owner: &Owner, group: &str, stamp: QueueStamp) -> Result<Stamp, E
     Ok(stamp)
 }
 
-fn check_memory(context: &Context) -> Result<(), ErrorCode> {
+pub(super) fn check_memory(context: &Context) -> Result<(), ErrorCode> {
     let (used, limit) = (context.queues.used_bytes(), context.config.queue.bytes_max);
     if (used as u64) < limit {
         return Ok(());

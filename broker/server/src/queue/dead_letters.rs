@@ -262,6 +262,7 @@ impl<'a> DeadRecord<'a> {
             DeadReason::Rejected => "Offset rejected by client.",
             DeadReason::DeliveryLimit => "Offset delivery count exceeded the threshold.",
             DeadReason::Expired => "The record's time to live has ended.",
+            DeadReason::Overflow => "The queue exceeded its length limit.",
         };
         let description = [
             ("topic", topic.to_owned()),

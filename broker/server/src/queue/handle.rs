@@ -6,6 +6,7 @@ use std::rc::Rc;
 use broker_filter::Filter;
 use broker_model::config::share_config::{ShareConfig, SharePriority};
 use broker_model::ids::ShardId;
+use broker_model::metadata::messaging::queue::GROUP_PREFIX;
 use broker_queue::{Acknowledgement, AcquiredRange, DeliveryOrder, Departure, Horizon, Policy};
 use broker_shard::partition::{Isolation, Partition};
 use broker_shard::queues::QueueStats;
@@ -31,6 +32,8 @@ const REVIVABLE_OFFSETS_MAX: usize = 20;
 /// Once the queue is deleted or reset, or its owner is gone, every call fails with `NOT_LEADER_OR_FOLLOWER`.
 pub struct Queue {
     pub(super) group: Str,
+    /// Whether the messaging layer drives the queue. The group's settings do not apply then.
+    pub(super) is_amqp: bool,
     pub(super) partition: Rc<Partition>,
     pub(super) shard: ShardId,
     pub(super) machine: RefCell<broker_queue::Queue>,
@@ -75,9 +78,13 @@ impl Queue {
         mut machine: broker_queue::Queue,
     ) -> Rc<Self> {
         let config = resolve_config(context, &group);
-        machine.set_policy(policy_for(&config));
+        let is_amqp = group.starts_with(GROUP_PREFIX);
+        if !is_amqp {
+            machine.set_policy(policy_for(&config));
+        }
         let queue = Self {
             group,
+            is_amqp,
             partition,
             shard: context.shard.index,
             machine: RefCell::new(machine),
@@ -188,14 +195,14 @@ impl Queue {
 
     /// Returns when the owner must next run the queue's timers or transfer its dead letters.
     pub(super) fn maintenance_due_ms(&self, machine: &broker_queue::Queue) -> i64 {
-        let transfer_ms = machine.has_dead_letters().then(|| self.next_transfer_ms.get());
+        let transfer_ms = (machine.has_dead_letters() && !self.is_amqp).then(|| self.next_transfer_ms.get());
         machine.next_deadline_ms().into_iter().chain(transfer_ms).min().unwrap_or(i64::MAX)
     }
 
     /// Applies the group's current settings.
     pub(super) fn refresh_config(&self, context: &Context) {
         let version = context.shard.image_version();
-        if self.config_version.replace(version) != version {
+        if self.config_version.replace(version) != version && !self.is_amqp {
             let config = resolve_config(context, &self.group);
             self.update(|machine| machine.set_policy(policy_for(&config)));
             if config.filter != self.config.borrow().filter {
@@ -232,7 +239,8 @@ impl Queue {
     }
 
     fn isolation(&self) -> Isolation {
-        if self.config.borrow().reads_committed { Isolation::Committed } else { Isolation::Uncommitted }
+        let reads_committed = self.is_amqp || self.config.borrow().reads_committed;
+        if reads_committed { Isolation::Committed } else { Isolation::Uncommitted }
     }
 
     pub(super) fn check_open(&self) -> Result<(), ErrorCode> {
@@ -299,5 +307,6 @@ fn policy_for(config: &ShareConfig) -> Policy {
         },
         has_dead_letter_target: config.dead_letter_topic.is_some(),
         dead_letters_per_minute_max: config.dead_letters_per_minute_max,
+        remembers_dead: true,
     }
 }

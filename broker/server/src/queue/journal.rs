@@ -59,6 +59,14 @@ impl Journal {
         Commit { journal: Rc::clone(self), write: self.started.get() + 1 }
     }
 
+    /// Like [`Self::commit`], but causes no further write if nothing has changed since the last one started.
+    pub(super) fn commit_changes(self: &Rc<Self>) -> Commit {
+        if self.has_changes.get() {
+            return self.commit();
+        }
+        Commit { journal: Rc::clone(self), write: self.started.get() }
+    }
+
     /// Returns a commit that has already happened.
     pub(super) fn last_commit(self: &Rc<Self>) -> Commit {
         Commit { journal: Rc::clone(self), write: self.committed.get() }

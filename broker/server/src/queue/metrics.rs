@@ -81,7 +81,7 @@ impl Queue {
     /// Keeps the unreported events of a queue that is closing for the next pass.
     pub(super) fn save_last_events(&self) {
         let (events, mut closed) = (self.take_new_events(), self.meter.closed_events.borrow_mut());
-        if events != QueueEvents::default() && closed.len() < CLOSED_QUEUES_MAX {
+        if events != QueueEvents::default() && !self.is_amqp && closed.len() < CLOSED_QUEUES_MAX {
             closed.push((self.group.clone(), self.partition.id.topic, events));
         }
     }
@@ -150,11 +150,11 @@ async fn measure_ages(context: Rc<Context>) {
     }
 }
 
-/// Visits the open queues of this shard.
+/// Visits the open queues of this shard's share groups.
 async fn for_each_queue(context: &Context, mut visit: impl AsyncFnMut(&Queue)) {
     let owners: Vec<_> = context.queues.owners.borrow().values().cloned().collect();
     for queue in owners.iter().flat_map(|owner| owner.queues()) {
-        if queue.check_open().is_ok() {
+        if queue.check_open().is_ok() && !queue.is_amqp {
             visit(&queue).await;
         }
         reactor::yield_if_needed().await;

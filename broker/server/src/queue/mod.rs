@@ -7,8 +7,9 @@
 //!
 //! A protocol serves a consumer from any shard of the node with [`sessions`], [`fetch`] and [`consumer`]. Those
 //! call [`find`] on the shard that leads the partition, and then use the [`Queue`]. [`commands`] creates,
-//! resets, describes and deletes queues from any shard.
+//! resets, describes and deletes queues from any shard. The queues of AMQP clients are opened through [`amqp`].
 
+pub mod amqp;
 pub mod commands;
 pub mod consumer;
 mod dead_letters;
@@ -124,8 +125,14 @@ pub(crate) async fn serve(context: &Rc<Context>, request: QueueRequest) -> Queue
         ),
         QueueRequest::Groups(partition) => {
             let owner = Owner::start(context, partition.into()).ok().filter(|owner| owner.is_loaded());
-            let groups =
-                |owner: Rc<Owner>| owner.queues().iter().map(|queue| queue.group.to_string()).collect();
+            let groups = |owner: Rc<Owner>| {
+                owner
+                    .queues()
+                    .iter()
+                    .filter(|queue| !queue.is_amqp)
+                    .map(|queue| queue.group.to_string())
+                    .collect()
+            };
             QueueResponse::Groups(owner.map(groups))
         }
         QueueRequest::Load(partitions) => {

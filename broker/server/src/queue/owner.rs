@@ -31,8 +31,10 @@ use crate::context::Context;
 use crate::dedup;
 use crate::limits::QUEUE_SNAPSHOT_AFTER_BYTES_MIN;
 
-/// The longest time between two runs of the maintenance task.
+/// The longest time between two runs of the maintenance task, unless the owner is idle.
 const MAINTENANCE_INTERVAL_MS: i64 = 1_000;
+/// The longest time between two runs of the maintenance task of an [idle](Owner::is_idle) owner.
+const IDLE_MAINTENANCE_INTERVAL_MS: i64 = 60_000;
 /// The interval at which a new leader checks whether its high watermark is established.
 const ESTABLISHED_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -172,6 +174,7 @@ impl Owner {
                 queue.update(broker_queue::Queue::on_write_committed);
             }
             self.journal.finish_write();
+            self.journal.schedule_maintenance(now_ms() + MAINTENANCE_INTERVAL_MS);
         }
     }
 
@@ -258,7 +261,10 @@ impl Owner {
             // Without a consumer, nothing else moves a queue past hidden records, which would count as ready.
             let has_hidden = self.partition.log.flagged_offsets().is_some();
             let has_ttl = self.partition.config().message_ttl_ms >= 0;
-            let checks_head = |queue: &Queue| has_ttl || (has_hidden && queue.waiting_consumers.get() == 0);
+            let checks_head = |queue: &Queue| {
+                !queue.is_amqp && (has_ttl || (has_hidden && queue.waiting_consumers.get() == 0))
+            };
+            self.remove_deleted_amqp_queues(context);
             for queue in self.queues() {
                 queue.refresh_config(context);
                 queue.follow_log_start();
@@ -271,7 +277,8 @@ impl Owner {
                     queue.update(|machine| machine.tick(now_ms()));
                 }
                 queue.log_warnings(context);
-                if queue.machine.borrow().has_dead_letters() && queue.next_transfer_ms.get() <= now_ms() {
+                let has_dead_letters = !queue.is_amqp && queue.machine.borrow().has_dead_letters();
+                if has_dead_letters && queue.next_transfer_ms.get() <= now_ms() {
                     queue.next_transfer_ms.set(i64::MAX);
                     spawn("dead-letters", dead_letters::transfer_all(Rc::clone(context), Rc::clone(&queue)));
                 }
@@ -289,10 +296,22 @@ impl Owner {
                 let expiry_ms = if checks_head(queue) { queue.next_expiry_ms.get() } else { i64::MAX };
                 queue.maintenance_due_ms(&queue.machine.borrow()).min(expiry_ms)
             };
-            let next_ms =
-                self.queues.borrow().values().map(due).fold(now_ms() + MAINTENANCE_INTERVAL_MS, i64::min);
+            let interval_ms =
+                if self.is_idle() { IDLE_MAINTENANCE_INTERVAL_MS } else { MAINTENANCE_INTERVAL_MS };
+            let next_ms = self.queues.borrow().values().map(due).fold(now_ms() + interval_ms, i64::min);
             self.journal.wait_for_maintenance(next_ms).await;
         }
+    }
+
+    /// Returns whether there are only AMQP queues, and nothing to do for them before the next write.
+    fn is_idle(&self) -> bool {
+        let queues = self.queues.borrow();
+        let consumed = queues.values().map(|queue| queue.machine.borrow().committed_start_offset()).min();
+        let may_delete = self.partition.config().retention_consumed
+            && consumed.flatten() > Some(self.partition.log_start_offset());
+        !queues.is_empty()
+            && !may_delete
+            && queues.values().all(|queue| queue.is_amqp && queue.horizon().admits_new)
     }
 
     /// With `retention.consumed`, advances the log start offset to the first record that any queue needs.
@@ -332,7 +351,7 @@ impl Owner {
         // Pending timers and the message IDs of the deduplication window exist only in the log.
         let offset = offset.min(self.partition.log.retention_limit().0);
         let offset = offset.min(dedup::first_needed_offset(context, &self.partition));
-        (offset > self.partition.log_start_offset()).then_some(offset)
+        (offset > self.partition.log_start_offset() && self.has_all_amqp_queues(context)).then_some(offset)
     }
 
     /// Returns whether every group of the topic has its queue on this partition. Their coordinators create the

@@ -27,7 +27,7 @@ pub(crate) async fn describe(
         return Ok(Vec::new());
     }
     let (owner, mut described) = (Owner::load(context, partition).await?, Vec::new());
-    for queue in owner.queues() {
+    for queue in owner.queues().into_iter().filter(|queue| !queue.is_amqp) {
         queue.refresh_config(context);
         described.push(describe_in(&queue, record));
         reactor::yield_if_needed().await;

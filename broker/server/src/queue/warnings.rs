@@ -82,6 +82,7 @@ impl Queue {
             (&self.warnings, machine.counters());
         let (group, log) = (&self.group, &self.partition.log);
         if let Some(records) = discarded.due_increase(counters.discarded)
+            && !self.is_amqp
             && limiter.allows()
         {
             discarded.mark_logged(counters.discarded);

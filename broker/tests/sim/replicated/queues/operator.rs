@@ -100,6 +100,7 @@ pub(super) async fn read_results(workload: &Workload) {
                 DeadReason::Rejected => "dead letters after a rejection",
                 DeadReason::DeliveryLimit => "dead letters at the limit",
                 DeadReason::Expired => "dead letters after expiry",
+                DeadReason::Overflow => unreachable!("a share group has no length limit"),
             };
             workload.count(event, 1);
             workload.history.borrow_mut().groups[group].dead_letters.push(letter);

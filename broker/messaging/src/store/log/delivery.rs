@@ -1,0 +1,124 @@
+//! Hands ready messages to holders, and shows them to administrators.
+
+use broker_model::metadata::messaging::queue::{QueueDefinition, QueueType};
+use broker_queue::{DeadReason, Horizon, Queue};
+use wire::amqp::Value;
+
+use super::LogStore;
+use super::chunk::{Chunk, Slot};
+use super::reading::{Progress, ReadHint};
+use crate::limits::{CATCH_UP_TIMEOUT, PEEK_BYTES_MAX, RECORDS_PER_STEP};
+use crate::store::{HolderId, StoreError, StoredMessage, TakeLimits};
+
+impl LogStore {
+    /// Implements [`Store::take`](crate::store::Store::take). It never waits once it has acquired a message, so it is
+    /// cancel-safe.
+    pub(super) async fn take_messages(
+        &self,
+        holder: HolderId,
+        limits: TakeLimits,
+    ) -> Result<Vec<StoredMessage>, StoreError> {
+        let (started, records_max) = (reactor::now(), (limits.messages_max as usize).min(RECORDS_PER_STEP));
+        let hint = ReadHint { client: limits.client, records: records_max as u64 };
+        let Some(name) = self.holders.borrow().get(&holder).cloned() else { return Ok(Vec::new()) };
+        let mut acquisition =
+            self.share.update(|machine, now_ms| machine.begin(&name, records_max as u64, false, now_ms));
+        let (mut chunk, mut first, now_ms) = loop {
+            // A priority queue with a long backlog delivers from the part that it has seen.
+            let next_step = |machine: &Queue, horizon| {
+                let scans_ahead = started.elapsed() < CATCH_UP_TIMEOUT;
+                machine.next_step(&acquisition, Horizon { scans_ahead, ..horizon })
+            };
+            let found = self.find(hint, next_step).await?;
+            let Some((chunk, slot)) = found.filter(|_| self.holders.borrow().contains_key(&holder)) else {
+                return Ok(Vec::new());
+            };
+            let now_ms = self.now_ms();
+            if !self.is_expired(&slot, now_ms) {
+                break (chunk, slot, now_ms);
+            }
+            self.give_up(&slot, DeadReason::Expired);
+            reactor::yield_if_needed().await;
+        };
+
+        let queue = self.definition();
+        let horizon = Horizon { scans_ahead: false, ..self.share.horizon() };
+        let (mut messages, mut bytes) = (Vec::new(), 0);
+        loop {
+            // The longest run of records from the first one on that may be delivered.
+            let (mut end, mut run_bytes) = (first.offset, bytes);
+            for slot in chunk.slots_from(first.offset).iter().take(records_max - messages.len()) {
+                run_bytes += slot.record_bytes as usize;
+                let fits = run_bytes <= limits.bytes_max || (messages.is_empty() && end == first.offset);
+                if slot.offset != end || !fits || self.is_expired(slot, now_ms) {
+                    break;
+                }
+                end += 1;
+            }
+            let acquired = self.share.update(|machine, now_ms| {
+                machine.acquire(&mut acquisition, horizon, first.offset, first.offset..end, &[], now_ms)
+            });
+            messages.reserve(acquired as usize);
+            let mut tally = self.tally.borrow_mut();
+            for range in acquisition.ranges.drain(..) {
+                for slot in &chunk.slots_from(range.offsets.start)[..range.offsets.count()] {
+                    tally.remove(slot);
+                    bytes += slot.record_bytes as usize;
+                    messages.push(stored_message(&chunk, slot, range.delivery_count - 1, &queue));
+                }
+            }
+            drop(tally);
+            let follow = || {
+                let step = self.share.machine().next_step(&acquisition, horizon);
+                self.follow(step)
+            };
+            // A scan is usually followed by a delivery from the same chunk.
+            let progress = match follow() {
+                Progress::Advanced => follow(),
+                progress => progress,
+            };
+            match progress {
+                Progress::Found(next_chunk, slot) if acquired > 0 => (chunk, first) = (next_chunk, slot),
+                _ => break,
+            }
+        }
+        self.release_chunks();
+        Ok(messages)
+    }
+
+    /// Implements [`Store::peek`](crate::store::Store::peek).
+    pub(super) async fn peek_messages(&self, count: u32) -> Result<Vec<StoredMessage>, StoreError> {
+        self.catch_up_briefly().await;
+        let hint = ReadHint::own(count.into());
+        self.find(hint, |machine, horizon| machine.next_step_ahead(horizon, count.into())).await?;
+        let records: Vec<_> = self.share.machine().ready_records().take(count as usize).collect();
+        let (queue, mut messages, mut bytes) = (self.definition(), Vec::new(), 0);
+        for (offset, deliveries) in records {
+            let chunk = self.chunk_at(offset, hint).await?;
+            if let Some(slot) = chunk.slot(offset).filter(|slot| !self.is_expired(slot, self.now_ms())) {
+                let stored = stored_message(&chunk, slot, deliveries, &queue);
+                messages.push(StoredMessage { message: stored.message.detached(), ..stored });
+                bytes += slot.record_bytes as usize;
+            }
+            if bytes >= PEEK_BYTES_MAX {
+                break;
+            }
+            reactor::yield_if_needed().await;
+        }
+        Ok(messages)
+    }
+}
+
+fn stored_message(
+    chunk: &Chunk,
+    slot: &Slot,
+    earlier_deliveries: u16,
+    queue: &QueueDefinition,
+) -> StoredMessage {
+    let mut message = chunk.message(slot, queue);
+    if earlier_deliveries > 0 && queue.kind == QueueType::Quorum {
+        message
+            .edit_headers(|headers| headers.set("x-delivery-count", Value::Long(earlier_deliveries.into())));
+    }
+    StoredMessage { offset: slot.offset, is_redelivered: earlier_deliveries > 0, message }
+}

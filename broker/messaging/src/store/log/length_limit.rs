@@ -1,0 +1,123 @@
+//! Appends batches, and enforces `x-max-length` and `x-max-length-bytes`.
+
+use broker_model::metadata::messaging::queue::Overflow;
+use broker_queue::{DeadReason, Queue};
+use broker_server::append::local::APPEND_TIMEOUT;
+use bytes::Bytes;
+use reactor::resource::ClientKey;
+use wire::kafka::ErrorCode;
+use wire::kafka::record_batch::{Batch, HEADER_LEN, single_batch};
+use wire::kafka::record_view::RecordViews;
+
+use super::LogStore;
+use super::reading::ReadHint;
+use crate::limits::CONSUMER_GRACE_PERIOD;
+use crate::store::{StoreError, append};
+
+impl LogStore {
+    /// Implements [`Store::append`](crate::store::Store::append).
+    pub(super) async fn append_within_limits(
+        &self,
+        batch: Bytes,
+        client: ClientKey,
+    ) -> Result<(), StoreError> {
+        self.check_open()?;
+        let batch = single_batch(&batch).map_err(|_| ErrorCode::CorruptMessage)?;
+        let mut admission = None;
+        if self.has_length_limit() && !self.drops_head() {
+            let admitting = async {
+                let permit = self.admission.acquire(1).await;
+                self.admit(&batch).await.map(|()| permit)
+            };
+            let admitted = reactor::timeout(APPEND_TIMEOUT, admitting).await;
+            admission = Some(admitted.unwrap_or(Err(StoreError::Unavailable))?);
+        }
+        let (records, bytes) = (batch.header.record_count.max(1) as usize, batch.bytes.len());
+        let appended = append::append(&self.context, self.share.partition(), batch.bytes, client).await?;
+        drop(admission);
+        if !appended.is_duplicate {
+            self.published.set(self.published.get() + records as u64);
+            self.record_bytes.set(bytes / records);
+        }
+        // A client may check the length as soon as it has the confirm.
+        if self.has_length_limit() || self.needs_tally() || self.queue_ttl_ms() == Some(0) {
+            self.catch_up_briefly().await;
+        }
+        Ok(())
+    }
+
+    pub(super) fn has_length_limit(&self) -> bool {
+        let settings = &self.definition.borrow().settings;
+        settings.length_max.is_some() || settings.bytes_max.is_some()
+    }
+
+    /// With `drop-head`, gives up the next messages until the counted ones are within the limits.
+    pub(super) async fn drop_overflow(&self) -> Result<(), StoreError> {
+        if !(self.has_length_limit() && self.drops_head()) {
+            return Ok(());
+        }
+        self.wait_for_consumers(|| self.exceeds_limits(0, 0)).await;
+        while self.exceeds_limits(0, 0) {
+            match self.find(ReadHint::own(1), Queue::next_step_to_front).await? {
+                Some((_, slot)) if self.exceeds_limits(0, 0) => self.give_up(&slot, DeadReason::Overflow),
+                _ => break,
+            }
+            reactor::yield_if_needed().await;
+        }
+        Ok(())
+    }
+
+    fn drops_head(&self) -> bool {
+        self.definition.borrow().settings.overflow == Overflow::DropHead
+    }
+
+    /// Checks that the limits admit a whole batch, or that the log already has it.
+    async fn admit(&self, batch: &Batch) -> Result<(), StoreError> {
+        let partition = self.share.partition();
+        // An earlier append may have timed out, and still be committed.
+        let end = partition.log.end_offset().0;
+        while partition.high_watermark() < end {
+            self.check_open()?;
+            self.share.changed().notified().await;
+        }
+        if partition.log.is_duplicate(&batch.header) {
+            return Ok(());
+        }
+        let sizes = RecordViews::new(&batch.header, &batch.bytes[HEADER_LEN..]).flatten();
+        let sizes: Vec<_> = sizes.map(|record| record.value.map_or(0, <[u8]>::len) as u64).collect();
+        let (messages, bytes) = (sizes.len() as u64, sizes.iter().sum());
+        self.catch_up().await?;
+        self.wait_for_consumers(|| self.ready_messages() > 0 && self.exceeds_limits(messages, bytes)).await;
+        if !self.exceeds_limits(messages, bytes) {
+            return Ok(());
+        }
+        let (mut accepts, mut bytes) = (0, 0);
+        for size in sizes {
+            bytes += size;
+            if self.exceeds_limits(u64::from(accepts) + 1, bytes) {
+                break;
+            }
+            accepts += 1;
+        }
+        Err(StoreError::Full { accepts })
+    }
+
+    /// Returns whether the counted ready messages and the given further ones exceed a limit.
+    fn exceeds_limits(&self, added_messages: u64, added_bytes: u64) -> bool {
+        let (settings, tally) = (&self.definition.borrow().settings, self.tally.borrow());
+        let messages = if self.needs_tally() { tally.messages } else { self.ready_messages() };
+        settings.length_max.is_some_and(|limit| messages + added_messages > limit)
+            || settings.bytes_max.is_some_and(|limit| tally.body_bytes + added_bytes > limit)
+    }
+
+    /// Lets waiting consumers take messages for as long as the queue is full. A message that a consumer can take on
+    /// arrival does not count against the limits.
+    async fn wait_for_consumers(&self, is_full: impl Fn() -> bool) {
+        let waiting = async {
+            while self.has_demand() && is_full() {
+                self.share.changed().notified().await;
+            }
+        };
+        let _ = reactor::timeout(CONSUMER_GRACE_PERIOD, waiting).await;
+    }
+}

@@ -1,0 +1,108 @@
+//! The work of a store that no client asks for: counting, expiry and overflow.
+//!
+//! One task per store does it after each change, and when the oldest message expires. An idle store has no timer.
+
+use std::pin::pin;
+use std::rc::Rc;
+use std::time::Duration;
+
+use broker_queue::{DeadReason, Queue, Step};
+use futures_util::future::select;
+
+use super::chunk::Slot;
+use super::reading::ReadHint;
+use super::{LogStore, dead_letters};
+use crate::Messaging;
+use crate::limits::{CATCH_UP_TIMEOUT, EXPIRY_TIMER_MAX, STORE_MAINTENANCE_PAUSE, STORE_RETRY_DELAY};
+use crate::store::{Store as _, StoreError};
+
+/// Runs the background work of a store until it closes.
+pub(super) async fn run(messaging: Rc<Messaging>, store: Rc<LogStore>) {
+    select(pin!(store.maintain()), pin!(dead_letters::run(&messaging, &store))).await;
+    store.close();
+}
+
+impl LogStore {
+    /// Like [`Self::catch_up`], but leaves the rest to the maintenance task after a second or an error.
+    pub(super) async fn catch_up_briefly(&self) {
+        let _ = reactor::timeout(CATCH_UP_TIMEOUT, self.catch_up()).await;
+    }
+
+    /// Counts the new messages, and gives up the expired and the overflowing ones. Returns the time until the oldest
+    /// message expires, if it does. Calls may overlap, and are cancel-safe.
+    pub(super) async fn catch_up(&self) -> Result<Option<Duration>, StoreError> {
+        self.check_open()?;
+        // After a load, a priority queue does not know which records are finished until it has scanned them.
+        if self.share.machine().needs_records() {
+            self.find(ReadHint::BULK, |machine, horizon| machine.next_step_ahead(horizon, u64::MAX)).await?;
+        }
+        while self.extend_tally().await? {
+            reactor::yield_if_needed().await;
+        }
+        self.expire_head().await?;
+        self.drop_overflow().await?;
+        let alive = self.expire_head().await?;
+        self.release_chunks();
+        Ok(alive)
+    }
+
+    /// Removes a ready record from the queue, for its dead letter or for good.
+    pub(super) fn give_up(&self, slot: &Slot, reason: DeadReason) {
+        if self.share.update(|machine, _| machine.give_up_waiting(slot.offset, reason)) {
+            self.tally.borrow_mut().remove(slot);
+            self.wake_dead_letters();
+        }
+    }
+
+    pub(super) fn is_expired(&self, slot: &Slot, now_ms: i64) -> bool {
+        slot.offset < self.demand_from.get() && slot.expiry_ms(self.queue_ttl_ms()) <= now_ms
+    }
+
+    pub(super) fn queue_ttl_ms(&self) -> Option<i64> {
+        self.definition.borrow().settings.message_ttl_ms
+    }
+
+    /// Returns the time against which records expire. Like retention, it does not follow a jump of the clock.
+    pub(super) fn now_ms(&self) -> i64 {
+        self.share.partition().log.age_clock().now_for_records().0
+    }
+
+    async fn maintain(&self) {
+        while !self.is_closed() {
+            let changed = self.changed();
+            let delay = self.catch_up().await.unwrap_or(Some(STORE_RETRY_DELAY));
+            self.wake_dead_letters();
+            // A busy queue changes all the time, and its consumers do most of this work anyway.
+            let pause = delay.map_or(STORE_MAINTENANCE_PAUSE, |delay| delay.min(STORE_MAINTENANCE_PAUSE));
+            reactor::sleep(pause).await;
+            match delay {
+                Some(delay) => drop(reactor::timeout(delay.saturating_sub(pause), changed).await),
+                None => changed.await,
+            }
+        }
+    }
+
+    /// Expires the oldest ready messages, up to the first that is alive. Returns the time until that one expires.
+    async fn expire_head(&self) -> Result<Option<Duration>, StoreError> {
+        // A waiting consumer is about to take the head, and checks it then.
+        while !self.has_demand() {
+            let step = self.share.machine().next_step_to_head(self.share.horizon());
+            let head = match self.head.get().filter(|head| step == Step::Deliver(head.offset)) {
+                Some(head) => Some(head),
+                None => self.find(ReadHint::own(1), Queue::next_step_to_head).await?.map(|(_, slot)| slot),
+            };
+            self.check_open()?;
+            self.head.set(head);
+            let Some(head) = head else { break };
+            let now_ms = self.now_ms();
+            if !self.is_expired(&head, now_ms) {
+                let expiry_ms = Some(head.expiry_ms(self.queue_ttl_ms())).filter(|at_ms| *at_ms < i64::MAX);
+                let alive = |at_ms: i64| Duration::from_millis((at_ms - now_ms).max(1) as u64);
+                return Ok(expiry_ms.map(|at_ms| alive(at_ms).min(EXPIRY_TIMER_MAX)));
+            }
+            self.give_up(&head, DeadReason::Expired);
+            reactor::yield_if_needed().await;
+        }
+        Ok(None)
+    }
+}

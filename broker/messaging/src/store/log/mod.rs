@@ -1,0 +1,298 @@
+//! A queue in a partition, with its state in a share-partition.
+//!
+//! The state machine of the share-partition knows offsets only. The store reads the log for it in
+//! [chunks](chunk::Chunk), and decides which records expire or overflow. No lock is held across an `await`: every
+//! operation asks the state machine for its next step again after each read.
+
+mod cache;
+mod chunk;
+mod dead_letters;
+mod delivery;
+mod length_limit;
+mod maintenance;
+mod reading;
+mod tally;
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use broker_model::metadata::messaging::queue::{QueueDefinition, QueueStorage};
+use broker_queue::{AcquiredRange, DeliveryOrder, Departure, Outcome, Policy};
+use broker_server::context::Context;
+use broker_server::queue::amqp::SharePartition;
+use broker_shard::PartitionId;
+use bytes::Bytes;
+use futures_util::FutureExt as _;
+use futures_util::future::LocalBoxFuture;
+use reactor::resource::ClientKey;
+use reactor::sync::{Notify, Semaphore};
+use reactor::{Priority, SchedulingGroup};
+use wire::amqp::{Exception, Table};
+use wire::kafka::ErrorCode;
+
+use super::{
+    Depth, HolderId, Settlement, Store, StoreCounters, StoreError, StoreFuture, StoredMessage, TakeLimits,
+};
+use crate::Messaging;
+pub(crate) use cache::ReadCache;
+use chunk::Slot;
+use tally::Tally;
+
+/// The value of [`LogStore::demand_from`] while no consumer could take a message.
+const NO_DEMAND: i64 = i64::MAX;
+
+struct LogStore {
+    /// Unique on the shard. A share-partition can outlive its store, and then gets another.
+    id: u64,
+    context: Rc<Context>,
+    share: SharePartition,
+    cache: Rc<ReadCache>,
+    definition: RefCell<Arc<QueueDefinition>>,
+    /// The name under which the state machine knows each holder.
+    holders: RefCell<BTreeMap<HolderId, Rc<str>>>,
+    /// Held during a read, so that two tasks do not read the same chunk.
+    reading: Semaphore,
+    /// Held during an append that a length limit has admitted.
+    admission: Semaphore,
+    tally: RefCell<Tally>,
+    /// The number of unfinished records that had been deleted from the log when the tally was last checked.
+    deleted: Cell<u64>,
+    /// The offset from which all messages have arrived while a consumer was waiting. These do not expire, because
+    /// the time that their commit took is not spent in the queue.
+    demand_from: Cell<i64>,
+    /// The oldest ready record when it was last read, so that its expiry is known without a chunk.
+    head: Cell<Option<Slot>>,
+    /// The average size of the records that were read or appended last.
+    record_bytes: Cell<usize>,
+    has_dead_letters: Notify,
+    published: Cell<u64>,
+    is_closed: Cell<bool>,
+}
+
+pub(super) async fn open(
+    messaging: &Rc<Messaging>,
+    queue: Arc<QueueDefinition>,
+    partition: i32,
+) -> Result<Rc<dyn Store>, StoreError> {
+    let id = PartitionId { topic: queue.topic().ok_or(StoreError::Deleted)?, index: partition };
+    let share = match SharePartition::open(&messaging.context, id, &queue, skips_backlog(&queue)).await {
+        Err(ErrorCode::GroupIdNotFound) => return Err(StoreError::Deleted),
+        opened => opened?,
+    };
+    share.update(|machine, _| machine.set_policy(policy_for(&queue)));
+    let store = Rc::new(LogStore {
+        id: messaging.read_cache.new_store_id(),
+        context: Rc::clone(&messaging.context),
+        share,
+        cache: Rc::clone(&messaging.read_cache),
+        definition: RefCell::new(queue),
+        holders: RefCell::default(),
+        reading: Semaphore::new(1),
+        admission: Semaphore::new(1),
+        tally: RefCell::default(),
+        deleted: Cell::new(0),
+        demand_from: Cell::new(NO_DEMAND),
+        head: Cell::new(None),
+        record_bytes: Cell::new(0),
+        has_dead_letters: Notify::new(),
+        published: Cell::new(0),
+        is_closed: Cell::new(false),
+    });
+    store.catch_up_briefly().await;
+    let task = maintenance::run(Rc::clone(messaging), Rc::clone(&store));
+    reactor::spawn_in_group(SchedulingGroup::SYSTEM, Priority::Latency, "queue-store", task).detach();
+    Ok(store)
+}
+
+impl Store for LogStore {
+    fn append(&self, batch: Bytes, client: ClientKey) -> StoreFuture<'_, ()> {
+        Box::pin(self.append_within_limits(batch, client))
+    }
+
+    fn add_holder<'a>(&'a self, holder: HolderId, _: &'a Table) -> LocalBoxFuture<'a, Result<(), Exception>> {
+        self.holders.borrow_mut().insert(holder, format!("{}.{}", self.id, holder.0).into());
+        Box::pin(std::future::ready(Ok(())))
+    }
+
+    fn remove_holder(&self, holder: HolderId) {
+        let Some(name) = self.holders.borrow_mut().remove(&holder) else { return };
+        self.note_return(&name, 0..self.share.horizon().visible_end);
+        self.share.update(|machine, now_ms| machine.remove_consumer(&name, Departure::Closed, now_ms));
+    }
+
+    fn has_messages(&self, holder: HolderId) -> bool {
+        self.holders.borrow().get(&holder).is_some_and(|name| {
+            self.share.machine().readiness(name, self.share.horizon()) == broker_queue::Readiness::Ready
+        })
+    }
+
+    fn take(&self, holder: HolderId, limits: TakeLimits) -> StoreFuture<'_, Vec<StoredMessage>> {
+        Box::pin(self.take_messages(holder, limits))
+    }
+
+    fn settle(&self, holder: HolderId, offsets: Range<i64>, settlement: Settlement) {
+        let holders = self.holders.borrow();
+        let Some(name) = holders.get(&holder) else { return };
+        if matches!(settlement, Settlement::Requeue | Settlement::Undelivered) {
+            self.note_return(name, offsets.clone());
+        }
+        self.share.update(|machine, now_ms| match settlement {
+            Settlement::Acknowledge => machine.settle_held(name, offsets, Outcome::Accept, now_ms),
+            Settlement::Requeue => machine.settle_held(name, offsets, Outcome::Release, now_ms),
+            Settlement::Reject => machine.settle_held(name, offsets, Outcome::Reject, now_ms),
+            Settlement::Undelivered => machine.cancel(name, &[AcquiredRange { offsets, delivery_count: 0 }]),
+        });
+        self.wake_dead_letters();
+    }
+
+    fn set_has_demand(&self, has_demand: bool) {
+        if has_demand && !self.has_demand() {
+            self.demand_from.set(self.share.horizon().visible_end);
+        } else if !has_demand && self.has_demand() {
+            self.demand_from.set(NO_DEMAND);
+            // The remaining messages may now expire or overflow.
+            if self.ready_messages() > 0 {
+                self.share.changed().notify_all();
+            }
+        }
+    }
+
+    fn commit(&self) -> StoreFuture<'_, ()> {
+        let commit = self.check_open().map(|()| self.share.commit());
+        Box::pin(async { Ok(commit?.wait().await?) })
+    }
+
+    fn changed(&self) -> LocalBoxFuture<'_, ()> {
+        let mut notified = Box::pin(self.share.changed().notified());
+        // The first poll starts the wait.
+        if notified.as_mut().now_or_never().is_some() { Box::pin(std::future::ready(())) } else { notified }
+    }
+
+    fn purge(&self) -> StoreFuture<'_, u64> {
+        Box::pin(async {
+            self.catch_up_briefly().await;
+            self.check_open()?;
+            let (purged, visible_end) = (self.ready_messages(), self.share.horizon().visible_end);
+            self.share.update(|machine, _| machine.purge(visible_end));
+            self.tally.borrow_mut().reset();
+            self.commit().await.map(|()| purged)
+        })
+    }
+
+    fn peek(&self, count: u32) -> StoreFuture<'_, Vec<StoredMessage>> {
+        Box::pin(self.peek_messages(count))
+    }
+
+    fn depth(&self) -> Depth {
+        let (ready, depth) = (self.ready_messages(), self.share.machine().depth(0));
+        Depth {
+            ready,
+            unacknowledged: depth.in_flight,
+            dead_letters_waiting: depth.archiving,
+            bytes: ((ready + depth.in_flight + depth.archiving)
+                .saturating_mul(self.record_bytes.get() as u64))
+            .min(self.share.partition().log.size_bytes()),
+        }
+    }
+
+    fn counters(&self) -> StoreCounters {
+        let counters = self.share.machine().counters();
+        StoreCounters {
+            published: self.published.get(),
+            delivered: counters.delivered,
+            redelivered: counters.redelivered,
+            acknowledged: counters.accepted,
+            dead_lettered: counters.dead_lettered,
+            dropped: counters.discarded,
+        }
+    }
+
+    fn set_definition(&self, queue: Arc<QueueDefinition>) {
+        let policy = policy_for(&queue);
+        self.definition.replace(queue);
+        self.share.update(|machine, _| machine.set_policy(policy));
+    }
+
+    fn is_closed(&self) -> bool {
+        self.is_closed.get() || self.share.is_closed()
+    }
+
+    fn close(&self) {
+        if self.is_closed.replace(true) {
+            return;
+        }
+        self.share.update(|machine, now_ms| {
+            for name in self.holders.take().values() {
+                machine.remove_consumer(name, Departure::Closed, now_ms);
+            }
+        });
+        self.tally.borrow_mut().reset();
+        self.cache.remove_below(self.id, i64::MAX);
+        self.share.check_existence();
+    }
+}
+
+impl LogStore {
+    fn definition(&self) -> Arc<QueueDefinition> {
+        Arc::clone(&self.definition.borrow())
+    }
+
+    fn check_open(&self) -> Result<(), StoreError> {
+        if self.is_closed() { Err(StoreError::Unavailable) } else { Ok(()) }
+    }
+
+    fn has_demand(&self) -> bool {
+        self.demand_from.get() != NO_DEMAND
+    }
+
+    /// Returns the number of ready messages. It is too high only if the log has gaps that are not counted yet.
+    fn ready_messages(&self) -> u64 {
+        let visible_end = self.share.horizon().visible_end;
+        self.share.machine().depth(visible_end).ready.min(self.tally.borrow().messages_max(visible_end))
+    }
+
+    /// Prepares for the messages of a holder within `offsets` to become ready again.
+    fn note_return(&self, name: &str, offsets: Range<i64>) {
+        let (machine, mut tally) = (self.share.machine(), self.tally.borrow_mut());
+        if machine.held_offsets(name, offsets.clone()).next().is_some() {
+            self.demand_from.set(self.demand_from.get().max(offsets.end));
+            tally.note_returned(machine.held_offsets(name, offsets));
+        }
+    }
+
+    fn wake_dead_letters(&self) {
+        if self.share.machine().has_dead_letters() {
+            self.has_dead_letters.notify_all();
+        }
+    }
+}
+
+/// Returns whether a new queue on an existing topic starts at the end of its log.
+fn skips_backlog(queue: &QueueDefinition) -> bool {
+    let start = queue.arguments.get("x-stream-offset").and_then(wire::amqp::Value::as_str);
+    matches!(queue.storage, QueueStorage::Source(_)) && start == Some("next")
+}
+
+/// Returns the highest priority level of a queue's messages.
+fn level_max(queue: &QueueDefinition) -> u8 {
+    if queue.is_delay_queue { 0 } else { queue.priority_level(Some(u8::MAX)) }
+}
+
+fn policy_for(queue: &QueueDefinition) -> Policy {
+    // The setting counts redeliveries, and the policy counts deliveries.
+    let delivery_limit =
+        queue.settings.delivery_limit.map(|limit| limit.min(Policy::NO_DELIVERY_LIMIT - 2) + 1);
+    Policy {
+        lock_duration_ms: Policy::NO_EXPIRY,
+        delivery_limit: delivery_limit.unwrap_or(Policy::NO_DELIVERY_LIMIT),
+        locks_max: u64::MAX,
+        backoff_ms: Vec::new(),
+        order: if level_max(queue) > 0 { DeliveryOrder::Priority } else { DeliveryOrder::Offset },
+        has_dead_letter_target: queue.settings.dead_letter_exchange.is_some(),
+        dead_letters_per_minute_max: u64::MAX,
+        remembers_dead: false,
+    }
+}

@@ -1,0 +1,93 @@
+//! Inspects and removes the records that wait for a consumer, for drivers with purges and length limits.
+
+use std::ops::Range;
+
+use super::delivery::{Horizon, Step};
+use super::{DeadReason, Queue, State};
+use crate::backlog::Backlog;
+use crate::limits::PRIORITY_LEVELS;
+use crate::range_map::{ALL, RangeSet, merged};
+
+impl Queue {
+    /// Returns the step that leads to the record that an idle consumer would get next.
+    pub fn next_step_to_front(&self, horizon: Horizon) -> Step {
+        self.step_for("", None, horizon)
+    }
+
+    /// Returns the step that scans further records, unless `ready_max` scanned records are already waiting.
+    pub fn next_step_ahead(&self, horizon: Horizon, ready_max: u64) -> Step {
+        let is_wanted = self.may_scan(horizon) && self.depth(self.end).ready < ready_max;
+        if is_wanted { Step::Scan(self.end) } else { Step::Done }
+    }
+
+    /// Returns an offset below which no record is ready.
+    pub fn first_ready_offset(&self) -> i64 {
+        let indexed = self.available.values().chain([&self.suspects]).filter_map(RangeSet::first_offset);
+        indexed.chain(self.backlogs.iter().filter_map(Backlog::first)).fold(self.end, i64::min)
+    }
+
+    /// Returns whether the record at `offset`, whose priority level is `level`, is available or not reached yet.
+    pub fn is_ready(&self, offset: i64, level: u8) -> bool {
+        match self.records.get(offset) {
+            Some(entry) => entry.state == State::Available,
+            None => offset >= self.cursor(usize::from(level)),
+        }
+    }
+
+    /// Returns the offsets of the scanned records that are ready, in the order of their delivery. Each comes with
+    /// the number of its earlier deliveries.
+    pub fn ready_records(&self) -> impl Iterator<Item = (i64, u16)> {
+        let of_level = |level: usize| {
+            let available = self.available.get(&(level as u8)).into_iter().flat_map(RangeSet::offsets);
+            available.chain(self.backlogs.get(level).into_iter().flat_map(Backlog::offsets))
+        };
+        let offsets = self.suspects.offsets().chain((0..PRIORITY_LEVELS).rev().flat_map(of_level));
+        offsets.map(|offset| (offset, self.records.get(offset).map_or(0, |entry| entry.deliveries)))
+    }
+
+    /// Gives up the record at `offset`, and returns whether it did. A record is left alone while it is acquired,
+    /// in backoff, or behind another one of its priority level.
+    pub fn give_up_waiting(&mut self, offset: i64, reason: DeadReason) -> bool {
+        if let Some(level) = self.backlogs.iter().position(|backlog| backlog.first() == Some(offset)) {
+            self.take_from_backlog(level as u8, offset + 1);
+        }
+        let entry = self.records.get(offset);
+        let Some(entry) = entry.filter(|entry| matches!(entry.state, State::Available | State::Blocked))
+        else {
+            return false;
+        };
+        self.counters.expired += u64::from(reason == DeadReason::Expired);
+        self.give_up(offset..offset + 1, entry, reason);
+        true
+    }
+
+    /// Finishes all waiting records below `visible_end`, without dead letters. Those that are not scanned yet take
+    /// no time.
+    pub fn purge(&mut self, visible_end: i64) {
+        self.discard_missing(ALL);
+        let end = self.level_cursors.iter().copied().fold(self.end.max(visible_end), i64::max);
+        self.set_cursors(vec![end]);
+        self.changes.has_header_changed = true;
+    }
+
+    /// Returns the unfinished offsets below the returned offset, as at most `ranges_max` ascending ranges. All
+    /// other offsets below it are finished.
+    pub fn unfinished_ranges(&self, ranges_max: usize) -> (Vec<Range<i64>>, i64) {
+        let (mut ranges, mut end) = (Vec::new(), self.end);
+        let mut add = |source: &mut dyn Iterator<Item = Range<i64>>| {
+            ranges.extend(source.take(ranges_max));
+            end = source.next().map_or(end, |omitted| end.min(omitted.start));
+        };
+        add(&mut self.records.within(ALL).map(|(range, _)| range));
+        for backlog in &self.backlogs {
+            add(&mut backlog.offsets().map(|offset| offset..offset + 1));
+        }
+        let mut ranges = merged(ranges);
+        end = ranges.get(ranges_max).map_or(end, |omitted| end.min(omitted.start));
+        ranges.retain_mut(|range| {
+            range.end = range.end.min(end);
+            !range.is_empty()
+        });
+        (ranges, end)
+    }
+}
