@@ -76,7 +76,6 @@ impl Messaging {
         declare::start(&messaging);
         host::start(&messaging);
         stats::start(&messaging);
-        temporary::start(&messaging);
         messaging
     }
 }

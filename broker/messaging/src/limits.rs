@@ -1,5 +1,7 @@
 //! The limits of the messaging layer.
 
+use std::time::Duration;
+
 // Authentication and permissions.
 
 /// The number of verified passwords that a shard remembers.
@@ -54,5 +56,54 @@ pub(crate) const STORE_RETRY_DELAY: std::time::Duration = std::time::Duration::f
 pub(crate) const EXPIRY_TIMER_MAX: std::time::Duration = std::time::Duration::from_mins(1);
 
 // Temporary queues.
+
+/// The number of temporary queues that one node may own.
+pub(crate) const TEMPORARY_QUEUES_MAX: usize = 50_000;
+/// The number of bindings to the temporary queues of one node.
+pub(crate) const TEMPORARY_BINDINGS_MAX: usize = 100_000;
+/// The total size of the definitions of those queues and bindings.
+pub(crate) const TEMPORARY_TABLE_BYTES_MAX: usize = 32 << 20;
+/// The size of the changes that are kept for a peer. A peer that falls further behind fetches the whole table.
+pub(crate) const TEMPORARY_UPDATE_BYTES_MAX: usize = 512 << 10;
+/// How long a change waits for the other nodes. It is much longer than the time that fencing a dead node takes.
+pub(crate) const TEMPORARY_CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The first and the longest delay before a failed call to a peer is repeated.
+pub(crate) const TEMPORARY_RETRY_DELAYS: std::ops::RangeInclusive<Duration> =
+    Duration::from_millis(5)..=Duration::from_millis(200);
+/// How long a node must be isolated before it drops its temporary queues and closes its connections.
+pub(crate) const TEMPORARY_ISOLATION_TIMEOUT: Duration = Duration::from_secs(5);
+/// The memory for the messages of one temporary queue. Further publishes are rejected.
+pub(crate) const MEMORY_QUEUE_BYTES_MAX: usize = 64 << 20;
+/// The memory for the messages of all temporary queues of a shard.
+pub(crate) const MEMORY_SHARD_BYTES_MAX: usize = 128 << 20;
+/// The memory that a retained message occupies in addition to its contents.
+pub(crate) const RETAINED_MESSAGE_BYTES: usize = 384;
+/// The number of publishers whose repeated batches a temporary queue recognizes.
+pub(crate) const MEMORY_QUEUE_PRODUCERS_MAX: usize = 1_024;
+/// The number of messages that a temporary queue expires or dead-letters at once.
+pub(crate) const MEMORY_MESSAGES_PER_STEP: usize = 1_024;
+/// The delay before a temporary queue publishes a rejected dead letter again.
+pub(crate) const MEMORY_DEAD_LETTER_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// How long a temporary queue keeps a message for a waiting consumer, despite its time to live or a length limit.
+pub(crate) const IMMEDIATE_DELIVERY_MS: i64 = 1_000;
+/// The size of the direct replies that may wait for one target shard. It admits the largest message.
+pub(crate) const REPLY_OUTBOX_BYTES_MAX: usize = 2 * BODY_BYTES_MAX;
+/// The size of the direct replies that may wait on one shard.
+pub(crate) const REPLY_OUTBOXES_BYTES_MAX: usize = 2 * REPLY_OUTBOX_BYTES_MAX;
+/// The size from which a call takes no further direct reply.
+pub(crate) const REPLY_BATCH_BYTES: usize = 256 << 10;
+
+// Streams.
+
+/// The size of the batches that are read ahead for one consumer. A larger batch is read as a whole.
+pub(crate) const STREAM_READ_BYTES: usize = 256 << 10;
+/// The number of records that are examined for one consumer without yielding.
+pub(crate) const STREAM_RECORDS_PER_TAKE: usize = 1_024;
+/// The size from which a peek takes no further message.
+pub(crate) const STREAM_PEEK_BYTES_MAX: usize = 16 << 20;
+/// How long opening a stream waits for a new leader's high watermark.
+pub(crate) const STREAM_OPEN_TIMEOUT: Duration = Duration::from_secs(5);
+/// The interval at which it checks that high watermark.
+pub(crate) const STREAM_OPEN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 // Statistics.

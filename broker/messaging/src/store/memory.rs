@@ -1,13 +1,255 @@
 //! A temporary queue, in memory.
+//!
+//! Each message is copied out of its batch, and counts against the memory limits of its queue and its shard until it is
+//! acknowledged, dropped or dead-lettered. The store has a timer only while the message at its head can expire, and
+//! another task only while dead letters are waiting.
 
-use std::rc::Rc;
+mod list;
+mod producers;
+
+use std::cell::{Cell, RefCell};
+use std::ops::Range;
+use std::rc::{Rc, Weak};
 use std::sync::Arc;
+use std::time::Duration;
 
 use broker_model::metadata::messaging::queue::QueueDefinition;
+use bytes::Bytes;
+use futures_util::future::{LocalBoxFuture, ready};
+use reactor::resource::ClientKey;
+use reactor::{Priority, Task, YieldBudget};
+use wire::amqp::{Exception, Table};
+use wire::kafka::ErrorCode;
+use wire::kafka::record_batch::{BatchHeader, Batches, HEADER_LEN};
+use wire::kafka::record_view::RecordViews;
 
-use super::Store;
-use crate::Messaging;
+use self::list::{Entry, MessageList};
+use self::producers::Producers;
+use super::signal::ChangeSignal;
+use super::{
+    Depth, HolderId, Settlement, Store, StoreCounters, StoreError, StoreFuture, StoredMessage, TakeLimits,
+};
+use crate::limits::{
+    MEMORY_DEAD_LETTER_RETRY_DELAY, MEMORY_MESSAGES_PER_STEP, MEMORY_QUEUE_BYTES_MAX, MEMORY_SHARD_BYTES_MAX,
+};
+use crate::{Message, Messaging, dead_letter};
 
-pub(super) fn open(_messaging: &Rc<Messaging>, _queue: Arc<QueueDefinition>) -> Rc<dyn Store> {
-    todo!()
+/// The longest time for which a timer is set. A time to live can exceed the range of the clock.
+const TIMER_MS_MAX: i64 = 24 * 60 * 60 * 1_000;
+
+struct MemoryStore {
+    this: Weak<Self>,
+    messaging: Rc<Messaging>,
+    queue: RefCell<Arc<QueueDefinition>>,
+    list: RefCell<MessageList>,
+    producers: RefCell<Producers>,
+    /// The task that trims the head, and the time at which it does.
+    timer: Cell<Option<(i64, Task<()>)>>,
+    /// Whether the task that publishes dead letters is running.
+    is_forwarding: Cell<bool>,
+    signal: ChangeSignal,
+    is_closed: Cell<bool>,
+}
+
+pub(super) fn open(messaging: &Rc<Messaging>, queue: Arc<QueueDefinition>) -> Rc<dyn Store> {
+    let mut list = MessageList::default();
+    list.settings = queue.settings.clone();
+    Rc::<MemoryStore>::new_cyclic(|this| MemoryStore {
+        this: Weak::clone(this),
+        messaging: Rc::clone(messaging),
+        queue: RefCell::new(queue),
+        list: RefCell::new(list),
+        producers: RefCell::default(),
+        timer: Cell::new(None),
+        is_forwarding: Cell::new(false),
+        signal: ChangeSignal::default(),
+        is_closed: Cell::new(false),
+    })
+}
+
+impl MemoryStore {
+    /// Changes the list, and then does everything that can follow from a change.
+    fn update<T>(&self, change: impl FnOnce(&mut MessageList) -> T) -> T {
+        let mut list = self.list.borrow_mut();
+        let (bytes_before, had_ready) = (list.retained_bytes(), list.has_ready());
+        let result = change(&mut list);
+        if let Some(due_ms) = list.trim(now_ms(), MEMORY_MESSAGES_PER_STEP) {
+            self.set_timer(due_ms);
+        }
+        let shard_bytes = &self.messaging.temporary.message_bytes;
+        shard_bytes.set(shard_bytes.get() - bytes_before + list.retained_bytes());
+        if list.has_dead_letters()
+            && let Some(this) = self.this.upgrade()
+            && !self.is_forwarding.replace(true)
+        {
+            reactor::spawn(Priority::Latency, "dead-letters", this.forward_dead_letters()).detach();
+        }
+        if list.has_ready() && !had_ready {
+            self.signal.raise();
+        }
+        result
+    }
+
+    /// Makes the timer fire at `due_ms` or earlier. An early timer sets the next one.
+    fn set_timer(&self, due_ms: i64) {
+        match self.timer.take() {
+            Some(timer) if timer.0 <= due_ms => return self.timer.set(Some(timer)),
+            Some((_, task)) => task.cancel(),
+            None => {}
+        }
+        let this = Weak::clone(&self.this);
+        let fire = async move {
+            reactor::sleep(Duration::from_millis((due_ms - now_ms()).clamp(0, TIMER_MS_MAX) as u64)).await;
+            reactor::yield_if_needed().await;
+            if let Some(this) = this.upgrade() {
+                this.timer.take();
+                this.update(|_| ());
+            }
+        };
+        self.timer.set(Some((due_ms, reactor::spawn(Priority::Latency, "queue-expiry", fire))));
+    }
+
+    /// Publishes the dead letters until none is left. After the queue is deleted, each has one last attempt.
+    async fn forward_dead_letters(self: Rc<Self>) {
+        while self.list.borrow().has_dead_letters() {
+            let letters = self.list.borrow_mut().start_forwarding(MEMORY_MESSAGES_PER_STEP);
+            let queue = Arc::clone(&self.queue.borrow());
+            let mut are_done = dead_letter::publish(&self.messaging, &queue, letters.clone()).await;
+            if self.is_closed.get() {
+                are_done.fill(true);
+            }
+            self.update(|list| list.finish_forwarding(letters, &are_done));
+            if are_done.contains(&false) {
+                reactor::sleep(MEMORY_DEAD_LETTER_RETRY_DELAY).await;
+            }
+            reactor::yield_if_needed().await;
+        }
+        self.is_forwarding.set(false);
+    }
+
+    /// Copies the messages out of an uncompressed batch.
+    async fn decode(&self, batch: Bytes) -> Option<(BatchHeader, Vec<Entry>)> {
+        let batch = Batches::new(batch).next()?.ok()?;
+        let (queue, now_ms) = (Arc::clone(&self.queue.borrow()), now_ms());
+        let (mut entries, mut budget) = (Vec::new(), YieldBudget::every(64));
+        for record in RecordViews::new(&batch.header, batch.bytes.get(HEADER_LEN..)?) {
+            entries.push(Entry::new(
+                &Message::from_record(&record.ok()?, &batch.bytes, &queue),
+                &queue,
+                now_ms,
+            ));
+            budget.step().await;
+        }
+        Some((batch.header, entries))
+    }
+
+    fn free_bytes(&self) -> usize {
+        let in_queue = MEMORY_QUEUE_BYTES_MAX.saturating_sub(self.list.borrow().retained_bytes());
+        in_queue.min(MEMORY_SHARD_BYTES_MAX.saturating_sub(self.messaging.temporary.message_bytes.get()))
+    }
+
+    fn unless_closed<T>(&self, operation: impl FnOnce() -> T) -> Result<T, StoreError> {
+        if self.is_closed.get() { Err(StoreError::Deleted) } else { Ok(operation()) }
+    }
+}
+
+impl Store for MemoryStore {
+    fn append(&self, batch: Bytes, _client: ClientKey) -> StoreFuture<'_, ()> {
+        Box::pin(async move {
+            let (header, entries) = self.decode(batch).await.ok_or(ErrorCode::CorruptMessage)?;
+            if self.unless_closed(|| self.producers.borrow().is_duplicate(&header))?? {
+                return Ok(());
+            }
+            let accepts = self.list.borrow().admits(&entries, self.free_bytes());
+            if accepts < entries.len() {
+                return Err(StoreError::Full { accepts: accepts as u32 });
+            }
+            self.producers.borrow_mut().record(&header);
+            self.update(|list| entries.into_iter().for_each(|entry| list.push(entry)));
+            Ok(())
+        })
+    }
+
+    fn add_holder<'a>(&'a self, _: HolderId, _: &'a Table) -> LocalBoxFuture<'a, Result<(), Exception>> {
+        Box::pin(ready(Ok(())))
+    }
+
+    fn remove_holder(&self, holder: HolderId) {
+        self.settle(holder, 0..i64::MAX, Settlement::Requeue);
+    }
+
+    fn has_messages(&self, _holder: HolderId) -> bool {
+        self.list.borrow().has_ready()
+    }
+
+    fn take(&self, holder: HolderId, limits: TakeLimits) -> StoreFuture<'_, Vec<StoredMessage>> {
+        let take =
+            move |list: &mut MessageList| list.take(holder, limits.messages_max, limits.bytes_max, now_ms());
+        Box::pin(async move { self.unless_closed(|| self.update(take)) })
+    }
+
+    fn settle(&self, holder: HolderId, offsets: Range<i64>, settlement: Settlement) {
+        self.update(|list| list.settle(holder, offsets, settlement));
+    }
+
+    fn set_has_demand(&self, has_demand: bool) {
+        if self.list.borrow().has_demand != has_demand {
+            self.update(|list| list.has_demand = has_demand);
+        }
+    }
+
+    fn commit(&self) -> StoreFuture<'_, ()> {
+        Box::pin(ready(Ok(())))
+    }
+
+    fn changed(&self) -> LocalBoxFuture<'_, ()> {
+        self.signal.raised()
+    }
+
+    fn purge(&self) -> StoreFuture<'_, u64> {
+        Box::pin(async { self.unless_closed(|| self.update(MessageList::purge)) })
+    }
+
+    fn peek(&self, count: u32) -> StoreFuture<'_, Vec<StoredMessage>> {
+        Box::pin(async move { self.unless_closed(|| self.list.borrow().peek(count)) })
+    }
+
+    fn depth(&self) -> Depth {
+        self.list.borrow().depth()
+    }
+
+    fn counters(&self) -> StoreCounters {
+        self.list.borrow().counters
+    }
+
+    fn set_definition(&self, queue: Arc<QueueDefinition>) {
+        let settings = queue.settings.clone();
+        self.queue.replace(queue);
+        self.update(|list| list.settings = settings);
+    }
+
+    fn is_closed(&self) -> bool {
+        self.is_closed.get()
+    }
+
+    fn close(&self) {
+        self.is_closed.set(true);
+        self.update(MessageList::clear);
+        if let Some((_, task)) = self.timer.take() {
+            task.cancel();
+        }
+        self.signal.raise();
+    }
+}
+
+impl Drop for MemoryStore {
+    fn drop(&mut self) {
+        let shard_bytes = &self.messaging.temporary.message_bytes;
+        shard_bytes.set(shard_bytes.get() - self.list.get_mut().retained_bytes());
+    }
+}
+
+/// Returns the monotonic time, which a change to the wall clock does not affect.
+fn now_ms() -> i64 {
+    (reactor::now().as_ns() / 1_000_000) as i64
 }

@@ -7,6 +7,7 @@
 mod append;
 mod log;
 mod memory;
+mod signal;
 mod stream;
 
 use std::ops::Range;

@@ -1,36 +1,178 @@
 //! Direct reply-to: responses that go straight to the channel of a requester, without a queue, at most once.
+//!
+//! An address is `amq.rabbitmq.reply-to.<node>.<shard>.<nonce>`. The nonce is random, so only the receivers of a request
+//! can respond to it.
 
+use std::cell::{Cell, RefCell};
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
+use broker_model::ids::NodeId;
+use rkyv::{Archive, Deserialize, Serialize};
 use wire::kafka::Str;
 
+use super::{Request, Response, registry};
+use crate::calls::ShardAddress;
+use crate::limits::{
+    REPLY_BATCH_BYTES, REPLY_OUTBOX_BYTES_MAX, REPLY_OUTBOXES_BYTES_MAX, RETAINED_MESSAGE_BYTES,
+};
 use crate::{Message, Messaging};
 
 /// The pseudo-queue from which a requester consumes. Every reply address starts with this name and a dot.
 pub const PSEUDO_QUEUE: &str = "amq.rabbitmq.reply-to";
 
 /// The address of one consumer of [`PSEUDO_QUEUE`]. It stops existing when this value is dropped.
-pub struct ReplyAddress {}
+pub struct ReplyAddress {
+    messaging: Rc<Messaging>,
+    recipient: Recipient,
+    name: Str,
+}
+
+/// The reply addresses of one shard, and the responses that it has yet to send.
+#[derive(Default)]
+pub(super) struct Replies {
+    consumers: RefCell<BTreeMap<Recipient, Deliver>>,
+    /// An outbox exists while its task runs.
+    outboxes: RefCell<BTreeMap<ShardAddress, Outbox>>,
+    /// The size of all outboxes.
+    waiting_bytes: Cell<usize>,
+}
+
+type Deliver = Rc<dyn Fn(Message)>;
+
+#[derive(Default)]
+struct Outbox {
+    replies: VecDeque<Reply>,
+    bytes: usize,
+}
+
+/// Identifies an address on its shard.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Recipient {
+    nonce: [u8; 16],
+    vhost: bytes::Bytes,
+}
+
+#[derive(Archive, Serialize, Deserialize, Debug)]
+pub(crate) struct Reply {
+    recipient: Recipient,
+    message: Message,
+}
 
 impl ReplyAddress {
     /// Creates an address in a virtual host. `deliver` is called with each response.
-    pub fn new(_messaging: &Rc<Messaging>, _vhost: &Str, _deliver: Box<dyn Fn(Message)>) -> Self {
-        todo!()
+    pub fn new(messaging: &Rc<Messaging>, vhost: &Str, deliver: Box<dyn Fn(Message)>) -> Self {
+        let nonce = reactor::blocking::random_bytes().map_or_else(
+            |_| u128::from(reactor::random_u64()) << 64 | u128::from(reactor::random_u64()),
+            u128::from_be_bytes,
+        );
+        let recipient = Recipient { nonce: nonce.to_be_bytes(), vhost: vhost.as_bytes().clone() };
+        messaging.temporary.replies.consumers.borrow_mut().insert(recipient.clone(), deliver.into());
+        let ShardAddress { node, shard } = messaging.address();
+        let name = format!("{PSEUDO_QUEUE}.{node}.{shard}.{nonce:032x}").into();
+        Self { messaging: Rc::clone(messaging), recipient, name }
     }
 
     /// Returns the text that replaces the `reply_to` property of requests.
     pub fn name(&self) -> &Str {
-        todo!()
+        &self.name
+    }
+}
+
+impl Drop for ReplyAddress {
+    fn drop(&mut self) {
+        // The callback may own other addresses, so it is dropped after the map is released.
+        let _deliver = self.messaging.temporary.replies.consumers.borrow_mut().remove(&self.recipient);
     }
 }
 
 /// Sends a response to the address in its routing key, in order and without waiting. It is dropped if the address
 /// does not exist in this virtual host, or if too many are waiting.
-pub(crate) fn send(_messaging: &Rc<Messaging>, _vhost: &Str, _message: &Message) {
-    todo!()
+pub(crate) fn send(messaging: &Rc<Messaging>, vhost: &Str, message: &Message) {
+    let Some((target, recipient)) = locate(messaging, vhost, &message.routing_key()) else { return };
+    let (replies, bytes) = (&messaging.temporary.replies, retained_bytes(message));
+    if replies.waiting_bytes.get() + bytes > REPLY_OUTBOXES_BYTES_MAX {
+        return;
+    }
+    let mut outboxes = replies.outboxes.borrow_mut();
+    let outbox = outboxes.entry(target).or_insert_with(|| {
+        registry::spawn("replies", run_outbox(Rc::clone(messaging), target)).detach();
+        Outbox::default()
+    });
+    if outbox.bytes + bytes <= REPLY_OUTBOX_BYTES_MAX {
+        outbox.replies.push_back(Reply { recipient, message: message.detached() });
+        outbox.bytes += bytes;
+        replies.waiting_bytes.set(replies.waiting_bytes.get() + bytes);
+    }
 }
 
 /// Returns whether an address exists in a virtual host.
-pub(crate) async fn exists(_messaging: &Rc<Messaging>, _vhost: &Str, _address: &str) -> bool {
-    todo!()
+pub(crate) async fn exists(messaging: &Rc<Messaging>, vhost: &Str, address: &str) -> bool {
+    let Some((target, recipient)) = locate(messaging, vhost, address) else { return false };
+    matches!(super::call(messaging, target, Request::HasReplyAddress(recipient)).await, Some(Response::Done))
+}
+
+pub(super) fn serve_lookup(messaging: &Messaging, recipient: &Recipient) -> Response {
+    let exists = messaging.temporary.replies.consumers.borrow().contains_key(recipient);
+    if exists { Response::Done } else { Response::Unavailable }
+}
+
+/// Passes responses to their consumers on this shard.
+pub(super) async fn deliver(messaging: &Messaging, replies: Vec<Reply>) -> Response {
+    for Reply { recipient, message } in replies {
+        let deliver = messaging.temporary.replies.consumers.borrow().get(&recipient).cloned();
+        if let Some(deliver) = deliver {
+            deliver(message);
+        }
+        reactor::yield_if_needed().await;
+    }
+    Response::Done
+}
+
+/// Sends the responses for one shard, one batch at a time. A failed call is not repeated, because it may have been
+/// served.
+async fn run_outbox(messaging: Rc<Messaging>, target: ShardAddress) {
+    while let Some(batch) = messaging.temporary.replies.next_batch(target) {
+        super::call(&messaging, target, Request::Replies(batch)).await;
+    }
+}
+
+impl Replies {
+    /// Takes the next responses from an outbox, or removes the outbox if it is empty.
+    fn next_batch(&self, target: ShardAddress) -> Option<Vec<Reply>> {
+        let mut outboxes = self.outboxes.borrow_mut();
+        let Entry::Occupied(mut entry) = outboxes.entry(target) else { return None };
+        let (outbox, mut batch, mut bytes) = (entry.get_mut(), Vec::new(), 0);
+        while bytes < REPLY_BATCH_BYTES
+            && let Some(reply) = outbox.replies.pop_front()
+        {
+            bytes += retained_bytes(&reply.message);
+            batch.push(reply);
+        }
+        outbox.bytes -= bytes;
+        self.waiting_bytes.set(self.waiting_bytes.get() - bytes);
+        if batch.is_empty() {
+            entry.remove();
+            return None;
+        }
+        Some(batch)
+    }
+}
+
+/// Parses an address. Returns `None` unless it names a shard of a live node.
+fn locate(messaging: &Messaging, vhost: &Str, address: &str) -> Option<(ShardAddress, Recipient)> {
+    let mut parts = address.strip_prefix(PSEUDO_QUEUE)?.strip_prefix('.')?.splitn(3, '.');
+    let target = ShardAddress { node: parts.next()?.parse().ok()?, shard: parts.next()?.parse().ok()? };
+    let nonce = u128::from_str_radix(parts.next()?, 16).ok()?.to_be_bytes();
+    let image = &messaging.topology().image;
+    let shards = match NodeId(target.node) {
+        node if node == image.local_node() => image.shards(),
+        node => image.node(node).filter(|node| !node.is_fenced)?.shards,
+    };
+    (target.shard < shards).then(|| (target, Recipient { nonce, vhost: vhost.as_bytes().clone() }))
+}
+
+fn retained_bytes(message: &Message) -> usize {
+    RETAINED_MESSAGE_BYTES + message.bytes()
 }

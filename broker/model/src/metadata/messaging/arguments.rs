@@ -281,7 +281,7 @@ pub(super) fn check_same_queue(
 }
 
 /// Converts a value of `x-max-age`, such as `7D`, to milliseconds.
-pub(super) fn parse_age_ms(text: &str) -> Option<i64> {
+pub fn parse_age_ms(text: &str) -> Option<i64> {
     const DAY_MS: i64 = 86_400_000;
     let units = [
         ('Y', 365 * DAY_MS),

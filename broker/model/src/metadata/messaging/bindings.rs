@@ -115,7 +115,8 @@ impl Binding {
         rule.map_err(|reason| ReplyCode::PreconditionFailed.because(reason))
     }
 
-    fn identity(&self) -> Identity {
+    /// Returns the encoded arguments in a form that is the same for all equivalent bindings.
+    pub fn canonical_arguments(&self) -> Vec<u8> {
         let mut arguments = self.arguments.clone();
         arguments.0.sort_by(|(left, _), (right, _)| left.cmp(right));
         for (_, value) in &mut arguments.0 {
@@ -123,10 +124,14 @@ impl Binding {
                 *value = Value::Long(integer);
             }
         }
+        arguments.to_bytes()
+    }
+
+    fn identity(&self) -> Identity {
         Identity {
             destination: self.destination.clone(),
             routing_key: self.routing_key.clone(),
-            arguments: arguments.to_bytes(),
+            arguments: self.canonical_arguments(),
             source: self.source.clone(),
         }
     }
