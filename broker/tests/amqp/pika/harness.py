@@ -156,6 +156,7 @@ class Node:
     def start(self):
         self.spawn()
         self.wait_until_ready()
+        return self
 
     def kill(self, how=signal.SIGKILL):
         """Ends the process, by default like kill -9."""
