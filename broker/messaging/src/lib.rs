@@ -73,6 +73,7 @@ impl Messaging {
         });
         context.messaging.register(&messaging);
         auth::start(&messaging);
+        consume::start(&messaging);
         declare::start(&messaging);
         host::start(&messaging);
         stats::start(&messaging);

@@ -28,6 +28,42 @@ pub(crate) const DELAY_MS_MAX: i64 = u32::MAX as i64;
 
 // Consuming.
 
+/// The unsettled deliveries of one channel, whatever its prefetch limits are.
+pub const CHANNEL_UNSETTLED_MAX: u32 = 250_000;
+/// The messages that a host may send to one subscription before it needs more credit.
+pub const CREDIT_MESSAGES_MAX: u32 = 2_048;
+/// The bytes that a host may send to one subscription before it needs more credit. One message may exceed it.
+pub const CREDIT_BYTES_MAX: usize = 512 << 10;
+/// The bytes that all channels of a shard may deliver to sinks that have no capacity. One channel may deliver
+/// [`CREDIT_BYTES_MAX`]. Further messages return to their queues.
+pub const SHARD_OVERSHOOT_BYTES_MAX: usize = 16 << 20;
+/// The bytes that a message or a session event counts for, in addition to its content.
+pub const ITEM_OVERHEAD_BYTES: usize = 256;
+/// The bytes that a host takes from its store at a time.
+pub const TAKE_BYTES_MAX: usize = 128 << 10;
+/// The messages that one of several competing consumers receives in its turn.
+pub const TURN_MESSAGES_MAX: u32 = 32;
+/// The size from which a batch of a session takes no further item.
+pub const SESSION_BATCH_BYTES: usize = 256 << 10;
+/// The bytes of deliveries that are being read for a session, or are on their way to its gateway.
+pub const SESSION_WINDOW_BYTES: u64 = 4 << 20;
+/// How often a session between nodes sends a keep-alive and checks whether its queues have moved.
+pub const SESSION_KEEP_ALIVE_INTERVAL: std::time::Duration = std::time::Duration::from_millis(500);
+/// How long a session between nodes lasts without contact.
+pub const SESSION_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
+/// How long a session lasts without contact once the gateway's node is fenced.
+pub const SESSION_FENCED_TIMEOUT: std::time::Duration = std::time::Duration::from_millis(1_500);
+/// How long an operation of a client waits for the host of its queue.
+pub const HOST_WAIT_MAX: std::time::Duration = std::time::Duration::from_secs(30);
+/// How long canceling a consumer or closing a channel waits for a host.
+pub const CLOSE_WAIT_MAX: std::time::Duration = std::time::Duration::from_secs(10);
+/// The longest pause between two attempts to reach a host.
+pub const HOST_RETRY_PAUSE_MAX: std::time::Duration = std::time::Duration::from_millis(500);
+/// How long an unused queue is kept after a failover, so that its consumers can subscribe again.
+pub const RESUBSCRIPTION_GRACE: std::time::Duration = std::time::Duration::from_secs(5);
+/// The number of loading hosts from which a shard delays the hosts that no client is waiting for.
+pub const HOSTS_LOADING_MAX: usize = 64;
+
 // Stores.
 
 /// The memory for the records that the stored queues of one shard have read.

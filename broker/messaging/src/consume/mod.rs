@@ -1,18 +1,61 @@
 //! The consumers of a channel: their subscriptions at the hosts of their queues, their prefetch limits, and their
 //! acknowledgements.
+//!
+//! A consumer has one *subscription* for each part of its queue, and a channel has one for each part on which it uses
+//! `basic.get`. A subscription holds its unsettled messages at one host, and travels in the *session* between this
+//! shard and the host's. If the host or the session ends, the subscription is lost: its messages are requeued, and
+//! the consumer subscribes again without its client noticing.
+#![allow(missing_docs, reason = "the rkyv derives generate undocumented types")]
 
-use std::rc::Rc;
+mod arguments;
+mod channel;
+pub(crate) mod link;
+mod prefetch;
+pub(crate) mod protocol;
+pub(crate) mod retry;
+mod session;
+mod subscribe;
 
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, VecDeque};
+use std::rc::{Rc, Weak};
+
+use broker_model::metadata::messaging::queue::QueueDefinition;
+use broker_model::metadata::messaging::vhost::Permission;
+use broker_model::metadata::view::Operation;
+use futures_util::future::join_all;
+use reactor::sync::Notify;
 use wire::amqp::{Exception, Table};
 use wire::kafka::Str;
 
-use crate::auth::Client;
+use self::channel::Channel;
+use self::protocol::{Batch, Command, Event, SubscriptionId};
+use self::session::Session;
+use crate::auth::{Client, Resource};
+use crate::calls::ShardAddress;
+use crate::limits::{CLOSE_WAIT_MAX, HOST_WAIT_MAX};
 pub use crate::store::Settlement;
 use crate::{Message, Messaging};
 
 /// The consuming state of one shard.
 #[derive(Default)]
-pub(crate) struct Consuming {}
+pub(crate) struct Consuming {
+    /// The sessions, by the shard of their hosts.
+    sessions: RefCell<BTreeMap<ShardAddress, Weak<Session>>>,
+    /// The channels that may have settlements or credit to send.
+    unflushed: RefCell<VecDeque<Weak<Channel>>>,
+    has_unflushed: Notify,
+    /// The bytes that were delivered to sinks that still have no capacity.
+    overshoot_bytes: Cell<usize>,
+    last_id: Cell<u64>,
+}
+
+impl Consuming {
+    fn next_id(&self) -> u64 {
+        self.last_id.set(self.last_id.get() + 1);
+        self.last_id.get()
+    }
+}
 
 /// Identifies a consumer within its [`Inbox`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -20,7 +63,10 @@ pub struct ConsumerId(pub u64);
 
 /// Identifies a delivery that has not been settled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Receipt {}
+pub struct Receipt {
+    subscription: SubscriptionId,
+    offset: i64,
+}
 
 /// The parameters of a consumer.
 #[derive(Debug, Clone, Default)]
@@ -62,89 +108,147 @@ pub trait DeliverySink {
 }
 
 /// The consumers of one channel, and its unsettled deliveries. Dropping it requeues those.
-pub struct Inbox {}
+pub struct Inbox {
+    channel: Rc<Channel>,
+}
 
 impl Inbox {
     /// Creates an inbox. `channel` identifies it in statistics.
     pub fn new(
-        _messaging: &Rc<Messaging>,
-        _client: &Rc<Client>,
-        _channel: u16,
-        _sink: Rc<dyn DeliverySink>,
+        messaging: &Rc<Messaging>,
+        client: &Rc<Client>,
+        channel: u16,
+        sink: Rc<dyn DeliverySink>,
     ) -> Self {
-        todo!()
+        Self { channel: Rc::new(Channel::new(messaging, client, channel, sink)) }
     }
 
     /// Authorizes and registers a consumer. It receives nothing before [`Self::start`].
-    pub async fn consume(&self, _queue: &str, _options: ConsumeOptions) -> Result<ConsumerId, Exception> {
-        todo!()
+    pub async fn consume(&self, queue: &str, options: ConsumeOptions) -> Result<ConsumerId, Exception> {
+        let queue = self.readable_queue(queue)?;
+        arguments::check_consumer(&queue, &options)?;
+        self.channel.consume(queue, options).await
     }
 
     /// Starts the deliveries to a consumer.
-    pub fn start(&self, _consumer: ConsumerId) {
-        todo!()
+    pub fn start(&self, consumer: ConsumerId) {
+        self.channel.start(consumer);
     }
 
     /// Ends a consumer. Its unsettled deliveries can still be settled. Returns once the host has removed it and, if
     /// that deletes an auto-delete queue, the queue is gone.
-    pub async fn cancel(&self, _consumer: ConsumerId) {
-        todo!()
+    pub async fn cancel(&self, consumer: ConsumerId) {
+        let _ = reactor::timeout(CLOSE_WAIT_MAX, self.channel.cancel(consumer)).await;
     }
 
     /// Authorizes the client and takes one message, if there is one. Also returns the number of ready messages.
-    pub async fn get(&self, _queue: &str, _no_ack: bool) -> Result<Option<(Delivery, u32)>, Exception> {
-        todo!()
+    pub async fn get(&self, queue: &str, no_ack: bool) -> Result<Option<(Delivery, u32)>, Exception> {
+        let queue = self.readable_queue(queue)?;
+        arguments::check_get(&queue)?;
+        self.channel.get(&queue, no_ack).await
     }
 
     /// Settles a delivery. Settlements are sent in batches. One for a host that has since been replaced is ignored.
-    pub fn settle(&self, _receipt: Receipt, _settlement: Settlement) {
-        todo!()
+    pub fn settle(&self, receipt: Receipt, settlement: Settlement) {
+        self.channel.settle(receipt, settlement);
     }
 
     /// Changes the prefetch limit of a running consumer.
-    pub fn set_prefetch(&self, _consumer: ConsumerId, _prefetch: u16) {
-        todo!()
+    pub fn set_prefetch(&self, consumer: ConsumerId, prefetch: u16) {
+        self.channel.set_prefetch(consumer, prefetch);
     }
 
     /// Limits the unsettled deliveries of all consumers together. 0 means no limit.
-    pub fn set_shared_prefetch(&self, _prefetch: u16) {
-        todo!()
+    pub fn set_shared_prefetch(&self, prefetch: u16) {
+        self.channel.state.borrow_mut().prefetch.set_shared_limit(prefetch);
+        self.channel.schedule_flush();
     }
 
     /// Continues deliveries after [`DeliverySink::has_capacity`] returned `false`.
     pub fn resume(&self) {
-        todo!()
+        self.channel.clear_overshoot();
+        self.channel.schedule_flush();
     }
 
     /// Waits until the hosts have applied all settlements so far, so that a later count or `basic.get` reflects
     /// them. This does not wait if there are none.
     pub async fn synchronize(&self) {
-        todo!()
+        self.channel.flush();
+        let hosts = std::mem::take(&mut self.channel.state.borrow_mut().unsynchronized);
+        if !hosts.is_empty() {
+            let replies = hosts.values().map(|host| host.route.request(Command::Synchronize));
+            let _ = reactor::timeout(HOST_WAIT_MAX, join_all(replies)).await;
+        }
     }
 
     /// Waits until all settlements so far are committed. Returns `false` if any may have been lost in a failover.
     pub async fn commit(&self) -> bool {
-        todo!()
+        reactor::timeout(HOST_WAIT_MAX, self.channel.commit()).await.unwrap_or(false)
     }
 
     /// Cancels all consumers, requeues the unsettled deliveries in order, and waits like [`Self::commit`].
     pub async fn close(&self) {
-        todo!()
+        let replies = self.channel.close();
+        let closed = async {
+            join_all(replies).await;
+            self.channel.commit().await
+        };
+        let _ = reactor::timeout(CLOSE_WAIT_MAX, closed).await;
+    }
+
+    fn readable_queue(&self, name: &str) -> Result<std::sync::Arc<QueueDefinition>, Exception> {
+        let Channel { messaging, client, .. } = &*self.channel;
+        client.authorize(messaging, Permission::Read, Resource::Queue, name)?;
+        let queue = client.find_queue(messaging, name)?;
+        client.authorize_source(messaging, &queue, Operation::Read)?;
+        Ok(queue)
     }
 }
 
-/// The requests that this module serves.
+impl Drop for Inbox {
+    fn drop(&mut self) {
+        self.channel.close();
+    }
+}
+
+/// The events of a session, from the shard of its hosts.
 #[derive(rkyv::Archive, rkyv::Serialize, rkyv::Deserialize, Debug)]
-pub(crate) enum Request {
-    Placeholder,
+pub(crate) struct Request {
+    pub(crate) from: ShardAddress,
+    pub(crate) batch: Batch<Event>,
 }
 
 /// The response to a [`Request`].
 #[derive(rkyv::Archive, rkyv::Serialize, rkyv::Deserialize, Debug)]
 pub(crate) enum Response {
-    Placeholder,
+    Accepted,
+    UnknownSession,
 }
 
-pub(crate) async fn serve(_messaging: Rc<Messaging>, _request: Request) -> Response {
-    todo!()
+pub(crate) async fn serve(messaging: Rc<Messaging>, request: Request) -> Response {
+    let session = messaging.consuming.sessions.borrow().get(&request.from).and_then(Weak::upgrade);
+    if session.is_some_and(|session| session.receive(request.batch)) {
+        Response::Accepted
+    } else {
+        Response::UnknownSession
+    }
+}
+
+/// Starts the task that flushes channels. It runs after the task of a connection has handled all the frames that it
+/// has read, so their settlements travel together.
+pub(crate) fn start(messaging: &Rc<Messaging>) {
+    let messaging = Rc::clone(messaging);
+    link::spawn("consume-flush", async move {
+        let consuming = &messaging.consuming;
+        loop {
+            let next = consuming.unflushed.borrow_mut().pop_front();
+            match next.map(|channel| channel.upgrade()) {
+                Some(Some(channel)) => channel.flush_as_scheduled(),
+                Some(None) => {}
+                None => consuming.has_unflushed.notified().await,
+            }
+            reactor::yield_if_needed().await;
+        }
+    })
+    .detach();
 }

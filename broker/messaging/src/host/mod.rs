@@ -1,20 +1,32 @@
 //! The host of a queue: its consumers, the order in which they are served, and its lifetime.
+//!
+//! A shard runs a host for every stored queue that it leads, whether or not it has clients, because messages expire
+//! and are counted regardless. The host of a temporary queue starts as soon as the queue is declared.
 #![allow(missing_docs, reason = "the rkyv derives generate undocumented types")]
+
+mod dispatch;
+mod lifetime;
+mod queue;
+mod registry;
+mod schedule;
+mod session;
 
 use std::rc::Rc;
 
 use broker_model::metadata::messaging::queue::QueueDefinition;
+use futures_util::future::try_join_all;
 use rkyv::{Archive, Deserialize, Serialize};
-use wire::amqp::Exception;
+use wire::amqp::{Exception, ReplyCode};
 
+pub(crate) use self::registry::{Hosts, start};
 use crate::Messaging;
+use crate::calls::{self, ShardAddress};
+use crate::consume::protocol::{Batch, Command};
+use crate::consume::retry::{self, describe};
+use crate::limits::HOST_WAIT_MAX;
 pub use crate::store::{Depth, StoreCounters, StoredMessage};
 use crate::store::{Store, StoreError};
 use crate::topology::QueuePart;
-
-/// The queues that one shard hosts.
-#[derive(Default)]
-pub(crate) struct Hosts {}
 
 /// The state of a queue, or of one of its parts.
 #[derive(Archive, Serialize, Deserialize, Debug, Clone, Default)]
@@ -46,55 +58,164 @@ pub struct ConsumerStatus {
 /// Returns the state of a queue on any node, summed over its parts. Retries through a failover. With `is_use`, this
 /// also restarts the time of `x-expires`.
 pub async fn status(
-    _messaging: &Rc<Messaging>,
-    _queue: &QueueDefinition,
-    _is_use: bool,
+    messaging: &Rc<Messaging>,
+    queue: &QueueDefinition,
+    is_use: bool,
 ) -> Result<QueueStatus, Exception> {
-    todo!()
+    let parts = messaging.topology().parts_of(queue);
+    let queries = parts.map(|part| query(messaging, queue, part, Query::Status { is_use }));
+    let mut total = QueueStatus::default();
+    for response in try_join_all(queries).await? {
+        if let Response::Status(status) = response {
+            total.add_part(status);
+        }
+    }
+    Ok(total)
 }
 
 /// Removes the ready messages of a queue on any node, and returns their number.
-pub async fn purge(_messaging: &Rc<Messaging>, _queue: &QueueDefinition) -> Result<u64, Exception> {
-    todo!()
+pub async fn purge(messaging: &Rc<Messaging>, queue: &QueueDefinition) -> Result<u64, Exception> {
+    let parts = messaging.topology().parts_of(queue);
+    let responses = try_join_all(parts.map(|part| query(messaging, queue, part, Query::Purge))).await?;
+    Ok(responses.iter().map(|response| if let Response::Purged(count) = response { *count } else { 0 }).sum())
 }
 
 /// Returns the next ready messages of a queue on any node, without delivering them.
 pub async fn peek(
-    _messaging: &Rc<Messaging>,
-    _queue: &QueueDefinition,
-    _count: u32,
+    messaging: &Rc<Messaging>,
+    queue: &QueueDefinition,
+    count: u32,
 ) -> Result<Vec<StoredMessage>, Exception> {
-    todo!()
+    let mut messages = Vec::new();
+    let parts = messaging.topology().parts_of(queue);
+    for part in parts {
+        let count = count.saturating_sub(messages.len() as u32);
+        if count == 0 {
+            break;
+        }
+        if let Response::Peeked(more) = query(messaging, queue, part, Query::Peek { count }).await? {
+            messages.extend(more);
+        }
+    }
+    Ok(messages)
 }
 
 /// Returns the state of every part that this shard hosts and has loaded.
-pub(crate) async fn local_statuses(_messaging: &Messaging) -> Vec<(QueuePart, QueueStatus)> {
-    todo!()
+pub(crate) async fn local_statuses(messaging: &Messaging) -> Vec<(QueuePart, QueueStatus)> {
+    let mut statuses = Vec::new();
+    for host in messaging.hosts.all() {
+        statuses.extend(host.status().map(|status| (host.part, status)));
+        reactor::yield_if_needed().await;
+    }
+    statuses
 }
 
 /// Returns the store of a part that this shard hosts. Starts the host if necessary, and waits until it is loaded.
 pub(crate) async fn local_store(
-    _messaging: &Rc<Messaging>,
-    _part: QueuePart,
+    messaging: &Rc<Messaging>,
+    part: QueuePart,
 ) -> Result<Rc<dyn Store>, StoreError> {
-    todo!()
+    registry::host(messaging, part)?.loaded().await
+}
+
+impl QueueStatus {
+    /// Adds the state of another part of the same queue. A consumer subscribes to every part, and is counted once.
+    pub(crate) fn add_part(&mut self, part: Self) {
+        self.depth.ready += part.depth.ready;
+        self.depth.unacknowledged += part.depth.unacknowledged;
+        self.depth.dead_letters_waiting += part.depth.dead_letters_waiting;
+        self.depth.bytes += part.depth.bytes;
+        self.counters.published += part.counters.published;
+        self.counters.delivered += part.counters.delivered;
+        self.counters.redelivered += part.counters.redelivered;
+        self.counters.acknowledged += part.counters.acknowledged;
+        self.counters.dead_lettered += part.counters.dead_lettered;
+        self.counters.dropped += part.counters.dropped;
+        if part.consumers.len() > self.consumers.len() {
+            self.consumers = part.consumers;
+        }
+    }
 }
 
 /// The requests that this module serves.
-#[derive(rkyv::Archive, rkyv::Serialize, rkyv::Deserialize, Debug)]
+#[derive(Archive, Serialize, Deserialize, Debug)]
 pub(crate) enum Request {
-    Placeholder,
+    /// Opens a session for a gateway. A repetition opens another one, which times out unused.
+    Open(ShardAddress),
+    Commands(Batch<Command>),
+    Query(QueuePart, Query),
+}
+
+/// An operation on a part that needs no session.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy)]
+pub(crate) enum Query {
+    Status { is_use: bool },
+    Purge,
+    Peek { count: u32 },
 }
 
 /// The response to a [`Request`].
-#[derive(rkyv::Archive, rkyv::Serialize, rkyv::Deserialize, Debug)]
+#[derive(Archive, Serialize, Deserialize, Debug)]
 pub(crate) enum Response {
-    Placeholder,
+    /// The ID of the new session.
+    Opened(u64),
+    Accepted,
+    UnknownSession,
+    Status(QueueStatus),
+    Purged(u64),
+    Peeked(Vec<StoredMessage>),
+    Failed(StoreError),
 }
 
-pub(crate) async fn serve(_messaging: Rc<Messaging>, _request: Request) -> Response {
-    todo!()
+pub(crate) async fn serve(messaging: Rc<Messaging>, request: Request) -> Response {
+    match request {
+        Request::Open(gateway) => Response::Opened(session::open(&messaging, gateway)),
+        Request::Commands(batch) => session::receive(&messaging, batch),
+        Request::Query(part, query) => {
+            Box::pin(serve_query(&messaging, part, query)).await.unwrap_or_else(Response::Failed)
+        }
+    }
 }
 
-/// Starts the background tasks of this module.
-pub(crate) fn start(_messaging: &Rc<Messaging>) {}
+async fn serve_query(
+    messaging: &Rc<Messaging>,
+    part: QueuePart,
+    query: Query,
+) -> Result<Response, StoreError> {
+    let host = registry::host(messaging, part)?;
+    let store = host.loaded().await?;
+    match query {
+        Query::Status { is_use } => {
+            if is_use {
+                host.record_use()?;
+            }
+            host.status().map(Response::Status).ok_or(StoreError::Unavailable)
+        }
+        Query::Purge => store.purge().await.map(Response::Purged),
+        Query::Peek { count } => store.peek(count).await.map(Response::Peeked),
+    }
+}
+
+/// Sends a query to the host of a part, and retries through a failover.
+async fn query(
+    messaging: &Messaging,
+    queue: &QueueDefinition,
+    part: QueuePart,
+    query: Query,
+) -> Result<Response, Exception> {
+    let attempt =
+        async || match messaging.call_host(part, calls::Request::Host(Request::Query(part, query))).await {
+            Some(calls::Response::Host(Response::Failed(StoreError::Unavailable | StoreError::Deleted))) => {
+                Ok(None)
+            }
+            Some(calls::Response::Host(Response::Failed(error))) => Err(store_failure(queue, error)),
+            Some(calls::Response::Host(response)) => Ok(Some(response)),
+            _ => Ok(None),
+        };
+    let result = reactor::timeout(HOST_WAIT_MAX, retry::until_available(messaging, queue, attempt)).await;
+    result.unwrap_or_else(|_| Err(retry::timed_out(queue)))
+}
+
+fn store_failure(queue: &QueueDefinition, error: StoreError) -> Exception {
+    ReplyCode::InternalError.because(format!("failed to perform operation on {}: {error}", describe(queue)))
+}

@@ -113,6 +113,11 @@ pub(crate) trait Store {
         arguments: &'a Table,
     ) -> LocalBoxFuture<'a, Result<(), Exception>>;
 
+    /// Returns the offset from which a holder of a stream reads next, so that it can resume there after a failover.
+    fn position(&self, _holder: HolderId) -> Option<i64> {
+        None
+    }
+
     /// Forgets a holder, and requeues the messages that it holds.
     fn remove_holder(&self, holder: HolderId);
 

@@ -1,0 +1,60 @@
+//! RabbitMQ's rules for consuming from each type of queue.
+
+use broker_model::metadata::messaging::queue::{QueueDefinition, QueueType};
+use wire::amqp::{Exception, ReplyCode, Value};
+
+use super::ConsumeOptions;
+use super::retry::describe;
+
+/// Checks the options of a consumer. Unknown arguments are ignored, and a stream checks its own `x-stream-offset`.
+pub(super) fn check_consumer(queue: &QueueDefinition, options: &ConsumeOptions) -> Result<(), Exception> {
+    const STREAM_ARGUMENTS: &[&str] = &["x-stream-offset", "x-stream-filter", "x-stream-match-unfiltered"];
+    let invalid = |name: &str, detail: String| {
+        Err(ReplyCode::PreconditionFailed
+            .because(format!("invalid arg '{name}' for {}{detail}", describe(queue))))
+    };
+    let (type_name, forbidden) = match queue.kind {
+        QueueType::Classic => ("classic", STREAM_ARGUMENTS),
+        QueueType::Quorum => ("quorum", STREAM_ARGUMENTS),
+        QueueType::Stream => ("stream", &["x-priority"][..]),
+    };
+    if let Some(name) = forbidden.iter().find(|name| options.arguments.get(name).is_some()) {
+        return invalid(name, format!(" of queue type rabbit_{type_name}_queue"));
+    }
+    if let Some(value) = options.arguments.get("x-priority").filter(|value| value.as_integer().is_none()) {
+        return invalid("x-priority", format!(": \"expected integer, got {}\"", non_integer_type(value)));
+    }
+    if queue.kind == QueueType::Stream && options.prefetch == 0 {
+        let reason = format!("consumer prefetch count is not set for stream {}", describe(queue));
+        return Err(ReplyCode::PreconditionFailed.because(reason));
+    }
+    if queue.kind == QueueType::Stream && options.no_ack {
+        let reason = format!("automatic acknowledgement not supported by stream {}", describe(queue));
+        return Err(ReplyCode::NotImplemented.because(reason));
+    }
+    Ok(())
+}
+
+/// Checks that a queue supports `basic.get`.
+pub(super) fn check_get(queue: &QueueDefinition) -> Result<(), Exception> {
+    if queue.kind == QueueType::Stream {
+        let reason = format!("basic.get not supported by stream queues {}", describe(queue));
+        return Err(ReplyCode::NotImplemented.because(reason));
+    }
+    Ok(())
+}
+
+fn non_integer_type(value: &Value) -> &'static str {
+    match value {
+        Value::Boolean(_) => "bool",
+        Value::Float(_) => "float",
+        Value::Double(_) => "double",
+        Value::Decimal(..) => "decimal",
+        Value::String(_) => "longstr",
+        Value::Bytes(_) => "binary",
+        Value::Timestamp(_) => "timestamp",
+        Value::Array(_) => "array",
+        Value::Table(_) => "table",
+        _ => "void",
+    }
+}

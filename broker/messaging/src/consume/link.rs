@@ -1,0 +1,183 @@
+//! One end of a session: sends items in numbered batches, and recognizes repeated batches from the other end.
+//!
+//! One batch is in flight at a time, so the items that are added meanwhile form the next one. Between nodes, a batch
+//! is repeated unchanged until it is accepted or the session times out. Within a node, calls are never lost, and no
+//! timer is used.
+
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
+
+use reactor::sync::{Notify, Permit};
+use reactor::{Priority, SchedulingGroup, Task};
+
+use super::protocol::Batch;
+use super::retry::Backoff;
+use crate::calls::{Request, Response, ShardAddress};
+use crate::limits::{ITEM_OVERHEAD_BYTES, SESSION_BATCH_BYTES, SESSION_TIMEOUT};
+use crate::{Messaging, consume, host};
+
+/// One end of a session, which sends items of type `T`.
+pub(crate) struct Link<T> {
+    /// The shard at the other end.
+    pub(crate) peer: ShardAddress,
+    /// Whether the peer is on another node.
+    pub(crate) is_remote: bool,
+    /// The items to send, each with the share of the session's window that it occupies until it has arrived.
+    unsent: RefCell<VecDeque<(T, Option<Permit>)>>,
+    changed: Notify,
+    is_sending: Cell<bool>,
+    received_batches: Cell<u64>,
+    is_ended: Cell<bool>,
+}
+
+impl<T: Clone> Link<T> {
+    pub(crate) fn new(peer: ShardAddress, local: ShardAddress) -> Self {
+        Self {
+            peer,
+            is_remote: peer.node != local.node,
+            unsent: RefCell::default(),
+            changed: Notify::new(),
+            is_sending: Cell::new(false),
+            received_batches: Cell::new(0),
+            is_ended: Cell::new(false),
+        }
+    }
+
+    /// Adds an item, unless the session has ended.
+    pub(crate) fn send(&self, item: T) {
+        self.send_with_permit(item, None);
+    }
+
+    /// Like [`Self::send`], and keeps `permit` until the item has arrived.
+    pub(crate) fn send_with_permit(&self, item: T, permit: Option<Permit>) {
+        if !self.is_ended.get() {
+            self.unsent.borrow_mut().push_back((item, permit));
+            self.changed.notify_one_waiting();
+        }
+    }
+
+    /// Returns whether a batch from the peer is new, and if so counts it as received.
+    pub(crate) fn accept(&self, sequence: u64) -> bool {
+        let is_new = sequence == self.received_batches.get();
+        self.received_batches.set(self.received_batches.get() + u64::from(is_new));
+        is_new
+    }
+
+    /// Returns whether the peer has accepted every item.
+    pub(crate) fn is_drained(&self) -> bool {
+        !self.is_sending.get() && self.unsent.borrow().is_empty()
+    }
+
+    pub(crate) fn is_ended(&self) -> bool {
+        self.is_ended.get()
+    }
+
+    /// Discards the unsent items, and makes [`Self::run`] return. Returns `false` if the link had ended before.
+    pub(crate) fn end(&self) -> bool {
+        self.unsent.take();
+        self.changed.notify_one_waiting();
+        !self.is_ended.replace(true)
+    }
+
+    /// Sends batches until the link is ended, the peer has ended the session, or a batch times out.
+    pub(crate) async fn run(&self, messaging: &Messaging, session: u64, wrap: impl Fn(Batch<T>) -> Request) {
+        let mut permits = Vec::new();
+        for sequence in 0.. {
+            while self.unsent.borrow().is_empty() {
+                if self.is_ended.get() {
+                    return;
+                }
+                self.changed.notified().await;
+            }
+            let items = self.next_batch(&mut permits);
+            self.is_sending.set(true);
+            let response = if self.is_remote {
+                let request = || wrap(Batch { session, sequence, items: items.clone() });
+                self.call_repeatedly(messaging, request).await
+            } else {
+                messaging.call(self.peer, wrap(Batch { session, sequence, items })).await
+            };
+            self.is_sending.set(false);
+            permits.clear();
+            let Some(
+                Response::Host(host::Response::Accepted) | Response::Consume(consume::Response::Accepted),
+            ) = response
+            else {
+                return;
+            };
+            reactor::yield_if_needed().await;
+        }
+    }
+
+    /// Repeats a call until there is a response, the link is ended, or the session timeout has passed.
+    pub(crate) async fn call_repeatedly(
+        &self,
+        messaging: &Messaging,
+        request: impl Fn() -> Request,
+    ) -> Option<Response> {
+        let attempts = async {
+            let mut backoff = Backoff::default();
+            while !self.is_ended.get() {
+                if let Some(response) = messaging.call(self.peer, request()).await {
+                    return Some(response);
+                }
+                backoff.wait().await;
+            }
+            None
+        };
+        reactor::timeout(SESSION_TIMEOUT, attempts).await.ok().flatten()
+    }
+
+    fn next_batch(&self, permits: &mut Vec<Permit>) -> Vec<T> {
+        let mut unsent = self.unsent.borrow_mut();
+        let (mut items, mut bytes) = (Vec::new(), 0);
+        while bytes < SESSION_BATCH_BYTES
+            && let Some((item, permit)) = unsent.pop_front()
+        {
+            bytes += permit.as_ref().map_or(ITEM_OVERHEAD_BYTES, |permit| permit.count() as usize);
+            items.push(item);
+            permits.extend(permit);
+        }
+        items
+    }
+}
+
+/// Spawns a task that serves many clients, and so must not run in the scheduling group of the one that caused it.
+pub(crate) fn spawn(name: &'static str, task: impl Future<Output = ()> + 'static) -> Task<()> {
+    reactor::spawn_in_group(SchedulingGroup::SYSTEM, Priority::Latency, name, task)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn link() -> Link<usize> {
+        Link::new(ShardAddress { node: 1, shard: 0 }, ShardAddress { node: 2, shard: 0 })
+    }
+
+    #[test]
+    fn repeated_and_late_batches_are_not_accepted_again() {
+        let link = link();
+        assert_eq!(
+            [0, 0, 1, 0, 1, 2].map(|sequence| link.accept(sequence)),
+            [true, false, true, false, false, true]
+        );
+    }
+
+    #[test]
+    fn batches_are_bounded_and_keep_the_order() {
+        let (link, per_batch) = (link(), SESSION_BATCH_BYTES / ITEM_OVERHEAD_BYTES);
+        (0..=per_batch).for_each(|item| link.send(item));
+        assert!(link.next_batch(&mut Vec::new()).into_iter().eq(0..per_batch));
+        assert_eq!(link.next_batch(&mut Vec::new()), [per_batch]);
+    }
+
+    #[test]
+    fn ended_link_sends_nothing() {
+        let link = link();
+        link.send(1);
+        assert!(link.end());
+        link.send(2);
+        assert!(link.next_batch(&mut Vec::new()).is_empty());
+    }
+}

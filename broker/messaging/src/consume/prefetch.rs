@@ -1,0 +1,305 @@
+//! Turns the prefetch limits of a channel into credit for its subscriptions.
+//!
+//! Limits are enforced when messages arrive: what exceeds [`Prefetch::room`] returns to its queue. Credit only makes
+//! that rare. A subscription that has a limit to itself gets all the room as credit, and never has an excess.
+//!
+//! Subscriptions that share a limit wait in line, and each *reserves* a share of the room in its turn. Its host
+//! either uses the credit or reports that it is idle, which ends the reservation. An idle subscription keeps the
+//! credit, so that its next message needs no round trip.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use super::ConsumerId;
+use super::protocol::{Credit, SubscriptionId};
+use crate::limits::{CHANNEL_UNSETTLED_MAX, CREDIT_BYTES_MAX, CREDIT_MESSAGES_MAX};
+
+const BYTES_MAX: i64 = CREDIT_BYTES_MAX as i64;
+
+/// The prefetch state of one channel.
+#[derive(Default)]
+pub(super) struct Prefetch {
+    shared: Limit,
+    /// The unsettled results of `basic.get`, to which prefetch limits do not apply.
+    unsettled_gets: u32,
+    consumers: BTreeMap<ConsumerId, Consumer>,
+    accounts: BTreeMap<SubscriptionId, Account>,
+    /// The subscriptions that may need credit, and whose deliveries need room.
+    line: VecDeque<SubscriptionId>,
+    /// The subscriptions with `no_ack` that may need credit.
+    no_ack_line: VecDeque<SubscriptionId>,
+}
+
+#[derive(Default)]
+struct Limit {
+    /// 0 means no limit.
+    prefetch: u16,
+    unsettled: u32,
+    reserved: u32,
+}
+
+#[derive(Default)]
+struct Consumer {
+    limit: Limit,
+    no_ack: bool,
+    subscriptions: BTreeSet<SubscriptionId>,
+    /// The subscriptions that have left the line until this consumer has room.
+    parked: VecDeque<SubscriptionId>,
+    /// The number of subscriptions that are in line or parked.
+    waiting: u32,
+}
+
+/// The credit that a subscription's host has, or has used for deliveries that are on their way.
+struct Account {
+    consumer: ConsumerId,
+    messages: u32,
+    bytes: i64,
+    reserved: u32,
+    is_waiting: bool,
+    /// Whether messages were returned. Later ones must return too until the host has stopped, to keep the order.
+    is_pausing: bool,
+}
+
+impl Limit {
+    fn room(&self) -> u32 {
+        if self.prefetch == 0 { u32::MAX } else { u32::from(self.prefetch).saturating_sub(self.unsettled) }
+    }
+
+    fn unreserved(&self) -> u32 {
+        self.room().saturating_sub(self.reserved)
+    }
+}
+
+impl Prefetch {
+    pub(super) fn add_consumer(&mut self, id: ConsumerId, prefetch: u16, no_ack: bool) {
+        let limit = Limit { prefetch, ..Limit::default() };
+        self.consumers.insert(id, Consumer { limit, no_ack, ..Consumer::default() });
+    }
+
+    /// Removes a consumer with its subscriptions. Its unsettled deliveries still count for the channel.
+    pub(super) fn remove_consumer(&mut self, id: ConsumerId) {
+        for subscription in self.consumers.remove(&id).into_iter().flat_map(|consumer| consumer.subscriptions)
+        {
+            self.close(subscription);
+        }
+    }
+
+    pub(super) fn set_limit(&mut self, id: ConsumerId, prefetch: u16) {
+        if let Some(consumer) = self.consumers.get_mut(&id) {
+            consumer.limit.prefetch = prefetch;
+            self.on_room(id);
+        }
+    }
+
+    pub(super) fn set_shared_limit(&mut self, prefetch: u16) {
+        self.shared.prefetch = prefetch;
+    }
+
+    /// Starts to give credit to a subscription.
+    pub(super) fn open(&mut self, id: SubscriptionId, consumer: ConsumerId) {
+        if self.consumers.get_mut(&consumer).is_some_and(|consumer| consumer.subscriptions.insert(id)) {
+            let account = Account {
+                consumer,
+                messages: 0,
+                bytes: 0,
+                reserved: 0,
+                is_waiting: false,
+                is_pausing: false,
+            };
+            self.accounts.insert(id, account);
+            self.enqueue(id);
+        }
+    }
+
+    /// Forgets a subscription and its credit.
+    pub(super) fn close(&mut self, id: SubscriptionId) {
+        self.release(id, u32::MAX);
+        let Some(account) = self.accounts.remove(&id) else { return };
+        if let Some(consumer) = self.consumers.get_mut(&account.consumer) {
+            consumer.subscriptions.remove(&id);
+            consumer.parked.retain(|parked| *parked != id);
+            consumer.waiting -= u32::from(account.is_waiting);
+            self.unpark(account.consumer);
+        }
+        // The lines skip closed subscriptions, but do not move while the channel is blocked.
+        if self.line.len() + self.no_ack_line.len() > 2 * self.accounts.len() {
+            self.line.retain(|id| self.accounts.contains_key(id));
+            self.no_ack_line.retain(|id| self.accounts.contains_key(id));
+        }
+    }
+
+    /// Returns how many messages of a subscription may be delivered now.
+    pub(super) fn room(&self, id: SubscriptionId) -> u32 {
+        let account = self.accounts.get(&id).filter(|account| !account.is_pausing);
+        match account.and_then(|account| self.consumers.get(&account.consumer)) {
+            Some(consumer) if consumer.no_ack => u32::MAX,
+            Some(consumer) => consumer.limit.room().min(self.channel_room()),
+            None => 0,
+        }
+    }
+
+    /// Counts messages that were delivered to the consumer of a subscription.
+    pub(super) fn delivered(&mut self, id: SubscriptionId, count: u32, bytes: usize) {
+        let Some(account) = self.accounts.get_mut(&id).filter(|_| count > 0) else { return };
+        account.messages = account.messages.saturating_sub(count);
+        account.bytes -= bytes as i64;
+        let released = if account.bytes > BYTES_MAX / 2 { count } else { u32::MAX };
+        if let Some(consumer) = self.consumers.get_mut(&account.consumer).filter(|consumer| !consumer.no_ack)
+        {
+            consumer.limit.unsettled += count;
+            self.shared.unsettled += count;
+        }
+        self.release(id, released);
+        self.enqueue(id);
+    }
+
+    /// Records that messages return to their queue. Returns whether the caller must pause the subscription.
+    pub(super) fn returned(&mut self, id: SubscriptionId) -> bool {
+        self.release(id, u32::MAX);
+        self.accounts.get_mut(&id).is_some_and(|account| !std::mem::replace(&mut account.is_pausing, true))
+    }
+
+    /// Records that the host has dropped the credit of a subscription.
+    pub(super) fn paused(&mut self, id: SubscriptionId) {
+        if let Some(account) = self.accounts.get_mut(&id) {
+            (account.messages, account.bytes, account.is_pausing) = (0, 0, false);
+            self.enqueue(id);
+        }
+    }
+
+    /// Records that the host has no use for the reserved credit of a subscription.
+    pub(super) fn idle(&mut self, id: SubscriptionId) {
+        self.release(id, u32::MAX);
+    }
+
+    /// Returns whether the channel may have another unsettled delivery.
+    pub(super) fn may_get(&self) -> bool {
+        self.shared.unsettled + self.unsettled_gets < CHANNEL_UNSETTLED_MAX
+    }
+
+    /// Counts an unsettled result of `basic.get`.
+    pub(super) fn got(&mut self) {
+        self.unsettled_gets += 1;
+    }
+
+    /// Counts the settlement of deliveries to a consumer, or of results of `basic.get`.
+    pub(super) fn settled(&mut self, consumer: Option<ConsumerId>, count: u32) {
+        let Some(id) = consumer else {
+            self.unsettled_gets = self.unsettled_gets.saturating_sub(count);
+            return;
+        };
+        self.shared.unsettled = self.shared.unsettled.saturating_sub(count);
+        if let Some(consumer) = self.consumers.get_mut(&id) {
+            consumer.limit.unsettled = consumer.limit.unsettled.saturating_sub(count);
+            self.on_room(id);
+        }
+    }
+
+    /// Returns whether any subscription may need credit.
+    pub(super) fn has_waiting(&self) -> bool {
+        !self.line.is_empty() || !self.no_ack_line.is_empty()
+    }
+
+    /// Returns the next credit to send.
+    pub(super) fn next_credit(&mut self) -> Option<(SubscriptionId, Credit)> {
+        loop {
+            let room = self.channel_room().saturating_sub(self.shared.reserved);
+            let id = match self.no_ack_line.pop_front() {
+                Some(id) => id,
+                None if room > 0 => self.line.pop_front()?,
+                None => return None,
+            };
+            if let Some(credit) = self.grant(id, room) {
+                return Some((id, credit));
+            }
+        }
+    }
+
+    fn grant(&mut self, id: SubscriptionId, channel_room: u32) -> Option<Credit> {
+        let is_channel_contended =
+            self.accounts.len() > 1 && (self.shared.prefetch > 0 || channel_room < CREDIT_MESSAGES_MAX);
+        let account = self.accounts.get_mut(&id)?;
+        let consumer = self.consumers.get_mut(&account.consumer)?;
+        let consumer_room = consumer.limit.unreserved();
+        if !consumer.no_ack && consumer_room == 0 {
+            consumer.parked.push_back(id);
+            return None;
+        }
+        let waiting = consumer.waiting;
+        consumer.waiting -= 1;
+        account.is_waiting = false;
+        if account.is_pausing {
+            let consumer = account.consumer;
+            self.unpark(consumer);
+            return None;
+        }
+        let is_consumer_contended = consumer.limit.prefetch > 0 && consumer.subscriptions.len() > 1;
+        let is_reserved = !consumer.no_ack && (is_channel_contended || is_consumer_contended);
+        let mut target = CREDIT_MESSAGES_MAX;
+        if is_reserved {
+            let channel_share = channel_room.div_ceil(self.line.len() as u32 + 1);
+            target = target.min(channel_share).min(consumer_room.div_ceil(waiting));
+            account.reserved = target;
+            consumer.limit.reserved += target;
+            self.shared.reserved += target;
+        } else if !consumer.no_ack {
+            target = target.min(channel_room).min(consumer_room);
+        }
+        let has_enough =
+            account.messages >= target.min(CREDIT_MESSAGES_MAX / 2) && account.bytes > BYTES_MAX / 2;
+        if has_enough && !is_reserved {
+            return None;
+        }
+        let messages = target.saturating_sub(account.messages);
+        let credit = Credit { messages, bytes: BYTES_MAX - account.bytes, is_reserved };
+        (account.messages, account.bytes) = (account.messages + messages, BYTES_MAX);
+        Some(credit)
+    }
+
+    fn channel_room(&self) -> u32 {
+        self.shared
+            .room()
+            .min(CHANNEL_UNSETTLED_MAX.saturating_sub(self.shared.unsettled + self.unsettled_gets))
+    }
+
+    /// Puts a subscription in line, unless it is waiting already or has a reservation.
+    fn enqueue(&mut self, id: SubscriptionId) {
+        let Some(account) = self.accounts.get_mut(&id) else { return };
+        let Some(consumer) = self.consumers.get_mut(&account.consumer) else { return };
+        if account.reserved == 0 && !std::mem::replace(&mut account.is_waiting, true) {
+            consumer.waiting += 1;
+            if consumer.no_ack { &mut self.no_ack_line } else { &mut self.line }.push_back(id);
+        }
+    }
+
+    /// Ends the reservation of up to `count` messages.
+    fn release(&mut self, id: SubscriptionId, count: u32) {
+        let Some(account) = self.accounts.get_mut(&id).filter(|account| account.reserved > 0) else { return };
+        let (count, consumer_id) = (count.min(account.reserved), account.consumer);
+        account.reserved -= count;
+        self.shared.reserved -= count;
+        if let Some(consumer) = self.consumers.get_mut(&consumer_id) {
+            consumer.limit.reserved -= count;
+            self.unpark(consumer_id);
+        }
+    }
+
+    /// Offers the new room of a consumer to its subscriptions. A single one is topped up before it runs out.
+    fn on_room(&mut self, id: ConsumerId) {
+        self.unpark(id);
+        let only = self.consumers.get(&id).filter(|consumer| consumer.subscriptions.len() == 1);
+        if let Some(&subscription) = only.and_then(|consumer| consumer.subscriptions.first()) {
+            self.enqueue(subscription);
+        }
+    }
+
+    /// Returns as many parked subscriptions to the line as the consumer has room for.
+    fn unpark(&mut self, id: ConsumerId) {
+        if let Some(consumer) = self.consumers.get_mut(&id) {
+            let count = consumer.parked.len().min(consumer.limit.unreserved() as usize);
+            self.line.extend(consumer.parked.drain(..count));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,126 @@
+//! The commands and events of a session between a gateway and its hosts.
+//!
+//! Each direction is an ordered stream without loss or repetition, until the session ends. The end of a session
+//! closes all of its subscriptions on both sides.
+
+use rkyv::{Archive, Deserialize, Serialize};
+
+use crate::Message;
+use crate::host::ConsumerStatus;
+use crate::limits::ITEM_OVERHEAD_BYTES;
+use crate::store::{Settlement, StoredMessage};
+use crate::topology::QueuePart;
+
+/// Identifies a subscription on its gateway.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct SubscriptionId(pub(crate) u64);
+
+/// Matches an [`Event::Reply`] with its command.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct RequestId(pub(crate) u64);
+
+/// Consecutive items of one direction of a session.
+#[derive(Archive, Serialize, Deserialize, Debug)]
+pub(crate) struct Batch<T> {
+    pub(crate) session: u64,
+    /// The number of earlier batches in this direction.
+    pub(crate) sequence: u64,
+    pub(crate) items: Vec<T>,
+}
+
+/// An item from a gateway to a host. Every command with a [`RequestId`] gets one reply.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone)]
+pub(crate) enum Command {
+    KeepAlive,
+    /// Creates a subscription without credit.
+    Subscribe(RequestId, Box<Subscribe>),
+    /// Adds to the credit of a subscription.
+    Credit(SubscriptionId, Credit),
+    /// Removes all credit. The host confirms with [`Event::Paused`].
+    Pause(SubscriptionId),
+    /// Settles the offsets from `start` up to, but not including, `end`.
+    Settle {
+        subscription: SubscriptionId,
+        start: i64,
+        end: i64,
+        settlement: Settlement,
+    },
+    /// Changes the prefetch limit that statistics show.
+    SetPrefetch(SubscriptionId, u16),
+    /// Takes one message, without credit.
+    Get(RequestId, SubscriptionId),
+    /// Ends the consumer of a subscription, which keeps its unsettled messages.
+    Cancel(RequestId, SubscriptionId),
+    /// Ends a subscription, and requeues its unsettled messages.
+    Close(Option<RequestId>, SubscriptionId),
+    /// Requests a reply, which proves that the earlier settlements were applied.
+    Synchronize(RequestId),
+    /// Waits until the host with this instance number has committed the earlier settlements.
+    Commit {
+        request: RequestId,
+        part: QueuePart,
+        instance: u64,
+    },
+}
+
+/// The parameters of a subscription.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone)]
+pub(crate) struct Subscribe {
+    pub(crate) subscription: SubscriptionId,
+    pub(crate) part: QueuePart,
+    /// `None` for a subscription that serves `basic.get`.
+    pub(crate) consumer: Option<ConsumerStatus>,
+    /// Whether the consumer has lost an earlier subscription.
+    pub(crate) is_resumed: bool,
+    /// The bits of the client's key.
+    pub(crate) client: u32,
+}
+
+/// Permission to deliver. A host delivers while both amounts are positive, so the last message may exceed `bytes`.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Credit {
+    pub(crate) messages: u32,
+    /// In units of [`weight`].
+    pub(crate) bytes: i64,
+    /// Whether other subscriptions wait for the same prefetch. The host must then use the credit promptly, or send
+    /// [`Event::Idle`].
+    pub(crate) is_reserved: bool,
+}
+
+/// An item from a host to a gateway.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone)]
+pub(crate) enum Event {
+    Reply(RequestId, Reply),
+    Deliver(SubscriptionId, Vec<StoredMessage>),
+    /// The host has no use for reserved credit at present. It keeps the credit.
+    Idle(SubscriptionId),
+    /// No deliveries follow until there is new credit.
+    Paused(SubscriptionId),
+    /// The host has closed. The queue may have moved or been deleted.
+    Lost(SubscriptionId),
+    /// The host has closed the subscription, because a delivery has exceeded the consumer timeout.
+    TimedOut(SubscriptionId),
+}
+
+/// The result of a command.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone)]
+pub(crate) enum Reply {
+    Done,
+    Subscribed {
+        /// Distinguishes the host from earlier and later ones on its shard.
+        instance: u64,
+        /// The offset at which a stream consumer starts.
+        position: Option<i64>,
+    },
+    /// The result of a get, with the number of ready messages that remain.
+    Got(Option<Box<StoredMessage>>, u64),
+    /// The host has closed, or cannot serve the command at present.
+    Unavailable,
+    /// The code and the reason of an exception for the client.
+    Rejected(u16, String),
+}
+
+/// Returns the bytes that a message counts for in credit and in the window of a session.
+pub(crate) fn weight(message: &Message) -> usize {
+    message.bytes() + ITEM_OVERHEAD_BYTES
+}

@@ -1,0 +1,204 @@
+//! The gateway's end of a session.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::rc::{Rc, Weak};
+
+use futures_util::future::select;
+use reactor::sync::{self, oneshot};
+
+use super::channel::Channel;
+use super::link::{self, Link};
+use super::protocol::{Batch, Command, Event, Reply, RequestId, SubscriptionId};
+use crate::calls::{Request, Response, ShardAddress};
+use crate::limits::SESSION_KEEP_ALIVE_INTERVAL;
+use crate::topology::{HostLocation, QueuePart};
+use crate::{Messaging, host};
+
+/// The subscriptions and pending requests of this shard at the hosts on one other shard, or on itself.
+pub(super) struct Session {
+    pub(super) link: Link<Command>,
+    /// The ID that the other end has assigned. Only it creates IDs, so a late batch cannot revive a session.
+    id: Cell<Option<u64>>,
+    subscriptions: RefCell<BTreeMap<SubscriptionId, (Target, Weak<Channel>)>>,
+    requests: RefCell<BTreeMap<RequestId, (Target, sync::Sender<Reply>)>>,
+    last_request: Cell<u64>,
+}
+
+/// A part, and where it was hosted when a subscription or request was made.
+type Target = (QueuePart, HostLocation);
+
+/// The way to one host. Its session stays open for as long as this value exists, unless it fails.
+#[derive(Clone)]
+pub(super) struct Route {
+    pub(super) session: Rc<Session>,
+    pub(super) part: QueuePart,
+    location: HostLocation,
+    /// The instance number of the host, once it has accepted a subscription.
+    pub(super) instance: u64,
+}
+
+impl Route {
+    /// Returns the route to the current host of a part, if it has one. Opens a session if necessary.
+    pub(super) fn find(messaging: &Rc<Messaging>, part: QueuePart) -> Option<Self> {
+        let location = messaging.topology().host_of(part)?;
+        Some(Self { session: Session::with(messaging, location.address), part, location, instance: 0 })
+    }
+
+    pub(super) fn send(&self, command: Command) {
+        self.session.link.send(command);
+    }
+
+    /// Sends a command at once. The future returns [`Reply::Unavailable`] if the session ends or the host is replaced.
+    pub(super) fn request<F: FnOnce(RequestId) -> Command>(&self, command: F) -> PendingReply {
+        let (session, (sender, receiver)) = (&self.session, oneshot());
+        if !session.link.is_ended() {
+            let id = RequestId(session.last_request.get() + 1);
+            session.last_request.set(id.0);
+            session.requests.borrow_mut().insert(id, ((self.part, self.location), sender));
+            self.send(command(id));
+        }
+        futures_util::FutureExt::map(receiver, |reply| reply.unwrap_or(Reply::Unavailable))
+    }
+
+    /// Passes the events of a subscription to a channel.
+    pub(super) fn register(&self, id: SubscriptionId, channel: &Rc<Channel>) {
+        self.session
+            .subscriptions
+            .borrow_mut()
+            .insert(id, ((self.part, self.location), Rc::downgrade(channel)));
+    }
+
+    pub(super) fn unregister(&self, id: SubscriptionId) {
+        self.session.subscriptions.borrow_mut().remove(&id);
+    }
+
+    /// Returns whether both routes lead to the same host through the same session.
+    pub(super) fn is_same(&self, other: &Self) -> bool {
+        Rc::ptr_eq(&self.session, &other.session) && self.instance == other.instance
+    }
+
+    /// Returns whether the session is open and the part has not moved.
+    pub(super) fn is_current(&self, messaging: &Messaging) -> bool {
+        !self.session.link.is_ended() && messaging.topology().host_of(self.part) == Some(self.location)
+    }
+}
+
+/// The future that [`Route::request`] returns.
+pub(super) type PendingReply =
+    futures_util::future::Map<sync::Receiver<Reply>, fn(Result<Reply, sync::Closed>) -> Reply>;
+
+impl Session {
+    fn with(messaging: &Rc<Messaging>, peer: ShardAddress) -> Rc<Self> {
+        let mut sessions = messaging.consuming.sessions.borrow_mut();
+        if let Some(session) = sessions.get(&peer).and_then(Weak::upgrade) {
+            return session;
+        }
+        let session = Rc::new(Self {
+            link: Link::new(peer, messaging.address()),
+            id: Cell::new(None),
+            subscriptions: RefCell::default(),
+            requests: RefCell::default(),
+            last_request: Cell::new(0),
+        });
+        sessions.insert(peer, Rc::downgrade(&session));
+        link::spawn("consume-session", Rc::clone(&session).run(Rc::clone(messaging))).detach();
+        session
+    }
+
+    /// Applies a batch of events. Returns `false` if it belongs to another session.
+    pub(super) fn receive(&self, batch: Batch<Event>) -> bool {
+        if self.id.get() != Some(batch.session) {
+            return false;
+        }
+        if self.link.accept(batch.sequence) {
+            batch.items.into_iter().for_each(|event| self.apply(event));
+        }
+        true
+    }
+
+    fn apply(&self, event: Event) {
+        match event {
+            Event::Reply(id, reply) => {
+                let request = self.requests.borrow_mut().remove(&id);
+                if let Some((_, sender)) = request {
+                    // The caller may have stopped waiting.
+                    let _ = sender.send(reply);
+                }
+            }
+            Event::Deliver(id, messages) => self.notify(id, |channel| channel.on_messages(id, messages)),
+            Event::Idle(id) => self.notify(id, |channel| channel.on_idle(id)),
+            Event::Paused(id) => self.notify(id, |channel| channel.on_paused(id)),
+            Event::Lost(id) => self.notify(id, |channel| channel.on_lost(id)),
+            Event::TimedOut(id) => self.notify(id, |channel| channel.on_timed_out(id)),
+        }
+    }
+
+    fn notify(&self, id: SubscriptionId, notify: impl FnOnce(&Rc<Channel>)) {
+        let channel = self.subscriptions.borrow().get(&id).and_then(|(_, channel)| channel.upgrade());
+        if let Some(channel) = channel {
+            notify(&channel);
+        }
+    }
+
+    async fn run(self: Rc<Self>, messaging: Rc<Messaging>) {
+        if self.link.is_remote {
+            select(pin!(self.send_commands(&messaging)), pin!(self.keep_alive(&messaging))).await;
+        } else {
+            self.send_commands(&messaging).await;
+        }
+        self.link.end();
+        messaging.consuming.sessions.borrow_mut().remove(&self.link.peer);
+        self.requests.take();
+        for (id, (_, channel)) in self.subscriptions.take() {
+            if let Some(channel) = channel.upgrade() {
+                channel.on_lost(id);
+            }
+            reactor::yield_if_needed().await;
+        }
+    }
+
+    async fn send_commands(&self, messaging: &Messaging) {
+        let open = || Request::Host(host::Request::Open(messaging.address()));
+        if let Some(Response::Host(host::Response::Opened(id))) =
+            self.link.call_repeatedly(messaging, open).await
+        {
+            self.id.set(Some(id));
+            self.link.run(messaging, id, |batch| Request::Host(host::Request::Commands(batch))).await;
+        }
+    }
+
+    /// Keeps a session between nodes open, and returns once it is unused. The other end then times out.
+    async fn keep_alive(self: &Rc<Self>, messaging: &Messaging) {
+        let mut checked = Weak::new();
+        loop {
+            reactor::sleep(SESSION_KEEP_ALIVE_INTERVAL).await;
+            // The only other owners are routes.
+            if Rc::strong_count(self) == 1 && self.requests.borrow().is_empty() && self.link.is_drained() {
+                return;
+            }
+            self.link.send(Command::KeepAlive);
+            let topology = Rc::downgrade(&messaging.topology());
+            if !topology.ptr_eq(&checked) {
+                checked = topology;
+                self.abandon_replaced_hosts(messaging).await;
+            }
+        }
+    }
+
+    /// Stops waiting for hosts that have been replaced. A host reports this itself, unless its node is down or paused.
+    async fn abandon_replaced_hosts(&self, messaging: &Messaging) {
+        let is_current = |(part, location): Target| messaging.topology().host_of(part) == Some(location);
+        self.requests.borrow_mut().retain(|_, (target, _)| is_current(*target));
+        let subscriptions: Vec<_> =
+            self.subscriptions.borrow().iter().map(|(id, entry)| (*id, entry.0)).collect();
+        for (id, target) in subscriptions {
+            if !is_current(target) {
+                self.link.send(Command::Close(None, id));
+                self.notify(id, |channel| channel.on_lost(id));
+            }
+            reactor::yield_if_needed().await;
+        }
+    }
+}

@@ -1,0 +1,366 @@
+//! Creates and ends the subscriptions of a channel, and replaces the ones that are lost.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use broker_model::metadata::messaging::queue::{QueueDefinition, QueueStorage};
+use broker_model::metadata::view::Operation;
+use futures_util::future::join_all;
+use wire::amqp::{Exception, ReplyCode, Value};
+
+use super::channel::{Channel, Consumer, Subscription};
+use super::protocol::{Command, Reply, Subscribe, SubscriptionId};
+use super::retry::{self, Backoff};
+use super::session::{PendingReply, Route};
+use super::{ConsumeOptions, ConsumerId, Delivery, Receipt, link};
+use crate::host::{self, ConsumerStatus};
+use crate::limits::{CHANNEL_UNSETTLED_MAX, HOST_WAIT_MAX};
+use crate::store::{Settlement, StoredMessage};
+use crate::topology::QueuePart;
+
+/// Keeps a subscription open while an operation waits for its host.
+struct Pin<'a> {
+    channel: &'a Channel,
+    id: SubscriptionId,
+    route: Route,
+}
+
+impl Drop for Pin<'_> {
+    fn drop(&mut self) {
+        let mut state = self.channel.state.borrow_mut();
+        if let Some(subscription) = state.subscriptions.get_mut(&self.id) {
+            subscription.pins -= 1;
+            state.release_if_unused(self.id);
+        }
+    }
+}
+
+/// Removes a consumer if its registration fails or is abandoned.
+struct Registration<'a>(&'a Rc<Channel>, Option<ConsumerId>);
+
+impl Drop for Registration<'_> {
+    fn drop(&mut self) {
+        if let Some(id) = self.1 {
+            self.0.remove_consumer(id);
+        }
+    }
+}
+
+impl Channel {
+    pub(super) async fn consume(
+        self: &Rc<Self>,
+        queue: Arc<QueueDefinition>,
+        options: ConsumeOptions,
+    ) -> Result<ConsumerId, Exception> {
+        let (id, parts) = (ConsumerId(self.messaging.consuming.next_id()), self.parts_of(&queue)?);
+        self.state.borrow_mut().prefetch.add_consumer(id, options.prefetch, options.no_ack);
+        let consumer = Consumer {
+            queue: Arc::clone(&queue),
+            options: ConsumeOptions { tag: options.tag.detached(), ..options },
+            is_started: false,
+            parts: parts.len(),
+            subscriptions: BTreeSet::new(),
+            positions: BTreeMap::new(),
+            source_watcher: None,
+        };
+        self.state.borrow_mut().consumers.insert(id, consumer);
+        let mut registration = Registration(self, Some(id));
+        // One part at a time, so that the first decides between competing exclusive consumers.
+        let subscribed = async {
+            for part in parts {
+                retry::until_available(&self.messaging, &queue, async || self.subscribe(id, part).await)
+                    .await?;
+            }
+            Ok(())
+        };
+        reactor::timeout(HOST_WAIT_MAX, subscribed)
+            .await
+            .unwrap_or_else(|_| Err(retry::timed_out(&queue)))?;
+        registration.1 = None;
+        Ok(id)
+    }
+
+    pub(super) fn start(self: &Rc<Self>, id: ConsumerId) {
+        let state = &mut *self.state.borrow_mut();
+        let Some(consumer) = state.consumers.get_mut(&id).filter(|consumer| !consumer.is_started) else {
+            return;
+        };
+        consumer.is_started = true;
+        for subscription in &consumer.subscriptions {
+            if state.subscriptions.get(subscription).is_some_and(|subscription| subscription.is_consuming) {
+                state.prefetch.open(*subscription, id);
+            }
+        }
+        if let QueueStorage::Source(_) = consumer.queue.storage {
+            let watcher = Rc::clone(self).watch_source(id, Arc::clone(&consumer.queue));
+            consumer.source_watcher = Some(link::spawn("consume-source", watcher));
+        }
+        self.schedule_flush();
+    }
+
+    pub(super) async fn cancel(self: &Rc<Self>, id: ConsumerId) {
+        let (_pins, replies) = self.remove_consumer(id);
+        join_all(replies).await;
+    }
+
+    pub(super) async fn get(
+        self: &Rc<Self>,
+        queue: &QueueDefinition,
+        no_ack: bool,
+    ) -> Result<Option<(Delivery, u32)>, Exception> {
+        self.flush();
+        if !no_ack && !self.state.borrow().prefetch.may_get() {
+            let reason = format!(
+                "the channel has reached its limit of {CHANNEL_UNSETTLED_MAX} unacknowledged messages"
+            );
+            return Err(ReplyCode::PreconditionFailed.because(reason));
+        }
+        let mut parts = self.parts_of(queue)?;
+        let mut total_ready = None;
+        if parts.len() > 1 {
+            // This also counts as a use of the parts that are not asked for a message.
+            total_ready =
+                Some(host::status(&self.messaging, queue, true).await?.depth.ready.saturating_sub(1));
+            let first = reactor::random_u64() as usize % parts.len();
+            parts.rotate_left(first);
+        }
+        let found = async {
+            for part in parts {
+                let attempt = async || self.get_from(part, no_ack).await;
+                if let (Some(delivery), ready) =
+                    retry::until_available(&self.messaging, queue, attempt).await?
+                {
+                    return Ok(Some((
+                        delivery,
+                        u32::try_from(total_ready.unwrap_or(ready)).unwrap_or(u32::MAX),
+                    )));
+                }
+            }
+            Ok(None)
+        };
+        reactor::timeout(HOST_WAIT_MAX, found).await.unwrap_or_else(|_| Err(retry::timed_out(queue)))
+    }
+
+    /// Replaces a subscription whose host or session has ended.
+    pub(super) fn on_lost(self: &Rc<Self>, id: SubscriptionId) {
+        let mut state = self.state.borrow_mut();
+        let Some(subscription) = state.subscriptions.get(&id) else { return };
+        if let Some(consumer) = subscription.consumer.filter(|_| subscription.is_consuming) {
+            link::spawn("consume-resume", Rc::clone(self).resubscribe(consumer, subscription.route.part))
+                .detach();
+        }
+        state.detach(id);
+        state.release_if_unused(id);
+        self.schedule_flush();
+    }
+
+    pub(super) fn on_timed_out(self: &Rc<Self>, id: SubscriptionId) {
+        let consumer =
+            self.state.borrow().subscriptions.get(&id).and_then(|subscription| subscription.consumer);
+        if let Some(consumer) = consumer {
+            self.cancel_and_notify(consumer);
+        }
+        self.on_lost(id);
+    }
+
+    fn parts_of(&self, queue: &QueueDefinition) -> Result<Vec<QueuePart>, Exception> {
+        let parts: Vec<_> = self.messaging.topology().parts_of(queue).collect();
+        if parts.is_empty() {
+            let reason = format!("the source topic of {} does not exist", retry::describe(queue));
+            return Err(ReplyCode::NotFound.because(reason));
+        }
+        Ok(parts)
+    }
+
+    /// Makes one attempt to subscribe a consumer to a part. Returns `Ok(None)` if the host is unavailable.
+    async fn subscribe(self: &Rc<Self>, id: ConsumerId, part: QueuePart) -> Result<Option<()>, Exception> {
+        let Some((pin, position)) = self.open_subscription(part, Some(id)).await? else { return Ok(None) };
+        let state = &mut *self.state.borrow_mut();
+        if let (Some(consumer), Some(subscription)) =
+            (state.consumers.get_mut(&id), state.subscriptions.get_mut(&pin.id))
+        {
+            subscription.is_consuming = true;
+            consumer.positions.extend(position.map(|position| (part.partition, position)));
+            if consumer.is_started {
+                state.prefetch.open(pin.id, id);
+                self.schedule_flush();
+            }
+        }
+        Ok(Some(()))
+    }
+
+    /// Creates a subscription at the current host of a part. Also returns the position of a stream consumer.
+    async fn open_subscription(
+        self: &Rc<Self>,
+        part: QueuePart,
+        consumer: Option<ConsumerId>,
+    ) -> Result<Option<(Pin<'_>, Option<i64>)>, Exception> {
+        let Some(route) = Route::find(&self.messaging, part) else { return Ok(None) };
+        let id = SubscriptionId(self.messaging.consuming.next_id());
+        let client = self.client.user.key.to_bits();
+        let mut subscribe =
+            Box::new(Subscribe { subscription: id, part, consumer: None, is_resumed: false, client });
+        {
+            let mut state = self.state.borrow_mut();
+            if let Some(consumer) = consumer {
+                let Some(consumer) = state.consumers.get_mut(&consumer) else { return Ok(None) };
+                consumer.subscriptions.insert(id);
+                (subscribe.consumer, subscribe.is_resumed) =
+                    (Some(self.describe(consumer, part)), consumer.is_started);
+            }
+            let route = route.clone();
+            let subscription =
+                Subscription { route, consumer, unsettled: 0, pins: 1, is_consuming: false, is_lost: false };
+            state.subscriptions.insert(id, subscription);
+        }
+        route.register(id, self);
+        let pin = Pin { channel: self, id, route };
+        let reply = check(pin.route.request(|request| Command::Subscribe(request, subscribe)).await)?;
+        let Reply::Subscribed { instance, position } = reply else { return Ok(None) };
+        match self.state.borrow_mut().subscriptions.get_mut(&id) {
+            Some(subscription) if !subscription.is_lost => subscription.route.instance = instance,
+            _ => return Ok(None),
+        }
+        Ok(Some((pin, position)))
+    }
+
+    fn describe(&self, consumer: &Consumer, part: QueuePart) -> ConsumerStatus {
+        let mut arguments = consumer.options.arguments.clone();
+        if let Some(position) = consumer.positions.get(&part.partition) {
+            arguments.set("x-stream-offset", Value::Long(*position));
+        }
+        ConsumerStatus {
+            gateway: self.messaging.address(),
+            connection: self.client.connection.unwrap_or_default(),
+            channel: self.number,
+            tag: consumer.options.tag.to_string(),
+            no_ack: consumer.options.no_ack,
+            is_exclusive: consumer.options.is_exclusive,
+            is_active: true,
+            prefetch: consumer.options.prefetch,
+            arguments: arguments.to_bytes(),
+        }
+    }
+
+    /// Subscribes a consumer to a part for as long as it takes. Cancels it if the queue is gone or rejects it.
+    async fn resubscribe(self: Rc<Self>, id: ConsumerId, part: QueuePart) {
+        let mut backoff = Backoff::default();
+        loop {
+            let result = self.subscribe(id, part).await;
+            let consumer =
+                self.state.borrow().consumers.get(&id).map(|it| (Arc::clone(&it.queue), it.is_started));
+            let Some((queue, is_started)) = consumer else { return };
+            match result {
+                Ok(Some(())) => return,
+                Ok(None) if self.messaging.topology().queue_by_id(&queue.id).is_some() => {}
+                // The sink does not know the consumer before it is started.
+                _ if is_started => return self.cancel_and_notify(id),
+                _ => {}
+            }
+            backoff.wait().await;
+        }
+    }
+
+    /// Subscribes to partitions that are added to the topic of `x-source`. Cancels the consumer if the topic is
+    /// deleted or may no longer be read.
+    async fn watch_source(self: Rc<Self>, id: ConsumerId, queue: Arc<QueueDefinition>) {
+        let shard = &self.messaging.context.shard;
+        loop {
+            let parts = self.messaging.topology().parts_of(&queue);
+            if parts.len() == 0
+                || self.client.authorize_source(&self.messaging, &queue, Operation::Read).is_err()
+            {
+                return self.cancel_and_notify(id);
+            }
+            let known = self
+                .state
+                .borrow_mut()
+                .consumers
+                .get_mut(&id)
+                .map(|it| std::mem::replace(&mut it.parts, parts.len()));
+            let Some(known) = known else { return };
+            for part in parts.skip(known) {
+                link::spawn("consume-resume", Rc::clone(&self).resubscribe(id, part)).detach();
+            }
+            shard.wait_for_image(shard.image_version() + 1).await;
+        }
+    }
+
+    fn cancel_and_notify(self: &Rc<Self>, id: ConsumerId) {
+        if self.state.borrow().consumers.contains_key(&id) {
+            self.remove_consumer(id);
+            self.sink.canceled(id);
+        }
+    }
+
+    /// Cancels a consumer at its hosts. While the pins are held, messages that were on their way are returned as
+    /// undelivered instead of being requeued.
+    fn remove_consumer(self: &Rc<Self>, id: ConsumerId) -> (Vec<Pin<'_>>, Vec<PendingReply>) {
+        self.flush();
+        let (mut pins, mut replies) = (Vec::new(), Vec::new());
+        let state = &mut *self.state.borrow_mut();
+        let Some(consumer) = state.consumers.remove(&id) else { return (pins, replies) };
+        state.prefetch.remove_consumer(id);
+        if let Some(watcher) = consumer.source_watcher {
+            watcher.cancel();
+        }
+        for id in consumer.subscriptions {
+            let Some(subscription) = state.subscriptions.get_mut(&id) else { continue };
+            subscription.is_consuming = false;
+            subscription.pins += 1;
+            pins.push(Pin { channel: self, id, route: subscription.route.clone() });
+            replies.push(subscription.route.request(|request| Command::Cancel(request, id)));
+        }
+        self.schedule_flush();
+        (pins, replies)
+    }
+
+    /// Makes one attempt to get a message from a part. Returns `Ok(None)` if the host is unavailable.
+    async fn get_from(
+        self: &Rc<Self>,
+        part: QueuePart,
+        no_ack: bool,
+    ) -> Result<Option<(Option<Delivery>, u64)>, Exception> {
+        let pin = if let Some(pin) = self.pin_getter(part) {
+            pin
+        } else {
+            let Some((pin, _)) = self.open_subscription(part, None).await? else { return Ok(None) };
+            self.state.borrow_mut().getters.insert(part, pin.id);
+            pin
+        };
+        let reply = check(pin.route.request(|request| Command::Get(request, pin.id)).await)?;
+        let Reply::Got(message, ready) = reply else { return Ok(None) };
+        let Some(message) = message else { return Ok(Some((None, ready))) };
+        let StoredMessage { offset, is_redelivered, message } = *message;
+        let state = &mut *self.state.borrow_mut();
+        let Some(subscription) = state.subscriptions.get_mut(&pin.id) else { return Ok(None) };
+        if no_ack {
+            self.send_settlement(state, pin.id, offset..offset + 1, Settlement::Acknowledge);
+        } else {
+            subscription.unsettled += 1;
+            state.prefetch.got();
+        }
+        let receipt = (!no_ack).then_some(Receipt { subscription: pin.id, offset });
+        Ok(Some((Some(Delivery { message, is_redelivered, receipt }), ready)))
+    }
+
+    fn pin_getter(&self, part: QueuePart) -> Option<Pin<'_>> {
+        let mut state = self.state.borrow_mut();
+        let id = *state.getters.get(&part)?;
+        let subscription =
+            state.subscriptions.get_mut(&id).filter(|it| it.route.is_current(&self.messaging))?;
+        subscription.pins += 1;
+        Some(Pin { channel: self, id, route: subscription.route.clone() })
+    }
+}
+
+/// Turns a rejection into its exception.
+fn check(reply: Reply) -> Result<Reply, Exception> {
+    match reply {
+        Reply::Rejected(code, reason) => {
+            Err(ReplyCode::from_code(code).unwrap_or(ReplyCode::InternalError).because(reason))
+        }
+        reply => Ok(reply),
+    }
+}

@@ -1,0 +1,319 @@
+//! The task of a host. It runs the jobs of subscriptions and serves consumers, one at a time, so reads from the store
+//! never overlap. While the queue is idle, it sleeps without a timer.
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::rc::Rc;
+use std::time::Duration;
+
+use broker_model::metadata::messaging::queue::QueueType;
+use futures_util::future::select;
+use reactor::Instant;
+use reactor::resource::ClientKey;
+use reactor::sync::Permit;
+use wire::amqp::{ReplyCode, Table, Value};
+
+use super::lifetime::after_ms;
+use super::queue::{Host, Job, Subscriber};
+use super::session::Responder;
+use super::store_failure;
+use crate::consume::link;
+use crate::consume::protocol::{Event, Reply, Subscribe, weight};
+use crate::consume::retry::describe;
+use crate::limits::{HOST_RETRY_PAUSE_MAX, TAKE_BYTES_MAX};
+use crate::store::{HolderId, Store, StoreError, StoredMessage, TakeLimits};
+use crate::{Messaging, declare};
+
+/// The number of consecutive reads without a result after which the task pauses. A store may find nothing although it
+/// has reported messages, for example while it skips records that a filter excludes.
+const EMPTY_READS_MAX: u32 = 64;
+const EMPTY_READS_PAUSE: Duration = Duration::from_millis(10);
+/// The shortest time between two searches for deliveries that have timed out.
+const TIMEOUT_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+struct Dispatcher<'a> {
+    messaging: &'a Rc<Messaging>,
+    host: &'a Rc<Host>,
+    store: &'a dyn Store,
+    started: Instant,
+    empty_reads: u32,
+    /// The cancellations and closes that are confirmed once it is decided whether they delete the queue.
+    departures: Vec<Responder>,
+}
+
+/// Serves a loaded host until it or its store closes.
+pub(super) async fn run(messaging: &Rc<Messaging>, host: &Rc<Host>, store: &dyn Store) {
+    let mut dispatcher = Dispatcher {
+        messaging,
+        host,
+        store,
+        started: reactor::now(),
+        empty_reads: 0,
+        departures: Vec::new(),
+    };
+    while !host.is_closed() {
+        dispatcher.run_jobs().await;
+        dispatcher.close_timed_out();
+        dispatcher.delete_if_unused().await;
+        dispatcher.departures.drain(..).for_each(|responder| responder.respond(Reply::Done));
+        host.update_demand();
+        let is_idle = !dispatcher.serve_next().await;
+        dispatcher.report_unused_reservations(is_idle);
+        if is_idle {
+            dispatcher.sleep(None).await;
+        } else if dispatcher.empty_reads >= EMPTY_READS_MAX {
+            dispatcher.empty_reads = 0;
+            dispatcher.report_unused_reservations(true);
+            dispatcher.sleep(Some(reactor::now() + EMPTY_READS_PAUSE)).await;
+        }
+        reactor::yield_if_needed().await;
+    }
+}
+
+impl Dispatcher<'_> {
+    /// Runs the jobs that are waiting. Later ones run after the next turn, so that they cannot starve consumers.
+    async fn run_jobs(&mut self) {
+        let count = self.host.state.borrow().jobs.len();
+        for _ in 0..count {
+            let next = self.host.state.borrow_mut().jobs.pop_front();
+            let Some((holder, job)) = next else { return };
+            match job {
+                Job::Subscribe(subscribe, responder) => {
+                    Box::pin(self.subscribe(holder, *subscribe, responder)).await;
+                }
+                Job::Get(responder) => self.get(holder, responder).await,
+                Job::Pause => {
+                    let mut state = self.host.state.borrow_mut();
+                    state.schedule.pause(holder);
+                    state.send(holder, Event::Paused);
+                }
+                Job::Cancel(responder) => {
+                    self.host.state.borrow_mut().cancel(holder);
+                    self.departures.push(responder);
+                }
+                Job::Close(responder) => {
+                    self.remove(holder);
+                    self.departures.extend(responder);
+                }
+                Job::Disconnect => {
+                    self.host.state.borrow_mut().lifetime.expect_resubscriptions(reactor::now());
+                    self.remove(holder);
+                }
+                Job::Unblock(permit) => {
+                    self.host.state.borrow_mut().schedule.set_blocked(holder, false);
+                    self.serve(holder, permit).await;
+                }
+            }
+            reactor::yield_if_needed().await;
+        }
+    }
+
+    async fn subscribe(&self, holder: HolderId, subscribe: Subscribe, responder: Responder) {
+        let Subscribe { subscription: id, consumer, is_resumed, client, .. } = subscribe;
+        let queue = self.host.queue();
+        let (is_classic, is_single) =
+            (queue.kind == QueueType::Classic, queue.settings.has_single_active_consumer);
+        // As in RabbitMQ, only classic queues have exclusive consumers.
+        let is_exclusive = is_classic && consumer.as_ref().is_some_and(|consumer| consumer.is_exclusive);
+        let is_in_use = {
+            let state = self.host.state.borrow();
+            state.exclusive_consumer.is_some()
+                || (is_exclusive && (is_single || state.schedule.consumer_count() > 0))
+        };
+        if consumer.is_some() && is_in_use {
+            return responder
+                .reject(ReplyCode::AccessRefused.because(format!("{} in exclusive use", describe(&queue))));
+        }
+        let arguments =
+            consumer.as_ref().and_then(|it| Table::decode(&it.arguments).ok()).unwrap_or_default();
+        let added = self.store.add_holder(holder, &arguments).await;
+        if self.host.is_closed() {
+            return;
+        }
+        if let Err(exception) = added {
+            return responder.reject(exception);
+        }
+        let mut state = self.host.state.borrow_mut();
+        if consumer.is_some() {
+            // A classic queue chooses its single active consumer without regard to priorities.
+            let priority = arguments.get("x-priority").filter(|_| !(is_classic && is_single));
+            state.schedule.add(holder, priority.and_then(Value::as_integer).unwrap_or(0));
+            state.exclusive_consumer = is_exclusive.then_some(holder);
+        }
+        if is_resumed {
+            state.lifetime.expect_resubscriptions(self.started);
+        }
+        let (session, client) = (Rc::clone(&responder.session), ClientKey::from_bits(client));
+        state
+            .subscribers
+            .insert(holder, Subscriber { session, id, client, consumer, deadlines: BTreeMap::new() });
+        responder.respond(Reply::Subscribed {
+            instance: self.host.instance,
+            position: self.store.position(holder),
+        });
+    }
+
+    async fn get(&self, holder: HolderId, responder: Responder) {
+        self.host.state.borrow_mut().lifetime.used(reactor::now());
+        let mut message = None;
+        for _ in 0..EMPTY_READS_MAX {
+            match self.take(holder, 1, TAKE_BYTES_MAX).await {
+                Ok(mut messages) => message = messages.pop().map(Box::new),
+                Err(StoreError::Unavailable | StoreError::Deleted) => return,
+                Err(error) => return responder.reject(store_failure(&self.host.queue(), error)),
+            }
+            if message.is_some() || !self.store.has_messages(holder) {
+                break;
+            }
+            reactor::yield_if_needed().await;
+        }
+        responder.respond(Reply::Got(message, self.store.depth().ready));
+    }
+
+    /// Ends a subscription, and requeues its messages.
+    fn remove(&self, holder: HolderId) -> Option<Subscriber> {
+        let subscriber = {
+            let mut state = self.host.state.borrow_mut();
+            state.cancel(holder);
+            state.subscribers.remove(&holder)?
+        };
+        self.host.update_demand();
+        self.store.remove_holder(holder);
+        Some(subscriber)
+    }
+
+    /// Gives the next consumer its turn. Returns `false` if none can be served.
+    async fn serve_next(&mut self) -> bool {
+        let (holder, permit) = {
+            let state = &mut *self.host.state.borrow_mut();
+            let next = state.schedule.next(|holder| self.store.has_messages(holder));
+            let Some((holder, subscriber)) = next.and_then(|it| Some((it, state.subscribers.get(&it)?)))
+            else {
+                return false;
+            };
+            let window = &subscriber.session.window;
+            let Some(permit) = window.try_acquire(TAKE_BYTES_MAX as u64) else {
+                // Consumers in other sessions are served meanwhile.
+                state.schedule.set_blocked(holder, true);
+                let (room, host) = (window.acquire(TAKE_BYTES_MAX as u64), Rc::clone(self.host));
+                link::spawn("host-window", async move { host.push(holder, Job::Unblock(room.await)) })
+                    .detach();
+                return true;
+            };
+            (holder, permit)
+        };
+        self.serve(holder, permit).await;
+        true
+    }
+
+    async fn serve(&mut self, holder: HolderId, mut permit: Permit) {
+        let ready = || self.store.depth().ready;
+        let turn = self.host.state.borrow_mut().schedule.start_turn(holder, ready);
+        let Some((messages_max, bytes_max)) = turn else { return };
+        let Ok(messages) = self.take(holder, messages_max, bytes_max.min(TAKE_BYTES_MAX)).await else {
+            self.empty_reads = EMPTY_READS_MAX;
+            return;
+        };
+        if messages.is_empty() {
+            self.empty_reads += 1;
+            // The consumer keeps its place if the queue is empty, but must not hold up the others otherwise.
+            if self.store.has_messages(holder) {
+                self.host.state.borrow_mut().schedule.end_turn(holder, 0, 0);
+            }
+            return;
+        }
+        self.empty_reads = 0;
+        let bytes: usize = messages.iter().map(|stored| weight(&stored.message)).sum();
+        permit.reduce_to(permit.count().min(bytes as u64));
+        let mut state = self.host.state.borrow_mut();
+        state.schedule.end_turn(holder, messages.len() as u32, bytes);
+        if let Some(Subscriber { session, id, .. }) = state.subscribers.get(&holder) {
+            session.link.send_with_permit(Event::Deliver(*id, messages), Some(permit));
+        }
+    }
+
+    /// Takes messages from the store, and starts their consumer timeout.
+    async fn take(
+        &self,
+        holder: HolderId,
+        messages_max: u32,
+        bytes_max: usize,
+    ) -> Result<Vec<StoredMessage>, StoreError> {
+        let client = self.host.state.borrow().subscribers.get(&holder).ok_or(StoreError::Unavailable)?.client;
+        let messages = self.store.take(holder, TakeLimits { messages_max, bytes_max, client }).await?;
+        let state = &mut *self.host.state.borrow_mut();
+        let subscriber = state.subscribers.get_mut(&holder).ok_or(StoreError::Unavailable)?;
+        if let Some(timeout_ms) = state.queue.settings.consumer_timeout_ms {
+            let deadline = after_ms(reactor::now(), timeout_ms);
+            subscriber.deadlines.extend(messages.iter().map(|message| (message.offset, deadline)));
+            state.timeout_check = Some(state.timeout_check.map_or(deadline, |check| check.min(deadline)));
+        }
+        Ok(messages)
+    }
+
+    fn report_unused_reservations(&self, is_idle: bool) {
+        let mut state = self.host.state.borrow_mut();
+        while let Some(holder) = state.schedule.next_unused_reservation(is_idle) {
+            state.send(holder, Event::Idle);
+        }
+    }
+
+    /// Ends the subscriptions with a delivery that has exceeded the consumer timeout.
+    fn close_timed_out(&self) {
+        if self.host.state.borrow().timeout_check.is_none_or(|check| check > reactor::now()) {
+            return;
+        }
+        let now = reactor::now();
+        let earliest =
+            |(holder, it): (&HolderId, &Subscriber)| Some((*holder, *it.deadlines.values().min()?));
+        let (expired, pending): (Vec<_>, Vec<_>) = self
+            .host
+            .state
+            .borrow()
+            .subscribers
+            .iter()
+            .filter_map(earliest)
+            .partition(|(_, due)| *due <= now);
+        let next = pending.iter().map(|(_, due)| *due).min();
+        self.host.state.borrow_mut().timeout_check = next.map(|due| due.max(now + TIMEOUT_CHECK_INTERVAL));
+        for Subscriber { session, id, .. } in
+            expired.into_iter().filter_map(|(holder, _)| self.remove(holder))
+        {
+            session.subscriptions.borrow_mut().remove(&id);
+            session.link.send(Event::TimedOut(id));
+        }
+    }
+
+    /// Deletes the queue if it is due. New subscriptions wait meanwhile, and then find that it is gone.
+    async fn delete_if_unused(&self) {
+        if self.host.is_closed()
+            || self.host.state.borrow().deletion_deadline().is_none_or(|due| due > reactor::now())
+        {
+            return;
+        }
+        self.host.state.borrow_mut().is_deleting = true;
+        if Box::pin(declare::delete_unused_queue(self.messaging, &self.host.queue())).await.is_ok() {
+            self.host.close(StoreError::Deleted);
+        } else {
+            let mut state = self.host.state.borrow_mut();
+            state.is_deleting = false;
+            state.lifetime.keep_until(reactor::now() + HOST_RETRY_PAUSE_MAX);
+        }
+    }
+
+    /// Waits for a job, credit, a change in the store, or the next deadline.
+    async fn sleep(&self, until: Option<Instant>) {
+        let deadline = {
+            let state = self.host.state.borrow();
+            if self.host.is_closed() || !state.jobs.is_empty() {
+                return;
+            }
+            [until, state.timeout_check, state.deletion_deadline()].into_iter().flatten().min()
+        };
+        let woken = select(self.host.wake.notified(), self.store.changed());
+        match deadline {
+            Some(deadline) => drop(select(woken, pin!(reactor::sleep_until(deadline))).await),
+            None => drop(woken.await),
+        }
+    }
+}

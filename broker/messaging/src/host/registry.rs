@@ -1,0 +1,208 @@
+//! Starts and closes the hosts of a shard as the topology changes.
+//!
+//! Every request checks its own host against the current topology. The other hosts are checked by a scan, which
+//! pauses in proportion to its length, so that a series of changes costs a bounded share of the CPU.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::{Rc, Weak};
+use std::sync::Arc;
+use std::time::Duration;
+
+use broker_model::metadata::messaging::queue::QueueDefinition;
+use reactor::sync::Notify;
+use wire::kafka::Uuid;
+
+use super::dispatch;
+use super::queue::Host;
+use super::session::Session;
+use crate::consume::link;
+use crate::limits::{HOST_RETRY_PAUSE_MAX, HOSTS_LOADING_MAX};
+use crate::store::{self, StoreError};
+use crate::topology::{QueuePart, Topology};
+use crate::{Messaging, publish};
+
+/// The pause after a scan, for each part that it has checked.
+const SCAN_PAUSE_PER_PART: Duration = Duration::from_micros(50);
+/// The longest pause after a scan.
+const SCAN_PAUSE_MAX: Duration = Duration::from_secs(1);
+
+/// The queues that one shard hosts. Hosts and sessions are owned by their tasks.
+#[derive(Default)]
+pub(crate) struct Hosts {
+    running: RefCell<BTreeMap<QueuePart, Weak<Host>>>,
+    pub(super) sessions: RefCell<BTreeMap<u64, Weak<Session>>>,
+    /// The parts that should have a host although no request has needed one.
+    unstarted: RefCell<BTreeSet<QueuePart>>,
+    loading_count: Cell<usize>,
+    /// Notified when a part is added to `unstarted`, and when a host has finished loading.
+    may_start: Notify,
+    last_id: Cell<u64>,
+}
+
+impl Hosts {
+    /// Returns an ID that is higher than the earlier ones, and that no earlier process is likely to have used.
+    pub(super) fn next_id(&self) -> u64 {
+        if self.last_id.get() == 0 {
+            self.last_id.set(reactor::random_u64() >> 1);
+        }
+        self.last_id.set(self.last_id.get() + 1);
+        self.last_id.get()
+    }
+
+    pub(super) fn running(&self, part: QueuePart) -> Option<Rc<Host>> {
+        self.running.borrow().get(&part)?.upgrade()
+    }
+
+    pub(super) fn all(&self) -> Vec<Rc<Host>> {
+        self.running.borrow().values().filter_map(Weak::upgrade).collect()
+    }
+
+    fn start_later(&self, part: QueuePart) {
+        if !self.running.borrow().contains_key(&part) {
+            self.unstarted.borrow_mut().insert(part);
+            self.may_start.notify_one();
+        }
+    }
+}
+
+/// Starts the background tasks of this module.
+pub(crate) fn start(messaging: &Rc<Messaging>) {
+    link::spawn("host-scan", follow_topology(Rc::clone(messaging))).detach();
+    link::spawn("host-start", start_unstarted(Rc::clone(messaging))).detach();
+}
+
+/// Returns the host of a part, which may still be loading. Starts, updates or closes it as the topology requires.
+pub(super) fn host(messaging: &Rc<Messaging>, part: QueuePart) -> Result<Rc<Host>, StoreError> {
+    let topology = messaging.topology();
+    let (assignment, running) = (assignment(messaging, &topology, part), messaging.hosts.running(part));
+    if let Some(host) = running {
+        match assignment {
+            Ok((queue, epoch)) if epoch == host.epoch && !host.is_closed() => {
+                host.set_definition(queue);
+                return Ok(host);
+            }
+            _ => host.close(assignment.err().unwrap_or(StoreError::Unavailable)),
+        }
+    }
+    let (queue, epoch) = assignment?;
+    let host = Rc::new(Host::new(queue, part, epoch, messaging.hosts.next_id()));
+    messaging.hosts.running.borrow_mut().insert(part, Rc::downgrade(&host));
+    messaging.hosts.loading_count.update(|count| count + 1);
+    link::spawn("host", run(Rc::clone(messaging), Rc::clone(&host))).detach();
+    Ok(host)
+}
+
+/// Returns the queue and the leader epoch of a part, if this shard is to host it.
+fn assignment<'a>(
+    messaging: &Messaging,
+    topology: &'a Topology,
+    part: QueuePart,
+) -> Result<(&'a Arc<QueueDefinition>, i32), StoreError> {
+    let queue = topology.queue_by_id(&Uuid(part.queue)).ok_or(StoreError::Deleted)?;
+    let location = topology.host_of(part).filter(|location| location.address == messaging.address());
+    Ok((queue, location.ok_or(StoreError::Unavailable)?.epoch))
+}
+
+/// Loads and serves a host. Afterwards, another one is started if this shard should still have one.
+async fn run(messaging: Rc<Messaging>, host: Rc<Host>) {
+    let (hosts, queue) = (&messaging.hosts, host.queue());
+    let opened = Box::pin(store::open(&messaging, Arc::clone(&queue), host.part.partition)).await;
+    hosts.loading_count.update(|count| count - 1);
+    hosts.may_start.notify_one();
+    match opened {
+        Ok(store) if host.is_closed() => store.close(),
+        Ok(store) => {
+            if !Arc::ptr_eq(&queue, &host.queue()) {
+                store.set_definition(host.queue());
+            }
+            host.set_store(&store);
+            if queue.is_delay_queue {
+                let forward = publish::forward_delayed(Rc::clone(&messaging), host.part, Rc::clone(&store));
+                link::spawn("host-delayed", forward).detach();
+            }
+            dispatch::run(&messaging, &host, &*store).await;
+        }
+        Err(error) => host.close(error),
+    }
+    host.close(StoreError::Unavailable);
+    let part = host.part;
+    if hosts.running(part).is_some_and(|current| Rc::ptr_eq(&current, &host)) {
+        hosts.running.borrow_mut().remove(&part);
+    }
+    drop(host);
+    if assignment(&messaging, &messaging.topology(), part).is_ok() {
+        reactor::sleep(HOST_RETRY_PAUSE_MAX).await;
+        hosts.start_later(part);
+    }
+}
+
+async fn follow_topology(messaging: Rc<Messaging>) {
+    let mut scanned_version = None;
+    loop {
+        let topology = messaging.topology();
+        let has_new_image = scanned_version.replace(topology.image.version()) != scanned_version;
+        let checked = scan(&messaging, &topology, has_new_image).await;
+        let scanned = Rc::downgrade(&topology);
+        drop(topology);
+        if checked > 0 {
+            reactor::sleep((SCAN_PAUSE_PER_PART * checked).min(SCAN_PAUSE_MAX)).await;
+        }
+        if Rc::downgrade(&messaging.topology()).ptr_eq(&scanned) {
+            messaging.topology_changed().await;
+        }
+    }
+}
+
+/// Checks the running hosts and looks for missing ones. Stored queues are skipped unless the metadata has changed.
+/// Returns the number of parts that were visited.
+async fn scan(messaging: &Rc<Messaging>, topology: &Topology, has_new_image: bool) -> u32 {
+    let mut visited = 0;
+    for running in messaging.hosts.all() {
+        if has_new_image || running.state.borrow().queue.topic().is_none() {
+            // The call closes a host that no longer belongs here.
+            let _ = host(messaging, running.part);
+        }
+        visited += 1;
+        reactor::yield_if_needed().await;
+    }
+    for vhost in topology.image.messaging().vhosts() {
+        let delay_queues = vhost.exchanges.values().filter_map(|exchange| exchange.delay_queue.as_ref());
+        let stored = has_new_image.then(|| vhost.queues.values().chain(delay_queues));
+        for queue in stored.into_iter().flatten().chain(topology.temporary.queues(&vhost.name)) {
+            for part in topology.parts_of(queue) {
+                if topology.host_of(part).is_some_and(|location| location.address == messaging.address()) {
+                    messaging.hosts.start_later(part);
+                }
+                visited += 1;
+            }
+            reactor::yield_if_needed().await;
+        }
+    }
+    visited
+}
+
+/// Starts the hosts that no request has needed, a limited number at a time.
+async fn start_unstarted(messaging: Rc<Messaging>) {
+    let hosts = &messaging.hosts;
+    loop {
+        while hosts.unstarted.borrow().is_empty() {
+            hosts.may_start.notified().await;
+        }
+        if hosts.loading_count.get() >= HOSTS_LOADING_MAX {
+            // The timeout keeps hosts that cannot load from stopping all others.
+            let _ = reactor::timeout(HOST_RETRY_PAUSE_MAX, async {
+                while hosts.loading_count.get() >= HOSTS_LOADING_MAX {
+                    hosts.may_start.notified().await;
+                }
+            })
+            .await;
+        }
+        let next = hosts.unstarted.borrow_mut().pop_first();
+        if let Some(part) = next {
+            // The part may have moved since the scan.
+            let _ = host(&messaging, part);
+        }
+        reactor::yield_if_needed().await;
+    }
+}

@@ -1,0 +1,305 @@
+//! Decides which consumer of a queue is served next, and with how many messages.
+//!
+//! Consumers with credit wait in one line, ordered by priority and then by the time at which they were last served.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use crate::consume::protocol::Credit;
+use crate::limits::TURN_MESSAGES_MAX;
+use crate::store::HolderId;
+
+/// How the consumers of a queue share its messages.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Sharing {
+    /// Each message goes to one of them.
+    Competing,
+    /// All messages go to the oldest one among the highest priority.
+    SingleActive,
+    /// Each reads all messages, as from a stream.
+    Independent,
+}
+
+/// A position in the line: a priority and a ticket number.
+type Place = (Reverse<i64>, u64);
+
+/// The consumers of one host, with their credit.
+pub(super) struct Schedule {
+    sharing: Sharing,
+    members: BTreeMap<HolderId, Member>,
+    line: BTreeMap<Place, HolderId>,
+    last_ticket: u64,
+    /// The consumers that have left the line until their sessions have room.
+    blocked: BTreeSet<HolderId>,
+    /// The single active consumer.
+    active: Option<HolderId>,
+    /// The consumer that should be active. It takes over once the active one has settled its messages.
+    preferred: Option<HolderId>,
+    /// The number of turns so far.
+    turns: u64,
+    /// The size of each turn in the current round, and the turn at which the round ends.
+    round: (u32, u64),
+    /// The consumers with reserved credit, and the turn by which each should have used it.
+    reservations: VecDeque<(HolderId, u64)>,
+}
+
+#[derive(Default)]
+struct Member {
+    priority: i64,
+    messages: u32,
+    bytes: i64,
+    unsettled: u64,
+    place: Option<Place>,
+}
+
+impl Schedule {
+    pub(super) fn new(sharing: Sharing) -> Self {
+        Self {
+            sharing,
+            members: BTreeMap::new(),
+            line: BTreeMap::new(),
+            last_ticket: 0,
+            blocked: BTreeSet::new(),
+            active: None,
+            preferred: None,
+            turns: 0,
+            round: (1, 0),
+            reservations: VecDeque::new(),
+        }
+    }
+
+    /// Adds a consumer without credit. A later consumer must have a higher ID.
+    pub(super) fn add(&mut self, id: HolderId, priority: i64) {
+        self.members.insert(id, Member { priority, ..Member::default() });
+        self.elect();
+    }
+
+    /// Removes a consumer, and returns whether it existed.
+    pub(super) fn remove(&mut self, id: HolderId) -> bool {
+        self.pause(id);
+        self.blocked.remove(&id);
+        let existed = self.members.remove(&id).is_some();
+        self.elect();
+        existed
+    }
+
+    pub(super) fn consumer_count(&self) -> usize {
+        self.members.len()
+    }
+
+    /// Returns whether a consumer is not a standby.
+    pub(super) fn is_active(&self, id: HolderId) -> bool {
+        self.sharing != Sharing::SingleActive || self.active == Some(id)
+    }
+
+    /// Returns whether any consumer has credit.
+    pub(super) fn has_demand(&self) -> bool {
+        !self.line.is_empty() || !self.blocked.is_empty()
+    }
+
+    pub(super) fn add_credit(&mut self, id: HolderId, credit: Credit) {
+        let Some(member) = self.members.get_mut(&id) else { return };
+        member.messages = member.messages.saturating_add(credit.messages);
+        member.bytes = member.bytes.saturating_add(credit.bytes);
+        if credit.is_reserved {
+            self.reservations.push_back((id, self.turns + self.members.len() as u64));
+        }
+        self.update_place(id);
+    }
+
+    /// Removes the credit of a consumer.
+    pub(super) fn pause(&mut self, id: HolderId) {
+        if let Some(member) = self.members.get_mut(&id) {
+            (member.messages, member.bytes) = (0, 0);
+            self.update_place(id);
+        }
+    }
+
+    pub(super) fn set_blocked(&mut self, id: HolderId, is_blocked: bool) {
+        if is_blocked {
+            self.blocked.insert(id);
+        } else {
+            self.blocked.remove(&id);
+        }
+        self.update_place(id);
+    }
+
+    /// Returns the first consumer in line for which there are messages.
+    pub(super) fn next(&self, has_messages: impl Fn(HolderId) -> bool) -> Option<HolderId> {
+        self.line.values().copied().find(|id| has_messages(*id))
+    }
+
+    /// Returns the messages and bytes that a consumer may take in its turn, or `None` if it is not in line.
+    ///
+    /// All turns of a round have the same size, so that a burst is divided evenly. A short queue is dealt out one
+    /// message at a time, as in RabbitMQ.
+    pub(super) fn start_turn(&mut self, id: HolderId, ready: impl FnOnce() -> u64) -> Option<(u32, usize)> {
+        let member = self.members.get(&id).filter(|member| member.place.is_some())?;
+        let (mut messages, consumers) = (member.messages, self.members.len() as u64);
+        if self.sharing == Sharing::Competing && consumers > 1 {
+            let (ready, size_max) = (ready(), u64::from(TURN_MESSAGES_MAX));
+            let size = if ready <= size_max { 1 } else { (ready / consumers).clamp(1, size_max) as u32 };
+            if self.turns >= self.round.1 {
+                self.round = (size, self.turns + self.line.len() as u64);
+            }
+            messages = messages.min(self.round.0);
+        }
+        Some((messages, member.bytes as usize))
+    }
+
+    /// Charges a consumer for its turn, and moves it to the end of its priority.
+    pub(super) fn end_turn(&mut self, id: HolderId, messages: u32, bytes: usize) {
+        self.turns += 1;
+        let Some(member) = self.members.get_mut(&id) else { return };
+        member.messages = member.messages.saturating_sub(messages);
+        member.bytes -= bytes as i64;
+        member.unsettled += u64::from(messages);
+        if let Some(place) = member.place.take() {
+            self.line.remove(&place);
+        }
+        self.update_place(id);
+    }
+
+    pub(super) fn settled(&mut self, id: HolderId, count: u64) {
+        if let Some(member) = self.members.get_mut(&id) {
+            member.unsettled = member.unsettled.saturating_sub(count);
+            self.hand_over();
+        }
+    }
+
+    /// Returns a consumer that has not used its reserved credit, although the host is idle or has served a full round.
+    pub(super) fn next_unused_reservation(&mut self, is_idle: bool) -> Option<HolderId> {
+        loop {
+            let (id, _) = *self.reservations.front().filter(|(_, due)| is_idle || *due <= self.turns)?;
+            self.reservations.pop_front();
+            if self.members.get(&id).is_some_and(|member| member.messages > 0) {
+                return Some(id);
+            }
+        }
+    }
+
+    fn elect(&mut self) {
+        if self.sharing == Sharing::SingleActive {
+            let best = self.members.iter().max_by_key(|(id, member)| (member.priority, Reverse(**id)));
+            self.preferred = best.map(|(id, _)| *id);
+            self.hand_over();
+            if let Some(active) = self.active {
+                self.update_place(active);
+            }
+        }
+    }
+
+    fn hand_over(&mut self) {
+        let is_busy =
+            self.active.and_then(|id| self.members.get(&id)).is_some_and(|member| member.unsettled > 0);
+        if self.active != self.preferred && !is_busy {
+            let previous = std::mem::replace(&mut self.active, self.preferred);
+            for id in previous.into_iter().chain(self.active) {
+                self.update_place(id);
+            }
+        }
+    }
+
+    /// Makes a consumer join or leave the line, according to whether it may be served.
+    fn update_place(&mut self, id: HolderId) {
+        let is_allowed = self.is_active(id) && self.active == self.preferred && !self.blocked.contains(&id);
+        let Some(member) = self.members.get_mut(&id) else { return };
+        match (member.place, is_allowed && member.messages > 0 && member.bytes > 0) {
+            (None, true) => {
+                self.last_ticket += 1;
+                self.line.insert(*member.place.insert((Reverse(member.priority), self.last_ticket)), id);
+            }
+            (Some(place), false) => {
+                self.line.remove(&place);
+                member.place = None;
+            }
+            _ => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Creates a schedule from the priority and the credit of each consumer.
+    fn schedule(sharing: Sharing, consumers: &[(i64, u32)]) -> Schedule {
+        let mut schedule = Schedule::new(sharing);
+        for (id, (priority, messages)) in (0..).zip(consumers) {
+            schedule.add(HolderId(id), *priority);
+            schedule.add_credit(HolderId(id), credit(*messages, false));
+        }
+        schedule
+    }
+
+    fn credit(messages: u32, is_reserved: bool) -> Credit {
+        Credit { messages, bytes: 1_000, is_reserved }
+    }
+
+    /// Dispatches messages, and returns the consumer and the size of each turn.
+    fn dispatch(schedule: &mut Schedule, mut ready: u32) -> Vec<(u64, u32)> {
+        let mut turns = Vec::new();
+        while let Some(id) = schedule.next(|_| ready > 0) {
+            let count = schedule.start_turn(id, || ready.into()).unwrap().0.min(ready);
+            schedule.end_turn(id, count, 1);
+            ready -= count;
+            turns.push((id.0, count));
+        }
+        turns
+    }
+
+    #[test]
+    fn short_queue_alternates_and_burst_is_divided_evenly() {
+        let mut schedule = schedule(Sharing::Competing, &[(0, 100), (0, 100)]);
+        assert_eq!(dispatch(&mut schedule, 1), [(0, 1)]);
+        assert_eq!(dispatch(&mut schedule, 3), [(1, 1), (0, 1), (1, 1)]);
+        assert_eq!(dispatch(&mut schedule, 100), [(0, 32), (1, 32), (0, 18), (1, 18)]);
+    }
+
+    #[test]
+    fn only_consumer_takes_all_of_its_credit() {
+        assert_eq!(dispatch(&mut schedule(Sharing::Competing, &[(0, 100)]), 500), [(0, 100)]);
+    }
+
+    #[test]
+    fn lower_priority_is_served_when_higher_has_no_credit() {
+        let mut schedule = schedule(Sharing::Competing, &[(-1, 5), (3, 2)]);
+        assert_eq!(dispatch(&mut schedule, 3), [(1, 1), (1, 1), (0, 1)]);
+    }
+
+    #[test]
+    fn blocked_consumer_and_one_without_messages_are_skipped() {
+        let mut schedule = schedule(Sharing::Independent, &[(0, 1), (0, 1), (0, 1)]);
+        schedule.set_blocked(HolderId(1), true);
+        assert_eq!(schedule.next(|id| id.0 > 0), Some(HolderId(2)));
+    }
+
+    #[test]
+    fn standby_takes_over_only_when_the_active_consumer_leaves() {
+        let mut schedule = schedule(Sharing::SingleActive, &[(0, 2), (0, 5)]);
+        assert_eq!(dispatch(&mut schedule, 5), [(0, 2)]);
+        assert!(!schedule.has_demand());
+        schedule.remove(HolderId(0));
+        assert_eq!(dispatch(&mut schedule, 3), [(1, 3)]);
+    }
+
+    #[test]
+    fn higher_priority_becomes_active_after_the_messages_are_settled() {
+        let mut schedule = schedule(Sharing::SingleActive, &[(0, 10)]);
+        dispatch(&mut schedule, 2);
+        schedule.add(HolderId(1), 5);
+        schedule.add_credit(HolderId(1), credit(10, false));
+        assert_eq!(dispatch(&mut schedule, 1), []);
+        schedule.settled(HolderId(0), 2);
+        assert_eq!(dispatch(&mut schedule, 1), [(1, 1)]);
+    }
+
+    #[test]
+    fn reservation_is_reported_while_a_higher_priority_is_busy() {
+        let mut schedule = schedule(Sharing::Competing, &[(1, 100), (0, 0)]);
+        schedule.add_credit(HolderId(1), credit(1, true));
+        assert_eq!(schedule.next_unused_reservation(false), None);
+        dispatch(&mut schedule, 2);
+        assert_eq!(schedule.next_unused_reservation(false), Some(HolderId(1)));
+    }
+}

@@ -1,0 +1,191 @@
+//! The hosts' end of a session.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::rc::{Rc, Weak};
+
+use broker_model::ids::NodeId;
+use futures_util::future::select;
+use reactor::Instant;
+use reactor::sync::Semaphore;
+use wire::amqp::Exception;
+
+use super::queue::{Host, Job};
+use super::{Response, registry};
+use crate::calls::{Request, ShardAddress};
+use crate::consume::link::{self, Link};
+use crate::consume::protocol::{Batch, Command, Event, Reply, RequestId, SubscriptionId};
+use crate::limits::{
+    SESSION_FENCED_TIMEOUT, SESSION_KEEP_ALIVE_INTERVAL, SESSION_TIMEOUT, SESSION_WINDOW_BYTES,
+};
+use crate::store::HolderId;
+use crate::topology::QueuePart;
+use crate::{Messaging, consume};
+
+/// The subscriptions of one gateway at the hosts on this shard.
+pub(super) struct Session {
+    pub(super) link: Link<Event>,
+    /// The bytes that hosts may still take from their stores for this session.
+    pub(super) window: Semaphore,
+    pub(super) subscriptions: RefCell<BTreeMap<SubscriptionId, (Weak<Host>, HolderId)>>,
+    last_contact: Cell<Instant>,
+}
+
+/// Sends the reply to a command. If it is dropped first, the reply is [`Reply::Unavailable`].
+pub(super) struct Responder {
+    pub(super) session: Rc<Session>,
+    request: RequestId,
+    reply: Reply,
+}
+
+impl Responder {
+    pub(super) fn respond(mut self, reply: Reply) {
+        self.reply = reply;
+    }
+
+    pub(super) fn reject(self, exception: Exception) {
+        self.respond(Reply::Rejected(exception.code as u16, exception.reason));
+    }
+}
+
+impl Drop for Responder {
+    fn drop(&mut self) {
+        self.session
+            .link
+            .send(Event::Reply(self.request, std::mem::replace(&mut self.reply, Reply::Unavailable)));
+    }
+}
+
+/// Opens a session, and returns its ID.
+pub(super) fn open(messaging: &Rc<Messaging>, gateway: ShardAddress) -> u64 {
+    let id = messaging.hosts.next_id();
+    let session = Rc::new(Session {
+        link: Link::new(gateway, messaging.address()),
+        window: Semaphore::new(SESSION_WINDOW_BYTES),
+        subscriptions: RefCell::default(),
+        last_contact: Cell::new(reactor::now()),
+    });
+    messaging.hosts.sessions.borrow_mut().insert(id, Rc::downgrade(&session));
+    link::spawn("host-session", session.run(Rc::clone(messaging), id)).detach();
+    id
+}
+
+/// Applies a batch of commands, unless it is a repetition.
+pub(super) fn receive(messaging: &Rc<Messaging>, batch: Batch<Command>) -> Response {
+    let sessions = &messaging.hosts.sessions;
+    let session = sessions.borrow().get(&batch.session).and_then(Weak::upgrade);
+    let Some(session) = session.filter(|session| !session.link.is_ended()) else {
+        return Response::UnknownSession;
+    };
+    if session.link.is_remote {
+        session.last_contact.set(reactor::now());
+    }
+    if session.link.accept(batch.sequence) {
+        if batch.sequence == 0 {
+            // The gateway has given up its earlier sessions. Their consumers must leave before they subscribe again.
+            let sessions = sessions.borrow();
+            let earlier = sessions.range(..batch.session).filter_map(|(_, earlier)| earlier.upgrade());
+            earlier
+                .filter(|earlier| earlier.link.peer == session.link.peer)
+                .for_each(|earlier| earlier.end());
+        }
+        batch.items.into_iter().for_each(|command| session.apply(messaging, command));
+    }
+    Response::Accepted
+}
+
+impl Session {
+    /// Applies credit and settlements at once. Commands that must not overlap with a read become jobs of their host.
+    fn apply(self: &Rc<Self>, messaging: &Rc<Messaging>, command: Command) {
+        let responder = |request| Responder { session: Rc::clone(self), request, reply: Reply::Unavailable };
+        match command {
+            Command::KeepAlive => {}
+            Command::Subscribe(request, subscribe) => {
+                let responder = responder(request);
+                if let Ok(host) = registry::host(messaging, subscribe.part) {
+                    let holder = HolderId(messaging.hosts.next_id());
+                    self.subscriptions
+                        .borrow_mut()
+                        .insert(subscribe.subscription, (Rc::downgrade(&host), holder));
+                    host.push(holder, Job::Subscribe(subscribe, responder));
+                }
+            }
+            Command::Credit(id, credit) => self.with_host(id, |host, holder| host.add_credit(holder, credit)),
+            Command::Settle { subscription, start, end, settlement } => {
+                self.with_host(subscription, |host, holder| host.settle(holder, start..end, settlement));
+            }
+            Command::SetPrefetch(id, prefetch) => {
+                self.with_host(id, |host, holder| host.set_prefetch(holder, prefetch));
+            }
+            Command::Pause(id) => self.push(id, Job::Pause),
+            Command::Get(request, id) => self.push(id, Job::Get(responder(request))),
+            Command::Cancel(request, id) => self.push(id, Job::Cancel(responder(request))),
+            Command::Close(request, id) => {
+                self.push(id, Job::Close(request.map(responder)));
+                self.subscriptions.borrow_mut().remove(&id);
+            }
+            Command::Synchronize(request) => responder(request).respond(Reply::Done),
+            Command::Commit { request, part, instance } => {
+                commit(messaging, part, instance, responder(request));
+            }
+        }
+    }
+
+    fn with_host(&self, id: SubscriptionId, apply: impl FnOnce(&Host, HolderId)) {
+        let entry =
+            self.subscriptions.borrow().get(&id).and_then(|(host, holder)| Some((host.upgrade()?, *holder)));
+        if let Some((host, holder)) = entry {
+            apply(&host, holder);
+        }
+    }
+
+    fn push(&self, id: SubscriptionId, job: Job) {
+        self.with_host(id, |host, holder| host.push(holder, job));
+    }
+
+    async fn run(self: Rc<Self>, messaging: Rc<Messaging>, id: u64) {
+        let from = messaging.address();
+        let send_events =
+            self.link.run(&messaging, id, |batch| Request::Consume(consume::Request { from, batch }));
+        if self.link.is_remote {
+            select(pin!(send_events), pin!(self.wait_for_silence(&messaging))).await;
+        } else {
+            send_events.await;
+        }
+        self.end();
+        messaging.hosts.sessions.borrow_mut().remove(&id);
+    }
+
+    async fn wait_for_silence(&self, messaging: &Messaging) {
+        loop {
+            reactor::sleep(SESSION_KEEP_ALIVE_INTERVAL).await;
+            let is_live = messaging.topology().image.is_live(NodeId(self.link.peer.node));
+            if self.last_contact.get().elapsed()
+                > if is_live { SESSION_TIMEOUT } else { SESSION_FENCED_TIMEOUT }
+            {
+                return;
+            }
+        }
+    }
+
+    fn end(&self) {
+        self.link.end();
+        for (host, holder) in self.subscriptions.take().into_values() {
+            if let Some(host) = host.upgrade() {
+                host.push(holder, Job::Disconnect);
+            }
+        }
+    }
+}
+
+fn commit(messaging: &Messaging, part: QueuePart, instance: u64, responder: Responder) {
+    let host = messaging.hosts.running(part).filter(|host| host.instance == instance);
+    let Some(store) = host.and_then(|host| host.store()) else { return };
+    link::spawn("host-commit", async move {
+        if store.commit().await.is_ok() {
+            responder.respond(Reply::Done);
+        }
+    })
+    .detach();
+}
