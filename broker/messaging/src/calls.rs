@@ -18,7 +18,7 @@ use rkyv::util::AlignedVec;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::topology::QueuePart;
-use crate::{Messaging, consume, host, publish, stats, temporary};
+use crate::{Messaging, changes, consume, host, publish, stats, temporary};
 
 /// A shard on any node.
 #[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,6 +34,7 @@ pub(crate) enum Request {
     Host(host::Request),
     Temporary(temporary::Request),
     Stats(stats::Request),
+    Barrier(changes::Request),
 }
 
 #[derive(Archive, Serialize, Deserialize, Debug)]
@@ -43,6 +44,7 @@ pub(crate) enum Response {
     Host(host::Response),
     Temporary(temporary::Response),
     Stats(stats::Response),
+    Barrier,
 }
 
 impl ShardAddress {
@@ -112,6 +114,9 @@ impl Messaging {
                 temporary::serve(self, request).map(Response::Temporary).boxed_local()
             }
             Request::Stats(request) => stats::serve(self, request).map(Response::Stats).boxed_local(),
+            Request::Barrier(request) => {
+                changes::serve(self, request).map(|()| Response::Barrier).boxed_local()
+            }
         }
     }
 }

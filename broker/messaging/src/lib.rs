@@ -10,6 +10,7 @@
 //! | [`auth`] | gateway | authentication, and the permissions of a client |
 //! | [`declare`] | gateway | declares, binds and deletes queues and exchanges |
 //! | [`admin`] | gateway | changes virtual hosts, users, permissions and policies |
+//! | `changes` | gateway | commits the changes of those two modules, and waits until every live node has them |
 //! | [`publish`] | gateway | routes messages, sends them to their hosts in batches, and reports confirms |
 //! | [`consume`] | gateway | consumers, prefetch and acknowledgements, across failovers |
 //! | [`host`] | host | a queue's consumers, and the order in which they are served |
@@ -21,6 +22,7 @@
 pub mod admin;
 pub mod auth;
 pub mod calls;
+mod changes;
 pub mod consume;
 pub mod dead_letter;
 pub mod declare;
@@ -49,6 +51,7 @@ pub struct Messaging {
     pub stats: stats::Registry,
     passwords: auth::PasswordCache,
     topology: RefCell<Option<Rc<Topology>>>,
+    barrier: changes::Barrier,
     publishing: publish::Publishing,
     consuming: consume::Consuming,
     hosts: host::Hosts,
@@ -65,6 +68,7 @@ impl Messaging {
             stats: stats::Registry::default(),
             passwords: auth::PasswordCache::default(),
             topology: RefCell::default(),
+            barrier: changes::Barrier::default(),
             publishing: publish::Publishing::default(),
             consuming: consume::Consuming::default(),
             hosts: host::Hosts::default(),
@@ -74,7 +78,6 @@ impl Messaging {
         context.messaging.register(&messaging);
         auth::start(&messaging);
         consume::start(&messaging);
-        declare::start(&messaging);
         host::start(&messaging);
         stats::start(&messaging);
         messaging

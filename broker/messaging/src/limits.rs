@@ -9,6 +9,17 @@ pub(crate) const VERIFIED_PASSWORDS_MAX: usize = 4096;
 /// The number of names for which a client remembers that it has a permission, for each permission.
 pub(crate) const GRANTED_NAMES_MAX: usize = 64;
 
+// Definitions.
+
+/// How long a change to the definitions is repeated while the cluster has no controller.
+pub(crate) const CHANGE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(15);
+/// The delay before a change, or the call of a barrier, is repeated.
+pub(crate) const CHANGE_RETRY_DELAY: std::time::Duration = std::time::Duration::from_millis(100);
+/// How long a change waits for a node that neither applies it nor is fenced.
+pub(crate) const BARRIER_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
+/// How often a declaration starts over because other clients have created or deleted its queue or exchange.
+pub(crate) const DECLARE_ATTEMPTS_MAX: usize = 16;
+
 // Messages.
 
 /// The size of the largest message body, as in RabbitMQ 4.

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use broker_model::metadata::messaging::arguments::Subject;
 use broker_model::metadata::messaging::queue::{QueueDefinition, QueueStorage};
 use broker_model::metadata::messaging::vhost::{Permission, Permissions};
 use broker_model::metadata::view::{Operation, TopicRef};
@@ -162,16 +163,12 @@ impl Client {
     pub fn find_queue(&self, messaging: &Messaging, name: &str) -> Result<Arc<QueueDefinition>, Exception> {
         let (topology, context, vhost) = (messaging.topology(), &messaging.context, &self.vhost);
         let Some(queue) = topology.queue(vhost, name) else {
-            return Err(ReplyCode::NotFound.because(format!("no queue '{name}' in vhost '{vhost}'")));
+            return Err(Subject::queue(vhost, name).not_found());
         };
         if let QueueStorage::Temporary { node, shard, owner: owner @ Some(_) } = queue.storage
             && (node.0, shard, owner) != (context.config.server.node_id, context.shard.index, self.connection)
         {
-            return Err(ReplyCode::ResourceLocked.because(format!(
-                "cannot obtain exclusive access to locked queue '{name}' in vhost '{vhost}'. It could be \
-                 originally declared on another connection or the exclusive property value does not match that \
-                 of the original declaration."
-            )));
+            return Err(Subject::queue(vhost, name).locked());
         }
         Ok(Arc::clone(queue))
     }

@@ -15,9 +15,6 @@ use crate::command::{Command as _, CommandContext};
 use crate::commands::alter_user::{AlterUser, SaltedPassword, check_user_name};
 use crate::limits::USERS_MAX;
 
-/// The development user has no record, but setup scripts grant it permissions.
-const DEVELOPMENT_USER: &str = "guest";
-
 /// How a user authenticates after a change.
 #[derive(Clone)]
 pub enum PasswordChange {
@@ -101,7 +98,7 @@ pub(super) fn put_permissions(
     user: &str,
     patterns: &[String; 3],
 ) -> Planned {
-    if !exists(image, user) && user != DEVELOPMENT_USER {
+    if !exists(image, user) {
         return Err(not_found(user).into());
     }
     let wanted = Permissions::new(patterns).map_err(precondition_failed)?.to_record(&vhost.name, user);

@@ -55,11 +55,11 @@ pub(super) enum Rule {
 pub(super) const DEAD_LETTER_STRATEGY: Rule =
     Rule::OneOf(&["at-most-once", "at-least-once"], "invalid_dlx_strategy");
 
-const ALL: &[QueueType] = &[QueueType::Classic, QueueType::Quorum, QueueType::Stream];
-const QUEUES: &[QueueType] = &[QueueType::Classic, QueueType::Quorum];
-const CLASSIC: &[QueueType] = &[QueueType::Classic];
-const QUORUM: &[QueueType] = &[QueueType::Quorum];
-const STREAM: &[QueueType] = &[QueueType::Stream];
+pub(super) const ALL: &[QueueType] = &[QueueType::Classic, QueueType::Quorum, QueueType::Stream];
+pub(super) const QUEUES: &[QueueType] = &[QueueType::Classic, QueueType::Quorum];
+pub(super) const CLASSIC: &[QueueType] = &[QueueType::Classic];
+pub(super) const QUORUM: &[QueueType] = &[QueueType::Quorum];
+pub(super) const STREAM: &[QueueType] = &[QueueType::Stream];
 
 /// The arguments that must be equal on redeclaration, with their values and the types that accept them.
 const QUEUE_ARGUMENTS: &[(&str, Rule, &[QueueType])] = &[

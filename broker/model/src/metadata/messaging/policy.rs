@@ -4,48 +4,45 @@ use wire::amqp::{Exception, Table};
 use wire::kafka::Str;
 
 use super::arguments::{
-    ALTERNATE_EXCHANGE, DEAD_LETTER_STRATEGY, Rule, check_name, check_table, precondition_failed, value_text,
+    ALL, ALTERNATE_EXCHANGE, CLASSIC, DEAD_LETTER_STRATEGY, QUEUES, QUORUM, Rule, STREAM, check_name,
+    check_table, precondition_failed, value_text,
 };
 use super::pattern::Pattern;
 use super::queue::QueueType;
 
 const TARGETS: [&str; 6] = ["queues", "classic_queues", "quorum_queues", "streams", "exchanges", "all"];
 
-/// The keys that take effect, with their values.
-const KEYS: &[(&str, Rule)] = &[
-    (ALTERNATE_EXCHANGE, Rule::Name),
-    ("consumer-timeout", Rule::Count),
-    ("dead-letter-exchange", Rule::Name),
-    ("dead-letter-routing-key", Rule::Name),
-    ("dead-letter-strategy", DEAD_LETTER_STRATEGY),
-    ("delivery-limit", Rule::Integer),
-    ("expires", Rule::Expiry),
-    ("max-age", Rule::Age),
-    ("max-length", Rule::Count),
-    ("max-length-bytes", Rule::Count),
-    ("message-ttl", Rule::TimeToLive),
-    ("overflow", Rule::Overflow),
-    ("stream-max-segment-size-bytes", Rule::Count),
-];
-
-/// The keys that are accepted without effect. They tune RabbitMQ's storage and placement, or ask for the replication
-/// that every stored queue has.
-const IGNORED_KEYS: &[&str] = &[
-    "ha-mode",
-    "ha-params",
-    "ha-promote-on-failure",
-    "ha-promote-on-shutdown",
-    "ha-sync-batch-size",
-    "ha-sync-mode",
-    "initial-cluster-size",
-    "max-in-memory-bytes",
-    "max-in-memory-length",
-    "queue-leader-locator",
-    "queue-master-locator",
-    "queue-mode",
-    "queue-version",
-    "stream-filter-size-bytes",
-    "target-group-size",
+/// The keys of a definition, with their values and the queue types that support them. The keys with [`Rule::Any`]
+/// have no effect: they tune RabbitMQ's storage and placement, or ask for the replication that stored queues have.
+const KEYS: &[(&str, Rule, &[QueueType])] = &[
+    (ALTERNATE_EXCHANGE, Rule::Name, ALL),
+    ("consumer-timeout", Rule::Count, ALL),
+    ("dead-letter-exchange", Rule::Name, QUEUES),
+    ("dead-letter-routing-key", Rule::Name, QUEUES),
+    ("dead-letter-strategy", DEAD_LETTER_STRATEGY, QUORUM),
+    ("delivery-limit", Rule::Integer, QUORUM),
+    ("expires", Rule::Expiry, QUEUES),
+    ("max-age", Rule::Age, STREAM),
+    ("max-length", Rule::Count, QUEUES),
+    ("max-length-bytes", Rule::Count, ALL),
+    ("message-ttl", Rule::TimeToLive, QUEUES),
+    ("overflow", Rule::Overflow, QUEUES),
+    ("stream-max-segment-size-bytes", Rule::Count, STREAM),
+    ("ha-mode", Rule::Any, CLASSIC),
+    ("ha-params", Rule::Any, CLASSIC),
+    ("ha-promote-on-failure", Rule::Any, CLASSIC),
+    ("ha-promote-on-shutdown", Rule::Any, CLASSIC),
+    ("ha-sync-batch-size", Rule::Any, CLASSIC),
+    ("ha-sync-mode", Rule::Any, CLASSIC),
+    ("initial-cluster-size", Rule::Any, STREAM),
+    ("max-in-memory-bytes", Rule::Any, QUORUM),
+    ("max-in-memory-length", Rule::Any, QUORUM),
+    ("queue-leader-locator", Rule::Any, ALL),
+    ("queue-master-locator", Rule::Any, CLASSIC),
+    ("queue-mode", Rule::Any, CLASSIC),
+    ("queue-version", Rule::Any, ALL),
+    ("stream-filter-size-bytes", Rule::Any, ALL),
+    ("target-group-size", Rule::Any, QUORUM),
 ];
 
 /// A policy.
@@ -57,7 +54,7 @@ pub struct Policy {
     pub pattern: String,
     /// RabbitMQ's `apply-to`: `all`, `queues`, `exchanges`, `classic_queues`, `quorum_queues` or `streams`.
     pub apply_to: String,
-    /// Of the policies that match, the one with the highest priority applies.
+    /// The matching policy with the highest priority applies.
     pub priority: i64,
     /// The settings, such as `message-ttl`.
     pub definition: Table,
@@ -75,9 +72,13 @@ impl Policy {
             .map_err(|reason| precondition_failed(format!("Validation failed\n\n{reason}\n")))
     }
 
-    /// Returns whether `apply-to` includes queues of this type or, for `None`, exchanges.
+    /// Returns whether the policy can apply to queues of this type or, for `None`, to exchanges. As in RabbitMQ, a
+    /// queue ignores the whole policy if its type does not support one of the keys.
     pub(super) fn applies_to(&self, kind: Option<QueueType>) -> bool {
-        matches!(
+        let is_supported = |(key, _): &(Str, _)| {
+            kind.is_none_or(|kind| KEYS.iter().any(|(name, _, kinds)| key == name && kinds.contains(&kind)))
+        };
+        let is_target = matches!(
             (self.apply_to.as_str(), kind),
             ("all", _)
                 | ("exchanges", None)
@@ -85,7 +86,8 @@ impl Policy {
                 | ("classic_queues", Some(QueueType::Classic))
                 | ("quorum_queues", Some(QueueType::Quorum))
                 | ("streams", Some(QueueType::Stream))
-        )
+        );
+        is_target && self.definition.0.iter().all(is_supported)
     }
 
     fn check_contents(&self) -> Result<(), String> {
@@ -100,12 +102,11 @@ impl Policy {
             .map_err(|reason| format!("pattern should be regular expression but is invalid: {reason}"))?;
         let mut unknown = Vec::new();
         for (key, value) in &self.definition.0 {
-            match KEYS.iter().find(|(name, _)| key == name) {
-                Some((_, rule)) => {
+            match KEYS.iter().find(|(name, ..)| key == name) {
+                Some((_, rule, _)) => {
                     rule.check(value)
                         .map_err(|_| format!("{} is not a valid {key} value", value_text(value)))?;
                 }
-                None if IGNORED_KEYS.contains(&key.as_str()) => {}
                 None => unknown.push(key.as_str()),
             }
         }

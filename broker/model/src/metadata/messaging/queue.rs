@@ -68,7 +68,7 @@ pub struct QueueDefinition {
     pub settings: QueueSettings,
 }
 
-/// What happens to a message that is published to a full queue.
+/// The treatment of a message that is published to a full queue.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Overflow {
     /// The oldest messages are dropped or dead-lettered.

@@ -266,7 +266,7 @@ impl VhostAttributes {
     }
 }
 
-/// What RabbitMQ stores about a user, in addition to the SCRAM credentials that all protocols share.
+/// The attributes of a RabbitMQ user, in addition to the SCRAM credentials that all protocols share.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct UserAttributes {
     /// Tags such as `administrator`, which grant access to the management API.
