@@ -37,6 +37,54 @@ pub(crate) const DELAY_MS_MAX: i64 = u32::MAX as i64;
 
 // Publishing.
 
+/// The largest `expiration` of a message: ten years, as in RabbitMQ.
+pub(crate) const EXPIRATION_MS_MAX: i64 = 315_360_000_000;
+/// The size of a batch, unless it has only one message.
+pub(crate) const BATCH_BYTES_MAX: usize = 1 << 20;
+/// The memory that a copy of a message needs in addition to its contents. It covers the framing of its record.
+pub(crate) const COPY_OVERHEAD_BYTES: usize = 128;
+/// The total size of the copies of one message above which its batches share it until they are sent.
+pub(crate) const EAGER_COPIES_BYTES_MAX: usize = 256 << 10;
+/// The size of the copies of shared messages that one shard has in flight.
+pub(crate) const EXPANDED_BYTES_MAX: usize = 64 << 20;
+/// The size of its unconfirmed messages at which a publisher waits.
+pub(crate) const UNCONFIRMED_BYTES_MAX: usize = 4 << 20;
+/// The number of its unconfirmed messages at which a publisher waits. They include stored messages that follow one
+/// without a result.
+pub(crate) const UNCONFIRMED_MESSAGES_MAX: usize = 64 << 10;
+/// The number of unconfirmed messages for which an idle publisher keeps memory.
+pub(crate) const IDLE_CONFIRM_SLOTS: usize = 1 << 10;
+/// The size of an outbox above which each of its publishers may add only one message at a time.
+pub(crate) const OUTBOX_CONGESTED_BYTES: usize = 8 << 20;
+/// The size of all outboxes of a shard above which each publisher may add only one message at a time.
+pub(crate) const SHARD_CONGESTED_BYTES: usize = 64 << 20;
+/// The size of all outboxes of a shard at which all publishers wait.
+pub(crate) const SHARD_PENDING_BYTES_MAX: usize = 128 << 20;
+/// The size of the batches that one host shard is appending at which further batches must be sent again later.
+pub(crate) const INCOMING_BYTES_MAX: usize = 64 << 20;
+/// How long a batch is retried while its queue is unavailable. Its messages are then nacked.
+pub(crate) const PUBLISH_TIMEOUT: Duration = Duration::from_secs(30);
+/// The delay before the first retry of a batch. It doubles with each further one.
+pub(crate) const PUBLISH_BACKOFF_MIN: Duration = Duration::from_millis(5);
+/// The longest delay between two retries of a batch.
+pub(crate) const PUBLISH_BACKOFF_MAX: Duration = Duration::from_millis(500);
+/// The bytes that a publisher sends between two charges to its `producer_byte_rate` quota.
+pub(crate) const QUOTA_STEP_BYTES: usize = 16 << 10;
+/// The bytes that a publisher sends to one partition of an `x-source` before it moves to the next.
+pub(crate) const STICKY_PARTITION_BYTES: u64 = 16 << 10;
+/// How often a gateway checks whether the disk of a host is still full.
+pub(crate) const DISK_PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// The number of delayed messages of one exchange that are forwarded together.
+pub(crate) const DELAYED_MESSAGES_PER_ROUND: u32 = 1_000;
+/// The number of delayed messages of one exchange that may wait for a retry while later ones are forwarded.
+pub(crate) const DELAYED_FAILURES_MAX: usize = 100_000;
+/// The delay before a delayed message that could not be stored is forwarded again.
+pub(crate) const DELAYED_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The size of the earlier entries of `x-death`. The oldest are dropped beyond it.
+pub(crate) const DEATHS_BYTES_MAX: usize = 32 << 10;
+/// The size of the `CC` keys that are copied to an entry of `x-death`.
+pub(crate) const DEATH_ROUTING_KEYS_BYTES_MAX: usize = 4 << 10;
+
 // Consuming.
 
 /// The unsettled deliveries of one channel, whatever its prefetch limits are.

@@ -36,6 +36,7 @@ use wire::amqp::table::{self, ValueView};
 use wire::amqp::{Table, Value};
 use wire::kafka::Str;
 use wire::kafka::batch_builder::{BatchBuilder, NewRecord};
+use wire::kafka::partitioner::partition_of;
 use wire::kafka::record_view::RecordView;
 use wire::kafka::reserved_headers::{self, ReservedHeaders};
 
@@ -115,6 +116,13 @@ impl Message {
             other => other.as_integer()?,
         };
         (1..=DELAY_MS_MAX).contains(&delay_ms).then_some(delay_ms)
+    }
+
+    /// Returns the partition that a Kafka producer would choose for the message's record, if that has a key.
+    pub(crate) fn partition_of_group(&self, partitions: usize) -> Option<usize> {
+        let mut numbers = Numbers::default();
+        let key = numbers.text_of(&self.properties().header(GROUP_HEADER)?)?;
+        Some(partition_of(numbers.get(&key), partitions))
     }
 
     /// Appends the message to a batch for `queue`.

@@ -1,96 +1,213 @@
 //! Routes messages, sends them to the hosts of their queues in batches, and reports when they are stored.
+//!
+//! | module | purpose |
+//! |---|---|
+//! | `validation` | checks the properties of a message from a client |
+//! | `routing` | follows bindings from an exchange to queues |
+//! | `sender` | copies a message to its destinations, and applies backpressure |
+//! | `batch`, `outbox` | gather the messages of all channels for one queue, and send them exactly once |
+//! | `confirms` | turns the results of batches into confirms in channel order |
+//! | `receiver` | appends batches on the host, and reports full disks |
+//! | `forwarder`, `delayed` | publish dead letters and delayed messages, which have no client |
 
-use std::rc::Rc;
+mod batch;
+mod confirms;
+mod delayed;
+pub(crate) mod forwarder;
+mod outbox;
+mod receiver;
+pub(crate) mod routing;
+mod sender;
+mod validation;
 
-use wire::amqp::Exception;
-use wire::kafka::Str;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
+use std::rc::{Rc, Weak};
 
-use crate::auth::Client;
-use crate::store::Store;
-use crate::topology::QueuePart;
-use crate::{Message, Messaging};
+use broker_model::metadata::client_quotas::{EffectiveQuota, Quota};
+use broker_model::metadata::messaging::vhost::Permission;
+use broker_model::metadata::view::Operation;
+use broker_server::throttle;
+use reactor::Instant;
+use reactor::sync::{Notify, Semaphore};
+use wire::amqp::{Exception, ReplyCode};
+
+pub use self::confirms::ConfirmSink;
+use self::confirms::{Confirms, Origin};
+pub(crate) use self::delayed::forward_delayed;
+use self::outbox::Outboxes;
+pub use self::receiver::blocked_reason;
+pub(crate) use self::receiver::{Request, Response, serve};
+use self::routing::Router;
+pub use self::sender::Routes;
+use self::sender::{Destinations, Sender};
+use crate::auth::{Client, Resource};
+use crate::calls::ShardAddress;
+use crate::limits::{EXPANDED_BYTES_MAX, QUOTA_STEP_BYTES};
+use crate::{Message, Messaging, Topology};
 
 /// The publishing state of one shard.
-#[derive(Default)]
-pub(crate) struct Publishing {}
-
-/// Receives the results of a [`Publisher`]. Its methods must not call the publisher.
-pub trait ConfirmSink {
-    /// Reports the result of all messages up to the one with the number `last` that were not reported before.
-    /// Messages are numbered from 1, in the order of [`Publisher::send`].
-    fn confirm(&self, last: u64, is_stored: bool);
+pub(crate) struct Publishing {
+    outboxes: Outboxes,
+    /// The memory that the batches of all outboxes are charged for.
+    pending_bytes: Cell<usize>,
+    /// Notified when `pending_bytes` falls below its hard limit.
+    drained: Notify,
+    /// Limits the copies of shared messages that exist at a time, in bytes.
+    expansion: Semaphore,
+    /// The size of the batches that this shard is appending as a host.
+    incoming_bytes: Cell<usize>,
+    /// The hosts that have rejected a batch because their disk is full, and have not recovered since.
+    full_hosts: RefCell<BTreeSet<ShardAddress>>,
 }
 
-/// The destinations of one message.
-#[derive(Debug, Clone, Default)]
-pub struct Routes {}
-
-impl Routes {
-    /// Returns whether the message is unroutable, so that a mandatory one is returned.
-    pub fn is_empty(&self) -> bool {
-        todo!()
+impl Default for Publishing {
+    fn default() -> Self {
+        Self {
+            outboxes: Outboxes::default(),
+            pending_bytes: Cell::new(0),
+            drained: Notify::new(),
+            expansion: Semaphore::new(EXPANDED_BYTES_MAX as u64),
+            incoming_bytes: Cell::new(0),
+            full_hosts: RefCell::default(),
+        }
     }
 }
 
 /// Publishes the messages of one channel. Each queue receives them in order. Messages that were sent are still
 /// stored after the publisher is dropped.
-pub struct Publisher {}
+pub struct Publisher {
+    sender: Sender,
+    client: Rc<Client>,
+    last_route: RefCell<LastRoute>,
+    /// Whether a `producer_byte_rate` quota applied when a message was last routed.
+    has_quota: Cell<bool>,
+    uncharged_bytes: Cell<usize>,
+    throttled_until: Cell<Option<Instant>>,
+}
+
+/// The latest routes that depended on nothing but the exchange, the routing key and the topology.
+#[derive(Default)]
+struct LastRoute {
+    /// The reference is weak, so that an idle channel does not keep an old image alive.
+    topology: Weak<Topology>,
+    exchange: Vec<u8>,
+    routing_key: Vec<u8>,
+    routes: Routes,
+}
 
 impl Publisher {
     /// Creates a publisher.
-    pub fn new(_messaging: &Rc<Messaging>, _client: &Rc<Client>, _sink: Rc<dyn ConfirmSink>) -> Self {
-        todo!()
+    pub fn new(messaging: &Rc<Messaging>, client: &Rc<Client>, sink: Rc<dyn ConfirmSink>) -> Self {
+        Self {
+            sender: Sender::new(messaging, client.user.key, Confirms::new(Origin::Client, sink)),
+            client: Rc::clone(client),
+            last_route: RefCell::default(),
+            has_quota: Cell::new(false),
+            uncharged_bytes: Cell::new(0),
+            throttled_until: Cell::new(None),
+        }
     }
 
     /// Authorizes, validates (`user_id`, `expiration`, `CC`, `BCC`) and routes a message, and removes its `BCC`.
-    pub fn route(&self, _message: &mut Message) -> Result<Routes, Exception> {
-        todo!()
+    pub fn route(&self, message: &mut Message) -> Result<Routes, Exception> {
+        let topology = self.sender.messaging.topology();
+        let has_extra_keys = validation::check(&topology, &self.client.user, &message.properties())?;
+        let mut last = self.last_route.borrow_mut();
+        if !has_extra_keys
+            && std::ptr::eq(last.topology.as_ptr(), Rc::as_ptr(&topology))
+            && last.exchange == message.exchange
+            && last.routing_key == message.routing_key
+        {
+            return Ok(last.routes.clone());
+        }
+        self.has_quota.set(self.quota().is_some());
+        let (routes, depends_on_headers) = self.find_routes(&topology, message)?;
+        if !has_extra_keys && !depends_on_headers {
+            last.topology = Rc::downgrade(&topology);
+            message.exchange[..].clone_into(&mut last.exchange);
+            message.routing_key[..].clone_into(&mut last.routing_key);
+            last.routes = routes.clone();
+        }
+        Ok(routes)
     }
 
-    /// Copies a message into the pending batch of each destination. An unroutable message counts as stored.
-    pub fn send(&self, _routes: &Routes, _message: &Message) {
-        todo!()
+    /// Copies a message into the pending batch of each destination. An unroutable message counts as stored, and may
+    /// be confirmed during this call.
+    pub fn send(&self, routes: &Routes, message: &Message) {
+        if self.has_quota.get() {
+            self.uncharged_bytes.update(|bytes| bytes + message.bytes());
+        }
+        self.sender.send(routes, message);
     }
 
     /// Returns whether the caller may send another message. If not, it must first wait for [`Self::ready`].
     pub fn is_ready(&self) -> bool {
-        todo!()
+        self.sender.is_ready()
+            && self.uncharged_bytes.get() < QUOTA_STEP_BYTES
+            && self.throttled_until.get().is_none()
     }
 
-    /// Waits until the unconfirmed messages fit into their memory limits, and the client's quota allows more.
+    /// Waits until the unconfirmed messages fit into their memory limits, and the client's quota allows more. This is
+    /// cancel safe.
     pub async fn ready(&self) {
-        todo!()
+        let bytes = self.uncharged_bytes.get();
+        if bytes >= QUOTA_STEP_BYTES {
+            self.uncharged_bytes.set(0);
+            if let Some(limit) = self.quota() {
+                let context = &self.sender.messaging.context;
+                let delay = throttle::charge_to(context, Quota::ProducerByteRate, &limit, bytes).await;
+                self.throttled_until.set((!delay.is_zero()).then(|| reactor::now() + delay));
+            }
+        }
+        if let Some(deadline) = self.throttled_until.get() {
+            reactor::sleep_until(deadline).await;
+            self.throttled_until.set(None);
+        }
+        self.sender.ready().await;
     }
 
     /// Waits until every message sent so far has a result.
     pub async fn flush(&self) {
-        todo!()
+        self.sender.confirms.flush().await;
     }
-}
 
-/// Returns why publishing is blocked on this node, such as a full disk, for `connection.blocked`.
-pub fn blocked_reason(_messaging: &Messaging) -> Option<Str> {
-    todo!()
-}
+    fn quota(&self) -> Option<EffectiveQuota<'_>> {
+        let shard = &self.sender.messaging.context.shard;
+        shard.client_quota(&self.client.user.session, "", Quota::ProducerByteRate)
+    }
 
-/// Routes the due messages in the delay queue of an `x-delayed-message` exchange. The queue's host runs this until it
-/// closes.
-pub(crate) async fn forward_delayed(_messaging: Rc<Messaging>, _part: QueuePart, _store: Rc<dyn Store>) {
-    todo!()
-}
+    /// Returns the routes of a message, and whether a message with other headers could have other routes.
+    fn find_routes(&self, topology: &Topology, message: &mut Message) -> Result<(Routes, bool), Exception> {
+        let (messaging, client, name) = (&self.sender.messaging, &self.client, message.exchange());
+        let resource_name = if name.is_empty() { "amq.default" } else { &name };
+        client.authorize(messaging, Permission::Write, Resource::Exchange, resource_name)?;
+        let describe = || format!("exchange '{name}' in vhost '{}'", client.vhost);
+        let (vhost, exchange) = topology
+            .vhost(&client.vhost)
+            .and_then(|vhost| Some((vhost, vhost.exchanges.get(&name)?)))
+            .ok_or_else(|| ReplyCode::NotFound.because(format!("no {}", describe())))?;
+        if exchange.is_internal {
+            return Err(
+                ReplyCode::AccessRefused.because(format!("cannot publish to internal {}", describe()))
+            );
+        }
 
-/// The requests that this module serves.
-#[derive(rkyv::Archive, rkyv::Serialize, rkyv::Deserialize, Debug)]
-pub(crate) enum Request {
-    Placeholder,
-}
-
-/// The response to a [`Request`].
-#[derive(rkyv::Archive, rkyv::Serialize, rkyv::Deserialize, Debug)]
-pub(crate) enum Response {
-    Placeholder,
-}
-
-pub(crate) async fn serve(_messaging: Rc<Messaging>, _request: Request) -> Response {
-    todo!()
+        let found = Router::new(topology, vhost, message).route(exchange);
+        for queue in found.queues.values() {
+            client.authorize_source(messaging, queue, Operation::Write)?;
+        }
+        let mut is_routable = found.has_reply_address || !found.queues.is_empty();
+        if found.queues.values().any(|queue| queue.is_delay_queue) {
+            let eventual = Router::new(topology, vhost, message).without_delay().route(exchange);
+            is_routable = eventual.has_reply_address || !eventual.queues.is_empty();
+            for queue in eventual.queues.values().filter(|queue| !found.queues.contains_key(&queue.id)) {
+                client.authorize_source(messaging, queue, Operation::Write)?;
+                forwarder::authorize(topology, queue)?;
+            }
+        }
+        let counters = Some(messaging.stats.exchange(&client.vhost, &exchange.name));
+        let destinations = Destinations::new(messaging, topology, vhost, &found, message);
+        Ok((Destinations { is_routable, counters, ..destinations }.into(), found.depends_on_headers))
+    }
 }

@@ -1,0 +1,186 @@
+//! The messages that an outbox sends in one call, and the senders that wait for them.
+
+use std::ops::Range;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use broker_model::metadata::messaging::queue::QueueDefinition;
+use bytes::Bytes;
+use reactor::Instant;
+use reactor::resource::ClientKey;
+use smallvec::SmallVec;
+use wire::kafka::batch_builder::{BatchBuilder, Producer};
+use wire::kafka::compression::Codec;
+use wire::kafka::record_batch::{self, Batch, BatchHeader, HEADER_LEN};
+use wire::kafka::record_view::{RecordView, RecordViews};
+
+use super::confirms::{Confirms, Outcome};
+use crate::Message;
+use crate::limits::{COPIED_HEADERS_BYTES_MAX, COPY_OVERHEAD_BYTES};
+
+/// A message for many queues. It is copied into each batch only when that batch is sent.
+pub(super) struct SharedMessage {
+    message: Message,
+    timestamp_ms: i64,
+}
+
+/// One copy of a message, on its way into a batch.
+pub(super) struct Entry<'a> {
+    pub(super) message: &'a Message,
+    /// The shared form of `message`, if the batch should refer to it instead of copying it.
+    pub(super) shared: Option<&'a Rc<SharedMessage>>,
+    pub(super) queue: &'a Arc<QueueDefinition>,
+    pub(super) timestamp_ms: i64,
+    pub(super) client: ClientKey,
+    pub(super) confirms: &'a Rc<Confirms>,
+    /// The number of the message in `confirms`.
+    pub(super) number: u64,
+    pub(super) charged_bytes: usize,
+}
+
+/// A batch that has not been sent yet.
+pub(super) struct PendingBatch {
+    pub(super) records: Records,
+    pub(super) claims: Claims,
+    /// The client of the first message, to which the host charges the append.
+    pub(super) client: ClientKey,
+    pub(super) created: Instant,
+}
+
+/// The contents of a batch.
+pub(super) struct Records {
+    queue: Arc<QueueDefinition>,
+    builder: BatchBuilder,
+    /// The messages that follow the records in `builder`.
+    shared: Vec<Rc<SharedMessage>>,
+    /// An upper bound on the size of their records.
+    shared_bytes: usize,
+}
+
+/// The senders of the messages in a batch, in the order of the records.
+#[derive(Default)]
+pub(super) struct Claims(SmallVec<[Claim; 1]>);
+
+/// Consecutive messages of one sender.
+struct Claim {
+    confirms: Rc<Confirms>,
+    numbers: Range<u64>,
+    charged_bytes: usize,
+}
+
+impl SharedMessage {
+    pub(super) fn new(message: &Message, timestamp_ms: i64) -> Rc<Self> {
+        Rc::new(Self { message: message.detached(), timestamp_ms })
+    }
+}
+
+impl PendingBatch {
+    /// Creates an empty batch for `first`, with room for at least `expected_bytes`.
+    pub(super) fn new(first: &Entry<'_>, expected_bytes: usize) -> Self {
+        let first_bytes =
+            HEADER_LEN + COPY_OVERHEAD_BYTES + first.message.bytes() + first.message.properties.len();
+        let capacity = if first.shared.is_some() { 0 } else { first_bytes.max(expected_bytes) };
+        let builder = BatchBuilder::new_in(Vec::with_capacity(capacity), Codec::None);
+        let records =
+            Records { queue: Arc::clone(first.queue), builder, shared: Vec::new(), shared_bytes: 0 };
+        Self { records, claims: Claims::default(), client: first.client, created: reactor::now() }
+    }
+
+    /// Returns whether the batch is certain to stay within `bytes_max` with another message.
+    pub(super) fn has_room(&self, message: &Message, bytes_max: usize) -> bool {
+        self.records.builder.size() + self.records.shared_bytes + record_bytes_max(message) <= bytes_max
+    }
+
+    pub(super) fn push(&mut self, entry: &Entry<'_>) {
+        let records = &mut self.records;
+        if entry.shared.is_none() && records.shared.is_empty() {
+            entry.message.push_to(&mut records.builder, entry.queue, entry.timestamp_ms);
+        } else {
+            let shared = entry.shared.cloned();
+            records
+                .shared
+                .push(shared.unwrap_or_else(|| SharedMessage::new(entry.message, entry.timestamp_ms)));
+            records.shared_bytes += record_bytes_max(entry.message);
+        }
+        entry.confirms.charge(entry.charged_bytes);
+        match self.claims.0.last_mut() {
+            Some(last) if Rc::ptr_eq(&last.confirms, entry.confirms) && last.numbers.end == entry.number => {
+                last.numbers.end += 1;
+                last.charged_bytes += entry.charged_bytes;
+            }
+            _ => self.claims.0.push(Claim {
+                confirms: Rc::clone(entry.confirms),
+                numbers: entry.number..entry.number + 1,
+                charged_bytes: entry.charged_bytes,
+            }),
+        }
+    }
+}
+
+impl Records {
+    /// Returns the memory that [`Self::build`] needs for shared messages.
+    pub(super) fn expansion_bytes(&self) -> usize {
+        self.shared.iter().map(|shared| COPY_OVERHEAD_BYTES + shared.message.bytes()).sum()
+    }
+
+    pub(super) fn build(mut self, producer: Producer) -> Option<Batch> {
+        for shared in &self.shared {
+            shared.message.push_to(&mut self.builder, &self.queue, shared.timestamp_ms);
+        }
+        record_batch::single_batch(&self.builder.producer(producer).build().ok()?).ok()
+    }
+}
+
+impl Claims {
+    pub(super) fn charged_bytes(&self) -> usize {
+        self.0.iter().map(|claim| claim.charged_bytes).sum()
+    }
+
+    /// Reports that the first `stored` messages are stored, and that the others have the outcome `rest`.
+    pub(super) fn resolve(self, stored: u32, rest: Outcome) {
+        let mut stored = u64::from(stored);
+        for Claim { confirms, numbers, .. } in &self.0 {
+            let middle = numbers.end.min(numbers.start + stored);
+            stored -= middle - numbers.start;
+            confirms.resolve(numbers.start..middle, Outcome::Stored);
+            confirms.resolve(middle..numbers.end, rest);
+        }
+        // Releasing afterwards lets one confirm cover several claims.
+        for claim in self.0 {
+            claim.confirms.release(claim.charged_bytes);
+        }
+    }
+}
+
+/// Returns the records of a batch that [`Records::build`] has built.
+pub(super) fn records_of(batch: &Batch) -> impl Iterator<Item = RecordView<'_>> {
+    RecordViews::new(&batch.header, &batch.bytes[HEADER_LEN..]).flatten()
+}
+
+/// Returns a batch with the first `count` records of `batch`, and other producer fields.
+pub(super) fn prefix_of(batch: &Batch, count: u32, producer: Producer) -> Batch {
+    let mut header = BatchHeader {
+        size: HEADER_LEN,
+        record_count: count as i32,
+        last_offset_delta: count as i32 - 1,
+        max_timestamp: batch.header.base_timestamp,
+        producer_id: producer.id,
+        producer_epoch: producer.epoch,
+        base_sequence: producer.base_sequence,
+        ..batch.header
+    };
+    for record in records_of(batch).take(count as usize) {
+        header.size += record.encoded.len();
+        header.max_timestamp = header.max_timestamp.max(record.timestamp);
+    }
+    let mut bytes = [&header.to_bytes(), &batch.bytes[HEADER_LEN..header.size]].concat();
+    record_batch::set_crc(&mut bytes);
+    Batch { header, bytes: Bytes::from(bytes) }
+}
+
+/// Returns an upper bound on the size of a message's record, whose key and headers repeat parts of its properties.
+fn record_bytes_max(message: &Message) -> usize {
+    let has_headers = message.properties().headers.is_some_and(|headers| !headers.is_empty());
+    let copies_bytes = if has_headers { COPIED_HEADERS_BYTES_MAX + 1024 } else { 0 };
+    COPY_OVERHEAD_BYTES + message.bytes() + message.properties.len() + copies_bytes
+}

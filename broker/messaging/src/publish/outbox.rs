@@ -1,0 +1,315 @@
+//! Sends the messages of all channels of a shard to one queue, one batch at a time.
+//!
+//! The first message starts a task, which runs as soon as its sender yields, and ends when the outbox is empty. While a
+//! batch is in flight, the next one gathers.
+//!
+//! Each outbox is an idempotent producer. A batch is repeated unchanged until it has a result, so its host stores it
+//! once, even across failovers. Every failure starts a new epoch: no sequence number is reused for other records, and
+//! a late copy of the failed batch cannot follow its successor.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, VecDeque};
+use std::rc::Rc;
+
+use broker_coordinator::producer_ids;
+use broker_model::metadata::messaging::queue::{Overflow, QueueStorage};
+use reactor::resource::ClientKey;
+use reactor::{Instant, Priority};
+use tracing::warn;
+use wire::kafka::batch_builder::Producer;
+use wire::kafka::record_batch::Batch;
+use wire::kafka::{ErrorCode, Uuid};
+
+use super::batch::{self, Entry, PendingBatch, Records};
+use super::confirms::Outcome;
+use super::receiver;
+use crate::dead_letter;
+use crate::limits::{
+    EXPANDED_BYTES_MAX, PUBLISH_BACKOFF_MAX, PUBLISH_BACKOFF_MIN, PUBLISH_TIMEOUT, SHARD_PENDING_BYTES_MAX,
+};
+use crate::store::StoreError;
+use crate::topology::QueuePart;
+use crate::{Message, Messaging, Topology};
+
+/// The outboxes of one shard. An idle one has no task and no buffer. It stays for as long as its target exists, so that
+/// the target needs to remember only one producer for this shard.
+#[derive(Default)]
+pub(super) struct Outboxes {
+    by_target: RefCell<BTreeMap<Target, Rc<Outbox>>>,
+    /// The number of outboxes at which the obsolete ones are next removed.
+    sweep_at: Cell<usize>,
+}
+
+/// The place to which an outbox appends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Target {
+    /// The queue with this ID.
+    Queue(Uuid),
+    /// A partition of the topic with this ID, on behalf of all queues that name it in `x-source`.
+    Source(Uuid, i32),
+}
+
+/// The batches for one target.
+pub(super) struct Outbox {
+    target: Target,
+    waiting: RefCell<VecDeque<PendingBatch>>,
+    /// The memory that the waiting batches and the one in flight are charged for. The task runs while it is not 0.
+    pending_bytes: Cell<usize>,
+    /// The size of the batch in flight, which predicts the size of the next.
+    in_flight_bytes: Cell<usize>,
+    /// The producer fields for the next batch. `None` if it needs a new producer ID.
+    producer: Cell<Option<Producer>>,
+    /// When the target last stored or rejected a batch.
+    last_response: Cell<Instant>,
+}
+
+/// The messages at the end of a batch that were not stored.
+struct Failure {
+    /// The number of messages that precede them.
+    stored: u32,
+    outcome: Outcome,
+}
+
+impl Outbox {
+    /// Returns the outbox for a target, and creates it if necessary.
+    pub(super) fn of(messaging: &Messaging, target: Target) -> Rc<Self> {
+        let Outboxes { by_target, sweep_at } = &messaging.publishing.outboxes;
+        let mut by_target = by_target.borrow_mut();
+        if by_target.len() > sweep_at.get() {
+            let topology = messaging.topology();
+            by_target
+                .retain(|target, outbox| Rc::strong_count(outbox) > 1 || target.part(&topology).is_some());
+            sweep_at.set(2 * by_target.len());
+        }
+        Rc::clone(by_target.entry(target).or_insert_with(|| {
+            Rc::new(Self {
+                target,
+                waiting: RefCell::default(),
+                pending_bytes: Cell::new(0),
+                in_flight_bytes: Cell::new(0),
+                producer: Cell::new(None),
+                last_response: Cell::new(reactor::now()),
+            })
+        }))
+    }
+
+    /// Adds a message, and returns the memory that the outbox is now charged for.
+    pub(super) fn push(
+        self: &Rc<Self>,
+        messaging: &Rc<Messaging>,
+        entry: &Entry<'_>,
+        batch_bytes_max: usize,
+    ) -> usize {
+        let mut waiting = self.waiting.borrow_mut();
+        if let Some(last) = waiting.back_mut().filter(|last| last.has_room(entry.message, batch_bytes_max)) {
+            last.push(entry);
+        } else {
+            let mut batch = PendingBatch::new(entry, self.in_flight_bytes.take().min(batch_bytes_max));
+            batch.push(entry);
+            waiting.push_back(batch);
+        }
+        if self.pending_bytes.get() == 0 {
+            reactor::spawn(Priority::Latency, "amqp-outbox", Rc::clone(self).run(Rc::clone(messaging)))
+                .detach();
+        }
+        messaging.publishing.pending_bytes.update(|bytes| bytes + entry.charged_bytes);
+        self.pending_bytes.update(|bytes| bytes + entry.charged_bytes);
+        self.pending_bytes.get()
+    }
+
+    async fn run(self: Rc<Self>, messaging: Rc<Messaging>) {
+        let next = || self.waiting.borrow_mut().pop_front();
+        while let Some(PendingBatch { records, claims, client, created }) = next() {
+            // A batch that waits behind others does not time out while the target makes progress.
+            let deadline = created.max(self.last_response.get()) + PUBLISH_TIMEOUT;
+            let result = self.deliver(&messaging, records, client, deadline).await;
+            self.in_flight_bytes.set(0);
+
+            let (publishing, bytes) = (&messaging.publishing, claims.charged_bytes());
+            if publishing.pending_bytes.replace(publishing.pending_bytes.get() - bytes)
+                >= SHARD_PENDING_BYTES_MAX
+            {
+                publishing.drained.notify_all();
+            }
+            self.pending_bytes.update(|pending| pending - bytes);
+            match result {
+                Ok(()) => claims.resolve(0, Outcome::Stored),
+                Err(Failure { stored, outcome }) => claims.resolve(stored, outcome),
+            }
+            if self.pending_bytes.get() == 0 {
+                break;
+            }
+            reactor::yield_if_needed().await;
+        }
+        self.waiting.take();
+    }
+
+    /// Sends a batch, and then as much of it as a full queue accepts.
+    async fn deliver(
+        &self,
+        messaging: &Rc<Messaging>,
+        records: Records,
+        client: ClientKey,
+        mut deadline: Instant,
+    ) -> Result<(), Failure> {
+        let failed = |outcome| Failure { stored: 0, outcome };
+        let _permit = match records.expansion_bytes().min(EXPANDED_BYTES_MAX) {
+            0 => None,
+            bytes => {
+                let started = reactor::now();
+                let permit = messaging.publishing.expansion.acquire(bytes as u64).await;
+                deadline = deadline + started.elapsed();
+                reactor::yield_if_needed().await;
+                Some(permit)
+            }
+        };
+        let producer = || self.producer(messaging).ok_or(failed(Outcome::Failed));
+        let whole = records.build(producer()?).ok_or(failed(Outcome::Failed))?;
+        self.in_flight_bytes.set(whole.bytes.len());
+        let (mut batch, mut may_be_stored) = (whole.clone(), false);
+        let mut count = whole.header.record_count as u32;
+        while count > 0 {
+            let Err(error) = self.append(messaging, &batch, client, deadline, &mut may_be_stored).await
+            else {
+                break;
+            };
+            count = match error {
+                StoreError::Deleted => return Ok(()),
+                // An earlier attempt may still arrive, so sending a part of it again could duplicate messages.
+                StoreError::Full { .. } if may_be_stored => return Err(failed(Outcome::Failed)),
+                StoreError::Full { accepts } => accepts.min(count - 1),
+                StoreError::Failed(code) if is_producer_error(code) && batch.header.base_sequence > 0 => {
+                    count
+                }
+                error => return Err(failed(self.give_up(messaging, error))),
+            };
+            if count > 0 {
+                batch = batch::prefix_of(&whole, count, producer()?);
+            }
+        }
+        if count == whole.header.record_count as u32 {
+            return Ok(());
+        }
+        Err(Failure { stored: count, outcome: self.reject(messaging, &whole, count) })
+    }
+
+    /// Repeats a batch until it has a result or the deadline has passed, and advances the producer accordingly. Sets
+    /// `may_be_stored` if the result of an attempt is unknown.
+    async fn append(
+        &self,
+        messaging: &Rc<Messaging>,
+        batch: &Batch,
+        client: ClientKey,
+        deadline: Instant,
+        may_be_stored: &mut bool,
+    ) -> Result<(), StoreError> {
+        let (mut result, mut backoff) = (Err(StoreError::Unavailable), PUBLISH_BACKOFF_MIN);
+        while let remaining = deadline.since(reactor::now())
+            && !remaining.is_zero()
+        {
+            let attempt = reactor::timeout(remaining, self.attempt(messaging, batch, client));
+            result = attempt.await.unwrap_or(Err(StoreError::Unavailable));
+            if result != Err(StoreError::Unavailable) {
+                self.last_response.set(reactor::now());
+                break;
+            }
+            *may_be_stored = true;
+            let _ = reactor::timeout(backoff, messaging.topology_changed()).await;
+            backoff = PUBLISH_BACKOFF_MAX.min(2 * backoff);
+        }
+        self.producer.set(self.producer.get().and_then(|producer| match result {
+            Ok(()) => Some(Producer {
+                base_sequence: batch.header.last_sequence().wrapping_add(1).max(0),
+                ..producer
+            }),
+            Err(StoreError::Failed(code)) if code == ErrorCode::InvalidProducerEpoch.code() => None,
+            Err(_) => Some(Producer { epoch: producer.epoch.checked_add(1)?, base_sequence: 0, ..producer }),
+        }));
+        result
+    }
+
+    async fn attempt(
+        &self,
+        messaging: &Rc<Messaging>,
+        batch: &Batch,
+        client: ClientKey,
+    ) -> Result<(), StoreError> {
+        let part = self.target.part(&messaging.topology()).ok_or(StoreError::Deleted)?;
+        if let Target::Source(topic, _) = self.target
+            && let Some(topic) = messaging.topology().image.topic_by_id(&topic)
+            && batch.bytes.len() > topic.config.max_message_bytes as usize
+        {
+            return Err(StoreError::Failed(ErrorCode::MessageTooLarge.code()));
+        }
+        match receiver::append_on_host(messaging, part, batch.bytes.clone(), client).await {
+            // This shard's topology decides. The host may not know a new temporary queue yet, and other queues may
+            // still read a source topic.
+            Err(StoreError::Deleted) => Err(StoreError::Unavailable),
+            result => result,
+        }
+    }
+
+    fn producer(&self, messaging: &Messaging) -> Option<Producer> {
+        if self.producer.get().is_none() {
+            let id = producer_ids::generate(&messaging.context.shard).ok()?;
+            self.producer.set(Some(Producer { id, epoch: 0, base_sequence: 0 }));
+        }
+        self.producer.get()
+    }
+
+    /// Handles the messages that did not fit into a full queue: all but the first `stored` of the batch.
+    fn reject(&self, messaging: &Rc<Messaging>, batch: &Batch, stored: u32) -> Outcome {
+        let topology = messaging.topology();
+        let queue = self.target.part(&topology).and_then(|part| topology.queue_by_id(&Uuid(part.queue)));
+        let Some(queue) = queue.filter(|queue| queue.settings.overflow == Overflow::RejectPublishDlx) else {
+            return Outcome::Rejected;
+        };
+        let records = batch::records_of(batch).skip(stored as usize);
+        dead_letter::send_overflow(
+            messaging,
+            queue,
+            records.map(|record| Message::from_record(&record, &batch.bytes, queue)),
+        );
+        Outcome::DeadLettered
+    }
+
+    /// Logs the error that has ended a batch, because a publisher without confirms does not learn of it.
+    fn give_up(&self, messaging: &Messaging, cause: StoreError) -> Outcome {
+        let topology = messaging.topology();
+        if let Some(queue) =
+            self.target.part(&topology).and_then(|part| topology.queue_by_id(&Uuid(part.queue)))
+            && messaging.context.shard.log_limiter.allows()
+        {
+            let (vhost, queue) = (&queue.vhost, &queue.name);
+            warn!(?vhost, ?queue, %cause, "failed to store published messages");
+        }
+        if matches!(cause, StoreError::Failed(_)) { Outcome::Rejected } else { Outcome::Failed }
+    }
+}
+
+impl Target {
+    /// Returns a queue part through which the target can be reached, or `None` if it has been deleted.
+    fn part(self, topology: &Topology) -> Option<QueuePart> {
+        let (queue, partition) = match self {
+            Self::Queue(id) => (topology.queue_by_id(&id)?, 0),
+            Self::Source(topic, partition) => {
+                topology.image.topic_by_id(&topic)?;
+                let mut queues = topology.image.messaging().queues_of_topic(&topic);
+                (queues.find(|queue| queue.storage == QueueStorage::Source(topic))?, partition)
+            }
+        };
+        Some(QueuePart { queue: queue.id.0, partition })
+    }
+}
+
+/// Returns whether the target has lost track of the producer, and has therefore not stored the batch.
+fn is_producer_error(code: i16) -> bool {
+    matches!(
+        ErrorCode::from_code(code),
+        Some(
+            ErrorCode::OutOfOrderSequenceNumber
+                | ErrorCode::UnknownProducerId
+                | ErrorCode::InvalidProducerEpoch
+        )
+    )
+}

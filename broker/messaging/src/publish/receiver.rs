@@ -1,0 +1,112 @@
+//! The calls from an outbox to the host of its queue, and the state of the hosts' disks.
+#![allow(missing_docs, reason = "the rkyv derives generate undocumented types")]
+
+use std::cell::Cell;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use reactor::Priority;
+use reactor::resource::ClientKey;
+use rkyv::{Archive, Deserialize, Serialize};
+use wire::kafka::Str;
+
+use crate::calls::{self, ShardAddress};
+use crate::limits::{DISK_PROBE_INTERVAL, INCOMING_BYTES_MAX};
+use crate::store::StoreError;
+use crate::topology::QueuePart;
+use crate::{Messaging, host};
+
+/// The requests that this module serves.
+#[derive(Archive, Serialize, Deserialize, Debug)]
+pub(crate) enum Request {
+    /// Appends a batch. `client` holds the bits of a [`ClientKey`].
+    Append { part: QueuePart, batch: Bytes, client: u32 },
+    /// Fails with [`StoreError::DiskFull`] if the shard's disk is full.
+    CheckDisk,
+}
+
+/// The response to a [`Request`].
+#[derive(Archive, Serialize, Deserialize, Debug)]
+pub(crate) struct Response(Result<(), StoreError>);
+
+/// Counts the bytes of a batch until it is dropped.
+struct Charge<'a> {
+    total: &'a Cell<usize>,
+    bytes: usize,
+}
+
+/// Returns why publishing is blocked on this node, such as a full disk, for `connection.blocked`.
+pub fn blocked_reason(messaging: &Messaging) -> Option<Str> {
+    let is_full =
+        messaging.context.shard.store.is_full() || !messaging.publishing.full_hosts.borrow().is_empty();
+    is_full.then(|| Str::from_static("low on disk"))
+}
+
+pub(crate) async fn serve(messaging: Rc<Messaging>, request: Request) -> Response {
+    Response(match request {
+        Request::Append { part, batch, client } => {
+            append(&messaging, part, batch, ClientKey::from_bits(client)).await
+        }
+        Request::CheckDisk if messaging.context.shard.store.is_full() => Err(StoreError::DiskFull),
+        Request::CheckDisk => Ok(()),
+    })
+}
+
+/// Makes one attempt to append a batch on the current host of a part.
+pub(super) async fn append_on_host(
+    messaging: &Rc<Messaging>,
+    part: QueuePart,
+    batch: Bytes,
+    client: ClientKey,
+) -> Result<(), StoreError> {
+    let request = Request::Append { part, batch, client: client.to_bits() };
+    let result = result_of(messaging.call_host(part, calls::Request::Publish(request)).await);
+    if result == Err(StoreError::DiskFull)
+        && let Some(host) = messaging.topology().host_of(part)
+        && messaging.publishing.full_hosts.borrow_mut().insert(host.address)
+    {
+        reactor::spawn(Priority::Latency, "amqp-disk", watch_disk(Rc::clone(messaging), host.address))
+            .detach();
+    }
+    result
+}
+
+async fn append(
+    messaging: &Rc<Messaging>,
+    part: QueuePart,
+    batch: Bytes,
+    client: ClientKey,
+) -> Result<(), StoreError> {
+    let total = &messaging.publishing.incoming_bytes;
+    if total.get() >= INCOMING_BYTES_MAX {
+        return Err(StoreError::Unavailable);
+    }
+    total.update(|bytes| bytes + batch.len());
+    let _charge = Charge { total, bytes: batch.len() };
+    host::local_store(messaging, part).await?.append(batch, client).await
+}
+
+/// Blocks publishing until a host has free space again, or stops responding.
+async fn watch_disk(messaging: Rc<Messaging>, host: ShardAddress) {
+    loop {
+        reactor::sleep(DISK_PROBE_INTERVAL).await;
+        let response = messaging.call(host, calls::Request::Publish(Request::CheckDisk)).await;
+        if result_of(response) != Err(StoreError::DiskFull) {
+            break;
+        }
+    }
+    messaging.publishing.full_hosts.borrow_mut().remove(&host);
+}
+
+fn result_of(response: Option<calls::Response>) -> Result<(), StoreError> {
+    match response {
+        Some(calls::Response::Publish(Response(result))) => result,
+        _ => Err(StoreError::Unavailable),
+    }
+}
+
+impl Drop for Charge<'_> {
+    fn drop(&mut self) {
+        self.total.update(|bytes| bytes - self.bytes);
+    }
+}

@@ -1,0 +1,118 @@
+//! Follows bindings from an exchange to queues.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use broker_model::metadata::messaging::bindings::Destination;
+use broker_model::metadata::messaging::exchange::{Exchange, ExchangeKind};
+use broker_model::metadata::messaging::queue::QueueDefinition;
+use broker_model::metadata::messaging::vhost::Vhost;
+use smallvec::{SmallVec, smallvec};
+use wire::amqp::table::{self, ValueView};
+use wire::kafka::Uuid;
+
+use crate::temporary::reply::PSEUDO_QUEUE;
+use crate::{Message, Topology};
+
+/// The header with further routing keys.
+pub(crate) const CC: &str = "CC";
+/// The header with further routing keys that consumers do not see.
+pub(super) const BCC: &str = "BCC";
+
+/// Routes one message in one virtual host.
+pub(super) struct Router<'a, 'm> {
+    topology: &'a Topology,
+    vhost: &'a Vhost,
+    message: &'m Message,
+    headers: &'m [u8],
+    /// The routing key, followed by the keys in `CC` and `BCC`.
+    keys: SmallVec<[&'m str; 2]>,
+    /// Whether `x-delayed-message` exchanges act on `x-delay`.
+    may_delay: bool,
+}
+
+/// The result of routing a message.
+#[derive(Default)]
+pub(super) struct Found<'a> {
+    /// The queues by ID, including the delay queues of exchanges.
+    pub(super) queues: BTreeMap<Uuid, &'a Arc<QueueDefinition>>,
+    /// Whether the message has reached the default exchange with a direct reply-to address as its routing key.
+    pub(super) has_reply_address: bool,
+    /// Whether the message has passed an exchange that looks at headers.
+    pub(super) depends_on_headers: bool,
+}
+
+impl<'a, 'm> Router<'a, 'm> {
+    pub(super) fn new(topology: &'a Topology, vhost: &'a Vhost, message: &'m Message) -> Self {
+        let headers = message.properties().headers.unwrap_or_default();
+        let mut keys = smallvec![std::str::from_utf8(&message.routing_key).unwrap_or_default()];
+        keys.extend(extra_keys(headers, CC).chain(extra_keys(headers, BCC)));
+        Self { topology, vhost, message, headers, keys, may_delay: true }
+    }
+
+    /// Returns a router that finds the queues which the message would reach if its delay were over.
+    pub(super) fn without_delay(self) -> Self {
+        Self { may_delay: false, ..self }
+    }
+
+    /// Routes the message through `start` and the exchanges behind it. Each is visited once, so cycles end.
+    pub(super) fn route(&self, start: &'a Exchange) -> Found<'a> {
+        let (mut found, mut visited) = (Found::default(), BTreeSet::new());
+        let mut pending: SmallVec<[&Exchange; 4]> = smallvec![start];
+        while let Some(exchange) = pending.pop() {
+            self.visit(exchange, &mut found, &mut |name| {
+                if start.name != name && visited.insert(name) {
+                    pending.extend(self.vhost.exchanges.get(name).map(Arc::as_ref));
+                }
+            });
+        }
+        found
+    }
+
+    /// Adds the queues that one exchange selects, and calls `forward` with the exchanges that it selects.
+    fn visit(&self, exchange: &'a Exchange, found: &mut Found<'a>, forward: &mut dyn FnMut(&'a str)) {
+        if let Some(delay_queue) = &exchange.delay_queue {
+            found.depends_on_headers = true;
+            if self.may_delay && self.message.delay_ms().is_some() {
+                found.queues.insert(delay_queue.id, delay_queue);
+                return;
+            }
+        }
+        if exchange.name.is_empty() {
+            found.has_reply_address =
+                self.keys[0].strip_prefix(PSEUDO_QUEUE).is_some_and(|rest| rest.starts_with('.'));
+            self.keys.iter().for_each(|key| self.add_queue(key, found));
+            return;
+        }
+        found.depends_on_headers |= matches!(exchange.kind, ExchangeKind::Headers | ExchangeKind::JmsTopic);
+        let uses_keys = matches!(exchange.kind, ExchangeKind::Direct | ExchangeKind::Topic);
+        let mut has_match = false;
+        for bindings in self.topology.bindings(self.vhost) {
+            for key in if uses_keys { &self.keys[..] } else { &self.keys[..1] } {
+                bindings.route(&exchange.name, key, self.headers, &mut |destination| {
+                    has_match = true;
+                    match destination {
+                        Destination::Queue(name) => self.add_queue(name, found),
+                        Destination::Exchange(name) => forward(name),
+                    }
+                });
+            }
+        }
+        if let Some(alternate) = exchange.alternate.as_ref().filter(|_| !has_match) {
+            forward(alternate);
+        }
+    }
+
+    fn add_queue(&self, name: &str, found: &mut Found<'a>) {
+        found.queues.extend(self.topology.queue(&self.vhost.name, name).map(|queue| (queue.id, queue)));
+    }
+}
+
+/// Returns the routing keys in the array with this name in an encoded table. Other values are ignored.
+pub(crate) fn extra_keys<'a>(headers: &'a [u8], name: &str) -> impl Iterator<Item = &'a str> + use<'a> {
+    let array = if let Some(ValueView::Array(array)) = table::find(headers, name) { array } else { &[] };
+    table::elements(array).filter_map(|value| match value {
+        ValueView::String(key) => std::str::from_utf8(key).ok(),
+        _ => None,
+    })
+}

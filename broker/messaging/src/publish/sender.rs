@@ -1,0 +1,207 @@
+//! Copies a message to its destinations, and applies backpressure.
+//!
+//! A sender waits while its own unconfirmed messages exceed a limit. If it adds to an outbox or a shard that is
+//! congested, it also waits for the result of that message. An unavailable queue thus stops the senders that use it
+//! after one message each, and others continue.
+
+use std::cell::{Cell, OnceCell};
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use broker_model::metadata::messaging::queue::{QueueDefinition, QueueStorage};
+use broker_model::metadata::messaging::vhost::Vhost;
+use bytes::Bytes;
+use reactor::resource::ClientKey;
+use smallvec::SmallVec;
+use wire::kafka::{Str, Uuid};
+
+use super::batch::{Entry, SharedMessage};
+use super::confirms::Confirms;
+use super::outbox::{Outbox, Target};
+use super::routing::{BCC, Found};
+use crate::limits::{
+    BATCH_BYTES_MAX, COPY_OVERHEAD_BYTES, EAGER_COPIES_BYTES_MAX, OUTBOX_CONGESTED_BYTES,
+    SHARD_CONGESTED_BYTES, SHARD_PENDING_BYTES_MAX, STICKY_PARTITION_BYTES,
+};
+use crate::stats::ExchangeCounters;
+use crate::temporary::reply;
+use crate::{Message, Messaging, Topology};
+
+/// The destinations of one message.
+#[derive(Clone, Default)]
+pub struct Routes(Option<Rc<Destinations>>);
+
+/// The contents of [`Routes`].
+pub(super) struct Destinations {
+    pub(super) queues: SmallVec<[(Arc<QueueDefinition>, Placement); 1]>,
+    /// The virtual host, if the routing key is a direct reply-to address.
+    pub(super) reply_vhost: Option<Str>,
+    /// The properties before `BCC` was removed. A delay queue stores these, because its messages are routed again.
+    pub(super) properties_with_bcc: Option<Bytes>,
+    pub(super) is_routable: bool,
+    pub(super) counters: Option<Rc<ExchangeCounters>>,
+}
+
+/// The way in which the outbox for a message is chosen.
+pub(super) enum Placement {
+    Fixed(Rc<Outbox>),
+    /// By the partition of a topic that `x-source` names.
+    Partitioned {
+        topic: Uuid,
+        partitions: usize,
+        batch_bytes_max: usize,
+    },
+}
+
+/// Sends a sequence of messages.
+pub(super) struct Sender {
+    pub(super) messaging: Rc<Messaging>,
+    pub(super) confirms: Rc<Confirms>,
+    client: ClientKey,
+    /// The bytes sent so far, from a random start. It selects the partition of messages without a group.
+    position: Cell<u64>,
+}
+
+impl Routes {
+    /// Returns whether the message is unroutable, so that a mandatory one is returned. It must still be sent: a delayed
+    /// message may become routable before it is due.
+    pub fn is_empty(&self) -> bool {
+        !self.0.as_ref().is_some_and(|destinations| destinations.is_routable)
+    }
+}
+
+impl std::fmt::Debug for Routes {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let queues = self.0.iter().flat_map(|destinations| &destinations.queues);
+        formatter.debug_list().entries(queues.map(|(queue, _)| &queue.name)).finish()
+    }
+}
+
+impl From<Destinations> for Routes {
+    fn from(destinations: Destinations) -> Self {
+        Self(Some(Rc::new(destinations)))
+    }
+}
+
+impl Destinations {
+    /// Finds the outboxes for the result of routing, and removes `BCC` from the message.
+    pub(super) fn new(
+        messaging: &Messaging,
+        topology: &Topology,
+        vhost: &Vhost,
+        found: &Found<'_>,
+        message: &mut Message,
+    ) -> Self {
+        let mut topics = BTreeSet::new();
+        let mut place = |queue: &QueueDefinition| match queue.storage {
+            // All queues on a topic receive the one copy.
+            QueueStorage::Source(id) => {
+                let topic = topology.image.topic_by_id(&id).filter(|_| topics.insert(id))?;
+                let batch_bytes_max = BATCH_BYTES_MAX.min(topic.config.max_message_bytes as usize);
+                Some(Placement::Partitioned {
+                    topic: id,
+                    partitions: topic.partitions.len().max(1),
+                    batch_bytes_max,
+                })
+            }
+            QueueStorage::Topic(_) | QueueStorage::Temporary { .. } => {
+                Some(Placement::Fixed(Outbox::of(messaging, Target::Queue(queue.id))))
+            }
+        };
+        let queues: SmallVec<_> =
+            found.queues.values().filter_map(|queue| Some((Arc::clone(queue), place(queue)?))).collect();
+        let properties_with_bcc = message.properties().header(BCC).map(|_| message.properties.clone());
+        if properties_with_bcc.is_some() {
+            message.edit_headers(|headers| headers.0.retain(|(name, _)| name != BCC));
+        }
+        Self {
+            is_routable: found.has_reply_address || !queues.is_empty(),
+            queues,
+            reply_vhost: found.has_reply_address.then(|| vhost.name.clone()),
+            properties_with_bcc,
+            counters: None,
+        }
+    }
+}
+
+impl Sender {
+    pub(super) fn new(messaging: &Rc<Messaging>, client: ClientKey, confirms: Rc<Confirms>) -> Self {
+        Self { messaging: Rc::clone(messaging), confirms, client, position: Cell::new(reactor::random_u64()) }
+    }
+
+    /// Gives a message the next number, and adds it to the outbox of each destination.
+    pub(super) fn send(&self, routes: &Routes, message: &Message) {
+        let Some(destinations) = &routes.0 else {
+            self.confirms.add(0);
+            return;
+        };
+        let copies = destinations.queues.len();
+        if let Some(counters) = &destinations.counters {
+            counters.published_in.update(|count| count + 1);
+            counters.published_out.update(|count| count + copies as u64);
+        }
+        if let Some(vhost) = &destinations.reply_vhost {
+            reply::send(&self.messaging, vhost, message);
+        }
+        let number = self.confirms.add(copies as u32);
+        let (timestamp_ms, shared) = (reactor::wall_clock_ms(), OnceCell::new());
+        let is_wide = copies > 1 && copies * message.bytes() > EAGER_COPIES_BYTES_MAX;
+        for (queue, placement) in &destinations.queues {
+            let with_bcc = destinations.properties_with_bcc.as_ref().filter(|_| queue.is_delay_queue);
+            let with_bcc =
+                with_bcc.map(|properties| Message { properties: properties.clone(), ..message.clone() });
+            let shared = (is_wide && with_bcc.is_none())
+                .then(|| shared.get_or_init(|| SharedMessage::new(message, timestamp_ms)));
+            let entry = Entry {
+                message: with_bcc.as_ref().unwrap_or(message),
+                shared,
+                queue,
+                timestamp_ms,
+                client: self.client,
+                confirms: &self.confirms,
+                number,
+                charged_bytes: COPY_OVERHEAD_BYTES + message.bytes() / shared.map_or(1, |_| copies),
+            };
+            self.push(placement, &entry);
+        }
+        self.position
+            .update(|position| position.wrapping_add((COPY_OVERHEAD_BYTES + message.bytes()) as u64));
+    }
+
+    pub(super) fn is_ready(&self) -> bool {
+        self.confirms.has_room() && self.shard_has_room()
+    }
+
+    pub(super) fn shard_has_room(&self) -> bool {
+        self.messaging.publishing.pending_bytes.get() < SHARD_PENDING_BYTES_MAX
+    }
+
+    /// Waits until [`Self::is_ready`].
+    pub(super) async fn ready(&self) {
+        while !self.is_ready() {
+            let signal = if self.confirms.has_room() {
+                &self.messaging.publishing.drained
+            } else {
+                &self.confirms.progress
+            };
+            signal.notified().await;
+        }
+    }
+
+    fn push(&self, placement: &Placement, entry: &Entry<'_>) {
+        let outbox_bytes = match *placement {
+            Placement::Fixed(ref outbox) => outbox.push(&self.messaging, entry, BATCH_BYTES_MAX),
+            Placement::Partitioned { topic, partitions, batch_bytes_max } => {
+                let sticky = || (self.position.get() / STICKY_PARTITION_BYTES) as usize % partitions;
+                let partition = entry.message.partition_of_group(partitions).unwrap_or_else(sticky) as i32;
+                let outbox = Outbox::of(&self.messaging, Target::Source(topic, partition));
+                outbox.push(&self.messaging, entry, batch_bytes_max)
+            }
+        };
+        let shard_bytes = self.messaging.publishing.pending_bytes.get();
+        if outbox_bytes > OUTBOX_CONGESTED_BYTES || shard_bytes > SHARD_CONGESTED_BYTES {
+            self.confirms.pause_until_reported(entry.number);
+        }
+    }
+}
