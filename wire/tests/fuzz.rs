@@ -1,8 +1,9 @@
-//! Seeded fuzzing of every message in every version, with truncated, mutated and random input.
+//! Seeded fuzzing of every Kafka message in every version, and of AMQP frames, with truncated, mutated and random input.
 //!
 //! Decoding must not panic or allocate out of proportion to its input, and every decoded message must survive
 //! a round trip. This is a single test because the allocator counts for the whole process.
 
+mod amqp_frames;
 mod apis;
 
 use std::alloc::System;
@@ -14,6 +15,10 @@ use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 use stats_alloc::{INSTRUMENTED_SYSTEM, Region, StatsAlloc};
+use wire::amqp::frame::{self, ContentHeader, FrameHeader};
+use wire::amqp::method::Method;
+use wire::amqp::properties::Properties;
+use wire::amqp::{DecodeError, Table};
 use wire::kafka::header::RequestHeader;
 use wire::kafka::message::Pacer;
 use wire::kafka::sample::{Sample, SampleRng};
@@ -126,6 +131,67 @@ fn fuzz<M: Message + Sample + PartialEq + Debug>(version: i16, seed: u64) {
     }
 }
 
+/// Decodes `payload` both as an AMQP method and as a content header, and checks the invariants that hold for any
+/// input. Encodings are compared instead of values, because a table may contain NaN.
+fn check_amqp(payload: &Bytes) {
+    let region = Region::new(ALLOCATOR);
+    let method = Method::decode(payload);
+    let header = ContentHeader::parse(payload);
+    let properties = header.and_then(|header| Properties::parse_and_validate(header.properties));
+    let headers = properties.ok().and_then(|properties| properties.headers).map(Table::decode);
+    let heap = region.change().bytes_allocated;
+    assert!(heap <= payload.len() * HEAP_PER_BYTE + HEAP_OVERHEAD, "{heap} bytes allocated for {payload:?}");
+    let encode = |method: Method| {
+        let mut encoded = Vec::new();
+        method.encode(&mut encoded);
+        Bytes::from(encoded)
+    };
+    if let Ok(encoded) = method.map(encode) {
+        assert_eq!(Method::decode(&encoded).map(encode), Ok(encoded), "{payload:?}");
+    }
+    if let (Ok(header), Ok(properties)) = (header, properties) {
+        let mut encoded = Vec::new();
+        properties.encode(&mut encoded);
+        assert_eq!(encoded, header.properties);
+    }
+    if let Some(headers) = headers {
+        let encoded = headers.map(|table| table.to_bytes());
+        let again = encoded.clone().and_then(|encoded| Table::decode(&encoded)).map(|table| table.to_bytes());
+        assert!(encoded.is_ok() && again == encoded, "{payload:?}");
+    }
+}
+
+fn fuzz_amqp(seed: u64) {
+    let captured =
+        amqp_frames::METHODS.iter().chain([&amqp_frames::ALL_PROPERTIES, &amqp_frames::ALL_FIELD_TYPES]);
+    let mut frames: Vec<_> = captured.map(|hex| amqp_frames::frame_bytes(hex)).collect();
+    // Add every method with zeros for its arguments.
+    for (class, id) in (0..=90).flat_map(|class| (0..=120).map(move |id| (class, id))) {
+        let mut decoded =
+            (0..32).map(|zeros| Method::decode(&[vec![0, class, 0, id], vec![0; zeros]].concat().into()));
+        if let Some(Ok(method)) = decoded.find(|result| *result != Err(DecodeError::Truncated)) {
+            let mut encoded = Vec::new();
+            frame::put_method(&mut encoded, 1, &method);
+            frames.push(encoded);
+        }
+    }
+    assert!(frames.len() > 70, "only {} frames were found", frames.len());
+    let mut rng = SampleRng::new(seed);
+    for valid in frames {
+        let payload = &valid[frame::HEADER_BYTES..valid.len() - 1];
+        check_amqp(&Bytes::copy_from_slice(payload));
+        for _ in 0..MUTATIONS * payload.len() / 4 {
+            check_amqp(&mutate(&mut rng, payload));
+            let mutated = mutate(&mut rng, &valid);
+            if let Ok(Some(header)) = FrameHeader::parse(&mutated, frame::FRAME_MAX_MIN)
+                && let Ok(payload) = header.payload(&mutated)
+            {
+                check_amqp(&mutated.slice_ref(payload));
+            }
+        }
+    }
+}
+
 #[test]
 fn decoding_never_panics_or_over_allocates() {
     let mut repeat = ReproGuard { seed: apis::seed(), test: "fuzz", doing: String::new() };
@@ -152,6 +218,9 @@ fn decoding_never_panics_or_over_allocates() {
         fuzz::<wire::kafka::consumer_offsets::OffsetCommitValue>(version, repeat.seed);
         fuzz::<wire::kafka::consumer_offsets::GroupMetadataValue>(version, repeat.seed);
     }
+
+    repeat.doing = "fuzzing AMQP frames".to_owned();
+    fuzz_amqp(repeat.seed);
 
     repeat.doing = "fuzzing request headers".to_owned();
     let mut rng = SampleRng::new(repeat.seed);

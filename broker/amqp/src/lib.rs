@@ -1,19 +1,24 @@
-//! The AMQP 0-9-1 front end.
+//! The AMQP 0-9-1 front end: frames, connections and channels. Exchanges and queues are in `broker_messaging`.
+//!
+//! After its `handshake`, a `connection` has these tasks:
+//!
+//! - The *reader* splits the `input` into frames and passes them to their channels. It serves publishes and
+//!   acknowledgements itself, without waiting.
+//! - A `channel` that must wait, for example for a declaration, starts a task of its own. Its later frames are queued
+//!   until that task has caught up, so other channels are not delayed.
+//! - The *writer* sends whatever has accumulated in the `output`: responses, confirms, deliveries and heartbeats.
+//!
+//! Reply codes and texts are those of RabbitMQ 4.2, because clients parse them.
 #![forbid(unsafe_code)]
 
-use std::rc::Rc;
+mod channel;
+mod connection;
+mod failure;
+mod handshake;
+mod input;
+mod limits;
+mod output;
+mod protocol;
+mod session;
 
-use broker_messaging::Messaging;
-use broker_model::config::listener::ListenerId;
-use broker_server::net::admission::AcceptRateLimiter;
-use reactor::TcpListener;
-
-/// Starts the task that accepts AMQP connections on a listener.
-pub fn spawn_acceptor(
-    _messaging: &Rc<Messaging>,
-    _id: ListenerId,
-    _listener: Rc<TcpListener>,
-    _rate_limiter: Rc<Option<AcceptRateLimiter>>,
-) {
-    todo!()
-}
+pub use protocol::AmqpProtocol;

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_channel::{Receiver, Sender};
+use broker_amqp::AmqpProtocol;
 use broker_controller::cluster::{self, InboundConnection};
 use broker_controller::{ControlClient, ImageUpdate};
 use broker_coordinator::runtimes::{self, GroupRuntimes};
@@ -157,15 +158,23 @@ pub(super) async fn run(setup: ShardSetup) {
     let rate = context.config.network.max_connection_creation_rate;
     let rate_limiter = Rc::new(AcceptRateLimiter::for_shard(rate, context.mesh.shards()));
     let kafka = Rc::new(KafkaProtocol::new(&context, setup.brokers.clone()));
+    let mut amqp = None;
     for (id, listener) in &listeners {
         let (id, listener, rate_limiter) = (*id, listener.clone(), rate_limiter.clone());
         match context.config.listeners[id.0].protocol.service() {
             Service::Kafka => kafka.spawn_acceptor(context.clone(), id, listener, rate_limiter),
-            Service::Amqp => broker_amqp::spawn_acceptor(&messaging, id, listener, rate_limiter),
+            Service::Amqp => {
+                let amqp = amqp.get_or_insert_with(|| AmqpProtocol::start(&messaging));
+                amqp.spawn_acceptor(id, listener, rate_limiter);
+            }
             Service::Management => broker_management::spawn_acceptor(&messaging, id, listener, rate_limiter),
         }
     }
     let _ = stop.recv().await;
+    // AMQP connections close first, because their confirms and acknowledgements need running queues.
+    if let Some(amqp) = amqp {
+        amqp.shut_down().await;
+    }
     if let Some(replica_manager) = &context.replica_manager {
         replica_manager.hand_over().await;
     }

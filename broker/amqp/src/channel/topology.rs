@@ -1,0 +1,114 @@
+//! The methods of the `exchange` and `queue` classes.
+
+use broker_messaging::declare;
+use broker_model::metadata::messaging::bindings::{Binding, Destination};
+use wire::amqp::method::{
+    ExchangeBind, ExchangeBindOk, ExchangeDeclareOk, ExchangeDeleteOk, ExchangeUnbind, ExchangeUnbindOk,
+    Method, QueueBind, QueueBindOk, QueueDeleteOk, QueuePurgeOk, QueueUnbind, QueueUnbindOk,
+};
+use wire::amqp::{Exception, ReplyCode, Table};
+use wire::kafka::Str;
+
+use super::open::OpenChannel;
+
+impl OpenChannel {
+    /// Serves a method of the `exchange` or `queue` class, and rejects any other.
+    pub(super) async fn change_topology(&self, method: Method) -> Result<(), Exception> {
+        let (messaging, client) = (&self.session.messaging, &*self.session.client);
+        match method {
+            Method::ExchangeDeclare(request) => {
+                let no_wait = request.no_wait;
+                declare::declare_exchange(messaging, client, request).await?;
+                self.respond_unless(no_wait, ExchangeDeclareOk {});
+            }
+            Method::ExchangeDelete(request) => {
+                let no_wait = request.no_wait;
+                declare::delete_exchange(messaging, client, request).await?;
+                self.respond_unless(no_wait, ExchangeDeleteOk {});
+            }
+            Method::ExchangeBind(ExchangeBind {
+                destination,
+                source,
+                routing_key,
+                no_wait,
+                arguments,
+                ..
+            }) => {
+                let destination = Destination::Exchange(destination);
+                declare::bind(messaging, client, Binding { source, destination, routing_key, arguments })
+                    .await?;
+                self.respond_unless(no_wait, ExchangeBindOk {});
+            }
+            Method::ExchangeUnbind(ExchangeUnbind {
+                destination,
+                source,
+                routing_key,
+                no_wait,
+                arguments,
+                ..
+            }) => {
+                let destination = Destination::Exchange(destination);
+                declare::unbind(messaging, client, Binding { source, destination, routing_key, arguments })
+                    .await?;
+                self.respond_unless(no_wait, ExchangeUnbindOk {});
+            }
+            Method::QueueDeclare(request) => {
+                let no_wait = request.no_wait;
+                self.synchronize().await;
+                let declared = declare::declare_queue(messaging, client, request).await?;
+                self.last_queue.replace(Some(declared.queue.detached()));
+                self.respond_unless(no_wait, declared);
+            }
+            Method::QueueBind(QueueBind { queue, exchange, routing_key, no_wait, arguments, .. }) => {
+                declare::bind(messaging, client, self.binding(exchange, queue, routing_key, arguments)?)
+                    .await?;
+                self.respond_unless(no_wait, QueueBindOk {});
+            }
+            Method::QueueUnbind(QueueUnbind { queue, exchange, routing_key, arguments, .. }) => {
+                declare::unbind(messaging, client, self.binding(exchange, queue, routing_key, arguments)?)
+                    .await?;
+                self.respond(QueueUnbindOk {});
+            }
+            Method::QueuePurge(request) => {
+                let queue = self.queue_name(request.queue)?;
+                self.synchronize().await;
+                let message_count = declare::purge_queue(messaging, client, &queue).await?;
+                self.respond_unless(request.no_wait, QueuePurgeOk { message_count });
+            }
+            Method::QueueDelete(mut request) => {
+                let no_wait = request.no_wait;
+                request.queue = self.queue_name(request.queue)?;
+                self.synchronize().await;
+                let message_count = declare::delete_queue(messaging, client, request).await?;
+                self.respond_unless(no_wait, QueueDeleteOk { message_count });
+            }
+            _ => return Err(ReplyCode::CommandInvalid.because("unimplemented method")),
+        }
+        Ok(())
+    }
+
+    /// Replaces an empty name by that of the queue that the channel declared last.
+    pub(super) fn queue_name(&self, name: Str) -> Result<Str, Exception> {
+        if !name.is_empty() {
+            return Ok(name);
+        }
+        self.last_queue
+            .borrow()
+            .clone()
+            .ok_or_else(|| ReplyCode::NotFound.because("no previously declared queue"))
+    }
+
+    /// Returns a binding to a queue. If its name and the routing key are both empty, both mean the last queue.
+    fn binding(
+        &self,
+        source: Str,
+        queue: Str,
+        routing_key: Str,
+        arguments: Table,
+    ) -> Result<Binding, Exception> {
+        let has_default_key = queue.is_empty() && routing_key.is_empty();
+        let queue = self.queue_name(queue)?;
+        let routing_key = if has_default_key { queue.clone() } else { routing_key };
+        Ok(Binding { source, destination: Destination::Queue(queue), routing_key, arguments })
+    }
+}

@@ -1,0 +1,287 @@
+//! Opens a connection: the protocol header, authentication, tuning and the choice of a virtual host.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+
+use broker_messaging::auth::{self, Client, User};
+use broker_messaging::stats::ConnectionInfo;
+use broker_messaging::{Messaging, temporary};
+use broker_model::metrics::CloseReason;
+use broker_server::limits::AUTH_TIMEOUT;
+use broker_server::net::connection::Connection;
+use broker_server::net::frame_reader::{FrameError, FrameReader};
+use broker_server::net::handshake::{TIMED_OUT, report_rejection};
+use broker_server::net::protocol::Protocol;
+use bytes::Bytes;
+use reactor::sync::Notify;
+use wire::amqp::frame::{self, FRAME_MAX_MIN, FrameKind, PROTOCOL_HEADER};
+use wire::amqp::method::{
+    ConnectionCloseOk, ConnectionStart, ConnectionStartOk, ConnectionTune, ConnectionTuneOk, Method,
+};
+use wire::amqp::{ReplyCode, Table, Value};
+
+use crate::failure::Failure;
+use crate::input::Frame;
+use crate::limits;
+use crate::session::has_capability;
+
+/// The RabbitMQ version that the broker is compatible with. Clients enable features by it.
+const RABBITMQ_VERSION: &str = "4.2.0";
+const CAPABILITIES: [&str; 9] = [
+    "publisher_confirms",
+    "exchange_exchange_bindings",
+    "basic.nack",
+    "consumer_cancel_notify",
+    "connection.blocked",
+    "consumer_priorities",
+    "authentication_failure_close",
+    "per_consumer_qos",
+    "direct_reply_to",
+];
+
+/// The handshake of one connection.
+pub(crate) struct Handshake<'a, P> {
+    pub(crate) messaging: &'a Messaging,
+    pub(crate) connection: &'a Connection,
+    pub(crate) reader: &'a mut FrameReader<P>,
+    /// The frames that were read but not handled. A client may send requests right after `connection.open`.
+    pub(crate) run: &'a mut Bytes,
+}
+
+/// The reason why a handshake ends without an open connection.
+enum Rejection {
+    /// The client has disconnected.
+    Disconnected,
+    /// The client does not speak AMQP 0-9-1. This is the start of its first bytes.
+    Header(Bytes),
+    /// The client is sent `connection.close`.
+    Failed(Failure),
+    /// The credentials are wrong, and the client does not expect to be notified.
+    Silent,
+}
+
+impl<T: Into<Failure>> From<T> for Rejection {
+    fn from(failure: T) -> Self {
+        Self::Failed(failure.into())
+    }
+}
+
+impl<P: Protocol> Handshake<'_, P> {
+    /// Runs the handshake up to, but excluding, `connection.open-ok`. Returns `None` if the connection must be
+    /// closed.
+    pub(crate) async fn run(mut self) -> Option<(Rc<Client>, ConnectionInfo)> {
+        let (context, peer) = (&self.connection.context, self.connection.peer());
+        let timeout = AUTH_TIMEOUT.saturating_sub(peer.opened.elapsed());
+        match reactor::timeout(timeout, self.negotiate()).await {
+            Ok(Ok(opened)) => return Some(opened),
+            Ok(Err(rejection)) => _ = reactor::timeout(limits::CLOSE_TIMEOUT, self.reject(rejection)).await,
+            Err(_) => report_rejection(context, peer, CloseReason::Authentication, TIMED_OUT),
+        }
+        None
+    }
+
+    async fn negotiate(&mut self) -> Result<(Rc<Client>, ConnectionInfo), Rejection> {
+        let (messaging, peer) = (self.messaging, self.connection.peer());
+        match self.reader.read_uncharged(PROTOCOL_HEADER.len()).await {
+            Ok(header) if header == PROTOCOL_HEADER[..] => {}
+            Ok(header) => return Err(Rejection::Header(header)),
+            Err(FrameError::Length(_)) => return Err(Rejection::Header(Bytes::new())),
+            Err(_) => return Err(Rejection::Disconnected),
+        }
+        let certificate_user = auth::certificate_user(messaging, peer);
+        self.send(start(messaging, certificate_user.is_some())).await?;
+        let start_ok = match self.receive().await? {
+            Method::ConnectionStartOk(start_ok) => start_ok,
+            other => return Err(unexpected(&other, "starting")),
+        };
+        let user = self.authenticate(&start_ok, certificate_user).await?;
+
+        let (channel_max, frame_max) = (limits::CHANNELS_MAX, limits::FRAME_BYTES_MAX as u32);
+        self.send(ConnectionTune { channel_max, frame_max, heartbeat: limits::HEARTBEAT_SECONDS }).await?;
+        let method = self.receive().await?;
+        let Method::ConnectionTuneOk(tune_ok) = &method else { return Err(unexpected(&method, "tuning")) };
+        let tuning =
+            tuning(tune_ok).map_err(|reason| Failure::new(method.id(), ReplyCode::NotAllowed, reason))?;
+
+        let method = self.receive().await?;
+        let Method::ConnectionOpen(open) = &method else { return Err(unexpected(&method, "opening")) };
+        if !messaging.context.shard.image().supports_messaging() {
+            let reason = "the cluster version is too old for AMQP: upgrade all nodes, then run `corelane cluster \
+                          upgrade`";
+            return Err(Failure::new(method.id(), ReplyCode::NotAllowed, reason).into());
+        }
+        temporary::synchronized(messaging).await;
+        let client = Client::open(messaging, user, &open.virtual_host, Some(peer.connection))
+            .map_err(|exception| Failure { exception, method: method.id() })?;
+        let info = ConnectionInfo {
+            peer: Rc::clone(peer),
+            user: client.user.name.clone(),
+            vhost: client.vhost.clone(),
+            // A slice would keep the password in memory.
+            mechanism: start_ok.mechanism.detached(),
+            client_properties: start_ok.client_properties,
+            tuning,
+            is_blocked: Cell::new(false),
+            bytes: Default::default(),
+            channels: RefCell::default(),
+            close_reason: RefCell::default(),
+            close_requested: Notify::new(),
+        };
+        Ok((client, info))
+    }
+
+    async fn authenticate(
+        &self,
+        start_ok: &ConnectionStartOk,
+        certificate_user: Option<User>,
+    ) -> Result<User, Rejection> {
+        let ConnectionStartOk { mechanism, response, client_properties, .. } = start_ok;
+        let user = match credentials(mechanism, response) {
+            Some((name, password)) => {
+                auth::authenticate(self.messaging, self.connection.peer(), &name, &password).await
+            }
+            None => certificate_user.filter(|_| mechanism == "EXTERNAL"),
+        };
+        user.ok_or_else(|| {
+            if !has_capability(client_properties, "authentication_failure_close") {
+                return Rejection::Silent;
+            }
+            let reason = format!(
+                "Login was refused using authentication mechanism {mechanism}. For details see the broker logfile."
+            );
+            ReplyCode::AccessRefused.because(reason).into()
+        })
+    }
+
+    /// Logs a rejection and reports it to the client.
+    async fn reject(&mut self, rejection: Rejection) {
+        let (context, peer) = (&self.connection.context, self.connection.peer());
+        match rejection {
+            Rejection::Disconnected => {}
+            Rejection::Silent => {
+                report_rejection(context, peer, CloseReason::Authentication, "AMQP authentication failed");
+            }
+            Rejection::Header(header) => {
+                report_rejection(context, peer, CloseReason::Malformed, describe_header(&header));
+                let _ = self.connection.stream.send(vec![Bytes::from_static(PROTOCOL_HEADER)]).await;
+            }
+            Rejection::Failed(failure) => {
+                let is_denied =
+                    matches!(failure.exception.code, ReplyCode::AccessRefused | ReplyCode::NotAllowed);
+                let stage = if is_denied { CloseReason::Authentication } else { CloseReason::Malformed };
+                report_rejection(context, peer, stage, &failure.exception.to_string());
+                // Closing at once could reset the connection before the client has read the reason.
+                let _ = self.send(failure.to_connection_close()).await;
+                while self.receive().await.is_ok_and(|method| !matches!(method, Method::ConnectionCloseOk(_)))
+                {
+                    reactor::yield_if_needed().await;
+                }
+            }
+        }
+    }
+
+    async fn send(&self, method: impl Into<Method>) -> Result<(), Rejection> {
+        let mut encoded = Vec::new();
+        frame::put_method(&mut encoded, 0, &method.into());
+        self.connection.stream.send(vec![encoded.into()]).await.map_err(|_| Rejection::Disconnected)
+    }
+
+    /// Returns the next method. Heartbeats are skipped, and `connection.close` ends the handshake.
+    async fn receive(&mut self) -> Result<Method, Rejection> {
+        let (bytes_max, malformed) =
+            (limits::HANDSHAKE_FRAME_BYTES_MAX, |error| Failure::malformed((0, 0), error));
+        loop {
+            let Some(frame) = Frame::take(self.run, bytes_max).map_err(malformed)? else {
+                reactor::yield_if_needed().await;
+                *self.run = self.reader.read_uncharged(bytes_max).await.map_err(|error| match error {
+                    FrameError::Length(bytes) => {
+                        let reason = format!("a frame of {bytes} bytes is too large for the handshake");
+                        ReplyCode::FrameError.because(reason).into()
+                    }
+                    _ => Rejection::Disconnected,
+                })?;
+                continue;
+            };
+            match (frame.kind, frame.channel) {
+                (FrameKind::Heartbeat, 0) => {}
+                (FrameKind::Method, 0) => match frame.method()? {
+                    Method::ConnectionClose(_) => {
+                        self.send(ConnectionCloseOk {}).await?;
+                        return Err(Rejection::Disconnected);
+                    }
+                    method => return Ok(method),
+                },
+                _ => return Err(ReplyCode::UnexpectedFrame.because("the connection is not open").into()),
+            }
+        }
+    }
+}
+
+fn start(messaging: &Messaging, has_certificate: bool) -> ConnectionStart {
+    let capabilities = CAPABILITIES.iter().fold(Table::default(), |table, name| table.with(name, true));
+    let server_properties = Table::default()
+        .with("capabilities", capabilities)
+        .with("cluster_name", messaging.context.shard.image().cluster_id().as_str())
+        .with("product", "RabbitMQ")
+        .with("version", RABBITMQ_VERSION)
+        .with("platform", "Corelane")
+        .with("information", "Corelane, which is compatible with RabbitMQ")
+        .with("corelane_version", concat!("Corelane ", env!("CARGO_PKG_VERSION")));
+    let mechanisms = if has_certificate { "PLAIN AMQPLAIN EXTERNAL" } else { "PLAIN AMQPLAIN" };
+    ConnectionStart {
+        version_major: 0,
+        version_minor: 9,
+        server_properties,
+        mechanisms: mechanisms.into(),
+        locales: "en_US".into(),
+    }
+}
+
+/// Returns the user name and password of a `PLAIN` (RFC 4616) or `AMQPLAIN` response.
+fn credentials(mechanism: &str, response: &[u8]) -> Option<(String, Vec<u8>)> {
+    match mechanism {
+        "PLAIN" => {
+            // RabbitMQ ignores the authorization identity.
+            let mut parts = response.splitn(3, |byte| *byte == 0).skip(1);
+            Some((String::from_utf8(parts.next()?.to_vec()).ok()?, parts.next()?.to_vec()))
+        }
+        "AMQPLAIN" => {
+            let table = Table::decode(response).ok()?;
+            let Value::String(password) = table.get("PASSWORD")? else { return None };
+            Some((table.get("LOGIN")?.as_str()?.to_owned(), password.to_vec()))
+        }
+        _ => None,
+    }
+}
+
+/// Returns the negotiated `channel_max`, `frame_max` and heartbeat interval, or why they are invalid. A client that
+/// sets no limit gets the broker's.
+fn tuning(tune_ok: &ConnectionTuneOk) -> Result<(u16, u32, u16), String> {
+    let limit = |name: &str, value: usize, min: usize, max: usize| match value {
+        0 => Ok(max),
+        _ if value < min => {
+            Err(format!("negotiated {name} = {value} is lower than the minimum allowed value ({min})"))
+        }
+        _ if value > max => {
+            Err(format!("negotiated {name} = {value} is higher than the maximum allowed value ({max})"))
+        }
+        _ => Ok(value),
+    };
+    let channel_max = limit("channel_max", tune_ok.channel_max.into(), 1, limits::CHANNELS_MAX.into())?;
+    let frame_max = limit("frame_max", tune_ok.frame_max as usize, FRAME_MAX_MIN, limits::FRAME_BYTES_MAX)?;
+    Ok((channel_max as u16, frame_max as u32, tune_ok.heartbeat))
+}
+
+fn unexpected(method: &Method, state: &str) -> Rejection {
+    let reason = format!("unexpected method in connection state {state}");
+    Failure::new(method.id(), ReplyCode::ChannelError, reason).into()
+}
+
+fn describe_header(header: &[u8]) -> &'static str {
+    match header {
+        [b'A', b'M', b'Q', b'P', _, 1, 0, 0] => "the client uses AMQP 1.0, but only AMQP 0-9-1 is supported",
+        [b'A', b'M', b'Q', b'P', ..] => "the client uses an AMQP version other than 0-9-1",
+        [22, 3, ..] => "the client uses TLS, but this AMQP listener does not",
+        _ => "the client did not send the AMQP 0-9-1 protocol header",
+    }
+}
