@@ -45,7 +45,7 @@ pub(crate) const TRANSACTION_BYTES_MAX: usize = 96 << 20;
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How often a blocked connection checks whether it may publish again.
 pub(crate) const BLOCKED_POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// The shortest time between two passes over all connections of a shard.
+/// The shortest time between two checks of all connections of a shard.
 pub(crate) const SWEEP_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How long the broker waits for outstanding confirms and acknowledgements before it sends `connection.close`.
