@@ -1,19 +1,60 @@
-//! RabbitMQ's management HTTP API.
+//! RabbitMQ 4.2's management HTTP API (decision 0057).
+//!
+//! [`Management::handle`] serves a request on the shard that received it, whatever its transport: HTTP on a management
+//! listener, or the Kafka API `Management`, which Corelane's CLI and console use.
+//!
+//! A shard also serves producers and consumers. Long documents are therefore parsed and built one element at a time,
+//! and only a few at once. Fields that describe the Erlang runtime are omitted, unless a known client requires them.
 #![forbid(unsafe_code)]
+
+mod api;
+mod document;
+mod http;
+mod kafka;
+mod limits;
+mod listing;
+mod request;
+mod response;
+mod tables;
 
 use std::rc::Rc;
 
 use broker_messaging::Messaging;
-use broker_model::config::listener::ListenerId;
-use broker_server::net::admission::AcceptRateLimiter;
-use reactor::TcpListener;
+use broker_messaging::auth::User;
+use reactor::sync::{Permit, Semaphore};
 
-/// Starts the task that accepts HTTP connections on a listener.
-pub fn spawn_acceptor(
-    _messaging: &Rc<Messaging>,
-    _id: ListenerId,
-    _listener: Rc<TcpListener>,
-    _rate_limiter: Rc<Option<AcceptRateLimiter>>,
-) {
-    todo!()
+pub use request::Request;
+use response::Failure;
+pub use response::Response;
+
+/// The management API on one shard.
+pub struct Management {
+    messaging: Rc<Messaging>,
+    /// Limits the large request bodies that HTTP clients may send at a time.
+    uploads: Semaphore,
+    /// Limits the responses that may be large, while they are built and sent.
+    large_responses: Semaphore,
+}
+
+impl Management {
+    /// Creates the API of a shard.
+    pub fn new(messaging: &Rc<Messaging>) -> Rc<Self> {
+        Rc::new(Self {
+            messaging: Rc::clone(messaging),
+            uploads: Semaphore::new(limits::UPLOADS_MAX),
+            large_responses: Semaphore::new(limits::LARGE_RESPONSES_MAX),
+        })
+    }
+
+    /// Authorizes and serves the request of an authenticated user.
+    pub async fn handle(&self, user: &User, request: &Request) -> Response {
+        api::handle(self, user, request).await.unwrap_or_else(Response::from)
+    }
+}
+
+/// Waits for a limited time for a permit of `semaphore`.
+async fn wait_for_turn(semaphore: &Semaphore) -> Result<Permit, Failure> {
+    reactor::timeout(limits::TURN_TIMEOUT, semaphore.acquire(1))
+        .await
+        .map_err(|_| Failure::unavailable("too many large requests are in progress; try again later"))
 }

@@ -202,3 +202,10 @@ pub(crate) const STREAM_OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) const STREAM_OPEN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 // Statistics.
+
+/// The period over which message rates are measured, as in RabbitMQ.
+pub const RATE_INTERVAL: std::time::Duration = std::time::Duration::from_secs(5);
+/// How long a listing waits for the report of a shard, before it continues without it.
+pub const REPORT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(3);
+/// The number of queues that one report loads at a time.
+pub const REPORT_LOADS_MAX: usize = 64;

@@ -17,6 +17,7 @@ use broker_coordinator::transaction::runtimes::TransactionRuntimes;
 use broker_coordinator::{GroupPolicy, Record, partition_for};
 use broker_kafka::handlers::KafkaProtocol;
 use broker_kafka::handlers::brokers::Brokers;
+use broker_management::Management;
 use broker_messaging::Messaging;
 use broker_model::config::BrokerConfig;
 use broker_model::config::listener::{ListenerId, Service};
@@ -157,7 +158,8 @@ pub(super) async fn run(setup: ShardSetup) {
     let _ = listening.send(Ok(())).await;
     let rate = context.config.network.max_connection_creation_rate;
     let rate_limiter = Rc::new(AcceptRateLimiter::for_shard(rate, context.mesh.shards()));
-    let kafka = Rc::new(KafkaProtocol::new(&context, setup.brokers.clone()));
+    let management = Management::new(&messaging);
+    let kafka = Rc::new(KafkaProtocol::new(&context, setup.brokers.clone(), management.kafka_handler()));
     let mut amqp = None;
     for (id, listener) in &listeners {
         let (id, listener, rate_limiter) = (*id, listener.clone(), rate_limiter.clone());
@@ -167,7 +169,7 @@ pub(super) async fn run(setup: ShardSetup) {
                 let amqp = amqp.get_or_insert_with(|| AmqpProtocol::start(&messaging));
                 amqp.spawn_acceptor(id, listener, rate_limiter);
             }
-            Service::Management => broker_management::spawn_acceptor(&messaging, id, listener, rate_limiter),
+            Service::Management => management.spawn_acceptor(id, listener, rate_limiter),
         }
     }
     let _ = stop.recv().await;

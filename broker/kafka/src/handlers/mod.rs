@@ -9,6 +9,7 @@ pub mod cluster;
 pub mod dispatch;
 pub mod error_messages;
 pub mod groups;
+pub mod management;
 pub mod protocol;
 mod quotas;
 pub mod records;

@@ -10,6 +10,7 @@ use reactor::{Priority, TcpListener};
 
 use super::Context;
 use super::brokers::Brokers;
+use super::management::ManagementHandler;
 use super::records::fetch_sessions::FetchSessions;
 
 /// The Kafka [protocol](broker_server::net::protocol::Protocol) on one shard.
@@ -18,14 +19,20 @@ pub struct KafkaProtocol {
     pub fetch_sessions: RefCell<FetchSessions>,
     /// The brokers to advertise, indexed by listener.
     advertised_brokers: Vec<Brokers>,
+    /// The handler of `Management` requests.
+    pub(super) management: ManagementHandler,
 }
 
 impl KafkaProtocol {
     /// Creates the state for the shard of `context`. `advertised_brokers` has one entry per listener.
-    pub fn new(context: &Context, advertised_brokers: Vec<Brokers>) -> KafkaProtocol {
+    pub fn new(
+        context: &Context,
+        advertised_brokers: Vec<Brokers>,
+        management: ManagementHandler,
+    ) -> KafkaProtocol {
         let slots = context.config.network.fetch_session_slots as usize / context.mesh.shards() as usize;
         let sessions = FetchSessions::new(slots, context.shard.memory.sessions.clone());
-        KafkaProtocol { fetch_sessions: RefCell::new(sessions), advertised_brokers }
+        KafkaProtocol { fetch_sessions: RefCell::new(sessions), advertised_brokers, management }
     }
 
     /// Starts a task that accepts and serves Kafka connections until `socket` is closed.

@@ -29,7 +29,7 @@ use super::topics::{
     reassignments,
 };
 use super::{Context, IncomingRequest, RequestError};
-use super::{api_versions, transactions};
+use super::{api_versions, management, transactions};
 use crate::limits;
 
 /// A supported API, with its versions and the resources that its requests need.
@@ -266,6 +266,7 @@ table! {
                                                     => groups::share_offsets::delete;
     Read,       LISTS,    Serial, Varies:       query_records::QueryRecordsRequest => query::search;
     Read,       LISTS,    Serial, Varies:       describe_record::DescribeRecordRequest => query::describe;
+    Controller, LISTS,    Serial, Varies:       management::ManagementRequest => management::handle;
 }
 
 /// Authorizes, admits and decodes a request other than Produce, and runs its handler.

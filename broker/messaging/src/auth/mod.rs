@@ -43,6 +43,8 @@ pub struct User {
 enum Method {
     Password,
     Certificate,
+    /// By a Kafka listener.
+    Kafka,
     /// As the development user, which is not stored.
     Guest,
 }
@@ -107,6 +109,12 @@ impl User {
         })
     }
 
+    /// Returns the user of a Kafka connection, for one request.
+    pub fn of_kafka_client(session: Session, key: ClientKey, is_superuser: bool) -> Self {
+        let name = session.principal.user().unwrap_or_default().into();
+        Self { name, session, key, is_superuser, method: Method::Kafka }
+    }
+
     /// Returns whether the user's tags currently grant a role.
     pub fn has_role(&self, messaging: &Messaging, role: Role) -> bool {
         let topology = messaging.topology();
@@ -120,7 +128,7 @@ impl User {
         match self.method {
             Method::Password => !has_password(image, &self.name),
             Method::Guest => has_password(image, GUEST),
-            Method::Certificate => false,
+            Method::Certificate | Method::Kafka => false,
         }
     }
 }

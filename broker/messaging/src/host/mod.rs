@@ -110,6 +110,16 @@ pub(crate) async fn local_statuses(messaging: &Messaging) -> Vec<(QueuePart, Que
     statuses
 }
 
+/// Returns the state of a part that this shard hosts. Starts the host if necessary, and waits until it is loaded.
+pub(crate) async fn local_status(
+    messaging: &Rc<Messaging>,
+    part: QueuePart,
+) -> Result<QueueStatus, StoreError> {
+    let host = registry::host(messaging, part)?;
+    host.loaded().await?;
+    host.status().ok_or(StoreError::Unavailable)
+}
+
 /// Returns the store of a part that this shard hosts. Starts the host if necessary, and waits until it is loaded.
 pub(crate) async fn local_store(
     messaging: &Rc<Messaging>,

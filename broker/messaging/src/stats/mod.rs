@@ -1,19 +1,46 @@
 //! Connections, channels and message counts, for the management API and metrics.
+//!
+//! Each shard counts its own events in a [`Registry`], and derives rates from them every few seconds. The functions
+//! in [`gather`] collect [`report`]s from all shards of the cluster on demand, so only the rates are sampled.
+
+pub mod gather;
+mod rates;
+pub mod report;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::ops::Bound;
 use std::rc::Rc;
 
 use broker_server::peer::Peer;
+use reactor::Priority;
 use reactor::sync::Notify;
 use wire::amqp::Table;
 use wire::kafka::Str;
 
+pub use self::rates::Count;
+use self::rates::Meter;
+pub(crate) use self::report::{Request, Response, serve};
 use crate::Messaging;
+use crate::topology::QueuePart;
+
+/// The number of variants of [`Event`].
+pub const EVENTS: usize = Event::Acknowledge as usize + 1;
 
 /// The connections and message counts of one shard.
 #[derive(Default)]
-pub struct Registry {}
+pub struct Registry {
+    connections: RefCell<BTreeMap<u64, Rc<RegisteredConnection>>>,
+    /// The number of connections that were ever added.
+    connections_opened: Cell<u64>,
+    connection_added: Notify,
+    events: EventCounters,
+    /// The exchanges that have had messages, by virtual host and name.
+    exchanges: RefCell<BTreeMap<(Str, Str), Rc<RegisteredExchange>>>,
+    /// The rates of the queues that this shard hosts and that have had messages.
+    queues: RefCell<BTreeMap<QueuePart, Meter<{ rates::QUEUE_VALUES }>>>,
+    started_ms: Cell<i64>,
+}
 
 /// An open connection. Its protocol keeps the fields up to date.
 pub struct ConnectionInfo {
@@ -56,6 +83,15 @@ pub struct ChannelInfo {
     pub unacknowledged: Cell<u64>,
     /// The published messages that have no result yet.
     pub unconfirmed: Cell<u64>,
+    /// The events on the channel, which [`Registry::record`] counts.
+    pub events: EventCounters,
+}
+
+/// The number of times that each [`Event`] has occurred.
+#[derive(Debug, Default)]
+pub struct EventCounters {
+    totals: [Cell<u64>; EVENTS],
+    meter: Meter<EVENTS>,
 }
 
 /// An event that affects messages on a channel.
@@ -96,37 +132,90 @@ pub struct ExchangeCounters {
     pub published_out: Cell<u64>,
 }
 
+struct RegisteredConnection {
+    info: Rc<ConnectionInfo>,
+    connected_at_ms: i64,
+    meter: Meter<2>,
+}
+
+#[derive(Default)]
+struct RegisteredExchange {
+    counters: Rc<ExchangeCounters>,
+    meter: Meter<2>,
+}
+
 impl Registry {
     /// Adds a connection.
-    pub fn add_connection(&self, _connection: Rc<ConnectionInfo>) {}
+    pub fn add_connection(&self, info: Rc<ConnectionInfo>) {
+        let connection =
+            RegisteredConnection { info, connected_at_ms: reactor::wall_clock_ms(), meter: Meter::default() };
+        self.connections.borrow_mut().insert(connection.info.peer.connection, Rc::new(connection));
+        self.connections_opened.set(self.connections_opened.get() + 1);
+        self.connection_added.notify_all();
+    }
 
     /// Removes a connection, by its ID on this shard.
-    pub fn remove_connection(&self, _connection: u64) {}
+    pub fn remove_connection(&self, connection: u64) {
+        self.connections.borrow_mut().remove(&connection);
+    }
 
     /// Counts an event for a channel and for the shard.
-    pub fn record(&self, _channel: &ChannelInfo, _event: Event, _count: u64) {}
+    #[inline]
+    pub fn record(&self, channel: &ChannelInfo, event: Event, count: u64) {
+        for counters in [&channel.events, &self.events] {
+            let total = &counters.totals[event as usize];
+            total.set(total.get() + count);
+        }
+    }
 
     /// Returns the counts of an exchange. The caller may keep them while the topology does not change.
-    pub fn exchange(&self, _vhost: &Str, _name: &Str) -> Rc<ExchangeCounters> {
-        Rc::default()
+    pub fn exchange(&self, vhost: &Str, name: &Str) -> Rc<ExchangeCounters> {
+        let mut exchanges = self.exchanges.borrow_mut();
+        if let Some(exchange) = exchanges.get(&(vhost.clone(), name.clone())) {
+            return Rc::clone(&exchange.counters);
+        }
+        Rc::clone(&exchanges.entry((vhost.detached(), name.detached())).or_default().counters)
     }
 }
 
-/// The requests that this module serves.
-#[derive(rkyv::Archive, rkyv::Serialize, rkyv::Deserialize, Debug)]
-pub(crate) enum Request {
-    Placeholder,
+impl EventCounters {
+    /// Returns the totals, indexed by [`Event`].
+    pub fn totals(&self) -> [u64; EVENTS] {
+        self.totals.each_ref().map(Cell::get)
+    }
+
+    fn counts(&self) -> [Count; EVENTS] {
+        self.meter.counts(self.totals())
+    }
 }
 
-/// The response to a [`Request`].
-#[derive(rkyv::Archive, rkyv::Serialize, rkyv::Deserialize, Debug)]
-pub(crate) enum Response {
-    Placeholder,
+impl RegisteredConnection {
+    fn totals(&self) -> [u64; 2] {
+        [self.info.bytes.0.get(), self.info.bytes.1.get()]
+    }
 }
 
-pub(crate) async fn serve(_messaging: Rc<Messaging>, _request: Request) -> Response {
-    todo!()
+impl RegisteredExchange {
+    fn totals(&self) -> [u64; 2] {
+        [self.counters.published_in.get(), self.counters.published_out.get()]
+    }
 }
 
 /// Starts the background tasks of this module.
-pub(crate) fn start(_messaging: &Rc<Messaging>) {}
+pub(crate) fn start(messaging: &Rc<Messaging>) {
+    messaging.stats.started_ms.set(reactor::wall_clock_ms());
+    reactor::spawn(Priority::Background, "amqp-rates", rates::run(Rc::clone(messaging))).detach();
+}
+
+/// Visits the entries of a map that other tasks may change in the meantime, and yields periodically.
+async fn for_each_entry<K: Ord + Clone, V>(map: &RefCell<BTreeMap<K, Rc<V>>>, mut visit: impl FnMut(&K, &V)) {
+    let mut after = Bound::Unbounded;
+    loop {
+        let next =
+            map.borrow().range((after, Bound::Unbounded)).next().map(|(k, v)| (k.clone(), Rc::clone(v)));
+        let Some((key, value)) = next else { return };
+        visit(&key, &value);
+        after = Bound::Excluded(key);
+        reactor::yield_if_needed().await;
+    }
+}

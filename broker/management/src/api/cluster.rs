@@ -1,0 +1,150 @@
+//! The overview, the cluster name, nodes and feature flags.
+
+use broker_messaging::admin;
+use broker_messaging::auth::Role;
+use broker_messaging::stats::gather;
+use broker_messaging::stats::report::{ConnectionFilter, NodeReport, Totals};
+use broker_model::metadata::image::Node;
+use serde_json::{Value, json};
+
+use super::{CORELANE_VERSION, Call, RABBITMQ_VERSION, connections, node_name, queues};
+use crate::document::extend;
+use crate::response::{Failure, Response, Result};
+
+const EXCHANGE_TYPES: [(&str, &str); 6] = [
+    ("direct", "Routes by equal routing keys"),
+    ("fanout", "Routes to every binding"),
+    ("headers", "Routes by message headers"),
+    ("topic", "Routes by patterns of routing keys"),
+    ("x-delayed-message", "Routes a message after the delay in its x-delay header"),
+    ("x-jms-topic", "Routes by JMS selectors"),
+];
+
+/// RabbitMQ's feature flags for behaviour that Corelane always has.
+const FEATURE_FLAGS: [(&str, &str); 6] = [
+    ("detailed_queues_endpoint", "The endpoint /api/queues/detailed"),
+    ("drop_unroutable_metric", "Counts of dropped unroutable messages"),
+    ("empty_basic_get_metric", "Counts of basic.get on empty queues"),
+    ("quorum_queue", "Queues of the type quorum"),
+    ("stream_queue", "Queues of the type stream"),
+    ("virtual_host_metadata", "Descriptions and tags of virtual hosts"),
+];
+
+pub(super) async fn overview(call: &Call<'_>) -> Result {
+    let vhosts = call.monitored_vhosts(None)?;
+    let queues = queues::of_vhosts(call, &vhosts).await;
+    let (totals, nodes, reports) = futures_util::future::join3(
+        totals(call),
+        gather::nodes(call.messaging),
+        gather::queues(call.messaging, &queues),
+    )
+    .await;
+    let (queue_totals, consumers) = queues::sum(reports).await;
+    let exchange_types = EXCHANGE_TYPES
+        .map(|(name, description)| json!({ "name": name, "description": description, "enabled": true }));
+    let is_monitor = call.has_role(Role::Monitoring);
+    let listeners = nodes.iter().filter(|_| is_monitor).flat_map(|node| {
+        node.listeners.iter().map(|listener| {
+            json!({
+                "node": node_name(node.id), "protocol": listener.protocol, "ip_address": listener.host,
+                "port": listener.port, "tls": listener.has_tls,
+            })
+        })
+    });
+    let mut overview = json!({
+        "management_version": RABBITMQ_VERSION, "rabbitmq_version": RABBITMQ_VERSION,
+        "corelane_version": CORELANE_VERSION, "product_name": "Corelane", "product_version": CORELANE_VERSION,
+        "cluster_name": cluster_name(call), "node": node_name(call.messaging.address().node),
+        "rates_mode": "basic", "disable_stats": false, "default_queue_type": "classic",
+        "exchange_types": exchange_types, "listeners": listeners.collect::<Value>(), "contexts": [],
+        "message_stats": connections::message_stats(&totals.events), "queue_totals": queues::lengths(&queue_totals),
+        "object_totals": {
+            "connections": totals.connections, "channels": totals.channels, "consumers": consumers,
+            "queues": queues.len(), "exchanges": vhosts.iter().map(|vhost| vhost.exchanges.size()).sum::<usize>(),
+        },
+    });
+    // `rabbitmqadmin` 2 rejects an overview without these members. Of the churn, only connections are counted.
+    let placeholders = json!({
+        "erlang_version": "", "erlang_full_version": "", "statistics_db_event_queue": 0,
+        "churn_rates": {
+            "connection_created": totals.connections_opened,
+            "connection_closed": totals.connections_opened.saturating_sub(totals.connections),
+            "channel_created": 0, "channel_closed": 0, "queue_declared": 0, "queue_created": 0, "queue_deleted": 0,
+        },
+    });
+    extend(&mut overview, placeholders);
+    Ok(call.listing.one(overview))
+}
+
+pub(super) async fn name(call: &Call<'_>) -> Result {
+    Ok(call.listing.one(json!({ "name": cluster_name(call) })))
+}
+
+pub(super) async fn set_name(call: &Call<'_>) -> Result {
+    admin::set_cluster_name(call.messaging, &call.body()?.name("name")?).await?;
+    Ok(Response::no_content())
+}
+
+/// Responds with all nodes, or with the one that has `name`.
+pub(super) async fn nodes(call: &Call<'_>, name: Option<&str>) -> Result {
+    let reports = gather::nodes(call.messaging).await;
+    let mut nodes =
+        call.topology.image.nodes().map(|it| node(it, reports.iter().find(|report| report.id == it.id.0)));
+    match name {
+        None => call.listing.all(nodes).await,
+        Some(name) => {
+            Ok(call.listing.one(nodes.find(|node| node["name"] == name).ok_or_else(Failure::not_found)?))
+        }
+    }
+}
+
+pub(super) async fn feature_flags(call: &Call<'_>) -> Result {
+    let flag = |(name, description)| {
+        json!({
+            "name": name, "desc": description, "doc_url": "", "state": "enabled", "stability": "required",
+            "provided_by": "corelane",
+        })
+    };
+    call.listing.all(FEATURE_FLAGS.map(flag)).await
+}
+
+pub(super) async fn enable_feature_flag(name: &str) -> Result {
+    let is_enabled = FEATURE_FLAGS.iter().any(|(flag, _)| *flag == name);
+    is_enabled.then(Response::no_content).ok_or_else(|| Failure::bad_request("unsupported"))
+}
+
+pub(super) fn cluster_name(call: &Call<'_>) -> String {
+    let image = &call.topology.image;
+    image.messaging().cluster_name().unwrap_or(image.cluster_id()).to_string()
+}
+
+/// Returns the totals of the connections that the user may see.
+async fn totals(call: &Call<'_>) -> Totals {
+    if call.has_role(Role::Monitoring) {
+        return gather::totals(call.messaging).await;
+    }
+    let own = ConnectionFilter { user: Some(call.user.name.to_string()), ..ConnectionFilter::default() };
+    let mut totals = Totals::default();
+    for connection in gather::connections(call.messaging, own).await {
+        totals.connections += 1;
+        totals.channels += connection.channels.len() as u64;
+        connection.channels.iter().for_each(|channel| totals.add_events(&channel.events));
+        reactor::yield_if_needed().await;
+    }
+    Totals { connections_opened: totals.connections, ..totals }
+}
+
+fn node(node: &Node, report: Option<&NodeReport>) -> Value {
+    // `rabbitmqadmin` 2 requires every member but `running`, `type` and `partitions`, even for a stopped node.
+    json!({
+        "name": node_name(node.id.0), "type": "disc", "running": report.is_some(), "partitions": [],
+        "being_drained": node.is_decommissioning(), "processors": node.shards,
+        "uptime": report.map_or(0, |report| report.uptime_ms),
+        "os_pid": report.map_or(0, |report| report.process_id).to_string(),
+        "fd_total": report.map_or(0, |report| report.descriptors_max),
+        "disk_free_alarm": report.is_some_and(|report| report.blocked_reason.is_some()), "mem_alarm": false,
+        "rates_mode": "basic", "rabbitmq_version": RABBITMQ_VERSION,
+        "enabled_plugins": ["rabbitmq_delayed_message_exchange", "rabbitmq_jms_topic_exchange", "rabbitmq_management"],
+        "run_queue": 0, "proc_total": 0, "mem_limit": 0, "disk_free_limit": 0,
+    })
+}

@@ -1,0 +1,78 @@
+//! Applies a document of definitions.
+//!
+//! The whole document is checked first. Applying it is not atomic, but can be repeated. As in RabbitMQ, queues and
+//! exchanges that exist stay as they are, and the importing administrator needs no permissions in the virtual hosts.
+
+use broker_messaging::auth::Client;
+use broker_messaging::{admin, declare};
+use futures_util::{StreamExt as _, stream};
+use wire::amqp::Exception;
+
+use super::plan::{self, Change, Step};
+use crate::api::{Call, users};
+use crate::limits;
+use crate::response::{Failure, Response, Result};
+
+/// Imports definitions into the cluster, or into one virtual host.
+pub(in crate::api) async fn import(call: &Call<'_>, only: Option<&str>) -> Result {
+    call.vhosts(only)?;
+    let text = call.request.text()?;
+    let document =
+        match call.request.content_type.as_deref().filter(|kind| kind.starts_with("multipart/form-data")) {
+            Some(kind) => {
+                form_file(kind, text).ok_or_else(|| Failure::bad_request("the form has no field 'file'"))?
+            }
+            None => text,
+        };
+    for stage in plan::read(call, document, only).await? {
+        let mut results =
+            stream::iter(stage).map(|step| run(call, step)).buffer_unordered(limits::IMPORT_CONCURRENCY);
+        // Finish the stage after a failure, so that no change is abandoned in the middle.
+        let mut outcome = Ok(());
+        while let Some(result) = results.next().await {
+            outcome = outcome.and(result);
+            reactor::yield_if_needed().await;
+        }
+        outcome?;
+    }
+    Ok(Response::no_content())
+}
+
+async fn run(call: &Call<'_>, Step { subject, vhost, change }: Step) -> Result<()> {
+    apply(call, &vhost, change).await.map_err(|exception| {
+        let failure = Failure::from(exception).about(&format!("the import is incomplete: {subject}"));
+        if failure.status == 503 { failure } else { Failure::bad_request(failure.reason) }
+    })
+}
+
+async fn apply(call: &Call<'_>, vhost: &str, change: Change) -> std::result::Result<(), Exception> {
+    let messaging = call.messaging;
+    // The session stays the user's own, so `x-source` still needs its Kafka ACL.
+    let mut user = call.user.clone();
+    user.is_superuser = true;
+    let client = || Client::open(messaging, user, vhost, None);
+    match change {
+        Change::ClusterName(name) => admin::set_cluster_name(messaging, &name).await,
+        Change::User(name, password, tags) => {
+            admin::put_user(messaging, &name, password, tags).await.map(drop)
+        }
+        Change::Vhost(attributes) => admin::put_vhost(messaging, vhost, attributes).await.map(drop),
+        Change::Permissions(user, patterns) => users::grant(call, vhost, &user, patterns).await.map(drop),
+        Change::Policy(policy) => admin::put_policy(messaging, vhost, policy).await.map(drop),
+        Change::Exchange(request) => declare::declare_exchange(messaging, &*client()?, request).await,
+        Change::Queue(request) => declare::declare_queue(messaging, &*client()?, request).await.map(drop),
+        Change::Binding(binding) => declare::bind(messaging, &*client()?, binding).await,
+    }
+}
+
+/// Returns the field `file` of a `multipart/form-data` body (RFC 7578).
+fn form_file<'a>(content_type: &str, body: &'a str) -> Option<&'a str> {
+    let boundary =
+        content_type.split(';').find_map(|parameter| parameter.trim().strip_prefix("boundary="))?;
+    let delimiter = format!("\r\n--{}", boundary.trim_matches('"'));
+    let is_file = |headers: &str| {
+        headers.split([';', '\r']).any(|it| ["name=\"file\"", "name=file"].contains(&it.trim()))
+    };
+    let mut parts = body.split(&delimiter).filter_map(|part| part.split_once("\r\n\r\n"));
+    parts.find(|(headers, _)| is_file(headers)).map(|(_, content)| content)
+}

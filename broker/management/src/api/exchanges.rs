@@ -1,0 +1,91 @@
+//! Exchanges.
+
+use std::collections::BTreeMap;
+
+use broker_messaging::declare;
+use broker_messaging::stats::{Count, gather};
+use broker_model::metadata::messaging::exchange::Exchange;
+use broker_model::metadata::messaging::vhost::Vhost;
+use serde_json::{Value, json};
+use wire::amqp::method::{ExchangeDeclare, ExchangeDelete};
+
+use super::{Call, counts};
+use crate::document::{Object, short_string};
+use crate::response::{Failure, Response, Result};
+use crate::tables;
+
+type Stats = BTreeMap<(String, String), [Count; 2]>;
+
+pub(super) async fn list(call: &Call<'_>, vhost: Option<&str>) -> Result {
+    let (vhosts, stats) = (call.vhosts(vhost)?, &stats(call).await);
+    let exchanges =
+        vhosts.into_iter().flat_map(|vhost| vhost.exchanges.values().map(|it| describe(vhost, it, stats)));
+    call.listing.all(exchanges).await
+}
+
+pub(super) async fn get(call: &Call<'_>, vhost: &str, name: &str) -> Result {
+    let (vhost, exchange) = find(call, vhost, name)?;
+    Ok(call.listing.one(describe(vhost, exchange, &stats(call).await)))
+}
+
+pub(super) async fn put(call: &Call<'_>, vhost: &str, name: &str) -> Result {
+    let (client, request) = (call.client(vhost)?, parse(&call.body()?, name_in_path(name))?);
+    let is_new = call.topology.exchange(vhost, &request.exchange).is_none();
+    declare::declare_exchange(call.messaging, &client, request).await?;
+    Ok(Response::stored(is_new))
+}
+
+pub(super) async fn delete(call: &Call<'_>, vhost: &str, name: &str) -> Result {
+    let exchange = find(call, vhost, name)?.1.name.clone();
+    let request =
+        ExchangeDelete { exchange, if_unused: call.request.flag("if-unused"), ..ExchangeDelete::default() };
+    declare::delete_exchange(call.messaging, &*call.client(vhost)?, request).await?;
+    Ok(Response::no_content())
+}
+
+/// Returns the name of an exchange in a path, where `amq.default` stands for the default exchange.
+pub(super) fn name_in_path(name: &str) -> &str {
+    if name == "amq.default" { "" } else { name }
+}
+
+/// Returns the exchange that a path names.
+pub(super) fn find<'a>(call: &'a Call<'_>, vhost: &str, name: &str) -> Result<(&'a Vhost, &'a Exchange)> {
+    let vhost = call.vhost(vhost)?;
+    Ok((vhost, vhost.exchanges.get(name_in_path(name)).ok_or_else(Failure::not_found)?))
+}
+
+pub(super) fn parse(object: &Object, name: &str) -> Result<ExchangeDeclare> {
+    Ok(ExchangeDeclare {
+        exchange: short_string(name)?,
+        kind: short_string(object.text("type")?.unwrap_or("direct"))?,
+        durable: object.flag("durable")?,
+        auto_delete: object.flag("auto_delete")?,
+        internal: object.flag("internal")?,
+        arguments: object.table("arguments")?,
+        ..ExchangeDeclare::default()
+    })
+}
+
+/// Returns an exchange as definitions contain it.
+pub(super) fn definition(vhost: &Vhost, exchange: &Exchange) -> Value {
+    json!({
+        "name": exchange.name.as_str(), "vhost": vhost.name.as_str(), "type": exchange.type_name(),
+        "durable": exchange.is_durable, "auto_delete": exchange.is_auto_delete, "internal": exchange.is_internal,
+        "arguments": tables::to_json(&exchange.arguments),
+    })
+}
+
+async fn stats(call: &Call<'_>) -> Stats {
+    if call.has_stats() { gather::exchanges(call.messaging).await } else { Stats::new() }
+}
+
+fn describe(vhost: &Vhost, exchange: &Exchange, stats: &Stats) -> Value {
+    let mut item = definition(vhost, exchange);
+    if let Some(policy) = vhost.exchange_policy(&exchange.name) {
+        item["policy"] = policy.name.as_str().into();
+    }
+    if let Some([published, routed]) = stats.get(&(vhost.name.to_string(), exchange.name.to_string())) {
+        item["message_stats"] = counts([("publish_in", *published), ("publish_out", *routed)]);
+    }
+    item
+}

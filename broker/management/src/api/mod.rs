@@ -1,0 +1,153 @@
+//! The endpoints, one module for each kind of object, and the checks that they share.
+
+mod bindings;
+mod cluster;
+mod connections;
+mod definitions;
+mod exchanges;
+mod health;
+mod messages;
+mod policies;
+mod queues;
+mod routes;
+mod users;
+mod vhosts;
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use broker_messaging::auth::{Client, Role, User};
+use broker_messaging::stats::Count;
+use broker_messaging::{Messaging, Topology};
+use broker_model::metadata::messaging::vhost::Vhost;
+use serde_json::{Map, Value, json};
+
+use crate::document::Object;
+use crate::listing::Listing;
+use crate::response::{Failure, Result};
+use crate::{Management, Request, limits, wait_for_turn};
+
+/// The version of RabbitMQ whose API this is.
+const RABBITMQ_VERSION: &str = "4.2.0";
+const CORELANE_VERSION: &str = env!("CARGO_PKG_VERSION");
+
+/// One request with its user.
+struct Call<'a> {
+    messaging: &'a Rc<Messaging>,
+    user: &'a User,
+    request: &'a Request,
+    listing: Listing,
+    /// The topology when the request arrived.
+    topology: Rc<Topology>,
+}
+
+pub(crate) async fn handle(management: &Management, user: &User, request: &Request) -> Result {
+    let messaging = &management.messaging;
+    let topology = messaging.topology();
+    if !topology.image.supports_messaging() {
+        return Err(Failure::unavailable(format!(
+            "the management API requires cluster version 10, but the cluster has version {}; finish the upgrade first",
+            topology.image.cluster_version()
+        )));
+    }
+    require_role(messaging, user, Role::Management)?;
+    let segments = request.segments()?;
+    let segments: Vec<&str> = segments.iter().map(String::as_str).collect();
+    let ["api", path @ ..] = &segments[..] else { return Err(Failure::not_found()) };
+    let call = Call { messaging, user, request, listing: Listing::parse(request)?, topology };
+    let method = if request.method == "HEAD" { "GET" } else { &request.method };
+    let Some(route) = routes::find(&call, method, path) else {
+        let allowed = ["GET", "PUT", "POST", "DELETE"]
+            .into_iter()
+            .filter(|other| routes::find(&call, other, path).is_some());
+        return Err(match allowed.collect::<Vec<_>>().join(", ").as_str() {
+            "" => Failure::not_found(),
+            allowed => Failure::new(405, "method_not_allowed", format!("this path allows only {allowed}")),
+        });
+    };
+    require_role(messaging, user, route.role)?;
+    let permit = if route.is_large { Some(wait_for_turn(&management.large_responses).await?) } else { None };
+    let mut response = route.handler.await?;
+    response.permit = permit.filter(|_| response.body.len() > limits::SMALL_BYTES_MAX);
+    Ok(response)
+}
+
+pub(crate) fn require_role(messaging: &Messaging, user: &User, role: Role) -> Result<()> {
+    if user.has_role(messaging, role) {
+        return Ok(());
+    }
+    Err(Failure::not_authorized(match role {
+        Role::None | Role::Management => "Not management user",
+        Role::Policymaker => "Not policymaker user",
+        Role::Monitoring => "Not monitor user",
+        Role::Administrator => "Not administrator user",
+    }))
+}
+
+impl Call<'_> {
+    fn has_role(&self, role: Role) -> bool {
+        self.user.has_role(self.messaging, role)
+    }
+
+    fn body(&self) -> Result<Object> {
+        Object::parse(self.request.text()?)
+    }
+
+    fn has_stats(&self) -> bool {
+        !self.request.flag("disable_stats")
+    }
+
+    /// Returns a virtual host whose objects the user may see.
+    fn vhost(&self, name: &str) -> Result<&Arc<Vhost>> {
+        self.vhosts(Some(name))?.pop().ok_or_else(Failure::not_found)
+    }
+
+    /// Returns the virtual host that the path names, or else all whose objects the user may see.
+    fn vhosts(&self, name: Option<&str>) -> Result<Vec<&Arc<Vhost>>> {
+        self.vhosts_for(name, Role::Administrator)
+    }
+
+    /// Like [`Self::vhosts`], for totals and consumers, which the role `monitoring` sees in every virtual host.
+    fn monitored_vhosts(&self, name: Option<&str>) -> Result<Vec<&Arc<Vhost>>> {
+        self.vhosts_for(name, Role::Monitoring)
+    }
+
+    /// Selects among the virtual hosts in which the user has permissions, or among all if the user has `role`.
+    fn vhosts_for(&self, name: Option<&str>, role: Role) -> Result<Vec<&Arc<Vhost>>> {
+        let sees_all = self.has_role(role);
+        let is_visible = |vhost: &&Arc<Vhost>| sees_all || vhost.permissions.contains_key(&self.user.name);
+        let Some(name) = name else {
+            return Ok(self.topology.image.messaging().vhosts().filter(is_visible).collect());
+        };
+        let vhost = self.topology.vhost(name).ok_or_else(Failure::not_found)?;
+        if is_visible(&vhost) { Ok(vec![vhost]) } else { Err(no_vhost_access()) }
+    }
+
+    /// Opens a virtual host for an operation that the user's permissions govern, whatever the user's tags.
+    fn client(&self, vhost: &str) -> Result<Rc<Client>> {
+        self.topology.vhost(vhost).ok_or_else(vhost_not_found)?;
+        Client::open(self.messaging, self.user.clone(), vhost, None).map_err(|_| no_vhost_access())
+    }
+}
+
+fn vhost_not_found() -> Failure {
+    Failure::new(404, "not_found", "vhost_not_found")
+}
+
+fn no_vhost_access() -> Failure {
+    Failure::not_authorized("User not authorised to access virtual host")
+}
+
+fn node_name(id: i32) -> String {
+    format!("corelane@node{id}")
+}
+
+/// Returns an object with the members `NAME` and `NAME_details` for each count.
+fn counts<const N: usize>(counts: [(&str, Count); N]) -> Value {
+    let mut object = Map::new();
+    for (name, Count { total, rate }) in counts {
+        object.insert(name.to_owned(), total.into());
+        object.insert(format!("{name}_details"), json!({ "rate": (f64::from(rate) * 10.0).round() / 10.0 }));
+    }
+    object.into()
+}

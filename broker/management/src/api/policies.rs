@@ -1,0 +1,64 @@
+//! Policies.
+
+use broker_messaging::admin;
+use broker_messaging::auth::Role;
+use broker_model::metadata::messaging::policy::Policy;
+use broker_model::metadata::messaging::vhost::Vhost;
+use serde_json::{Value, json};
+
+use super::{Call, vhost_not_found};
+use crate::document::{Object, missing, short_string};
+use crate::response::{Failure, Response, Result};
+use crate::tables;
+
+pub(super) async fn list(call: &Call<'_>, vhost: Option<&str>) -> Result {
+    call.listing.all(call.vhosts(vhost)?.into_iter().flat_map(|vhost| definitions(vhost))).await
+}
+
+pub(super) async fn get(call: &Call<'_>, vhost: &str, name: &str) -> Result {
+    let vhost = call.vhost(vhost)?;
+    Ok(call.listing.one(definition(vhost, vhost.policies.get(name).ok_or_else(Failure::not_found)?)))
+}
+
+pub(super) async fn put(call: &Call<'_>, vhost: &str, name: &str) -> Result {
+    authorize_change(call, vhost)?;
+    Ok(Response::stored(admin::put_policy(call.messaging, vhost, parse(&call.body()?, name)?).await?))
+}
+
+pub(super) async fn delete(call: &Call<'_>, vhost: &str, name: &str) -> Result {
+    authorize_change(call, vhost)?;
+    call.vhost(vhost)?.policies.get(name).ok_or_else(Failure::not_found)?;
+    admin::delete_policy(call.messaging, vhost, name).await?;
+    Ok(Response::no_content())
+}
+
+pub(super) fn parse(object: &Object, name: &str) -> Result<Policy> {
+    object.get("definition").ok_or_else(|| missing("definition"))?;
+    Ok(Policy {
+        name: short_string(name)?,
+        pattern: object.required_text("pattern")?.to_owned(),
+        apply_to: object.text("apply-to")?.filter(|kind| !kind.is_empty()).unwrap_or("all").to_owned(),
+        priority: object.integer("priority")?.unwrap_or(0),
+        definition: object.table("definition")?,
+    })
+}
+
+pub(super) fn definitions(vhost: &Vhost) -> impl Iterator<Item = Value> {
+    vhost.policies.values().map(|policy| definition(vhost, policy))
+}
+
+fn definition(vhost: &Vhost, policy: &Policy) -> Value {
+    json!({
+        "vhost": vhost.name.as_str(), "name": policy.name.as_str(), "pattern": policy.pattern,
+        "apply-to": policy.apply_to, "priority": policy.priority, "definition": tables::to_json(&policy.definition),
+    })
+}
+
+/// Checks that a policymaker has access to the virtual host. An administrator needs none.
+fn authorize_change(call: &Call<'_>, vhost: &str) -> Result<()> {
+    if call.has_role(Role::Administrator) {
+        call.topology.vhost(vhost).map(drop).ok_or_else(vhost_not_found)
+    } else {
+        call.client(vhost).map(drop)
+    }
+}

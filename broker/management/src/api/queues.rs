@@ -1,0 +1,254 @@
+//! Queues and their consumers.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use broker_messaging::calls::ShardAddress;
+use broker_messaging::declare;
+use broker_messaging::host::ConsumerStatus;
+use broker_messaging::stats::gather;
+use broker_messaging::stats::report::{ConnectionReport, QueueReport};
+use broker_model::metadata::messaging::queue::{QueueDefinition, QueueStorage, QueueType};
+use broker_model::metadata::messaging::vhost::Vhost;
+use broker_server::yielding;
+use serde_json::{Value, json};
+use wire::amqp::method::{QueueDeclare, QueueDelete};
+
+use super::{Call, connections, counts, node_name};
+use crate::document::{Object, extend, short_string};
+use crate::response::{Failure, Response, Result};
+use crate::tables;
+
+pub(super) async fn list(call: &Call<'_>, vhost: Option<&str>) -> Result {
+    let (mut queues, mut removed) = (Vec::new(), 0);
+    yielding::for_each(of_vhosts(call, &call.vhosts(vhost)?).await, |queue| {
+        if call.listing.matches(&queue.name) { queues.push(queue) } else { removed += 1 }
+    })
+    .await;
+    let reports = reports(call, &queues).await;
+    let items = queues.iter().zip(reports).map(|(queue, report)| describe(call, queue, report.as_ref()));
+    call.listing.remaining(items, removed).await
+}
+
+pub(super) async fn get(call: &Call<'_>, vhost: &str, name: &str) -> Result {
+    let queue = find(call, vhost, name)?;
+    let report = reports(call, std::slice::from_ref(queue)).await.pop().flatten();
+    let mut item = describe(call, queue, report.as_ref());
+    if let Some(report) = report.filter(|_| call.has_stats()) {
+        let connections = gather::consumer_connections(call.messaging, [&report].into_iter()).await;
+        let consumers = report.consumers.iter().filter_map(|it| consumer(queue, it, &connections));
+        item["consumer_details"] = yielding::collect(consumers).await.into();
+    }
+    Ok(call.listing.one(item))
+}
+
+pub(super) async fn put(call: &Call<'_>, vhost: &str, name: &str) -> Result {
+    let (client, request) = (call.client(vhost)?, parse(&call.body()?, name)?);
+    let is_new = call.topology.queue(vhost, name).is_none();
+    declare::declare_queue(call.messaging, &client, request).await?;
+    Ok(Response::stored(is_new))
+}
+
+pub(super) async fn delete(call: &Call<'_>, vhost: &str, name: &str) -> Result {
+    let request = QueueDelete {
+        queue: find(call, vhost, name)?.name.clone(),
+        if_unused: call.request.flag("if-unused"),
+        if_empty: call.request.flag("if-empty"),
+        ..QueueDelete::default()
+    };
+    declare::delete_queue(call.messaging, &*call.client(vhost)?, request).await?;
+    Ok(Response::no_content())
+}
+
+pub(super) async fn purge(call: &Call<'_>, vhost: &str, name: &str) -> Result {
+    find(call, vhost, name)?;
+    declare::purge_queue(call.messaging, &*call.client(vhost)?, name).await?;
+    Ok(Response::no_content())
+}
+
+pub(super) async fn list_consumers(call: &Call<'_>, vhost: Option<&str>) -> Result {
+    let queues = of_vhosts(call, &call.monitored_vhosts(vhost)?).await;
+    let reports = gather::queues(call.messaging, &queues).await;
+    let connections = gather::consumer_connections(call.messaging, reports.iter().flatten()).await;
+    call.listing.all(consumers(&queues, &reports, &connections)).await
+}
+
+/// Describes the consumers of `queues` that belong to one of `connections`.
+pub(super) fn consumers<'a>(
+    queues: &'a [Arc<QueueDefinition>],
+    reports: &'a [Option<QueueReport>],
+    connections: &'a BTreeMap<(ShardAddress, u64), ConnectionReport>,
+) -> impl Iterator<Item = Value> {
+    queues.iter().zip(reports).flat_map(move |(queue, report)| {
+        report
+            .iter()
+            .flat_map(|report| &report.consumers)
+            .filter_map(move |it| consumer(queue, it, connections))
+    })
+}
+
+pub(super) fn find<'a>(call: &'a Call<'_>, vhost: &str, name: &str) -> Result<&'a Arc<QueueDefinition>> {
+    call.vhost(vhost)?;
+    call.topology.queue(vhost, name).ok_or_else(Failure::not_found)
+}
+
+/// Returns the queues of each virtual host in turn.
+pub(super) async fn of_vhosts(call: &Call<'_>, vhosts: &[&Arc<Vhost>]) -> Vec<Arc<QueueDefinition>> {
+    yielding::collect(vhosts.iter().flat_map(|vhost| call.topology.queues(vhost)).cloned()).await
+}
+
+/// Returns the sum of the queues that are available, and the number of their consumers.
+pub(super) async fn sum(reports: impl IntoIterator<Item = Option<QueueReport>>) -> (QueueReport, usize) {
+    let (mut sum, mut consumers) = (QueueReport::default(), 0);
+    yielding::for_each(reports.into_iter().flatten(), |report| {
+        sum.add_counts(&report);
+        consumers += report.consumers.len();
+    })
+    .await;
+    (sum, consumers)
+}
+
+pub(super) fn lengths(report: &QueueReport) -> Value {
+    let mut all = report.ready;
+    all += report.unacknowledged;
+    counts([
+        ("messages", all),
+        ("messages_ready", report.ready),
+        ("messages_unacknowledged", report.unacknowledged),
+    ])
+}
+
+pub(super) fn message_stats(report: &QueueReport) -> Value {
+    counts([
+        ("publish", report.published),
+        ("deliver_get", report.delivered),
+        ("redeliver", report.redelivered),
+        ("ack", report.acknowledged),
+        ("dead_letter", report.dead_lettered),
+        ("drop", report.dropped),
+    ])
+}
+
+pub(super) fn parse(object: &Object, name: &str) -> Result<QueueDeclare> {
+    if name.is_empty() {
+        return Err(Failure::bad_request("the name of a queue must not be empty"));
+    }
+    let mut arguments = object.table("arguments")?;
+    if let Some(kind) =
+        object.text("type")?.filter(|kind| !kind.is_empty() && arguments.get("x-queue-type").is_none())
+    {
+        arguments.set("x-queue-type", parse_type(kind)?.name());
+    }
+    Ok(QueueDeclare {
+        queue: short_string(name)?,
+        durable: object.flag("durable")?,
+        auto_delete: object.flag("auto_delete")?,
+        arguments,
+        ..QueueDeclare::default()
+    })
+}
+
+/// Parses a type, which some versions of RabbitMQ export as the name of its module, such as `rabbit_quorum_queue`.
+pub(super) fn parse_type(name: &str) -> Result<QueueType> {
+    let short = name.trim_start_matches("rabbit_").trim_end_matches("_queue");
+    QueueType::from_name(short)
+        .ok_or_else(|| Failure::bad_request(format!("unsupported queue type '{name}'")))
+}
+
+/// Returns a queue as definitions contain it.
+pub(super) fn definition(queue: &QueueDefinition) -> Value {
+    let mut arguments = tables::to_json(&queue.arguments);
+    arguments["x-queue-type"] = queue.kind.name().into();
+    json!({
+        "name": queue.name.as_str(), "vhost": queue.vhost.as_str(), "durable": queue.is_durable,
+        "auto_delete": queue.is_auto_delete, "arguments": arguments,
+    })
+}
+
+fn needs_reports(call: &Call<'_>) -> bool {
+    call.has_stats() || call.request.flag("enable_queue_totals")
+}
+
+async fn reports(call: &Call<'_>, queues: &[Arc<QueueDefinition>]) -> Vec<Option<QueueReport>> {
+    if needs_reports(call) { gather::queues(call.messaging, queues).await } else { vec![None; queues.len()] }
+}
+
+fn describe(call: &Call<'_>, queue: &QueueDefinition, report: Option<&QueueReport>) -> Value {
+    let topology = &call.topology;
+    let policy =
+        queue.settings.policy.as_ref().and_then(|name| topology.vhost(&queue.vhost)?.policies.get(name));
+    let has_hosts = topology.parts_of(queue).len() > 0
+        && topology.parts_of(queue).all(|part| topology.host_of(part).is_some());
+    let is_running = if needs_reports(call) { report.is_some() } else { has_hosts };
+    let mut item = definition(queue);
+    let more = json!({
+        "type": queue.kind.name(),
+        "exclusive": matches!(queue.storage, QueueStorage::Temporary { owner: Some(_), .. }),
+        "state": if is_running { "running" } else { "down" },
+        "policy": queue.settings.policy.as_deref(),
+        "operator_policy": null,
+        "effective_policy_definition": policy.map_or(json!({}), |policy| tables::to_json(&policy.definition)),
+    });
+    extend(&mut item, more);
+    extend(&mut item, placement(call, queue));
+    let Some(report) = report else { return item };
+    extend(&mut item, lengths(report));
+    if call.has_stats() {
+        let tag = |is_wanted: &dyn Fn(&ConsumerStatus) -> bool| {
+            report.consumers.iter().find(|it| is_wanted(it)).map(|it| &it.tag)
+        };
+        let stats = json!({
+            "consumers": report.consumers.len(),
+            "exclusive_consumer_tag": tag(&|it| it.is_exclusive),
+            "single_active_consumer_tag": tag(&|it| it.is_active && queue.settings.has_single_active_consumer),
+            "message_bytes": report.bytes,
+            "messages_dlx": report.dead_letters_waiting,
+            "message_stats": message_stats(report),
+        });
+        extend(&mut item, stats);
+    }
+    item
+}
+
+/// Returns the topic and the nodes of a queue. Those of a queue with several parts are those of its first.
+fn placement(call: &Call<'_>, queue: &QueueDefinition) -> Value {
+    let image = &call.topology.image;
+    if let QueueStorage::Temporary { node, .. } = queue.storage {
+        return json!({ "topic": null, "node": node_name(node.0) });
+    }
+    let topic = queue.topic().and_then(|id| image.topic_by_id(&id));
+    let Some((topic, partition)) = topic.and_then(|topic| Some((topic, topic.partition(0)?))) else {
+        return json!({ "topic": null });
+    };
+    let members = || partition.replicas.iter().map(|replica| replica.node);
+    let leader = image.live_leader(partition).map(|leader| leader.node);
+    json!({
+        "topic": topic.name.as_str(),
+        "node": leader.or(members().next()).map(|node| node_name(node.0)),
+        "leader": leader.map(|node| node_name(node.0)),
+        "members": members().map(|node| node_name(node.0)).collect::<Value>(),
+        "online": members().filter(|node| image.is_live(*node)).map(|node| node_name(node.0)).collect::<Value>(),
+    })
+}
+
+/// Describes a consumer, unless its connection is unknown.
+fn consumer(
+    queue: &QueueDefinition,
+    consumer: &ConsumerStatus,
+    connections: &BTreeMap<(ShardAddress, u64), ConnectionReport>,
+) -> Option<Value> {
+    let connection = connections.get(&(consumer.gateway, consumer.connection))?;
+    let activity = match (queue.settings.has_single_active_consumer, consumer.is_active) {
+        (false, _) => "up",
+        (true, true) => "single_active",
+        (true, false) => "waiting",
+    };
+    Some(json!({
+        "queue": { "name": queue.name.as_str(), "vhost": queue.vhost.as_str() },
+        "channel_details": connections::channel_details(connection, consumer.channel),
+        "consumer_tag": consumer.tag, "ack_required": !consumer.no_ack, "exclusive": consumer.is_exclusive,
+        "active": consumer.is_active, "activity_status": activity, "prefetch_count": consumer.prefetch,
+        "consumer_timeout": queue.settings.consumer_timeout_ms.unwrap_or(0),
+        "arguments": tables::encoded_to_json(&consumer.arguments),
+    }))
+}

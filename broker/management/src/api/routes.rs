@@ -1,0 +1,128 @@
+//! The table of endpoints, with the role that each requires.
+
+use std::future::ready;
+
+use broker_messaging::auth::Role;
+use futures_util::future::LocalBoxFuture;
+
+use super::{
+    Call, bindings, cluster, connections, definitions, exchanges, health, messages, policies, queues, users,
+    vhosts,
+};
+use crate::response::{Failure, Result};
+
+/// The endpoint of a request.
+pub(super) struct Route<'a> {
+    pub(super) role: Role,
+    /// Whether the response can be large.
+    pub(super) is_large: bool,
+    /// Serves the request. It does nothing before it is polled.
+    pub(super) handler: LocalBoxFuture<'a, Result>,
+}
+
+const LARGE: bool = true;
+const SMALL: bool = false;
+
+/// Returns the endpoint for a method and the segments of a path after `/api`.
+#[allow(clippy::too_many_lines, clippy::unnested_or_patterns, reason = "a table of paths")]
+pub(super) fn find<'a>(call: &'a Call<'a>, method: &str, path: &'a [&'a str]) -> Option<Route<'a>> {
+    macro_rules! table {
+        ($($method:pat, $path:pat, $role:ident, $size:ident => $handler:expr;)+) => {
+            match (method, path) {
+                $(($method, $path) => Some(Route { role: Role::$role, is_large: $size, handler: Box::pin($handler) }),)+
+                _ => None,
+            }
+        };
+    }
+    let second = path.get(1).copied();
+    table! {
+        "GET", ["overview"], Management, LARGE => cluster::overview(call);
+        "GET", ["whoami"], Management, SMALL => users::whoami(call);
+        "GET", ["cluster-name"], Management, SMALL => cluster::name(call);
+        "PUT", ["cluster-name"], Administrator, SMALL => cluster::set_name(call);
+        "GET", ["nodes"] | ["nodes", _], Monitoring, SMALL => cluster::nodes(call, second);
+        "GET", ["feature-flags"], Management, SMALL => cluster::feature_flags(call);
+        "PUT", ["feature-flags", name, "enable"], Administrator, SMALL => cluster::enable_feature_flag(name);
+        "GET", ["health", "checks", check @ ..], Management, SMALL => health::check(call, check);
+        "GET", ["aliveness-test", vhost], Management, SMALL => messages::aliveness_test(call, vhost);
+
+        "GET", ["definitions"] | ["definitions", _], Administrator, LARGE => definitions::export(call, second);
+        "POST", ["definitions"] | ["definitions", _], Administrator, SMALL => definitions::import(call, second);
+
+        "GET", ["vhosts"], Management, LARGE => vhosts::list(call);
+        "GET", ["vhosts", name], Administrator, LARGE => vhosts::get(call, name);
+        "PUT", ["vhosts", name], Administrator, SMALL => vhosts::put(call, name);
+        "DELETE", ["vhosts", name], Administrator, SMALL => vhosts::delete(call, name);
+
+        "GET", ["users"], Administrator, LARGE => users::list(call);
+        "GET", ["users", "without-permissions"], Administrator, LARGE => users::list_without_permissions(call);
+        "POST", ["users", "bulk-delete"], Administrator, SMALL => users::bulk_delete(call);
+        "GET", ["users", name], Administrator, SMALL => users::get(call, name);
+        "PUT", ["users", name], Administrator, SMALL => users::put(call, name);
+        "DELETE", ["users", name], Administrator, SMALL => users::delete(call, name);
+
+        "GET", ["permissions"] | ["vhosts", _, "permissions"], Administrator, LARGE
+            => users::list_permissions(call, second);
+        "GET", ["users", name, "permissions"], Administrator, LARGE => users::permissions_of(call, name);
+        "GET", ["permissions", vhost, user], Administrator, SMALL => users::get_permissions(call, vhost, user);
+        "PUT", ["permissions", vhost, user], Administrator, SMALL => users::put_permissions(call, vhost, user);
+        "DELETE", ["permissions", vhost, user], Administrator, SMALL => users::delete_permissions(call, vhost, user);
+
+        "GET", ["policies"] | ["policies", _], Management, LARGE => policies::list(call, second);
+        "GET", ["policies", vhost, name], Policymaker, SMALL => policies::get(call, vhost, name);
+        "PUT", ["policies", vhost, name], Policymaker, SMALL => policies::put(call, vhost, name);
+        "DELETE", ["policies", vhost, name], Policymaker, SMALL => policies::delete(call, vhost, name);
+
+        "GET", ["exchanges"] | ["exchanges", _], Management, LARGE => exchanges::list(call, second);
+        "GET", ["exchanges", vhost, name], Management, SMALL => exchanges::get(call, vhost, name);
+        "PUT", ["exchanges", vhost, name], Management, SMALL => exchanges::put(call, vhost, name);
+        "DELETE", ["exchanges", vhost, name], Management, SMALL => exchanges::delete(call, vhost, name);
+        "POST", ["exchanges", vhost, name, "publish"], Management, SMALL => messages::publish(call, vhost, name);
+        "GET", ["exchanges", vhost, name, "bindings", "source"], Management, LARGE
+            => bindings::list_from(call, vhost, name);
+        "GET", ["exchanges", vhost, name, "bindings", "destination"], Management, LARGE
+            => bindings::list_to(call, [vhost, "e", name]);
+
+        "GET", ["queues"] | ["queues", "detailed"], Management, LARGE => queues::list(call, None);
+        "GET", ["queues", vhost], Management, LARGE => queues::list(call, Some(vhost));
+        "GET", ["queues", vhost, name], Management, SMALL => queues::get(call, vhost, name);
+        "PUT", ["queues", vhost, name], Management, SMALL => queues::put(call, vhost, name);
+        "DELETE", ["queues", vhost, name], Management, SMALL => queues::delete(call, vhost, name);
+        "DELETE", ["queues", vhost, name, "contents"], Management, SMALL => queues::purge(call, vhost, name);
+        "POST", ["queues", vhost, name, "get"], Management, LARGE => messages::get(call, vhost, name);
+        "GET", ["queues", vhost, name, "peek"], Management, LARGE => messages::peek(call, vhost, name);
+        "GET", ["queues", vhost, name, "bindings"], Management, LARGE => bindings::list_to(call, [vhost, "q", name]);
+
+        "GET", ["bindings"] | ["bindings", _], Management, LARGE => bindings::list(call, second);
+        "GET", ["bindings", vhost, "e", source, kind, name], Management, LARGE
+            => bindings::list_between(call, source, [vhost, kind, name]);
+        "POST", ["bindings", vhost, "e", source, kind, name], Management, SMALL
+            => bindings::create(call, source, [vhost, kind, name]);
+        "GET", ["bindings", vhost, "e", source, kind, name, key], Management, SMALL
+            => bindings::get(call, source, [vhost, kind, name], key);
+        "DELETE", ["bindings", vhost, "e", source, kind, name, key], Management, SMALL
+            => bindings::delete(call, source, [vhost, kind, name], key);
+
+        "GET", ["connections"] | ["vhosts", _, "connections"], Management, LARGE => connections::list(call, second);
+        "GET", ["connections", "username", user], Management, LARGE => connections::list_of_user(call, user);
+        "DELETE", ["connections", "username", user], Management, SMALL => connections::close_of_user(call, user);
+        "GET", ["connections", name], Management, SMALL => connections::get(call, name);
+        "DELETE", ["connections", name], Management, SMALL => connections::close(call, name);
+        "GET", ["connections", name, "channels"], Management, LARGE => connections::channels_of(call, name);
+        "GET", ["channels"] | ["vhosts", _, "channels"], Management, LARGE => connections::list_channels(call, second);
+        "GET", ["channels", name], Management, LARGE => connections::get_channel(call, name);
+        "GET", ["consumers"] | ["consumers", _], Management, LARGE => queues::list_consumers(call, second);
+
+        // These objects cannot exist.
+        "GET", ["extensions" | "deprecated-features" | "global-parameters"] | ["deprecated-features", "used"]
+            | ["parameters" | "operator-policies" | "topic-permissions" | "vhost-limits" | "user-limits"]
+            | ["parameters" | "operator-policies" | "vhost-limits" | "user-limits", _] | ["parameters", _, _]
+            | ["vhosts" | "users", _, "topic-permissions"], Management, SMALL => call.listing.all([]);
+        "GET", ["parameters" | "global-parameters" | "operator-policies" | "topic-permissions", ..], Management, SMALL
+            => ready(Err(Failure::not_found()));
+        "PUT" | "POST" | "DELETE",
+            [kind @ ("parameters" | "global-parameters" | "operator-policies" | "topic-permissions" | "vhost-limits"
+                | "user-limits"), ..],
+            Management, SMALL => ready(Err(Failure::bad_request(format!("Corelane does not support {kind}"))));
+    }
+}

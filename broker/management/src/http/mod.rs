@@ -1,0 +1,203 @@
+//! The transport over HTTP/1.1, with Basic authentication.
+//!
+//! A body is read only after its sender has authenticated. No web page is served here, so every request that a browser
+//! makes on behalf of a page is rejected: it could use cached credentials, or those of `guest`.
+
+mod io;
+
+use std::cell::Cell;
+use std::convert::Infallible;
+use std::pin::pin;
+use std::rc::Rc;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use broker_messaging::auth::{self, Role, User};
+use broker_model::config::listener::ListenerId;
+use broker_server::net::admission::AcceptRateLimiter;
+use broker_server::net::connection::Connection;
+use broker_server::net::frame_reader::{FrameError, FrameHead};
+use broker_server::net::listener;
+use broker_server::net::protocol::Protocol;
+use bytes::Bytes;
+use futures_util::future::{Either, select};
+use http_body_util::{BodyExt as _, Full};
+use hyper::body::{Body as _, Incoming};
+use hyper::header::{self, HeaderMap, HeaderValue};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use reactor::sync::Permit;
+use reactor::{Instant, Priority, TcpListener};
+
+use crate::response::{Failure, Result};
+use crate::{Management, Request, Response, api, limits, wait_for_turn};
+
+const INTRODUCTION: &str = "This port serves Corelane's RabbitMQ-compatible management API under /api/.\n\
+    The web console is on the admin port.\n";
+
+/// The state of one HTTP connection.
+struct HttpConnection<'a> {
+    management: &'a Management,
+    connection: &'a Connection,
+    /// When the connection is closed unless the client makes progress. `None` while the broker serves a request.
+    deadline: Cell<Option<Instant>>,
+    /// The permit of the response that is being sent.
+    response_permit: Cell<Option<Permit>>,
+}
+
+impl Management {
+    /// Starts the task that accepts HTTP connections on a listener.
+    // Spawning the task here compiles the handlers in this crate and not in the caller's (decision 0037).
+    #[inline(never)]
+    pub fn spawn_acceptor(
+        self: &Rc<Self>,
+        id: ListenerId,
+        socket: Rc<TcpListener>,
+        rate_limiter: Rc<Option<AcceptRateLimiter>>,
+    ) {
+        let accepting =
+            listener::accept(Rc::clone(&self.messaging.context), id, socket, rate_limiter, Rc::clone(self));
+        reactor::spawn(Priority::Latency, "accept", accepting).detach();
+    }
+}
+
+impl Protocol for Management {
+    type FrameKind = ();
+
+    /// `hyper` finds the ends of requests, so this protocol uses no frame reader.
+    fn frame_head(_: &[u8], _: usize) -> std::result::Result<Option<FrameHead<()>>, FrameError> {
+        Ok(None)
+    }
+
+    async fn serve(self: &Rc<Self>, connection: &Connection) {
+        let http = &HttpConnection {
+            management: self,
+            connection,
+            deadline: Cell::new(Some(reactor::now() + limits::FIRST_HEAD_TIMEOUT)),
+            response_permit: Cell::default(),
+        };
+        let service =
+            service_fn(move |request| async move { Ok::<_, Infallible>(http.respond(request).await) });
+        // With `half_close`, a client that disconnects does not cancel a change in the middle. The `Date` header
+        // would read the system clock, which the simulator does not control.
+        let serving = http1::Builder::new()
+            .half_close(true)
+            .auto_date_header(false)
+            .max_buf_size(limits::HEAD_BYTES_MAX)
+            .serve_connection(io::Io::new(http), service);
+        let is_healthy =
+            matches!(select(Box::pin(serving), pin!(http.expired())).await, Either::Left((Ok(()), _)));
+        connection.close(is_healthy).await;
+    }
+}
+
+impl HttpConnection<'_> {
+    /// Waits until the deadline has passed.
+    async fn expired(&self) {
+        // A deadline is never set earlier than one that was read here, or than `CLIENT_TIMEOUT` from then.
+        while self.deadline.get().is_none_or(|deadline| reactor::now() < deadline) {
+            reactor::sleep_until(self.deadline.get().unwrap_or(reactor::now() + limits::CLIENT_TIMEOUT))
+                .await;
+        }
+    }
+
+    /// Gives the client more time, if the connection is waiting for it.
+    fn extend_deadline(&self) {
+        self.deadline.set(self.deadline.get().map(|_| reactor::now() + limits::CLIENT_TIMEOUT));
+    }
+
+    async fn respond(&self, request: hyper::Request<Incoming>) -> hyper::Response<Full<Bytes>> {
+        self.deadline.set(None);
+        self.connection.activity.frame_read(false);
+        let (response, content_type) = if request.uri().path() == "/" {
+            (Response::new(200, INTRODUCTION), "text/plain; charset=utf-8")
+        } else {
+            (Box::pin(self.handle(request)).await.unwrap_or_else(Response::from), "application/json")
+        };
+        self.connection.activity.request_completed();
+        self.deadline.set(Some(reactor::now() + limits::CLIENT_TIMEOUT));
+        self.response_permit.set(response.permit);
+
+        let has_body = !response.body.is_empty();
+        let mut http = hyper::Response::new(Full::new(response.body));
+        *http.status_mut() = response.status.try_into().unwrap_or(hyper::StatusCode::INTERNAL_SERVER_ERROR);
+        let headers = [
+            (header::CONTENT_TYPE, has_body.then_some(content_type)),
+            (header::CACHE_CONTROL, Some("no-store")),
+            (header::X_CONTENT_TYPE_OPTIONS, Some("nosniff")),
+            (
+                header::WWW_AUTHENTICATE,
+                (response.status == 401).then_some("Basic realm=\"RabbitMQ Management\""),
+            ),
+            (header::LOCATION, response.location.as_deref()),
+            (header::CONNECTION, self.connection.is_stopping().then_some("close")),
+        ];
+        http.headers_mut().extend(
+            headers.into_iter().filter_map(|(name, value)| Some((name, HeaderValue::from_str(value?).ok()?))),
+        );
+        http
+    }
+
+    async fn handle(&self, request: hyper::Request<Incoming>) -> Result {
+        let (head, body) = request.into_parts();
+        if is_from_web_page(&head.headers) {
+            return Err(Failure::new(
+                403,
+                "forbidden",
+                "the management API does not accept requests from web pages",
+            ));
+        }
+        let user = self
+            .authenticate(&head.headers)
+            .await
+            .ok_or_else(|| Failure::new(401, "not_authorized", "Not_Authorized"))?;
+        api::require_role(&self.management.messaging, &user, Role::Management)?;
+        let is_small = body.size_hint().upper().is_some_and(|bytes| bytes <= limits::SMALL_BYTES_MAX as u64);
+        let _upload = if is_small { None } else { Some(wait_for_turn(&self.management.uploads).await?) };
+        let timed_out = |_| Failure::new(408, "request_timeout", "the body did not arrive in time");
+        let text =
+            |name| head.headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned());
+        let request = Request {
+            method: head.method.to_string(),
+            target: head.uri.path_and_query().map(ToString::to_string).unwrap_or_default(),
+            content_type: text("content-type"),
+            reason: text("x-reason"),
+            body: reactor::timeout(limits::CLIENT_TIMEOUT, read_body(body)).await.map_err(timed_out)??,
+        };
+        Ok(self.management.handle(&user, &request).await)
+    }
+
+    async fn authenticate(&self, headers: &HeaderMap) -> Option<User> {
+        let messaging = &self.management.messaging;
+        let header = headers.get(header::AUTHORIZATION)?;
+        let (_, encoded) = header
+            .to_str()
+            .ok()?
+            .split_once(' ')
+            .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"))?;
+        let credentials = STANDARD.decode(encoded.trim()).ok()?;
+        let mut parts = credentials.splitn(2, |byte| *byte == b':');
+        let (name, password) = (std::str::from_utf8(parts.next()?).ok()?, parts.next()?);
+        let authenticating = Box::pin(auth::authenticate(messaging, self.connection.peer(), name, password));
+        let user = self.connection.activity.unless_closed(authenticating).await??;
+        self.connection.mark_authenticated();
+        Some(user)
+    }
+}
+
+/// Returns whether a browser has sent the request for a page. It sends `Origin` with every method that may change
+/// something. An address that the user has typed has `Sec-Fetch-Site: none`.
+fn is_from_web_page(headers: &HeaderMap) -> bool {
+    headers.contains_key(header::ORIGIN) || headers.get("sec-fetch-site").is_some_and(|site| site != "none")
+}
+
+async fn read_body(mut body: Incoming) -> Result<Bytes> {
+    let mut bytes = Vec::new();
+    while bytes.len() as u64 + body.size_hint().lower().min(u32::MAX.into()) <= limits::BODY_BYTES_MAX as u64
+    {
+        let Some(frame) = body.frame().await else { return Ok(bytes.into()) };
+        let frame = frame.map_err(|error| Failure::bad_request(format!("cannot read the body: {error}")))?;
+        bytes.extend_from_slice(frame.data_ref().map_or(&[], |data| data));
+    }
+    Err(Failure::too_large(limits::BODY_BYTES_MAX))
+}

@@ -1,0 +1,52 @@
+//! The transport over Kafka connections: the API `Management`.
+
+use std::rc::Rc;
+
+use broker_messaging::auth::User;
+use broker_model::metadata::view::Access;
+use broker_model::session::Session;
+use futures_util::future::LocalBoxFuture;
+use reactor::resource::ClientKey;
+use wire::kafka::ErrorCode;
+use wire::kafka::management::{ManagementRequest, ManagementResponse};
+
+use crate::{Management, Request};
+
+impl Management {
+    /// Returns the function that serves the requests of Kafka clients. A principal that may alter the cluster is a
+    /// superuser.
+    pub fn kafka_handler(
+        self: &Rc<Self>,
+    ) -> Box<dyn Fn(Session, ClientKey, ManagementRequest) -> LocalBoxFuture<'static, ManagementResponse>>
+    {
+        let management = Rc::clone(self);
+        Box::new(move |session, key, request| {
+            Box::pin(Rc::clone(&management).serve_kafka(session, key, request))
+        })
+    }
+
+    async fn serve_kafka(
+        self: Rc<Self>,
+        session: Session,
+        key: ClientKey,
+        request: ManagementRequest,
+    ) -> ManagementResponse {
+        let shard = &self.messaging.context.shard;
+        // A denial is not a failure here, so it stays out of the audit log.
+        let is_superuser =
+            shard.with_view(&session, |view| view.unaudited().authorize_cluster(Access::Alter)).is_ok();
+        let user = User::of_kafka_client(session, key, is_superuser);
+        let (method, target) = (request.method.to_string(), request.path.to_string());
+        let error =
+            if shard.image().supports_messaging() { ErrorCode::None } else { ErrorCode::UnsupportedVersion };
+        // The Kafka connection accounts for the response, so its permit is not needed any further.
+        let response =
+            self.handle(&user, &Request { method, target, body: request.body, ..Request::default() }).await;
+        ManagementResponse {
+            throttle_time_ms: 0,
+            error_code: error.code(),
+            status: response.status as i16,
+            body: response.body,
+        }
+    }
+}

@@ -1,0 +1,47 @@
+//! The limits of the management API. Counts are per shard.
+
+use std::time::Duration;
+
+/// The size of the largest request body. Only definitions and messages can be larger than [`OBJECT_BYTES_MAX`].
+pub(crate) const BODY_BYTES_MAX: usize = 16 << 20;
+/// The size of the largest JSON value that is parsed without yielding, unless it is a string.
+pub(crate) const OBJECT_BYTES_MAX: usize = 128 << 10;
+/// The number of members at the top level of a large document.
+pub(crate) const MEMBERS_MAX: usize = 256;
+/// The size up to which a request body or a response needs no permit.
+pub(crate) const SMALL_BYTES_MAX: usize = 128 << 10;
+/// The number of larger request bodies that are received or processed at a time.
+pub(crate) const UPLOADS_MAX: u64 = 2;
+/// The number of listings that are built at a time, together with the large ones that are being sent.
+pub(crate) const LARGE_RESPONSES_MAX: u64 = 4;
+/// How long a request waits for a permit.
+pub(crate) const TURN_TIMEOUT: Duration = Duration::from_secs(30);
+/// The bytes that are scanned, encoded or sent between two chances to yield. Base64 needs a multiple of 12.
+pub(crate) const CHUNK_BYTES: usize = 48 << 10;
+
+/// The size of the largest request head, and of a connection's read buffer.
+pub(crate) const HEAD_BYTES_MAX: usize = 32 << 10;
+/// How long a new connection may take to send the head of its first request.
+pub(crate) const FIRST_HEAD_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a client may take to send a body, to read a chunk of a response, or to send the head of another request.
+pub(crate) const CLIENT_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The default and the largest `page_size`, as in RabbitMQ.
+pub(crate) const PAGE_SIZE_DEFAULT: usize = 100;
+pub(crate) const PAGE_SIZE_MAX: usize = 500;
+/// The number of names in `columns`.
+pub(crate) const COLUMNS_MAX: usize = 100;
+/// The compiled size of the regular expression of a listing.
+pub(crate) const REGEX_BYTES_MAX: usize = 1 << 20;
+
+/// The number of messages that one request gets or peeks at.
+pub(crate) const MESSAGES_MAX: u64 = 10_000;
+/// The size of messages after which a request gets no further one.
+pub(crate) const MESSAGES_BYTES_MAX: usize = 16 << 20;
+/// How long a request waits until its message is stored.
+pub(crate) const PUBLISH_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The number of definitions that an import applies at a time.
+pub(crate) const IMPORT_CONCURRENCY: usize = 128;
+/// The number of unsupported definitions that the error of an import names.
+pub(crate) const IMPORT_NAMES_MAX: usize = 20;

@@ -1,0 +1,180 @@
+//! Filters, sorts and paginates a list, and selects its columns, as the query of a request asks.
+
+use std::collections::BTreeMap;
+
+use broker_server::yielding;
+use regex::{Regex, RegexBuilder};
+use serde_json::{Map, Value, json};
+
+use crate::document::{open_object, write_array, write_member};
+use crate::response::{Failure, Response, Result};
+use crate::{Request, limits};
+
+/// The parameters of a request that shape its response.
+pub(crate) struct Listing {
+    /// The page number, from 1, and the page size.
+    page: Option<(usize, usize)>,
+    /// The filter on names. As in RabbitMQ, it applies only together with `page`.
+    name: Option<Regex>,
+    /// The paths of the members by which items are sorted, with dots between their parts.
+    sort: Vec<String>,
+    is_reversed: bool,
+    columns: Option<Vec<String>>,
+}
+
+/// A JSON value in the order of a listing.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum SortKey {
+    Missing,
+    /// In thousandths.
+    Number(i128),
+    Text(String),
+}
+
+impl Listing {
+    pub(crate) fn parse(request: &Request) -> Result<Self> {
+        let paths = |name| -> Option<Vec<String>> {
+            Some(request.parameter(name)?.split(',').take(limits::COLUMNS_MAX).map(str::to_owned).collect())
+        };
+        let page = request
+            .parameter("page")
+            .map(|page| parse_page(&page, request.parameter("page_size")))
+            .transpose()?;
+        let name = request.parameter("name").filter(|_| page.is_some()).map(|name| {
+            let pattern = if request.flag("use_regex") { name } else { regex::escape(&name) };
+            let regex = RegexBuilder::new(&pattern)
+                .case_insensitive(true)
+                .size_limit(limits::REGEX_BYTES_MAX)
+                .build();
+            regex.map_err(|error| {
+                Failure::bad_request(format!("invalid regular expression in 'name': {error}"))
+            })
+        });
+        let mut sort = paths("sort").unwrap_or_default();
+        sort.extend(["vhost", "name"].map(str::to_owned));
+        Ok(Self {
+            page,
+            name: name.transpose()?,
+            sort,
+            is_reversed: request.flag("sort_reverse"),
+            columns: paths("columns"),
+        })
+    }
+
+    /// Returns whether an item with this name passes the filter.
+    pub(crate) fn matches(&self, name: &str) -> bool {
+        self.name.as_ref().is_none_or(|regex| regex.is_match(name))
+    }
+
+    /// Responds with one object.
+    pub(crate) fn one(&self, item: Value) -> Response {
+        Response::json(&self.select_columns(item))
+    }
+
+    /// Responds with a list.
+    pub(crate) async fn all(&self, items: impl IntoIterator<Item = Value>) -> Result {
+        self.remaining(items, 0).await
+    }
+
+    /// Responds with a list from which the caller has removed `removed` items that fail [`Self::matches`].
+    pub(crate) async fn remaining(&self, items: impl IntoIterator<Item = Value>, removed: usize) -> Result {
+        let (mut sorted, mut total) = (BTreeMap::new(), removed);
+        for item in items {
+            total += 1;
+            if item["name"].as_str().is_none_or(|name| self.matches(name)) {
+                let keys: Vec<_> = self.sort.iter().map(|path| sort_key(find(&item, path))).collect();
+                sorted.insert((keys, total), self.select_columns(item).to_string());
+            }
+            reactor::yield_if_needed().await;
+        }
+        let mut rows = yielding::collect(sorted.into_values()).await;
+        if self.is_reversed {
+            rows.reverse();
+        }
+        let mut out = String::new();
+        let Some((page, size)) = self.page else {
+            write_array(&mut out, rows).await;
+            return Ok(Response::new(200, out));
+        };
+        let (filtered, pages) = (rows.len(), rows.len().div_ceil(size));
+        if page > pages.max(1) {
+            let reason = format!("Page out of range, page: {page} page size: {size}, len: {filtered}");
+            return Err(Failure::new(400, "page_out_of_range", reason));
+        }
+        let items = rows.chunks(size).nth(page - 1).unwrap_or_default();
+        out = open_object(&json!({
+            "total_count": total, "filtered_count": filtered, "item_count": items.len(),
+            "page": page, "page_size": size, "page_count": pages,
+        }));
+        write_member(&mut out, "items", items).await;
+        yielding::for_each(rows, drop).await;
+        Ok(Response::new(200, out + "}"))
+    }
+
+    fn select_columns(&self, item: Value) -> Value {
+        let Some(columns) = &self.columns else { return item };
+        let mut selected = Value::Object(Map::new());
+        for (path, value) in columns.iter().filter_map(|path| Some((path, find(&item, path)?))) {
+            // `find` has shown that every parent is an object, so indexing cannot panic.
+            *path.split('.').fold(&mut selected, |parent, key| &mut parent[key]) = value.clone();
+        }
+        selected
+    }
+}
+
+fn parse_page(page: &str, size: Option<String>) -> Result<(usize, usize)> {
+    let parsed = (page.parse(), size.as_deref().map_or(Ok(limits::PAGE_SIZE_DEFAULT), str::parse));
+    if let (Ok(page @ 1..), Ok(size @ 1..=limits::PAGE_SIZE_MAX)) = parsed {
+        return Ok((page, size));
+    }
+    let size = size.as_deref().unwrap_or("undefined");
+    let reason = format!("Invalid pagination parameters: page number {page}, page size {size}");
+    Err(Failure::new(400, "invalid_pagination_parameters", reason))
+}
+
+fn find<'a>(item: &'a Value, path: &str) -> Option<&'a Value> {
+    path.split('.').try_fold(item, |parent, key| parent.get(key))
+}
+
+fn sort_key(value: Option<&Value>) -> SortKey {
+    match value {
+        None | Some(Value::Null) => SortKey::Missing,
+        Some(Value::Number(number)) => SortKey::Number((number.as_f64().unwrap_or_default() * 1e3) as i128),
+        Some(Value::String(text)) => SortKey::Text(text.clone()),
+        Some(other) => SortKey::Text(other.to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn list(query: &'static str) -> Result<Value> {
+        let run = move || async move {
+            let items = [("b", 10), ("a.x", 9), ("Ab", 100)]
+                .map(|(name, rate)| json!({ "name": name, "in": { "rate": rate, "x": 1 } }));
+            let request = Request { target: format!("/?{query}"), ..Request::default() };
+            Ok(serde_json::from_slice(&Listing::parse(&request)?.all(items).await?.body).unwrap())
+        };
+        reactor::Builder::new("test").run(run).unwrap()
+    }
+
+    #[test]
+    fn nested_members_sort_and_select() {
+        let expected = json!([{ "in": { "rate": 100 } }, { "in": { "rate": 10 } }, { "in": { "rate": 9 } }]);
+        assert_eq!(list("sort=in.rate&sort_reverse=true&columns=in.rate,name.x,none"), Ok(expected));
+    }
+
+    #[test]
+    fn name_filters_pages() {
+        let expected = json!({
+            "total_count": 3, "filtered_count": 2, "item_count": 1, "page": 2, "page_size": 1, "page_count": 2,
+            "items": [{ "name": "a.x" }],
+        });
+        assert_eq!(list("page=2&page_size=1&name=^a.&use_regex=true&columns=name"), Ok(expected));
+        assert_eq!(list("page=1&name=a.").unwrap()["filtered_count"], 1);
+        assert_eq!(list("page=1&name=none").unwrap()["items"], json!([]));
+        assert_eq!(list("page=2").unwrap_err().error, "page_out_of_range");
+        assert_eq!(list("page=1&page_size=0").unwrap_err().error, "invalid_pagination_parameters");
+    }
+}

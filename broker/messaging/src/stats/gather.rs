@@ -1,0 +1,146 @@
+//! Collects reports from the shards of all live nodes.
+//!
+//! A shard that does not respond within [`limits::REPORT_TIMEOUT`] is left out, so a listing never fails.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use broker_model::metadata::messaging::queue::QueueDefinition;
+use broker_server::yielding;
+use futures_util::future::join_all;
+
+use super::report::{ConnectionFilter, ConnectionReport, NodeReport, QueueReport, Totals};
+use super::{Count, Request, Response};
+use crate::calls::{self, ShardAddress};
+use crate::{Messaging, limits};
+
+/// Returns the reports of the nodes that respond.
+pub async fn nodes(messaging: &Messaging) -> Vec<NodeReport> {
+    let first_shards = live_shards(messaging).into_iter().filter(|address| address.shard == 0);
+    let responses = call_each(messaging, first_shards.map(|address| (address, Request::Node))).await;
+    responses
+        .filter_map(|response| if let Response::Node(node) = response { Some(node) } else { None })
+        .collect()
+}
+
+/// Returns the totals of the cluster.
+pub async fn totals(messaging: &Messaging) -> Totals {
+    let mut sum = Totals::default();
+    for response in call_all(messaging, Request::Totals).await {
+        let Response::Totals(totals) = response else { continue };
+        sum.connections += totals.connections;
+        sum.connections_opened += totals.connections_opened;
+        sum.channels += totals.channels;
+        sum.add_events(&totals.events);
+    }
+    sum
+}
+
+/// Returns the connections that match a filter, with their channels.
+pub async fn connections(messaging: &Messaging, filter: ConnectionFilter) -> Vec<ConnectionReport> {
+    yielding::collect(call_all(messaging, Request::Connections(filter)).await.flat_map(connections_in)).await
+}
+
+/// Returns the connections of the consumers of `queues`, by shard and ID.
+pub async fn consumer_connections(
+    messaging: &Messaging,
+    queues: impl Iterator<Item = &QueueReport>,
+) -> BTreeMap<(ShardAddress, u64), ConnectionReport> {
+    let mut ids: BTreeMap<ShardAddress, BTreeSet<u64>> = BTreeMap::new();
+    yielding::for_each(queues.flat_map(|queue| &queue.consumers), |consumer| {
+        ids.entry(consumer.gateway).or_default().insert(consumer.connection);
+    })
+    .await;
+    let requests = ids.into_iter().map(|(to, ids)| (to, Request::ConnectionsById(ids.into_iter().collect())));
+    let mut found = BTreeMap::new();
+    yielding::for_each(call_each(messaging, requests).await.flat_map(connections_in), |connection| {
+        found.insert((connection.gateway, connection.id), connection);
+    })
+    .await;
+    found
+}
+
+/// Returns the messages that were published to each exchange and the copies that it routed, by virtual host and name.
+pub async fn exchanges(messaging: &Messaging) -> BTreeMap<(String, String), [Count; 2]> {
+    let mut sums: BTreeMap<_, [Count; 2]> = BTreeMap::new();
+    for response in call_all(messaging, Request::Exchanges).await {
+        let Response::Exchanges(exchanges) = response else { continue };
+        yielding::for_each(exchanges, |exchange| {
+            let sum = sums.entry((exchange.vhost, exchange.name)).or_default();
+            sum[0] += exchange.counts[0];
+            sum[1] += exchange.counts[1];
+        })
+        .await;
+    }
+    sums
+}
+
+/// Returns the current state of each queue, or `None` if the host of one of its parts is unavailable.
+pub async fn queues(messaging: &Messaging, queues: &[Arc<QueueDefinition>]) -> Vec<Option<QueueReport>> {
+    let topology = messaging.topology();
+    let mut by_host: BTreeMap<ShardAddress, Vec<_>> = BTreeMap::new();
+    yielding::for_each(queues.iter().flat_map(|queue| topology.parts_of(queue)), |part| {
+        if let Some(host) = topology.host_of(part) {
+            by_host.entry(host.address).or_default().push(part);
+        }
+    })
+    .await;
+    let requests = by_host.into_iter().map(|(host, parts)| (host, Request::Queues(parts)));
+    let mut reports = BTreeMap::new();
+    for response in call_each(messaging, requests).await {
+        let Response::Queues(parts) = response else { continue };
+        yielding::for_each(parts, |(part, report)| drop(reports.insert(part, report))).await;
+    }
+    let sum_parts = |queue: &Arc<QueueDefinition>| {
+        let mut parts = topology.parts_of(queue).map(|part| reports.remove(&part));
+        let first = parts.next()??;
+        parts.try_fold(first, |sum, part| Some(merge(sum, part?)))
+    };
+    yielding::collect(queues.iter().map(sum_parts)).await
+}
+
+/// Closes a connection of any node with `CONNECTION_FORCED`. Returns `false` if its shard does not respond.
+pub async fn close_connection(messaging: &Messaging, connection: &ConnectionReport, reason: &str) -> bool {
+    let request =
+        Request::Close { id: connection.id, name: connection.name.clone(), reason: reason.to_owned() };
+    call(messaging, connection.gateway, request).await.is_some()
+}
+
+/// Adds a part to a queue. A consumer is subscribed to every part, but is listed once.
+fn merge(mut sum: QueueReport, part: QueueReport) -> QueueReport {
+    sum.add_counts(&part);
+    if part.consumers.len() > sum.consumers.len() {
+        sum.consumers = part.consumers;
+    }
+    sum
+}
+
+fn connections_in(response: Response) -> Vec<ConnectionReport> {
+    if let Response::Connections(connections) = response { connections } else { Vec::new() }
+}
+
+fn live_shards(messaging: &Messaging) -> Vec<ShardAddress> {
+    let (image, local) = (messaging.context.shard.image(), messaging.address().node);
+    let others = image.nodes().filter(|node| node.id.0 != local && image.is_live(node.id));
+    let nodes = others.map(|node| (node.id.0, node.shards)).chain([(local, messaging.context.mesh.shards())]);
+    nodes.flat_map(|(node, shards)| (0..shards).map(move |shard| ShardAddress { node, shard })).collect()
+}
+
+async fn call_all(messaging: &Messaging, request: Request) -> impl Iterator<Item = Response> {
+    call_each(messaging, live_shards(messaging).into_iter().map(move |address| (address, request.clone())))
+        .await
+}
+
+async fn call_each(
+    messaging: &Messaging,
+    requests: impl Iterator<Item = (ShardAddress, Request)>,
+) -> impl Iterator<Item = Response> {
+    join_all(requests.map(|(to, request)| call(messaging, to, request))).await.into_iter().flatten()
+}
+
+async fn call(messaging: &Messaging, to: ShardAddress, request: Request) -> Option<Response> {
+    match reactor::timeout(limits::REPORT_TIMEOUT, messaging.call(to, calls::Request::Stats(request))).await {
+        Ok(Some(calls::Response::Stats(response))) => Some(response),
+        _ => None,
+    }
+}

@@ -1,0 +1,351 @@
+//! The reports that a shard gives about itself, and the requests for them.
+#![allow(missing_docs, reason = "the rkyv derives generate undocumented types")]
+
+use std::net::SocketAddr;
+use std::rc::Rc;
+
+use broker_model::config::listener::{Listener, Service};
+use futures_util::{StreamExt as _, stream};
+use rkyv::{Archive, Deserialize, Serialize};
+
+use super::rates::queue_values;
+use super::{ChannelInfo, Count, EVENTS, RegisteredConnection, for_each_entry};
+use crate::calls::ShardAddress;
+use crate::host::{self, ConsumerStatus, QueueStatus};
+use crate::topology::QueuePart;
+use crate::{Messaging, limits, publish};
+
+/// Selects the connections that meet all conditions that are set.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, Default)]
+pub struct ConnectionFilter {
+    /// See [`ConnectionReport::name`].
+    pub name: Option<String>,
+    pub user: Option<String>,
+    pub vhost: Option<String>,
+}
+
+/// A connection.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone)]
+pub struct ConnectionReport {
+    pub gateway: ShardAddress,
+    /// The ID of the connection on its shard.
+    pub id: u64,
+    /// The addresses of both ends, as in `127.0.0.1:40000 -> 127.0.0.1:5672`.
+    pub name: String,
+    /// The host and port of the client.
+    pub peer: (String, u16),
+    /// The host and port of the listener.
+    pub local: (String, u16),
+    pub has_tls: bool,
+    pub user: String,
+    pub vhost: String,
+    pub mechanism: String,
+    /// The encoded table of the client's properties.
+    pub client_properties: Vec<u8>,
+    /// See [`super::ConnectionInfo::tuning`].
+    pub tuning: (u16, u32, u16),
+    pub is_blocked: bool,
+    /// In milliseconds since the Unix epoch.
+    pub connected_at_ms: i64,
+    /// The bytes received and sent.
+    pub bytes: [Count; 2],
+    pub channels: Vec<ChannelReport>,
+}
+
+/// A channel. See [`ChannelInfo`] for the fields.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone)]
+pub struct ChannelReport {
+    pub number: u16,
+    pub has_confirms: bool,
+    pub is_transactional: bool,
+    pub prefetch: (u16, u16),
+    pub consumers: u32,
+    pub unacknowledged: u64,
+    pub unconfirmed: u64,
+    /// Indexed by [`super::Event`].
+    pub events: [Count; EVENTS],
+}
+
+/// The totals of one shard, or of several.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, Default)]
+pub struct Totals {
+    pub connections: u64,
+    /// The connections since the start, including the closed ones.
+    pub connections_opened: u64,
+    pub channels: u64,
+    /// Indexed by [`super::Event`].
+    pub events: [Count; EVENTS],
+}
+
+/// The messages that were published to an exchange, and the copies that it routed.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone)]
+pub(crate) struct ExchangeReport {
+    pub(super) vhost: String,
+    pub(super) name: String,
+    pub(super) counts: [Count; 2],
+}
+
+/// A queue, or one of its parts. The event counts start again when its host changes.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, Default)]
+pub struct QueueReport {
+    pub ready: Count,
+    pub unacknowledged: Count,
+    pub published: Count,
+    pub delivered: Count,
+    pub redelivered: Count,
+    pub acknowledged: Count,
+    pub dead_lettered: Count,
+    pub dropped: Count,
+    pub dead_letters_waiting: u64,
+    pub bytes: u64,
+    pub consumers: Vec<ConsumerStatus>,
+}
+
+/// A node.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone)]
+pub struct NodeReport {
+    pub id: i32,
+    pub uptime_ms: i64,
+    pub process_id: u32,
+    pub descriptors_max: u64,
+    /// Why publishing is blocked, if it is.
+    pub blocked_reason: Option<String>,
+    pub listeners: Vec<ListenerReport>,
+}
+
+/// A listener for clients.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone)]
+pub struct ListenerReport {
+    /// The protocol as RabbitMQ names it, such as `amqp/ssl` or `http`.
+    pub protocol: String,
+    pub host: String,
+    pub port: u16,
+    pub has_tls: bool,
+}
+
+/// The requests that this module serves.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone)]
+pub(crate) enum Request {
+    Node,
+    Totals,
+    Connections(ConnectionFilter),
+    ConnectionsById(Vec<u64>),
+    Exchanges,
+    Queues(Vec<QueuePart>),
+    /// Closes a connection with a reason. The name guards against an ID from before a restart.
+    Close {
+        id: u64,
+        name: String,
+        reason: String,
+    },
+}
+
+/// The response to a [`Request`].
+#[derive(Archive, Serialize, Deserialize, Debug)]
+pub(crate) enum Response {
+    Node(NodeReport),
+    Totals(Box<Totals>),
+    Connections(Vec<ConnectionReport>),
+    Exchanges(Vec<ExchangeReport>),
+    /// Omits the parts that the shard does not host, or could not load in time.
+    Queues(Vec<(QueuePart, QueueReport)>),
+    Closed,
+}
+
+impl Totals {
+    /// Adds event counts, which are indexed by [`super::Event`].
+    pub fn add_events(&mut self, events: &[Count; EVENTS]) {
+        self.events.iter_mut().zip(events).for_each(|(sum, count)| *sum += *count);
+    }
+}
+
+impl QueueReport {
+    /// Adds the numbers of another part or queue, but not its consumers.
+    pub fn add_counts(&mut self, other: &Self) {
+        self.ready += other.ready;
+        self.unacknowledged += other.unacknowledged;
+        self.published += other.published;
+        self.delivered += other.delivered;
+        self.redelivered += other.redelivered;
+        self.acknowledged += other.acknowledged;
+        self.dead_lettered += other.dead_lettered;
+        self.dropped += other.dropped;
+        self.dead_letters_waiting += other.dead_letters_waiting;
+        self.bytes += other.bytes;
+    }
+}
+
+pub(crate) async fn serve(messaging: Rc<Messaging>, request: Request) -> Response {
+    let registry = &messaging.stats;
+    match request {
+        Request::Node => Response::Node(local_node(&messaging)),
+        Request::Totals => Response::Totals(Box::new(local_totals(&messaging).await)),
+        Request::Connections(filter) => Response::Connections(connections(&messaging, &filter).await),
+        Request::ConnectionsById(ids) => {
+            let report =
+                |id| registry.connections.borrow().get(&id).map(|found| connection(&messaging, found));
+            Response::Connections(broker_server::yielding::collect(ids.into_iter().filter_map(report)).await)
+        }
+        Request::Exchanges => {
+            let mut reports = Vec::new();
+            for_each_entry(&registry.exchanges, |(vhost, name), exchange| {
+                let counts = exchange.meter.counts(exchange.totals());
+                reports.push(ExchangeReport { vhost: vhost.to_string(), name: name.to_string(), counts });
+            })
+            .await;
+            Response::Exchanges(reports)
+        }
+        Request::Queues(parts) => Response::Queues(queues(&messaging, parts).await),
+        Request::Close { id, name, reason } => {
+            let found = registry.connections.borrow().get(&id).cloned();
+            if let Some(found) = found.filter(|found| connection_name(&messaging, found) == name) {
+                found.info.close_reason.borrow_mut().get_or_insert(reason);
+                found.info.close_requested.notify_all();
+            }
+            Response::Closed
+        }
+    }
+}
+
+/// Returns the report of this node.
+pub fn local_node(messaging: &Messaging) -> NodeReport {
+    let listeners = messaging.context.config.listeners.iter().filter(|listener| !listener.is_peer_only);
+    let listeners = listeners.map(|listener| ListenerReport {
+        protocol: protocol_name(listener).to_owned(),
+        host: listener.address.ip().to_string(),
+        port: listener.address.port(),
+        has_tls: listener.protocol.has_tls(),
+    });
+    NodeReport {
+        id: messaging.address().node,
+        uptime_ms: (reactor::wall_clock_ms() - messaging.stats.started_ms.get()).max(0),
+        process_id: std::process::id(),
+        descriptors_max: reactor::process::descriptors_max(),
+        blocked_reason: publish::blocked_reason(messaging).map(|reason| reason.to_string()),
+        listeners: listeners.collect(),
+    }
+}
+
+/// Returns the totals of this shard.
+pub async fn local_totals(messaging: &Messaging) -> Totals {
+    let registry = &messaging.stats;
+    let mut totals = Totals { events: registry.events.counts(), ..Totals::default() };
+    for_each_entry(&registry.connections, |_, connection| {
+        totals.connections += 1;
+        totals.channels += connection.info.channels.borrow().len() as u64;
+    })
+    .await;
+    Totals { connections_opened: registry.connections_opened.get(), ..totals }
+}
+
+async fn connections(messaging: &Messaging, filter: &ConnectionFilter) -> Vec<ConnectionReport> {
+    let mut reports = Vec::new();
+    for_each_entry(&messaging.stats.connections, |_, found| {
+        if filter.user.as_deref().is_none_or(|user| found.info.user == user)
+            && filter.vhost.as_deref().is_none_or(|vhost| found.info.vhost == vhost)
+            && filter.name.as_deref().is_none_or(|name| connection_name(messaging, found) == name)
+        {
+            reports.push(connection(messaging, found));
+        }
+    })
+    .await;
+    reports
+}
+
+fn connection(messaging: &Messaging, connection: &RegisteredConnection) -> ConnectionReport {
+    let (info, peer) = (&connection.info, connection.info.peer.address());
+    let listener = listener_of(messaging, connection);
+    ConnectionReport {
+        gateway: messaging.address(),
+        id: info.peer.connection,
+        name: connection_name(messaging, connection),
+        peer: (peer.ip().to_canonical().to_string(), peer.port()),
+        local: (host_of(listener), listener.address.port()),
+        has_tls: listener.protocol.has_tls(),
+        user: info.user.to_string(),
+        vhost: info.vhost.to_string(),
+        mechanism: info.mechanism.to_string(),
+        client_properties: info.client_properties.to_bytes(),
+        tuning: info.tuning,
+        is_blocked: info.is_blocked.get(),
+        connected_at_ms: connection.connected_at_ms,
+        bytes: connection.meter.counts(connection.totals()),
+        channels: info.channels.borrow().iter().map(|(number, info)| channel(*number, info)).collect(),
+    }
+}
+
+fn connection_name(messaging: &Messaging, connection: &RegisteredConnection) -> String {
+    let (peer, listener) = (connection.info.peer.address(), listener_of(messaging, connection));
+    let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
+    format!("{peer} -> {}:{}", host_of(listener), listener.address.port())
+}
+
+fn listener_of<'a>(messaging: &'a Messaging, connection: &RegisteredConnection) -> &'a Listener {
+    &messaging.context.config.listeners[connection.info.peer.session.borrow().listener.0]
+}
+
+fn protocol_name(listener: &Listener) -> &'static str {
+    match (listener.protocol.service(), listener.protocol.has_tls()) {
+        (Service::Kafka, false) => "kafka",
+        (Service::Kafka, true) => "kafka/ssl",
+        (Service::Amqp, false) => "amqp",
+        (Service::Amqp, true) => "amqp/ssl",
+        (Service::Management, false) => "http",
+        (Service::Management, true) => "https",
+    }
+}
+
+fn host_of(listener: &Listener) -> String {
+    let address = listener.address.ip();
+    if address.is_unspecified() { listener.advertised_host.clone() } else { address.to_string() }
+}
+
+fn channel(number: u16, info: &ChannelInfo) -> ChannelReport {
+    ChannelReport {
+        number,
+        has_confirms: info.has_confirms.get(),
+        is_transactional: info.is_transactional.get(),
+        prefetch: info.prefetch.get(),
+        consumers: info.consumers.get(),
+        unacknowledged: info.unacknowledged.get(),
+        unconfirmed: info.unconfirmed.get(),
+        events: info.events.counts(),
+    }
+}
+
+async fn queues(messaging: &Rc<Messaging>, parts: Vec<QueuePart>) -> Vec<(QueuePart, QueueReport)> {
+    // The other half of the caller's timeout is left for the response.
+    let deadline = reactor::now() + limits::REPORT_TIMEOUT / 2;
+    let load = |part| async move {
+        let status =
+            reactor::timeout(deadline.since(reactor::now()), host::local_status(messaging, part)).await;
+        Some((part, queue(messaging, part, status.ok()?.ok()?)))
+    };
+    let mut loads = stream::iter(parts).map(load).buffer_unordered(limits::REPORT_LOADS_MAX);
+    let mut reports = Vec::new();
+    while let Some(report) = loads.next().await {
+        reports.extend(report);
+        reactor::yield_if_needed().await;
+    }
+    reports
+}
+
+fn queue(messaging: &Messaging, part: QueuePart, status: QueueStatus) -> QueueReport {
+    let values = queue_values(&status);
+    let without_rates = values.map(|total| Count { total, rate: 0.0 });
+    let [ready, unacknowledged, published, delivered, redelivered, acknowledged, dead_lettered, dropped] =
+        messaging.stats.queues.borrow().get(&part).map_or(without_rates, |meter| meter.counts(values));
+    QueueReport {
+        ready,
+        unacknowledged,
+        published,
+        delivered,
+        redelivered,
+        acknowledged,
+        dead_lettered,
+        dropped,
+        dead_letters_waiting: status.depth.dead_letters_waiting,
+        bytes: status.depth.bytes,
+        consumers: status.consumers,
+    }
+}
