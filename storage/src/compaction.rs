@@ -4,7 +4,8 @@
 //! One task per shard finds the [eligible](eligibility) logs and runs a [pass](pass) over each in turn. A
 //! pass maps each key in the dirty range to its latest offset ([`key_map`]), then rewrites the segments up to
 //! the end of that range, oldest first ([`filter`], [`output`]). Offsets are preserved. Fully removed batches
-//! are replaced by an *empty batch* that spans their offsets, so logs never have gaps.
+//! are replaced by an *empty batch* that spans their offsets, so logs never have gaps. A log without keys can
+//! be compacted by offset instead ([`needed`]).
 //!
 //! For crash safety, a pass proceeds in this order:
 //!
@@ -25,6 +26,7 @@ mod eligibility;
 mod filter;
 mod key_map;
 mod keys;
+pub(crate) mod needed;
 mod output;
 mod pass;
 mod source;
@@ -92,7 +94,9 @@ async fn find_eligible(
         let Some(id) = next else { break };
         last = Bound::Excluded(id);
         let log = inner.logs.borrow().get(&id).map(|cell| Log::new(inner, Rc::clone(cell)));
-        if let Some(log) = log.filter(|log| log.config().compaction.is_some()) {
+        if let Some(log) =
+            log.filter(|log| log.config().compaction.is_some() || log.cell.core.borrow().needed().is_some())
+        {
             crate::retention::load_segment_mtimes(&log).await;
             roll_if_old(&log);
             let core = log.cell.core.borrow();

@@ -123,6 +123,7 @@ pub use cache_files::is_cache_file_name;
 pub use commit_log::CommitStats;
 pub use commit_log::admission::AppendReservation;
 pub use commit_rate::CommitActivity;
+pub use compaction::needed::NeededOffsets;
 pub use crc::crc_with_header;
 pub use data_dir::age_clock::{AgeClock, ClockBounds};
 pub use data_dir::{DataDir, FORMAT_VERSION, check_not_volatile, has_older_format};

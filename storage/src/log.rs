@@ -72,6 +72,7 @@ impl Log {
     pub fn fence(&self, epoch: LeaderEpoch) {
         let before = std::mem::replace(&mut self.cell.core.borrow_mut().fence, epoch);
         assert!(before <= epoch, "cannot fence at epoch {epoch}: already fenced at {before}");
+        self.cell.core.borrow_mut().forget_needed();
         if before > LeaderEpoch::NONE {
             self.store.commit.notify([&self.cell]);
         }

@@ -6,6 +6,8 @@
 // The rkyv derives generate undocumented types.
 #![allow(missing_docs)]
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use rkyv::{Archive, Deserialize, Serialize};
 use wire::kafka::Uuid;
@@ -93,6 +95,18 @@ pub struct QueueStats {
     pub expired_locks: u64,
 }
 
+/// The records of a partition that a queue has not finished, according to its committed state.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone)]
+pub struct UnfinishedOffsets {
+    pub partition: PartitionKey,
+    /// The leader epoch of the sender.
+    pub leader_epoch: i32,
+    /// The unfinished offsets below `end`, in ascending order.
+    pub ranges: Vec<Range<i64>>,
+    /// The offset from which any record may be unfinished.
+    pub end: i64,
+}
+
 /// A request about queues.
 #[derive(Archive, Serialize, Deserialize, Debug)]
 pub enum QueueRequest {
@@ -109,6 +123,8 @@ pub enum QueueRequest {
     Registration { group: String, partition: PartitionKey },
     /// Asks the leader of a partition which groups have a queue on it.
     Groups(PartitionKey),
+    /// Lets a replica remove the records that its partition's only queue has finished. It requires cluster version 10.
+    Reclaim(UnfinishedOffsets),
 }
 
 /// The response to a [`QueueRequest`].

@@ -7,6 +7,9 @@ use crate::log_state::{Health, LogCore};
 use crate::options::Compaction;
 use crate::types::{Generation, SegmentId, Timestamp};
 
+/// A log is compacted by offset once less than this fraction of its records is needed.
+const SPARSE_LOG_DIVISOR: i64 = 4;
+
 /// A log's eligibility for compaction. Greater values are compacted first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Eligibility {
@@ -24,10 +27,11 @@ pub(super) struct Eligibility {
 /// Returns the log's eligibility, or `None` if it does not need compaction.
 pub(super) fn evaluate(core: &LogCore, ages: &AgeClock) -> Option<Eligibility> {
     // Compaction could remove a hidden record before its delivery, or the copy that records the delivery.
-    let config = core.config.compaction.filter(|_| core.flagged.is_none())?;
-    if core.segments.len() == 1 || core.health != Health::Serving || core.compaction_backoff().is_some() {
+    let is_cleanable = core.flagged.is_none() && core.segments.len() > 1 && core.health == Health::Serving;
+    if !is_cleanable || core.compaction_backoff().is_some() {
         return None;
     }
+    let Some(config) = core.config.compaction else { return evaluate_by_offset(core) };
     let (now, clean_below) = (ages.now_for_records(), core.cleaned_up_to().max(core.start));
     let mut due =
         Eligibility { is_overdue: false, dirty_millionths: 0, dirty_bytes: 0, bytes: 0, segments: 0 };
@@ -54,6 +58,26 @@ pub(super) fn evaluate(core: &LogCore, ages: &AgeClock) -> Option<Eligibility> {
         && core.cleaned_on_all_replicas() == core.cleaned_up_to();
     let is_due = due.is_overdue || due.dirty_millionths > config.dirty_millionths || has_old_tombstones;
     (is_due && due.segments > 0).then_some(due)
+}
+
+/// Returns the eligibility of a log that is compacted by offset. A pass removes most of the records that it reads, so
+/// that the total work is proportional to the appended records.
+fn evaluate_by_offset(core: &LogCore) -> Option<Eligibility> {
+    let (needed, thinned) = (core.needed()?, core.cleaner.as_ref()?.thinned);
+    let (first, limit) = (needed.ranges.first()?.start, needed.end.min(core.last_stable().0));
+    let closed = core.segments.range(..core.segments.len() - 1);
+    let cleanable = closed.take_while(|segment| segment.next_offset.0 <= limit);
+    let end = cleanable.clone().last()?.next_offset.0;
+    let records = thinned.records + end - first.max(thinned.end.0);
+    let bytes = cleanable.clone().map(|segment| segment.bytes).sum();
+    let is_due = first < end && needed.count_below(end) * SPARSE_LOG_DIVISOR < records;
+    is_due.then(|| Eligibility {
+        is_overdue: false,
+        dirty_millionths: 1_000_000,
+        dirty_bytes: bytes,
+        bytes,
+        segments: cleanable.count(),
+    })
 }
 
 /// Returns the active segment if it should be rolled: its first record is older than `segment.ms` or

@@ -11,6 +11,9 @@
 //!   marker. The marker is removed in a later pass, once all replicas have compacted that range and none can
 //!   receive the records without it.
 //! * Records below the log start offset are removed.
+//! * In compaction by offset, the [needed](NeededOffsets) records take the place of the latest ones.
+
+use std::rc::Rc;
 
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use wire::kafka::batch_rewriter::Rewriter;
@@ -18,6 +21,7 @@ use wire::kafka::record_batch::{BatchError, BatchHeader, HEADER_LEN};
 
 use super::key_map::KeyMap;
 use super::keys::{KeyScanner, RecordKey};
+use super::needed::NeededOffsets;
 use super::source::BatchCursor;
 use super::throttle::{Decompression, batch_crc};
 use crate::limits::{BATCH_BYTES_MAX, COMPACTION_STEP_BYTES, REWRITTEN_BATCH_BYTES_MAX};
@@ -64,6 +68,8 @@ pub(super) enum Verdict {
 pub(super) struct Filter {
     log: Log,
     map: KeyMap,
+    /// The records to retain in compaction by offset. The key map is empty then.
+    pub(super) needed: Option<Rc<NeededOffsets>>,
     rules: FilterParams,
     records: Vec<RecordKey>,
     /// One bit per record of the last scanned batch, set if the record is retained.
@@ -84,8 +90,21 @@ struct RetainedRecords {
 }
 
 impl Filter {
-    pub(super) fn new(log: &Log, map: KeyMap, rules: FilterParams) -> Self {
-        Self { log: log.clone(), map, rules, records: Vec::new(), retain_bits: Vec::new(), horizon: None }
+    pub(super) fn new(
+        log: &Log,
+        map: KeyMap,
+        needed: Option<Rc<NeededOffsets>>,
+        rules: FilterParams,
+    ) -> Self {
+        Self {
+            log: log.clone(),
+            map,
+            needed,
+            rules,
+            records: Vec::new(),
+            retain_bits: Vec::new(),
+            horizon: None,
+        }
     }
 
     /// Returns the offset range covered by the key map.
@@ -131,6 +150,9 @@ impl Filter {
                 next_offset <= rules.cleaned_on_all_replicas && header.base_offset != rules.last_offset;
             return Ok(if goes { Verdict::Discard } else { Verdict::Retain });
         }
+        if self.needs_any(header.base_offset..next_offset) == Some(false) {
+            return Ok(Verdict::Discard);
+        }
         if header.last_offset_delta < COMPACTION_STEP_BYTES.get() as i32
             && let Some(all) = self.map.are_all_superseded(header.base_offset..next_offset)
         {
@@ -172,6 +194,11 @@ impl Filter {
         })
     }
 
+    /// In compaction by offset, returns whether any record within `offsets` is retained.
+    fn needs_any(&self, offsets: std::ops::Range<i64>) -> Option<bool> {
+        Some(self.needed.as_ref()?.has_any(offsets.clone()) || offsets.contains(&self.rules.last_offset))
+    }
+
     /// Scans the records of a batch and marks the retained ones in `retain_bits`.
     async fn scan_records(
         &mut self,
@@ -185,13 +212,16 @@ impl Filter {
         let mut index = 0;
         self.retain_bits.clear();
         loop {
-            let is_done = keys.step(|offset| self.map.needs_hash(offset), &mut self.records)?;
+            let is_done =
+                keys.step(|offset| self.needed.is_none() && self.map.needs_hash(offset), &mut self.records)?;
             self.map.prefetch(&self.records);
             self.retain_bits.resize((index + self.records.len()).div_ceil(64), 0);
             for record in &self.records {
                 let is_expired = record.is_tombstone && remove_tombstones;
-                if !self.map.is_superseded(record) && (!is_expired || record.offset == self.rules.last_offset)
-                {
+                let is_needed = self
+                    .needs_any(record.offset..record.offset + 1)
+                    .unwrap_or_else(|| !self.map.is_superseded(record));
+                if is_needed && (!is_expired || record.offset == self.rules.last_offset) {
                     self.retain_bits[index / 64] |= 1 << (index % 64);
                     retained.count += 1;
                     retained.has_tombstones |= record.is_tombstone && !is_expired;

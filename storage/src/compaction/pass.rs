@@ -6,6 +6,7 @@ use wire::kafka::record_batch::BatchHeader;
 use super::eligibility;
 use super::filter::{Filter, FilterParams, Verdict};
 use super::key_map::KeyMap;
+use super::needed::Thinned;
 use super::output::SegmentWriter;
 use super::source::{BatchCursor, InputSegment};
 use super::throttle::Throttle;
@@ -93,6 +94,11 @@ impl Pass {
     async fn clean(&self) -> Result<(), StorageError> {
         let mut filter = self.build_filter().await?;
         let end = Offset(filter.range().end);
+        if filter.needed.is_some() {
+            // Replication has no other sign that this log lacks batches, so the first swap must not precede it.
+            let mut core = self.log().cell.core.borrow_mut();
+            core.cleaner_mut().cleaned_up_to = core.cleaned_up_to().max(end);
+        }
         let skipped = usize::from(is_injected(InjectedBug::CompactionSkipsSegment) && self.groups.len() > 1);
         for group in self.groups.iter().skip(skipped).take_while(|group| group.id.offset() < end) {
             if group.inputs.iter().all(|old| self.is_deleted(old)) {
@@ -109,6 +115,9 @@ impl Pass {
         let cleaner = core.cleaner_mut();
         assert!(cleaner.cleaned_up_to <= end);
         (cleaner.cleaned_up_to, cleaner.delete_horizon, cleaner.backoff) = (end, filter.horizon, None);
+        if let Some(needed) = &filter.needed {
+            cleaner.thinned = Thinned { end, records: needed.count_below(end.0) };
+        }
         Ok(())
     }
 
@@ -118,9 +127,11 @@ impl Pass {
         let (log, inputs) = (self.log(), self.groups.iter().flat_map(|group| &group.inputs));
         let rules = filter_params(&log.cell.core.borrow(), log);
         let end = inputs.clone().next_back().map_or(0, |last| last.next_offset.0);
-        let from = rules.cleaned_up_to.max(rules.log_start).min(end);
+        let needed = log.cell.core.borrow().needed().cloned();
+        // Compaction by offset reads no keys.
+        let from = if needed.is_some() { end } else { rules.cleaned_up_to.max(rules.log_start).min(end) };
         let bytes = log.store.cleaner.config.get().ok_or(StorageError::Gone)?.buffer_bytes;
-        let mut filter = Filter::new(log, KeyMap::new(from..end, bytes).await, rules);
+        let mut filter = Filter::new(log, KeyMap::new(from..end, bytes).await, needed, rules);
         for old in inputs.filter(|old| old.next_offset.0 > from && !self.is_deleted(old)) {
             if old.id.base.0 >= filter.range().end {
                 break;

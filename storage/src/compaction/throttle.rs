@@ -24,6 +24,8 @@ pub(super) struct Throttle {
     pub(super) log: Log,
     /// The generation of the active segment when the pass was planned. A truncation changes it.
     planned_generation: Generation,
+    /// Whether the pass compacts by key, and not by offset.
+    is_by_key: bool,
     /// The time at which the rate limit allows the next I/O.
     next_io_at: Cell<Instant>,
 }
@@ -31,7 +33,8 @@ pub(super) struct Throttle {
 impl Throttle {
     pub(super) fn new(log: &Log) -> Self {
         let planned_generation = log.cell.core.borrow().active().id.generation;
-        Self { log: log.clone(), planned_generation, next_io_at: Cell::new(reactor::now()) }
+        let is_by_key = log.config().compaction.is_some();
+        Self { log: log.clone(), planned_generation, is_by_key, next_io_at: Cell::new(reactor::now()) }
     }
 
     /// Checks that the pass should continue and that its key map is still valid.
@@ -41,7 +44,9 @@ impl Throttle {
     /// an older one.
     pub(super) fn check_valid(&self) -> Result<(), StorageError> {
         let (inner, core) = (&self.log.store, self.log.cell.core.borrow());
-        let is_enabled = core.config.compaction.is_some() && inner.cleaner.config.get().is_some();
+        let is_wanted =
+            if self.is_by_key { core.config.compaction.is_some() } else { core.needed().is_some() };
+        let is_enabled = is_wanted && inner.cleaner.config.get().is_some();
         let is_serving =
             core.health == Health::Serving && !inner.is_closed() && inner.commit.poisoned().is_none();
         if is_enabled

@@ -1,15 +1,18 @@
 //! The compaction state of a log, and the swap of old segments for a compacted one.
 
+use std::rc::Rc;
+
 use reactor::Instant;
 
 use super::LogCore;
 use super::segment::Segment;
+use crate::compaction::needed::{NeededOffsets, Thinned};
 use crate::types::{Generation, Offset, SegmentId, Timestamp};
 
 /// The compaction state of a log that is or was compacted.
 #[derive(Debug, Default)]
 pub(crate) struct CleanerState {
-    /// No key occurs twice below this offset.
+    /// The offset up to which passes have run. With compaction by key, no key occurs twice below it.
     pub(crate) cleaned_up_to: Offset,
     /// The time from which all tombstones below `cleaned_up_to` may be removed.
     pub(crate) delete_horizon: Option<Timestamp>,
@@ -24,6 +27,9 @@ pub(crate) struct CleanerState {
     pub(crate) backoff: Option<CompactionBackoff>,
     /// When a consumer last read the log.
     pub(crate) last_read_at: Option<Instant>,
+    /// See [`Log::set_needed_offsets`](crate::Log::set_needed_offsets).
+    pub(crate) needed: Option<Rc<NeededOffsets>>,
+    pub(crate) thinned: Thinned,
 }
 
 /// The backoff after a failed pass. It ends at `until`, or as soon as the log start offset changes, since
@@ -49,6 +55,18 @@ impl LogCore {
 
     pub(crate) fn cleaned_up_to(&self) -> Offset {
         self.cleaner.as_ref().map_or(Offset::ZERO, |cleaner| cleaner.cleaned_up_to)
+    }
+
+    /// Returns the records to retain, if the log is compacted by offset.
+    pub(crate) fn needed(&self) -> Option<&Rc<NeededOffsets>> {
+        self.cleaner.as_ref()?.needed.as_ref().filter(|_| self.config.compaction.is_none())
+    }
+
+    /// Ends compaction by offset.
+    pub(crate) fn forget_needed(&mut self) {
+        if let Some(cleaner) = &mut self.cleaner {
+            cleaner.needed = None;
+        }
     }
 
     /// See [`CleanerState::swaps`].
@@ -88,6 +106,7 @@ impl LogCore {
     /// Marks the log as not compacted from `from` onwards, after a truncation.
     pub(super) fn truncate_cleaned(&mut self, from: Offset) {
         if let Some(cleaner) = &mut self.cleaner {
+            (cleaner.needed, cleaner.thinned) = Default::default();
             cleaner.cleaned_up_to = cleaner.cleaned_up_to.min(from);
             cleaner.cleaned_on_all_replicas = cleaner.cleaned_on_all_replicas.min(from);
         }

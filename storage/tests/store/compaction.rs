@@ -12,8 +12,8 @@ use reactor::{File, OpenOptions, sleep};
 use storage::limits::{ROLLED_UNWRITTEN_MAX, SEGMENT_OPEN_MS_MIN, SEGMENT_ROLL_BYTES_MIN};
 use storage::types::{LeaderEpoch, Offset, Timestamp};
 use storage::{
-    CleanerConfig, Compaction, Log, LogConfig, LogSpec, Replicas, Store, StoreOptions, VerifyCursor,
-    VerifyOutcome, Weight,
+    CleanerConfig, Compaction, Log, LogConfig, LogSpec, NeededOffsets, Replicas, Store, StoreOptions,
+    VerifyCursor, VerifyOutcome, Weight,
 };
 use wire::kafka::batch_builder::{BatchBuilder, NewRecord};
 use wire::kafka::compression::Codec;
@@ -515,6 +515,38 @@ fn log_is_not_compacted_while_it_has_flagged_batches() {
             log.delete_records(Offset(1)).await.unwrap();
             wait_until_compacted(&log).await;
             assert_eq!(offsets(&log).await.len(), 100);
+        });
+    });
+}
+
+#[test]
+fn compaction_by_offset_retains_only_needed_records() {
+    for_each_seed(|simulation, machine| {
+        run_on(simulation, machine, || async {
+            let (store, _) = open(sim_options(), &[]).await;
+            let config = LogConfig { segment_bytes: 20_000, retention_ms: None, ..LogConfig::default() };
+            let log = store.create_log(spec_with(1, config)).unwrap();
+            fill(&store, &log, 20).await;
+            store.set_cleaner(Some(CLEANER));
+
+            log.set_needed_offsets(NeededOffsets { ranges: vec![3..4, 100..900], end: 1_500 });
+            sleep(Duration::from_secs(1)).await;
+            assert_eq!(store.stats().compaction_passes, 0, "most records are needed");
+
+            log.set_needed_offsets(NeededOffsets { ranges: vec![3..4, 515..522], end: 1_500 });
+            until(|| store.stats().compaction_passes == 1).await;
+            let end = log.cleaned_up_to().0;
+            assert!((1_300..=1_500).contains(&end), "{end}");
+            let expected: Vec<_> = (3..4).chain(515..522).chain(end..2_000).collect();
+            assert_eq!(offsets(&log).await, expected);
+            sleep(Duration::from_secs(1)).await;
+            assert_eq!(store.stats().compaction_passes, 1, "nothing has changed");
+
+            log.set_needed_offsets(NeededOffsets { ranges: vec![3..4, 515..516], end: 2_000 });
+            log.fence(LeaderEpoch(9));
+            sleep(Duration::from_secs(1)).await;
+            assert_eq!(offsets(&log).await, expected, "the offsets belong to an earlier leader epoch");
+            store.close().await.unwrap();
         });
     });
 }

@@ -61,8 +61,7 @@ impl Queue {
         true
     }
 
-    /// Finishes all waiting records below `visible_end`, without dead letters. Those that are not scanned yet take
-    /// no time.
+    /// Finishes all waiting records below `visible_end`, without dead letters. Unscanned records take no time.
     pub fn purge(&mut self, visible_end: i64) {
         self.discard_missing(ALL);
         let end = self.level_cursors.iter().copied().fold(self.end.max(visible_end), i64::max);

@@ -23,6 +23,7 @@ pub(crate) mod lifecycle;
 pub mod metrics;
 mod owner;
 pub mod reader;
+mod reclaim;
 pub(crate) mod record_state;
 mod registration;
 pub mod sessions;
@@ -134,6 +135,10 @@ pub(crate) async fn serve(context: &Rc<Context>, request: QueueRequest) -> Queue
                     .collect()
             };
             QueueResponse::Groups(owner.map(groups))
+        }
+        QueueRequest::Reclaim(offsets) => {
+            reclaim::serve(context, offsets);
+            QueueResponse::Done
         }
         QueueRequest::Load(partitions) => {
             for partition in partitions {

@@ -26,6 +26,7 @@ use super::dead_letters;
 use super::handle::Queue;
 use super::journal::{Journal, now_ms};
 use super::leader_call::call_leader;
+use super::reclaim::Reclaim;
 use super::state_log::{StateWriter, WriteKind};
 use crate::context::Context;
 use crate::dedup;
@@ -51,6 +52,7 @@ pub(super) struct Owner {
     status_changed: Notify,
     /// The monotonic time before which no further consumed records are deleted.
     next_deletion_ms: Cell<i64>,
+    pub(super) reclaim: Reclaim,
 }
 
 impl Owner {
@@ -73,6 +75,7 @@ impl Owner {
             is_loaded: Cell::new(false),
             status_changed: Notify::new(),
             next_deletion_ms: Cell::new(0),
+            reclaim: Reclaim::default(),
         });
         owners.borrow_mut().insert(id, Rc::clone(&owner)).inspect(|previous| previous.close());
         spawn("queue-owner", Rc::clone(&owner).run(Rc::clone(context)));
@@ -291,6 +294,7 @@ impl Owner {
                 reactor::yield_if_needed().await;
             }
             self.delete_consumed(context);
+            self.reclaim_space(context);
             reactor::yield_if_needed().await;
             let due = |queue: &Rc<Queue>| {
                 let expiry_ms = if checks_head(queue) { queue.next_expiry_ms.get() } else { i64::MAX };
@@ -311,6 +315,7 @@ impl Owner {
             && consumed.flatten() > Some(self.partition.log_start_offset());
         !queues.is_empty()
             && !may_delete
+            && !self.reclaim.is_postponed()
             && queues.values().all(|queue| queue.is_amqp && queue.horizon().admits_new)
     }
 
@@ -387,7 +392,7 @@ async fn expire(queue: Rc<Queue>) {
 }
 
 /// Starts a task that serves all clients, and so is not charged to the one that happens to cause it.
-fn spawn(name: &'static str, task: impl Future<Output = ()> + 'static) {
+pub(super) fn spawn(name: &'static str, task: impl Future<Output = ()> + 'static) {
     reactor::spawn_in_group(SchedulingGroup::SYSTEM, Priority::Latency, name, task).detach();
 }
 

@@ -1,4 +1,4 @@
-//! The work of a store that no client asks for: counting, expiry and overflow.
+//! The background work of a store: counting, expiry and overflow.
 //!
 //! One task per store does it after each change, and when the oldest message expires. An idle store has no timer.
 
