@@ -271,6 +271,10 @@ impl Store for StreamStore {
         })
     }
 
+    fn position(&self, holder: HolderId) -> Option<i64> {
+        self.holders.borrow().get(&holder).map(|holder| holder.next)
+    }
+
     fn remove_holder(&self, holder: HolderId) {
         self.holders.borrow_mut().remove(&holder);
     }
