@@ -186,7 +186,8 @@ impl Dispatcher<'_> {
     async fn serve_next(&mut self) -> bool {
         let (holder, permit) = {
             let state = &mut *self.host.state.borrow_mut();
-            let next = state.schedule.next(|holder| self.store.has_messages(holder));
+            let next =
+                state.schedule.next(|holder| self.store.has_messages(holder), || self.store.depth().ready);
             let Some((holder, subscriber)) = next.and_then(|it| Some((it, state.subscribers.get(&it)?)))
             else {
                 return false;

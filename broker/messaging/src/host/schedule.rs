@@ -124,9 +124,19 @@ impl Schedule {
         self.update_place(id);
     }
 
-    /// Returns the first consumer in line for which there are messages.
-    pub(super) fn next(&self, has_messages: impl Fn(HolderId) -> bool) -> Option<HolderId> {
-        self.line.values().copied().find(|id| has_messages(*id))
+    /// Returns the first consumer in line for which there are messages. An empty queue is not checked once for each of
+    /// its consumers.
+    pub(super) fn next(
+        &self,
+        has_messages: impl Fn(HolderId) -> bool,
+        ready: impl FnOnce() -> u64,
+    ) -> Option<HolderId> {
+        let mut line = self.line.values().copied();
+        match line.next()? {
+            first if has_messages(first) => Some(first),
+            _ if self.sharing != Sharing::Independent && (line.len() == 0 || ready() == 0) => None,
+            _ => line.find(|id| has_messages(*id)),
+        }
     }
 
     /// Returns the messages and bytes that a consumer may take in its turn, or `None` if it is not in line.
@@ -239,7 +249,7 @@ mod tests {
     /// Dispatches messages, and returns the consumer and the size of each turn.
     fn dispatch(schedule: &mut Schedule, mut ready: u32) -> Vec<(u64, u32)> {
         let mut turns = Vec::new();
-        while let Some(id) = schedule.next(|_| ready > 0) {
+        while let Some(id) = schedule.next(|_| ready > 0, || ready.into()) {
             let count = schedule.start_turn(id, || ready.into()).unwrap().0.min(ready);
             schedule.end_turn(id, count, 1);
             ready -= count;
@@ -271,7 +281,7 @@ mod tests {
     fn blocked_consumer_and_one_without_messages_are_skipped() {
         let mut schedule = schedule(Sharing::Independent, &[(0, 1), (0, 1), (0, 1)]);
         schedule.set_blocked(HolderId(1), true);
-        assert_eq!(schedule.next(|id| id.0 > 0), Some(HolderId(2)));
+        assert_eq!(schedule.next(|id| id.0 > 0, || 1), Some(HolderId(2)));
     }
 
     #[test]
