@@ -88,8 +88,8 @@ const QUEUE_ARGUMENTS: &[(&str, Rule, &[QueueType])] = &[
         ALL,
     ),
     ("x-queue-master-locator", Rule::Any, CLASSIC),
-    (SOURCE, Rule::Name, QUEUES),
-    (FILTER, Rule::Filter, QUEUES),
+    (SOURCE, Rule::Name, ALL),
+    (FILTER, Rule::Filter, ALL),
 ];
 
 impl<'a> Subject<'a> {

@@ -33,6 +33,7 @@ impl QueueSettings {
         let common = Self {
             policy: sources.policy.map(|policy| policy.name.clone()),
             consumer_timeout_ms: sources.lowest("x-consumer-timeout").filter(|timeout_ms| *timeout_ms > 0),
+            filter: arguments.get(FILTER).and_then(Value::as_str).map(str::to_owned),
             ..Self::default()
         };
         if kind == QueueType::Stream {
@@ -62,7 +63,6 @@ impl QueueSettings {
             delivery_limit,
             has_single_active_consumer: arguments.get("x-single-active-consumer")
                 == Some(&Value::Boolean(true)),
-            filter: arguments.get(FILTER).and_then(Value::as_str).map(str::to_owned),
             ..common
         }
     }
