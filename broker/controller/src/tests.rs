@@ -2,6 +2,7 @@
 
 mod bounds;
 mod compatibility;
+mod messaging;
 
 use std::future::Future;
 use std::path::Path;

@@ -12,4 +12,6 @@ pub mod pattern;
 pub mod policy;
 pub mod queue;
 mod settings;
+#[cfg(test)]
+mod tests;
 pub mod vhost;
