@@ -88,6 +88,10 @@ struct Checks<'a> {
 impl ReplicaTimers {
     /// Checks undecided half messages whenever this replica is the leader.
     pub(super) async fn check_back(&self, context: &Rc<Context>) {
+        // A new partition starts before its shard adopts the image that shows whether an exchange owns the topic.
+        while !context.shard.image().has_topic_id(&self.partition.id.topic) {
+            context.shard.wait_for_image(context.shard.image_version() + 1).await;
+        }
         let mut has_target = false;
         loop {
             if self.is_leader() && self.has_undecided() {

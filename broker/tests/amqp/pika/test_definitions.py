@@ -235,6 +235,51 @@ class Topics(DefinitionsTest):
         self.assertFalse(self.exists("queue", "q"))
 
 
+class HostileDefaults(DefinitionsTest):
+    settings = {
+        # A batch can take a third of the commit log.
+        "commit.log.bytes": 64 << 20,
+        "log.cleanup.policy": "compact",
+        "message.max.bytes": 1000,
+        "compression.type": "gzip",
+        "log.retention.ms": 1,
+        "default.replication.factor": 1,
+    }
+
+    def test_queue_keeps_the_largest_message(self):
+        channel, body = self.channel(vhost=self.vhost, confirm=True), bytes(16 << 20)
+        channel.queue_declare("q", durable=True)
+        channel.basic_publish("", "q", body, pika.BasicProperties(headers={"padding": "x" * 100_000}))
+        self.assertTrue(channel.basic_get("q", auto_ack=True)[2] == body)
+
+    def test_delayed_exchange_needs_no_check_back_topic(self):
+        channel = self.channel(vhost=self.vhost, confirm=True)
+        channel.exchange_declare("later", "x-delayed-message", arguments={"x-delayed-type": "fanout"})
+        channel.queue_declare("q")
+        channel.queue_bind("q", "later")
+        for delay_ms in (2**32 - 1, 1):
+            channel.basic_publish("later", "", b"", pika.BasicProperties(headers={"x-delay": delay_ms}))
+        self.eventually(lambda: self.depth("q") == 1)
+        self.assertIn("does not exist", self.broker.cli("topic", "describe", "__half_checks", check=False))
+
+
+class KafkaAcls(DefinitionsTest):
+    secure = True
+
+    def test_acls_govern_topic_names_and_sources(self):
+        self.broker.cli("topic", "create", "events")
+        self.api("PUT", "users/ann", {"password": "secret", "tags": ""})
+        self.grant("ann", ".*", ".*", ".*")
+        self.connection = self.connect(vhost=self.vhost, user="ann", password="secret")
+        self.call("queue_declare", "q")
+        self.assertIn(f"{self.vhost}.amqp-", self.broker.cli("topic", "list"))
+        for topic in ("events", "missing"):
+            self.fails(403, f"topic '{topic}'", "queue_declare", "reader", arguments={"x-source": topic})
+        self.broker.cli("acl", "allow", "ann", "read", "--topic", "events")
+        self.call("queue_declare", "reader", arguments={"x-source": "events"})
+        self.fails(403, "events", "queue_bind", "reader", "amq.fanout")
+
+
 class Restart(DefinitionsTest):
     nodes = 1
 
