@@ -89,11 +89,18 @@ impl ConfirmSink for Results {
 
 /// Checks that forwarded messages may enter a queue. Without this, any client could write to the topic of an
 /// `x-source` by way of a dead-letter exchange or a delay.
+///
+/// Without an authorizer, only the topic of another queue is protected, by the permissions on that queue.
 pub(super) fn authorize(topology: &Topology, queue: &QueueDefinition) -> Result<(), Exception> {
-    let QueueStorage::Source(topic) = queue.storage else { return Ok(()) };
-    let Some(topic) = topology.image.topic_by_id(&topic) else { return Ok(()) };
-    let session = Session { principal: Principal::User(FORWARDING_USER.into()), ..Session::INTERNAL };
-    topology.image.view_for(&session).unaudited().authorize_topic(&topic.name, Operation::Write).map_err(|_| {
+    let (QueueStorage::Source(id), image) = (queue.storage, &topology.image) else { return Ok(()) };
+    let Some(topic) = image.topic_by_id(&id) else { return Ok(()) };
+    let is_allowed = if image.acls().are_enforced() {
+        let session = Session { principal: Principal::User(FORWARDING_USER.into()), ..Session::INTERNAL };
+        image.view_for(&session).unaudited().authorize_topic(&topic.name, Operation::Write).is_ok()
+    } else {
+        image.messaging().queues_of_topic(&id).all(|other| other.storage != QueueStorage::Topic(id))
+    };
+    is_allowed.then_some(()).ok_or_else(|| {
         ReplyCode::AccessRefused.because(format!(
             "delayed messages for queue '{}' in vhost '{}' need a Write ACL for User:{FORWARDING_USER} on its topic",
             queue.name, queue.vhost

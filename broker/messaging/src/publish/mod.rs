@@ -180,8 +180,7 @@ impl Publisher {
     /// Returns the routes of a message, and whether a message with other headers could have other routes.
     fn find_routes(&self, topology: &Topology, message: &mut Message) -> Result<(Routes, bool), Exception> {
         let (messaging, client, name) = (&self.sender.messaging, &self.client, message.exchange());
-        let resource_name = if name.is_empty() { "amq.default" } else { &name };
-        client.authorize(messaging, Permission::Write, Resource::Exchange, resource_name)?;
+        client.authorize(messaging, Permission::Write, Resource::Exchange, &name)?;
         let describe = || format!("exchange '{name}' in vhost '{}'", client.vhost);
         let (vhost, exchange) = topology
             .vhost(&client.vhost)
