@@ -5,7 +5,7 @@ import time
 import confluent_kafka
 import confluent_kafka.admin
 import pika
-from harness import TIMEOUT, BrokerTest, ClusterTest, corelane_only, eventually, unique
+from harness import TIMEOUT, BrokerTest, ClusterTest, Node, corelane_only, eventually, unique
 from pika.exceptions import ChannelClosedByBroker, NackError, UnroutableError
 
 
@@ -334,6 +334,12 @@ class Sources(PublishTest):
 
 class Failover(PublishTest, ClusterTest):
     def test_killed_leader_loses_duplicates_and_reorders_nothing(self):
+        self.publish_through_failure(Node.kill)
+
+    def test_paused_leader_loses_duplicates_and_reorders_nothing(self):
+        self.publish_through_failure(Node.pause)
+
+    def publish_through_failure(self, fail):
         queue = self.queue()
         admin = confluent_kafka.admin.AdminClient(self.broker.kafka_config())
         leader = self.broker.nodes[admin.list_topics(queue, TIMEOUT).topics[queue].partitions[0].leader - 1]
@@ -344,6 +350,8 @@ class Failover(PublishTest, ClusterTest):
                 pipeline.wait(lambda: len(pipeline.results) > number - 200)
                 pipeline.connection.process_data_events(0)
             if number == 1_500:
-                leader.kill()
+                fail(leader)
         self.assertTrue(all(pipeline.flush()))
-        self.assertEqual([int(body) for body in self.consume(queue, 3_000)], list(range(3_000)))
+        self.broker.start()
+        self.channel(confirm=True).basic_publish("", queue, "3000")
+        self.assertEqual([int(body) for body in self.consume(queue, 3_001)], list(range(3_001)))
