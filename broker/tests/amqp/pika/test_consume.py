@@ -3,7 +3,7 @@
 import time
 
 import pika
-from harness import BrokerTest, corelane_only, eventually, unique
+from harness import TIMEOUT, BrokerTest, corelane_only, eventually, unique
 
 
 class Consumer:
@@ -29,14 +29,11 @@ class Consumer:
 
 def wait(condition, *consumers):
     """Receives deliveries until `condition` holds."""
-
-    def poll():
+    deadline = time.monotonic() + TIMEOUT
+    while not condition():
+        assert time.monotonic() < deadline, f"timed out with {[len(it.deliveries) for it in consumers]} deliveries"
         for connection in {consumer.channel.connection for consumer in consumers}:
-            for _ in range(20):
-                connection.process_data_events(0)
-        return condition()
-
-    eventually(poll, "the deliveries")
+            connection.process_data_events(0.02)
 
 
 def receive(count, *consumers):
@@ -222,6 +219,27 @@ class Prefetch(ConsumerTest):
         other = Consumer(channel, queue)
         admin.delete_topics([topic])[topic].result()
         wait(lambda: other.is_canceled, other)
+
+
+class SourceAcl(ConsumerTest):
+    secure = True
+
+    def test_consumer_is_canceled_when_it_may_no_longer_read_the_source(self):
+        from confluent_kafka import admin as kafka
+
+        admin, topic, user = kafka.AdminClient(self.broker.kafka_config()), unique(), unique()
+        admin.create_topics([kafka.NewTopic(topic, 2)])[topic].result()
+        queue = self.declare(self.channel(), 0, {"x-source": topic})
+        self.api("PUT", f"users/{user}", {"password": "a long password", "tags": ""})
+        self.api("PUT", f"permissions/%2F/{user}", {"configure": "", "write": "", "read": ".*"})
+        login = {"user": user, "password": "a long password", "node": self.broker.nodes[0]}
+        self.assert_rejected(403, "ACCESS_REFUSED", lambda: Consumer(self.channel(**login), queue))
+        acl = (kafka.ResourceType.TOPIC, topic, kafka.ResourcePatternType.LITERAL, f"User:{user}", "*")
+        acl += (kafka.AclOperation.READ, kafka.AclPermissionType.ALLOW)
+        next(iter(admin.create_acls([kafka.AclBinding(*acl)]).values())).result()
+        consumer = Consumer(self.channel(**login), queue)
+        next(iter(admin.delete_acls([kafka.AclBindingFilter(*acl)]).values())).result()
+        wait(lambda: consumer.is_canceled, consumer)
 
 
 class Get(ConsumerTest):

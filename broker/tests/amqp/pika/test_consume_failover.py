@@ -70,6 +70,16 @@ class Failover(ConsumerTest):
         receive(1, waiting)
         self.assertEqual((started.numbers, waiting.numbers), ([0, 1, 2, 3, 4], [4]))
 
+    def test_transaction_fails_if_its_acknowledgement_was_lost(self):
+        queue, host, gateway, _ = self.declare_with_nodes(1)
+        consumer = Consumer(self.channel(gateway), queue)
+        consumer.channel.tx_select()
+        receive(1, consumer)
+        host.kill()
+        receive(2, consumer)
+        consumer.ack(0)
+        self.assert_rejected(406, "PRECONDITION_FAILED", consumer.channel.tx_commit)
+
     def test_cancel_close_and_get_complete_while_the_host_is_paused(self):
         queue, host, gateway, _ = self.declare_with_nodes(2)
         consumer = Consumer(self.channel(gateway), queue)
