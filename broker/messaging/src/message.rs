@@ -24,6 +24,9 @@
 //! | other headers | strings if they are UTF-8, and otherwise byte arrays, as far as they fit into a frame |
 #![allow(missing_docs, reason = "the rkyv derives generate undocumented types")]
 
+#[cfg(test)]
+pub(crate) mod tests;
+
 use std::fmt::{self, Write as _};
 use std::ops::Range;
 

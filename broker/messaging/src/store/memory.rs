@@ -6,6 +6,8 @@
 
 mod list;
 mod producers;
+#[cfg(test)]
+mod tests;
 
 use std::cell::{Cell, RefCell};
 use std::ops::Range;

@@ -287,7 +287,7 @@ impl Store for StreamStore {
 
     fn take(&self, id: HolderId, limits: TakeLimits) -> StoreFuture<'_, Vec<StoredMessage>> {
         Box::pin(async move {
-            // A filter can pass over many records without a result, and the caller then calls again at once.
+            // A filter can skip many records without a result, and the caller then calls again at once.
             reactor::yield_if_needed().await;
             self.check_open()?;
             let unread = self.holders.borrow().get(&id).filter(|it| it.batches.is_empty()).map(|it| it.next);

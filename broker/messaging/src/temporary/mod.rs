@@ -17,6 +17,8 @@ mod merge;
 mod registry;
 pub mod reply;
 mod table;
+#[cfg(test)]
+mod tests;
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeSet;

@@ -9,12 +9,13 @@ mod metadata;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
+use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 
 use broker_model::ids::{NodeId, ShardId};
 use broker_model::metadata::messaging::queue::QueueDefinition;
-use futures_util::future::join_all;
+use futures_util::future::{join_all, select};
 use reactor::sync::{Notify, Semaphore};
 use reactor::{Priority, SchedulingGroup, Task};
 use wire::amqp::{Exception, ReplyCode};
@@ -135,8 +136,8 @@ impl Registry {
         let removed: Vec<_> = self.exclusive.borrow().range(owned).flat_map(remove).collect();
         drop(turn);
         if !removed.is_empty() {
-            // The removal reaches the other nodes even if this wait fails.
-            let _ = self.confirm_removal(&removed).await;
+            // The removal does not depend on this wait, which must not delay a shutdown.
+            select(pin!(self.confirm_removal(&removed)), pin!(self.messaging.context.stopping.wait())).await;
         }
     }
 

@@ -17,7 +17,7 @@ use crate::temporary::Status;
 use crate::temporary::item::Item;
 use crate::temporary::table::Process;
 
-/// What the registry last knew about the cluster.
+/// The state of the cluster that the registry has last applied.
 #[derive(Default)]
 pub(super) struct Followed {
     image: RefCell<Option<Arc<MetadataImage>>>,
