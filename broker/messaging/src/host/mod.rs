@@ -14,7 +14,9 @@ mod session;
 use std::rc::Rc;
 
 use broker_model::metadata::messaging::queue::QueueDefinition;
+use bytes::Bytes;
 use futures_util::future::try_join_all;
+use reactor::resource::ClientKey;
 use rkyv::{Archive, Deserialize, Serialize};
 use wire::amqp::{Exception, ReplyCode};
 
@@ -24,8 +26,8 @@ use crate::calls::{self, ShardAddress};
 use crate::consume::protocol::{Batch, Command};
 use crate::consume::retry::{self, describe};
 use crate::limits::HOST_WAIT_MAX;
+use crate::store::{self, StoreError};
 pub use crate::store::{Depth, StoreCounters, StoredMessage};
-use crate::store::{Store, StoreError};
 use crate::topology::QueuePart;
 
 /// The state of a queue, or of one of its parts.
@@ -120,12 +122,21 @@ pub(crate) async fn local_status(
     host.status().ok_or(StoreError::Unavailable)
 }
 
-/// Returns the store of a part that this shard hosts. Starts the host if necessary, and waits until it is loaded.
-pub(crate) async fn local_store(
+/// Appends a batch to a part that this shard hosts, like [`store::Store::append`]. Starts the host if necessary, and
+/// waits until it is loaded only if the append needs its state.
+pub(crate) async fn append(
     messaging: &Rc<Messaging>,
     part: QueuePart,
-) -> Result<Rc<dyn Store>, StoreError> {
-    registry::host(messaging, part)?.loaded().await
+    batch: Bytes,
+    client: ClientKey,
+) -> Result<(), StoreError> {
+    let host = registry::host(messaging, part)?;
+    if host.store().is_none()
+        && let Some(partition) = store::stateless_target(messaging, &host.queue(), part.partition)
+    {
+        return store::append::append(&messaging.context, &partition, batch, client).await.map(drop);
+    }
+    host.loaded().await?.append(batch, client).await
 }
 
 impl QueueStatus {

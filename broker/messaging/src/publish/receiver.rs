@@ -83,7 +83,7 @@ async fn append(
     }
     total.update(|bytes| bytes + batch.len());
     let _charge = Charge { total, bytes: batch.len() };
-    host::local_store(messaging, part).await?.append(batch, client).await
+    host::append(messaging, part, batch, client).await
 }
 
 /// Blocks publishing until a host has free space again, or stops responding.

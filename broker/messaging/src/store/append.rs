@@ -13,7 +13,7 @@ use super::StoreError;
 
 /// Appends a batch, and waits for a few seconds at most until it is committed. If the batch has a producer ID, a
 /// repetition succeeds without being appended, and has `is_duplicate` set.
-pub(super) async fn append(
+pub(crate) async fn append(
     context: &Rc<Context>,
     partition: &Rc<Partition>,
     batch: Bytes,

@@ -4,7 +4,7 @@
 //! sends dead letters. It knows nothing about prefetch limits or about which consumer is served next.
 #![allow(missing_docs, reason = "the rkyv derives generate undocumented types")]
 
-mod append;
+pub(crate) mod append;
 mod log;
 mod memory;
 mod signal;
@@ -22,7 +22,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 use wire::amqp::{Exception, Table};
 
 use crate::{Message, Messaging};
-pub(crate) use log::ReadCache;
+pub(crate) use log::{ReadCache, stateless_target};
 
 /// Identifies something that takes messages from one store: a consumer, or a channel's `basic.get` calls.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

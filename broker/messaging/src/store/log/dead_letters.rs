@@ -20,16 +20,16 @@ pub(super) async fn run(messaging: &Rc<Messaging>, store: &LogStore) {
         while !store.share.machine().has_dead_letters() {
             store.has_dead_letters.notified().await;
         }
-        if send_all(messaging, store).await != Ok(true) {
+        if send_all(messaging, store).await.is_err() {
             reactor::sleep(STORE_RETRY_DELAY).await;
         }
     }
 }
 
 /// Makes one attempt for each waiting record, so that a target that rejects some does not hold up the others.
-/// Returns whether all attempts succeeded.
-async fn send_all(messaging: &Rc<Messaging>, store: &LogStore) -> Result<bool, StoreError> {
-    let (mut from, mut is_complete) = (0, true);
+/// Pauses after each batch with a failure.
+async fn send_all(messaging: &Rc<Messaging>, store: &LogStore) -> Result<(), StoreError> {
+    let mut from = 0;
     // Records that are given up meanwhile must not postpone the retries forever.
     let end = store.share.horizon().visible_end;
     loop {
@@ -38,12 +38,13 @@ async fn send_all(messaging: &Rc<Messaging>, store: &LogStore) -> Result<bool, S
         let queue = store.definition();
         if queue.settings.dead_letter_exchange.is_none() {
             store.share.update(|machine, _| machine.discard_dead_letters());
-            return Ok(true);
+            return Ok(());
         }
         let letters: Vec<_> =
             store.share.machine().dead_letters_within(from..end).take(RECORDS_PER_STEP).collect();
         if letters.is_empty() {
-            return Ok(is_complete && from > 0);
+            // After a failover, the last stable offset can be below records that the previous host has given up.
+            return if from > 0 { Ok(()) } else { Err(StoreError::Unavailable) };
         }
         let hint = ReadHint::own(letters.len() as u64);
         let (mut sent, mut messages, mut finished, mut bytes) = (Vec::new(), Vec::new(), Vec::new(), 0);
@@ -65,7 +66,7 @@ async fn send_all(messaging: &Rc<Messaging>, store: &LogStore) -> Result<bool, S
             reactor::yield_if_needed().await;
         }
         let results = dead_letter::publish(messaging, &queue, messages).await;
-        is_complete &= results.iter().all(|is_done| *is_done);
+        let is_complete = results.iter().all(|is_done| *is_done);
         finished
             .extend(sent.into_iter().zip(results).filter_map(|(offset, is_done)| is_done.then_some(offset)));
         store.share.update(|machine, _| {
@@ -73,6 +74,9 @@ async fn send_all(messaging: &Rc<Messaging>, store: &LogStore) -> Result<bool, S
                 machine.finish_dead_letters(run[0]..run[0] + run.len() as i64);
             }
         });
+        if !is_complete {
+            reactor::sleep(STORE_RETRY_DELAY).await;
+        }
     }
 }
 

@@ -1,6 +1,6 @@
 //! Appends batches, and enforces `x-max-length` and `x-max-length-bytes`.
 
-use broker_model::metadata::messaging::queue::Overflow;
+use broker_model::metadata::messaging::queue::{Overflow, QueueSettings};
 use broker_queue::{DeadReason, Queue};
 use broker_server::append::local::APPEND_TIMEOUT;
 use bytes::Bytes;
@@ -13,6 +13,11 @@ use super::LogStore;
 use super::reading::ReadHint;
 use crate::limits::CONSUMER_GRACE_PERIOD;
 use crate::store::{StoreError, append};
+
+/// Returns whether a queue has a length limit.
+pub(super) fn is_set(settings: &QueueSettings) -> bool {
+    settings.length_max.is_some() || settings.bytes_max.is_some()
+}
 
 impl LogStore {
     /// Implements [`Store::append`](crate::store::Store::append).
@@ -47,8 +52,7 @@ impl LogStore {
     }
 
     pub(super) fn has_length_limit(&self) -> bool {
-        let settings = &self.definition.borrow().settings;
-        settings.length_max.is_some() || settings.bytes_max.is_some()
+        is_set(&self.definition.borrow().settings)
     }
 
     /// With `drop-head`, gives up the next messages until the counted ones are within the limits.

@@ -24,6 +24,7 @@ use broker_queue::{AcquiredRange, DeliveryOrder, Departure, Outcome, Policy};
 use broker_server::context::Context;
 use broker_server::queue::amqp::SharePartition;
 use broker_shard::PartitionId;
+use broker_shard::partition::Partition;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::LocalBoxFuture;
@@ -105,6 +106,18 @@ pub(super) async fn open(
     let task = maintenance::run(Rc::clone(messaging), Rc::clone(&store));
     reactor::spawn_in_group(SchedulingGroup::SYSTEM, Priority::Latency, "queue-store", task).detach();
     Ok(store)
+}
+
+/// Returns the partition of a stored queue, if a batch may be appended to it before its store is open. Publishing
+/// then does not depend on the share coordinator.
+pub(crate) fn stateless_target(
+    messaging: &Messaging,
+    queue: &QueueDefinition,
+    partition: i32,
+) -> Option<Rc<Partition>> {
+    let id = PartitionId { topic: queue.topic()?, index: partition };
+    let needs_state = length_limit::is_set(&queue.settings) || skips_backlog(queue);
+    messaging.context.shard.partition(id).filter(|_| !needs_state)
 }
 
 impl Store for LogStore {
