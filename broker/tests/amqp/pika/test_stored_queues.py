@@ -100,6 +100,15 @@ class StoredQueueTest(Helpers, BrokerTest):
             self.publish(self.ch, queue, body, priority=priority)
         self.assertEqual(self.bodies(self.ch, queue), list("bdaec"))
 
+    @corelane_only
+    def test_peek_follows_the_order_of_delivery(self):
+        queue = self.declare(self.ch, max_priority=1)
+        self.publish(self.ch, queue, "a", "b")
+        self.publish(self.ch, queue, "c", priority=1)
+        peeked = self.api("GET", f"queues/%2F/{queue}/peek?count=2")
+        self.assertEqual([message["payload"] for message in peeked], ["c", "a"])
+        self.assertEqual([method.redelivered for method, _, _ in self.drain(self.ch, queue)], [False] * 3)
+
     def test_messages_expire_without_a_consumer(self):
         queue, target = self.declare_with_target(self.ch, message_ttl=500)
         started = time.monotonic()
@@ -322,7 +331,8 @@ class Recovery(Helpers):
 
         channel = self.channel(confirm=True)
         self.publish(channel, queue, *[os.urandom(256 << 10)] * 48, priority=1)
-        self.eventually(lambda: min(sizes()) > 10 << 20, "the segments to be written", 2 * TIMEOUT)
+        # The last few megabytes may stay in the commit log.
+        self.eventually(lambda: min(sizes()) > 6 << 20, "the segments to be written", 2 * TIMEOUT)
         for _ in range(48):
             channel.basic_ack(channel.basic_get(queue)[0].delivery_tag)
         channel.close()
