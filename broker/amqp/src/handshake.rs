@@ -56,8 +56,8 @@ enum Rejection {
     Header(Bytes),
     /// The client is sent `connection.close`.
     Failed(Failure),
-    /// The credentials are wrong, and the client does not expect to be notified.
-    Silent,
+    /// Authentication failed, which is already logged. Holds the error if the client expects to be notified.
+    Login(Option<Failure>),
 }
 
 impl<T: Into<Failure>> From<T> for Rejection {
@@ -136,20 +136,23 @@ impl<P: Protocol> Handshake<'_, P> {
         certificate_user: Option<User>,
     ) -> Result<User, Rejection> {
         let ConnectionStartOk { mechanism, response, client_properties, .. } = start_ok;
-        let user = match credentials(mechanism, response) {
-            Some((name, password)) => {
-                auth::authenticate(self.messaging, self.connection.peer(), &name, &password).await
-            }
-            None => certificate_user.filter(|_| mechanism == "EXTERNAL"),
+        let (context, peer) = (&self.connection.context, self.connection.peer());
+        let user = if let Some((name, password)) = credentials(mechanism, response) {
+            auth::authenticate(self.messaging, peer, &name, &password).await
+        } else if let Some(user) = certificate_user.filter(|_| mechanism == "EXTERNAL") {
+            context.shard.metrics.logins.add(1);
+            Some(user)
+        } else {
+            let reason = format!("mechanism {mechanism:.20} was not offered, or its response is malformed");
+            report_rejection(context, peer, CloseReason::Authentication, &reason);
+            None
         };
         user.ok_or_else(|| {
-            if !has_capability(client_properties, "authentication_failure_close") {
-                return Rejection::Silent;
-            }
             let reason = format!(
                 "Login was refused using authentication mechanism {mechanism}. For details see the broker logfile."
             );
-            ReplyCode::AccessRefused.because(reason).into()
+            let expects_error = has_capability(client_properties, "authentication_failure_close");
+            Rejection::Login(expects_error.then(|| ReplyCode::AccessRefused.because(reason).into()))
         })
     }
 
@@ -157,26 +160,27 @@ impl<P: Protocol> Handshake<'_, P> {
     async fn reject(&mut self, rejection: Rejection) {
         let (context, peer) = (&self.connection.context, self.connection.peer());
         match rejection {
-            Rejection::Disconnected => {}
-            Rejection::Silent => {
-                report_rejection(context, peer, CloseReason::Authentication, "AMQP authentication failed");
-            }
+            Rejection::Disconnected | Rejection::Login(None) => {}
+            Rejection::Login(Some(failure)) => self.close(&failure).await,
             Rejection::Header(header) => {
                 report_rejection(context, peer, CloseReason::Malformed, describe_header(&header));
                 let _ = self.connection.stream.send(vec![Bytes::from_static(PROTOCOL_HEADER)]).await;
             }
             Rejection::Failed(failure) => {
-                let is_denied =
-                    matches!(failure.exception.code, ReplyCode::AccessRefused | ReplyCode::NotAllowed);
+                let is_denied = failure.exception.code == ReplyCode::NotAllowed;
                 let stage = if is_denied { CloseReason::Authentication } else { CloseReason::Malformed };
                 report_rejection(context, peer, stage, &failure.exception.to_string());
-                // Closing at once could reset the connection before the client has read the reason.
-                let _ = self.send(failure.to_connection_close()).await;
-                while self.receive().await.is_ok_and(|method| !matches!(method, Method::ConnectionCloseOk(_)))
-                {
-                    reactor::yield_if_needed().await;
-                }
+                self.close(&failure).await;
             }
+        }
+    }
+
+    /// Sends `connection.close` and waits for the response. Closing the socket at once could reset the connection
+    /// before the client has read the reason.
+    async fn close(&mut self, failure: &Failure) {
+        let _ = self.send(failure.to_connection_close()).await;
+        while self.receive().await.is_ok_and(|method| !matches!(method, Method::ConnectionCloseOk(_))) {
+            reactor::yield_if_needed().await;
         }
     }
 
