@@ -101,7 +101,7 @@ impl Client {
         }
         let (mut grants, image_version) = (self.grants.borrow_mut(), messaging.context.shard.image_version());
         if grants.image_version != Some(image_version) {
-            grants.update(image_version, self.permissions_in(&messaging.topology(), &self.vhost));
+            grants.update(image_version, self.permissions_in(&messaging.topology()));
         }
         let name = if resource == Resource::Exchange && name.is_empty() { DEFAULT_EXCHANGE } else { name };
         if grants.allows(permission, name) {
@@ -121,9 +121,6 @@ impl Client {
 
     /// Checks the Kafka ACL on the topic of a queue with `x-source`. Other queues need none.
     ///
-    /// Without an authorizer, a topic that belongs to another queue requires the permission on that queue instead.
-    /// Otherwise `x-source` would expose the queues of every virtual host.
-    ///
     /// # Errors
     /// Fails with `ACCESS_REFUSED`.
     pub fn authorize_source(
@@ -137,22 +134,10 @@ impl Client {
         let image = &topology.image;
         // A deleted topic has nothing left to protect.
         let Some(topic) = image.topic_by_id(&id) else { return Ok(()) };
-        let (permission, access) = match operation {
-            Operation::Write => (Permission::Write, "write"),
-            _ => (Permission::Read, "read"),
-        };
-        let may_access_owner = || {
-            let queues = image.messaging().queues_of_topic(&id);
-            queues.filter(|owner| owner.storage == QueueStorage::Topic(id)).all(|owner| {
-                let permissions = self.permissions_in(&topology, &owner.vhost);
-                permissions.is_some_and(|permissions| permissions.allows(permission, &owner.name))
-            })
-        };
-        if image.view_for(&self.user.session).find(TopicRef::Id(id), operation).is_ok()
-            && (self.user.is_superuser || image.acls().are_enforced() || may_access_owner())
-        {
+        if image.view_for(&self.user.session).find(TopicRef::Id(id), operation).is_ok() {
             return Ok(());
         }
+        let access = if operation == Operation::Write { "write" } else { "read" };
         Err(self.access_denied(access, "Kafka topic", &topic.name))
     }
 
@@ -173,12 +158,12 @@ impl Client {
         Ok(Arc::clone(queue))
     }
 
-    fn permissions_in<'a>(&self, topology: &'a Topology, vhost: &str) -> Option<&'a Arc<Permissions>> {
-        topology.vhost(vhost)?.permissions.get(&self.user.name)
+    fn permissions_in<'a>(&self, topology: &'a Topology) -> Option<&'a Arc<Permissions>> {
+        topology.vhost(&self.vhost)?.permissions.get(&self.user.name)
     }
 
     fn check_vhost_access(&self, topology: &Topology, code: ReplyCode) -> Result<(), Exception> {
-        if self.user.is_superuser || self.permissions_in(topology, &self.vhost).is_some() {
+        if self.user.is_superuser || self.permissions_in(topology).is_some() {
             return Ok(());
         }
         Err(code.because(format!("access to vhost '{}' refused for user '{}'", self.vhost, self.user.name)))

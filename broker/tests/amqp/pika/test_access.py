@@ -101,7 +101,7 @@ class Passwords(AccessTest):
     @corelane_only
     def test_users_are_shared_with_kafka(self):
         self.api("PUT", f"users/{self.user}", {"tags": "", **rabbitmq_hash("imported")})
-        self.broker.cli("user", "password", self.user, "--password-file", "/dev/stdin", stdin="rotated")
+        self.broker.cli("user", "create", self.user, "--password-file", "/dev/stdin", stdin="rotated")
         node = self.broker.nodes[0]
         self.eventually(lambda: self.api("GET", f"users/{self.user}", node=node)["password_hash"] == "")
         connection = self.connect(node, **self.login | {"password": "rotated"})
@@ -240,7 +240,8 @@ class Secured(AccessTest):
         self.broker.cli("topic", "create", topic)
         resource = f"Kafka topic '{topic}'"
         declare = lambda channel: channel.queue_declare("view", durable=True, arguments={"x-source": topic})
-        self.assert_denied("read", resource, declare)
+        with self.assertRaisesRegex(ChannelClosedByBroker, "403.*no Kafka ACL to read"):
+            declare(self.channel(**self.login))
         acl = [self.user, "read", "--topic", topic]
         self.broker.cli("acl", "allow", *acl)
         channel = self.channel(**self.login)
@@ -252,7 +253,7 @@ class Secured(AccessTest):
         self.assertEqual(next(deliveries)[2], b"from Kafka")
         self.assert_denied("write", resource, lambda channel: channel.basic_publish("", "view", b""))
         self.broker.cli("acl", "delete", *acl)
-        self.eventually(lambda: channel.connection.sleep(0.05) or not channel.consumer_tags, "the cancellation")
+        self.assertEqual(next(deliveries, "canceled"), "canceled")
         self.assert_denied("read", resource, lambda channel: channel.basic_get("view"))
 
 
