@@ -219,7 +219,7 @@ class Secured(AccessTest):
         channel.queue_declare("mine", durable=True)
         self.assert_denied("configure", "queue 'q'", lambda channel: channel.queue_declare("q"), channel)
         with self.assertRaises(ProbableAccessDeniedError):
-            self.connect(client_certificate=certificate("stranger"), **external)
+            self.connect(client_certificate=certificate("unknown"), **external)
         with self.assertRaises(AMQPConnectionError):
             self.connect(**external)
 
