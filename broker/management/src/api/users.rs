@@ -51,7 +51,11 @@ pub(super) async fn get(call: &Call<'_>, name: &str) -> Result {
 pub(super) async fn put(call: &Call<'_>, name: &str) -> Result {
     let body = call.body()?;
     let tags = body.list("tags")?.ok_or_else(|| Failure::bad_request("tags_not_present"))?;
-    Ok(Response::stored(admin::put_user(call.messaging, name, parse_password(&body)?, tags).await?))
+    let password = parse_password(&body)?;
+    if !matches!(password, Password::Unchanged) {
+        authorize_credential_change(call, name)?;
+    }
+    Ok(Response::stored(admin::put_user(call.messaging, name, password, tags).await?))
 }
 
 pub(super) async fn delete(call: &Call<'_>, name: &str) -> Result {
@@ -61,12 +65,14 @@ pub(super) async fn delete(call: &Call<'_>, name: &str) -> Result {
             "the development user cannot be deleted; set amqp.guest.enable=false",
         ));
     }
+    authorize_credential_change(call, name)?;
     admin::delete_user(call.messaging, name).await?;
     Ok(Response::no_content())
 }
 
 pub(super) async fn bulk_delete(call: &Call<'_>) -> Result {
     for name in call.body()?.list("users")?.ok_or_else(|| missing("users"))? {
+        authorize_credential_change(call, &name)?;
         match admin::delete_user(call.messaging, &name).await {
             Err(exception) if exception.code != ReplyCode::NotFound => return Err(exception.into()),
             _ => reactor::yield_if_needed().await,
@@ -122,6 +128,17 @@ pub(super) async fn grant(
         admin::put_user(call.messaging, user, Password::Unchanged, vec![ADMINISTRATOR.to_owned()]).await?;
     }
     admin::put_permissions(call.messaging, vhost, user, patterns).await
+}
+
+/// Checks that an administrator who is not a superuser does not take over the account of one. Users are shared with
+/// Kafka clients, so that would grant access to every topic.
+pub(super) fn authorize_credential_change(call: &Call<'_>, name: &str) -> Result<()> {
+    if !call.user.is_superuser && call.messaging.context.config.administrators.names.contains(name) {
+        return Err(Failure::not_authorized(format!(
+            "only a superuser may change or delete the superuser '{name}'"
+        )));
+    }
+    Ok(())
 }
 
 pub(super) fn parse_password(object: &Object) -> Result<Password> {

@@ -19,6 +19,21 @@ def rabbitmq_hash(password):
     return base64.b64encode(b"salt" + hashlib.sha256(b"salt" + password.encode()).digest()).decode()
 
 
+def send_raw(test, port, request):
+    connection = socket.create_connection(("127.0.0.1", port), TIMEOUT)
+    test.addCleanup(connection.close)
+    connection.sendall(request)
+    return connection.makefile("rb")
+
+
+def kafka_status(test, method, path, body=""):
+    """Sends a short request over the Kafka API `Management`, and returns its error code and its HTTP status."""
+    fields = b"".join(bytes([len(it) + 1]) + it.encode() for it in (method, path, body))
+    request = struct.pack(">hhihb", 10002, 0, 1, -1, 0) + fields + b"\0"
+    response = send_raw(test, test.broker.nodes[0].kafka_port, struct.pack(">i", len(request)) + request)
+    return struct.unpack(">iibihh", response.read(17))[-2:]
+
+
 class ManagementTest(BrokerTest):
     """Gives each test a virtual host of its own, `self.vhost`."""
 
@@ -88,7 +103,8 @@ class Topology(ManagementTest):
 
     def test_nservicebus_startup_requests(self):
         self.assertGreaterEqual(int(self.api("GET", "overview")["rabbitmq_version"].split(".")[0]), 4)
-        self.assertIn(("stream_queue", "enabled"), [(it["name"], it["state"]) for it in self.api("GET", "feature-flags")])
+        flags = {it["name"]: it["state"] for it in self.api("GET", "feature-flags")}
+        self.assertEqual(flags["stream_queue"], "enabled")
         queue = self.queue("endpoint", **{"x-queue-type": "quorum"})
         policy = {"pattern": "^endpoint$", "apply-to": "quorum_queues", "definition": {"delivery-limit": -1}}
         self.assertEqual(self.status("PUT", f"policies/{self.vhost}/limit", policy), 201)
@@ -152,7 +168,8 @@ class Messages(ManagementTest):
             self.assertEqual(self.api("GET", queue)["messages_ready"], count)
         self.assertEqual([it["payload"] for it in self.api("GET", f"{queue}/peek?count=2")], ["a", "b"])
         self.assertEqual([it["redelivered"] for it in self.get(queue, "ack_requeue_false")], [False] * 3)
-        self.assertEqual(self.status("GET", f"{queue}/peek", auth=self.user("management", EVERYTHING | {"read": ""})), 401)
+        writer = self.user("management", EVERYTHING | {"read": ""})
+        self.assertEqual(self.status("GET", f"{queue}/peek", auth=writer), 401)
         self.assertEqual(self.api("GET", f"aliveness-test/{self.vhost}"), {"status": "ok"})
 
 
@@ -208,13 +225,15 @@ class Access(ManagementTest):
             self.assertEqual(self.status("PUT", f"queues/{self.vhost}/x", {}, auth=user), 401)
         policy = {"pattern": "q", "definition": {"max-length": 1}}
         for tag, status in (("monitoring", 401), ("policymaker", 201)):
-            self.assertEqual(self.status("PUT", f"policies/{self.vhost}/p", policy, auth=self.user(tag, EVERYTHING)), status)
+            user = self.user(tag, EVERYTHING)
+            self.assertEqual(self.status("PUT", f"policies/{self.vhost}/p", policy, auth=user), status)
 
     def test_user_sees_and_changes_only_what_is_permitted(self):
         user = self.user("management", EVERYTHING | {"configure": "^mine"})
         self.channel(vhost=self.vhost)
         self.assertEqual([it["name"] for it in self.api("GET", "vhosts", auth=user)], [self.vhost])
-        self.assertEqual([self.status("PUT", f"queues/{self.vhost}/{it}", {}, auth=user) for it in ("mine", "x")], [201, 401])
+        for queue, status in (("mine", 201), ("other", 401)):
+            self.assertEqual(self.status("PUT", f"queues/{self.vhost}/{queue}", {}, auth=user), status)
         [other] = self.eventually(lambda: self.api("GET", f"vhosts/{self.vhost}/connections"))
         self.assertEqual(self.api("GET", "connections", auth=user), [])
         self.assertEqual(self.status("DELETE", f"connections/{quote(other['name'])}", auth=user), 401)
@@ -236,31 +255,46 @@ class Access(ManagementTest):
 class Transports(ManagementTest):
     secure = False
 
-    def send_raw(self, port, request):
-        connection = socket.create_connection(("127.0.0.1", port), TIMEOUT)
-        self.addCleanup(connection.close)
-        connection.sendall(request)
-        return connection.makefile("rb")
-
     def test_body_is_not_awaited_before_authentication_or_above_the_limit(self):
         for authorization, status in ((b"", b"401"), (b"Authorization: Basic Z3Vlc3Q6Z3Vlc3Q=\r\n", b"413")):
             head = b"POST /api/definitions HTTP/1.1\r\nHost: x\r\nContent-Length: 999999999\r\n%s\r\n" % authorization
-            self.assertEqual(self.send_raw(self.broker.nodes[0].management_port, head).readline().split()[1], status)
+            self.assertEqual(send_raw(self, self.broker.nodes[0].management_port, head).readline().split()[1], status)
         self.assertIn("Basic", self.request("GET", "overview", auth=()).headers["WWW-Authenticate"])
 
     def test_web_page_cannot_use_the_api(self):
         document = {"file": json.dumps({"queues": [{"name": "q", "vhost": self.vhost}]})}
-        self.assertEqual(self.status("POST", "definitions", files=document, headers={"Origin": "http://a.example"}), 403)
+        origin = {"Origin": "http://a.example"}
+        self.assertEqual(self.status("POST", "definitions", files=document, headers=origin), 403)
         self.assertEqual(self.status("GET", f"queues/{self.vhost}/q"), 404)
         self.assertEqual(self.status("POST", "definitions", files=document), 204)
         self.assertEqual(self.status("GET", f"queues/{self.vhost}/q"), 200)
 
     def test_kafka_connection_carries_requests(self):
-        fields = (b"PUT", f"/api/queues/{self.vhost}/q".encode(), b'{"durable":true}')
-        request = struct.pack(">hhihb", 10002, 0, 1, -1, 0) + b"".join(bytes([len(it) + 1]) + it for it in fields) + b"\0"
-        response = self.send_raw(self.broker.nodes[0].kafka_port, struct.pack(">i", len(request)) + request)
-        self.assertEqual(struct.unpack(">iibihh", response.read(17))[-2:], (0, 201))
+        self.assertEqual(kafka_status(self, "PUT", f"/api/queues/{self.vhost}/q", '{"durable":true}'), (0, 201))
         self.assertTrue(self.api("GET", f"queues/{self.vhost}/q")["durable"])
+
+    def test_unfinished_head_is_closed(self):
+        self.assertEqual(send_raw(self, self.broker.nodes[0].management_port, b"GET /api/over").read(), b"")
+
+
+class WithAuthorizer(BrokerTest):
+    nodes, secure, settings = 1, False, {"authorizer.class.name": "StandardAuthorizer"}
+
+    def test_kafka_principal_without_alter_is_no_superuser(self):
+        self.assertEqual(kafka_status(self, "GET", "/api/overview"), (0, 401))
+
+
+class Superusers(ManagementTest):
+    nodes, secure = 1, True
+
+    def test_administrator_cannot_take_over_a_superuser(self):
+        administrator, name = self.user("administrator"), self.broker.user
+        account = {"name": name, "password": "stolen", "tags": ""}
+        self.assertEqual(self.status("PUT", f"users/{name}", account, auth=administrator), 401)
+        self.assertEqual(self.status("DELETE", f"users/{name}", auth=administrator), 401)
+        self.assertEqual(self.status("POST", "users/bulk-delete", {"users": [name]}, auth=administrator), 401)
+        self.assertEqual(self.status("POST", "definitions", {"users": [account]}, auth=administrator), 400)
+        self.assertEqual(self.api("GET", "whoami")["name"], name)
 
 
 @corelane_only
@@ -321,19 +355,25 @@ class Cluster(ClusterTest):
         first, _, last = self.broker.nodes
         queue = self.unique("queue")
         self.api("PUT", f"queues/%2F/{queue}", {"durable": True})
-        self.channel(last).basic_consume(queue, lambda *_: None)
+        channel = self.channel(last)
+        channel.basic_consume(queue, lambda *_: None)
+        temporary = channel.queue_declare("", exclusive=True).method.queue
         [connection] = self.api("GET", "connections", node=first)
         described = self.api("GET", f"queues/%2F/{queue}", node=first)
         self.assertEqual((described["consumers"], len(described["online"])), (1, 3))
         self.assertEqual(described["consumer_details"][0]["channel_details"]["node"], connection["node"])
+        self.addCleanup(last.kill)
         last.pause()
+        # The queue disappears once its node is fenced.
+        listed = self.api("GET", "queues", node=first)
+        self.assertIn([it["state"] for it in listed if it["name"] == temporary], (["down"], []))
         self.assertEqual([it["running"] for it in self.api("GET", "nodes", node=first)], [True, True, False])
         self.assertEqual(self.api("GET", "connections", node=first), [])
         self.eventually(lambda: self.status_of("health/checks/node-is-quorum-critical", first) == 503)
         self.eventually(lambda: self.api("GET", f"queues/%2F/{queue}", node=first)["state"] == "running")
         self.broker.nodes[1].kill()
         self.eventually(lambda: self.status_of("health/checks/is-in-service", first) == 503)
-        self.assertEqual([it["name"] for it in self.api("GET", "queues", node=first)], [queue])
+        self.assertIn(queue, [it["name"] for it in self.api("GET", "queues", node=first)])
 
     def status_of(self, path, node):
         return self.request("GET", path, node=node).status_code

@@ -129,8 +129,8 @@ impl Planner<'_> {
         check_no_limits(entry.get("limits").unwrap_or(&Value::Null))?;
         // An export has no hash for a SCRAM credential, so importing it again must not remove that.
         let password = match users::parse_password(entry)? {
-            Password::None => Password::Unchanged,
-            password => password,
+            Password::None | Password::Unchanged => Password::Unchanged,
+            password => users::authorize_credential_change(self.call, &name).map(|()| password)?,
         };
         Ok(Some(Change::User(name, password, entry.list("tags")?.unwrap_or_default())))
     }
