@@ -6,6 +6,8 @@ use std::rc::{Rc, Weak};
 
 use broker_messaging::{Messaging, temporary};
 use broker_model::config::listener::ListenerId;
+use broker_model::ids::ShardId;
+use broker_server::context::Context;
 use broker_server::net::admission::AcceptRateLimiter;
 use broker_server::net::connection::Connection;
 use broker_server::net::frame_reader::{FrameError, FrameHead, FrameReader};
@@ -68,9 +70,15 @@ impl AmqpProtocol {
             listener.close();
         }
         self.close_where(|_| Err(shutdown_exception())).await;
+        let context = &self.messaging.context;
+        let has_connections = |context: Rc<Context>| async move {
+            context.messaging.get::<Messaging>().is_some_and(|messaging| messaging.stats.has_connections())
+        };
         let all_closed = async {
-            while !self.sessions.borrow().is_empty() {
-                reactor::sleep(limits::POLL_INTERVAL).await;
+            for shard in (0..context.mesh.shards()).map(ShardId) {
+                while context.on_shard_uncounted(shard, has_connections).await.unwrap_or(false) {
+                    reactor::sleep(limits::POLL_INTERVAL).await;
+                }
             }
         };
         let _ = reactor::timeout(limits::SHUTDOWN_TIMEOUT, all_closed).await;

@@ -159,6 +159,11 @@ impl Registry {
         self.connections.borrow_mut().remove(&connection);
     }
 
+    /// Returns whether the shard has connections, including those that are still releasing their deliveries.
+    pub fn has_connections(&self) -> bool {
+        !self.connections.borrow().is_empty()
+    }
+
     /// Counts an event for a channel and for the shard.
     #[inline]
     pub fn record(&self, channel: &ChannelInfo, event: Event, count: u64) {
