@@ -257,14 +257,6 @@ class Messages(RawTest):
         received = [client.expect(Basic.Deliver) and client.content() for _ in parts]
         self.assertEqual(sorted(received), [10 * part for part in parts.values()])
 
-    def test_largest_message_is_delivered(self):
-        client, payload = self.raw().open(), random.randbytes(16 << 20)
-        queue = self.queue(client)
-        client.send(publish(1, queue), header(1, len(payload)))
-        client.send(*(body(1, payload[at : at + 131064]) for at in range(0, len(payload), 131064)))
-        client.call(1, Basic.Get(queue=queue), Basic.GetOk)
-        self.assertTrue(client.content() == payload)
-
     def test_requests_may_be_pipelined_and_split_anywhere(self):
         client, queue = self.raw().open(), self.unique()
         frames = on_1(Queue.Declare(queue=queue, exclusive=True, nowait=True))
@@ -386,6 +378,32 @@ class Messages(RawTest):
             client.expect(Basic.Deliver)
 
 
+class LargeMessages(RawTest):
+    # The harness's commit log is too small for the largest message.
+    settings = {"commit.log.bytes": 128 << 20}
+
+    def test_largest_message_is_delivered(self):
+        client, payload = self.raw().open(), random.randbytes(16 << 20)
+        queue = self.queue(client)
+        client.send(publish(1, queue), header(1, len(payload)))
+        client.send(*(body(1, payload[at : at + 131064]) for at in range(0, len(payload), 131064)))
+        client.call(1, Basic.Get(queue=queue), Basic.GetOk)
+        self.assertTrue(client.content() == payload)
+
+    def test_incomplete_messages_delay_only_large_messages_of_their_connection(self):
+        client = self.raw().open(channels=10)
+        queue = self.queue(client)
+        # Eight such messages exceed the memory of one connection, so the one on channel 9 waits for memory.
+        client.send(*(publish(number, queue) + header(number, 16 << 20) for number in range(2, 9)))
+        client.send(publish(9, queue), header(9, 16 << 20), body(9, b"x"), publish(1, queue, b"small"))
+        client.call(1, Basic.Get(queue=queue), Basic.GetOk)
+        self.assertEqual(client.content(), b"small")
+        other = self.raw().open()
+        other.send(publish(1, queue, bytes(1 << 20)))
+        self.expect_count(other, queue, 1)
+        client.call(0, Connection.Close(200, "", 0, 0), Connection.CloseOk)
+
+
 class Heartbeats(RawTest):
     def test_silent_client_receives_heartbeats_and_is_disconnected(self):
         client, frames = self.raw().open(heartbeat=1), []
@@ -445,3 +463,28 @@ class Lifecycle(RawTest):
         for _ in range(60):
             client.expect(Basic.Deliver)
         self.assertGreater(time.monotonic() - started, 1)
+
+
+class Cluster(RawTest):
+    nodes = 3
+
+    def test_slow_request_delays_only_its_channel(self):
+        client = self.raw(self.broker.nodes[0]).open(channels=2)
+        client.call(1, Confirm.Select(), Confirm.SelectOk)
+        for node in self.broker.nodes[1:]:
+            node.pause()
+        client.send(method(2, Exchange.Declare(exchange=self.unique(), durable=True)), method(2, Basic.Qos()))
+        client.send(publish(1, self.unique(), b"unroutable"))
+        client.expect(Basic.Ack)
+        for node in self.broker.nodes[1:]:
+            node.resume()
+        client.expect(Exchange.DeclareOk)
+        client.expect(Basic.QosOk)
+
+
+class OldCluster(RawTest):
+    settings, nodes = {"cluster.version.max": 9}, 3
+
+    def test_rejection_names_the_upgrade_command(self):
+        with self.assertRaisesRegex(Exception, "corelane cluster upgrade"):
+            self.connect()
