@@ -209,6 +209,7 @@ class Errors(RawTest):
             client.call(1, Basic.Qos(), Basic.QosOk)
             client.send(violation)
             client.expect(close)
+            client.send(on_1(Channel.CloseOk()) if close is Channel.Close else method(0, Connection.CloseOk()))
             self.eventually(lambda: self.ready_count(observer, queue) == 2)
 
     @corelane_only
