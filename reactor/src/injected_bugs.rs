@@ -341,6 +341,24 @@ pub enum InjectedBug {
     StateGapIgnored,
     /// A repeated transfer succeeds before the target has committed the original batch.
     RepeatedCopyConfirmedEarly,
+    /// A published AMQP message is confirmed as soon as its batch is staged.
+    PublishConfirmedBeforeCommit,
+    /// An outbox repeats a batch under a new producer ID, so its host cannot recognize the repetition.
+    RetryWithNewSequence,
+    /// An outbox keeps its producer epoch and sequence number after it has given up a batch.
+    SequenceReusedAfterNack,
+    /// A binding of a temporary queue is confirmed before the other nodes have it.
+    BindOkBeforePeersKnow,
+    /// A record of an AMQP queue is finished before its dead letter is stored.
+    DeadLetterFinishedBeforeStored,
+    /// A session between a gateway and its hosts continues with the next batch after a call has failed.
+    SessionBatchNotRetried,
+    /// The first range of unfinished records is missing from the offsets that the cleaner must keep.
+    ReclaimsUnfinishedRecord,
+    /// The deliveries of a lost subscription no longer count toward the prefetch limit.
+    LostDeliveriesFreePrefetch,
+    /// `tx.commit` succeeds although a failover has lost one of its acknowledgements.
+    CommitIgnoresLostAcks,
 }
 
 impl InjectedBug {

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use broker_model::metadata::messaging::queue::QueueDefinition;
 use futures_util::future::join_all;
 use reactor::Task;
+use reactor::injected_bugs::{InjectedBug, is_injected};
 use wire::kafka::Uuid;
 
 use super::prefetch::Prefetch;
@@ -253,7 +254,8 @@ impl Channel {
                 route.is_current(&self.messaging) && matches!(route.request(commit).await, Reply::Done);
             is_committed || !has_explicit || !self.has_queue(part)
         });
-        join_all(commits).await.into_iter().all(|is_committed| is_committed) && !has_lost
+        join_all(commits).await.into_iter().all(|is_committed| is_committed)
+            && (!has_lost || is_injected(InjectedBug::CommitIgnoresLostAcks))
     }
 
     /// Ends all consumers and subscriptions, and returns the replies of their hosts.
@@ -336,6 +338,9 @@ impl State {
         (subscription.is_lost, subscription.is_consuming) = (true, false);
         subscription.route.unregister(id);
         self.prefetch.close(id);
+        if is_injected(InjectedBug::LostDeliveriesFreePrefetch) {
+            self.prefetch.settled(subscription.consumer, std::mem::take(&mut subscription.unsettled));
+        }
         if let Some(consumer) = subscription.consumer.and_then(|consumer| self.consumers.get_mut(&consumer)) {
             consumer.subscriptions.remove(&id);
         }

@@ -7,6 +7,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 
+use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::sync::{Notify, Permit};
 use reactor::{Priority, SchedulingGroup, Task};
 
@@ -91,7 +92,10 @@ impl<T: Clone> Link<T> {
             }
             let items = self.next_batch(&mut permits);
             self.is_sending.set(true);
-            let response = if self.is_remote {
+            let response = if self.is_remote && is_injected(InjectedBug::SessionBatchNotRetried) {
+                let response = messaging.call(self.peer, wrap(Batch { session, sequence, items })).await;
+                response.or(Some(Response::Host(host::Response::Accepted)))
+            } else if self.is_remote {
                 let request = || wrap(Batch { session, sequence, items: items.clone() });
                 self.call_repeatedly(messaging, request).await
             } else {

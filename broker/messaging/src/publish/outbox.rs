@@ -13,6 +13,7 @@ use std::rc::Rc;
 
 use broker_coordinator::producer_ids;
 use broker_model::metadata::messaging::queue::{Overflow, QueueStorage};
+use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::resource::ClientKey;
 use reactor::{Instant, Priority};
 use tracing::warn;
@@ -169,7 +170,8 @@ impl Outbox {
         let (mut batch, mut may_be_stored) = (whole.clone(), false);
         let mut count = whole.header.record_count as u32;
         while count > 0 {
-            let Err(error) = self.append(messaging, &batch, client, deadline, &mut may_be_stored).await
+            let Err(error) =
+                self.append(messaging, batch.clone(), client, deadline, &mut may_be_stored).await
             else {
                 break;
             };
@@ -198,7 +200,7 @@ impl Outbox {
     async fn append(
         &self,
         messaging: &Rc<Messaging>,
-        batch: &Batch,
+        mut batch: Batch,
         client: ClientKey,
         deadline: Instant,
         may_be_stored: &mut bool,
@@ -207,13 +209,19 @@ impl Outbox {
         while let remaining = deadline.since(reactor::now())
             && !remaining.is_zero()
         {
-            let attempt = reactor::timeout(remaining, self.attempt(messaging, batch, client));
+            let attempt = reactor::timeout(remaining, self.attempt(messaging, &batch, client));
             result = attempt.await.unwrap_or(Err(StoreError::Unavailable));
             if result != Err(StoreError::Unavailable) {
                 self.last_response.set(reactor::now());
                 break;
             }
             *may_be_stored = true;
+            if is_injected(InjectedBug::RetryWithNewSequence) {
+                self.producer.set(None);
+                let count = batch.header.record_count as u32;
+                batch =
+                    batch::prefix_of(&batch, count, self.producer(messaging).ok_or(StoreError::Unavailable)?);
+            }
             let _ = reactor::timeout(backoff, messaging.topology_changed()).await;
             backoff = PUBLISH_BACKOFF_MAX.min(2 * backoff);
         }
@@ -223,6 +231,7 @@ impl Outbox {
                 ..producer
             }),
             Err(StoreError::Failed(code)) if code == ErrorCode::InvalidProducerEpoch.code() => None,
+            Err(_) if is_injected(InjectedBug::SequenceReusedAfterNack) => Some(producer),
             Err(_) => Some(Producer { epoch: producer.epoch.checked_add(1)?, base_sequence: 0, ..producer }),
         }));
         result

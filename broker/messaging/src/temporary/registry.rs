@@ -16,6 +16,7 @@ use std::sync::Arc;
 use broker_model::ids::{NodeId, ShardId};
 use broker_model::metadata::messaging::queue::QueueDefinition;
 use futures_util::future::{join_all, select};
+use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::sync::{Notify, Semaphore};
 use reactor::{Priority, SchedulingGroup, Task};
 use wire::amqp::{Exception, ReplyCode};
@@ -121,6 +122,10 @@ impl Registry {
             Edit::Bind(item, queue_name) => {
                 self.check_binding(&item, &queue_name)?;
                 self.insert(item)?;
+                if is_injected(InjectedBug::BindOkBeforePeersKnow) {
+                    self.flush().await;
+                    return Ok(());
+                }
                 Vec::new()
             }
         };

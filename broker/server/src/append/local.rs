@@ -9,6 +9,7 @@ use broker_shard::error_codes::AppendError;
 use broker_shard::partition::{AppendHandle, AppendOptions, Partition};
 use broker_shard::validate::PreparedBatch;
 use bytes::Bytes;
+use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::resource::ClientKey;
 use storage::{Purpose, StageError, Weight};
 use wire::kafka::ErrorCode;
@@ -53,7 +54,9 @@ pub async fn append(
             Err(error) => return Err(partition.resolve_error(error, &mut 1).await.into()),
         };
         record_append_metrics(context, partition, &batch, staged);
-        partition.wait_for_acks(staged).await?;
+        if !is_injected(InjectedBug::PublishConfirmedBeforeCommit) {
+            partition.wait_for_acks(staged).await?;
+        }
         Ok(staged)
     };
     let timed_out = Err(LocalAppendError::Other(ErrorCode::RequestTimedOut));

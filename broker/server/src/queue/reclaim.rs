@@ -14,6 +14,7 @@ use broker_shard::partition::Role;
 use broker_shard::queues::{QueueRequest, UnfinishedOffsets};
 use broker_shard::transactions::ShardRequest;
 use futures_util::future::join_all;
+use reactor::injected_bugs::{InjectedBug, is_injected};
 use storage::NeededOffsets;
 use storage::types::LeaderEpoch;
 
@@ -79,11 +80,14 @@ impl Owner {
     }
 
     async fn send_unfinished(&self, context: &Rc<Context>, queue: &Queue) {
-        let (ranges, end) = queue.machine.borrow().unfinished_ranges(RANGES_MAX);
+        let (mut ranges, end) = queue.machine.borrow().unfinished_ranges(RANGES_MAX);
         let has_finished = ranges.len() > 1 || ranges.first().is_some_and(|only| only.end < end);
         // The next owner may still deliver a record until the write that finishes it is committed.
         if !has_finished || self.journal.commit_changes().wait().await.is_err() || !self.is_current() {
             return;
+        }
+        if is_injected(InjectedBug::ReclaimsUnfinishedRecord) {
+            ranges.remove(0);
         }
         let offsets = UnfinishedOffsets {
             partition: self.partition.id.into(),

@@ -6,6 +6,7 @@
 use std::rc::Rc;
 
 use broker_queue::{DeadLetter, DeadReason};
+use reactor::injected_bugs::{InjectedBug, is_injected};
 
 use super::LogStore;
 use super::reading::ReadHint;
@@ -64,6 +65,11 @@ async fn send_all(messaging: &Rc<Messaging>, store: &LogStore) -> Result<(), Sto
                 break;
             }
             reactor::yield_if_needed().await;
+        }
+        if is_injected(InjectedBug::DeadLetterFinishedBeforeStored) {
+            for offset in sent.drain(..) {
+                store.share.update(|machine, _| machine.finish_dead_letters(offset..offset + 1));
+            }
         }
         let results = dead_letter::publish(messaging, &queue, messages).await;
         let is_complete = results.iter().all(|is_done| *is_done);
