@@ -40,6 +40,11 @@ def add_loadgen_option(parser):
 def add_environment_options(parser, kafka_version, first_port):
     """Adds --kafka, --work and --port."""
     parser.add_argument("--kafka", default=kafka_version, help="Apache Kafka version (%(default)s)")
+    add_work_options(parser, first_port)
+
+
+def add_work_options(parser, first_port):
+    """Adds --work and --port."""
     parser.add_argument(
         "--work",
         type=pathlib.Path,
