@@ -1,6 +1,7 @@
 //! Command-line arguments of `corelane`. Without a subcommand, the binary starts the broker.
 
 pub mod acl;
+pub mod amqp;
 pub mod compat;
 pub mod groups;
 pub mod half;
@@ -80,6 +81,8 @@ pub enum Command {
     Group(CommandGroup<groups::GroupCommand>),
     /// Create and inspect work queues (share groups) and their dead letters
     Queue(CommandGroup<queues::QueueCommand>),
+    /// Manage AMQP queues, exchanges, bindings, connections, virtual hosts and users
+    Amqp(amqp::AmqpArgs),
     /// Send dead letters back to their topics, or move a backlog to another topic
     Redrive(queues::RedriveArgs),
     /// List, commit and roll back half messages, and show their check-backs
@@ -165,6 +168,7 @@ impl Command {
             | Self::Where(queries::WhereArgs { server, .. })
             | Self::Timers(queries::TimersArgs { server, .. })
             | Self::Redrive(queues::RedriveArgs { server, .. })
+            | Self::Amqp(amqp::AmqpArgs { server, .. })
             | Self::Debug(host::DebugArgs { server, .. })
             | Self::Status(server)
             | Self::Topic(CommandGroup { server, .. })

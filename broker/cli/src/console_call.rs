@@ -85,6 +85,7 @@ fn is_allowed_in_console(command: &Command) -> bool {
             noun.verb,
             ClusterCommand::Status | ClusterCommand::MayStop { .. } | ClusterCommand::Balance { .. }
         ),
+        C::Amqp(args) => !super::amqp::names_file(&args.verb),
         C::Produce(args) => args.files.is_empty(),
         C::Consume(args) => args.exit && args.group.is_none() && args.share_group.is_none(),
         // A console command is killed at its time limit, which would leave a transaction open.

@@ -2,13 +2,15 @@
 //! the same commands through `console_call`.
 //!
 //! The commands use the Kafka protocol over blocking sockets, so they also work against Kafka and show
-//! exactly what a client sees. Only `query`, `where`, `timers` and `half list` need APIs of Corelane's own.
+//! exactly what a client sees. Only `query`, `where`, `timers`, `half list` and `amqp` need APIs of
+//! Corelane's own.
 //!
 //! Exit codes: 0 success, 1 error from the broker or the system, 2 usage error, 3 no broker reachable, 4
 //! cluster unavailable, 130 after Ctrl-C, and 143 after SIGTERM.
 #![forbid(unsafe_code)]
 
 mod acl;
+mod amqp;
 pub mod args;
 mod assignment;
 pub mod backup;
@@ -102,6 +104,7 @@ fn execute(command: &Command) -> Result<(), CliError> {
         Command::Topic(args) => topic::run(&args.verb),
         Command::Group(args) => group::run(&args.verb),
         Command::Queue(args) => queue::run(&args.verb),
+        Command::Amqp(args) => amqp::run(args),
         Command::Redrive(args) => redrive::run(args),
         Command::Half(args) => half::run(&args.verb),
         Command::Transactions(args) => transactions::run(&args.verb),

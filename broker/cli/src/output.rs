@@ -116,6 +116,12 @@ pub(super) fn table(rows: &Value, columns: &[&str]) -> String {
         .map_or_else(String::new, |rows| render_table(rows, columns, width))
 }
 
+/// Renders members of one object, each on a line after its heading.
+pub(super) fn fields(object: &Value, keys: &[&str]) -> String {
+    let width = keys.iter().map(|key| heading(key).len()).max().unwrap_or(0);
+    keys.iter().map(|key| format!("{:width$}{GAP}", heading(key)) + &cell(key, &object[key]) + "\n").collect()
+}
+
 /// Joins the non-empty sections with blank lines.
 pub(super) fn sections<const COUNT: usize>(sections: [String; COUNT]) -> String {
     sections.into_iter().filter(|section| !section.is_empty()).collect::<Vec<_>>().join("\n")
@@ -158,16 +164,15 @@ fn render_table(rows: &[Value], columns: &[&str], width: usize) -> String {
 }
 
 /// Returns the column heading for a JSON key.
-fn heading(key: &str) -> String {
+pub(super) fn heading(key: &str) -> String {
     let name = match key {
         // Use the headings of Kafka's tools.
         "position" => "current_offset",
         "new_position" => "new_offset",
         "in_sync" => "isr",
-        "records_per_second" => "records/s",
         _ => ["_bytes", "_byte_rate", "_ms"].iter().find_map(|unit| key.strip_suffix(unit)).unwrap_or(key),
     };
-    name.replace('_', "-").to_uppercase()
+    name.replace("_per_second", "/s").replace('_', "-").to_uppercase()
 }
 
 fn cell(key: &str, value: &Value) -> String {
@@ -183,6 +188,12 @@ fn cell(key: &str, value: &Value) -> String {
         (Value::Bool(flag), _) => if *flag { "yes" } else { "no" }.to_owned(),
         (Value::String(text), _) => sanitize(text),
         (Value::Array(items), _) => items.iter().map(|item| cell(key, item)).collect::<Vec<_>>().join(","),
+        (Value::Object(members), _) => {
+            let member = |(name, value): (&String, &Value)| {
+                format!("{name}={}", value.as_str().map_or_else(|| value.to_string(), str::to_owned))
+            };
+            sanitize(&members.iter().map(member).collect::<Vec<_>>().join(" "))
+        }
         (other, _) => other.to_string(),
     };
     if text.is_empty() { "-".to_owned() } else { text }

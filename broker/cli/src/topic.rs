@@ -23,7 +23,7 @@ use super::offsets::TOPICS_PER_REQUEST;
 use super::partition_figures::PartitionFigures;
 use super::position::{self, Position, Target};
 use super::retry::{RETRY_TIMEOUT, RetryState};
-use super::{config, note, output};
+use super::{amqp, config, note, output};
 use crate::args::settings::ConfigTarget;
 use crate::args::{ConfirmArgs, CreateTopicArgs, TopicCommand};
 
@@ -131,12 +131,13 @@ fn list(cluster: &mut Cluster, topics: &[MetadataResponseTopic]) -> Result<(), C
         "under_replicated",
     ];
     let (figures, views) = (PartitionFigures::fetch(cluster, topics)?, fetch_views(cluster, topics)?);
+    let queues = amqp::queues_by_topic(cluster.bootstrap());
     let row = |topic: &MetadataResponseTopic| {
         let keys = || topic.partitions.iter().map(|partition| (name_of(topic), partition.partition_index));
         let count = |matches: fn(&&MetadataResponsePartition) -> bool| {
             figures.is_current.then(|| topic.partitions.iter().filter(matches).count())
         };
-        let row = json!({
+        let mut row = json!({
             "topic": &*name_of(topic),
             "partitions": topic.partitions.len(),
             "replicas": topic.partitions.first().map(|first| first.replica_nodes.len()),
@@ -144,12 +145,15 @@ fn list(cluster: &mut Cluster, topics: &[MetadataResponseTopic]) -> Result<(), C
             "leaderless": count(|partition| partition.leader_id < 0),
             "under_replicated": count(|partition| partition.isr_nodes.len() < partition.replica_nodes.len()),
         });
+        add_queue(&mut row, queues.get(&*name_of(topic)));
         add_view(figures.add_usage(row, keys()), topic, &views)
     };
     let view_column = topics.iter().any(|topic| topic.is_view).then_some("view_of");
+    let queue_column =
+        topics.iter().any(|topic| queues.contains_key(&*name_of(topic))).then_some("amqp_queue");
     output::list(
         topics.iter().map(row).collect(),
-        &COLUMNS.into_iter().chain(view_column).collect::<Vec<_>>(),
+        &COLUMNS.into_iter().chain(view_column).chain(queue_column).collect::<Vec<_>>(),
     )
 }
 
@@ -201,6 +205,27 @@ fn add_view(mut row: Value, topic: &MetadataResponseTopic, views: &Views) -> Val
     row
 }
 
+/// Adds the AMQP queue that stores its messages in a topic, if there is one, to the topic's JSON object.
+fn add_queue(row: &mut Value, queue: Option<&Value>) {
+    if let Some(queue) = queue {
+        row["amqp_queue"] = queue["name"].clone();
+        row["amqp_vhost"] = queue["vhost"].clone();
+    }
+}
+
+/// Returns the line that explains a topic's relation to its AMQP queue, or no text for any other topic.
+fn explain_queue(description: &Value) -> String {
+    let [Some(queue), Some(vhost)] =
+        ["amqp_queue", "amqp_vhost"].map(|key| description[key].as_str().map(output::sanitize))
+    else {
+        return String::new();
+    };
+    format!(
+        "stores the AMQP queue '{queue}' in vhost '{vhost}', including acknowledged messages that are not deleted \
+         yet; see `corelane amqp queue describe`\n"
+    )
+}
+
 fn describe(name: &str) -> Result<(), CliError> {
     const COLUMNS: [&str; 10] = [
         "partition",
@@ -250,7 +275,8 @@ fn describe(name: &str) -> Result<(), CliError> {
         "settings": settings.iter().filter(|setting| setting.config_source == SOURCE_TOPIC).map(config::row).collect::<Value>(),
     });
     let views = fetch_views(&mut cluster, std::slice::from_ref(&topic))?;
-    let description = add_view(description, &topic, &views);
+    let mut description = add_view(description, &topic, &views);
+    add_queue(&mut description, amqp::queues_by_topic(cluster.bootstrap()).get(name));
     let kind =
         description["view_of"].as_str().map(|source| format!(", a view of {source}")).unwrap_or_default();
     let factor = topic.partitions.first().map_or(0, |first| first.replica_nodes.len());
@@ -265,7 +291,7 @@ fn describe(name: &str) -> Result<(), CliError> {
     );
     output::print(&description, |description| {
         output::sections([
-            summary,
+            summary + &explain_queue(description),
             output::table(&description["partitions"], &COLUMNS),
             output::table(&description["settings"], &["setting", "value"]),
         ])

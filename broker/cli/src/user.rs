@@ -63,7 +63,7 @@ pub(super) fn run(command: &UserCommand) -> Result<(), CliError> {
 
 /// Prints a result message. In text mode it goes to standard error, because standard output is reserved for
 /// the password.
-fn report(message: &str) -> Result<(), CliError> {
+pub(super) fn report(message: &str) -> Result<(), CliError> {
     if output::is_json() {
         return output::print_message(message);
     }
@@ -90,18 +90,20 @@ fn describe(connection: &mut Connection, name: Option<&str>) -> Result<Vec<(Stri
     found.collect()
 }
 
+/// Reads the password from its file, or generates and prints one.
+pub(super) fn choose_password(args: &PasswordArgs) -> Result<String, CliError> {
+    if let Some(file) = &args.password_file {
+        return client_settings::read_password(file);
+    }
+    // Print the generated password before it is set. Otherwise a failure to print would lock the user out.
+    let password = to_alphanumeric(&random_bytes::<28>()?);
+    let line = if output::is_json() { json!({ "password": password }).to_string() } else { password.clone() };
+    writeln!(std::io::stdout(), "{line}").map_err(CliError::Io)?;
+    Ok(password)
+}
+
 fn set_password(connection: &mut Connection, args: &PasswordArgs) -> Result<(), CliError> {
-    let password = if let Some(file) = &args.password_file {
-        client_settings::read_password(file)?
-    } else {
-        // Print the generated password before setting it. Otherwise a failure to print would lock the user
-        // out.
-        let password = to_alphanumeric(&random_bytes::<28>()?);
-        let line =
-            if output::is_json() { json!({ "password": password }).to_string() } else { password.clone() };
-        writeln!(std::io::stdout(), "{line}").map_err(CliError::Io)?;
-        password
-    };
+    let password = choose_password(args)?;
     // Kafka allows only one change per user in a request.
     for hash in Hash::ALL {
         let salt = to_alphanumeric(&random_bytes::<SALT_BYTES>()?);

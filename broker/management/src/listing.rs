@@ -10,12 +10,27 @@ use crate::document::{open_object, write_array, write_member};
 use crate::response::{Failure, Response, Result};
 use crate::{Request, limits};
 
+/// The members that the parameter `contains` searches.
+const SEARCHED: [&str; 9] = [
+    "name",
+    "user",
+    "user_provided_name",
+    "source",
+    "destination",
+    "routing_key",
+    "consumer_tag",
+    "queue.name",
+    "channel_details.name",
+];
+
 /// The parameters of a request that shape its response.
 pub(crate) struct Listing {
     /// The page number, from 1, and the page size.
     page: Option<(usize, usize)>,
     /// The filter on names. As in RabbitMQ, it applies only together with `page`.
     name: Option<Regex>,
+    /// The parameter `contains` in lower case. This extension also filters items without a name, and needs no `page`.
+    contains: Option<String>,
     /// The paths of the members by which items are sorted, with dots between their parts.
     sort: Vec<String>,
     is_reversed: bool,
@@ -55,15 +70,21 @@ impl Listing {
         Ok(Self {
             page,
             name: name.transpose()?,
+            contains: request.parameter("contains").map(|text| text.to_lowercase()),
             sort,
             is_reversed: request.flag("sort_reverse"),
             columns: paths("columns"),
         })
     }
 
-    /// Returns whether an item with this name passes the filter.
+    /// Returns whether an item passes the filters, if this name is its only searched member.
     pub(crate) fn matches(&self, name: &str) -> bool {
-        self.name.as_ref().is_none_or(|regex| regex.is_match(name))
+        self.passes(Some(name), [name].into_iter())
+    }
+
+    fn passes<'a>(&self, name: Option<&str>, mut searched: impl Iterator<Item = &'a str>) -> bool {
+        self.name.as_ref().zip(name).is_none_or(|(regex, name)| regex.is_match(name))
+            && self.contains.as_ref().is_none_or(|text| searched.any(|it| it.to_lowercase().contains(text)))
     }
 
     /// Responds with one object.
@@ -81,7 +102,8 @@ impl Listing {
         let (mut sorted, mut total) = (BTreeMap::new(), removed);
         for item in items {
             total += 1;
-            if item["name"].as_str().is_none_or(|name| self.matches(name)) {
+            let searched = SEARCHED.iter().filter_map(|path| find(&item, path)?.as_str());
+            if self.passes(item["name"].as_str(), searched) {
                 let keys: Vec<_> = self.sort.iter().map(|path| sort_key(find(&item, path))).collect();
                 sorted.insert((keys, total), self.select_columns(item).to_string());
             }

@@ -26,10 +26,13 @@ const ESCAPED_IN_PATH: &AsciiSet = &ESCAPED_IN_KEY.remove(b'~');
 /// A destination in a path: its virtual host, `q` for a queue or `e` for an exchange, and its name.
 type Target<'a> = [&'a str; 3];
 
+/// Lists bindings. The parameter `declared_only`, an extension, omits the bindings of the default exchange.
 pub(super) async fn list(call: &Call<'_>, vhost: Option<&str>) -> Result {
+    let has_defaults = !call.request.flag("declared_only");
     let bindings = call.vhosts(vhost)?.into_iter().flat_map(|vhost| {
         let declared = call.topology.bindings(vhost).flat_map(|bindings| bindings.all().cloned());
-        defaults(call, vhost).chain(declared).map(|binding| describe(vhost, &binding))
+        let defaults = has_defaults.then(|| defaults(call, vhost)).into_iter().flatten();
+        defaults.chain(declared).map(|binding| describe(vhost, &binding))
     });
     call.listing.all(bindings).await
 }

@@ -1,0 +1,261 @@
+//! The kinds of objects, with their paths in the management API and the fields that the commands print.
+
+/// A key of the output, with the dotted path of its value in the management API's object.
+pub(super) type Field = (&'static str, &'static str);
+
+/// How the paths of a kind contain the virtual host.
+#[derive(Clone, Copy)]
+pub(super) enum Scope {
+    /// Not at all: `KIND` and `KIND/NAME`.
+    Cluster,
+    /// `KIND/VHOST` and `KIND/VHOST/NAME`.
+    Vhost,
+    /// `vhosts/VHOST/KIND` and `KIND/NAME`.
+    Session,
+    /// `vhosts/VHOST/KIND` and `KIND/VHOST/NAME`.
+    Grant,
+}
+
+/// A kind of object.
+pub(super) struct Kind {
+    /// The subcommand of `corelane amqp`.
+    pub(super) noun: &'static str,
+    /// What precedes an object's name in messages.
+    pub(super) label: &'static str,
+    /// The first segment of its paths.
+    pub(super) path: &'static str,
+    pub(super) scope: Scope,
+    /// The columns of its table. Rows are sorted by the first [`Self::key_columns`] of them.
+    pub(super) columns: &'static [Field],
+    pub(super) key_columns: usize,
+    /// The further fields in `describe` and in the JSON output.
+    pub(super) details: &'static [Field],
+}
+
+impl Kind {
+    pub(super) fn fields(&self) -> impl Iterator<Item = &'static Field> + use<> {
+        self.columns.iter().chain(self.details)
+    }
+}
+
+const VHOST_NAME: Field = ("vhost", "vhost");
+const READY: Field = ("ready", "messages_ready");
+const UNACKED: Field = ("unacked", "messages_unacknowledged");
+const PUBLISH_RATE: Field = ("publish_per_second", "message_stats.publish_details.rate");
+const DELIVER_RATE: Field = ("deliver_per_second", "message_stats.deliver_get_details.rate");
+const ACK_RATE: Field = ("ack_per_second", "message_stats.ack_details.rate");
+const REDELIVER_RATE: Field = ("redeliver_per_second", "message_stats.redeliver_details.rate");
+const ARGUMENTS: Field = ("arguments", "arguments");
+
+/// The fields of `corelane amqp status`.
+pub(super) const OVERVIEW: &[Field] = &[
+    ("cluster", "cluster_name"),
+    ("queues", "object_totals.queues"),
+    ("exchanges", "object_totals.exchanges"),
+    ("connections", "object_totals.connections"),
+    ("channels", "object_totals.channels"),
+    ("consumers", "object_totals.consumers"),
+    ("ready", "queue_totals.messages_ready"),
+    ("unacked", "queue_totals.messages_unacknowledged"),
+    PUBLISH_RATE,
+    DELIVER_RATE,
+    ACK_RATE,
+    REDELIVER_RATE,
+    ("unroutable_dropped", "message_stats.drop_unroutable"),
+    ("unroutable_returned", "message_stats.return_unroutable"),
+];
+
+pub(super) const QUEUE: Kind = Kind {
+    noun: "queue",
+    label: "queue",
+    path: "queues",
+    scope: Scope::Vhost,
+    columns: &[
+        VHOST_NAME,
+        ("queue", "name"),
+        ("type", "type"),
+        ("state", "state"),
+        READY,
+        UNACKED,
+        ("consumers", "consumers"),
+        PUBLISH_RATE,
+        DELIVER_RATE,
+        ACK_RATE,
+    ],
+    key_columns: 2,
+    details: &[
+        REDELIVER_RATE,
+        ("size_bytes", "message_bytes"),
+        ("dead_lettered", "message_stats.dead_letter"),
+        ("durable", "durable"),
+        ("auto_delete", "auto_delete"),
+        ("exclusive", "exclusive"),
+        ARGUMENTS,
+        ("policy", "policy"),
+        ("policy_definition", "effective_policy_definition"),
+        ("topic", "topic"),
+        ("node", "node"),
+        ("replicas", "members"),
+    ],
+};
+
+pub(super) const EXCHANGE: Kind = Kind {
+    noun: "exchange",
+    label: "exchange",
+    path: "exchanges",
+    scope: Scope::Vhost,
+    columns: &[
+        VHOST_NAME,
+        ("exchange", "name"),
+        ("type", "type"),
+        ("durable", "durable"),
+        ("in_per_second", "message_stats.publish_in_details.rate"),
+        ("out_per_second", "message_stats.publish_out_details.rate"),
+    ],
+    key_columns: 2,
+    details: &[("auto_delete", "auto_delete"), ("internal", "internal"), ARGUMENTS, ("policy", "policy")],
+};
+
+pub(super) const BINDING: Kind = Kind {
+    noun: "binding",
+    label: "binding",
+    path: "bindings",
+    scope: Scope::Vhost,
+    columns: &[
+        VHOST_NAME,
+        ("exchange", "source"),
+        ("to", "destination_type"),
+        ("destination", "destination"),
+        ("routing_key", "routing_key"),
+        ARGUMENTS,
+    ],
+    key_columns: 5,
+    details: &[("id", "properties_key")],
+};
+
+pub(super) const CONNECTION: Kind = Kind {
+    noun: "connection",
+    label: "connection",
+    path: "connections",
+    scope: Scope::Session,
+    columns: &[
+        VHOST_NAME,
+        ("connection", "name"),
+        ("client_name", "user_provided_name"),
+        ("user", "user"),
+        ("state", "state"),
+        ("channels", "channels"),
+        ("in_byte_rate", "recv_oct_details.rate"),
+        ("out_byte_rate", "send_oct_details.rate"),
+    ],
+    key_columns: 2,
+    details: &[
+        ("node", "node"),
+        ("tls", "ssl"),
+        ("product", "client_properties.product"),
+        ("heartbeat_seconds", "timeout"),
+        ("connected_at", "connected_at"),
+    ],
+};
+
+pub(super) const CHANNEL: Kind = Kind {
+    noun: "channel",
+    label: "channel",
+    path: "channels",
+    scope: Scope::Session,
+    columns: &[
+        VHOST_NAME,
+        ("connection", "connection_details.name"),
+        ("channel", "number"),
+        ("user", "user"),
+        ("consumers", "consumer_count"),
+        ("prefetch", "prefetch_count"),
+        UNACKED,
+        ("unconfirmed", "messages_unconfirmed"),
+        PUBLISH_RATE,
+        DELIVER_RATE,
+        ACK_RATE,
+    ],
+    key_columns: 3,
+    details: &[("confirm", "confirm"), ("transactional", "transactional")],
+};
+
+pub(super) const CONSUMER: Kind = Kind {
+    noun: "consumer",
+    label: "consumer",
+    path: "consumers",
+    scope: Scope::Vhost,
+    columns: &[
+        ("vhost", "queue.vhost"),
+        ("queue", "queue.name"),
+        ("tag", "consumer_tag"),
+        ("connection", "channel_details.connection_name"),
+        ("channel", "channel_details.number"),
+        ("prefetch", "prefetch_count"),
+        ("manual_ack", "ack_required"),
+        ("active", "active"),
+    ],
+    key_columns: 5,
+    details: &[("user", "channel_details.user"), ("exclusive", "exclusive"), ARGUMENTS],
+};
+
+pub(super) const VHOST: Kind = Kind {
+    noun: "vhost",
+    label: "vhost",
+    path: "vhosts",
+    scope: Scope::Cluster,
+    columns: &[
+        ("vhost", "name"),
+        ("default_queue_type", "default_queue_type"),
+        READY,
+        UNACKED,
+        PUBLISH_RATE,
+        DELIVER_RATE,
+        ("description", "description"),
+    ],
+    key_columns: 1,
+    details: &[("tags", "tags")],
+};
+
+pub(super) const USER: Kind = Kind {
+    noun: "user",
+    label: "user",
+    path: "users",
+    scope: Scope::Cluster,
+    columns: &[("user", "name"), ("tags", "tags")],
+    key_columns: 1,
+    details: &[],
+};
+
+pub(super) const PERMISSION: Kind = Kind {
+    noun: "permission",
+    label: "the permission of user",
+    path: "permissions",
+    scope: Scope::Grant,
+    columns: &[
+        VHOST_NAME,
+        ("user", "user"),
+        ("configure", "configure"),
+        ("write", "write"),
+        ("read", "read"),
+    ],
+    key_columns: 2,
+    details: &[],
+};
+
+pub(super) const POLICY: Kind = Kind {
+    noun: "policy",
+    label: "policy",
+    path: "policies",
+    scope: Scope::Vhost,
+    columns: &[
+        VHOST_NAME,
+        ("policy", "name"),
+        ("pattern", "pattern"),
+        ("apply_to", "apply-to"),
+        ("priority", "priority"),
+        ("definition", "definition"),
+    ],
+    key_columns: 2,
+    details: &[],
+};
