@@ -204,8 +204,9 @@ impl Connection {
         })
     }
 
-    /// Like [`Self::call`], for one of Corelane's own APIs. A broker lists those only for a client that names itself.
-    pub(super) fn call_extension<R: Request>(&mut self, request: &R) -> Result<R::Response, CliError> {
+    /// Like [`Self::supports`], for one of Corelane's own APIs. A broker lists those only for a client that names
+    /// itself.
+    pub(super) fn supports_extension<R: Request>(&mut self) -> Result<bool, CliError> {
         if !self.supports::<R>() {
             let response = self.call(&ApiVersionsRequest {
                 client_software_name: CORELANE_CLIENT_NAME.into(),
@@ -215,7 +216,12 @@ impl Connection {
                 response.api_keys.iter().map(|api| (api.api_key, (api.min_version, api.max_version))),
             );
         }
-        if !self.supports::<R>() {
+        Ok(self.supports::<R>())
+    }
+
+    /// Like [`Self::call`], for one of Corelane's own APIs.
+    pub(super) fn call_extension<R: Request>(&mut self, request: &R) -> Result<R::Response, CliError> {
+        if !self.supports_extension::<R>()? {
             return Err(CliError::Failed(format!(
                 "the broker at {} does not support {}, so it is Kafka or an older Corelane; upgrade it, or use \
                  `corelane search`, which works with any broker",

@@ -89,7 +89,7 @@ impl<'a> Api<'a> {
                 "--vhost must not be empty; the default virtual host is /".to_owned(),
             ));
         }
-        if !connection.supports::<ManagementRequest>() {
+        if !connection.supports_extension::<ManagementRequest>()? {
             return Err(CliError::Failed(format!(
                 "the broker at {} does not support AMQP; these commands need a current version of Corelane",
                 connection.address()

@@ -20,7 +20,7 @@ pub(super) enum Scope {
 pub(super) struct Kind {
     /// The subcommand of `corelane amqp`.
     pub(super) noun: &'static str,
-    /// What precedes an object's name in messages.
+    /// The text that precedes an object's name in messages.
     pub(super) label: &'static str,
     /// The first segment of its paths.
     pub(super) path: &'static str,

@@ -135,7 +135,7 @@ pub struct DeclareQueueArgs {
     /// Maximum size of the ready messages, such as 1GiB
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     pub max_length_bytes: Option<u64>,
-    /// What happens when the queue is full [default: drop-head]
+    /// Behaviour when the queue is full [default: drop-head]
     #[arg(long, value_name = "ACTION", value_parser = ["drop-head", "reject-publish", "reject-publish-dlx"])]
     pub overflow: Option<String>,
     /// Exchange that receives rejected, expired and dropped messages; '' is the default exchange
