@@ -5,55 +5,20 @@ Usage: with_broker.py COMMAND [ARGUMENT...]
 The variables that the command receives are listed in ./run.
 """
 
-import contextlib
 import os
 import pathlib
-import socket
 import subprocess
 import sys
-import threading
 import urllib.parse
 
 sys.path.insert(0, str(pathlib.Path(__file__).parent / "pika"))
 import harness
-
-
-def in_background(function, *args):
-    thread = threading.Thread(target=function, args=args, daemon=True)
-    thread.start()
-    return thread
-
-
-def copy(source, target):
-    with contextlib.suppress(OSError):
-        while data := source.recv(1 << 16):
-            target.sendall(data)
-    with contextlib.suppress(OSError):
-        target.shutdown(socket.SHUT_WR)
-
-
-def relay(client, port):
-    with client, socket.create_connection(("127.0.0.1", port)) as server:
-        for side in (client, server):
-            side.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        requests = in_background(copy, client, server)
-        copy(server, client)
-        requests.join()
+import relay
 
 
 def balance(ports):
-    """Returns a port that passes successive connections to each of `ports` in turn, like a load balancer."""
-    if len(ports) == 1:
-        return ports[0]
-    listener = socket.create_server(("127.0.0.1", 0), backlog=1024)
-
-    def accept():
-        while True:
-            for port in ports:
-                in_background(relay, listener.accept()[0], port)
-
-    in_background(accept)
-    return listener.getsockname()[1]
+    """Returns one port through which clients reach all of `ports`."""
+    return ports[0] if len(ports) == 1 else relay.start([("127.0.0.1", port) for port in ports])
 
 
 def variables(broker):

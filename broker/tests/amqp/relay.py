@@ -1,0 +1,60 @@
+"""A TCP load balancer, which also serves test suites that have a fixed port compiled in.
+
+Usage: relay.py PORT URL COMMAND [ARGUMENT...]
+
+Passes connections from 127.0.0.1:PORT to the host and port of URL while the command runs.
+"""
+
+import contextlib
+import itertools
+import socket
+import subprocess
+import sys
+import threading
+import urllib.parse
+
+
+def start(targets, port=0):
+    """Passes successive connections to each (host, port) of `targets` in turn. Returns the port it listens on."""
+    listener = socket.create_server(("127.0.0.1", port), backlog=1024)
+
+    def accept():
+        for target in itertools.cycle(targets):
+            in_background(relay, listener.accept()[0], target)
+
+    in_background(accept)
+    return listener.getsockname()[1]
+
+
+def in_background(function, *args):
+    thread = threading.Thread(target=function, args=args, daemon=True)
+    thread.start()
+    return thread
+
+
+def relay(client, target):
+    with client, socket.create_connection(target) as server:
+        for side in (client, server):
+            side.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        requests = in_background(copy, client, server)
+        copy(server, client)
+        requests.join()
+
+
+def copy(source, target):
+    with contextlib.suppress(OSError):
+        while data := source.recv(1 << 16):
+            target.sendall(data)
+    with contextlib.suppress(OSError):
+        target.shutdown(socket.SHUT_WR)
+
+
+def main():
+    port, url = int(sys.argv[1]), urllib.parse.urlsplit(sys.argv[2])
+    if url.port != port or url.hostname not in ("127.0.0.1", "localhost"):
+        start([(url.hostname, url.port)], port)
+    return subprocess.run(sys.argv[3:], check=False).returncode
+
+
+if __name__ == "__main__":
+    sys.exit(main())
