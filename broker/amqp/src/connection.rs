@@ -22,7 +22,8 @@ use reactor::{Priority, Shutdown, TcpStream, YieldBudget};
 use tracing::{debug, info};
 use wire::amqp::frame::FrameKind;
 use wire::amqp::method::{
-    ConnectionBlocked, ConnectionCloseOk, ConnectionOpenOk, ConnectionUnblocked, Method,
+    ConnectionBlocked, ConnectionCloseOk, ConnectionOpenOk, ConnectionUnblocked, ConnectionUpdateSecretOk,
+    Method,
 };
 use wire::amqp::{DecodeError, ReplyCode};
 
@@ -219,17 +220,18 @@ impl<P: Protocol> Reader<'_, P> {
     }
 
     fn handle_connection_method(&self, method: &Method) -> Result<(), Failure> {
-        let (code, reason) = match method {
-            Method::ConnectionClose(_) => {
-                self.session.end(Ending::Requested);
-                return Ok(());
-            }
+        match method {
+            Method::ConnectionClose(_) => self.session.end(Ending::Requested),
+            // A password does not expire, so the new one is ignored, as in RabbitMQ.
             Method::ConnectionUpdateSecret(_) => {
-                (ReplyCode::NotAllowed, "the secret cannot be updated, because passwords do not expire")
+                self.session.output.put_method(0, ConnectionUpdateSecretOk {});
             }
-            _ => (ReplyCode::ChannelError, "unexpected method in connection state running"),
-        };
-        Err(Failure::new(method.id(), code, reason))
+            _ => {
+                let reason = "unexpected method in connection state running";
+                return Err(Failure::new(method.id(), ReplyCode::ChannelError, reason));
+            }
+        }
+        Ok(())
     }
 
     /// Discards all frames except for those of the closing handshake.

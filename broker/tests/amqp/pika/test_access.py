@@ -58,6 +58,12 @@ class AccessTest(BrokerTest):
         with self.assertRaisesRegex(ProbableAuthenticationError, "403"):
             self.connect(**self.login | changes)
 
+    def test_update_secret_succeeds_and_does_not_change_the_password(self):
+        connection = self.connect(**self.login)
+        connection.update_secret("other", "a credentials provider has refreshed it")
+        connection.channel().queue_declare("", exclusive=True)
+        self.assert_login_fails(password="other")
+
     def assert_closed(self, connection, text):
         with self.assertRaises(ConnectionClosedByBroker) as caught:
             connection.sleep(TIMEOUT)
