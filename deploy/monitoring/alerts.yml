@@ -280,3 +280,56 @@ groups:
         annotations:
           summary: 'A half message of topic {{ $labels.topic }} has been undecided for {{ $value | humanizeDuration }}'
           description: 'Its check-backs are not being answered, so the broker will roll it back. See "Half messages stay undecided" in docs/operations/troubleshooting.md.'
+
+  # A queue is reported by the node that hosts it, and a connection by the node that has accepted it.
+  - name: corelane-amqp
+    rules:
+      - alert: CorelaneAmqpPublishersBlocked
+        expr: corelane_amqp_blocked_connections > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: '{{ $value }} AMQP connections to {{ $labels.instance }} cannot publish'
+          description: 'A disk is full, on this node or on one that hosts their queues. See "Free space on a full disk" in docs/operations/troubleshooting.md.'
+
+      - alert: CorelaneAmqpPublishesNacked
+        expr: sum by (job) (increase(corelane_amqp_nacked_messages_total[5m])) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: 'Cluster {{ $labels.job }} keeps nacking published messages'
+          description: 'Run `corelane status`. If the cluster is healthy, look for a queue at its reject-publish limit, or a full temporary queue.'
+
+      - alert: CorelaneAmqpQueueWithoutConsumers
+        expr: >-
+          sum by (job, vhost, queue) (corelane_amqp_queue_ready_messages) > 0
+          unless on (job, vhost, queue) (
+            corelane_amqp_queue_consumers > 0 or increase(corelane_amqp_queue_delivered_messages_total[5m]) > 0
+          )
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: 'No consumer takes the {{ $value }} ready messages of queue {{ $labels.queue }} in virtual host {{ $labels.vhost }}'
+          description: 'Start the consumers, or delete the queue if it is obsolete. Exclude queues from this rule if they are meant to hold messages.'
+
+      - alert: CorelaneAmqpConsumersStuck
+        expr: >-
+          sum by (job, vhost, queue) (corelane_amqp_queue_unacknowledged_messages) > 0
+          unless on (job, vhost, queue) (
+            increase(corelane_amqp_queue_acknowledged_messages_total[15m]) > 0
+            or increase(corelane_amqp_queue_dead_lettered_messages_total[15m]) > 0
+            or increase(corelane_amqp_queue_dropped_messages_total[15m]) > 0
+          )
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: 'The consumers of queue {{ $labels.queue }} in virtual host {{ $labels.vhost }} hold {{ $value }} messages and finish none'
+          description: 'Restart the consumers, which requeues their messages. The argument x-consumer-timeout does that automatically.'
+
+      - alert: CorelaneAmqpDeadLettersWaiting
+        expr: sum by (job, vhost, queue) (corelane_amqp_queue_dead_letter_waiting_messages) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: '{{ $value }} dead letters of queue {{ $labels.queue }} in virtual host {{ $labels.vhost }} cannot be stored'
+          description: 'The messages are kept. A queue behind the dead-letter exchange is full or unavailable.'

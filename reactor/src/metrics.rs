@@ -71,6 +71,7 @@ pub enum Section {
     Traffic,
     Topics,
     Queues,
+    Amqp,
     Timers,
     CommitLog,
     Storage,

@@ -95,6 +95,11 @@ impl Topology {
         vhost.queues.values().chain(self.temporary.queues(&vhost.name))
     }
 
+    /// Returns whether any virtual host has a queue.
+    pub(crate) fn has_queues(&self) -> bool {
+        self.image.messaging().vhosts().any(|vhost| self.queues(vhost).next().is_some())
+    }
+
     /// Returns the stored bindings of a virtual host, followed by those of its temporary queues.
     pub fn bindings<'a>(&'a self, vhost: &'a Vhost) -> impl Iterator<Item = &'a Bindings> {
         [&vhost.bindings].into_iter().chain(self.temporary.bindings(&vhost.name))

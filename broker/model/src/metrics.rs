@@ -5,6 +5,7 @@
 //! Cardinality does not grow with the number of partitions, connections or clients: series are per API, per
 //! error code and per task name.
 
+pub mod amqp;
 pub mod queues;
 pub mod timers;
 
@@ -446,6 +447,8 @@ pub struct ShardSnapshot {
     pub lags: std::sync::Arc<ConsumerLags>,
     /// The series of all queues on the node, as computed a few seconds ago. Only one shard has them.
     pub queues: Option<std::sync::Arc<queues::QueueSeries>>,
+    /// The AMQP connections and queues.
+    pub amqp: amqp::AmqpSnapshot,
     /// The timers of the partitions that the shard leads, as measured a few seconds ago.
     pub timers: std::sync::Arc<timers::TimersByTopic>,
     /// The sizes and traffic of the shard's partitions, as scanned a few seconds ago.

@@ -5,6 +5,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use async_channel::Receiver;
+use broker_messaging::Messaging;
+use broker_messaging::stats::metrics as amqp_metrics;
 use broker_model::metrics::{
     BudgetSnapshot, ConsumerLags, MemoryUse, Metrics, ShardSnapshot, SnapshotRequest,
 };
@@ -15,7 +17,8 @@ use broker_server::{queue, timers};
 use crate::limits::{STALL_LOG_INTERVAL, STALL_LOG_THRESHOLD};
 
 /// Serves snapshot requests until the request channel closes.
-pub(super) async fn serve_snapshots(context: Rc<Context>, requests: Receiver<SnapshotRequest>) {
+pub(super) async fn serve_snapshots(messaging: Rc<Messaging>, requests: Receiver<SnapshotRequest>) {
+    let context = Rc::clone(&messaging.context);
     let lags = Rc::<RefCell<Arc<ConsumerLags>>>::default();
     if context.config.admin_address.is_some() && context.config.operation.lag_series_max > 0 {
         reactor::spawn(
@@ -25,13 +28,14 @@ pub(super) async fn serve_snapshots(context: Rc<Context>, requests: Receiver<Sna
         )
         .detach();
         queue::metrics::spawn(&context);
+        amqp_metrics::spawn(&messaging);
     }
     if context.config.admin_address.is_some() {
         timers::metrics::spawn(&context);
     }
     while let Ok(reply) = requests.recv().await {
         // The requester may have timed out.
-        let _ = reply.try_send(Box::new(snapshot(&context, lags.borrow().clone())));
+        let _ = reply.try_send(Box::new(snapshot(&messaging, lags.borrow().clone())));
     }
 }
 
@@ -48,7 +52,8 @@ pub(super) async fn log_stalls(context: Rc<Context>) {
     }
 }
 
-fn snapshot(context: &Context, lags: Arc<ConsumerLags>) -> ShardSnapshot {
+fn snapshot(messaging: &Messaging, lags: Arc<ConsumerLags>) -> ShardSnapshot {
+    let context = &*messaging.context;
     let shard = &context.shard;
     // Node-wide metrics are summed across shards like all others, so only shard 0 reports them.
     if shard.index.index() == 0 {
@@ -76,11 +81,12 @@ fn snapshot(context: &Context, lags: Arc<ConsumerLags>) -> ShardSnapshot {
         connections: context.connections.count() as u64,
         mesh_queued: calls + appends,
         requests: request_budget(context),
-        memory: memory_usage(context),
+        memory: memory_usage(context).into_iter().chain(amqp_metrics::memory_usage(messaging)).collect(),
         partitions: shard.partition_count() as u64,
         groups: context.groups.group_count() as u64,
         lags,
         queues: context.queues.series(),
+        amqp: amqp_metrics::snapshot(messaging),
         timers: context.timers.gauges(),
         partition_scan: context.monitor.partition_scan(),
         cluster: context.monitor.cluster_report(),

@@ -121,7 +121,7 @@ pub(super) async fn run(setup: ShardSetup) {
     context::spawn_mesh_servers(&context);
     reactor::spawn(Priority::Latency, "group-relocation", relocate_misplaced_groups(context.clone()))
         .detach();
-    let observing = observe::serve_snapshots(context.clone(), snapshot_requests.clone());
+    let observing = observe::serve_snapshots(messaging.clone(), snapshot_requests.clone());
     reactor::spawn(Priority::Latency, "observe", observing).detach();
     reactor::spawn(Priority::Background, "stalls", observe::log_stalls(context.clone())).detach();
     let idle_ms = u64::try_from(context.config.network.connections_max_idle_ms);

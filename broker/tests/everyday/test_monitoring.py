@@ -13,7 +13,9 @@ import time
 import urllib.parse
 import urllib.request
 
-from harness import WORK, BrokerTestCase, run_cli, eventually, write_file, free_port, openssl
+import pika
+
+from harness import SECRET, WORK, BrokerTestCase, Node, run_cli, eventually, write_file, free_port, openssl
 from helpers import admin_address, await_ready, leave_open, run, small_disk, transactional, cli_json_lines
 from helpers import settle, share_consumer
 
@@ -63,6 +65,15 @@ class Monitoring(BrokerTestCase):
         with contextlib.suppress(AssertionError):
             eventually(lambda: self.fired() >= set(names))
         self.assertEqual(set(names) - self.fired(), set())
+
+    def assert_panels_have_data(self, job, amqp):
+        """Checks either the AMQP panels of the dashboard or all others."""
+        panels = json.loads((MONITORING_DIR / "dashboard.json").read_text())["panels"]
+        targets = [target for panel in panels if ("AMQP" in panel["title"]) == amqp for target in panel["targets"]]
+        self.assertTrue(targets)
+        for target in targets:
+            text = target["expr"].replace("$job", job).replace("$instance", ".*").replace("$__rate_interval", "5m")
+            self.assertTrue(self.query(text), target)
 
     def provoke_queue_alerts(self, node):
         """Causes one problem in each of several queues, and checks that every alert names the right ones."""
@@ -165,17 +176,7 @@ class Monitoring(BrokerTestCase):
         )
         eventually(lambda: self.query('rate(corelane_topic_appended_records_total{topic="wide"}[5m]) > 0'))
         self.provoke_queue_alerts(nodes[0])
-        for panel in json.loads((MONITORING_DIR / "dashboard.json").read_text())["panels"]:
-            for target in panel["targets"]:
-                self.assertTrue(
-                    self.query(
-                        target["expr"]
-                        .replace("$job", "corelane")
-                        .replace("$instance", ".*")
-                        .replace("$__rate_interval", "5m")
-                    ),
-                    target,
-                )
+        self.assert_panels_have_data("corelane", amqp=False)
 
         # An unclean election loses the records that the second node missed.
         cli_json_lines(nodes[0], "topic create pair -p 3 -r 2 --config min.insync.replicas=1")
@@ -207,7 +208,7 @@ class Monitoring(BrokerTestCase):
             standalone.broker.spawn()
             time.sleep(1.5)
         run("fallocate", "-l", str(shutil.disk_usage(disk).free - (20 << 20)), disk / "filler")
-        self.await_alerts(*re.findall(r"alert: Corelane(\w+)", RULES))
+        self.await_alerts(*re.findall(r"alert: Corelane(?!Amqp)(\w+)", RULES))
         timer_alerts = self.query('max_over_time(ALERTS{alertname=~"Corelane(Timers|Half).*"}[1h])')
         self.assertEqual(
             {(item["metric"]["alertname"].removeprefix("Corelane"), item["metric"]["topic"]) for item in timer_alerts},
@@ -216,6 +217,55 @@ class Monitoring(BrokerTestCase):
         eventually(
             lambda: self.query(f'ALERTS{{alertname="CorelaneDiskFilling",instance="{admin_address(standalone)}"}}')
         )
+
+    def test_every_amqp_alert_fires_and_every_amqp_panel_has_data(self):
+        disk, port = small_disk(self), free_port()
+        listeners = f"PLAINTEXT://127.0.0.1:{port},AMQP://127.0.0.1:{port + 1}"
+        settings = {"listeners": listeners, "advertised.listeners": None, "super.users": "User:ann", "cores": 1}
+        node = Node(settings | {"log.dirs": disk / "data", "commit.log.bytes": 32 << 20}, port)
+        self.addCleanup(node.destroy)
+        self.start_prometheus([node.start()])
+        channel = pika.BlockingConnection(pika.URLParameters(f"amqp://ann:{SECRET}@127.0.0.1:{port + 1}")).channel()
+        channel.confirm_delivery()
+        queues = {
+            "healthy": {},
+            "idle": {},
+            "held": {},
+            "stream": {"x-queue-type": "stream"},
+            "full": {"x-max-length": 0, "x-overflow": "reject-publish"},
+            "stuck": {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "full"},
+        }
+        for name, arguments in queues.items():
+            channel.queue_declare(name, durable=True, arguments=arguments)
+        eventually(lambda: len(self.query("corelane_amqp_queue_ready_messages == 0")) == len(queues))
+        for name in ("healthy", "healthy", "healthy", "idle", "held", "stream", "stuck"):
+            channel.basic_publish("", name, b"x")
+        self.assertRaises(pika.exceptions.NackError, channel.basic_publish, "", "full", b"x")
+        channel.basic_ack(channel.basic_get("healthy")[0].delivery_tag)
+        channel.basic_get("healthy")
+        channel.basic_get("held")
+        channel.basic_reject(channel.basic_get("stuck")[0].delivery_tag, requeue=False)
+        eventually(lambda: self.query("corelane_amqp_queue_dead_letter_waiting_messages == 1"))
+        run("fallocate", "-l", str(shutil.disk_usage(disk).free - (20 << 20)), disk / "filler")
+        eventually(lambda: self.query("corelane_ready == 0"))
+        channel.connection.channel().basic_publish("", "idle", b"x")
+        expected = {
+            ("PublishersBlocked", None),
+            ("PublishesNacked", None),
+            ("QueueWithoutConsumers", "idle"),
+            ("ConsumersStuck", "held"),
+            ("DeadLettersWaiting", "stuck"),
+        }
+        self.assertEqual({name for name, _ in expected}, set(re.findall(r"alert: CorelaneAmqp(\w+)", RULES)))
+
+        def firing():
+            alerts = [item["metric"] for item in self.query('ALERTS{alertname=~"CorelaneAmqp.*"}')]
+            return {(labels["alertname"].removeprefix("CorelaneAmqp"), labels.get("queue")) for labels in alerts}
+
+        with contextlib.suppress(AssertionError):
+            eventually(lambda: firing() == expected)
+        self.assertEqual(firing(), expected)
+        self.assert_panels_have_data("corelane-standalone", amqp=True)
 
     def test_lag_metrics_keep_the_largest_series_and_pass_promtool_for_any_group_name(self):
         node = self.start_node({"metrics.lag.series.max": 2})

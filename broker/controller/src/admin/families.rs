@@ -514,13 +514,17 @@ fn closed(scrape: &Scrape) -> Series<u64> {
     CloseReason::ALL.map(|reason| (vec![("reason", reason.name().to_owned())], count(reason))).into()
 }
 
-/// Returns one series per shard and memory kind.
-/// Returns the labels for a group and a topic. A group ID can contain any character, and the encoder escapes none.
+/// Returns the labels for a group and a topic.
 pub(super) fn group_and_topic(group: &str, topic: &str) -> Labels {
-    let group = group.replace('\\', r"\\").replace('"', r#"\""#).replace('\n', r"\n");
-    vec![("group", group), ("topic", topic.to_owned())]
+    vec![("group", escape(group)), ("topic", topic.to_owned())]
 }
 
+/// Escapes a label value that can contain any character, because the encoder escapes none.
+pub(super) fn escape(value: &str) -> String {
+    value.replace('\\', r"\\").replace('"', r#"\""#).replace('\n', r"\n")
+}
+
+/// Returns one series per shard and memory kind.
 fn memory(scrape: &Scrape, value: fn(&MemoryUse) -> u64) -> Series<u64> {
     let usages =
         scrape.shards.iter().flat_map(|shard| shard.last.memory.iter().map(move |usage| (shard, usage)));

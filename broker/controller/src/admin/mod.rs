@@ -12,6 +12,7 @@
 //! * `/health/live`: 200 unless a shard has been unresponsive for so long that a restart is needed.
 //! * `/health/ready`: 200 if clients are being served; otherwise 503 with one line per reason.
 
+mod amqp_families;
 mod cluster_families;
 mod console;
 mod families;

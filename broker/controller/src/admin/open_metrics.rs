@@ -13,6 +13,7 @@ use prometheus_client::registry::{Registry, Unit};
 use reactor::metrics::{Aggregation, Metric, ShardMetric};
 use storage::StoreStats;
 
+use super::amqp_families::AMQP_FAMILIES;
 use super::cluster_families::CLUSTER_FAMILIES;
 use super::families::{FAMILIES, Family, Reader, Scrape, Series, by_shard, sum, unlabeled};
 use super::queue_families::QUEUE_FAMILIES;
@@ -74,7 +75,7 @@ impl Collector for Scrape {
 }
 
 fn families() -> impl Iterator<Item = &'static Family> {
-    [FAMILIES, CLUSTER_FAMILIES, QUEUE_FAMILIES, TIMER_FAMILIES].into_iter().flatten()
+    [FAMILIES, CLUSTER_FAMILIES, QUEUE_FAMILIES, AMQP_FAMILIES, TIMER_FAMILIES].into_iter().flatten()
 }
 
 /// Returns a metric's name without the suffixes that the encoder appends, and its unit.
@@ -185,6 +186,7 @@ mod tests {
             Section::Cluster => "The cluster",
             Section::Topics => "Topics",
             Section::Queues => "Queues",
+            Section::Amqp => "AMQP",
             Section::Timers => "Delays, half messages, filters and deduplication",
             Section::Node => "The node",
             Section::Requests => "Requests",

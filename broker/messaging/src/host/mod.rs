@@ -6,6 +6,7 @@
 
 mod dispatch;
 mod lifetime;
+pub(crate) mod metrics;
 mod queue;
 mod registry;
 mod schedule;

@@ -7,6 +7,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use broker_model::metadata::messaging::queue::{QueueDefinition, QueueType};
+use broker_model::metrics::queues::QueueEvents;
 use reactor::Instant;
 use reactor::resource::ClientKey;
 use reactor::sync::{Notify, Permit};
@@ -34,6 +35,8 @@ pub(super) struct Host {
     /// Notified when the host has loaded or closed.
     phase_changed: Notify,
     has_demand: Cell<bool>,
+    /// The highest value of each of the store's counters that the metrics have seen.
+    pub(super) reported_events: Cell<QueueEvents>,
 }
 
 pub(super) struct State {
@@ -104,6 +107,7 @@ impl Host {
             closed: Cell::new(None),
             phase_changed: Notify::new(),
             has_demand: Cell::new(false),
+            reported_events: Cell::default(),
         }
     }
 

@@ -74,6 +74,13 @@ impl Default for Publishing {
     }
 }
 
+impl Publishing {
+    /// Returns the memory of the messages that this shard has accepted and their hosts have not yet stored.
+    pub(crate) fn pending_bytes(&self) -> usize {
+        self.pending_bytes.get()
+    }
+}
+
 /// Publishes the messages of one channel. Each queue receives them in order. Messages that were sent are still
 /// stored after the publisher is dropped.
 pub struct Publisher {

@@ -4,6 +4,7 @@
 //! in [`gather`] collect [`report`]s from all shards of the cluster on demand, so only the rates are sampled.
 
 pub mod gather;
+pub mod metrics;
 mod rates;
 pub mod report;
 
@@ -11,7 +12,9 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::rc::Rc;
+use std::sync::Arc;
 
+use broker_model::metrics::queues::QueueSeries;
 use broker_server::peer::Peer;
 use reactor::Priority;
 use reactor::sync::Notify;
@@ -40,6 +43,10 @@ pub struct Registry {
     /// The rates of the queues that this shard hosts and that have had messages.
     queues: RefCell<BTreeMap<QueuePart, Meter<{ rates::QUEUE_VALUES }>>>,
     started_ms: Cell<i64>,
+    /// The result of the latest pass over the connections.
+    connection_gauges: Cell<metrics::ConnectionGauges>,
+    /// The metrics of all queues on the node. Only one shard has them.
+    queue_series: RefCell<Option<Arc<QueueSeries>>>,
 }
 
 /// An open connection. Its protocol keeps the fields up to date.

@@ -11,6 +11,7 @@ use futures_util::future::select;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use super::for_each_entry;
+use super::metrics::ConnectionGauges;
 use crate::host::{self, QueueStatus};
 use crate::{Messaging, limits};
 
@@ -93,21 +94,22 @@ pub(super) async fn run(messaging: Rc<Messaging>) {
 }
 
 fn is_used(messaging: &Messaging) -> bool {
-    let topology = messaging.topology();
-    !messaging.stats.connections.borrow().is_empty()
-        || topology.image.messaging().vhosts().any(|vhost| topology.queues(vhost).next().is_some())
+    !messaging.stats.connections.borrow().is_empty() || messaging.topology().has_queues()
 }
 
 async fn sample(messaging: &Messaging, seconds: f32) {
     let registry = &messaging.stats;
     registry.events.meter.sample(registry.events.totals(), seconds);
+    let mut gauges = ConnectionGauges::default();
     for_each_entry(&registry.connections, |_, connection| {
+        gauges.add(&connection.info);
         connection.meter.sample(connection.totals(), seconds);
         for channel in connection.info.channels.borrow().values() {
             channel.events.meter.sample(channel.events.totals(), seconds);
         }
     })
     .await;
+    registry.connection_gauges.set(gauges);
     for_each_entry(&registry.exchanges, |key, exchange| {
         if messaging.topology().exchange(&key.0, &key.1).is_some() {
             exchange.meter.sample(exchange.totals(), seconds);

@@ -45,8 +45,8 @@ settings! {
         /// listener.
         "console.listener.name" => console_listener: Option<String> = None;
         /// The maximum number of group and topic pairs that a node exports as consumer lag metrics, and the
-        /// maximum number that it exports as queue metrics; 0 disables both. These metrics expose group and topic
-        /// names regardless of ACLs.
+        /// maximum number that it exports as queue metrics; 0 disables both. The same limit applies separately to
+        /// AMQP queues. These metrics expose group, topic and queue names regardless of ACLs.
         "metrics.lag.series.max" => lag_series_max: u32 = Some("1000"), check: Check::Between(0, 10_000);
         /// The maximum number of topics whose traffic and size a node exports as metrics; 0 disables them. The
         /// topics with the most bytes produced, fetched and stored are chosen. The same limit applies separately to

@@ -1,4 +1,5 @@
-//! The metrics of a node's queues, by group and topic.
+//! The metrics of a node's queues, by group and topic. AMQP queues have separate totals of the same types, by
+//! virtual host and name.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -13,13 +14,15 @@ use super::GROUP_LABEL_BYTES_MAX;
 /// final values of their counters.
 const SERIES_LINGER: Duration = Duration::from_secs(300);
 
-/// A group ID and a topic name.
+/// A group ID and a topic name, or the virtual host and the name of an AMQP queue.
 pub type QueueName = (Str, Str);
 
 /// Something that happens to a record in a queue. The metric declarations describe each event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the variants are named after their metrics")]
 pub enum QueueEvent {
+    /// Counted only for AMQP queues.
+    Published,
     Delivered,
     Redelivered,
     Accepted,
@@ -49,6 +52,8 @@ pub struct QueueGauges {
     pub holding_consumers: u64,
     pub waiting_consumers: u64,
     pub blocked_partitions: u64,
+    /// The consumers of an AMQP queue. Each subscribes to all of its partitions.
+    pub consumers: u64,
 }
 
 /// What a shard reports about one queue.
@@ -102,6 +107,7 @@ impl QueueGauges {
         self.holding_consumers += other.holding_consumers;
         self.waiting_consumers += other.waiting_consumers;
         self.blocked_partitions += other.blocked_partitions;
+        self.consumers = self.consumers.max(other.consumers);
     }
 }
 

@@ -103,6 +103,7 @@ impl Queue {
             holding_consumers: stats.holding_consumers.into(),
             waiting_consumers: stats.waiting_consumers.into(),
             blocked_partitions: stats.blocking_offset.is_some().into(),
+            consumers: 0,
         }
     }
 }
@@ -161,7 +162,8 @@ async fn for_each_queue(context: &Context, mut visit: impl AsyncFnMut(&Queue)) {
     }
 }
 
-async fn pause(pass_started_at: Instant) {
+/// Waits between two passes over the queues, in proportion to the length of the pass that has just ended.
+pub async fn pause(pass_started_at: Instant) {
     reactor::sleep((pass_started_at.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX)).await;
 }
 

@@ -1,0 +1,55 @@
+//! Reports the queues that a shard hosts to the metrics.
+
+use std::rc::Rc;
+
+use broker_model::metadata::messaging::queue::QueueType;
+use broker_model::metrics::queues::{QueueEvent, QueueEvents, QueueGauges, QueueReport};
+
+use super::StoreCounters;
+use super::queue::Host;
+use crate::Messaging;
+
+/// Returns the state of every loaded part on this shard, and its events since the previous call.
+pub(crate) async fn report_queues(messaging: Rc<Messaging>) -> Vec<QueueReport> {
+    let mut reports = Vec::new();
+    for host in messaging.hosts.all() {
+        reports.extend(report(&host));
+        reactor::yield_if_needed().await;
+    }
+    reports
+}
+
+fn report(host: &Host) -> Option<QueueReport> {
+    // A delay queue has the name of its exchange, which a real queue may have too.
+    let queue = Some(host.queue()).filter(|queue| !queue.is_delay_queue)?;
+    let status = host.status()?;
+    let gauges = QueueGauges {
+        // The messages that a stream retains are not a backlog.
+        ready: if queue.kind == QueueType::Stream { 0 } else { status.depth.ready },
+        in_flight: status.depth.unacknowledged,
+        dead_letters_waiting: status.depth.dead_letters_waiting,
+        consumers: status.consumers.len() as u64,
+        ..QueueGauges::default()
+    };
+    let new_events = take_increase(host, status.counters);
+    Some(QueueReport { name: (queue.vhost.clone(), queue.name.clone()), gauges, new_events })
+}
+
+/// Returns the increase of each counter since the previous call. A canceled delivery lowers a counter, which then
+/// reports no increase until it has caught up.
+fn take_increase(host: &Host, counters: StoreCounters) -> QueueEvents {
+    let (mut reported, mut increase) = (host.reported_events.get(), QueueEvents::default());
+    for (event, count) in [
+        (QueueEvent::Published, counters.published),
+        (QueueEvent::Delivered, counters.delivered),
+        (QueueEvent::Redelivered, counters.redelivered),
+        (QueueEvent::Accepted, counters.acknowledged),
+        (QueueEvent::DeadLettered, counters.dead_lettered),
+        (QueueEvent::Discarded, counters.dropped),
+    ] {
+        increase[event as usize] = count.saturating_sub(reported[event as usize]);
+        reported[event as usize] += increase[event as usize];
+    }
+    host.reported_events.set(reported);
+    increase
+}
