@@ -27,6 +27,18 @@ mountSecrets: []
 # or Argo CD, which would generate a new secret on every run.
 clusterSecret: ""
 
+amqp:
+  # If true, the pods and the client service also serve AMQP 0-9-1 and RabbitMQ's management API. Kafka clients can
+  # read and write every queue unless `settings` configures an authorizer.
+  enabled: false
+  # The ports of the listeners. They are 5671 and 15671 if the first Kafka listener uses TLS.
+  port: 5672
+  managementPort: 15672
+  # The first administrator, and the name of a Secret whose "password" key holds its password. The user is created
+  # only if the cluster has no users. Without it, create one with `corelane user create` and list it in super.users.
+  adminUser: admin
+  adminSecret: ""
+
 seccomp:
   # If true, an init container that runs as root installs the seccomp profile through a hostPath volume.
   # If false, install deploy/container/seccomp.json yourself as corelane/seccomp.json in the directory below.

@@ -5,7 +5,12 @@ metadata:
   labels: {{ include "corelane.labels" . }}
 spec:
   selector: {{ include "corelane.labels" . }}
-  ports: [{name: kafka, port: 9092}]
+  ports:
+    - {name: kafka, port: 9092}
+    {{- if .Values.amqp.enabled }}
+    - {name: amqp, port: {{ int .Values.amqp.port }}}
+    - {name: management, port: {{ int .Values.amqp.managementPort }}}
+    {{- end }}
 ---
 apiVersion: v1
 kind: Service

@@ -11,6 +11,12 @@
   {{- $_ := set $settings "cluster.secret.file" "/etc/corelane-cluster/secret" }}
   {{- $_ := set $settings "min.insync.replicas" 2 }}
 {{- end }}
+{{- $adminSecret := and .Values.amqp.enabled .Values.amqp.adminSecret }}
+{{- if .Values.amqp.enabled }}{{ $_ := set $settings "enable" "amqp" }}{{ end }}
+{{- if $adminSecret }}
+  {{- $_ := set $settings "bootstrap.user.name" .Values.amqp.adminUser }}
+  {{- $_ := set $settings "bootstrap.user.password.file" "/etc/corelane-admin/password" }}
+{{- end }}
 {{- range $key, $value := .Values.settings }}
   {{- if kindIs "map" $value }}{{ fail (printf "settings.%s: when using --set, escape each dot in a setting name as \\." $key) }}{{ end }}
   {{- $_ := set $settings $key (kindIs "slice" $value | ternary (join "," $value) $value) }}
@@ -81,11 +87,20 @@ spec:
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
             seccompProfile: {type: Localhost, localhostProfile: corelane/seccomp.json}
-          ports: [{name: kafka, containerPort: 9092}, {name: admin, containerPort: 9644}]
+          ports:
+            - {name: kafka, containerPort: 9092}
+            - {name: admin, containerPort: 9644}
+            {{- if .Values.amqp.enabled }}
+            - {name: amqp, containerPort: {{ int .Values.amqp.port }}}
+            - {name: management, containerPort: {{ int .Values.amqp.managementPort }}}
+            {{- end }}
           volumeMounts:
             - {name: data, mountPath: /var/lib/corelane/data}
             - {name: tmp, mountPath: /tmp}
             - {name: cluster, mountPath: /etc/corelane-cluster, readOnly: true}
+            {{- if $adminSecret }}
+            - {name: admin, mountPath: /etc/corelane-admin, readOnly: true}
+            {{- end }}
             {{- range $index, $secret := .Values.mountSecrets }}
             - {name: secret-{{ $index }}, mountPath: /etc/corelane/{{ $secret }}, readOnly: true}
             {{- end }}
@@ -115,6 +130,10 @@ spec:
         - {name: tmp, emptyDir: {}}
         - name: cluster
           secret: {secretName: {{ .Values.clusterSecret | default (print $name "-cluster") }}, defaultMode: 0440}
+        {{- if $adminSecret }}
+        - name: admin
+          secret: {secretName: {{ $adminSecret }}, defaultMode: 0440}
+        {{- end }}
         {{- range $index, $secret := .Values.mountSecrets }}
         - name: secret-{{ $index }}
           secret: {secretName: {{ $secret }}, defaultMode: 0440}
