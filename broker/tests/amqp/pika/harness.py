@@ -32,6 +32,7 @@ import requests
 BINARY = os.path.abspath(os.environ.get("CORELANE_BIN", "target/release/corelane"))
 NODES = int(os.environ.get("NODES", "1"))
 SECURE = bool(os.environ.get("SECURE"))
+QUICK = bool(os.environ.get("QUICK"))
 IS_EXTERNAL = "AMQP_URL" in os.environ
 # How long anything may take before a test fails, in seconds. It is generous because machines can be busy.
 TIMEOUT = 30
@@ -346,6 +347,8 @@ class BrokerTest(unittest.TestCase):
             cls.broker = shared_broker()
         elif IS_EXTERNAL:
             raise unittest.SkipTest("needs a broker of its own")
+        elif QUICK and (cls.nodes or 1) > 1:
+            raise unittest.SkipTest("needs a cluster of its own")
         else:
             cls.broker = Broker(cls.nodes or NODES, cls.settings, SECURE if cls.secure is None else cls.secure)
             cls.addClassCleanup(cls.broker.destroy)
