@@ -10,6 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use broker_messaging::admin::{self, Password};
 use broker_messaging::auth::{self, GUEST};
 use broker_model::metadata::messaging::vhost::{Permission, Permissions, Vhost};
+use broker_model::metadata::view::Access;
 use broker_server::yielding;
 use serde_json::{Value, json};
 use wire::amqp::{Exception, ReplyCode};
@@ -130,15 +131,22 @@ pub(super) async fn grant(
     admin::put_permissions(call.messaging, vhost, user, patterns).await
 }
 
-/// Checks that an administrator who is not a superuser does not take over the account of one. Users are shared with
-/// Kafka clients, so that would grant access to every topic.
+/// Checks that an administrator does not take over an account that has more permissions than the tag grants. Users are
+/// shared with Kafka clients, so the password of a user comes with that user's ACLs.
 pub(super) fn authorize_credential_change(call: &Call<'_>, name: &str) -> Result<()> {
-    if !call.user.is_superuser && call.messaging.context.config.administrators.names.contains(name) {
-        return Err(Failure::not_authorized(format!(
-            "only a superuser may change or delete the superuser '{name}'"
-        )));
-    }
-    Ok(())
+    let (image, principal) = (&call.topology.image, format!("User:{name}"));
+    let may_alter_cluster =
+        || image.view_for(&call.user.session).unaudited().authorize_cluster(Access::Alter).is_ok();
+    let reason = if call.user.is_superuser {
+        return Ok(());
+    } else if call.messaging.context.config.administrators.names.contains(name) {
+        format!("only a superuser may change or delete the superuser '{name}'")
+    } else if image.acls().list(Some(&principal)).next().is_some() && !may_alter_cluster() {
+        format!("the user '{name}' has Kafka ACLs, so changing or deleting it requires ALTER on the cluster")
+    } else {
+        return Ok(());
+    };
+    Err(Failure::not_authorized(reason))
 }
 
 pub(super) fn parse_password(object: &Object) -> Result<Password> {

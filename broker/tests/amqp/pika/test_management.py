@@ -296,6 +296,15 @@ class Superusers(ManagementTest):
         self.assertEqual(self.status("POST", "definitions", {"users": [account]}, auth=administrator), 400)
         self.assertEqual(self.api("GET", "whoami")["name"], name)
 
+    def test_administrator_cannot_take_over_a_user_with_kafka_acls(self):
+        administrator, name = self.user("administrator"), unique("billing")
+        account = {"password": "stolen", "tags": ""}
+        self.assertEqual(self.status("PUT", f"users/{name}", account, auth=administrator), 201)
+        self.broker.cli("acl", "allow", name, "read", "--topic", "payments")
+        self.assertEqual(self.status("PUT", f"users/{name}", account, auth=administrator), 401)
+        self.broker.cli("acl", "allow", administrator[0], "alter", "--cluster")
+        self.assertEqual(self.status("PUT", f"users/{name}", account, auth=administrator), 204)
+
 
 @corelane_only
 class Definitions(ManagementTest):
