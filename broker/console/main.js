@@ -7,6 +7,7 @@
 // Every page shows the cluster's health problems. They come from the page's own status command if it sets
 // `readsHealth`, and otherwise from the node, which does not name topics or settings.
 
+import { amqp } from "./amqp.js";
 import { fetchJson, logIn, logOut, runCommand, session } from "./call.js";
 import { connections, quotas, users } from "./clients.js";
 import { groups, transactions } from "./groups.js";
@@ -20,7 +21,8 @@ import { topics } from "./topics.js";
 import { route, field, h, formValues } from "./view.js";
 
 const REFRESH_MS = 2000;
-const PAGES = { overview, topics, groups, queues, where, transactions, connections, users, quotas, nodes, settings };
+const PAGES = { overview, topics, groups, queues, amqp, where, transactions, connections, users, quotas, nodes, settings };
+const PAGE_TITLES = { amqp: "AMQP", users: "Users and ACLs" };
 const [main, nav, pause, theme, logout, about] = ["main", "nav", "#pause", "#theme", "#logout", "#about"].map((item) =>
   document.querySelector(item),
 );
@@ -137,7 +139,7 @@ pause.onclick = () => (pause.ariaPressed = pause.ariaPressed !== "true");
 logout.onclick = () => logOut().finally(() => location.reload());
 nav.append(
   ...Object.keys(PAGES).map((name) =>
-    h("a", { href: route(name) }, name === "users" ? "Users and ACLs" : name[0].toUpperCase() + name.slice(1)),
+    h("a", { href: route(name) }, PAGE_TITLES[name] ?? name[0].toUpperCase() + name.slice(1)),
   ),
 );
 session.about = await (await fetch("console/about")).json();

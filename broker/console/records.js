@@ -15,7 +15,7 @@ const HEADERS_SHOWN_MAX = 200;
 const [NEWEST, OLDEST, COMMITTED] = ["Newest first", "Oldest first", "Committed only"];
 export const PREVIEW_BYTES_MAX = 200;
 const DETAIL_BYTES_MAX = 1 << 18;
-const FORMAT_FIELD = { name: "format", label: "Show as", choices: ["Text", "JSON", "Hex"] };
+export const FORMAT_FIELD = { name: "format", label: "Show as", choices: ["Text", "JSON", "Hex"] };
 
 /** Pretty-prints JSON by changing only whitespace, so that large numbers keep all their digits. */
 function prettyJson(text) {
@@ -64,7 +64,7 @@ function download(record) {
 }
 
 /** Returns a button that copies text. Browsers offer the clipboard only over HTTPS and on localhost. */
-function copyButton(name, text) {
+export function copyButton(name, text) {
   const onclick = ({ target }) => navigator.clipboard.writeText(text).then(() => (target.textContent = "Copied"));
   return navigator.clipboard && text != null ? h("button", { type: "button", onclick }, name) : null;
 }

@@ -29,6 +29,11 @@ function replication({ leaderless, under_replicated }) {
 /** Marks a view with its source. The filter is in the tooltip. */
 const viewNote = ({ view_of, filter }) => (view_of ? h("small", { title: filter }, ` view of ${view_of}`) : "");
 
+/** Links to the AMQP queue that stores its messages in a topic. */
+const queueLink = ({ amqp_queue, amqp_vhost }, text) =>
+  h("a", { href: route("amqp", "queues", amqp_vhost, amqp_queue), title: amqp_queue }, text);
+const queueNote = (row) => row.amqp_queue != null && h("small", {}, " ", queueLink(row, "AMQP queue"));
+
 export function topics(name, tab, tabState) {
   if (name) return topic(name, tab, tabState);
   let [filter, limit] = ["", INITIAL_TOPICS_MAX];
@@ -38,7 +43,7 @@ export function topics(name, tab, tabState) {
   };
   const loadAll = h("button", { hidden: true, onclick: () => reload(filter, null) }, "Load all topics");
   const columns = [
-    { key: "topic", show: (row) => h("span", {}, link("topics", row.topic), viewNote(row)) },
+    { key: "topic", show: (row) => h("span", {}, link("topics", row.topic), viewNote(row), queueNote(row)) },
     "partitions",
     "replicas",
     { key: "under_replicated", title: "State", show: replication },
@@ -137,6 +142,7 @@ function topic(name, requestedTab, tabState) {
     for (const node of [...writeTools, ...hiddenRecordLinks]) node.hidden = Boolean(topic.view_of);
     summary.show({
       ...contents,
+      ...(topic.amqp_queue != null && { "AMQP queue": h("small", {}, queueLink(topic, topic.amqp_queue)) }),
       Partitions: count(topic.partitions.length),
       "Replication factor": count(topic.partitions[0].replicas.length),
     });

@@ -2,6 +2,8 @@
 // inject markup.
 
 const PAGE_SIZE = 50;
+/** How long a table waits for further keystrokes before it filters on the server. */
+const TYPING_PAUSE_MS = 200;
 const SAMPLES_MAX = 900;
 /** Column titles for JSON keys whose default title would not be Kafka's term. */
 const COLUMN_TITLES = {
@@ -142,13 +144,19 @@ function cell({ key, show, bar }, row, max) {
  *
  * A column is either a key or `{key, title, show(row), bar}`. The key's suffix (`_bytes`, `_rate`, `_ms`)
  * selects the number format. `onfilter` lets a caller that has loaded only some rows filter on the server.
+ *
+ * If `isRemote` is set, the server also sorts and pages. The caller then loads the page that `query()`
+ * describes, and passes it to `show(rows, total)` with the number of matching rows.
  */
-export function table(title, columns, { empty = "No entries.", tools = [], onfilter } = {}) {
+export function table(title, columns, { empty = "No entries.", tools = [], onfilter, isRemote } = {}) {
   columns = columns.map((item) => (typeof item === "string" ? { key: item } : item));
   let [rows, page, sortKey, direction] = [[], 0, null, 1];
-  const withRedraw = (change) => () => {
+  let [remoteTotal, reloadTimer] = [0];
+  const withRedraw = (change, delayMs) => () => {
     change();
-    draw();
+    if (!isRemote) return draw();
+    clearTimeout(reloadTimer);
+    reloadTimer = setTimeout(() => dispatchEvent(new Event("changed")), delayMs);
   };
   const sortBy = (key) =>
     withRedraw(
@@ -174,12 +182,12 @@ export function table(title, columns, { empty = "No entries.", tools = [], onfil
   filter.oninput = withRedraw(() => {
     page = 0;
     onfilter?.(filter.value);
-  });
+  }, TYPING_PAUSE_MS);
   const [previous, next] = [
     ["Previous", -1],
     ["Next", 1],
   ].map(([name, step]) =>
-    h("button", { type: "button", hidden: true, onclick: withRedraw(() => (page += step)) }, name),
+    h("button", { type: "button", hidden: true, onclick: withRedraw(() => (page = Math.max(0, page + step))) }, name),
   );
   const [body, pageInfo] = [h("tbody"), h("small")];
   const container = h(
@@ -192,6 +200,7 @@ export function table(title, columns, { empty = "No entries.", tools = [], onfil
     const query = filter.value.toLowerCase();
     const matching = rows.filter(
       (row) =>
+        isRemote ||
         !query ||
         columns.some(({ key }) =>
           String(row[key] ?? "")
@@ -199,13 +208,14 @@ export function table(title, columns, { empty = "No entries.", tools = [], onfil
             .includes(query),
         ),
     );
-    if (sortKey)
+    if (sortKey && !isRemote)
       matching.sort(
         ({ [sortKey]: a }, { [sortKey]: b }) =>
           direction * (typeof (a ?? b) === "number" ? a - b : compareText(a ?? "", b ?? "")),
       );
-    page = Math.max(0, Math.min(page, Math.ceil(matching.length / PAGE_SIZE) - 1));
-    const [first, end] = [page * PAGE_SIZE, Math.min(matching.length, (page + 1) * PAGE_SIZE)];
+    const total = isRemote ? remoteTotal : matching.length;
+    page = Math.max(0, Math.min(page, Math.ceil(total / PAGE_SIZE) - 1));
+    const [first, end] = [page * PAGE_SIZE, Math.min(total, (page + 1) * PAGE_SIZE)];
     const cellClasses = columns.map(({ key }) =>
       matching.some((row) => typeof row[key] === "number") ? "number" : "",
     );
@@ -217,7 +227,7 @@ export function table(title, columns, { empty = "No entries.", tools = [], onfil
       );
     patch(
       body,
-      matching.slice(first, end).map((row) => h("tr", {}, cells(row))),
+      (isRemote ? matching : matching.slice(first, end)).map((row) => h("tr", {}, cells(row))),
     );
     headers.forEach((head, index) =>
       Object.assign(head, {
@@ -225,16 +235,16 @@ export function table(title, columns, { empty = "No entries.", tools = [], onfil
         ariaSort: columns[index].key !== sortKey ? null : direction > 0 ? "ascending" : "descending",
       }),
     );
-    [container.hidden, previous.disabled, next.disabled] = [!matching.length, !page, end === matching.length];
+    [container.hidden, previous.disabled, next.disabled] = [!total, !page, end === total];
     filter.hidden &&= rows.length < 10;
-    previous.hidden = next.hidden = matching.length <= PAGE_SIZE;
-    pageInfo.textContent = !matching.length
+    previous.hidden = next.hidden = total <= PAGE_SIZE;
+    pageInfo.textContent = !total
       ? query
-        ? "No matches among the loaded rows."
+        ? `No matches${isRemote ? "" : " among the loaded rows"}.`
         : empty
       : next.hidden
         ? ""
-        : `${count(first + 1)} to ${count(end)} of ${count(matching.length)}`;
+        : `${count(first + 1)} to ${count(end)} of ${count(total)}`;
   }
 
   const node = h(
@@ -244,7 +254,11 @@ export function table(title, columns, { empty = "No entries.", tools = [], onfil
     container,
     h("div", { class: "bar" }, previous, next, pageInfo),
   );
-  node.show = (newRows) => withRedraw(() => (rows = newRows))();
+  node.show = (newRows, total) => {
+    [rows, remoteTotal] = [newRows, total];
+    draw();
+  };
+  node.query = () => ({ text: filter.value, page, pageSize: PAGE_SIZE, sortKey, isDescending: direction < 0 });
   return node;
 }
 

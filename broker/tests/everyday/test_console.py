@@ -35,7 +35,7 @@ NAVIGATE_JS = """(page) => new Promise((done) => {
 expect.set_options(timeout=30_000)
 
 
-class Console(BrokerTestCase):
+class ConsoleTestCase(BrokerTestCase):
     def open_console(self, node):
         driver, errors = sync_playwright().start(), []
         self.addCleanup(driver.stop)
@@ -109,6 +109,8 @@ class Console(BrokerTestCase):
     def assert_tile(self, name, value):
         expect(self.page.locator(".tiles div", has=self.page.get_by_text(name, exact=True))).to_have_text(name + value)
 
+
+class Console(ConsoleTestCase):
     def test_every_page_renders_and_is_accessible_on_a_cluster_with_traffic(self):
         nodes = self.spawn_cluster(WITH_ACLS | {"cores": 1, "console.listener.name": "SASL_SSL"}, {})
         await_ready(nodes)
@@ -576,6 +578,9 @@ class Console(BrokerTestCase):
         for line in (
             "produce t /etc/passwd",
             "user create x --password-file /etc/passwd",
+            "amqp user create x --password-file /etc/passwd",
+            "amqp definitions import /etc/passwd",
+            "amqp definitions export x",
             "man x",
             "debug",
             "cluster recover --lost 1",

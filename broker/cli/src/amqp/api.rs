@@ -44,13 +44,16 @@ pub(super) struct Target {
     description: String,
     /// The command that lists the objects of this kind.
     noun: Option<&'static str>,
+    /// Whether it is an object that belongs to no virtual host.
+    is_global: bool,
 }
 
 impl Target {
     /// Returns the resource with these path segments after `/api`.
     pub(super) fn new(segments: &[&str], description: &str) -> Self {
         let description = sanitize(description);
-        Self { path: "/api".to_owned(), query: String::new(), description, noun: None }.join(segments)
+        Self { path: "/api".to_owned(), query: String::new(), description, noun: None, is_global: false }
+            .join(segments)
     }
 
     /// Appends segments to the path.
@@ -116,7 +119,8 @@ impl<'a> Api<'a> {
                 Target::new(&[kind.path, vhost, name], &format!("{description} in vhost '{vhost}'"))
             }
         };
-        Ok(Target { noun: Some(kind.noun), ..target })
+        let is_global = matches!(kind.scope, Scope::Cluster | Scope::Session);
+        Ok(Target { noun: Some(kind.noun), is_global, ..target })
     }
 
     /// Returns the resource of all objects of a kind, in the selected virtual host or else in all.
@@ -193,15 +197,16 @@ impl<'a> Api<'a> {
         Err(error(format!("{context}: {reason}{advice}")))
     }
 
-    /// Names the missing object, unless the reason already does. The API reports a missing virtual host in the same
+    /// Names the missing object, unless the reason names another one. The API reports a missing virtual host in the same
     /// way as a missing object in it.
     fn explain_not_found(&mut self, target: &Target, reason: &str) -> Result<Option<String>> {
         let probe = self.object(&EXCHANGE, DEFAULT_EXCHANGE)?.with_flag("disable_stats", true);
-        if self.exchange("GET", &probe, Bytes::new())?.status == 404 {
+        if !target.is_global && self.exchange("GET", &probe, Bytes::new())?.status == 404 {
             let vhost = sanitize(self.vhost());
             return Ok(Some(format!("vhost '{vhost}' does not exist; see `corelane amqp vhost list`")));
         }
-        let noun = target.noun.filter(|_| !reason.contains('\''));
+        let noun =
+            target.noun.filter(|noun| !reason.contains('\'') || reason.starts_with(&format!("no {noun} ")));
         Ok(noun.map(|noun| format!("{target} does not exist; see `corelane amqp {noun} list`")))
     }
 }

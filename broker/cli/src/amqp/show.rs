@@ -27,12 +27,14 @@ pub(super) fn status(api: &mut Api<'_>) -> Result {
         let address = format!("{}:{}", it["ip_address"].as_str().unwrap_or_default(), it["port"]);
         json!({ "node": it["node"], "protocol": it["protocol"], "address": address, "tls": it["tls"] })
     };
-    status["listeners"] = items(&overview["listeners"]).iter().map(listener).collect();
+    let serves =
+        |it: &Value, protocol: &str| it["protocol"].as_str().is_some_and(|name| name.starts_with(protocol));
+    let listeners = items(&overview["listeners"]);
+    status["listeners"] = listeners.iter().filter(|it| !serves(it, "kafka")).map(listener).collect();
     // The API hides the listeners from other users, so an empty list would not show that there are none.
     let tags = api.get(&Target::new(&["whoami"], "the user's tags"))?["tags"].take();
     let sees_listeners = items(&tags).iter().any(|tag| tag == "administrator" || tag == "monitoring");
-    let is_amqp = |it: &Value| it["protocol"].as_str().is_some_and(|name| name.starts_with("amqp"));
-    status["enabled"] = sees_listeners.then(|| items(&status["listeners"]).iter().any(is_amqp)).into();
+    status["enabled"] = sees_listeners.then(|| listeners.iter().any(|it| serves(it, "amqp"))).into();
     output::print(&status, |status| {
         let listeners = output::table(&status["listeners"], &["node", "protocol", "address", "tls"]);
         output::sections([output::fields(status, &keys(OVERVIEW)), listeners])

@@ -1,0 +1,83 @@
+// Shows the next messages of an AMQP queue with `corelane amqp queue peek`, which does not change their state.
+
+import { closeButton, dialog } from "./action.js";
+import { command, option, runCommand } from "./call.js";
+import { FORMAT_FIELD, PREVIEW_BYTES_MAX, codeColumn, copyButton, formatField } from "./records.js";
+import { field, h, size, table } from "./view.js";
+
+const MESSAGES_MAX = 50;
+const BODY_BYTES_MAX = 32 << 10;
+
+/** Returns a message's body in the form that `formatField` expects. */
+function body({ payload, payload_encoding, payload_bytes }) {
+  if (payload_encoding === "string") return { value: payload };
+  if (payload_bytes <= BODY_BYTES_MAX) return { value_base64: payload };
+  // Text that was truncated in the middle of a character is not binary.
+  try {
+    const bytes = Uint8Array.from(atob(payload), (char) => char.charCodeAt(0));
+    return { value: new TextDecoder("utf-8", { fatal: true }).decode(bytes, { stream: true }) };
+  } catch {
+    return { value_base64: payload };
+  }
+}
+
+function showMessage(message, number) {
+  const [choice, text, content] = [field(FORMAT_FIELD), h("pre"), body(message)];
+  const isTruncated = message.payload_bytes > BODY_BYTES_MAX;
+  choice.oninput = () => (text.textContent = formatField(content, "value", choice.control.value, BODY_BYTES_MAX));
+  choice.oninput();
+  const { headers = {}, ...properties } = message.properties;
+  const { exchange, routing_key, redelivered } = message;
+  const section = (title, members) => {
+    const lines = Object.entries(members).map(([name, value]) => `${name}: ${JSON.stringify(value)}`);
+    return lines.length > 0 && h("div", {}, h("small", {}, title), h("pre", {}, lines.join("\n")));
+  };
+  const extent = size(message.payload_bytes) + (isTruncated ? `, of which ${size(BODY_BYTES_MAX)} are shown` : "");
+  dialog(
+    `Message ${number}`,
+    section("Properties", { exchange, routing_key, redelivered, ...properties }),
+    section("Headers", headers),
+    choice,
+    h("div", {}, h("small", {}, `Body (${extent})`), text),
+    h("div", { class: "bar" }, closeButton("Close"), !isTruncated && copyButton("Copy body", content.value)),
+  );
+}
+
+export function messages(vhost, queue) {
+  const openButton = ({ number, message }) =>
+    h("button", { "aria-label": `Open message ${number}`, onclick: () => showMessage(message, number) }, "Open");
+  const columns = [
+    { title: "Message", show: openButton },
+    codeColumn("body"),
+    "routing_key",
+    "exchange",
+    "size_bytes",
+    { key: "redelivered", show: (row) => (row.redelivered ? "yes" : "no") },
+  ];
+  const peek = h("button", { type: "button" }, "Peek");
+  const list = table("Next messages", columns, { tools: [peek], empty: "The queue has no ready messages." });
+  const hint = h("small", {}, `Peek shows the next ${MESSAGES_MAX} ready messages, and leaves them in the queue.`);
+  const errorBox = h("p", { class: "error", role: "alert" });
+  list.firstChild.after(hint, errorBox);
+  peek.onclick = async () => {
+    peek.disabled = true;
+    const limits = ["--count", MESSAGES_MAX, "--truncate", BODY_BYTES_MAX];
+    const args = command("amqp queue peek", [queue], option("--vhost", vhost), limits);
+    const { code, stderr, values } = await runCommand(args).catch((error) => ({ stderr: error.message }));
+    [peek.disabled, errorBox.textContent] = [false, code === 0 ? "" : stderr];
+    if (code !== 0) return;
+    // Remove the old rows first, or their buttons would remain and open the old messages.
+    list.show([]);
+    list.show(
+      values.map((message, index) => ({
+        ...message,
+        message,
+        number: index + 1,
+        exchange: message.exchange || "amq.default",
+        size_bytes: message.payload_bytes,
+        body: formatField(body(message), "value", "Text", PREVIEW_BYTES_MAX),
+      })),
+    );
+  };
+  return list;
+}

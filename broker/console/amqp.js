@@ -1,0 +1,304 @@
+// The AMQP section, at #/amqp/TAB/VHOST/NAME. Without a name, a tab lists its objects; an empty VHOST selects all
+// virtual hosts.
+
+import { action } from "./action.js";
+import { bindAction, declareExchange, declareQueue, publishAction, unbindButton } from "./amqp-actions.js";
+import { messages } from "./amqp-messages.js";
+import { command, option } from "./call.js";
+import { chart, count, field, h, link, route, size, statusLabel, table, tiles } from "./view.js";
+
+const TABS = ["Overview", "Queues", "Exchanges", "Bindings", "Connections"];
+const DEFAULT_EXCHANGE = "amq.default";
+const VHOSTS_SHOWN_MAX = 500;
+
+const objectLink = (tab, vhost, name) =>
+  h("a", { class: "name", href: route("amqp", tab, vhost, name), title: name }, name);
+const linkColumn = (key) => ({ key, show: (row) => objectLink(`${key}s`, row.vhost, row[key]) });
+const rateColumn = (name) => ({ key: `${name.toLowerCase()}_per_second`, title: `${name}/s` });
+const flagColumn = (key) => ({ key, show: (row) => (row[key] ? "yes" : "no") });
+const perSecond = (rate) => (rate == null ? "–" : `${count(rate)}/s`);
+const formatTable = (members) =>
+  Object.entries(members ?? {})
+    .map(([name, value]) => `${name}=${JSON.stringify(value)}`)
+    .join(" ");
+
+const RATES = ["Publish", "Deliver", "Ack"].map(rateColumn);
+const STATE = { key: "state", show: (row) => statusLabel(row.state === "running", row.state) };
+const CHANNEL_COLUMNS = ["channel", "consumers", "prefetch", "unacked", "unconfirmed", ...RATES];
+const CONSUMER_COLUMNS = ["tag", "channel", "prefetch", flagColumn("manual_ack"), flagColumn("active")];
+const BINDING_COLUMNS = [
+  linkColumn("exchange"),
+  { key: "destination", show: (row) => h("span", {}, objectLink(`${row.to}s`, row.vhost, row.destination), kind(row)) },
+  "routing_key",
+  { key: "arguments", show: (row) => h("span", { title: formatTable(row.arguments) }, formatTable(row.arguments) || "–") },
+  { title: "Action", show: (row) => (row.exchange === DEFAULT_EXCHANGE ? "" : unbindButton(row)) },
+];
+const INCOMING_COLUMNS = BINDING_COLUMNS.toSpliced(1, 1);
+const kind = (binding) => binding.to === "exchange" && h("small", {}, " exchange");
+
+export function amqp(requestedTab, vhost = "", name = "") {
+  const tab = TABS.map((title) => title.toLowerCase()).find((title) => title === requestedTab) ?? "overview";
+  const detail = name && { queues: queue, exchanges: exchange, connections: connection }[tab];
+  const page = detail ? detail(vhost, name) : { overview, queues, exchanges, bindings, connections }[tab](vhost);
+  const links = TABS.map((title) => {
+    const isCurrent = title.toLowerCase() === tab;
+    return h("a", { href: route("amqp", title.toLowerCase(), vhost), "aria-current": isCurrent && "page" }, title);
+  });
+  const selector = !detail && tab !== "overview" ? vhostSelector(tab, vhost) : null;
+  return {
+    title: detail ? name : "AMQP",
+    tools: page.tools,
+    parts: [h("div", { class: "bar tabs" }, h("nav", { "aria-label": "AMQP tabs" }, links), selector), ...page.parts],
+    refresh: (read) => Promise.all([page.refresh(read), selector?.load(read)]),
+  };
+}
+
+/** Returns the control that selects a virtual host. `load(read)` fills it once. */
+function vhostSelector(tab, vhost) {
+  const node = field({ name: "vhost", label: "Virtual host", choices: [] });
+  function show(names) {
+    const options = [...new Set(["", vhost, ...names])].map((value) => h("option", { value }, value || "All"));
+    node.control.replaceChildren(...options);
+    node.control.value = vhost;
+  }
+  show([]);
+  node.control.onchange = () => (location.hash = route("amqp", tab, node.control.value));
+  node.load = async (read) => {
+    const [rows] = await read(["amqp", "vhost", "list", "--count", VHOSTS_SHOWN_MAX]);
+    show(rows.map((row) => row.vhost));
+    node.load = () => {};
+  };
+  return node;
+}
+
+/** Returns a table that the broker filters, sorts and pages. `load(read)` fetches the visible page. */
+function listing(title, noun, vhost, columns, { options = [], ...rest } = {}) {
+  const allColumns = vhost ? columns : columns.toSpliced(1, 0, { key: "vhost", title: "Virtual host" });
+  const node = table(title, allColumns, { ...rest, isRemote: true });
+  node.load = async (read) => {
+    const { text, page, pageSize, sortKey, isDescending } = node.query();
+    const paging = ["--page", page + 1, "--count", pageSize];
+    const order = [...option("--sort", sortKey), ...option("--reverse", isDescending)];
+    const args = command(`amqp ${noun} list`, text ? [text] : [], option("--vhost", vhost), options, paging, order);
+    try {
+      const [{ rows, matching }] = await read(args);
+      node.show(rows, matching);
+    } catch (error) {
+      if (page === 0 || !error.message.includes("Page out of range")) throw error;
+      // The list has become shorter, so return to its first page.
+      node.show([], 0);
+      await node.load(read);
+    }
+  };
+  return node;
+}
+
+const listPage = (tools, ...lists) => ({
+  tools,
+  parts: lists,
+  refresh: (read) => Promise.all(lists.map((list) => list.load(read))),
+});
+
+/** Returns the charts of the rates and the backlog. `add(row)` appends a sample. */
+function trafficCharts() {
+  const rates = chart("Message rates", ["Publish", "Deliver"], perSecond);
+  const backlog = chart("Queued messages", ["Ready", "Unacked"], count);
+  const node = h("div", { class: "charts" }, rates, backlog);
+  node.add = (row) => {
+    rates.add(row.publish_per_second, row.deliver_per_second);
+    backlog.add(row.ready, row.unacked);
+  };
+  return node;
+}
+
+/** Returns a table of properties. `show(values)` takes an object of labels and values, and omits empty ones. */
+function properties() {
+  const value = { title: "Value", show: (row) => h("span", { class: "described" }, row.value) };
+  const node = table("Properties", ["property", value]);
+  const showRows = node.show;
+  node.show = (values) =>
+    showRows(Object.entries(values).flatMap(([property, value]) => (value ? [{ property, value }] : [])));
+  return node;
+}
+
+const features = (object) =>
+  [object.durable ? "durable" : "transient", ...["auto_delete", "exclusive", "internal"].filter((key) => object[key])]
+    .join(", ")
+    .replace("_", "-");
+
+function overview() {
+  const [summary, charts] = [tiles(), trafficCharts()];
+  const name = { key: "vhost", title: "Name", show: ({ vhost }) => h("a", { href: route("amqp", "queues", vhost) }, vhost) };
+  const vhosts = listing("Virtual hosts", "vhost", "/", [name, "ready", "unacked", ...RATES.slice(0, 2), "description"]);
+  const listeners = table("Listeners", ["node", "protocol", "address", { ...flagColumn("tls"), title: "TLS" }]);
+  const notEnabled = h(
+    "section",
+    {},
+    h("h2", {}, "AMQP is not enabled"),
+    h("p", {}, "Corelane can serve applications that were written for RabbitMQ. To accept them, restart it with:"),
+    h("pre", {}, "corelane --enable amqp"),
+    h("p", {}, "It then listens on port 5672 for AMQP 0-9-1, and on port 15672 for the management API."),
+  );
+  const noQueues = h(
+    "section",
+    {},
+    h("h2", {}, "No AMQP queues yet"),
+    h("p", {}, "Queues appear here when a RabbitMQ client declares them."),
+    h("p", {}, "You can also select Declare queue, or import the definitions of a RabbitMQ cluster:"),
+    h("pre", {}, "corelane amqp definitions import definitions.json"),
+  );
+  const parts = [notEnabled, noQueues, summary, charts, vhosts, listeners];
+  for (const part of parts) part.hidden = true;
+  async function refresh(read) {
+    const [[status]] = await Promise.all([read(["amqp", "status"]), vhosts.load(read)]);
+    const isUnused = !status.queues && !status.connections;
+    notEnabled.hidden = status.enabled !== false;
+    noQueues.hidden = status.queues > 0 || !notEnabled.hidden;
+    summary.hidden = charts.hidden = vhosts.hidden = isUnused;
+    listeners.hidden = !status.listeners.length;
+    const totals = ["Queues", "Exchanges", "Connections", "Channels", "Consumers"];
+    summary.show(Object.fromEntries(totals.map((title) => [title, count(status[title.toLowerCase()])])));
+    charts.add(status);
+    listeners.show(status.listeners);
+  }
+  return { tools: [declareQueue("")], parts, refresh };
+}
+
+function queues(vhost) {
+  const columns = [linkColumn("queue"), { key: "ready", bar: true }, "unacked", "consumers", ...RATES, "type", STATE];
+  const empty = "No queues. Select Declare queue, or let a client declare one.";
+  return listPage([declareQueue(vhost)], listing("Queues", "queue", vhost, columns, { empty }));
+}
+
+function exchanges(vhost) {
+  const columns = [linkColumn("exchange"), "type", { title: "Features", show: features }, ...["In", "Out"].map(rateColumn)];
+  return listPage([declareExchange(vhost)], listing("Exchanges", "exchange", vhost, columns));
+}
+
+function bindings(vhost) {
+  const empty = "No bindings. The default exchange always routes to the queue that the routing key names.";
+  return listPage([bindAction(vhost, {})], listing("Bindings", "binding", vhost, BINDING_COLUMNS, { empty }));
+}
+
+function connections(vhost) {
+  const client = linkColumn("connection");
+  const traffic = [
+    { key: "in_byte_rate", title: "In" },
+    { key: "out_byte_rate", title: "Out" },
+  ];
+  const columns = [client, "client_name", "user", STATE, "channels", ...traffic];
+  return listPage(
+    [],
+    listing("Connections", "connection", vhost, columns, { empty: "No AMQP clients are connected." }),
+    listing("Channels", "channel", vhost, [client, ...CHANNEL_COLUMNS], { empty: "No channels." }),
+    listing("Consumers", "consumer", vhost, [linkColumn("queue"), client, ...CONSUMER_COLUMNS], { empty: "No consumers." }),
+  );
+}
+
+function queue(vhost, name) {
+  const inVhost = (verb) => command(`amqp queue ${verb}`, [name], option("--vhost", vhost));
+  const [summary, charts, details] = [tiles(), trafficCharts(), properties()];
+  const bound = listing("Bindings", "binding", vhost, INCOMING_COLUMNS, { options: option("--queue", name) });
+  const consumers = table("Consumers", [linkColumn("connection"), ...CONSUMER_COLUMNS], { empty: "No consumers." });
+  const purge = action("Purge", `Purge ${name}`, {
+    warning: "All ready messages are deleted permanently. Unacknowledged messages remain.",
+    args: () => inVhost("purge"),
+  });
+  const remove = action("Delete", `Delete ${name}`, {
+    warning: "The queue and all its messages are deleted permanently, and its consumers are canceled.",
+    args: () => inVhost("delete"),
+    redirect: route("amqp", "queues", vhost),
+  });
+  async function refresh(read) {
+    const [[queue]] = await Promise.all([read(inVhost("describe")), bound.load(read)]);
+    summary.show({
+      Ready: count(queue.ready),
+      Unacked: count(queue.unacked),
+      Consumers: count(queue.consumers),
+      Size: size(queue.size_bytes),
+      State: STATE.show(queue),
+    });
+    charts.add(queue);
+    consumers.show(queue.consumer_details);
+    purge.hidden = queue.type === "stream";
+    details.show({
+      "Virtual host": vhost,
+      Type: `${queue.type}, ${features(queue)}`,
+      Arguments: formatTable(queue.arguments),
+      Policy: queue.policy && `${queue.policy}: ${formatTable(queue.policy_definition)}`,
+      Topic: queue.topic && link("topics", queue.topic),
+      Node: queue.node,
+      Replicas: queue.replicas?.join(", "),
+    });
+  }
+  return {
+    tools: [publishAction(vhost, { queue: name }), bindAction(vhost, { queue: name }), purge, remove],
+    parts: [summary, charts, messages(vhost, name), bound, consumers, details],
+    refresh,
+  };
+}
+
+function exchange(vhost, name) {
+  const inVhost = (verb) => command(`amqp exchange ${verb}`, [name], option("--vhost", vhost));
+  const [rates, details] = [chart("Message rates", ["In", "Out"], perSecond), properties()];
+  const outgoing = listing("Bindings from this exchange", "binding", vhost, BINDING_COLUMNS.slice(1), {
+    options: option("--exchange", name),
+    empty: "No bindings, so this exchange routes messages only to its alternate exchange, if it has one.",
+  });
+  const incoming = table("Bindings to this exchange", INCOMING_COLUMNS);
+  incoming.hidden = true;
+  const remove = action("Delete", `Delete ${name}`, {
+    warning: "The exchange and its bindings are deleted. Clients that still publish to it receive an error.",
+    args: () => inVhost("delete"),
+    redirect: route("amqp", "exchanges", vhost),
+  });
+  const [publish, bind] = [publishAction(vhost, { exchange: name }), bindAction(vhost, { exchange: name })];
+  [bind.hidden, remove.hidden] = [name === DEFAULT_EXCHANGE, name.startsWith("amq.")];
+  async function refresh(read) {
+    const [[exchange]] = await Promise.all([read(inVhost("describe")), outgoing.load(read)]);
+    rates.add(exchange.in_per_second ?? 0, exchange.out_per_second ?? 0);
+    incoming.show(exchange.incoming_bindings);
+    [incoming.hidden, publish.hidden] = [!exchange.incoming_bindings.length, exchange.internal];
+    details.show({
+      "Virtual host": vhost,
+      Type: `${exchange.type}, ${features(exchange)}`,
+      Arguments: formatTable(exchange.arguments),
+      Policy: exchange.policy,
+    });
+  }
+  return { tools: [publish, bind, remove], parts: [rates, outgoing, incoming, details], refresh };
+}
+
+function connection(vhost, name) {
+  const details = properties();
+  const channels = table("Channels", CHANNEL_COLUMNS, { empty: "No channels." });
+  const consumers = table("Consumers", [linkColumn("queue"), ...CONSUMER_COLUMNS], { empty: "No consumers." });
+  const close = action("Close connection", `Close connection ${name}`, {
+    warning: "Its unacknowledged messages are requeued, and its exclusive queues are deleted. The client may reconnect.",
+    fields: [{ name: "reason", label: "Reason", placeholder: "Closed by an operator" }],
+    args: (form) => command("amqp connection close", [name], option("--reason", form.reason)),
+    redirect: route("amqp", "connections", vhost),
+  });
+  async function refresh(read) {
+    async function own(noun) {
+      const [rows] = await read(command(`amqp ${noun} list`, [name], option("--vhost", vhost)));
+      return rows.filter((row) => row.connection === name);
+    }
+    const [[client], channelRows, consumerRows] = await Promise.all(["connection", "channel", "consumer"].map(own));
+    channels.show(channelRows);
+    consumers.show(consumerRows);
+    close.hidden = !client;
+    if (!client) return details.show({ State: "closed" });
+    details.show({
+      State: client.state,
+      "Virtual host": vhost,
+      User: client.user,
+      Client: [client.client_name, client.product].filter(Boolean).join(", "),
+      Node: client.node,
+      TLS: client.tls ? "yes" : "no",
+      Heartbeat: client.heartbeat_seconds ? `${client.heartbeat_seconds} s` : "off",
+      Traffic: `${size(client.in_byte_rate)}/s in, ${size(client.out_byte_rate)}/s out`,
+    });
+  }
+  return { tools: [close], parts: [channels, consumers, details], refresh };
+}
