@@ -15,7 +15,7 @@ import urllib.request
 
 import pika
 
-from harness import SECRET, WORK, BrokerTestCase, Node, run_cli, eventually, write_file, free_port, openssl
+from harness import PROTOCOLS, SECRET, WORK, BrokerTestCase, Node, run_cli, eventually, write_file, free_port, openssl
 from helpers import admin_address, await_ready, leave_open, run, small_disk, transactional, cli_json_lines
 from helpers import settle, share_consumer
 
@@ -220,7 +220,7 @@ class Monitoring(BrokerTestCase):
 
     def test_every_amqp_alert_fires_and_every_amqp_panel_has_data(self):
         disk, port = small_disk(self), free_port()
-        listeners = f"PLAINTEXT://127.0.0.1:{port},AMQP://127.0.0.1:{port + 1}"
+        listeners = ",".join(f"{name or 'AMQP'}://127.0.0.1:{port + step}" for step, name in enumerate(PROTOCOLS))
         settings = {"listeners": listeners, "advertised.listeners": None, "super.users": "User:ann", "cores": 1}
         node = Node(settings | {"log.dirs": disk / "data", "commit.log.bytes": 32 << 20}, port)
         self.addCleanup(node.destroy)
