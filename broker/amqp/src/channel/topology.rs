@@ -13,7 +13,8 @@ use super::open::OpenChannel;
 
 impl OpenChannel {
     /// Serves a method of the `exchange` or `queue` class, and rejects any other.
-    pub(super) async fn change_topology(&self, method: Method) -> Result<(), Exception> {
+    pub(super) async fn change_topology(&self, mut method: Method) -> Result<(), Exception> {
+        strip_line_breaks(&mut method);
         let (messaging, client) = (&self.session.messaging, &*self.session.client);
         match method {
             Method::ExchangeDeclare(request) => {
@@ -110,5 +111,30 @@ impl OpenChannel {
         let queue = self.queue_name(queue)?;
         let routing_key = if has_default_key { queue.clone() } else { routing_key };
         Ok(Binding { source, destination: Destination::Queue(queue), routing_key, arguments })
+    }
+}
+
+/// Removes line breaks from the names in a declaration, deletion or binding, as RabbitMQ does. A name that was read from a
+/// file often ends with one.
+fn strip_line_breaks(method: &mut Method) {
+    const LINE_BREAKS: [char; 2] = ['\r', '\n'];
+    let strip = |name: &mut Str| {
+        if name.contains(LINE_BREAKS) {
+            *name = name.replace(LINE_BREAKS, "").into();
+        }
+    };
+    match method {
+        Method::ExchangeDeclare(request) => strip(&mut request.exchange),
+        Method::ExchangeDelete(request) => strip(&mut request.exchange),
+        Method::QueueDeclare(request) => strip(&mut request.queue),
+        Method::QueueDelete(request) => strip(&mut request.queue),
+        Method::ExchangeBind(ExchangeBind { source, destination, .. })
+        | Method::ExchangeUnbind(ExchangeUnbind { source, destination, .. })
+        | Method::QueueBind(QueueBind { exchange: source, queue: destination, .. })
+        | Method::QueueUnbind(QueueUnbind { exchange: source, queue: destination, .. }) => {
+            strip(source);
+            strip(destination);
+        }
+        _ => {}
     }
 }

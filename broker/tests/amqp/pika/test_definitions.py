@@ -53,6 +53,19 @@ class DefinitionsTest(BrokerTest):
 
 
 class Declarations(DefinitionsTest):
+    def test_line_breaks_are_removed_from_names(self):
+        self.call("exchange_declare", "e\nx\r\n")
+        with self.connection.channel() as channel:
+            # This call uses no-wait. Otherwise, pika would wait for a response with the original name.
+            channel._impl.queue_declare("q\n", durable=True)
+        self.call("queue_bind", "\rq", "ex\n", "key\n")
+        self.publish("ex", "key")
+        self.publish("ex", "key\n")
+        self.assertEqual(self.depth("q"), 1)
+        self.call("queue_delete", "q\r")
+        self.call("exchange_delete", "ex\r")
+        self.assertFalse(self.exists("queue", "q") or self.exists("exchange", "ex"))
+
     def test_invalid_queue_arguments_are_rejected(self):
         for arguments, text in [
             ({"x-message-ttl": -1}, "invalid arg 'x-message-ttl' for queue 'q' @: {value_negative,-1}"),
