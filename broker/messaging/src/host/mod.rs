@@ -14,12 +14,14 @@ mod session;
 
 use std::rc::Rc;
 
-use broker_model::metadata::messaging::queue::QueueDefinition;
+use broker_model::metadata::messaging::queue::{QueueDefinition, QueueType};
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use reactor::resource::ClientKey;
 use rkyv::{Archive, Deserialize, Serialize};
 use wire::amqp::{Exception, ReplyCode};
+use wire::kafka::ErrorCode;
+use wire::kafka::record_batch::single_batch;
 
 pub(crate) use self::registry::{Hosts, start};
 use crate::Messaging;
@@ -135,7 +137,14 @@ pub(crate) async fn append(
     if host.store().is_none()
         && let Some(partition) = store::stateless_target(messaging, &host.queue(), part.partition)
     {
-        return store::append::append(&messaging.context, &partition, batch, client).await.map(drop);
+        let records = single_batch(&batch).map_err(|_| ErrorCode::CorruptMessage)?.header.record_count;
+        let appended = store::append::append(&messaging.context, &partition, batch, client).await?;
+        // A stream counts every message that is committed after it has opened.
+        let is_counted = host.store().is_some() && host.queue().kind == QueueType::Stream;
+        if !appended.is_duplicate && !is_counted {
+            host.published_while_loading.update(|count| count + records as u64);
+        }
+        return Ok(());
     }
     host.loaded().await?.append(batch, client).await
 }

@@ -37,6 +37,8 @@ pub(super) struct Host {
     has_demand: Cell<bool>,
     /// The highest value of each of the store's counters that the metrics have seen.
     pub(super) reported_events: Cell<QueueEvents>,
+    /// The messages that were appended before the store was open, which it has therefore not counted.
+    pub(super) published_while_loading: Cell<u64>,
 }
 
 pub(super) struct State {
@@ -108,6 +110,7 @@ impl Host {
             phase_changed: Notify::new(),
             has_demand: Cell::new(false),
             reported_events: Cell::default(),
+            published_while_loading: Cell::new(0),
         }
     }
 
@@ -186,7 +189,9 @@ impl Host {
                 ..subscriber.consumer.clone()?
             })
         });
-        Some(QueueStatus { depth: store.depth(), counters: store.counters(), consumers: consumers.collect() })
+        let mut counters = store.counters();
+        counters.published += self.published_while_loading.get();
+        Some(QueueStatus { depth: store.depth(), counters, consumers: consumers.collect() })
     }
 
     pub(super) fn push(&self, holder: HolderId, job: Job) {

@@ -1,4 +1,4 @@
-//! Provides the Prometheus metrics of AMQP. Whatever needs a pass over connections or queues is collected in the
+//! Provides the Prometheus metrics of AMQP. Sums over connections and queues are collected in the
 //! background, so that a scrape only reads the latest result.
 
 use std::rc::Rc;

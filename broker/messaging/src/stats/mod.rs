@@ -43,7 +43,7 @@ pub struct Registry {
     /// The rates of the queues that this shard hosts and that have had messages.
     queues: RefCell<BTreeMap<QueuePart, Meter<{ rates::QUEUE_VALUES }>>>,
     started_ms: Cell<i64>,
-    /// The result of the latest pass over the connections.
+    /// The sums over all connections at the latest sample.
     connection_gauges: Cell<metrics::ConnectionGauges>,
     /// The metrics of all queues on the node. Only one shard has them.
     queue_series: RefCell<Option<Arc<QueueSeries>>>,

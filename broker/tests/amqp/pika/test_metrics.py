@@ -9,6 +9,8 @@ import harness
 
 
 class MetricsTest(harness.BrokerTest):
+    maxDiff = None
+
     def total(self, prefix):
         return sum(node.metric(f"corelane_{prefix}") for node in self.broker.nodes if node.is_serving)
 
