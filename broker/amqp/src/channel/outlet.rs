@@ -28,6 +28,8 @@ pub(super) struct Outlet {
     is_closed: Cell<bool>,
     /// The tags of the consumers, and the same consumers by tag.
     consumers: RefCell<(BTreeMap<ConsumerId, Str>, BTreeMap<Str, ConsumerId>)>,
+    /// While cancellations are deferred, the tags of the consumers that the broker has canceled.
+    deferred_cancels: RefCell<Option<Vec<Str>>>,
     last_delivery_tag: Cell<u64>,
     /// The deliveries that the client has not settled, by delivery tag.
     unsettled: RefCell<BTreeMap<u64, Receipt>>,
@@ -48,6 +50,7 @@ impl Outlet {
             session: Rc::clone(session),
             is_closed: Cell::new(false),
             consumers: RefCell::default(),
+            deferred_cancels: RefCell::default(),
             last_delivery_tag: Cell::new(0),
             unsettled: RefCell::default(),
             published: Cell::new(0),
@@ -114,6 +117,16 @@ impl Outlet {
         by_tag.remove(&tag);
         self.info.consumers.set(tags.len() as u32);
         Some(tag)
+    }
+
+    /// Runs `operation`, and only afterwards notifies the client of the consumers that were canceled meanwhile.
+    pub(super) async fn defer_cancels<T>(&self, operation: impl Future<Output = T>) -> T {
+        self.deferred_cancels.replace(Some(Vec::new()));
+        let result = operation.await;
+        for consumer_tag in self.deferred_cancels.take().unwrap_or_default() {
+            self.put_method(BasicCancel { consumer_tag, no_wait: true });
+        }
+        result
     }
 
     /// Sends the response to a `basic.get` that has found a message.
@@ -222,7 +235,10 @@ impl DeliverySink for Outlet {
         if let Some(consumer_tag) = self.remove_consumer(consumer)
             && self.session.has_capability("consumer_cancel_notify")
         {
-            self.put_method(BasicCancel { consumer_tag, no_wait: true });
+            match self.deferred_cancels.borrow_mut().as_mut() {
+                Some(tags) => tags.push(consumer_tag),
+                None => self.put_method(BasicCancel { consumer_tag, no_wait: true }),
+            }
         }
     }
 }

@@ -80,8 +80,13 @@ impl OpenChannel {
                 let no_wait = request.no_wait;
                 request.queue = self.queue_name(request.queue)?;
                 self.synchronize().await;
-                let message_count = declare::delete_queue(messaging, client, request).await?;
-                self.respond_unless(no_wait, QueueDeleteOk { message_count });
+                // As in RabbitMQ, the response precedes the cancellation of this channel's consumers.
+                let delete = async {
+                    let message_count = declare::delete_queue(messaging, client, request).await?;
+                    self.respond_unless(no_wait, QueueDeleteOk { message_count });
+                    Ok::<_, Exception>(())
+                };
+                self.outlet.defer_cancels(delete).await?;
             }
             _ => return Err(ReplyCode::CommandInvalid.because("unimplemented method")),
         }

@@ -299,6 +299,14 @@ class Messages(RawTest):
                 self.assertEqual((deliver.redelivered, client.content()), (is_redelivered, b"%d" % number))
             client.call(channel, Channel.Close(200, "", 0, 0), Channel.CloseOk)
 
+    def test_delete_ok_precedes_the_cancellation_of_a_consumer(self):
+        client = self.raw().open()
+        for _ in range(5):
+            queue = self.queue(client)
+            client.call(1, Basic.Consume(queue=queue, consumer_tag="tag"), Basic.ConsumeOk)
+            client.call(1, Queue.Delete(queue=queue), Queue.DeleteOk)
+            self.assertEqual(client.expect(Basic.Cancel).consumer_tag, "tag")
+
     def test_multiple_spans_queues(self):
         client = self.raw().open()
         queues = [self.queue(client, 2), self.queue(client, 2)]
