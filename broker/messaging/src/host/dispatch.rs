@@ -28,6 +28,8 @@ use crate::{Messaging, declare};
 /// has reported messages, for example while it skips records that a filter excludes.
 const EMPTY_READS_MAX: u32 = 64;
 const EMPTY_READS_PAUSE: Duration = Duration::from_millis(10);
+/// The number of reads whose messages a new consumer may receive in one batch.
+const FIRST_TURN_READS_MAX: u32 = 8;
 /// The shortest time between two searches for deliveries that have timed out.
 const TIMEOUT_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -144,9 +146,10 @@ impl Dispatcher<'_> {
             state.lifetime.expect_resubscriptions(self.started);
         }
         let (session, client) = (Rc::clone(&responder.session), ClientKey::from_bits(client));
-        state
-            .subscribers
-            .insert(holder, Subscriber { session, id, client, consumer, deadlines: BTreeMap::new() });
+        state.subscribers.insert(
+            holder,
+            Subscriber { session, id, client, consumer, is_new: true, deadlines: BTreeMap::new() },
+        );
         responder.respond(Reply::Subscribed {
             instance: self.host.instance,
             position: self.store.position(holder),
@@ -211,7 +214,7 @@ impl Dispatcher<'_> {
         let ready = || self.store.depth().ready;
         let turn = self.host.state.borrow_mut().schedule.start_turn(holder, ready);
         let Some((messages_max, bytes_max)) = turn else { return };
-        let Ok(messages) = self.take(holder, messages_max, bytes_max.min(TAKE_BYTES_MAX)).await else {
+        let Ok(messages) = self.take_turn(holder, messages_max, bytes_max.min(TAKE_BYTES_MAX)).await else {
             self.empty_reads = EMPTY_READS_MAX;
             return;
         };
@@ -231,6 +234,36 @@ impl Dispatcher<'_> {
         if let Some(Subscriber { session, id, .. }) = state.subscribers.get(&holder) {
             session.link.send_with_permit(Event::Deliver(*id, messages), Some(permit));
         }
+    }
+
+    /// Takes the messages for one turn of a consumer.
+    ///
+    /// The store ends a batch where it would have to read from the log. The first turn of a consumer continues past
+    /// that point, because RabbitMQ delivers a short backlog at once: a client that cancels after the first message
+    /// still receives the others.
+    async fn take_turn(
+        &self,
+        holder: HolderId,
+        messages_max: u32,
+        bytes_max: usize,
+    ) -> Result<Vec<StoredMessage>, StoreError> {
+        let mut messages = self.take(holder, messages_max, bytes_max).await?;
+        let is_first_turn = !messages.is_empty()
+            && (self.host.state.borrow_mut().subscribers.get_mut(&holder))
+                .is_some_and(|subscriber| std::mem::take(&mut subscriber.is_new));
+        if !is_first_turn {
+            return Ok(messages);
+        }
+        for _ in 1..FIRST_TURN_READS_MAX {
+            let bytes: usize = messages.iter().map(|stored| weight(&stored.message)).sum();
+            let room = messages_max.saturating_sub(messages.len() as u32);
+            if room == 0 || bytes >= bytes_max || !self.store.has_messages(holder) {
+                break;
+            }
+            let Ok(more) = self.take(holder, room, bytes_max - bytes).await else { break };
+            messages.extend(more);
+        }
+        Ok(messages)
     }
 
     /// Takes messages from the store, and starts their consumer timeout.

@@ -61,6 +61,8 @@ pub(super) struct Subscriber {
     pub(super) client: ClientKey,
     /// `None` if it serves `basic.get`, or its consumer was canceled.
     pub(super) consumer: Option<ConsumerStatus>,
+    /// Whether its consumer has not received a message yet.
+    pub(super) is_new: bool,
     /// When each unsettled offset times out. It is empty unless the queue has a consumer timeout.
     pub(super) deadlines: BTreeMap<i64, Instant>,
 }
