@@ -34,8 +34,8 @@ def api(method, path, body=None):
     return response.json() if response.content else None
 
 
-def eventually(condition, what):
-    deadline = time.monotonic() + TIMEOUT
+def eventually(condition, what, timeout=TIMEOUT):
+    deadline = time.monotonic() + timeout
     while not (result := condition()):
         assert time.monotonic() < deadline, f"timed out waiting for {what}"
         time.sleep(0.1)
@@ -53,7 +53,8 @@ class Worker:
             command = [sys.executable, "-c", "import tasks; tasks.run_worker()"]
             self.process = subprocess.Popen(command, env=os.environ | variables, stdout=log, stderr=log)
         try:
-            eventually(lambda: f"{self.name} ready" in self.log.read_text(), "the worker to start")
+            # With quorum queues, the first worker creates over a hundred definitions.
+            eventually(lambda: f"{self.name} ready" in self.log.read_text(), "the worker to start", 3 * TIMEOUT)
         except AssertionError as error:
             self.kill()
             raise AssertionError(f"{error}:\n{self.log.read_text()}") from None

@@ -58,12 +58,6 @@ class AccessTest(BrokerTest):
         with self.assertRaisesRegex(ProbableAuthenticationError, "403"):
             self.connect(**self.login | changes)
 
-    def test_update_secret_succeeds_and_does_not_change_the_password(self):
-        connection = self.connect(**self.login)
-        connection.update_secret("other", "a credentials provider has refreshed it")
-        connection.channel().queue_declare("", exclusive=True)
-        self.assert_login_fails(password="other")
-
     def assert_closed(self, connection, text):
         with self.assertRaises(ConnectionClosedByBroker) as caught:
             connection.sleep(TIMEOUT)
@@ -123,6 +117,12 @@ class Passwords(AccessTest):
         self.assert_login_fails(node=node, password="other")
         self.connect(node, **self.login)
         self.eventually(lambda: counts() == [logins + 1, failures + 1])
+
+    def test_update_secret_succeeds_and_does_not_change_the_password(self):
+        connection = self.connect(**self.login)
+        connection.update_secret("other", "a credentials provider has refreshed it")
+        connection.channel().queue_declare("", exclusive=True)
+        self.assert_login_fails(password="other")
 
 
 class Permissions(AccessTest):
