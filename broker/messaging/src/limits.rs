@@ -148,7 +148,7 @@ pub(crate) const STORE_MAINTENANCE_PAUSE: std::time::Duration = std::time::Durat
 /// The delay before a stored queue repeats a failed read, or sends dead letters again.
 pub(crate) const STORE_RETRY_DELAY: std::time::Duration = std::time::Duration::from_millis(500);
 /// The longest wait for the expiry of a message. The clock may be corrected meanwhile.
-pub(crate) const EXPIRY_TIMER_MAX: std::time::Duration = std::time::Duration::from_mins(1);
+pub(crate) const EXPIRY_TIMER_MAX: Duration = Duration::from_secs(60);
 
 // Temporary queues.
 

@@ -390,7 +390,7 @@ impl BrokerConfig {
     }
 
     /// Returns the listeners for Kafka clients and other nodes, which are the only ones that may be advertised.
-    /// Their indexes are their [`ListenerId`]s.
+    /// The index of each listener is its [`ListenerId`].
     pub fn kafka_listeners(&self) -> &[Listener] {
         let count = self.listeners.partition_point(|listener| listener.protocol.service() == Service::Kafka);
         &self.listeners[..count]

@@ -27,29 +27,15 @@ impl OpenChannel {
                 declare::delete_exchange(messaging, client, request).await?;
                 self.respond_unless(no_wait, ExchangeDeleteOk {});
             }
-            Method::ExchangeBind(ExchangeBind {
-                destination,
-                source,
-                routing_key,
-                no_wait,
-                arguments,
-                ..
-            }) => {
-                let destination = Destination::Exchange(destination);
-                declare::bind(messaging, client, Binding { source, destination, routing_key, arguments })
+            Method::ExchangeBind(request) => {
+                let ExchangeBind { destination, source, routing_key, no_wait, arguments, .. } = request;
+                declare::bind(messaging, client, to_exchange(source, destination, routing_key, arguments))
                     .await?;
                 self.respond_unless(no_wait, ExchangeBindOk {});
             }
-            Method::ExchangeUnbind(ExchangeUnbind {
-                destination,
-                source,
-                routing_key,
-                no_wait,
-                arguments,
-                ..
-            }) => {
-                let destination = Destination::Exchange(destination);
-                declare::unbind(messaging, client, Binding { source, destination, routing_key, arguments })
+            Method::ExchangeUnbind(request) => {
+                let ExchangeUnbind { destination, source, routing_key, no_wait, arguments, .. } = request;
+                declare::unbind(messaging, client, to_exchange(source, destination, routing_key, arguments))
                     .await?;
                 self.respond_unless(no_wait, ExchangeUnbindOk {});
             }
@@ -142,4 +128,8 @@ fn strip_line_breaks(method: &mut Method) {
         }
         _ => {}
     }
+}
+
+fn to_exchange(source: Str, destination: Str, routing_key: Str, arguments: Table) -> Binding {
+    Binding { source, destination: Destination::Exchange(destination), routing_key, arguments }
 }

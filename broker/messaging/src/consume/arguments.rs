@@ -1,7 +1,8 @@
 //! RabbitMQ's rules for consuming from each type of queue.
 
+use broker_model::metadata::messaging::arguments::type_name;
 use broker_model::metadata::messaging::queue::{QueueDefinition, QueueType};
-use wire::amqp::{Exception, ReplyCode, Value};
+use wire::amqp::{Exception, ReplyCode};
 
 use super::ConsumeOptions;
 use super::retry::describe;
@@ -22,7 +23,7 @@ pub(super) fn check_consumer(queue: &QueueDefinition, options: &ConsumeOptions) 
         return invalid(name, format!(" of queue type rabbit_{type_name}_queue"));
     }
     if let Some(value) = options.arguments.get("x-priority").filter(|value| value.as_integer().is_none()) {
-        return invalid("x-priority", format!(": \"expected integer, got {}\"", non_integer_type(value)));
+        return invalid("x-priority", format!(": \"expected integer, got {}\"", type_name(value)));
     }
     if queue.kind == QueueType::Stream && options.prefetch == 0 {
         let reason = format!("consumer prefetch count is not set for stream {}", describe(queue));
@@ -42,19 +43,4 @@ pub(super) fn check_get(queue: &QueueDefinition) -> Result<(), Exception> {
         return Err(ReplyCode::NotImplemented.because(reason));
     }
     Ok(())
-}
-
-fn non_integer_type(value: &Value) -> &'static str {
-    match value {
-        Value::Boolean(_) => "bool",
-        Value::Float(_) => "float",
-        Value::Double(_) => "double",
-        Value::Decimal(..) => "decimal",
-        Value::String(_) => "longstr",
-        Value::Bytes(_) => "binary",
-        Value::Timestamp(_) => "timestamp",
-        Value::Array(_) => "array",
-        Value::Table(_) => "table",
-        _ => "void",
-    }
 }

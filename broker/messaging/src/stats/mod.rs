@@ -166,7 +166,7 @@ impl Registry {
         self.connections.borrow_mut().remove(&connection);
     }
 
-    /// Returns whether the shard has connections, including those that are still releasing their deliveries.
+    /// Returns whether the shard has connections, including ones that are still releasing their deliveries.
     pub fn has_connections(&self) -> bool {
         !self.connections.borrow().is_empty()
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::queues::QueueSeries;
 
-/// What a shard reports about AMQP. The metric declarations describe each number.
+/// The AMQP metrics of one shard. The metric declarations describe each number.
 #[derive(Debug, Clone, Default)]
 #[allow(missing_docs, reason = "the fields are named after their metrics")]
 pub struct AmqpSnapshot {

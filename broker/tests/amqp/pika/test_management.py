@@ -345,6 +345,14 @@ class Definitions(ManagementTest):
         self.api("POST", "definitions", exported)
         self.assertEqual(self.api("GET", "whoami", auth=user)["tags"], ["management"])
 
+    def test_import_does_not_replace_a_password_that_kafka_clients_use(self):
+        user = self.user("management")
+        entry = {"name": user[0], "password_hash": rabbitmq_hash("other"), "tags": "management"}
+        response = self.request("POST", "definitions", {"users": [entry]})
+        self.assertEqual(response.status_code, 400)
+        self.assertIn(user[0], response.json()["reason"])
+        self.assertEqual(self.api("GET", "whoami", auth=user)["name"], user[0])
+
     def test_unsupported_entries_fail_by_name_before_any_change(self):
         vhost, user = self.unique("vhost"), self.unique("user")
         document = self.export_of_rabbitmq_3(vhost, user, 1)

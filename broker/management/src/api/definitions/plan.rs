@@ -130,6 +130,12 @@ impl Planner<'_> {
         // An export has no hash for a SCRAM credential, so importing it again must not remove that.
         let password = match users::parse_password(entry)? {
             Password::None | Password::Unchanged => Password::Unchanged,
+            Password::Hash(..) if self.call.topology.image.users().credentials(&name).next().is_some() => {
+                return Err(Failure::bad_request(
+                    "the user has a password that a hash would replace, and Kafka clients cannot log in with a hash; \
+                     remove the user or its password_hash from the file",
+                ));
+            }
             password => users::authorize_credential_change(self.call, &name).map(|()| password)?,
         };
         Ok(Some(Change::User(name, password, entry.list("tags")?.unwrap_or_default())))

@@ -312,7 +312,8 @@ pub(super) fn value_text(value: &Value) -> String {
 }
 
 /// Returns RabbitMQ's name for the type of a value.
-fn type_name(value: &Value) -> &'static str {
+/// Returns the name by which RabbitMQ's error messages refer to the type of a value.
+pub fn type_name(value: &Value) -> &'static str {
     match value {
         Value::Boolean(_) => "bool",
         Value::Byte(_) => "byte",
