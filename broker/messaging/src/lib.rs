@@ -82,4 +82,12 @@ impl Messaging {
         stats::start(&messaging);
         messaging
     }
+
+    /// Returns the memory that messages occupy on this shard. It is 0 without connections and queues.
+    pub fn message_bytes(&self) -> usize {
+        self.publishing.used_bytes()
+            + self.consuming.used_bytes()
+            + self.read_cache.used_bytes()
+            + self.temporary.message_bytes.get()
+    }
 }

@@ -51,6 +51,11 @@ pub(crate) struct Consuming {
 }
 
 impl Consuming {
+    /// Returns the size of the deliveries that exceed the capacity of their sinks.
+    pub(crate) fn used_bytes(&self) -> usize {
+        self.overshoot_bytes.get()
+    }
+
     fn next_id(&self) -> u64 {
         self.last_id.set(self.last_id.get() + 1);
         self.last_id.get()

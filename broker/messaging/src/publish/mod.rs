@@ -79,6 +79,11 @@ impl Publishing {
     pub(crate) fn pending_bytes(&self) -> usize {
         self.pending_bytes.get()
     }
+
+    /// Returns the size of the batches that this shard is sending or appending.
+    pub(crate) fn used_bytes(&self) -> usize {
+        self.pending_bytes.get() + self.incoming_bytes.get()
+    }
 }
 
 /// Publishes the messages of one channel. Each queue receives them in order. Messages that were sent are still

@@ -28,6 +28,10 @@ struct Entries {
 }
 
 impl ReadCache {
+    pub(crate) fn used_bytes(&self) -> usize {
+        self.entries.borrow().bytes
+    }
+
     pub(super) fn new_store_id(&self) -> u64 {
         self.last_store_id.replace(self.last_store_id.get() + 1)
     }
