@@ -202,6 +202,12 @@ pub(super) fn replicas(topic: &str) -> Vec<Rc<broker_shard::partition::Partition
     all.filter(|replica| Some(replica.id.topic) == id).collect()
 }
 
+/// Returns the highest log end offset of a partition of [`TOPIC`].
+pub(super) fn log_end(partition: i32) -> i64 {
+    let replicas = replicas(TOPIC).into_iter().filter(|replica| replica.id.index == partition);
+    replicas.map(|replica| replica.log.end_offset().0).max().unwrap_or(i64::MAX)
+}
+
 /// Returns the ID of the node registered at `address`.
 pub(super) fn node_at(image: &MetadataImage, address: SocketAddr) -> Option<NodeId> {
     image

@@ -16,6 +16,7 @@ mod committed;
 pub(crate) mod corruption;
 mod fault_injector;
 mod faults;
+mod harness;
 pub(crate) mod hidden_records;
 mod inspect;
 mod ledger;
@@ -23,6 +24,7 @@ mod operator;
 pub(crate) mod queues;
 mod stale;
 mod test_cluster;
+mod transactional_producer;
 pub(crate) mod transactions;
 
 use std::time::Duration;

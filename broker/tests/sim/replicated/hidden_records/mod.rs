@@ -19,35 +19,29 @@ mod producer;
 pub(crate) mod scenarios;
 mod share_consumer;
 
-use std::cell::RefCell;
 use std::rc::Rc;
-use std::time::Duration;
 
 use broker::start::simulated;
 use broker_server::timers::ReplicaTimers;
-use broker_shard::limits::{PARKED_BYTES_MAX, SESSION_BYTES_MAX};
 use reactor::injected_bugs::InjectedBug;
 use reactor::sim::Simulation;
 use reactor::sleep;
 use wire::kafka::delete_topics::DeleteTopicsRequest;
 
-use super::clients::{RoutingClient, Shared, TOPIC};
-use super::fault_injector::Faults;
-use super::faults::{NodeOptions, address};
-use super::inspect::{self, replicas};
+use super::clients::TOPIC;
+use super::fault_injector::{FaultProfile, Faults};
+use super::faults::NodeOptions;
+use super::harness::{self, RunPlan, STEP_TIMEOUT};
+use super::inspect::{self, log_end, replicas};
 use super::operator::{GROUP_RESOURCE, TOPIC_RESOURCE, alter_configs, reassign_partitions};
-use super::queues::POOL_BYTES_MIN;
-use super::test_cluster::{POLL_INTERVAL, SECOND, TestCluster, spawn_all, until};
+use super::test_cluster::{POLL_INTERVAL, SECOND, spawn_all, until};
 use crate::checkers::{Verdict, budgets};
 use crate::history::Counts;
-use crate::{env_number, seed_range};
 use history::History;
 use plan::{Deduplication, Plan, Retention};
 
 /// A view of the records with the tag `even`.
 const VIEW: &str = "even-orders";
-/// Time allowed for each step at the start and at the end of a run, when there are no faults.
-const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 /// Events that must occur at least once in a batch of runs.
 const REQUIRED_EVENTS: [&str; 22] = [
     "delayed records delivered",
@@ -74,11 +68,31 @@ const REQUIRED_EVENTS: [&str; 22] = [
     "check-backs",
 ];
 
-/// The state that all clients of a run share.
-struct Workload {
-    plan: Plan,
-    shared: Shared,
-    history: RefCell<History>,
+type Workload = harness::Workload<Plan>;
+
+impl RunPlan for Plan {
+    type History = History;
+
+    fn seed(&self) -> u64 {
+        self.seed
+    }
+
+    fn nodes(&self) -> usize {
+        self.nodes
+    }
+
+    fn new_history(&self) -> History {
+        History::new(self)
+    }
+
+    fn fault_profile(&self) -> FaultProfile {
+        faults::profile(self)
+    }
+
+    fn describe_progress(_: &History) -> String {
+        let stats: Vec<_> = timers().iter().map(|each| (each.partition.log.id(), each.stats())).collect();
+        format!("{stats:?}")
+    }
 }
 
 /// Runs one seed with random faults, and returns its event counters.
@@ -94,78 +108,37 @@ fn run_plan(
     injected: Option<InjectedBug>,
     script: impl AsyncFnOnce(&Rc<Workload>, &mut Faults) + 'static,
 ) -> Counts {
-    let (seed, nodes, knobs) = (plan.seed, plan.nodes, plan.knobs);
+    let knobs = plan.knobs;
     let prepare = |sim: &Simulation, _: &mut NodeOptions| {
-        injected.inspect(|bug| sim.inject_bug(*bug));
-        for pool in [&PARKED_BYTES_MAX, &SESSION_BYTES_MAX] {
-            sim.set_knob(pool, pool.get().max(POOL_BYTES_MIN));
-        }
         for (knob, value) in knobs {
             sim.set_knob(knob, *value);
         }
     };
-    TestCluster::run_prepared(seed, nodes, prepare, 600 * SECOND, async move |cluster| {
-        tracing::info!(?plan, "starting");
-        let addresses = (0..nodes).map(address).collect();
-        let shared = Shared { seed, addresses, data_nodes: nodes, ledger: Rc::default() };
-        let workload = Rc::new(Workload { history: RefCell::new(History::new(&plan)), plan, shared });
-        let mut faults = Faults::new(cluster, &workload.shared, faults::profile(&workload.plan));
+    harness::run(plan, injected, prepare, async move |workload, faults| {
         workload.within("the topic to be created", workload.set_up()).await;
-        let readers = spawn_all(consumer::all(&workload).into_iter().chain(share_consumer::all(&workload)));
-        let mut writers = producer::all(&workload);
+        let readers = spawn_all(consumer::all(workload).into_iter().chain(share_consumer::all(workload)));
+        let mut writers = producer::all(workload);
         if workload.plan.has_reassignments {
             writers.push(Box::pin(reassign_partitions(workload.shared.clone())));
         }
         let writers = spawn_all(writers);
 
-        script(&workload, &mut faults).await;
+        script(workload, faults).await;
 
-        faults.heal().await;
-        workload.shared.ledger.borrow_mut().is_draining = true;
+        workload.start_draining(faults).await;
         workload.within("the producers to finish", writers).await;
         workload.within("all timers to fire", workload.await_resolved()).await;
         workload.history.borrow_mut().is_finished = true;
         workload.within("the consumers to reach the log end", readers).await;
-        workload.within("the logs to be read again", consumer::read_results(&workload)).await;
-        workload.verify(checks::check(&workload));
-        workload.clean_up(&faults).await;
-        workload.shared.ledger.borrow().counts.clone()
+        workload.within("the logs to be read again", consumer::read_results(workload)).await;
+        workload.verify(checks::check(workload));
+        workload.clean_up(faults).await;
     })
 }
 
 impl Workload {
-    fn client(&self, partition: i32, name: &str) -> RoutingClient {
-        RoutingClient::new(&self.shared, partition, name)
-    }
-
-    fn is_draining(&self) -> bool {
-        self.shared.ledger.borrow().is_draining
-    }
-
     fn is_finished(&self) -> bool {
         self.history.borrow().is_finished
-    }
-
-    fn count(&self, what: &'static str, count: usize) {
-        self.shared.ledger.borrow_mut().counts.add(what, count as u64);
-    }
-
-    fn verify(&self, verdict: Verdict) {
-        if let Err(reason) = verdict {
-            self.fail(&reason);
-        }
-    }
-
-    fn fail(&self, reason: &str) -> ! {
-        panic!("seed {}: {reason}\n{:?}", self.plan.seed, self.plan);
-    }
-
-    /// Runs a step that must finish because there are no faults.
-    async fn within<T>(&self, what: &str, step: impl Future<Output = T>) -> T {
-        reactor::timeout(STEP_TIMEOUT, step).await.unwrap_or_else(|_| {
-            let stats: Vec<_> = timers().iter().map(|each| (each.partition.log.id(), each.stats())).collect();
-            self.fail(&format!("timed out waiting for {what}\n{stats:?}\n{}", inspect::describe()))
-        })
     }
 
     async fn set_up(&self) {
@@ -243,12 +216,6 @@ fn timers() -> Vec<Rc<ReplicaTimers>> {
     simulated::contexts().iter().flat_map(|context| context.timers.all()).collect()
 }
 
-/// Returns the highest log end offset of a partition of the topic.
-fn log_end(partition: i32) -> i64 {
-    let replicas = replicas(TOPIC).into_iter().filter(|replica| replica.id.index == partition);
-    replicas.map(|replica| replica.log.end_offset().0).max().unwrap_or(i64::MAX)
-}
-
 /// Checks that no memory and no file of the deleted topic is left.
 async fn check_released(faults: &Faults) -> Verdict {
     for context in simulated::contexts() {
@@ -270,21 +237,12 @@ async fn check_released(faults: &Faults) -> Verdict {
 
 #[test]
 fn hidden_records_of_many_seeds_keep_their_guarantees() {
-    let ((first, count), mut all) = (seed_range("HIDDEN_RECORD_SEEDS", 24), Counts::default());
-    for seed in first..first + count {
-        run(seed, None).0.into_iter().for_each(|(what, times)| all.add(what, times));
-    }
-    println!("{count} seeds from {first}: {:?}", all.0);
-    let missing: Vec<_> =
-        REQUIRED_EVENTS.into_iter().filter(|what| all.0.get(what).is_none_or(|times| *times == 0)).collect();
-    assert!(missing.is_empty(), "{count} seeds from {first} never covered {missing:?}");
+    harness::sweep("HIDDEN_RECORD_SEEDS", run, &REQUIRED_EVENTS);
 }
 
 #[test]
 fn one_hidden_record_seed() {
-    if let Some(seed) = env_number("SEED") {
-        println!("seed {seed}: {:?}", run(seed, None).0);
-    }
+    harness::replay(run);
 }
 
 #[test]

@@ -3,6 +3,8 @@
 use reactor::Knob;
 use reactor::sim::Random;
 
+use super::super::harness::{UNCLEAN_CONFIGS, node_count};
+
 /// The `dedup.window.ms` of [`Deduplication::ShortWindow`].
 pub(super) const SHORT_WINDOW_MS: i64 = 3_000;
 /// The topic's `half.check.max`.
@@ -89,7 +91,7 @@ impl Plan {
 
     pub(super) fn random(seed: u64) -> Self {
         let random = Random::new(seed, "hidden record plan");
-        let nodes = if seed.is_multiple_of(2) { 3 } else { 1 };
+        let nodes = node_count(seed);
         let allows_unclean = nodes > 1 && random.one_in(4);
         let retention = if allows_unclean {
             Retention::Forever
@@ -140,7 +142,7 @@ impl Plan {
             configs.push(("message.timestamp.type", "LogAppendTime"));
         }
         if self.allows_unclean {
-            configs.extend([("unclean.leader.election.enable", "true"), ("min.insync.replicas", "1")]);
+            configs.extend(UNCLEAN_CONFIGS);
         }
         let numbers =
             [("dedup.window.ms", window_ms.to_string()), ("half.check.max", CHECKS_MAX.to_string())];

@@ -9,9 +9,7 @@ use reactor::sim::Random;
 use reactor::wall_clock_ms;
 use wire::kafka::batch_builder::{BatchBuilder, NewRecord, Producer};
 use wire::kafka::compression::Codec;
-use wire::kafka::end_txn::EndTxnRequest;
 use wire::kafka::hidden::Decision;
-use wire::kafka::init_producer_id::InitProducerIdRequest;
 use wire::kafka::produce::{ProduceRequest, ProduceResponse};
 use wire::kafka::reserved_headers::{
     DELAY, DELAY_LEVEL, DELIVER_AT, HALF, HALF_COMMIT, HALF_ROLLBACK, MESSAGE_ID, TAG, TIMER_CANCEL,
@@ -21,6 +19,7 @@ use wire::kafka::{ErrorCode, Str};
 use super::super::clients::copiers::Exit;
 use super::super::clients::{RoutingClient, TOPIC, produce_request};
 use super::super::test_cluster::SECOND;
+use super::super::transactional_producer::{self, TransactionalProducer};
 use super::history::{History, Kind, Message, Outcome, SentBatch, tag_of, value_of};
 use super::plan::Deduplication;
 use super::{Workload, timers};
@@ -242,37 +241,26 @@ async fn produce_plainly(workload: Rc<Workload>, partition: i32) {
 
 /// Commits and aborts transactions on the first partition. The last one ends normally, so none stays open.
 async fn produce_transactions(workload: Rc<Workload>) {
-    let (mut coordinator, mut leader) = (workload.client(0, "transactions"), workload.client(0, "scheduler"));
-    while let Err(exit) = run_incarnation(&workload, &mut coordinator, &mut leader).await {
-        let fenced = [ErrorCode::ProducerFenced, ErrorCode::InvalidProducerEpoch, ErrorCode::InvalidTxnState];
-        if !matches!(exit, Exit::Rejected(code) if fenced.contains(&code)) {
-            fail_on(&workload, &exit);
-        }
-    }
+    let mut leader = workload.client(0, TRANSACTIONAL_ID);
+    transactional_producer::run(&*workload, TRANSACTIONAL_ID, async |producer| {
+        run_incarnation(&workload, producer, &mut leader).await
+    })
+    .await;
 }
 
 async fn run_incarnation(
     workload: &Workload,
-    coordinator: &mut RoutingClient,
+    producer: &mut TransactionalProducer<'_>,
     leader: &mut RoutingClient,
 ) -> Result<(), Exit> {
-    let name = Str::from(TRANSACTIONAL_ID);
-    let request = InitProducerIdRequest {
-        transactional_id: Some(name.clone()),
-        transaction_timeout_ms: 6_000,
-        ..Default::default()
-    };
-    let assigned =
-        coordinator.call_with_retry(Some((1, &name)), 4, &request, |reply| reply.error_code).await?;
-    let (mut id, mut epoch) = (assigned.producer_id, assigned.producer_epoch);
     while !workload.is_draining() {
         let (mut indexes, mut base_sequence) = (Vec::new(), 0);
         for _ in 0..leader.random.range(1..3) {
             let drafts: Vec<_> =
                 (0..leader.random.range(1..4)).map(|_| transactional_record(workload, leader)).collect();
-            let producer = Producer { id, epoch, base_sequence };
+            let fields = producer.at_sequence(base_sequence);
             base_sequence += drafts.len() as i32;
-            let batch = prepare(workload, leader, Some(producer), Some(name.clone()), drafts);
+            let batch = prepare(workload, leader, Some(fields), Some(producer.name.clone()), drafts);
             send_with_retry(workload, leader, &batch).await?;
             indexes.push(batch.index);
             pause(&leader.random, 400_000).await;
@@ -283,17 +271,7 @@ async fn run_incarnation(
                 workload.history.borrow_mut().batches[*index].is_committed = is_committed;
             }
         };
-        set_outcome(if committed { None } else { Some(false) });
-        let request = EndTxnRequest {
-            transactional_id: name.clone(),
-            producer_id: id,
-            producer_epoch: epoch,
-            committed,
-        };
-        let ended =
-            coordinator.call_with_retry(Some((1, &name)), 5, &request, |reply| reply.error_code).await?;
-        set_outcome(Some(committed));
-        (id, epoch) = (ended.producer_id, ended.producer_epoch);
+        producer.end(committed, set_outcome).await?;
         pause(&leader.random, 500_000).await;
     }
     Ok(())

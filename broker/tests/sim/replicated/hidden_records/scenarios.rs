@@ -12,8 +12,8 @@ use wire::kafka::hidden::Decision;
 use super::super::clients::TOPIC;
 use super::super::fault_injector::Faults;
 use super::super::faults::address;
+use super::super::harness::{self, Scenario};
 use super::super::inspect::{leader_of, replicas};
-use super::super::queues::scenarios::Scenario;
 use super::super::test_cluster::{SECOND, until};
 use super::faults::{Damage, cache_files, damage_cache_files};
 use super::history::{Kind, Outcome};
@@ -22,7 +22,6 @@ use super::producer::{Draft, new_producer, prepare, send_new, send_once, send_wi
 use super::{Workload, log_end, run_plan};
 use crate::client::Client;
 use crate::history::Counts;
-use crate::{env_number, seed_range};
 
 /// Every scenario, with the injected bugs that it detects.
 pub(crate) const SCENARIOS: [(Scenario, &[InjectedBug]); 14] = [
@@ -298,11 +297,5 @@ async fn await_leader(workload: &Workload) -> usize {
 /// that index.
 #[test]
 fn hidden_record_scenarios_keep_the_guarantees() {
-    let (first, count) = seed_range("HIDDEN_RECORD_SCENARIO_SEEDS", 1);
-    let is_selected = |index| env_number("SCENARIO").is_none_or(|selected| selected == index);
-    for (index, (scenario, _)) in (0..).zip(SCENARIOS).filter(|(index, _)| is_selected(*index)) {
-        for seed in first..first + count {
-            println!("scenario {index}, seed {seed}: {:?}", scenario(seed, None).0);
-        }
-    }
+    harness::run_scenarios("HIDDEN_RECORD_SCENARIO_SEEDS", &SCENARIOS);
 }

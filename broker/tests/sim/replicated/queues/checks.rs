@@ -165,7 +165,6 @@ impl Checker<'_> {
                 acknowledgements.any(|each| each.outcome == Outcome::Reject)
             }
             DeadReason::DeliveryLimit => letter.delivery_count == self.settings.delivery_limit,
-            DeadReason::Overflow => false,
             DeadReason::Expired => {
                 let age_ms = letter.timestamp_ms - message.timestamp_ms;
                 self.plan.ttl.is_some_and(|ttl| age_ms >= ttl.as_millis() as i64)

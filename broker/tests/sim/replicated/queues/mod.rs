@@ -20,32 +20,23 @@ mod plan;
 mod producer;
 pub(crate) mod scenarios;
 
-use std::cell::RefCell;
 use std::rc::Rc;
-use std::time::Duration;
 
 use broker::start::simulated;
-use broker_shard::limits::{PARKED_BYTES_MAX, SESSION_BYTES_MAX};
 use reactor::Priority;
 use reactor::injected_bugs::InjectedBug;
 use reactor::sim::Simulation;
 
-use super::clients::{RoutingClient, Shared};
-use super::fault_injector::Faults;
-use super::faults::{NodeOptions, address};
-use super::inspect;
-use super::test_cluster::{POLL_INTERVAL, SECOND, TestCluster, spawn_all, until};
-use crate::checkers::{Verdict, budgets};
+use super::fault_injector::{FaultProfile, Faults};
+use super::faults::NodeOptions;
+use super::harness::{self, RunPlan, STEP_TIMEOUT};
+use super::test_cluster::{POLL_INTERVAL, spawn_all, until};
+use crate::checkers::budgets;
 use crate::history::Counts;
-use crate::{env_number, seed_range};
 use history::History;
 use plan::Plan;
 
 const DEAD_LETTER_TOPIC: &str = "dlq.orders";
-/// Time allowed for each step at the start and at the end of a run, when there are no faults.
-const STEP_TIMEOUT: Duration = Duration::from_secs(60);
-/// The size of a memory pool that has room for all consumers of a run.
-pub(super) const POOL_BYTES_MIN: u64 = 64 << 10;
 /// Events that must occur at least once in a batch of runs.
 const REQUIRED_EVENTS: [&str; 15] = [
     "accepts confirmed",
@@ -65,11 +56,30 @@ const REQUIRED_EVENTS: [&str; 15] = [
     "state logs trimmed",
 ];
 
-/// The state that all clients of a run share.
-struct Workload {
-    plan: Plan,
-    shared: Shared,
-    history: RefCell<History>,
+type Workload = harness::Workload<Plan>;
+
+impl RunPlan for Plan {
+    type History = History;
+
+    fn seed(&self) -> u64 {
+        self.seed
+    }
+
+    fn nodes(&self) -> usize {
+        self.nodes
+    }
+
+    fn new_history(&self) -> History {
+        History::new(self)
+    }
+
+    fn fault_profile(&self) -> FaultProfile {
+        faults::profile(self)
+    }
+
+    fn describe_progress(history: &History) -> String {
+        history.last_description.clone()
+    }
 }
 
 /// Runs one seed with random faults, and returns its event counters.
@@ -83,78 +93,36 @@ fn run_plan(
     injected: Option<InjectedBug>,
     script: impl AsyncFnOnce(&Rc<Workload>, &mut Faults) + 'static,
 ) -> Counts {
-    let (seed, nodes, is_placed) = (plan.seed, plan.nodes, !plan.placement.is_empty());
-    let prepare = |sim: &Simulation, options: &mut NodeOptions| {
-        injected.inspect(|bug| sim.inject_bug(*bug));
-        // In the smallest pools, the consumers that come first would exclude all others for the whole run.
-        for pool in [&PARKED_BYTES_MAX, &SESSION_BYTES_MAX] {
-            sim.set_knob(pool, pool.get().max(POOL_BYTES_MIN));
-        }
+    let is_placed = !plan.placement.is_empty();
+    let prepare = |_: &Simulation, options: &mut NodeOptions| {
         if is_placed {
             // Otherwise the controller adds replicas.
             options.settings = &[("share.coordinator.state.topic.replication.factor", "1")];
         }
     };
-    TestCluster::run_prepared(seed, nodes, prepare, 600 * SECOND, async move |cluster| {
-        tracing::info!(?plan, "starting");
-        let addresses = (0..nodes).map(address).collect();
-        let shared = Shared { seed, addresses, data_nodes: nodes, ledger: Rc::default() };
-        let workload = Rc::new(Workload { history: RefCell::new(History::new(&plan)), plan, shared });
-        let mut faults = Faults::new(cluster, &workload.shared, faults::profile(&workload.plan));
-        workload.within("the topics to be created", operator::set_up(&workload)).await;
-        let consumers = spawn_all(consumer::all(&workload));
+    harness::run(plan, injected, prepare, async move |workload, faults| {
+        workload.within("the topics to be created", operator::set_up(workload)).await;
+        let consumers = spawn_all(consumer::all(workload));
         // Otherwise `retention.consumed` would delete records before the last group has a queue.
-        workload.within("the queues to be created", operator::await_drained(&workload)).await;
-        let sampler = reactor::spawn(Priority::Latency, "sampler", owners::sample_logs(Rc::clone(&workload)));
-        let writers = spawn_all(producer::all(&workload).into_iter().chain(operator::all(&workload)));
+        workload.within("the queues to be created", operator::await_drained(workload)).await;
+        let sampler = reactor::spawn(Priority::Latency, "sampler", owners::sample_logs(Rc::clone(workload)));
+        let writers = spawn_all(producer::all(workload).into_iter().chain(operator::all(workload)));
 
-        script(&workload, &mut faults).await;
+        script(workload, faults).await;
 
-        faults.heal().await;
-        workload.shared.ledger.borrow_mut().is_draining = true;
+        workload.start_draining(faults).await;
         workload.within("the producers and the operator to finish", writers).await;
-        workload.within("the queues to drain", operator::await_drained(&workload)).await;
+        workload.within("the queues to drain", operator::await_drained(workload)).await;
         workload.history.borrow_mut().is_finished = true;
         workload.within("the consumers to leave", consumers).await;
         sampler.await;
-        workload.within("the results to be read", operator::read_results(&workload)).await;
+        workload.within("the results to be read", operator::read_results(workload)).await;
         workload.verify(checks::check(&workload.plan, &workload.history.borrow()));
         workload.clean_up().await;
-        workload.shared.ledger.borrow().counts.clone()
     })
 }
 
 impl Workload {
-    fn client(&self, partition: i32, name: &str) -> RoutingClient {
-        RoutingClient::new(&self.shared, partition, name)
-    }
-
-    fn is_draining(&self) -> bool {
-        self.shared.ledger.borrow().is_draining
-    }
-
-    fn count(&self, what: &'static str, count: usize) {
-        self.shared.ledger.borrow_mut().counts.add(what, count as u64);
-    }
-
-    fn verify(&self, verdict: Verdict) {
-        if let Err(reason) = verdict {
-            self.fail(&reason);
-        }
-    }
-
-    fn fail(&self, reason: &str) -> ! {
-        panic!("seed {}: {reason}\n{:?}", self.plan.seed, self.plan);
-    }
-
-    /// Runs a step that must finish because there are no faults.
-    async fn within<T>(&self, what: &str, step: impl Future<Output = T>) -> T {
-        reactor::timeout(STEP_TIMEOUT, step).await.unwrap_or_else(|_| {
-            let last = self.history.borrow().last_description.clone();
-            self.fail(&format!("timed out waiting for {what}\n{last}\n{}", inspect::describe()))
-        })
-    }
-
     /// Checks that consumed records are deleted, and that deleting the queues frees their memory.
     async fn clean_up(&self) {
         if self.plan.deletes_consumed {
@@ -176,21 +144,12 @@ impl Workload {
 
 #[test]
 fn queues_of_many_seeds_keep_their_guarantees() {
-    let ((first, count), mut all) = (seed_range("QUEUE_SEEDS", 24), Counts::default());
-    for seed in first..first + count {
-        run(seed, None).0.into_iter().for_each(|(what, times)| all.add(what, times));
-    }
-    println!("{count} seeds from {first}: {:?}", all.0);
-    let missing: Vec<_> =
-        REQUIRED_EVENTS.into_iter().filter(|what| all.0.get(what).is_none_or(|times| *times == 0)).collect();
-    assert!(missing.is_empty(), "{count} seeds from {first} never covered {missing:?}");
+    harness::sweep("QUEUE_SEEDS", run, &REQUIRED_EVENTS);
 }
 
 #[test]
 fn one_queue_seed() {
-    if let Some(seed) = env_number("SEED") {
-        println!("seed {seed}: {:?}", run(seed, None).0);
-    }
+    harness::replay(run);
 }
 
 #[test]

@@ -24,7 +24,7 @@ use wire::kafka::{ErrorCode, Request};
 
 use super::super::clients::{RoutingClient, TOPIC};
 use super::super::faults::address;
-use super::super::inspect::{self, replicas};
+use super::super::inspect::{self, log_end, replicas};
 use super::super::operator::{GROUP_RESOURCE, TOPIC_RESOURCE, alter_configs, reassign_partitions};
 use super::super::test_cluster::SECOND;
 use super::history::{DeadLetter, DeadReason, Generation, RecordId, Start, number_of};
@@ -100,7 +100,6 @@ pub(super) async fn read_results(workload: &Workload) {
                 DeadReason::Rejected => "dead letters after a rejection",
                 DeadReason::DeliveryLimit => "dead letters at the limit",
                 DeadReason::Expired => "dead letters after expiry",
-                DeadReason::Overflow => unreachable!("a share group has no length limit"),
             };
             workload.count(event, 1);
             workload.history.borrow_mut().groups[group].dead_letters.push(letter);
@@ -321,12 +320,6 @@ async fn call_coordinator<R: Request>(
     client.route = None;
     client.route_to_coordinator(0, group).await?;
     client.route.take()?.0.call(version, request).await.ok()
-}
-
-/// Returns the highest log end offset of a partition of the topic.
-fn log_end(partition: i32) -> i64 {
-    let replicas = replicas(TOPIC).into_iter().filter(|replica| replica.id.index == partition);
-    replicas.map(|replica| replica.log.end_offset().0).max().unwrap_or(i64::MAX)
 }
 
 /// Reads a partition that no longer grows, from offset 0.

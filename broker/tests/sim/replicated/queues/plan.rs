@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use reactor::sim::Random;
 
+use super::super::harness::{UNCLEAN_CONFIGS, node_count};
 use super::DEAD_LETTER_TOPIC;
 
 /// The delivery limit of a group without a dead-letter topic. No record reaches it, so that every record which
@@ -85,7 +86,7 @@ impl Plan {
 
     pub(super) fn random(seed: u64) -> Self {
         let random = Random::new(seed, "queue plan");
-        let nodes = if seed.is_multiple_of(2) { 3 } else { 1 };
+        let nodes = node_count(seed);
         let allows_unclean = nodes > 1 && random.one_in(5);
         let ttl = random.one_in(4).then(|| Duration::from_millis(random.range(300..4_000)));
         let group = |name: &&'static str| {
@@ -132,8 +133,7 @@ impl Plan {
             ("retention.consumed", self.deletes_consumed.to_string()),
         ];
         if self.allows_unclean {
-            configs.push(("unclean.leader.election.enable", "true".to_owned()));
-            configs.push(("min.insync.replicas", "1".to_owned()));
+            configs.extend(UNCLEAN_CONFIGS.map(|(name, value)| (name, value.to_owned())));
         }
         configs
     }

@@ -7,13 +7,11 @@ use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 use wire::kafka::batch_builder::{BatchBuilder, NewRecord, Producer};
 use wire::kafka::compression::Codec;
-use wire::kafka::end_txn::EndTxnRequest;
-use wire::kafka::init_producer_id::InitProducerIdRequest;
 use wire::kafka::produce::ProduceRequest;
-use wire::kafka::{ErrorCode, Str};
 
 use super::super::clients::copiers::Exit;
 use super::super::clients::{RoutingClient, TOPIC, produce_request};
+use super::super::transactional_producer::{self, TransactionalProducer};
 use super::Workload;
 use super::history::{Message, RecordId};
 use crate::workload::pause;
@@ -48,36 +46,22 @@ async fn produce(workload: Rc<Workload>, partition: i32) {
 
 /// Commits and aborts transactions on the first partition. The last one ends normally, so none stays open.
 async fn produce_transactions(workload: Rc<Workload>) {
-    let (mut coordinator, mut leader) =
-        (workload.client(0, "transactions"), workload.client(0, "dispatcher"));
-    while let Err(exit) = run_incarnation(&workload, &mut coordinator, &mut leader).await {
-        let fenced = [ErrorCode::ProducerFenced, ErrorCode::InvalidProducerEpoch, ErrorCode::InvalidTxnState];
-        if let Exit::Rejected(code) = exit
-            && !fenced.contains(&code)
-        {
-            workload.fail(&format!("a transaction failed with {code:?}"));
-        }
-    }
+    let mut leader = workload.client(0, TRANSACTIONAL_ID);
+    transactional_producer::run(&*workload, TRANSACTIONAL_ID, async |producer| {
+        run_incarnation(&workload, producer, &mut leader).await
+    })
+    .await;
 }
 
 async fn run_incarnation(
     workload: &Workload,
-    coordinator: &mut RoutingClient,
+    producer: &mut TransactionalProducer<'_>,
     leader: &mut RoutingClient,
 ) -> Result<(), Exit> {
-    let name = Str::from(TRANSACTIONAL_ID);
-    let request = InitProducerIdRequest {
-        transactional_id: Some(name.clone()),
-        transaction_timeout_ms: 6_000,
-        ..Default::default()
-    };
-    let assigned =
-        coordinator.call_with_retry(Some((1, &name)), 4, &request, |reply| reply.error_code).await?;
-    let (mut id, mut epoch) = (assigned.producer_id, assigned.producer_epoch);
     while !workload.is_draining() {
-        let batch = new_batch(leader).producer(Producer { id, epoch, base_sequence: 0 }).transactional();
+        let batch = new_batch(leader).producer(producer.at_sequence(0)).transactional();
         let (request, numbers) = fill(workload, leader, batch, false);
-        let request = ProduceRequest { transactional_id: Some(name.clone()), ..request };
+        let request = ProduceRequest { transactional_id: Some(producer.name.clone()), ..request };
         send(workload, leader, &request, numbers.clone()).await?;
         pause(&leader.random, 300_000).await;
         let committed = leader.random.one_in(2);
@@ -86,18 +70,8 @@ async fn run_incarnation(
                 message.is_committed = is_committed;
             }
         };
-        set_outcome(if committed { None } else { Some(false) });
-        let request = EndTxnRequest {
-            transactional_id: name.clone(),
-            producer_id: id,
-            producer_epoch: epoch,
-            committed,
-        };
-        let ended =
-            coordinator.call_with_retry(Some((1, &name)), 5, &request, |reply| reply.error_code).await?;
-        set_outcome(Some(committed));
+        producer.end(committed, set_outcome).await?;
         workload.count(if committed { "transactions committed" } else { "transactions aborted" }, 1);
-        (id, epoch) = (ended.producer_id, ended.producer_epoch);
         pause(&leader.random, 500_000).await;
     }
     Ok(())

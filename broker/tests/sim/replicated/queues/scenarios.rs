@@ -18,6 +18,7 @@ use storage::limits::IDLE_LOG_WRITES_MAX;
 
 use super::super::clients::TOPIC;
 use super::super::fault_injector::Faults;
+use super::super::harness::{self, Scenario};
 use super::super::inspect::{self, leader_of, partition_id, replicas};
 use super::super::test_cluster::SECOND;
 use super::faults::{execute, on_shard, repeat_old_command};
@@ -26,16 +27,12 @@ use super::owners::STATE_TOPIC;
 use super::plan::{GroupPlan, Order, Placement, Plan};
 use super::{DEAD_LETTER_TOPIC, Workload, run_plan, until};
 use crate::history::Counts;
-use crate::seed_range;
 
 const OWNER: usize = 0;
 const COORDINATOR: usize = 1;
 const TARGET: usize = 2;
 /// A disk delay that outlasts every scenario's faults.
 const STALL: Duration = Duration::from_secs(20);
-
-/// Runs a seed, possibly with an injected bug.
-pub(crate) type Scenario = fn(u64, Option<InjectedBug>) -> Counts;
 
 /// Every scenario, with the injected bugs that it detects.
 pub(crate) const SCENARIOS: [(Scenario, &[InjectedBug]); 11] = [
@@ -352,10 +349,5 @@ async fn write_snapshot(chain: ChainId, bytes: Bytes) {
 /// Set `QUEUE_SCENARIO_SEEDS` to run each scenario with that many seeds.
 #[test]
 fn queue_scenarios_keep_the_guarantees() {
-    let (first, count) = seed_range("QUEUE_SCENARIO_SEEDS", 1);
-    for (index, (scenario, _)) in SCENARIOS.iter().enumerate() {
-        for seed in first..first + count {
-            println!("scenario {index}, seed {seed}: {:?}", scenario(seed, None).0);
-        }
-    }
+    harness::run_scenarios("QUEUE_SCENARIO_SEEDS", &SCENARIOS);
 }
