@@ -99,10 +99,12 @@ pub struct ShardRecovery {
 /// Runs the shard until it is signaled to stop.
 pub(super) async fn run(setup: ShardSetup) {
     let ShardSetup { index, recovered, listen, listening, stop, updates, snapshot_requests, .. } = &setup;
+    #[cfg(feature = "simulator")]
+    let mut registration = super::simulated::Registration::default();
     let context = match recover(&setup).await {
         Ok((context, recovery)) => {
             #[cfg(feature = "simulator")]
-            super::simulated::register(&context);
+            registration.register(&context);
             let _ = recovered.send((*index, Ok(recovery))).await;
             context
         }

@@ -21,12 +21,22 @@ thread_local! {
     static SHARDS: RefCell<Vec<Weak<Context>>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Registers a shard so that tests can inspect it.
-pub(super) fn register(context: &Rc<Context>) {
-    SHARDS.with_borrow_mut(|shards| {
-        shards.retain(|shard| shard.strong_count() > 0);
-        shards.push(Rc::downgrade(context));
-    });
+/// Lets tests inspect a shard until this value is dropped. The context of a killed shard can outlive its tasks,
+/// because reference cycles that a task would have ended remain.
+#[derive(Default)]
+pub(super) struct Registration(Weak<Context>);
+
+impl Registration {
+    pub(super) fn register(&mut self, context: &Rc<Context>) {
+        self.0 = Rc::downgrade(context);
+        SHARDS.with_borrow_mut(|shards| shards.push(Rc::downgrade(context)));
+    }
+}
+
+impl Drop for Registration {
+    fn drop(&mut self) {
+        let _ = SHARDS.try_with(|shards| shards.borrow_mut().retain(|shard| !shard.ptr_eq(&self.0)));
+    }
 }
 
 /// Returns the live shards on this thread, for inspection between two simulation steps. Callers must not
