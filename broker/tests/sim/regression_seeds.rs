@@ -45,6 +45,8 @@ const SEEDS: [(u64, &str); 5] = [
 const QUEUE_SEEDS: [u64; 2] = [1, 4];
 /// Seeds of the workload for hidden records, for one node and for three.
 const HIDDEN_RECORD_SEEDS: [u64; 2] = [1, 2];
+/// Seeds of the AMQP workload, for one node and for three.
+const AMQP_SEEDS: [u64; 2] = [1, 2];
 
 fn main() {
     // Follow the harness in running nothing if the command line filters for other tests.
@@ -69,6 +71,12 @@ fn main() {
             scope.spawn(move || {
                 replicated::hidden_records::run(seed, None);
                 println!("hidden record seed {seed} passes");
+            });
+        }
+        for seed in AMQP_SEEDS {
+            scope.spawn(move || {
+                replicated::amqp::run(seed, None);
+                println!("AMQP seed {seed} passes");
             });
         }
     });

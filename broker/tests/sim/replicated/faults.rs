@@ -76,12 +76,19 @@ pub(super) fn address(node: usize) -> SocketAddr {
     ([10, 0, 0, 1 + node as u8], 9092).into()
 }
 
+pub(super) fn amqp_address(node: usize) -> SocketAddr {
+    (address(node).ip(), 5672).into()
+}
+
 /// Node options that are not derived from the seed.
 #[derive(Clone, Copy, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub(super) struct NodeOptions {
     is_old: bool,
     is_direct: bool,
     is_witness: bool,
+    /// Whether the node has an AMQP listener, on which `guest` can log in.
+    pub(super) has_amqp: bool,
     extra_lag_ms: u64,
     /// Settings that override the generated ones.
     pub(super) settings: &'static [(&'static str, &'static str)],
@@ -98,8 +105,9 @@ pub(super) fn config(seed: u64, node: usize, count: usize, options: NodeOptions)
     let (standalone, random) = (Plan::new(seed).config, Random::new(seed, "settings"));
     let mut settings = (*standalone.settings).clone();
     let list: Vec<String> = (0..count).map(|other| address((node + other) % count).to_string()).collect();
+    let amqp = if options.has_amqp { format!(",AMQP://{}", amqp_address(node)) } else { String::new() };
     for (name, value) in [
-        ("listeners", format!("PLAINTEXT://{}", address(node))),
+        ("listeners", format!("PLAINTEXT://{}{amqp}", address(node))),
         ("cluster", list.join(",")),
         ("cluster.version.max", if options.is_old { OLDEST } else { NEWEST }.to_string()),
         ("listen", if options.is_direct { "direct" } else { "shared" }.to_owned()),
@@ -122,6 +130,8 @@ pub(super) fn config(seed: u64, node: usize, count: usize, options: NodeOptions)
         settings.set(name, value, None).expect("invalid setting");
     }
     let mut config = BrokerConfig::new(settings).expect("invalid configuration");
+    // A simulated node has no loopback address.
+    config.administrators.guest_disabled_reason.take_if(|_| options.has_amqp);
     // Set the secret explicitly, because the initial nodes' address lists do not include the spare machine.
     let cluster = config.cluster.as_mut().expect("the cluster setting should be present");
     (cluster.secret, cluster.upgrade_delay) = (Some(Secret(vec![7; 16])), Duration::from_secs(1));
@@ -151,6 +161,7 @@ impl World {
             );
             let shards = random.range(1..3) as u32;
             let options = NodeOptions {
+                has_amqp: false,
                 extra_lag_ms: 0,
                 settings: &[],
                 is_old: are_old && index < count,

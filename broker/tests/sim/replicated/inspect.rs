@@ -195,6 +195,11 @@ pub(super) fn leader_of(topic: &str, index: i32) -> Option<usize> {
     (0..3).find(|node| node_at(&image, address(*node)) == Some(leader))
 }
 
+/// Returns the newest leader epoch of the first partition of a topic.
+pub(super) fn leader_epoch(topic: &str) -> Option<LeaderEpoch> {
+    Some(newest_image()?.topic(topic)?.partition(0)?.leader_epoch)
+}
+
 /// Returns all replicas of a topic on the nodes that are running.
 pub(super) fn replicas(topic: &str) -> Vec<Rc<broker_shard::partition::Partition>> {
     let id = partition_id(topic, 0).map(|id| id.topic);

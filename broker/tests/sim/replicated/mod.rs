@@ -10,6 +10,7 @@
 //! * `SEED=7 cargo test -p broker --test sim one_cluster` runs one seed. Add `RUST_LOG=info` to see the
 //!   brokers' logs.
 
+pub(crate) mod amqp;
 mod cases;
 mod clients;
 mod committed;

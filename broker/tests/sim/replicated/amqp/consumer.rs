@@ -1,0 +1,256 @@
+//! Consumers that acknowledge, requeue and reject messages, with and without transactions, and that close their
+//! channels or vanish. Once the faults are healed, they stay connected and acknowledge everything.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use broker::start::simulated;
+use futures_util::FutureExt;
+use futures_util::future::LocalBoxFuture;
+use reactor::sim::Random;
+use wire::amqp::Value;
+use wire::amqp::method::{
+    BasicAck, BasicConsume, BasicNack, BasicQos, BasicReject, Method, TxCommit, TxSelect,
+};
+
+use super::super::faults::address;
+use super::super::inspect;
+use super::super::test_cluster::until;
+use super::connection::{Connection, Incoming};
+use super::history::{CopyId, Observation, number_of};
+use super::topology::Queue;
+use super::{Workload, checks};
+use crate::client::Disconnected;
+
+/// The consumers of a run.
+const ROLES: [Role; 8] = [
+    Role { queue: Queue::Orders, is_transactional: true, is_restless: false },
+    Role { queue: Queue::Orders, is_transactional: true, is_restless: true },
+    Role { queue: Queue::Orders, is_transactional: false, is_restless: true },
+    Role { queue: Queue::Backlog, is_transactional: true, is_restless: false },
+    Role { queue: Queue::Expiring, is_transactional: false, is_restless: true },
+    Role { queue: Queue::Pinned, is_transactional: true, is_restless: false },
+    Role { queue: Queue::Reminders, is_transactional: false, is_restless: false },
+    Role { queue: Queue::DeadLetters, is_transactional: false, is_restless: false },
+];
+
+#[derive(Clone, Copy)]
+struct Role {
+    queue: Queue,
+    is_transactional: bool,
+    /// Whether it leaves of its own accord, if the plan has churn.
+    is_restless: bool,
+}
+
+/// The way in which a consumer leaves.
+enum Departure {
+    ClosesChannel,
+    Disconnects,
+    FallsSilent,
+}
+
+/// A channel with one consumer.
+struct Consumer<'a> {
+    workload: &'a Workload,
+    connection: &'a mut Connection,
+    random: &'a Random,
+    name: &'a str,
+    role: Role,
+    prefetch: usize,
+    subscription: Observation,
+    /// The deliveries that it has not settled, by their tags.
+    unsettled: BTreeMap<u64, Delivery>,
+}
+
+#[derive(Clone, Copy)]
+struct Delivery {
+    copy: CopyId,
+    is_held: bool,
+}
+
+/// Returns all consumers. They leave when the run is finished.
+pub(super) fn all(workload: &Rc<Workload>) -> Vec<LocalBoxFuture<'static, ()>> {
+    names().zip(ROLES).map(|(name, role)| run(Rc::clone(workload), name, role).boxed_local()).collect()
+}
+
+pub(super) fn names() -> impl Iterator<Item = String> {
+    ROLES.iter().enumerate().map(|(index, role)| format!("{}-{index}", role.queue.name()))
+}
+
+async fn run(workload: Rc<Workload>, name: String, role: Role) {
+    let random = Random::new(workload.plan.seed, &name);
+    if role.queue == Queue::Backlog {
+        until(|| workload.is_draining()).await;
+    }
+    while !workload.history.borrow().is_finished {
+        let mut connection = Connection::to_any_node(&workload, &random).await;
+        let departure = loop {
+            let consume =
+                async { Consumer::open(&workload, &mut connection, &random, &name, role).await?.run().await };
+            match consume.await {
+                Ok(Departure::ClosesChannel) if connection.replace_channel().await.is_ok() => {
+                    workload.count("channels closed by consumers", 1);
+                }
+                departure => break departure,
+            }
+        };
+        if matches!(departure, Ok(Departure::FallsSilent)) {
+            workload.history.borrow_mut().abandoned.push(connection);
+            workload.count("consumers fallen silent", 1);
+        }
+    }
+}
+
+impl<'a> Consumer<'a> {
+    async fn open(
+        workload: &'a Workload,
+        connection: &'a mut Connection,
+        random: &'a Random,
+        name: &'a str,
+        role: Role,
+    ) -> Result<Self, Disconnected> {
+        let prefetch_count = match role.queue {
+            Queue::Orders => *random.pick(&[1, 2, 5, 30]),
+            Queue::Expiring => 1,
+            Queue::Backlog => 100,
+            _ => *random.pick(&[8, 30]),
+        };
+        connection.call(BasicQos { prefetch_count, global: false, ..Default::default() }).await?;
+        if role.is_transactional {
+            connection.call(TxSelect {}).await?;
+        }
+        let channel = workload.history.borrow_mut().new_channel();
+        let subscription =
+            Observation { channel, at: reactor::now(), image_version: oldest_image_version(connection.node) };
+        connection.call(BasicConsume { queue: role.queue.name().into(), ..Default::default() }).await?;
+        let (prefetch, unsettled) = (prefetch_count.into(), BTreeMap::new());
+        Ok(Self { workload, connection, random, name, role, prefetch, subscription, unsettled })
+    }
+
+    async fn run(mut self) -> Result<Departure, Disconnected> {
+        let queue = self.role.queue;
+        let first_epoch = inspect::leader_epoch(queue.name());
+        while !self.workload.history.borrow().is_finished {
+            let is_calm = self.workload.is_draining();
+            let longest_ms = match queue {
+                _ if is_calm => 60,
+                Queue::Expiring => 1_500,
+                _ if self.random.one_in(25) => 3_000,
+                _ => 200,
+            };
+            let deadline = reactor::now() + Duration::from_millis(self.random.range(1..longest_ms));
+            while let Some(incoming) = self.connection.receive(deadline).await? {
+                self.record(&incoming);
+            }
+            if self.role.is_restless && self.workload.plan.has_churn && !is_calm {
+                match self.random.below(200) {
+                    0..6 => return Ok(Departure::ClosesChannel),
+                    6..10 => return Ok(Departure::Disconnects),
+                    10 => return Ok(Departure::FallsSilent),
+                    _ => {}
+                }
+            }
+            self.settle(is_calm).await?;
+        }
+        let has_outlived_host = inspect::leader_epoch(queue.name()) != first_epoch;
+        self.workload.count("consumers that outlived a host", has_outlived_host.into());
+        Ok(Departure::Disconnects)
+    }
+
+    fn record(&mut self, incoming: &Incoming) {
+        let (workload, name) = (self.workload, self.name);
+        let (Method::BasicDeliver(deliver), Some(number)) = (&incoming.method, number_of(&incoming.body))
+        else {
+            workload.fail(&format!("{name} has received {incoming:?}"));
+        };
+        let origin = incoming.headers.get("x-first-death-queue").and_then(Value::as_str);
+        let origin = Queue::ALL.into_iter().find(|queue| Some(queue.name()) == origin);
+        let copy =
+            CopyId { number, queue: origin.unwrap_or(self.role.queue), is_dead_letter: origin.is_some() };
+        tracing::debug!(consumer = name, ?copy, tag = deliver.delivery_tag, at = ?reactor::now(), "delivered");
+
+        let history = &mut *workload.history.borrow_mut();
+        workload.verify(checks::check_delivery(
+            &workload.plan,
+            history,
+            self.subscription,
+            copy,
+            &incoming.headers,
+        ));
+        if copy.queue == Queue::Backlog && !history.copies.contains_key(&copy) {
+            history.first_deliveries.entry(self.subscription.channel).or_default().push(number);
+        }
+        history.copies.entry(copy).or_default();
+        history.starved.remove(name);
+        let is_held = history.messages[number].is_held && !workload.is_draining();
+        self.unsettled.insert(deliver.delivery_tag, Delivery { copy, is_held });
+        if self.unsettled.len() > self.prefetch {
+            workload.fail(&format!("{name} has more than {} unsettled deliveries", self.prefetch));
+        }
+        workload.count("redeliveries", deliver.redelivered.into());
+        workload.count("delayed messages delivered", (self.role.queue == Queue::Reminders).into());
+        match incoming.headers.get("x-first-death-reason").and_then(Value::as_str) {
+            Some("rejected") => workload.count("dead letters after a rejection", 1),
+            Some("expired") => workload.count("dead letters after expiry", 1),
+            Some(_) => workload.count("dead letters at the limit", 1),
+            None => {}
+        }
+    }
+
+    /// Settles most deliveries, or all of them if the faults are healed.
+    async fn settle(&mut self, is_calm: bool) -> Result<(), Disconnected> {
+        let (mut acknowledged, count) = (Vec::new(), self.unsettled.len());
+        for (delivery_tag, Delivery { copy, is_held }) in self.unsettled.clone() {
+            // After a failover, a held message is delivered again, and its earlier delivery is obsolete.
+            let is_obsolete = self.unsettled.range(delivery_tag + 1..).any(|(_, later)| later.copy == copy);
+            let method: Method = match if is_calm { u64::MAX } else { self.random.below(12) } {
+                _ if is_held && !is_calm && !is_obsolete => continue,
+                choice if is_held || choice == 0 => {
+                    BasicNack { delivery_tag, multiple: false, requeue: true }.into()
+                }
+                1 => continue,
+                2 if self.role.queue.has_dead_letters() => {
+                    self.workload.history.borrow_mut().copies.entry(copy).or_default().is_rejected = true;
+                    BasicReject { delivery_tag, requeue: false }.into()
+                }
+                _ => {
+                    self.workload.history.borrow_mut().copies.entry(copy).or_default().is_acknowledged = true;
+                    acknowledged.push(copy);
+                    BasicAck { delivery_tag, multiple: false }.into()
+                }
+            };
+            tracing::debug!(consumer = self.name, ?copy, ?method, at = ?reactor::now(), "settling");
+            self.unsettled.remove(&delivery_tag);
+            self.connection.send(method).await?;
+        }
+        if self.role.is_transactional && self.unsettled.len() < count {
+            self.commit(&acknowledged).await?;
+        }
+        Ok(())
+    }
+
+    async fn commit(&mut self, acknowledged: &[CopyId]) -> Result<(), Disconnected> {
+        self.connection.call(TxCommit {}).await.inspect_err(|_| self.workload.count("commits failed", 1))?;
+        while let Some(incoming) = self.connection.overtaken.pop_front() {
+            self.record(&incoming);
+        }
+        let commit = Observation {
+            channel: self.subscription.channel,
+            at: reactor::now(),
+            image_version: inspect::version(),
+        };
+        for copy in acknowledged {
+            self.workload.history.borrow_mut().copies.entry(*copy).or_default().commit.get_or_insert(commit);
+        }
+        self.workload.count("acknowledgements committed", acknowledged.len());
+        Ok(())
+    }
+}
+
+/// Returns the metadata version that all shards of a node have.
+fn oldest_image_version(node: usize) -> u64 {
+    let contexts = simulated::contexts();
+    let shards = contexts.iter().filter(|context| context.config.listeners[0].address == address(node));
+    shards.map(|context| context.shard.image_version()).min().unwrap_or(0)
+}

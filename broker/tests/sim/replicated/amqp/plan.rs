@@ -1,0 +1,57 @@
+//! Derives the settings of the queues and the behavior of the clients from a seed.
+
+use reactor::sim::Random;
+
+use super::super::harness::node_count;
+
+/// The parameters of a run.
+#[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
+pub(super) struct Plan {
+    pub(super) seed: u64,
+    pub(super) nodes: usize,
+    /// The type of the exchange in front of two queues: `fanout` or `topic`.
+    pub(super) exchange_type: &'static str,
+    /// If set, the queue `orders` is a quorum queue with this `x-delivery-limit`.
+    pub(super) delivery_limit: Option<i64>,
+    /// The `x-message-ttl` of the queue `expiring`.
+    pub(super) ttl_ms: i64,
+    /// Whether the first messages of the queue `pinned` stay unacknowledged until the faults are healed.
+    pub(super) holds_messages: bool,
+    /// Whether some clients close their channels and connections, or fall silent, without a fault.
+    pub(super) has_churn: bool,
+    pub(super) has_exclusive_queues: bool,
+    pub(super) has_reassignments: bool,
+}
+
+impl Plan {
+    /// Returns a plan with no optional feature.
+    pub(super) fn plain(seed: u64, nodes: usize) -> Self {
+        Self {
+            seed,
+            nodes,
+            exchange_type: "fanout",
+            delivery_limit: None,
+            ttl_ms: 500,
+            holds_messages: false,
+            has_churn: false,
+            has_exclusive_queues: false,
+            has_reassignments: false,
+        }
+    }
+
+    pub(super) fn random(seed: u64) -> Self {
+        let (random, nodes) = (Random::new(seed, "AMQP plan"), node_count(seed));
+        Self {
+            seed,
+            nodes,
+            exchange_type: random.pick::<&str>(&["fanout", "topic"]),
+            delivery_limit: random.one_in(2).then(|| random.range(1..4) as i64),
+            ttl_ms: *random.pick(&[0, 100, 700, 3_000]),
+            holds_messages: !random.one_in(4),
+            has_churn: !random.one_in(4),
+            has_exclusive_queues: !random.one_in(4),
+            has_reassignments: nodes > 1 && random.one_in(4),
+        }
+    }
+}

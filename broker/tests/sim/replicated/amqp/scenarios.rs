@@ -1,0 +1,108 @@
+//! Scripted faults that random runs rarely reach. They use the same clients and checks as those.
+
+use std::time::Duration;
+
+use reactor::injected_bugs::InjectedBug;
+use reactor::sim::Link;
+use reactor::sleep;
+
+use super::super::harness::{self, Scenario};
+use super::super::inspect::leader_of;
+use super::super::test_cluster::{SECOND, until};
+use super::plan::Plan;
+use super::topology::Queue;
+use super::{NACK_DELAY, logs, run_plan};
+use crate::history::Counts;
+
+/// Every scenario, with the injected bugs that it detects.
+pub(crate) const SCENARIOS: [(Scenario, &[InjectedBug]); 7] = [
+    (node_loses_power, &[InjectedBug::PublishConfirmedBeforeCommit, InjectedBug::EarlyTimer]),
+    (disk_stalls_until_nacks, &[InjectedBug::RetryWithNewSequence, InjectedBug::SequenceReusedAfterNack]),
+    (dead_letters_wait_for_disk_space, &[InjectedBug::DeadLetterFinishedBeforeStored]),
+    (node_restarts_after_reclaiming_space, &[InjectedBug::ReclaimsUnfinishedRecord]),
+    (links_are_slow, &[InjectedBug::BindOkBeforePeersKnow]),
+    (calls_between_nodes_are_lost, &[InjectedBug::SessionBatchNotRetried]),
+    (hosts_are_replaced, &[InjectedBug::LostDeliveriesFreePrefetch, InjectedBug::CommitIgnoresLostAcks]),
+];
+
+/// A standalone node loses power repeatedly while its disk is slow.
+fn node_loses_power(seed: u64, injected: Option<InjectedBug>) -> Counts {
+    run_plan(Plan::plain(seed, 1), injected, async |_, faults| {
+        for _ in 0..3 {
+            sleep(2 * SECOND).await;
+            faults.delay_disk(0, SECOND).await;
+            faults.cut_power_during_writes([0]).await;
+            faults.heal().await;
+        }
+    })
+}
+
+/// Outboxes repeat their batches and then give them up. The disk recovers and stores them after all.
+fn disk_stalls_until_nacks(seed: u64, injected: Option<InjectedBug>) -> Counts {
+    let counts = run_plan(Plan::plain(seed, 1), injected, async |_, faults| {
+        sleep(2 * SECOND).await;
+        faults.delay_disk(0, NACK_DELAY).await;
+        sleep(NACK_DELAY).await;
+    });
+    assert!(counts.0.contains_key("messages nacked"), "seed {seed}: no batch has timed out");
+    counts
+}
+
+/// Messages expire and are rejected while the disk is too full for their dead letters.
+fn dead_letters_wait_for_disk_space(seed: u64, injected: Option<InjectedBug>) -> Counts {
+    run_plan(Plan { ttl_ms: 2_000, ..Plan::plain(seed, 1) }, injected, async |_, faults| {
+        sleep(3 * SECOND).await;
+        // This is just below `free.bytes.min`. Coordinators may use half of that reserve.
+        faults.fill_disk(0, 1_000 << 10).await;
+        sleep(5 * SECOND).await;
+    })
+}
+
+/// The cleaner removes the records around a held message, and a restart then empties all caches.
+fn node_restarts_after_reclaiming_space(seed: u64, injected: Option<InjectedBug>) -> Counts {
+    run_plan(Plan { holds_messages: true, ..Plan::plain(seed, 1) }, injected, async |workload, faults| {
+        workload.within("the cleaner to reclaim space", until(logs::is_space_reclaimed)).await;
+        faults.cluster.stop(0).await;
+    })
+}
+
+/// Clients reach a node sooner than the updates from its peers do.
+fn links_are_slow(seed: u64, injected: Option<InjectedBug>) -> Counts {
+    run_plan(Plan { has_exclusive_queues: true, ..Plan::plain(seed, 3) }, injected, async |_, faults| {
+        for node in 0..2 {
+            faults.set_peer_links(node, Link::Slow(Duration::from_millis(30))).await;
+        }
+        sleep(4 * SECOND).await;
+    })
+}
+
+/// Short partitions make calls fail, but end before the sessions time out.
+fn calls_between_nodes_are_lost(seed: u64, injected: Option<InjectedBug>) -> Counts {
+    run_plan(Plan::plain(seed, 3), injected, async |_, faults| {
+        for node in 0..3 {
+            sleep(2 * SECOND).await;
+            faults.set_peer_links(node, Link::Partitioned).await;
+            sleep(SECOND / 2).await;
+            faults.cluster.apply(|sim, _| (0..12).for_each(|_| sim.reset_random_connection())).await;
+            faults.heal().await;
+        }
+    })
+}
+
+/// The hosts of the queues stop one after the other, while consumers on other nodes have unsettled deliveries.
+fn hosts_are_replaced(seed: u64, injected: Option<InjectedBug>) -> Counts {
+    run_plan(Plan { holds_messages: true, ..Plan::plain(seed, 3) }, injected, async |_, faults| {
+        for queue in [Queue::Orders, Queue::Pinned, Queue::Orders] {
+            sleep(3 * SECOND).await;
+            faults.cluster.stop(leader_of(queue.name(), 0).unwrap_or(0)).await;
+            faults.heal().await;
+        }
+    })
+}
+
+/// Set `AMQP_SCENARIO_SEEDS` to run each scenario with that many seeds, and `SCENARIO` to run only the one with that
+/// index.
+#[test]
+fn amqp_scenarios_keep_the_guarantees() {
+    harness::run_scenarios("AMQP_SCENARIO_SEEDS", &SCENARIOS);
+}
