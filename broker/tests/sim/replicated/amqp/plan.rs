@@ -16,7 +16,7 @@ pub(super) struct Plan {
     pub(super) delivery_limit: Option<i64>,
     /// The `x-message-ttl` of the queue `expiring`.
     pub(super) ttl_ms: i64,
-    /// Whether the first messages of the queue `pinned` stay unacknowledged until the faults are healed.
+    /// Whether two early messages of the queue `pinned` stay unacknowledged until the faults are healed.
     pub(super) holds_messages: bool,
     /// Whether some clients close their channels and connections, or fall silent, without a fault.
     pub(super) has_churn: bool,

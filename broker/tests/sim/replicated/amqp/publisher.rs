@@ -20,8 +20,8 @@ use crate::client::Disconnected;
 const PUBLISHERS: usize = 3;
 /// The number of unconfirmed messages at which a publisher waits.
 const UNCONFIRMED_MAX: usize = 40;
-/// The number of messages that consumers hold. It is below their prefetch limit.
-const HELD_MESSAGES: usize = 2;
+/// The positions of the held messages among the messages to [`Queue::Pinned`]. They form two ranges of offsets.
+const HELD_POSITIONS: [usize; 2] = [0, 2];
 /// Routes that reach every queue.
 const PROBES: [Route; 5] = [
     Route::Event,
@@ -102,7 +102,7 @@ impl<'a> Publisher<'a> {
             let messages = &mut self.workload.history.borrow_mut().messages;
             let is_held = self.workload.plan.holds_messages
                 && route == Route::Direct(Queue::Pinned)
-                && messages.iter().filter(|message| message.is_held).nth(HELD_MESSAGES - 1).is_none();
+                && HELD_POSITIONS.contains(&messages.iter().filter(|earlier| earlier.route == route).count());
             let (channel, published_ms) = (self.channel, reactor::wall_clock_ms());
             messages.push(Message { route, channel, published_ms, is_confirmed: false, is_held });
             messages.len() - 1

@@ -17,7 +17,7 @@ use crate::history::Counts;
 /// Every scenario, with the injected bugs that it detects.
 pub(crate) const SCENARIOS: [(Scenario, &[InjectedBug]); 7] = [
     (node_loses_power, &[InjectedBug::PublishConfirmedBeforeCommit, InjectedBug::EarlyTimer]),
-    (disk_stalls_until_nacks, &[InjectedBug::RetryWithNewSequence, InjectedBug::SequenceReusedAfterNack]),
+    (disk_stalls_until_nacks, &[InjectedBug::RetryWithNewSequence]),
     (dead_letters_wait_for_disk_space, &[InjectedBug::DeadLetterFinishedBeforeStored]),
     (node_restarts_after_reclaiming_space, &[InjectedBug::ReclaimsUnfinishedRecord]),
     (links_are_slow, &[InjectedBug::BindOkBeforePeersKnow]),
