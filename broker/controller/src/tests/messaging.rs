@@ -106,8 +106,8 @@ fn restart_deletes_transient_queues_but_not_their_sources() {
         change(control, "/", queue("orphan", true, reading("deleted"))).unwrap();
         submit(control, DeleteTopic::Name("deleted".into())).unwrap();
     });
-    assert_eq!(Vec::from_iter(image.messaging().vhost("/").unwrap().queues.keys()), [&"durable"]);
-    assert_eq!(Vec::from_iter(image.topics().map(|topic| &topic.name)), [&"kept"]);
+    assert_eq!(image.messaging().vhost("/").unwrap().queues.keys().collect::<Vec<_>>(), [&"durable"]);
+    assert_eq!(image.topics().map(|topic| &topic.name).collect::<Vec<_>>(), [&"kept"]);
 }
 
 #[test]

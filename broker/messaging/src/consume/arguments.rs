@@ -1,6 +1,6 @@
 //! RabbitMQ's rules for consuming from each type of queue.
 
-use broker_model::metadata::messaging::arguments::type_name;
+use broker_model::metadata::messaging::arguments;
 use broker_model::metadata::messaging::queue::{QueueDefinition, QueueType};
 use wire::amqp::{Exception, ReplyCode};
 
@@ -23,7 +23,7 @@ pub(super) fn check_consumer(queue: &QueueDefinition, options: &ConsumeOptions) 
         return invalid(name, format!(" of queue type rabbit_{type_name}_queue"));
     }
     if let Some(value) = options.arguments.get("x-priority").filter(|value| value.as_integer().is_none()) {
-        return invalid("x-priority", format!(": \"expected integer, got {}\"", type_name(value)));
+        return invalid("x-priority", format!(": \"expected integer, got {}\"", arguments::type_name(value)));
     }
     if queue.kind == QueueType::Stream && options.prefetch == 0 {
         let reason = format!("consumer prefetch count is not set for stream {}", describe(queue));

@@ -1,7 +1,6 @@
 //! Runs the tables of three nodes over a network that loses, repeats and delays calls.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use broker_model::ids::{NodeId, ShardId};
 use broker_model::metadata::messaging::bindings::{Binding, Destination};

@@ -29,7 +29,7 @@ fn record_without_limits_neither_expires_nor_dies_nor_becomes_a_suspect() {
 
 #[test]
 fn lock_without_expiry_forgets_settled_ranges() {
-    let mut h = harness(DeliveryOrder::Offset, [0; 20_001]);
+    let mut h = harness(DeliveryOrder::Offset, vec![0; 20_001]);
     assert_eq!(h.fetch("a", 1), [0]);
     for consumer in ["b", "a"].into_iter().cycle().take(20_000) {
         let offset = h.fetch(consumer, 1)[0];
