@@ -345,8 +345,6 @@ pub enum InjectedBug {
     PublishConfirmedBeforeCommit,
     /// An outbox repeats a batch under a new producer ID, so its host cannot recognize the repetition.
     RetryWithNewSequence,
-    /// An outbox keeps its producer epoch and sequence number after it has given up a batch.
-    SequenceReusedAfterNack,
     /// A binding of a temporary queue is confirmed before the other nodes have it.
     BindOkBeforePeersKnow,
     /// A record of an AMQP queue is finished before its dead letter is stored.

@@ -231,7 +231,6 @@ impl Outbox {
                 ..producer
             }),
             Err(StoreError::Failed(code)) if code == ErrorCode::InvalidProducerEpoch.code() => None,
-            Err(_) if is_injected(InjectedBug::SequenceReusedAfterNack) => Some(producer),
             Err(_) => Some(Producer { epoch: producer.epoch.checked_add(1)?, base_sequence: 0, ..producer }),
         }));
         result
