@@ -230,7 +230,7 @@ mod tests {
             for _ in 0..5_000 {
                 let mut text: Vec<char> = original.to_string().chars().collect();
                 let position = random.usize(..text.len());
-                text[position] = random.choice(Vec::from_iter("{}[],:\"\\ 1é".chars())).unwrap();
+                text[position] = random.choice("{}[],:\"\\ 1é".chars().collect::<Vec<_>>()).unwrap();
                 let text: String = text.into_iter().collect();
                 assert_eq!(parse_in_parts(&text).await.ok(), serde_json::from_str(&text).ok(), "{text}");
             }
