@@ -108,6 +108,11 @@ pub(super) fn run(args: &RedriveArgs) -> Result<(), CliError> {
         failures: Vec::new(),
     };
     let outcome = redrive.copy_all();
+    if outcome.is_ok() && redrive.producer.is_some() {
+        // The markers of the last transaction are written after its commit. Waiting for them lets the next command
+        // see the new checkpoint. The redrive has succeeded even if this fails.
+        let _ = checkpoint::fetch(&mut redrive.router, source, true);
+    }
     progress::stop();
     redrive.print_report(outcome.is_ok())?;
     outcome
