@@ -26,7 +26,7 @@ mod eligibility;
 mod filter;
 mod key_map;
 mod keys;
-pub(crate) mod needed;
+mod needed;
 mod output;
 mod pass;
 mod source;

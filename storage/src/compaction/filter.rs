@@ -21,10 +21,10 @@ use wire::kafka::record_batch::{BatchError, BatchHeader, HEADER_LEN};
 
 use super::key_map::KeyMap;
 use super::keys::{KeyScanner, RecordKey};
-use super::needed::NeededOffsets;
 use super::source::BatchCursor;
 use super::throttle::{Decompression, batch_crc};
 use crate::limits::{BATCH_BYTES_MAX, COMPACTION_STEP_BYTES, REWRITTEN_BATCH_BYTES_MAX};
+use crate::log_state::cleaner_state::NeededOffsets;
 use crate::shard_state::handle::Log;
 use crate::types::{Offset, Timestamp};
 

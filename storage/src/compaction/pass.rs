@@ -6,7 +6,6 @@ use wire::kafka::record_batch::BatchHeader;
 use super::eligibility;
 use super::filter::{Filter, FilterParams, Verdict};
 use super::key_map::KeyMap;
-use super::needed::Thinned;
 use super::output::SegmentWriter;
 use super::source::{BatchCursor, InputSegment};
 use super::throttle::Throttle;
@@ -16,6 +15,7 @@ use crate::limits::{
     CHUNKS_DROPPED_PER_STEP, COMPACTION_GROUP_SEGMENTS_MAX, COMPACTION_SPAN_DIVISOR, DELETE_RETENTION_MS_MAX,
     REPLACED_SEGMENT_TTL, UNLINKED_SPACE_DIVISOR,
 };
+use crate::log_state::cleaner_state::Thinned;
 use crate::log_state::segment::Segment;
 use crate::log_state::{Health, LogCore};
 use crate::shard_state::cleaner::ReplacedSegment;

@@ -1,13 +1,44 @@
 //! The compaction state of a log, and the swap of old segments for a compacted one.
 
+use std::ops::Range;
 use std::rc::Rc;
 
 use reactor::Instant;
 
 use super::LogCore;
 use super::segment::Segment;
-use crate::compaction::needed::{NeededOffsets, Thinned};
 use crate::types::{Generation, Offset, SegmentId, Timestamp};
+
+/// The records that must stay in a log. A record that is not needed must never be needed again.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NeededOffsets {
+    /// The needed offsets below `end`, in ascending order.
+    pub ranges: Vec<Range<i64>>,
+    /// The offset from which all records are needed.
+    pub end: i64,
+}
+
+impl NeededOffsets {
+    /// Returns whether any record within `bounds` is needed.
+    pub(crate) fn has_any(&self, bounds: Range<i64>) -> bool {
+        let next = self.ranges.get(self.ranges.partition_point(|range| range.end <= bounds.start));
+        bounds.end > self.end || next.is_some_and(|range| range.start < bounds.end)
+    }
+
+    /// Returns the number of offsets in `ranges` that are below `end`.
+    pub(crate) fn count_below(&self, end: i64) -> i64 {
+        self.ranges.iter().map(|range| (range.end.min(end) - range.start).max(0)).sum()
+    }
+}
+
+/// The result of the last pass by offset since startup.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Thinned {
+    /// The offset at which the pass ended.
+    pub(crate) end: Offset,
+    /// The number of records that it retained.
+    pub(crate) records: i64,
+}
 
 /// The compaction state of a log that is or was compacted.
 #[derive(Debug, Default)]

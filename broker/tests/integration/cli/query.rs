@@ -173,7 +173,7 @@ fn extension_apis_are_listed_only_for_the_command_line_client() {
         keys.map(|api| api.api_key).filter(|key| *key > ApiKey::DeleteShareGroupOffsets.key()).collect()
     };
     assert_eq!([unknown_to_kafka(0, ""), unknown_to_kafka(4, "apache-kafka-java")], [[].into(), [].into()]);
-    assert_eq!(unknown_to_kafka(4, CORELANE_CLIENT_NAME), [10_000, 10_001].into());
+    assert_eq!(unknown_to_kafka(4, CORELANE_CLIENT_NAME), [10_000, 10_001, 10_002].into());
 }
 
 #[test]
