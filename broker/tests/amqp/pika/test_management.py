@@ -297,7 +297,7 @@ class Superusers(ManagementTest):
         self.assertEqual(self.api("GET", "whoami")["name"], name)
 
     def test_administrator_cannot_take_over_a_user_with_kafka_acls(self):
-        administrator, name = self.user("administrator"), unique("billing")
+        administrator, name = self.user("administrator"), self.unique("billing")
         account = {"password": "stolen", "tags": ""}
         self.assertEqual(self.status("PUT", f"users/{name}", account, auth=administrator), 201)
         self.broker.cli("acl", "allow", name, "read", "--topic", "payments")
