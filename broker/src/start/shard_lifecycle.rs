@@ -125,22 +125,7 @@ pub(super) async fn run(setup: ShardSetup) {
         .detach();
     let observing = observe::serve_snapshots(messaging.clone(), snapshot_requests.clone());
     reactor::spawn(Priority::Latency, "observe", observing).detach();
-    reactor::spawn(Priority::Background, "stalls", observe::log_stalls(context.clone())).detach();
-    let idle_ms = u64::try_from(context.config.network.connections_max_idle_ms);
-    let idle = idle_ms.map_or(Duration::MAX, Duration::from_millis);
-    let sweeping = sweep::run(context.clone(), idle);
-    reactor::spawn(Priority::Background, "idle-sweep", sweeping).detach();
-    reactor::spawn(Priority::Background, "retention", run_retention(context.clone())).detach();
-    reactor::spawn(Priority::Background, "producer-expiry", producer_expiry::run(context.clone())).detach();
-    reactor::spawn(Priority::Background, "scrub-reports", record_scrub_findings(context.clone())).detach();
-    if context.shard.image().acls().are_enforced() {
-        reactor::spawn(
-            Priority::Background,
-            "audit",
-            audit::flush_periodically(reactor::sleep, reactor::yield_if_needed),
-        )
-        .detach();
-    }
+    spawn_background_tasks(&context);
     // If any shard fails, the main thread aborts startup. That closes this channel, and this shard exits too.
     if listen.recv().await.is_err() {
         return;
@@ -184,6 +169,25 @@ pub(super) async fn run(setup: ShardSetup) {
     }
     shut_down(&context, &listeners).await;
     audit::flush_period(reactor::yield_if_needed).await;
+}
+
+fn spawn_background_tasks(context: &Rc<Context>) {
+    reactor::spawn(Priority::Background, "stalls", observe::log_stalls(context.clone())).detach();
+    let idle_ms = u64::try_from(context.config.network.connections_max_idle_ms);
+    let idle = idle_ms.map_or(Duration::MAX, Duration::from_millis);
+    let sweeping = sweep::run(context.clone(), idle);
+    reactor::spawn(Priority::Background, "idle-sweep", sweeping).detach();
+    reactor::spawn(Priority::Background, "retention", run_retention(context.clone())).detach();
+    reactor::spawn(Priority::Background, "producer-expiry", producer_expiry::run(context.clone())).detach();
+    reactor::spawn(Priority::Background, "scrub-reports", record_scrub_findings(context.clone())).detach();
+    if context.shard.image().acls().are_enforced() {
+        reactor::spawn(
+            Priority::Background,
+            "audit",
+            audit::flush_periodically(reactor::sleep, reactor::yield_if_needed),
+        )
+        .detach();
+    }
 }
 
 type Listeners = Vec<(ListenerId, Rc<TcpListener>)>;
