@@ -119,7 +119,7 @@ fn run_plan(
 ) -> Counts {
     let prepare = |_: &Simulation, options: &mut NodeOptions| options.has_amqp = true;
     harness::run(plan, injected, prepare, async move |workload, faults| {
-        workload.within("the queues to be declared", topology::declare(workload)).await;
+        Box::pin(workload.within("the queues to be declared", topology::declare(workload))).await;
         let readers = spawn_all(consumer::all(workload).into_iter().chain(logs::readers(workload)));
         let mut writers = publisher::all(workload);
         if workload.plan.has_exclusive_queues {
@@ -154,7 +154,7 @@ impl Workload {
     /// Checks that closing the connections and deleting the queues frees their memory.
     async fn clean_up(&self) {
         self.history.borrow_mut().abandoned.clear();
-        self.within("the queues to be deleted", topology::delete(self)).await;
+        Box::pin(self.within("the queues to be deleted", topology::delete(self))).await;
         let _ = reactor::timeout(STEP_TIMEOUT / 4, until(|| check_released().is_ok())).await;
         self.verify(check_released());
     }
