@@ -14,6 +14,7 @@
 //! | 8 | share groups, streams groups and their settings; a standalone node adopts it with its first queue or such setting |
 //! | 9 | hidden records, views, filters, the key index and their settings; a standalone node adopts it with its first such setting |
 //! | 10 | namespaces, AMQP definitions and messaging calls; a standalone node adopts it with its first definition |
+//! | 11 | the state of the disks of a node; a standalone node adopts it with its second disk |
 
 use super::client_quotas::Quota;
 use super::image::{MetadataImage, Node};
