@@ -103,6 +103,11 @@ async fn acquire_memory(kind: BufferKind) -> Option<Memory> {
 }
 
 impl FixedBuffer {
+    /// Creates an empty, heap-allocated buffer. Unlike [`fixed_buffer`], this does not make a pool resident.
+    pub fn plain(capacity: usize) -> Self {
+        Self { memory: Memory::Plain(aligned(capacity)), length: 0 }
+    }
+
     /// Returns `true` if the buffer is backed by one of the reactor's pools.
     pub fn is_pooled(&self) -> bool {
         matches!(self.memory, Memory::Chunk(_))

@@ -26,7 +26,7 @@ impl Builder {
             name: name.into(),
             cpu: None,
             spin: Duration::ZERO,
-            options: DriverOptions { ring_entries: RING_ENTRIES },
+            options: DriverOptions { ring_entries: RING_ENTRIES, worker_cpus: Vec::new() },
         }
     }
 
@@ -34,6 +34,14 @@ impl Builder {
     #[must_use]
     pub fn cpu(mut self, cpu: Option<usize>) -> Self {
         self.cpu = cpu;
+        self
+    }
+
+    /// Restricts the reactor's kernel workers to these CPUs. The workers populate its buffer pools, so they
+    /// determine the NUMA node of that memory. An empty list leaves the choice to the kernel.
+    #[must_use]
+    pub fn worker_cpus(mut self, cpus: Vec<usize>) -> Self {
+        self.options.worker_cpus = cpus;
         self
     }
 

@@ -51,6 +51,8 @@ use recv_buffers::RecvBuffers;
 #[derive(Clone, Debug)]
 pub(crate) struct DriverOptions {
     pub(crate) ring_entries: u32,
+    /// The CPUs for the ring's kernel workers. If it is empty, the kernel chooses.
+    pub(crate) worker_cpus: Vec<usize>,
 }
 
 /// How long a ring entry may sleep in the kernel.
@@ -97,6 +99,7 @@ impl Driver {
     /// Creates the ring on the calling thread.
     pub(crate) fn new(shared: &'static WakeState, options: &DriverOptions) -> io::Result<Self> {
         let (ring, recv_buffers) = setup::build(options.ring_entries)?;
+        setup::restrict_workers(&ring, &options.worker_cpus);
         shared.set_ring_descriptor(ring.as_raw_fd());
         let driver = Self {
             ring: RefCell::new(ring),

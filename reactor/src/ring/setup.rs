@@ -50,6 +50,21 @@ pub(super) fn build(entries: u32) -> io::Result<(IoUring, RecvBuffers)> {
     Ok((ring, recv_buffers))
 }
 
+/// Restricts the ring's kernel workers to `cpus`, unless that is empty.
+pub(super) fn restrict_workers(ring: &IoUring, cpus: &[usize]) {
+    if cpus.is_empty() {
+        return;
+    }
+    // SAFETY: A `cpu_set_t` is an array of integers, and all zeros are the empty set.
+    let mut set: libc::cpu_set_t = unsafe { std::mem::zeroed() };
+    for cpu in cpus.iter().filter(|cpu| **cpu < 8 * size_of::<libc::cpu_set_t>()) {
+        // SAFETY: The filter keeps the bit within the set.
+        unsafe { libc::CPU_SET(*cpu, &mut set) };
+    }
+    // If the kernel refuses, the workers run anywhere, which only costs locality.
+    let _ = ring.submitter().register_iowq_aff(&set);
+}
+
 fn try_build(entries: u32) -> io::Result<(IoUring, RecvBuffers)> {
     let ring = IoUring::builder()
         .setup_single_issuer()

@@ -325,6 +325,23 @@ fn allowed_cpus_reflects_affinity() {
     assert_eq!(pinned.join().unwrap(), [last]);
 }
 
+#[test]
+fn kernel_workers_run_on_the_given_cpus() {
+    let all = reactor::allowed_cpus();
+    let (first, last) = (all[0], all[all.len() - 1]);
+    let workers = Builder::new("workers").cpu(Some(first)).worker_cpus(vec![last]).spawn(|| async {
+        // A kernel worker populates the buffer.
+        reactor::fixed_buffer().await;
+        let thread = std::fs::read_link("/proc/thread-self").unwrap();
+        let name = format!("Name:\tiou-wrk-{}\n", thread.file_name().unwrap().display());
+        let tasks = std::fs::read_dir("/proc/self/task").unwrap().flatten();
+        let statuses = tasks.filter_map(|task| std::fs::read_to_string(task.path().join("status")).ok());
+        statuses.filter(|status| status.starts_with(&name)).collect::<Vec<_>>()
+    });
+    let workers = workers.unwrap().join().unwrap();
+    assert!(workers[0].contains(&format!("Cpus_allowed_list:\t{last}\n")), "{}", workers[0]);
+}
+
 async fn fixed_buffers(count: u32) -> Vec<reactor::FixedBuffer> {
     let mut buffers = Vec::new();
     for _ in 0..count {
