@@ -28,6 +28,7 @@ mod committer;
 pub(crate) mod format;
 mod fragments;
 pub(crate) mod ring;
+mod trickle;
 mod window;
 
 use std::cell::{Cell, RefCell};
@@ -59,6 +60,7 @@ use format::{ENTRY_BYTES, Entry, EntryKind, HEADER_BYTES};
 use fragments::LargeAppends;
 pub(crate) use fragments::{BatchToStage, CommitTarget};
 use ring::{Ring, RingFile};
+use trickle::TrickleDetector;
 use window::CommitWindow;
 
 /// The initial state of a commit log, as produced by recovery.
@@ -165,6 +167,7 @@ struct State {
     in_flight: VecDeque<InFlight>,
     in_flight_bytes: usize,
     window: CommitWindow,
+    trickle: TrickleDetector,
     /// The weight of the open commit: light if any of its appends is light.
     weight: Weight,
     /// The sequence of the open commit.
@@ -265,6 +268,7 @@ impl CommitLog {
             in_flight: VecDeque::new(),
             in_flight_bytes: 0,
             window: CommitWindow::new(reactor::now()),
+            trickle: TrickleDetector::new(reactor::now()),
             weight: Weight::Heavy,
             next_sequence: initial.durable + 1,
             durable: initial.durable,
@@ -512,6 +516,16 @@ impl CommitLog {
         self.inner.state.borrow().retained_bytes + self.inner.copies.bytes() as usize
     }
 
+    /// Returns whether the shard has had enough traffic to justify buffer pools, which stay resident.
+    pub(crate) fn has_seen_load(&self) -> bool {
+        self.inner.state.borrow().trickle.has_seen_load()
+    }
+
+    /// Returns whether a checkpoint should free the memory that a [`trickle`] to `dirty_logs` has accumulated.
+    pub(crate) fn should_checkpoint_trickle(&self, dirty_logs: usize) -> bool {
+        self.inner.state.borrow().trickle.should_checkpoint(dirty_logs)
+    }
+
     /// Sets whether appends are rejected for lack of disk space. Appends waiting for admission see the change
     /// immediately.
     pub(crate) fn set_no_space(&self, value: bool) {
@@ -656,6 +670,17 @@ mod tests {
             commit.reject_appends();
             commit.advertise_durable();
             assert_eq!(commit.lsn(), next, "staged a commit that shutdown would not wait for");
+        });
+    }
+
+    #[test]
+    fn empty_commit_keeps_the_rest_of_the_buffer() {
+        run(|commit, cell| async move {
+            commit.wait_durable(stage_entry(&commit, &cell)).await.unwrap();
+            let capacity = || commit.inner.state.borrow().buffer.capacity();
+            let before = capacity();
+            commit.inner.seal(&mut commit.inner.state.borrow_mut());
+            assert_eq!(capacity(), before - BLOCK as usize);
         });
     }
 

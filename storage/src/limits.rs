@@ -323,6 +323,18 @@ pub const EVICT_LOGS_PER_STEP: usize = 512;
 pub const EVICT_BYTES_PER_STEP: usize = 512 << 10;
 /// Bytes of the newest records that are never evicted from memory, unless `tail_bytes` is lower.
 pub const TAIL_BYTES_MIN: u64 = 8 << 20;
+/// The period over which a shard's commits are compared with [`TRICKLE_BYTES_MAX`].
+pub const TRICKLE_PERIOD: Duration = Duration::from_secs(8);
+/// Commits below this size per period are a trickle: 256 KiB, or 64 small commits, per second.
+pub const TRICKLE_BYTES_MAX: u64 = 2 << 20;
+/// Size to which a trickle may grow the tail cache.
+pub const TRICKLE_TAIL_BYTES: u64 = 512 << 10;
+/// Minimum size of the commits after which a trickle is checkpointed.
+pub const TRICKLE_CHECKPOINT_BYTES: u64 = 1 << 20;
+/// Minimum size of those commits for each dirty log. It keeps segment writes much rarer than commits.
+pub const TRICKLE_CHECKPOINT_BYTES_PER_LOG: u64 = 64 << 10;
+/// Maximum size of a commit whose entries recovery copies, so that its padding does not stay in memory.
+pub const REPLAY_COPY_BYTES_MAX: usize = 16 << 10;
 /// Number of watchers notified between yields. Thousands of fetches may be waiting on the same log.
 pub const WATCHERS_PER_STEP: usize = 512;
 /// Number of existing watchers checked for a dropped watch whenever a watcher is added. With only one, stale

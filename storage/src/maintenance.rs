@@ -96,6 +96,8 @@ async fn run(inner: Rc<StoreInner>) {
             sync_written(&inner).await
         } else if needs_writeback(&inner) {
             write_back_largest(&inner).await
+        } else if housekeeping_due && should_checkpoint_trickle(&inner) {
+            checkpoint(&inner, CheckpointGoal::Everything).await
         } else {
             Ok(())
         };
@@ -212,6 +214,11 @@ fn needs_sync(inner: &StoreInner) -> bool {
     let memory = inner.options.tail_bytes + inner.options.dirty_bytes;
     let unsynced = inner.commit.unsynced();
     unsynced > 0 && unsynced + inner.commit.dirty() > memory
+}
+
+/// Returns whether a shard with little traffic should move its records from memory to segments.
+fn should_checkpoint_trickle(inner: &StoreInner) -> bool {
+    !inner.no_space() && inner.commit.should_checkpoint_trickle(inner.dirty_logs.borrow().len())
 }
 
 /// Returns whether deleted segments should be unlinked now, because disk space is low or their delay has

@@ -401,7 +401,11 @@ async fn write_blocks(
             Some(length) => read_block_prefix(file, path, from, length).await?,
             None => Bytes::new(),
         };
-        let buffer = reactor::fixed_buffer().await;
+        let buffer = if inner.commit.has_seen_load() {
+            reactor::fixed_buffer().await
+        } else {
+            reactor::FixedBuffer::plain((to - from).next_multiple_of(BLOCK) as usize)
+        };
         let in_place = inner.zero_copy_writes.get();
         let to_fill = Gather::new(buffer, from, in_place);
         let Some(source) = gather(to_fill, cell, job.segment_id, from..to, &block).await else {

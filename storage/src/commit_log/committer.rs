@@ -33,7 +33,8 @@ impl Inner {
         }
         if state.buffer.is_empty() {
             if padded(HEADER_BYTES + length(HEADER_BYTES)) > state.buffer.capacity() {
-                let pooled = self.pool.take(COMMIT_BUFFER_BYTES);
+                let pooled =
+                    if state.trickle.has_seen_load() { self.pool.take(COMMIT_BUFFER_BYTES) } else { None };
                 state.buffer = pooled.unwrap_or_else(|| PoolBuffer::plain(COMMIT_BYTES_MAX));
             }
             state.buffer.extend_to(HEADER_BYTES);
@@ -50,7 +51,9 @@ impl Inner {
     /// its slices of the buffer.
     pub(super) fn seal(&self, state: &mut State) {
         if state.buffer.is_empty() {
-            state.buffer = PoolBuffer::plain(BLOCK as usize);
+            if state.buffer.capacity() < BLOCK as usize {
+                state.buffer = PoolBuffer::plain(BLOCK as usize);
+            }
             state.buffer.extend_to(HEADER_BYTES);
         }
         let length = state.buffer.len();
@@ -174,6 +177,8 @@ impl Inner {
         let bytes = sealed.bytes.len();
         state.retained_bytes += bytes;
         state.retained_chunks += chunks;
+        let retained_bytes = state.retained_bytes as u64;
+        state.trickle.record_commit(bytes as u64, retained_bytes, now);
         state.retained.push_back(RetainedCommit { sequence: sealed.sequence, bytes, chunks, cells });
         while state.waiters.front().is_some_and(|(sequence, _)| *sequence <= sealed.sequence) {
             if let Some((_, notify)) = state.waiters.pop_front() {
@@ -211,10 +216,13 @@ impl Inner {
     }
 
     /// Returns whether a buffer should be evicted. Eviction copies unsynced data, so buffers that hold only
-    /// such data are kept.
+    /// such data are kept, unless the traffic is only a trickle.
     fn is_over_budget(&self, state: &State) -> bool {
         let CommitLimits { tail_bytes, dirty_bytes, .. } = self.limits;
         let bytes = state.retained_bytes as u64;
+        if state.trickle.should_evict(bytes) {
+            return true;
+        }
         // Chunk metadata matters for small batches. It counts twice because vectors grow by doubling.
         let chunks = (state.retained_chunks * 2 * size_of::<Chunk>()) as u64;
         let floor = tail_bytes.min(TAIL_BYTES_MIN).max(self.dirty.get() + self.unsynced.get());

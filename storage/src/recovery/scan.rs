@@ -25,7 +25,7 @@ use crate::checkpoint::RingSummary;
 use crate::commit_log::format::{CommitHeader, Entry, HEADER_BYTES, decode_entries};
 use crate::commit_log::ring::{self, RingFile, file_number};
 use crate::error::StorageError;
-use crate::limits::{BLOCK, RING_FILE_BYTES_MIN, RING_FILES_MAX, RING_FILL_BYTES};
+use crate::limits::{BLOCK, REPLAY_COPY_BYTES_MAX, RING_FILE_BYTES_MIN, RING_FILES_MAX, RING_FILL_BYTES};
 use crate::options::DirectIo;
 
 /// The location of a header that may belong to the chain. It is kept small, because a large ring may have
@@ -365,6 +365,7 @@ pub(crate) fn missing_commit_log(dir: &Path) -> StorageError {
 /// Verifies the body CRC and decodes the entries of a commit. Returns `None` if the body is torn or corrupt.
 fn decode_body(header: &CommitHeader, commit: &Bytes) -> Option<Vec<(Entry, Bytes)>> {
     let body = commit.slice(HEADER_BYTES..header.length as usize);
+    let body = if commit.len() <= REPLAY_COPY_BYTES_MAX { Bytes::copy_from_slice(&body) } else { body };
     if crc32c::crc32c(&body) == header.body_crc { decode_entries(body, header.entries) } else { None }
 }
 

@@ -21,3 +21,4 @@ mod shared_sync;
 mod support;
 mod timestamps;
 mod transactions;
+mod trickle;

@@ -1,0 +1,49 @@
+//! Tests that a shard uses memory and commit log space in proportion to its traffic.
+
+use std::time::Duration;
+
+use reactor::sim::{Options, Simulation};
+use storage::StoreOptions;
+
+use crate::support::{append, batch, contains, open, read_all, run_on, spec, value};
+
+#[test]
+fn trickle_keeps_tail_cache_and_replay_small() {
+    const BATCHES: u64 = 1_000;
+    let simulation = Simulation::new(Options::new(1));
+    let machine = simulation.machine(u64::MAX, None);
+    run_on(&simulation, machine, || async {
+        let (store, _) = open(StoreOptions::new("/data", 0), &[]).await;
+        let log = store.create_log(spec(1)).unwrap();
+        for number in 0..BATCHES {
+            append(&store, &log, &batch(&value(number, 3_500))).await;
+            reactor::sleep(Duration::from_millis(40)).await;
+            assert!(store.stats().tail_bytes < 3 << 19, "{} after {number}", store.stats().tail_bytes);
+        }
+    });
+    run_on(&simulation, machine, || async {
+        let (store, report) = open(StoreOptions::new("/data", 0), &[spec(1)]).await;
+        assert!(report.bytes < 3 << 19, "{report:?}");
+        let batches = read_all(&store.create_log(spec(1)).unwrap(), 1 << 20).await;
+        assert_eq!(batches.len() as u64, BATCHES);
+        assert!(batches.iter().all(|(offset, batch)| contains(batch, &value(*offset as u64, 3_500))));
+    });
+}
+
+#[test]
+fn trickle_after_load_neither_grows_nor_drops_the_tail_cache() {
+    let simulation = Simulation::new(Options::new(1));
+    run_on(&simulation, simulation.machine(u64::MAX, None), || async {
+        let (store, _) = open(StoreOptions::new("/data", 0), &[]).await;
+        let log = store.create_log(spec(1)).unwrap();
+        for number in 0..30 {
+            append(&store, &log, &batch(&value(number, 100_000))).await;
+        }
+        for number in 0..1_000 {
+            append(&store, &log, &batch(&value(number, 10))).await;
+            reactor::sleep(Duration::from_millis(40)).await;
+        }
+        let tail_bytes = store.stats().tail_bytes;
+        assert!((3_000_000..5_000_000).contains(&tail_bytes), "{tail_bytes}");
+    });
+}
