@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::commit_rate::CommitActivity;
+use crate::dir_listing::SharedDirListing;
 use crate::disk_claims::DiskClaims;
 use crate::limits::{PRODUCER_BYTES_MAX, RING_FILE_BYTES, RING_FIRST_FILE_BYTES, SHARED_SYNC_FILES_MIN};
 use crate::types::LogId;
@@ -82,6 +83,8 @@ pub struct StoreOptions {
     pub commit_activity: Arc<CommitActivity>,
     /// Pending disk usage, shared by all shards of a broker because they share a file system.
     pub claims: Arc<DiskClaims>,
+    /// The listing of `topics/`, if several shards of the data directory open at the same time.
+    pub dir_listing: Option<SharedDirListing>,
     /// Keeps oversized checkpoint slots instead of shrinking them, because they were preallocated for
     /// resharding.
     #[doc(hidden)]
@@ -115,6 +118,7 @@ impl StoreOptions {
             index_bytes_max: None,
             commit_activity: Arc::default(),
             claims: Arc::default(),
+            dir_listing: None,
             keep_slot_space: false,
             shared_sync_files_min: SHARED_SYNC_FILES_MIN,
             fail_commits_from: None,

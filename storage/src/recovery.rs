@@ -40,7 +40,7 @@ mod stale_checkpoint;
 
 pub(crate) use scan::missing_commit_log;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -59,6 +59,7 @@ use crate::commit_rate::CommitRate;
 use crate::data_dir::age_clock::AgeClock;
 use crate::data_dir::slot_files::slot_path;
 use crate::data_dir::temp_files::remove_temp_files;
+use crate::dir_listing::{DirListing, Orphans};
 use crate::error::StorageError;
 use crate::limits::{
     BLOCK, CHECKPOINT_FRAME_BYTES, COMMIT_BYTES_MAX, COMMITS_IN_FLIGHT_MAX, RING_FILE_BYTES_MIN,
@@ -85,7 +86,7 @@ pub(crate) struct Recovered {
     pub(crate) probe: SyncProbe,
     pub(crate) logs: BTreeMap<LogId, Rc<LogCell>>,
     /// The logs that have a directory, but appear in neither the checkpoint nor the commit log.
-    pub(crate) orphans: BTreeSet<LogId>,
+    pub(crate) orphans: Orphans,
     /// The directories of deleted logs that remain to be removed.
     pub(crate) leftovers: Vec<String>,
     pub(crate) budget: Rc<ProducerBudget>,
@@ -165,10 +166,9 @@ pub(crate) async fn recover(
     recreate_next_slot(&options, &slots, snapshot.as_ref()).await?;
     write_checkpoint(&mut slots, &replayed.logs, next_lsn, summary, &shard_dir).await?;
     let probe = probe::probe(&options, &ring).await?;
-    let dirs = partition_dirs(&options)?;
-    let leftovers = sweep::leftovers(&options, catalog, &dirs);
-    let orphans: BTreeSet<LogId> =
-        dirs.iter().map(|(_, id)| *id).filter(|id| !replayed.logs.contains_key(id)).collect();
+    let dirs = partition_dirs(&options, catalog)?;
+    let leftovers = sweep::leftovers(&options, catalog, &dirs.not_live);
+    let orphans = Orphans::new(dirs, replayed.logs.keys().copied());
     (report.incarnation, report.logs) = (summary.incarnation, replayed.logs.len());
 
     let pressure = Rc::new(Notify::new());
@@ -541,16 +541,23 @@ async fn check_not_older_copy(
     Err(StorageError::corrupt(options.ring_dir(), reason))
 }
 
-/// Returns the names of all partition directories, with their log ids.
-fn partition_dirs(options: &StoreOptions) -> Result<Vec<(String, LogId)>, StorageError> {
+/// Lists the partition directories, unless another shard has done so.
+fn partition_dirs(options: &StoreOptions, catalog: &Catalog) -> Result<Arc<DirListing>, StorageError> {
     let topics = options.topics_dir();
-    let entries = reactor::fs::read_dir(&topics).map_err(StorageError::io("read directory", &topics))?;
-    let with_id = |name: &str| sweep::parse_log_id(name).map(|id| (name.to_owned(), id));
-    Ok(entries
-        .iter()
-        .filter(|entry| entry.is_dir)
-        .filter_map(|entry| with_id(entry.name.to_str()?))
-        .collect())
+    let list = || {
+        let mut listing = DirListing { path: topics.clone(), ..DirListing::default() };
+        for entry in reactor::fs::read_dir(&topics).map_err(StorageError::io("read directory", &topics))? {
+            let Some(name) = entry.name.to_str().filter(|_| entry.is_dir) else { continue };
+            let Some(id) = sweep::parse_log_id(name) else { continue };
+            listing.logs.push(id);
+            if !catalog.live.contains_key(&id) {
+                listing.not_live.push((name.to_owned(), id));
+            }
+        }
+        listing.logs.sort_unstable();
+        Ok(Arc::new(listing))
+    };
+    options.dir_listing.as_ref().map_or_else(list, |shared| shared.get_or_list(&topics, list))
 }
 
 /// Writes a full checkpoint of the recovered logs.

@@ -30,6 +30,7 @@ use reactor::{File, Instant, SyncMethod, Task};
 use crate::checkpoint::{CheckpointSlots, RingSummary};
 use crate::commit_log::CommitLog;
 use crate::data_dir::age_clock::AgeClock;
+use crate::dir_listing::Orphans;
 use crate::error::StorageError;
 use crate::limits::{DELETE_DELAY_MS_MAX, DIR_NAME_PREFIX_BYTES_MAX};
 use crate::log_state::index_budget::IndexBudget;
@@ -59,7 +60,7 @@ pub(crate) struct StoreInner {
     /// The dirty list: the logs that have changed since the last checkpoint or have unsynced data.
     pub(crate) dirty_logs: RefCell<Vec<Rc<LogCell>>>,
     /// The logs that have a directory but were unknown to recovery.
-    pub(crate) orphans: BTreeSet<LogId>,
+    pub(crate) orphans: Orphans,
     /// The most recently used log configuration, kept for deduplication.
     pub(crate) last_config: RefCell<Rc<LogConfig>>,
     /// Deleted logs that are still in the last checkpoint.

@@ -194,7 +194,7 @@ impl Store {
         }
         let config = inner.intern_config(spec.config);
         let mut logs = inner.logs.borrow_mut();
-        if inner.orphans.contains(&spec.id) && !logs.contains_key(&spec.id) {
+        if inner.orphans.contains(spec.id) && !logs.contains_key(&spec.id) {
             let dir = inner.log_dir(spec.id, &spec.name);
             let reason = "it has segments that are unknown to both the checkpoint and the commit log";
             return Err(StorageError::corrupt(dir, reason));

@@ -1,5 +1,6 @@
 //! The startup sequence, shared by real threads and the simulator.
 
+use std::cell::Cell;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
@@ -17,7 +18,7 @@ use broker_server::append::call::ProduceCall;
 use broker_server::client_keys::ClientKeyHasher;
 use broker_server::context::MeshCall;
 use broker_shard::mesh::mesh;
-use storage::DataDir;
+use storage::{DataDir, SharedDirListing};
 
 use super::error::StartError;
 use super::shard_lifecycle::{ShardRecovery, ShardSetup};
@@ -120,11 +121,14 @@ pub(super) async fn bring_up(
     if let Some(joined) = &joined {
         image = joined.wait_for_registration(&mut setups).await?;
     }
-    layout::redistribute_logs(&config, &data_dir, &image).await?;
+    let catalog = Arc::new(layout::catalog(&image).await);
+    layout::redistribute_logs(&config, &data_dir, &image, &catalog).await?;
     data_dir.pin_dirs(shards).await?;
     for setup in setups {
-        spawner.start_shard(setup)?;
+        assert_eq!(setup.image.version(), image.version(), "the catalog must match the shard's image");
+        spawner.start_shard(ShardSetup { catalog: Cell::new(Some(Arc::clone(&catalog))), ..setup })?;
     }
+    drop(catalog);
     let recovered = channels.wait_until_recovered(shards).await?;
     // A cluster node has held its port since it began joining.
     if joined.is_none() {
@@ -165,6 +169,7 @@ fn shard_setups(
     let brokers: Vec<Brokers> =
         listeners.map(|(listener, bound)| Brokers::new(ids, listener, bound)).collect();
     let (commit_activity, claims) = (Arc::default(), Arc::default());
+    let dir_listing = SharedDirListing::default();
     let client_key_hasher = ClientKeyHasher::new(reactor::random_u64());
     let mesh_ends = mesh::<MeshCall>(count, limits::MESH_CALLS_MAX.count());
     let produce_mesh_ends = mesh::<ProduceCall>(count, limits::MESH_CALLS_MAX.count());
@@ -189,6 +194,8 @@ fn shard_setups(
             security: security.to_vec(),
             commit_activity: Arc::clone(&commit_activity),
             claims: Arc::clone(&claims),
+            dir_listing: dir_listing.clone(),
+            catalog: Cell::new(None),
             client_key_hasher,
             recovered: recovered_tx.clone(),
             listen: listen_rx,

@@ -73,11 +73,12 @@ pub(super) async fn redistribute_logs(
     config: &BrokerConfig,
     data_dir: &DataDir,
     image: &MetadataImage,
+    catalog: &Catalog,
 ) -> Result<(), StartError> {
     let options = store_options(config, data_dir.path(), ShardId(0));
     let shards = image.shards();
     let shard_for = |log: LogId| shard_of_log(image, log);
-    let moved = storage::reshard(data_dir, &options, &catalog(image).await, shards, shard_for).await?;
+    let moved = storage::reshard(data_dir, &options, catalog, shards, shard_for).await?;
     if moved > 0 {
         info!(logs = moved, shards, "redistributed partitions for the new number of shards");
     }

@@ -1,5 +1,6 @@
 //! The lifecycle of one shard: recover, listen, serve and shut down.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -50,8 +51,8 @@ use broker_shard::shard::Shard;
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::{Instant, Priority, TcpListener};
 use storage::{
-    CommitActivity, DiskClaims, RecoveryReport, RetentionOutcome, StorageError, Store, StoreOptions,
-    SyncProbe,
+    Catalog, CommitActivity, DiskClaims, RecoveryReport, RetentionOutcome, SharedDirListing, StorageError,
+    Store, StoreOptions, SyncProbe,
 };
 use tracing::{error, info, warn};
 
@@ -78,6 +79,9 @@ pub(super) struct ShardSetup {
     pub(super) security: Vec<Arc<ListenerSecurity>>,
     pub(super) commit_activity: Arc<CommitActivity>,
     pub(super) claims: Arc<DiskClaims>,
+    pub(super) dir_listing: SharedDirListing,
+    /// The logs of `image`, shared by all shards. Recovery takes it, so that it is freed afterwards.
+    pub(super) catalog: Cell<Option<Arc<Catalog>>>,
     pub(super) client_key_hasher: ClientKeyHasher,
     pub(super) recovered: Sender<(ShardId, Result<ShardRecovery, StartError>)>,
     pub(super) listen: Receiver<()>,
@@ -214,9 +218,12 @@ async fn recover(setup: &ShardSetup) -> Result<(Rc<Context>, ShardRecovery), Sta
     let options = StoreOptions {
         commit_activity: Arc::clone(&setup.commit_activity),
         claims: Arc::clone(&setup.claims),
+        dir_listing: Some(setup.dir_listing.clone()),
         ..layout::store_options(config, &setup.data_dir, setup.index)
     };
-    let (store, report) = Store::open(options, &layout::catalog(image).await).await?;
+    let catalog = setup.catalog.take().ok_or(StartError::ShardExited)?;
+    let (store, report) = Store::open(options, &catalog).await?;
+    drop(catalog);
     let recovery =
         ShardRecovery { report, sync: store.sync_probe(), commit_log_bytes: store.stats().ring_bytes };
     let frame_bytes_max = config.network.socket_request_max_bytes.unsigned_abs().into();

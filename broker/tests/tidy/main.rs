@@ -147,7 +147,18 @@ const MODEL_LAYERS: [&[&str]; 4] = [
 
 /// The layers of the storage crate's top-level modules, lowest first.
 const STORAGE_LAYERS: [&[&str]; 13] = [
-    &["lib", "types", "limits", "error", "corrupt", "crc", "commit_rate", "disk_claims", "options"],
+    &[
+        "lib",
+        "types",
+        "limits",
+        "error",
+        "corrupt",
+        "crc",
+        "commit_rate",
+        "dir_listing",
+        "disk_claims",
+        "options",
+    ],
     &["data_dir", "producer_state"],
     &["log_state"],
     &["commit_log", "checkpoint"],
