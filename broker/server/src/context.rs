@@ -235,16 +235,20 @@ pub fn spawn_mesh_servers(context: &Rc<Context>) {
         .detach();
     reactor::spawn(Priority::Latency, "queue-jobs", lifecycle::run_jobs(context.clone())).detach();
     reactor::spawn(Priority::Latency, "calls-serve", calls::serve_peers(context.clone())).detach();
-    for calls in context.produce_mesh.incoming() {
-        reactor::spawn(
-            Priority::Latency,
-            "mesh-produce",
-            append::serve_produce_calls(context.clone(), calls.clone()),
-        )
-        .detach();
+    reactor::spawn(Priority::Latency, "mesh-produce", accept_produce_channels(context.clone())).detach();
+    reactor::spawn(Priority::Latency, "mesh", accept_call_channels(context.clone())).detach();
+}
+
+async fn accept_produce_channels(context: Rc<Context>) {
+    while let Some(calls) = context.produce_mesh.accept().await {
+        let serve = append::serve_produce_calls(context.clone(), calls);
+        reactor::spawn(Priority::Latency, "mesh-produce", serve).detach();
     }
-    for calls in context.mesh.incoming() {
-        reactor::spawn(Priority::Latency, "mesh", serve_mesh_calls(context.clone(), calls.clone())).detach();
+}
+
+async fn accept_call_channels(context: Rc<Context>) {
+    while let Some(calls) = context.mesh.accept().await {
+        reactor::spawn(Priority::Latency, "mesh", serve_mesh_calls(context.clone(), calls)).detach();
     }
 }
 

@@ -7,9 +7,13 @@
 //!
 //! The channels are short, and senders that find one full are queued fairly by client. A single call does not
 //! wait behind thousands of calls from another client.
+//!
+//! A sender creates its channel with its first call, because there are shards² possible channels and many
+//! are never used.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::Rc;
+use std::sync::Arc;
 
 use async_channel::{Receiver, Sender, TrySendError};
 use broker_model::ids::ShardId;
@@ -21,17 +25,26 @@ use reactor::{Priority, SchedulingGroup, sync};
 #[derive(Debug)]
 pub struct MeshEnd<C> {
     shard: ShardId,
-    /// The outgoing channels, indexed by target shard. The entry for this shard is closed and never used.
-    senders: Vec<Sender<C>>,
-    /// One incoming channel for each other shard.
-    receivers: Vec<Receiver<C>>,
+    /// The number of calls that a channel holds.
+    capacity: usize,
+    /// Hands the receiver of a new channel to its target, indexed by target shard.
+    connectors: Arc<[Sender<Receiver<C>>]>,
+    /// The new channels from other shards.
+    acceptor: Receiver<Receiver<C>>,
 }
 
 /// A shard's mesh endpoint on its own thread, with fair queuing in front of the outgoing channels.
 pub struct Mesh<C> {
     end: MeshEnd<C>,
-    /// The calls that are waiting for channel capacity, indexed by target shard.
-    backlogs: Vec<Rc<Backlog<C>>>,
+    /// The outgoing channels, indexed by target shard.
+    outgoing: Vec<OnceCell<Outgoing<C>>>,
+    /// The incoming channels that have been accepted.
+    incoming: RefCell<Vec<Receiver<C>>>,
+}
+
+struct Outgoing<C> {
+    channel: Sender<C>,
+    backlog: Rc<Backlog<C>>,
 }
 
 /// Calls that are waiting for capacity in one channel. A call is removed if its sender is canceled.
@@ -51,29 +64,25 @@ pub struct ShardGone;
 /// Creates a full mesh over `shards` shards, with channels that hold `capacity` calls each. Returns the
 /// endpoints in shard order.
 pub fn mesh<C: Send>(shards: u32, capacity: usize) -> Vec<MeshEnd<C>> {
-    let mut ends: Vec<MeshEnd<C>> = (0..shards)
-        .map(|index| MeshEnd { shard: ShardId(index), senders: Vec::new(), receivers: Vec::new() })
-        .collect();
-    for sender in 0..shards as usize {
-        for receiver in 0..shards as usize {
-            let (tx, rx) = async_channel::bounded(capacity);
-            ends[sender].senders.push(tx);
-            if sender != receiver {
-                ends[receiver].receivers.push(rx);
-            }
-        }
-    }
-    ends
+    let (connectors, acceptors): (Vec<_>, Vec<_>) =
+        (0..shards).map(|_| async_channel::bounded(shards as usize)).unzip();
+    let connectors: Arc<[_]> = connectors.into();
+    let end = |(index, acceptor)| MeshEnd {
+        shard: ShardId(index),
+        capacity,
+        connectors: Arc::clone(&connectors),
+        acceptor,
+    };
+    (0..shards).zip(acceptors).map(end).collect()
 }
 
 impl<C: Send + 'static> Mesh<C> {
     /// Creates the mesh handle for an endpoint. Must be called on the thread of the endpoint's shard.
-    pub fn new(MeshEnd { shard, senders, receivers }: &MeshEnd<C>) -> Mesh<C> {
-        let backlog = |_| Rc::new(Backlog { queue: RefCell::default(), is_draining: Cell::new(false) });
-        let backlogs = senders.iter().map(backlog).collect();
+    pub fn new(end: &MeshEnd<C>) -> Mesh<C> {
         Mesh {
-            end: MeshEnd { shard: *shard, senders: senders.clone(), receivers: receivers.clone() },
-            backlogs,
+            end: MeshEnd { connectors: Arc::clone(&end.connectors), acceptor: end.acceptor.clone(), ..*end },
+            outgoing: end.connectors.iter().map(|_| OnceCell::new()).collect(),
+            incoming: RefCell::default(),
         }
     }
 
@@ -84,13 +93,14 @@ impl<C: Send + 'static> Mesh<C> {
 
     /// Returns the number of shards in the mesh.
     pub fn shards(&self) -> u32 {
-        self.end.senders.len() as u32
+        self.outgoing.len() as u32
     }
 
     /// Queues `call` for `target`, waiting while the channel is full.
     pub async fn send(&self, target: ShardId, mut call: C) -> Result<(), ShardGone> {
         assert_ne!(target, self.end.shard, "a shard must not call itself over the mesh");
-        let (channel, backlog) = (&self.end.senders[target.0 as usize], &self.backlogs[target.0 as usize]);
+        let Outgoing { channel, backlog } =
+            self.outgoing[target.index()].get_or_init(|| self.connect(target));
         if !backlog.is_draining.get() {
             call = match channel.try_send(call) {
                 Ok(()) => return Ok(()),
@@ -111,16 +121,36 @@ impl<C: Send + 'static> Mesh<C> {
         queued.await.map_err(|_| ShardGone)
     }
 
-    /// Returns the incoming channels, one for each other shard. Each should be served by its own task.
-    pub fn incoming(&self) -> &[Receiver<C>] {
-        &self.end.receivers
+    /// Waits for the next shard that calls this one, and returns its channel. Each channel should be served by
+    /// its own task.
+    pub async fn accept(&self) -> Option<Receiver<C>> {
+        let calls = self.end.acceptor.recv().await.ok()?;
+        self.incoming.borrow_mut().push(calls.clone());
+        Some(calls)
     }
 
-    /// Stops accepting calls. Senders get [`ShardGone`].
-    pub fn close(&self) {
-        for receiver in &self.end.receivers {
-            receiver.close();
+    /// Returns the number of calls that wait in the incoming channels.
+    pub fn queued_calls(&self) -> usize {
+        self.incoming.borrow().iter().map(Receiver::len).sum()
+    }
+
+    fn connect(&self, target: ShardId) -> Outgoing<C> {
+        let (channel, receiver) = async_channel::bounded(self.end.capacity);
+        // There is room for a channel from every shard. If the target has stopped, the receiver is dropped,
+        // which closes the channel.
+        let _ = self.end.connectors[target.index()].try_send(receiver);
+        Outgoing {
+            channel,
+            backlog: Rc::new(Backlog { queue: RefCell::default(), is_draining: Cell::new(false) }),
         }
+    }
+}
+
+impl<C> Drop for Mesh<C> {
+    /// Closes the channels that were never accepted, so that their senders get [`ShardGone`] too.
+    fn drop(&mut self) {
+        self.end.acceptor.close();
+        while self.end.acceptor.try_recv().is_ok() {}
     }
 }
 
@@ -155,24 +185,40 @@ impl<C> Drop for BacklogEntry<'_, C> {
 mod tests {
     use super::*;
 
+    fn run<Fut: Future<Output = ()> + 'static>(shards: u32, test: impl FnOnce(Vec<Mesh<u32>>) -> Fut) {
+        reactor::Builder::new("test").run(|| test(mesh(shards, 2).iter().map(Mesh::new).collect())).unwrap();
+    }
+
     #[test]
-    fn mesh_connects_each_shard_to_all_others() {
-        let ends = mesh::<u32>(3, 4);
-        for end in ends.iter().map(Mesh::new) {
-            assert_eq!(end.shards(), 3);
-            assert_eq!(end.incoming().len(), 2);
-        }
-        ends[0].senders[2].try_send(7).expect("channel has capacity");
-        let got: Vec<u32> = ends[2].receivers.iter().filter_map(|r| r.try_recv().ok()).collect();
-        assert_eq!(got, vec![7]);
+    fn channel_is_created_by_its_first_call() {
+        run(3, |ends| async move {
+            for (from, call) in [(0, 7), (1, 8), (0, 9)] {
+                ends[from].send(ShardId(2), call).await.unwrap();
+            }
+            assert_eq!([0, 1, 2].map(|shard| ends[shard].end.acceptor.len()), [0, 0, 2]);
+            let (first, second) = (ends[2].accept().await.unwrap(), ends[2].accept().await.unwrap());
+            assert_eq!(ends[2].queued_calls(), 3);
+            assert_eq!([&first, &first, &second].map(|calls| calls.try_recv().unwrap()), [7, 9, 8]);
+        });
     }
 
     #[test]
     fn channel_is_bounded() {
-        let ends = mesh::<u32>(2, 2);
-        ends[0].senders[1].try_send(1).expect("channel has capacity");
-        ends[0].senders[1].try_send(2).expect("channel has capacity");
-        assert!(ends[0].senders[1].try_send(3).is_err());
+        run(2, |ends| async move {
+            ends[0].send(ShardId(1), 1).await.unwrap();
+            assert_eq!(ends[1].accept().await.unwrap().capacity(), Some(2));
+        });
+    }
+
+    #[test]
+    fn calls_to_a_stopped_shard_fail() {
+        run(3, |mut ends| async move {
+            ends[0].send(ShardId(2), 1).await.unwrap();
+            ends.pop();
+            for end in &ends {
+                assert_eq!(end.send(ShardId(2), 2).await, Err(ShardGone));
+            }
+        });
     }
 
     #[test]
@@ -193,8 +239,10 @@ mod tests {
                     reactor::yield_now().await;
                 }
             }
+            let receiver = Mesh::new(&ends[1]);
+            let calls = receiver.accept().await.unwrap();
             let mut before = 0;
-            while ends[1].receivers[0].recv().await != Ok(2) {
+            while calls.recv().await != Ok(2) {
                 before += 1;
             }
             assert!(before <= 4, "{before} of {backlog_len}");

@@ -69,9 +69,6 @@ fn snapshot(messaging: &Messaging, lags: Arc<ConsumerLags>) -> ShardSnapshot {
     }
     let message_ids = &shard.metrics.message_ids;
     message_ids.change(message_ids.get(), context.deduplication.id_count() as u64);
-    let queued = |lengths: &mut dyn Iterator<Item = usize>| lengths.sum::<usize>() as u64;
-    let calls = queued(&mut context.mesh.incoming().iter().map(Receiver::len));
-    let appends = queued(&mut context.produce_mesh.incoming().iter().map(Receiver::len));
     ShardSnapshot {
         counters: shard.metrics.snapshot(),
         reactor: reactor::stats(),
@@ -79,7 +76,7 @@ fn snapshot(messaging: &Messaging, lags: Arc<ConsumerLags>) -> ShardSnapshot {
         poisoned: shard.store.poisoned(),
         is_isolated: context.is_isolated(),
         connections: context.connections.count() as u64,
-        mesh_queued: calls + appends,
+        mesh_queued: (context.mesh.queued_calls() + context.produce_mesh.queued_calls()) as u64,
         requests: request_budget(context),
         memory: memory_usage(context).into_iter().chain(amqp_metrics::memory_usage(messaging)).collect(),
         partitions: shard.partition_count() as u64,
