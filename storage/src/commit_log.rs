@@ -248,6 +248,8 @@ struct Inner {
     reserved: Cell<u64>,
     /// Free ring bytes that are temporarily withheld from heavy appends.
     withheld: Cell<u64>,
+    /// The size of the largest append that has had to wait for ring space.
+    largest_waiting_bytes: Cell<u64>,
 }
 
 /// A handle to a shard's commit log. Clones refer to the same log.
@@ -319,6 +321,7 @@ impl CommitLog {
             overtaken_bytes: Default::default(),
             reserved: Cell::new(0),
             withheld: Cell::new(0),
+            largest_waiting_bytes: Cell::new(0),
         });
         let commits = Rc::clone(&inner);
         let task = async move {
@@ -468,9 +471,12 @@ impl CommitLog {
         f(&self.inner.state.borrow().ring)
     }
 
-    /// Returns the size of the fully grown ring.
-    pub(crate) fn ring_bytes_max(&self) -> u64 {
-        self.inner.limits.ring_bytes_max
+    /// Returns the size to which the ring should grow: `target_bytes`, or more if an append needs that.
+    pub(crate) fn ring_bytes_wanted(&self, target_bytes: u64) -> u64 {
+        let limits = self.inner.limits;
+        let at_target = CommitLimits { ring_bytes_max: target_bytes.min(limits.ring_bytes_max), ..limits };
+        let is_enough = self.inner.largest_waiting_bytes.get() <= at_target.append_max() as u64;
+        if is_enough { at_target.ring_bytes_max } else { limits.ring_bytes_max }
     }
 
     /// Returns the free bytes of the ring, less those that staged data will use.

@@ -62,7 +62,7 @@ async fn run(inner: Rc<StoreInner>) {
                 inner.cold.close_idle().await;
             }
         }
-        if needs_growth(&inner) {
+        if needs_growth(&inner) && !is_fully_grown(&inner) {
             inner.growth.notify_one();
         }
         let _lock = inner.maintenance.acquire(1).await;
@@ -284,23 +284,21 @@ fn needs_growth(inner: &StoreInner) -> bool {
     inner.commit.needs_capacity() || inner.commit.is_growth_blocked() || inner.commit.with_ring(used)
 }
 
-/// Returns whether the ring has reached the size from which the maximum append is derived. If it has files
+/// Returns whether the ring has reached the size that it should have. If it has files
 /// created under other settings, it may exceed that size by part of a file.
 fn is_fully_grown(inner: &StoreInner) -> bool {
-    inner.commit.with_ring(ring::Ring::total) >= inner.commit.ring_bytes_max()
+    inner.commit.with_ring(ring::Ring::total)
+        >= inner.commit.ring_bytes_wanted(inner.options.commit_log_target_bytes)
 }
 
 /// Adds ring files on demand until the ring has its full size.
 async fn grow(inner: Rc<StoreInner>) {
     while !inner.is_closed() {
-        if !needs_growth(&inner) {
+        if !needs_growth(&inner) || is_fully_grown(&inner) {
             inner.growth.notified().await;
             continue;
         }
         let options = &inner.options;
-        if is_fully_grown(&inner) {
-            return;
-        }
         let number = inner.commit.with_ring(ring::Ring::next_number);
         let bytes = options.ring_file_bytes;
         if !inner.has_space_for_ring_file() {

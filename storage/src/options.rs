@@ -54,6 +54,8 @@ pub struct StoreOptions {
     pub shard: u32,
     /// The size of the fully grown commit log.
     pub commit_log_bytes: u64,
+    /// The size beyond which the commit log grows only for a batch that needs it.
+    pub commit_log_target_bytes: u64,
     /// The size of the first ring file, which is written before the store opens.
     pub ring_first_file_bytes: u64,
     /// The size of each additional ring file.
@@ -76,8 +78,7 @@ pub struct StoreOptions {
     pub sync: SyncMode,
     /// The memory limit for producer state (`producer.state.bytes`). New producers are rejected beyond it.
     pub producer_bytes_max: usize,
-    /// Test override for the memory limit of the indexes of unfinalized segments.
-    #[doc(hidden)]
+    /// The memory limit for the indexes of unfinalized segments, if it differs from the default.
     pub index_bytes_max: Option<usize>,
     /// Commit activity, shared by all shards of a broker because they share a device.
     pub commit_activity: Arc<CommitActivity>,
@@ -105,6 +106,7 @@ impl StoreOptions {
             commit_log_dir: None,
             shard,
             commit_log_bytes: 256 << 20,
+            commit_log_target_bytes: u64::MAX,
             ring_first_file_bytes: RING_FIRST_FILE_BYTES,
             ring_file_bytes: RING_FILE_BYTES,
             dirty_bytes: 64 << 20,

@@ -192,6 +192,7 @@ impl CommitLog {
         let needed =
             if bytes as u64 <= light_reserve(total) || headroom_fits { needed + headroom } else { needed };
         if state.ring.free() < needed {
+            inner.largest_waiting_bytes.update(|largest| largest.max(bytes as u64));
             // A reused file starts with one block taken by an empty commit.
             let cannot_reclaim = inner.reclaim_failed.get() || needed - claimed as u64 > total - BLOCK;
             let rejected = inner.growth_blocked.get() && cannot_reclaim;

@@ -47,3 +47,20 @@ fn trickle_after_load_neither_grows_nor_drops_the_tail_cache() {
         assert!((3_000_000..5_000_000).contains(&tail_bytes), "{tail_bytes}");
     });
 }
+
+#[test]
+fn commit_log_exceeds_its_target_only_for_a_batch_that_needs_it() {
+    let simulation = Simulation::new(Options::new(1));
+    run_on(&simulation, simulation.machine(u64::MAX, None), || async {
+        let small = crate::support::options("/data".as_ref());
+        let options = StoreOptions { commit_log_bytes: 8 << 20, commit_log_target_bytes: 1 << 20, ..small };
+        let (store, _) = open(options, &[]).await;
+        let log = store.create_log(spec(1)).unwrap();
+        for number in 0..60 {
+            append(&store, &log, &batch(&value(number, 100_000))).await;
+        }
+        assert_eq!(store.stats().ring_bytes, 1 << 20);
+        append(&store, &log, &batch(&value(0, 2 << 20))).await;
+        assert!(store.stats().ring_bytes > 2 << 20);
+    });
+}
