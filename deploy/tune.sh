@@ -9,7 +9,7 @@
 #
 # --user NAME      user whose resource limits are raised [default: corelane]
 # --irq-cpus LIST  CPUs that handle network interrupts, such as 0-1 [default: the CPUs without a shard]
-# --cores N        number of shards, which run on CPUs 0 to N-1 [default: all CPUs]
+# --cores N        number of shards, if they run on CPUs 0 to N-1 [default: all CPUs]
 #
 set -euo pipefail
 

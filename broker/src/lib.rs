@@ -3,5 +3,6 @@
 #![forbid(unsafe_code)]
 
 pub mod limits;
+mod machine;
 pub mod serve;
 pub mod start;

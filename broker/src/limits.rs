@@ -52,6 +52,23 @@ pub const INDEX_INTERVAL_BYTES_MAX: u32 = 64 << 10;
 /// How often the broker checks that its directories are still at the paths where a restart would look for
 /// them.
 pub const DIRECTORY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// By default, one in this many physical cores has no shard. It is left to interrupts and other threads.
+pub const CORES_PER_SPARE_CORE: usize = 16;
+/// Up to this many shards share physical cores by default, because a small machine has no CPU to spare.
+pub const SHARDS_ON_SMT_SIBLINGS_MAX: usize = 4;
+/// The fraction (1/N) of `memory.bytes` that is left for partitions, metadata, connections and oversized requests.
+pub const UNBUDGETED_MEMORY_DIVISOR: u64 = 4;
+/// A shard's buffers for commits, frames, files and decompression, which do not shrink with `memory.bytes`.
+pub const SHARD_BUFFERS_BYTES: u64 = 66 << 20;
+/// The fraction (1/N) of a disk that its commit logs take together by default.
+pub const COMMIT_LOG_DISK_DIVISOR: u64 = 16;
+/// The space that the commit logs of a disk may take together, however small the disk is.
+pub const COMMIT_LOGS_BYTES_MIN: u64 = 2 << 30;
+/// The smallest target size of a commit log: four ring files.
+pub const COMMIT_LOG_TARGET_BYTES_MIN: u64 = 56 << 20;
+/// A warning is logged if the shard counts of two nodes need more replication connections than this, and more than
+/// equal counts would.
+pub const REPLICATION_STREAMS_WARNING: u32 = 256;
 const _: () = assert!(INDEX_INTERVAL_BYTES_MIN <= INDEX_INTERVAL_BYTES_MAX);
 
 #[cfg(test)]
@@ -76,8 +93,11 @@ mod tests {
             + config.transaction.bytes_max
             + config.queue.bytes_max
             + config.store.producer_state_bytes;
-        // The 66 MiB cover buffers and batches that are being decompressed or recompressed.
-        let shard = config.store.tail_bytes + config.store.dirty_bytes + 66 * MIB + retained_state + clients;
+        let shard = config.store.tail_bytes
+            + config.store.dirty_bytes
+            + super::SHARD_BUFFERS_BYTES
+            + retained_state
+            + clients;
         let total = 60_000_000 + 2 * shard;
         assert!(total < 1_450_000_000, "{total}");
         let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/memory.md");

@@ -4,7 +4,6 @@
 //! displaced. A configuration error exits with [`CONFIGURATION_EXIT_CODE`], which tells a supervisor not to
 //! restart the broker.
 
-mod host_memory;
 mod logging;
 mod supervisor;
 
@@ -25,8 +24,9 @@ use reactor::{SyncMethod, signal};
 use tracing::{Level, error, info, warn};
 
 use crate::limits;
+use crate::machine::Machine;
+use crate::start::Broker;
 use crate::start::error::StartError;
-use crate::start::{Broker, shard_count};
 use logging::MessageStyle;
 
 /// The exit code that shells use for a process terminated by SIGINT.
@@ -40,13 +40,10 @@ pub fn run(args: &ServeArgs) -> ExitCode {
     let started = Instant::now();
     abort_on_panic();
     let sources = args.sources();
-    let mut loaded = sources.load();
-    if let (Ok(LoadedConfig { config, .. }), Some(memory_bytes)) = (&mut loaded, host_memory::usable_bytes())
-    {
-        config.scale_to_memory(memory_bytes, shard_count(config));
-    }
+    let machine = Machine::detect();
+    let loaded = sources.load().and_then(|loaded| machine.adapt(loaded));
     if args.check {
-        return check(loaded);
+        return check(loaded, &machine);
     }
     let (style, logging) = match &loaded {
         Ok(loaded) => logging::init(Some(&loaded.config.operation)),
@@ -135,7 +132,7 @@ fn print_stderr(message: &str) {
 
 /// Implements `--check`: validates the configuration without changing anything, and exits with the code that
 /// a real start would fail with.
-fn check(loaded: Result<LoadedConfig, ConfigError>) -> ExitCode {
+fn check(loaded: Result<LoadedConfig, ConfigError>, machine: &Machine) -> ExitCode {
     let checked = loaded.map_err(StartupFailure::from).and_then(|mut loaded| {
         logging::filter(&loaded.config.operation.log_level).map_err(StartupFailure::configuration)?;
         loaded.warnings.extend(Broker::check(&loaded.config)?);
@@ -178,7 +175,7 @@ fn check(loaded: Result<LoadedConfig, ConfigError>) -> ExitCode {
         listeners.join("; "),
         config.absolute_data_dir().display()
     );
-    let _ = writeln!(std::io::stdout(), "{text}");
+    let _ = writeln!(std::io::stdout(), "{text}\n{}", machine.describe(&config));
     ExitCode::SUCCESS
 }
 

@@ -16,6 +16,7 @@ mod layout;
 mod observe;
 mod producer_expiry;
 mod replicas;
+mod shard_counts;
 mod shard_lifecycle;
 #[cfg(feature = "simulator")]
 pub mod simulated;
@@ -36,6 +37,7 @@ use broker_server::net::listener;
 use reactor::{Builder, JoinHandle};
 
 use crate::limits;
+use crate::machine::{Machine, ShardAffinity, available_cores, shard_count};
 use bring_up::{Spawner, Started, bring_up, load_security};
 use error::StartError;
 pub use shard_lifecycle::ShardRecovery;
@@ -82,8 +84,8 @@ impl Broker {
         }
         let reserve_bytes = config.store.free_bytes_min;
         let admin_address = admin.as_ref().map(AdminPort::address);
-        let (pin, spin) = (config.server.pin_cores, Duration::from_micros(config.server.idle_spin_us));
-        let cpus = if pin { reactor::allowed_cpus() } else { Vec::new() };
+        let spin = Duration::from_micros(config.server.idle_spin_us);
+        let cpus = Machine::detect().affinities(&config);
         let mut threads =
             SystemThreads { cpus, spin, shards: Vec::new(), admin, control: None, backups: Vec::new() };
         let result = Builder::new("start").run(move || async move {
@@ -175,10 +177,6 @@ impl Broker {
     }
 }
 
-pub(crate) fn shard_count(config: &BrokerConfig) -> u32 {
-    config.server.cores.unwrap_or_else(available_cores)
-}
-
 /// Computes the addresses of all listeners, and checks that they conflict neither with each other nor with
 /// the admin port.
 fn all_addresses(config: &BrokerConfig, shards: u32) -> Result<Vec<Addresses>, StartError> {
@@ -215,15 +213,10 @@ fn listener_addresses(
     Addresses::new(shared, mode, shards).ok_or_else(no_port)
 }
 
-/// Returns the number of cores available to this process.
-fn available_cores() -> u32 {
-    std::thread::available_parallelism().map_or(1, |cores| cores.get() as u32)
-}
-
 /// Runs the broker's components on operating system threads.
 struct SystemThreads {
     /// The CPUs that shards are pinned to, assigned round-robin. Empty if pinning is disabled.
-    cpus: Vec<usize>,
+    cpus: Vec<ShardAffinity>,
     /// How long an idle shard busy-polls before it sleeps.
     spin: Duration,
     shards: Vec<JoinHandle<()>>,
@@ -266,9 +259,10 @@ impl Spawner for SystemThreads {
         self.backups.push(sender);
         setup.backups = Some(receiver);
         let index = setup.index.0;
-        let builder = Builder::new(format!("shard-{index}"))
-            .spin(self.spin)
-            .cpu((!self.cpus.is_empty()).then(|| self.cpus[index as usize % self.cpus.len()]));
+        let ShardAffinity { cpu, worker_cpus } =
+            self.cpus.iter().cycle().nth(index as usize).cloned().unwrap_or_default();
+        let builder =
+            Builder::new(format!("shard-{index}")).spin(self.spin).cpu(cpu).worker_cpus(worker_cpus);
         self.shards.push(builder.spawn(move || shard_lifecycle::run(setup)).map_err(StartError::Reactor)?);
         Ok(())
     }

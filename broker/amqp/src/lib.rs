@@ -21,4 +21,5 @@ mod output;
 mod protocol;
 mod session;
 
+pub use limits::content_pool_bytes;
 pub use protocol::AmqpProtocol;

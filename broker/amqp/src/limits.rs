@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+use broker_messaging::budgets::LARGEST_MESSAGE_BYTES;
+use broker_model::config::memory::MemoryScale;
+
 /// The number of channels that a connection may have open.
 pub(crate) const CHANNELS_MAX: u16 = 2047;
 /// The largest `frame_max` that a client may negotiate.
@@ -31,7 +34,7 @@ pub(crate) const OUTPUT_CAPACITY_BYTES_MAX: usize = 256 << 10;
 
 /// The memory of a shard for messages that are incomplete or part of an open transaction. One connection gets at
 /// most half of it.
-pub(crate) const CONTENT_POOL_BYTES: usize = 256 << 20;
+const CONTENT_POOL_BYTES: usize = 256 << 20;
 /// A message of up to this size is not charged to that pool, unless it is part of a transaction.
 pub(crate) const UNCHARGED_CONTENT_BYTES_MAX: usize = 4 << 10;
 /// The memory that a message needs in addition to its properties and body.
@@ -39,7 +42,17 @@ pub(crate) const CONTENT_OVERHEAD_BYTES: usize = 768;
 /// How long a message waits for memory before its connection is closed.
 pub(crate) const CONTENT_MEMORY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The memory that the messages of one transaction may use.
-pub(crate) const TRANSACTION_BYTES_MAX: usize = 96 << 20;
+const TRANSACTION_BYTES_MAX: usize = 96 << 20;
+
+/// Returns the size of a shard's pool for incomplete messages. A transaction always fits in a connection's half.
+pub fn content_pool_bytes(scale: MemoryScale) -> usize {
+    scale.of_usize(CONTENT_POOL_BYTES).max(3 * LARGEST_MESSAGE_BYTES)
+}
+
+/// Returns the size of the largest transaction.
+pub(crate) fn transaction_bytes_max(scale: MemoryScale) -> usize {
+    scale.of_usize(TRANSACTION_BYTES_MAX).max(LARGEST_MESSAGE_BYTES)
+}
 
 /// How often a waiting task checks for free memory, or for the end of other shards' connections.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(10);

@@ -38,7 +38,7 @@ impl AmqpProtocol {
     pub fn start(messaging: &Rc<Messaging>) -> Rc<Self> {
         let protocol = Rc::new(Self {
             messaging: Rc::clone(messaging),
-            content_pool: MemoryPool::new(limits::CONTENT_POOL_BYTES),
+            content_pool: MemoryPool::new(limits::content_pool_bytes(messaging.context.config.memory_scale)),
             sessions: RefCell::default(),
             listeners: RefCell::default(),
             is_stopping: Cell::new(false),

@@ -203,9 +203,16 @@ pub struct ServeArgs {
     /// Set a configuration property, overriding the file and the environment (repeatable)
     #[arg(long = "set", value_name = "KEY=VALUE")]
     pub set: Vec<String>,
-    /// Number of CPU cores to use [default: all]
-    #[arg(long, value_name = "N")]
+    /// Number of CPU cores to use, each for one shard [default: about one per physical core]
+    #[arg(long, value_name = "N", value_parser = parse_core_count)]
     pub cores: Option<u32>,
+    /// CPUs to run the shards on, such as 2-7,12
+    #[arg(long, value_name = "LIST")]
+    pub cpus: Option<String>,
+    /// Memory from which all budgets are derived, such as 8GiB [default: that of the machine or container]
+    #[arg(long, value_name = "SIZE", value_parser = parse_memory)]
+    #[allow(clippy::doc_markdown, reason = "the doc comment is help text")]
+    pub memory: Option<u64>,
     /// Data directory [default: ./data]
     #[arg(long, value_name = "DIR")]
     pub data: Option<PathBuf>,
@@ -236,6 +243,8 @@ impl ServeArgs {
         if let Some(cores) = self.cores {
             flags.push(("--cores", "cores", cores.to_string()));
         }
+        flags.extend(self.cpus.clone().map(|cpus| ("--cpus", "cpus", cpus)));
+        flags.extend(self.memory.map(|bytes| ("--memory", "memory.bytes", bytes.to_string())));
         if let Some(data) = &self.data {
             flags.push(("--data", "log.dirs", data.display().to_string()));
         }
@@ -260,6 +269,17 @@ impl ServeArgs {
             flags,
         }
     }
+}
+
+fn parse_core_count(text: &str) -> Result<u32, &'static str> {
+    text.parse().map_err(|_| "expected a number of cores; to select CPUs such as 2-7, use --cpus")
+}
+
+fn parse_memory(text: &str) -> Result<u64, &'static str> {
+    // Docker and systemd write 8GiB as 8G, and Kubernetes as 8Gi.
+    let spelled_out = format!("{}iB", text.trim_end_matches('i').to_ascii_uppercase());
+    let parse = |text| crate::config::convert_unit("bytes", text);
+    parse(text).or_else(|| parse(&spelled_out)).ok_or("expected a size such as 512MiB or 8GiB")
 }
 
 /// Options for connecting to a cluster.

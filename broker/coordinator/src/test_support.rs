@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use broker_model::config::Settings;
+use broker_model::config::memory::MemoryScale;
 use broker_model::config::topic_config::{Layers, Overrides};
 use broker_model::ids::{NodeId, ShardId};
 use broker_model::metadata::image::{LocalContext, MetadataImage};
@@ -120,7 +121,7 @@ pub async fn shard_with(dir: &std::path::Path, image: Arc<MetadataImage>) -> Sha
     let options = StoreOptions { free_bytes_min: 0, direct: DirectIo::Off, ..StoreOptions::new(dir, 1) };
     let catalog = Catalog { live: [].into(), issued_max: LogId(0) };
     let (store, _) = Store::open(options, &catalog).await.unwrap();
-    Shard::new(ShardId(0), store, image, 1 << 20)
+    Shard::new(ShardId(0), store, image, 1 << 20, MemoryScale::FULL)
 }
 
 /// Builds a metadata image with the given topic names and IDs.

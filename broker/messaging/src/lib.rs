@@ -21,6 +21,7 @@
 
 pub mod admin;
 pub mod auth;
+pub mod budgets;
 pub mod calls;
 mod changes;
 pub mod consume;
@@ -49,6 +50,7 @@ pub struct Messaging {
     pub context: Rc<Context>,
     /// The connections and channels of this shard, and its message counts.
     pub stats: stats::Registry,
+    budgets: budgets::Budgets,
     passwords: auth::PasswordCache,
     topology: RefCell<Option<Rc<Topology>>>,
     barrier: changes::Barrier,
@@ -63,16 +65,18 @@ impl Messaging {
     /// Creates the state of a shard and starts its background tasks. The caller must keep the result for as long as
     /// the shard runs.
     pub fn start(context: &Rc<Context>) -> Rc<Self> {
+        let budgets = budgets::Budgets::scaled(context.config.memory_scale);
         let messaging = Rc::new(Self {
+            budgets,
             context: Rc::clone(context),
             stats: stats::Registry::default(),
             passwords: auth::PasswordCache::default(),
             topology: RefCell::default(),
             barrier: changes::Barrier::default(),
-            publishing: publish::Publishing::default(),
+            publishing: publish::Publishing::new(budgets.expanded),
             consuming: consume::Consuming::default(),
             hosts: host::Hosts::default(),
-            read_cache: Rc::default(),
+            read_cache: Rc::new(store::ReadCache::new(budgets.read_cache)),
             temporary: temporary::Directory::default(),
         });
         context.messaging.register(&messaging);

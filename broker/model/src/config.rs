@@ -17,6 +17,7 @@ pub mod bootstrap_user;
 pub mod broker_ids;
 pub mod cluster;
 pub mod cluster_timeouts;
+pub mod cpu_list;
 pub mod definition;
 pub mod document;
 mod environment;
@@ -27,7 +28,7 @@ pub mod kafka_settings;
 pub mod listener;
 pub mod load;
 pub mod log;
-mod memory;
+pub mod memory;
 pub mod network;
 pub mod node_roles;
 pub mod operation;
@@ -281,6 +282,10 @@ pub struct BrokerConfig {
     /// `false` from a node's first start in a cluster until its shards have created their files. The cluster
     /// may already have topics during that time.
     pub has_served: bool,
+    /// The factor by which `memory.bytes` reduces each shard's budgets.
+    pub memory_scale: memory::MemoryScale,
+    /// The size beyond which a shard's commit log grows only for a batch that needs it.
+    pub commit_log_target_bytes: u64,
     /// The raw strings that the typed values were parsed from, with their sources.
     pub settings: Arc<Settings>,
 }
@@ -360,6 +365,8 @@ impl BrokerConfig {
             bootstrap_user,
             administrators: Administrators::from_settings(&settings, &listeners).map_err(to_error)?,
             has_served: true,
+            memory_scale: memory::MemoryScale::FULL,
+            commit_log_target_bytes: u64::MAX,
             server,
             network,
             log,
@@ -381,6 +388,11 @@ impl BrokerConfig {
     /// Does not fail in practice, because the defaults in this crate's tables are valid.
     pub fn defaults() -> Result<Self, ConfigError> {
         Self::new(Settings::default())
+    }
+
+    /// Returns the error for a setting whose value is valid in itself, but not on this machine.
+    pub fn reject(&self, name: &str, reason: &str) -> ConfigError {
+        invalid_setting(&self.settings, name, self.settings.text(name).unwrap_or_default(), reason)
     }
 
     /// Returns the maximum number of open connections allowed from `address`.

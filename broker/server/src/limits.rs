@@ -222,7 +222,9 @@ pub const KEY_INDEX_SNAPSHOT_AFTER_BYTES: Knob =
 pub const KEY_INDEX_READS_MAX: u64 = 4;
 /// The number of key indexes on a shard that merge files or write a snapshot at the same time.
 pub const KEY_INDEX_MERGES_MAX: u64 = 3;
-/// The number of message IDs on a shard, at up to 57 bytes each, above which deduplication windows are shortened.
+/// The most memory that a message ID takes.
+pub const MESSAGE_ID_BYTES: usize = 57;
+/// The number of message IDs on a shard above which deduplication windows are shortened.
 pub const MESSAGE_IDS_PER_SHARD_MAX: usize = 4 << 20;
 /// About how much of its log a new leader reads at most to load a deduplication window.
 pub const DEDUP_LOAD_BYTES_MAX: u64 = 1 << 30;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use broker_model::config::memory::MemoryScale;
 pub(crate) use broker_security::limits::SEND_CHUNK_BYTES;
 use reactor::Knob;
 use reactor::resource::SizeClass;
@@ -95,6 +96,29 @@ impl RequestPoolLimits {
 }
 
 impl Budgets {
+    /// Returns the budgets at a part of their full size.
+    pub fn scaled(scale: MemoryScale) -> Self {
+        let scaled = |knob: Knob| scale.of(knob.get());
+        Self {
+            write_bytes: WRITE_BYTES_MAX.map(scaled),
+            read_bytes: READ_BYTES_MAX.map(scaled),
+            describe_bytes: DESCRIBE_BYTES_MAX.map(scaled),
+            controller_bytes: CONTROLLER_BYTES_MAX.map(scaled),
+            // A single query, and a single response to a share consumer, need several MiB of these two.
+            parked_bytes: PARKED_BYTES_MAX.get(),
+            unread_bytes: UNREAD_BYTES_MAX.get(),
+            replicating_bytes: scaled(REPLICATING_BYTES_MAX),
+            session_bytes: scaled(SESSION_BYTES_MAX),
+            response_bytes: scaled(RESPONSE_BYTES_MAX),
+        }
+    }
+
+    /// Returns the total of all pools without the requests that may exceed their tiers.
+    pub fn bytes_without_overdrafts(&self) -> u64 {
+        let tiers = [self.write_bytes, self.read_bytes, self.describe_bytes, self.controller_bytes];
+        tiers.iter().flatten().sum::<u64>() + self.other_pools_bytes()
+    }
+
     /// Returns the limits of the request pools, indexed by [`RequestClass`](crate::budgets::requests::RequestClass).
     /// `frame_bytes_max` is `socket.request.max.bytes`.
     pub fn request_pools(&self, frame_bytes_max: u64) -> [RequestPoolLimits; 4] {
@@ -111,24 +135,18 @@ impl Budgets {
     pub fn total_bytes(&self, frame_bytes_max: u64) -> u64 {
         let requests: u64 =
             self.request_pools(frame_bytes_max).iter().map(RequestPoolLimits::total_bytes).sum();
+        requests + self.other_pools_bytes()
+    }
+
+    fn other_pools_bytes(&self) -> u64 {
         let responses = self.response_bytes + self.unread_bytes;
-        requests + self.parked_bytes + self.replicating_bytes + self.session_bytes + responses
+        self.parked_bytes + self.replicating_bytes + self.session_bytes + responses
     }
 }
 
 impl Default for Budgets {
     fn default() -> Self {
-        Self {
-            write_bytes: WRITE_BYTES_MAX.map(|knob| knob.get()),
-            read_bytes: READ_BYTES_MAX.map(|knob| knob.get()),
-            describe_bytes: DESCRIBE_BYTES_MAX.map(|knob| knob.get()),
-            controller_bytes: CONTROLLER_BYTES_MAX.map(|knob| knob.get()),
-            parked_bytes: PARKED_BYTES_MAX.get(),
-            replicating_bytes: REPLICATING_BYTES_MAX.get(),
-            session_bytes: SESSION_BYTES_MAX.get(),
-            response_bytes: RESPONSE_BYTES_MAX.get(),
-            unread_bytes: UNREAD_BYTES_MAX.get(),
-        }
+        Self::scaled(MemoryScale::FULL)
     }
 }
 

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use broker_filter::Filter;
 use broker_model::activity::Rates;
+use broker_model::config::memory::MemoryScale;
 use broker_model::config::running::DynamicSettings;
 use broker_model::config::topic_config::TopicConfig;
 use broker_model::ids::ShardId;
@@ -85,8 +86,14 @@ pub struct ResolvedPartition {
 impl Shard {
     /// Creates a shard with no partitions, using the metadata image that the node started with.
     /// `frame_bytes_max` is `socket.request.max.bytes`.
-    pub fn new(index: ShardId, store: Store, image: Arc<MetadataImage>, frame_bytes_max: u64) -> Shard {
-        let budgets = &Budgets::default();
+    pub fn new(
+        index: ShardId,
+        store: Store,
+        image: Arc<MetadataImage>,
+        frame_bytes_max: u64,
+        scale: MemoryScale,
+    ) -> Shard {
+        let budgets = &Budgets::scaled(scale);
         Shard {
             index,
             metrics: Metrics::default(),
@@ -100,7 +107,7 @@ impl Shard {
             validation_limiter: ValidationLimiter::new(store.large_decompression(), budgets.write_bytes),
             large_responses: FairSemaphore::new(1),
             filtered_reads: FairSemaphore::new(limits::FILTERED_READS_MAX.count()),
-            pinned_records: Semaphore::new(limits::PINNED_RECORDS_BYTES_MAX.get()),
+            pinned_records: Semaphore::new(scale.of(limits::PINNED_RECORDS_BYTES_MAX.get())),
             fetch_backoff: FetchBackoff::default(),
             log_limiter: LogRateLimiter::default(),
             rejected_batches: RejectedBatches::default(),

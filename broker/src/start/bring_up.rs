@@ -22,7 +22,7 @@ use storage::{DataDir, SharedDirListing};
 
 use super::error::StartError;
 use super::shard_lifecycle::{ShardRecovery, ShardSetup};
-use super::{check, joining, layout};
+use super::{check, joining, layout, shard_counts};
 use crate::limits;
 
 /// Spawns the broker's components, on operating system threads or in the simulator.
@@ -120,6 +120,7 @@ pub(super) async fn bring_up(
     spawner.start_control(control)?;
     if let Some(joined) = &joined {
         image = joined.wait_for_registration(&mut setups).await?;
+        shard_counts::warn_about_mismatches(&image);
     }
     let catalog = Arc::new(layout::catalog(&image).await);
     layout::redistribute_logs(&config, &data_dir, &image, &catalog).await?;

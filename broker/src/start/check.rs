@@ -121,7 +121,7 @@ pub(super) fn warnings(config: &BrokerConfig, shards: u32) -> Vec<String> {
         ));
     }
     let (dir, bytes) = (config.commit_log_dir(), config.store.commit_log_bytes);
-    let required = bytes.saturating_mul(shards.into());
+    let required = bytes.min(config.commit_log_target_bytes).saturating_mul(shards.into());
     if let Some(space) = space(dir).filter(|space| space.total_bytes < required) {
         warnings.push(format!(
             "commit.log.bytes={bytes} for each of {shards} cores, but the disk of {} has a capacity \

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use broker_controller::{ControlOptions, LoadedMetadata};
 use broker_model::config::BrokerConfig;
+use broker_model::config::memory::MemoryScale;
 use broker_model::config::running::DynamicSettings;
 use broker_model::config::server::ListenMode;
 use broker_model::config::store::SyncMethodSetting;
@@ -22,7 +23,7 @@ use storage::{
 use tracing::{info, warn};
 
 use super::error::StartError;
-use crate::limits;
+use crate::{limits, machine};
 
 /// Loads the metadata for the configured number of shards and, if that number changed, prepares the data
 /// directory for redistributing the logs. If the disk cannot take the necessary writes, the node keeps its
@@ -110,11 +111,14 @@ pub(super) fn log_spec(topic: &Topic, partition: &Partition, id: LogId) -> LogSp
 
 /// Builds the storage options of one shard.
 pub(super) fn store_options(config: &BrokerConfig, data_dir: &Path, shard: ShardId) -> StoreOptions {
+    let (scale, commit_log_target_bytes) = (config.memory_scale, config.commit_log_target_bytes);
     let (has_served, in_cluster, config) = (config.has_served, config.cluster.is_some(), &config.store);
     StoreOptions {
         is_clustered: in_cluster,
         commit_log_dir: config.commit_log_dir.as_ref().map(PathBuf::from),
         commit_log_bytes: config.commit_log_bytes,
+        commit_log_target_bytes,
+        index_bytes_max: Some(scale.of_usize(storage::limits::OPEN_INDEX_BYTES_MAX.count())),
         dirty_bytes: config.dirty_bytes,
         tail_bytes: config.tail_bytes,
         free_bytes_min: config.free_bytes_min,
@@ -135,11 +139,12 @@ pub(super) fn store_options(config: &BrokerConfig, data_dir: &Path, shard: Shard
 pub(super) fn cleaner_config(
     DynamicSettings { log, store, .. }: &DynamicSettings,
     shards: u32,
+    scale: MemoryScale,
 ) -> Option<CleanerConfig> {
     let (buffer, rate) =
         (log.cleaner_buffer_bytes as usize, log.cleaner_bytes_per_second / f64::from(shards));
     (log.cleaner_enable && store.retention).then(|| CleanerConfig {
-        buffer_bytes: (buffer / shards as usize).max(buffer.min(limits::CLEANER_BUFFER_BYTES_MIN)),
+        buffer_bytes: machine::cleaner_buffer_bytes(buffer, shards, scale),
         bytes_per_second: Some(rate as u64).filter(|rate| *rate < u64::MAX),
         backoff: Duration::from_millis(log.cleaner_backoff_ms as u64)
             .clamp(limits::CLEANER_BACKOFF_MIN, limits::CLEANER_BACKOFF_MAX),

@@ -227,7 +227,8 @@ async fn recover(setup: &ShardSetup) -> Result<(Rc<Context>, ShardRecovery), Sta
     let recovery =
         ShardRecovery { report, sync: store.sync_probe(), commit_log_bytes: store.stats().ring_bytes };
     let frame_bytes_max = config.network.socket_request_max_bytes.unsigned_abs().into();
-    let shard = Rc::new(Shard::new(setup.index, store, Arc::clone(image), frame_bytes_max));
+    let shard =
+        Rc::new(Shard::new(setup.index, store, Arc::clone(image), frame_bytes_max, config.memory_scale));
     let mesh = Mesh::new(&setup.mesh_end);
     let replica_manager = setup.cluster.clone().map(|(cluster, inbound)| {
         ReplicaManager::start(Rc::clone(&shard), config, setup.control.clone(), cluster, inbound)

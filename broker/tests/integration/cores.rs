@@ -1,5 +1,5 @@
 //! Tests that the core count can change between restarts: partitions are handed over to other shards without
-//! loss.
+//! loss. Also tests that the CPU list and the memory limit reach the shards.
 
 use std::time::{Duration, Instant};
 
@@ -11,7 +11,9 @@ use rdkafka::message::Message as _;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
 use rdkafka::{Offset, TopicPartitionList};
 
-use crate::support::Broker;
+use crate::support::admin::Admin;
+use crate::support::records::{Record, assert_topic_contains, send_all};
+use crate::support::{Broker, metrics};
 
 const PARTITIONS: i32 = 5;
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -93,4 +95,35 @@ fn shard_threads_have_priority_over_control_and_admin() {
     }
     let nice_of = |prefix: &str| nice.iter().find(|(name, _)| name.starts_with(prefix)).unwrap().1;
     assert!(nice_of("control") > nice_of("shard") && nice_of("admin") > nice_of("shard"), "{nice:?}");
+}
+
+#[test]
+fn shard_is_pinned_to_the_listed_cpu() {
+    let cpu = reactor::allowed_cpus().pop().unwrap();
+    let broker = Broker::spawn(&["cores=1", &format!("cpus={cpu}")]);
+    let tasks = std::fs::read_dir(format!("/proc/{}/task", broker.pid())).unwrap().flatten();
+    let mut statuses = tasks.filter_map(|task| std::fs::read_to_string(task.path().join("status")).ok());
+    let shard = statuses.find(|status| status.starts_with("Name:\tshard-0\n")).unwrap();
+    assert!(shard.contains(&format!("Cpus_allowed_list:\t{cpu}\n")), "{shard}");
+}
+
+#[test]
+fn low_memory_limit_shrinks_the_pools_but_admits_large_batches() {
+    let mut broker = Broker::spawn(&["cores=2", "message.max.bytes=20000000"]);
+    let limits = |broker: &Broker| metrics::samples(broker, "corelane_memory_limit_bytes");
+    let before = limits(&broker);
+    broker.stop();
+    broker.set(&format!("memory.bytes={}", 640 << 20));
+    broker.restart();
+    let after = limits(&broker);
+    for kind in ["write", "responses", "groups", "producers", "indexes", "amqp_temporary", "amqp_unconfirmed"]
+    {
+        let limit =
+            |samples: &[(String, f64)]| samples.iter().find(|sample| sample.0.contains(kind)).unwrap().1;
+        assert!(limit(&after) < limit(&before), "{kind}");
+    }
+    Admin::new(&broker).create_named("large", 2);
+    let mut records = [0, 1].map(|partition| Record::new(partition, vec![7; 16 << 20]));
+    send_all(broker.bootstrap(), "large", &[("message.max.bytes", "20000000")], &mut records);
+    assert_topic_contains(broker.bootstrap(), "large", 2, &records);
 }

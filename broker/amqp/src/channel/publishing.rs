@@ -150,7 +150,8 @@ impl OpenChannel {
 
     /// Reserves the memory for a whole message, and returns whether that was possible.
     fn try_reserve(&self, content: &mut Content) -> Result<bool, Exception> {
-        let (bytes, bytes_max) = (content.memory_bytes(), limits::TRANSACTION_BYTES_MAX);
+        let bytes = content.memory_bytes();
+        let bytes_max = limits::transaction_bytes_max(self.session.messaging.context.config.memory_scale);
         match &*self.transaction.borrow() {
             None if bytes <= limits::UNCHARGED_CONTENT_BYTES_MAX => return Ok(true),
             Some(transaction) if transaction.bytes + bytes > bytes_max => {

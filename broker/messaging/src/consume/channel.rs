@@ -18,7 +18,7 @@ use super::session::{PendingReply, Route};
 use super::{ConsumeOptions, ConsumerId, Delivery, DeliverySink, Receipt};
 use crate::Messaging;
 use crate::auth::Client;
-use crate::limits::{CREDIT_BYTES_MAX, SHARD_OVERSHOOT_BYTES_MAX};
+use crate::limits::CREDIT_BYTES_MAX;
 use crate::store::{Settlement, StoredMessage};
 use crate::topology::QueuePart;
 
@@ -292,7 +292,8 @@ impl Channel {
             return true;
         }
         let (own, total) = (&self.overshoot_bytes, &self.messaging.consuming.overshoot_bytes);
-        let fits = own.get() + bytes <= CREDIT_BYTES_MAX && total.get() + bytes <= SHARD_OVERSHOOT_BYTES_MAX;
+        let fits =
+            own.get() + bytes <= CREDIT_BYTES_MAX && total.get() + bytes <= self.messaging.budgets.overshoot;
         if fits {
             own.set(own.get() + bytes);
             total.set(total.get() + bytes);

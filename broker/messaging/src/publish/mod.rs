@@ -43,7 +43,7 @@ pub use self::sender::Routes;
 use self::sender::{Destinations, Sender};
 use crate::auth::{Client, Resource};
 use crate::calls::ShardAddress;
-use crate::limits::{EXPANDED_BYTES_MAX, QUOTA_STEP_BYTES};
+use crate::limits::QUOTA_STEP_BYTES;
 use crate::{Message, Messaging, Topology};
 
 /// The publishing state of one shard.
@@ -61,20 +61,18 @@ pub(crate) struct Publishing {
     full_hosts: RefCell<BTreeSet<ShardAddress>>,
 }
 
-impl Default for Publishing {
-    fn default() -> Self {
+impl Publishing {
+    pub(crate) fn new(expanded_bytes_max: usize) -> Self {
         Self {
             outboxes: Outboxes::default(),
             pending_bytes: Cell::new(0),
             drained: Notify::new(),
-            expansion: Semaphore::new(EXPANDED_BYTES_MAX as u64),
+            expansion: Semaphore::new(expanded_bytes_max as u64),
             incoming_bytes: Cell::new(0),
             full_hosts: RefCell::default(),
         }
     }
-}
 
-impl Publishing {
     /// Returns the memory of the messages that this shard has accepted and their hosts have not yet stored.
     pub(crate) fn pending_bytes(&self) -> usize {
         self.pending_bytes.get()

@@ -25,9 +25,7 @@ use super::batch::{self, Entry, PendingBatch, Records};
 use super::confirms::Outcome;
 use super::receiver;
 use crate::dead_letter;
-use crate::limits::{
-    EXPANDED_BYTES_MAX, PUBLISH_BACKOFF_MAX, PUBLISH_BACKOFF_MIN, PUBLISH_TIMEOUT, SHARD_PENDING_BYTES_MAX,
-};
+use crate::limits::{PUBLISH_BACKOFF_MAX, PUBLISH_BACKOFF_MIN, PUBLISH_TIMEOUT};
 use crate::store::StoreError;
 use crate::topology::QueuePart;
 use crate::{Message, Messaging, Topology};
@@ -128,7 +126,7 @@ impl Outbox {
 
             let (publishing, bytes) = (&messaging.publishing, claims.charged_bytes());
             if publishing.pending_bytes.replace(publishing.pending_bytes.get() - bytes)
-                >= SHARD_PENDING_BYTES_MAX
+                >= messaging.budgets.pending
             {
                 publishing.drained.notify_all();
             }
@@ -154,7 +152,7 @@ impl Outbox {
         mut deadline: Instant,
     ) -> Result<(), Failure> {
         let failed = |outcome| Failure { stored: 0, outcome };
-        let _permit = match records.expansion_bytes().min(EXPANDED_BYTES_MAX) {
+        let _permit = match records.expansion_bytes().min(messaging.budgets.expanded) {
             0 => None,
             bytes => {
                 let started = reactor::now();

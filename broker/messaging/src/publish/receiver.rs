@@ -11,7 +11,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 use wire::kafka::Str;
 
 use crate::calls::{self, ShardAddress};
-use crate::limits::{DISK_PROBE_INTERVAL, INCOMING_BYTES_MAX};
+use crate::limits::DISK_PROBE_INTERVAL;
 use crate::store::StoreError;
 use crate::topology::QueuePart;
 use crate::{Messaging, host};
@@ -78,7 +78,7 @@ async fn append(
     client: ClientKey,
 ) -> Result<(), StoreError> {
     let total = &messaging.publishing.incoming_bytes;
-    if total.get() >= INCOMING_BYTES_MAX {
+    if total.get() >= messaging.budgets.incoming {
         return Err(StoreError::Unavailable);
     }
     total.update(|bytes| bytes + batch.len());

@@ -20,10 +20,7 @@ use super::batch::{Entry, SharedMessage};
 use super::confirms::Confirms;
 use super::outbox::{Outbox, Target};
 use super::routing::{BCC, Found};
-use crate::limits::{
-    BATCH_BYTES_MAX, COPY_OVERHEAD_BYTES, EAGER_COPIES_BYTES_MAX, OUTBOX_CONGESTED_BYTES,
-    SHARD_CONGESTED_BYTES, SHARD_PENDING_BYTES_MAX, STICKY_PARTITION_BYTES,
-};
+use crate::limits::{BATCH_BYTES_MAX, COPY_OVERHEAD_BYTES, EAGER_COPIES_BYTES_MAX, STICKY_PARTITION_BYTES};
 use crate::stats::ExchangeCounters;
 use crate::temporary::reply;
 use crate::{Message, Messaging, Topology};
@@ -174,7 +171,7 @@ impl Sender {
     }
 
     pub(super) fn shard_has_room(&self) -> bool {
-        self.messaging.publishing.pending_bytes.get() < SHARD_PENDING_BYTES_MAX
+        self.messaging.publishing.pending_bytes.get() < self.messaging.budgets.pending
     }
 
     /// Waits until [`Self::is_ready`].
@@ -200,7 +197,9 @@ impl Sender {
             }
         };
         let shard_bytes = self.messaging.publishing.pending_bytes.get();
-        if outbox_bytes > OUTBOX_CONGESTED_BYTES || shard_bytes > SHARD_CONGESTED_BYTES {
+        if outbox_bytes > self.messaging.budgets.outbox_congested
+            || shard_bytes > self.messaging.budgets.congested
+        {
             self.confirms.pause_until_reported(entry.number);
         }
     }

@@ -16,7 +16,6 @@ use reactor::Priority;
 use super::{ConnectionInfo, Event};
 use crate::Messaging;
 use crate::host::metrics::report_queues;
-use crate::limits::{MEMORY_SHARD_BYTES_MAX, SHARD_PENDING_BYTES_MAX};
 
 /// Sums over the connections of a shard.
 #[derive(Debug, Clone, Copy, Default)]
@@ -71,8 +70,8 @@ pub fn snapshot(messaging: &Messaging) -> AmqpSnapshot {
 /// Returns the memory that this shard holds for temporary queues and for unconfirmed messages.
 pub fn memory_usage(messaging: &Messaging) -> [MemoryUse; 2] {
     [
-        ("amqp_temporary", messaging.temporary.message_bytes.get(), MEMORY_SHARD_BYTES_MAX),
-        ("amqp_unconfirmed", messaging.publishing.pending_bytes(), SHARD_PENDING_BYTES_MAX),
+        ("amqp_temporary", messaging.temporary.message_bytes.get(), messaging.budgets.temporary_queues),
+        ("amqp_unconfirmed", messaging.publishing.pending_bytes(), messaging.budgets.pending),
     ]
     .map(|(kind, used, limit)| MemoryUse { kind, used_bytes: used as u64, limit_bytes: limit as u64 })
 }

@@ -31,9 +31,7 @@ use super::signal::ChangeSignal;
 use super::{
     Depth, HolderId, Settlement, Store, StoreCounters, StoreError, StoreFuture, StoredMessage, TakeLimits,
 };
-use crate::limits::{
-    MEMORY_DEAD_LETTER_RETRY_DELAY, MEMORY_MESSAGES_PER_STEP, MEMORY_QUEUE_BYTES_MAX, MEMORY_SHARD_BYTES_MAX,
-};
+use crate::limits::{MEMORY_DEAD_LETTER_RETRY_DELAY, MEMORY_MESSAGES_PER_STEP};
 use crate::{Message, Messaging, dead_letter};
 
 /// The longest time for which a timer is set. A time to live can exceed the range of the clock.
@@ -146,8 +144,14 @@ impl MemoryStore {
     }
 
     fn free_bytes(&self) -> usize {
-        let in_queue = MEMORY_QUEUE_BYTES_MAX.saturating_sub(self.list.borrow().retained_bytes());
-        in_queue.min(MEMORY_SHARD_BYTES_MAX.saturating_sub(self.messaging.temporary.message_bytes.get()))
+        let in_queue =
+            self.messaging.budgets.temporary_queue.saturating_sub(self.list.borrow().retained_bytes());
+        in_queue.min(
+            self.messaging
+                .budgets
+                .temporary_queues
+                .saturating_sub(self.messaging.temporary.message_bytes.get()),
+        )
     }
 
     fn unless_closed<T>(&self, operation: impl FnOnce() -> T) -> Result<T, StoreError> {

@@ -14,9 +14,7 @@ use wire::kafka::Str;
 
 use super::{Request, Response, registry};
 use crate::calls::ShardAddress;
-use crate::limits::{
-    REPLY_BATCH_BYTES, REPLY_OUTBOX_BYTES_MAX, REPLY_OUTBOXES_BYTES_MAX, RETAINED_MESSAGE_BYTES,
-};
+use crate::limits::{REPLY_BATCH_BYTES, RETAINED_MESSAGE_BYTES};
 use crate::{Message, Messaging};
 
 /// The pseudo-queue from which a requester consumes. Every reply address starts with this name and a dot.
@@ -92,7 +90,7 @@ impl Drop for ReplyAddress {
 pub(crate) fn send(messaging: &Rc<Messaging>, vhost: &Str, message: &Message) {
     let Some((target, recipient)) = locate(messaging, vhost, &message.routing_key()) else { return };
     let (replies, bytes) = (&messaging.temporary.replies, retained_bytes(message));
-    if replies.waiting_bytes.get() + bytes > REPLY_OUTBOXES_BYTES_MAX {
+    if replies.waiting_bytes.get() + bytes > messaging.budgets.reply_outboxes {
         return;
     }
     let mut outboxes = replies.outboxes.borrow_mut();
@@ -100,7 +98,7 @@ pub(crate) fn send(messaging: &Rc<Messaging>, vhost: &Str, message: &Message) {
         registry::spawn("replies", run_outbox(Rc::clone(messaging), target)).detach();
         Outbox::default()
     });
-    if outbox.bytes + bytes <= REPLY_OUTBOX_BYTES_MAX {
+    if outbox.bytes + bytes <= messaging.budgets.reply_outbox {
         outbox.replies.push_back(Reply { recipient, message: message.detached() });
         outbox.bytes += bytes;
         replies.waiting_bytes.set(replies.waiting_bytes.get() + bytes);

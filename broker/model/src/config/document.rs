@@ -21,8 +21,8 @@ Settings use Kafka's property names. They are read from these sources, in increa
 3. Environment variables: `CORELANE_` followed by the name in upper case, with `_` in place of `.`. For example,
    `log.dirs` is `CORELANE_LOG_DIRS`. [Kafka's variables](#kafkas-environment-variables) work too.
 4. The repeatable `--set` option: `corelane --set num.partitions=3`.
-5. Dedicated flags: `--data` sets `log.dirs`, `--listen` sets `listeners`, `--enable` sets `enable`, and `--cores` sets
-   `cores`.
+5. Dedicated flags: `--data` sets `log.dirs`, `--listen` sets `listeners`, `--enable` sets `enable`, `--cores` sets
+   `cores`, `--cpus` sets `cpus`, and `--memory` sets `memory.bytes`.
 
 Settings are validated at startup:
 

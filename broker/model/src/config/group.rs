@@ -40,7 +40,7 @@ settings! {
         "group.max.size" => max_size: i32 = Some("2147483647"), check: Check::AtLeast(1);
         /// The memory limit per shard for group state: IDs, members and committed offsets. A client cannot
         /// create more groups once its groups use as much memory as remains free. State that a group already
-        /// holds is never rejected. If not set, it is raised to 1/32 of the node's memory per shard, up to 256 MiB.
+        /// holds is never rejected. If not set, it is derived from memory.bytes.
         "groups.bytes" => bytes_max: u64 = Some("25165824"), check: Check::AtLeast(1_048_576);
         /// The enabled rebalance protocols. Must include classic. As in Kafka, share groups are available
         /// whether or not share is listed.

@@ -169,7 +169,8 @@ settings! {
         "log.cleaner.enable" => cleaner_enable: bool = Some("true");
         /// The total memory for compaction's key map, divided among the shards with a minimum of 16 MiB each.
         /// It is allocated only during a compaction pass, and only as needed. Each key takes 19 bytes; a
-        /// partition with more dirty keys than fit needs several passes.
+        /// partition with more dirty keys than fit needs several passes. A low memory.bytes reduces the default
+        /// and the minimum.
         "log.cleaner.dedupe.buffer.size" => cleaner_buffer_bytes: i64 = Some("134217728"),
             check: Check::Between(1 << 20, 1 << 35);
         /// The limit on compaction's combined read and write throughput, divided among the shards. Regardless

@@ -1,7 +1,10 @@
-//! Defaults that grow with the node's memory.
+//! Derives the budgets of a shard from the node's memory.
 //!
-//! The state of producers, groups, transactions and queues is proportional to the number of clients and cannot be
-//! evicted, so clients are rejected when its memory is full. A fixed limit that suits a small container would
+//! Buffers and pools have a full size, beyond which more memory is better left to the page cache. If they do not
+//! fit, all shrink by the same [`MemoryScale`].
+//!
+//! The limits on the state of producers, groups, transactions and queues also grow with memory. That state is
+//! proportional to the number of clients and cannot be evicted, so a limit that suits a small container would
 //! reject an ordinary fleet on a large machine.
 
 use std::sync::Arc;
@@ -11,24 +14,66 @@ use super::BrokerConfig;
 /// The most that a derived limit allows per shard. Checkpoints and coordinator loads take time in proportion to
 /// this state.
 const DERIVED_BYTES_MAX: u64 = 256 << 20;
+/// The default number of fetch sessions per shard.
+const FETCH_SESSIONS_PER_SHARD: u64 = 500;
+
+/// The part of their full size that a shard's budgets get, in 64ths.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct MemoryScale(u64);
+
+impl MemoryScale {
+    /// The scale at which every budget has its full size.
+    pub const FULL: Self = Self(64);
+    /// The smallest scale, at which batches of the default maximum size are still pipelined.
+    pub const MIN: Self = Self(8);
+
+    /// Returns all scales, the largest first.
+    pub fn descending() -> impl Iterator<Item = Self> {
+        (Self::MIN.0..=Self::FULL.0).rev().map(Self)
+    }
+
+    /// Scales a budget whose full size is `full`.
+    pub const fn of(self, full: u64) -> u64 {
+        full * self.0 / Self::FULL.0
+    }
+
+    /// Like [`Self::of`], for a `usize`.
+    pub const fn of_usize(self, full: usize) -> usize {
+        self.of(full as u64) as usize
+    }
+}
 
 impl BrokerConfig {
-    /// Raises the per-shard limits on client state that are not set explicitly, each to a fraction of a shard's
-    /// part of `memory_bytes`.
+    /// Sets `memory.bytes`, and derives the limits that are not set explicitly from it, from `shards` and from
+    /// [`Self::memory_scale`]. The derived values count as explicit afterwards.
     pub fn scale_to_memory(&mut self, memory_bytes: u64, shards: u32) {
-        let limits = [
-            ("producer.state.bytes", 16, &mut self.store.producer_state_bytes),
-            ("groups.bytes", 32, &mut self.group.bytes_max),
-            ("transactions.bytes", 64, &mut self.transaction.bytes_max),
-            ("queues.bytes", 16, &mut self.queue.bytes_max),
-        ];
-        for (name, divisor, limit) in limits {
-            let derived = (memory_bytes / u64::from(shards) / divisor).min(DERIVED_BYTES_MAX);
-            if self.settings.explicit(name).is_none() && derived > *limit {
-                *limit = derived;
-                Arc::make_mut(&mut self.settings).values.insert(name, (derived.to_string(), None));
+        let (scale, settings) = (self.memory_scale, Arc::make_mut(&mut self.settings));
+        self.server.memory_bytes = Some(memory_bytes);
+        settings.values.entry("memory.bytes").or_default().0 = memory_bytes.to_string();
+        let mut derive = |name: &'static str, current: u64, from_default: &dyn Fn(u64) -> u64| {
+            let value = if settings.explicit(name).is_some() { current } else { from_default(current) };
+            if value != current {
+                settings.values.insert(name, (value.to_string(), None));
             }
+            value
+        };
+        let part = |divisor: u64| (memory_bytes / u64::from(shards) / divisor).min(DERIVED_BYTES_MAX);
+        for (name, at_least, limit) in [
+            ("dirty.bytes", 0, &mut self.store.dirty_bytes),
+            ("tail.bytes", 0, &mut self.store.tail_bytes),
+            ("producer.state.bytes", part(16), &mut self.store.producer_state_bytes),
+            ("groups.bytes", part(32), &mut self.group.bytes_max),
+            ("transactions.bytes", part(64), &mut self.transaction.bytes_max),
+            ("queues.bytes", part(16), &mut self.queue.bytes_max),
+        ] {
+            *limit = derive(name, *limit, &|default| scale.of(default).max(at_least));
         }
+        let cleaner = &mut self.log.cleaner_buffer_bytes;
+        *cleaner =
+            derive("log.cleaner.dedupe.buffer.size", *cleaner as u64, &|default| scale.of(default)) as i64;
+        let slots = &mut self.network.fetch_session_slots;
+        let for_shards = |default: u64| default.max(FETCH_SESSIONS_PER_SHARD * u64::from(shards));
+        *slots = derive("max.incremental.fetch.session.cache.slots", *slots as u64, &for_shards) as i32;
     }
 }
 

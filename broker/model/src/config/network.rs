@@ -28,7 +28,8 @@ settings! {
         /// The maximum size of a fetch response. Only whole batches are counted, and the first batch is
         /// always returned.
         "fetch.max.bytes" => fetch_max_bytes: i32 = Some("57671680"), check: Check::AtLeast(1024);
-        /// The maximum number of incremental fetch sessions on the node.
+        /// The maximum number of incremental fetch sessions on the node, divided among the shards. If not set,
+        /// it is raised to 500 per shard.
         "max.incremental.fetch.session.cache.slots" => fetch_session_slots: i32 = Some("1000"),
             check: Check::AtLeast(0);
         /// The rate limit, in bytes per second, for a leader's traffic to replicas that are being reassigned.

@@ -44,8 +44,7 @@ settings! {
         "share.coordinator.state.topic.min.isr" => state_min_isr: Option<i32> = None, check: Check::AtLeast(1);
         /// The memory limit per shard for the delivery state of queues, including the share coordinator's copy.
         /// At the limit, queues that use much of it deliver no new records until their consumers have finished
-        /// old ones, and no queue is created. If not set, it is raised to 1/16 of the node's memory per shard, up
-        /// to 256 MiB.
+        /// old ones, and no queue is created. If not set, it is derived from memory.bytes.
         "queues.bytes" => bytes_max: u64 = Some("67108864"), check: Check::AtLeast(1_048_576);
     }
 }

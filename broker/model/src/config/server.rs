@@ -1,5 +1,6 @@
 //! Node settings: identity, cluster membership, listeners, data directory and CPU cores.
 
+use super::cpu_list::CpuList;
 use super::node_roles::{NEWEST, OLDEST};
 use crate::config::definition::{Check, choice, settings};
 
@@ -110,9 +111,16 @@ settings! {
         /// The data directory; log.dir is used if this is not set. Only one directory is supported. A
         /// relative path is resolved against the working directory.
         "log.dirs" => data_dirs: Vec<String> = Some("./data"), check: Check::NotEmpty;
-        /// The number of CPU cores to use; each core runs one shard. Defaults to all cores available to the
-        /// process. The value can be changed between restarts.
+        /// The number of shards. Defaults to the number of entries in cpus, or else to about one per physical
+        /// core; see docs/operations/cpu-and-memory.md. The value can be changed between restarts.
         "cores" => cores: Option<u32> = None, check: Check::Between(1, 1024);
+        /// The CPUs that shards are pinned to, as numbers and ranges such as 2-7,12. If not set, the broker
+        /// chooses among all CPUs that the process may use.
+        "cpus" => cpus: Option<CpuList> = None;
+        /// The memory from which the budgets of all shards are derived. Defaults to, and cannot exceed, the
+        /// memory of the machine or the limit of the process's cgroup. See docs/reference/memory.md for what
+        /// it does not bound.
+        "memory.bytes" => memory_bytes: Option<u64> = None, check: Check::AtLeast(1);
         /// Whether each shard's thread is pinned to its core.
         "cores.pin" => pin_cores: bool = Some("true");
         /// How long an idle shard busy-polls before it sleeps, in microseconds. Values above 0 avoid wake-up

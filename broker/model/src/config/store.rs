@@ -29,7 +29,8 @@ settings! {
     pub struct StoreSettings in STORE {
         /// The size of each shard's commit log. The log starts smaller, grows while disk space allows, and
         /// never shrinks. Regardless of max.message.bytes, a record batch is limited to about a third of this
-        /// size: 3 MiB with 8 MiB, 22 MiB with 64 MiB, and 99 MiB with 256 MiB.
+        /// size: 3 MiB with 8 MiB, 22 MiB with 64 MiB, and 99 MiB with 256 MiB. If not set, many shards on a small
+        /// disk keep their logs smaller, unless a batch needs the full size.
         "commit.log.bytes" => commit_log_bytes: u64 = Some("268435456"), check: Check::AtLeast(8_388_608);
         /// The directory for the commit logs, for placing them on a separate device. Defaults to the data
         /// directory.
@@ -39,19 +40,19 @@ settings! {
         "commit.sync.method" => commit_sync_method: SyncMethodSetting = Some("auto"),
             check: Check::OneOf(SyncMethodSetting::WORDS);
         /// The memory per shard for records that await writeback to segment files. These records are already
-        /// durable in the commit log.
+        /// durable in the commit log. A low memory.bytes reduces the default.
         "dirty.bytes" => dirty_bytes: u64 = Some("54525952"), check: Check::AtLeast(1_048_576);
         /// The minimum free space on the data directory's file system. Below it, produce requests fail with
         /// KAFKA_STORAGE_ERROR until space is freed. Fetches and deletions continue to work.
         "free.bytes.min" => free_bytes_min: u64 = Some("67108864"), check: Check::AtLeast(0);
         /// The memory per shard for caching the newest batches for consumers. The cache also uses any unused
-        /// part of dirty.bytes.
+        /// part of dirty.bytes. A low memory.bytes reduces the default.
         "tail.bytes" => tail_bytes: u64 = Some("8388608"), check: Check::AtLeast(1_048_576);
         /// The memory per shard for idempotent producer state, which deduplicates retries. Each producer
         /// takes about 120 bytes per partition that it writes to, until it has been idle for
         /// producer.id.expiration.ms. As this memory fills, idle producers expire early, but not before 15
         /// minutes. When it is full, new producers get POLICY_VIOLATION. Both affect the clients that use the
-        /// most first. If not set, it is raised to 1/16 of the node's memory per shard, up to 256 MiB.
+        /// most first. If not set, it is derived from memory.bytes.
         "producer.state.bytes" => producer_state_bytes: u64 = Some("25165824"), check: Check::AtLeast(1_048_576);
         /// The limit on the scrubber's read throughput, divided among the shards. The scrubber verifies all stored
         /// records in the background, so that corrupt replicas are found and rebuilt. 0 disables it.

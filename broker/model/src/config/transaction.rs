@@ -11,8 +11,7 @@ settings! {
         "transactional.id.expiration.ms" => expiration_ms: i32 = Some("604800000"), check: Check::AtLeast(1);
         /// The memory limit per shard for transactional IDs, which take about 400 bytes each. Once a fifth is
         /// in use, idle IDs from addresses that hold many expire early, but not before one hour. A client
-        /// that exceeds its share cannot create new IDs. If not set, it is raised to 1/64 of the node's
-        /// memory per shard, up to 256 MiB.
+        /// that exceeds its share cannot create new IDs. If not set, it is derived from memory.bytes.
         "transactions.bytes" => bytes_max: u64 = Some("16777216"), check: Check::AtLeast(1_048_576);
         /// The number of partitions of the internal transaction state topic. Cannot be changed after the
         /// topic is created.

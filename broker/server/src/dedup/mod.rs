@@ -256,7 +256,9 @@ impl Window {
                 offset = batch.header.next_offset();
                 budget.step().await;
             }
-            if self.count_ids(context) > limits::MESSAGE_IDS_PER_SHARD_MAX {
+            if self.count_ids(context)
+                > context.config.memory_scale.of_usize(limits::MESSAGE_IDS_PER_SHARD_MAX)
+            {
                 self.sweep(context).await;
             }
         }
@@ -294,8 +296,8 @@ impl Window {
     async fn sweep(&self, context: &Context) {
         self.expire();
         let (total, windows) = (self.count_ids(context), context.deduplication.windows.borrow().len());
-        let is_over_limit =
-            total > limits::MESSAGE_IDS_PER_SHARD_MAX && self.ids.borrow().len() * windows >= total;
+        let is_over_limit = total > context.config.memory_scale.of_usize(limits::MESSAGE_IDS_PER_SHARD_MAX)
+            && self.ids.borrow().len() * windows >= total;
         if is_over_limit {
             self.ids.borrow_mut().expire_oldest();
             context.shard.metrics.dedup_windows_shortened.add(1);

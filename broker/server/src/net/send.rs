@@ -57,7 +57,7 @@ pub(super) async fn send_all(
 ) -> std::io::Result<u64> {
     let limiter = &context.bulk_sends;
     let (mut unsent, mut full_since) = (Unsent::from_responses(responses), None);
-    if !unsent.try_pin_records(&context.shard.pinned_records) {
+    if !unsent.try_pin_records(context) {
         return slow_reader::send(context, stream, peer, unsent, release_queued).await;
     }
     let mut blocking_since = unsent.permit.may_block_others().then(reactor::now);
@@ -167,8 +167,10 @@ impl Unsent {
 
     /// Tries to reserve capacity to keep the records pinned until they are sent, and returns whether that
     /// succeeded.
-    fn try_pin_records(&mut self, pinned_records: &Semaphore) -> bool {
-        self.records.is_empty() || try_pin(pinned_records, self.memory_bytes() as u64, &mut self.pin_permit)
+    fn try_pin_records(&mut self, context: &Context) -> bool {
+        let limit = context.config.memory_scale.of(limits::PINNED_RECORDS_BYTES_MAX.get());
+        self.records.is_empty()
+            || try_pin(&context.shard.pinned_records, limit, self.memory_bytes() as u64, &mut self.pin_permit)
     }
 
     fn memory_bytes(&self) -> usize {
@@ -237,8 +239,7 @@ impl Unsent {
 
 /// Tries to reserve `bytes` of pinned records, storing the permit in `pin_permit`. Small amounts need no
 /// permit, because they are sent immediately.
-fn try_pin(pinned_records: &Semaphore, bytes: u64, pin_permit: &mut Option<Permit>) -> bool {
-    let limit = limits::PINNED_RECORDS_BYTES_MAX.get();
+fn try_pin(pinned_records: &Semaphore, limit: u64, bytes: u64, pin_permit: &mut Option<Permit>) -> bool {
     if bytes < limit / limits::PINNED_RECORDS_MIN_DIVISOR {
         return true;
     }
@@ -256,16 +257,19 @@ mod tests {
         let pinned_records = Semaphore::new(limit);
         let (mut first, mut second, mut third) = (None, None, None);
         assert!(
-            try_pin(&pinned_records, limit / 2, &mut first)
-                && try_pin(&pinned_records, limit / 2, &mut second)
+            try_pin(&pinned_records, limit, limit / 2, &mut first)
+                && try_pin(&pinned_records, limit, limit / 2, &mut second)
         );
-        assert!(!try_pin(&pinned_records, limit / 2, &mut third), "a third half must not fit");
+        assert!(!try_pin(&pinned_records, limit, limit / 2, &mut third), "a third half must not fit");
         assert!(
-            try_pin(&pinned_records, 1000, &mut third) && third.is_none(),
+            try_pin(&pinned_records, limit, 1000, &mut third) && third.is_none(),
             "small responses need no permit"
         );
         drop((first, second));
-        assert!(try_pin(&pinned_records, 2 * limit, &mut third), "a single oversized response is allowed");
+        assert!(
+            try_pin(&pinned_records, limit, 2 * limit, &mut third),
+            "a single oversized response is allowed"
+        );
     }
 
     #[test]

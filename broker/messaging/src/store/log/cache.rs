@@ -6,14 +6,13 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use super::chunk::Chunk;
-use crate::limits::READ_CACHE_BYTES_MAX;
 
 /// The ID of a store and the first offset of a chunk.
 type Key = (u64, i64);
 
-/// A cache of chunks that evicts the oldest first. It exceeds [`READ_CACHE_BYTES_MAX`] only for a single chunk.
-#[derive(Default)]
+/// A cache of chunks that evicts the oldest first. It exceeds its limit only for a single chunk.
 pub(crate) struct ReadCache {
+    bytes_max: usize,
     last_store_id: Cell<u64>,
     entries: RefCell<Entries>,
 }
@@ -28,6 +27,10 @@ struct Entries {
 }
 
 impl ReadCache {
+    pub(crate) fn new(bytes_max: usize) -> Self {
+        Self { bytes_max, last_store_id: Cell::new(0), entries: RefCell::default() }
+    }
+
     pub(crate) fn used_bytes(&self) -> usize {
         self.entries.borrow().bytes
     }
@@ -48,7 +51,7 @@ impl ReadCache {
         let entries = &mut *self.entries.borrow_mut();
         entries.remove_while(store, chunk.offsets.clone(), |_| true);
         entries.bytes += chunk.memory_bytes();
-        while entries.bytes > READ_CACHE_BYTES_MAX
+        while entries.bytes > self.bytes_max
             && let Some((_, &oldest)) = entries.by_age.first_key_value()
         {
             entries.remove(oldest);
@@ -87,6 +90,7 @@ impl Entries {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::limits::READ_CACHE_BYTES_MAX;
 
     fn insert(cache: &ReadCache, store: u64, offsets: Range<i64>, buffer_bytes: usize) {
         let mut chunk = Chunk::new(offsets);
@@ -96,7 +100,7 @@ mod tests {
 
     #[test]
     fn oldest_chunk_of_any_store_is_evicted_at_the_limit() {
-        let cache = ReadCache::default();
+        let cache = ReadCache::new(READ_CACHE_BYTES_MAX);
         (0..3).for_each(|store| insert(&cache, store, 0..10, READ_CACHE_BYTES_MAX * 2 / 5));
         assert_eq!([0, 1, 2].map(|store| cache.get(store, 5).is_some()), [false, true, true]);
         insert(&cache, 3, 0..10, 2 * READ_CACHE_BYTES_MAX);
@@ -105,7 +109,7 @@ mod tests {
 
     #[test]
     fn new_chunk_replaces_the_chunks_that_it_overlaps() {
-        let cache = ReadCache::default();
+        let cache = ReadCache::new(READ_CACHE_BYTES_MAX);
         insert(&cache, 0, 50..60, 100);
         insert(&cache, 0, 0..100, 100);
         assert_eq!(cache.get(0, 70).unwrap().offsets, 0..100);

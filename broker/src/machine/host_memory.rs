@@ -15,16 +15,21 @@ fn usable_bytes_from(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
         total_kib.and_then(|kib| kib.trim().parse().ok()).map(|kib: u64| kib << 10).into_iter().collect();
     // Each line has the form `id:controllers:path`. The controllers are empty for cgroup v2.
     for line in read(Path::new("/proc/self/cgroup")).unwrap_or_default().lines() {
-        let (root, file, group) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
-            [_, "", group] => ("/sys/fs/cgroup", "memory.max", group),
-            [_, "memory", group] => ("/sys/fs/cgroup/memory", "memory.limit_in_bytes", group),
+        let (root, files, group) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
+            // Above `memory.high`, the kernel throttles the process until it is useless.
+            [_, "", group] => ("/sys/fs/cgroup", ["memory.max", "memory.high"], group),
+            // `memory.stat` also has the limit of the ancestors that a container cannot see.
+            [_, controllers, group] if controllers.split(',').any(|name| name == "memory") => {
+                ("/sys/fs/cgroup/memory", ["memory.limit_in_bytes", "memory.stat"], group)
+            }
             _ => continue,
         };
         // The limits of all ancestors apply. In a container, the process's own group may be mounted as the root.
         for dir in Path::new(group.trim_start_matches('/')).ancestors() {
-            limits.extend(
-                read(&Path::new(root).join(dir).join(file)).and_then(|text| text.trim().parse::<u64>().ok()),
-            );
+            for text in files.iter().filter_map(|file| read(&Path::new(root).join(dir).join(file))) {
+                let values = text.lines().map(|line| line.trim_start_matches("hierarchical_memory_limit "));
+                limits.extend(values.filter_map(|value| value.parse::<u64>().ok()));
+            }
         }
     }
     limits.into_iter().min()
@@ -43,6 +48,8 @@ mod tests {
                 ("/sys/fs/cgroup/pods/memory.max", "5000\n"),
                 ("/sys/fs/cgroup/pods/broker/memory.max", "max\n"),
                 ("/sys/fs/cgroup/memory/memory.limit_in_bytes", "3000\n"),
+                ("/sys/fs/cgroup/pods/unit/memory.high", "4000\n"),
+                ("/sys/fs/cgroup/memory/task/memory.stat", "rss 1\nhierarchical_memory_limit 2000\n"),
             ];
             usable_bytes_from(|path| {
                 files.iter().find(|file| path == Path::new(file.0)).map(|file| file.1.to_owned())
@@ -52,5 +59,6 @@ mod tests {
             ["0::/\n", "0::/pods/broker\n", "4:memory:/docker/1\n3:cpu:/\n"].map(usable),
             [8192, 5000, 3000].map(Some)
         );
+        assert_eq!(["0::/pods/unit\n", "4:cpu,memory:/task\n"].map(usable), [4000, 2000].map(Some));
     }
 }

@@ -1,0 +1,175 @@
+//! Adapts the configuration to the machine: the number of shards, their CPUs, and their budgets. See
+//! docs/operations/cpu-and-memory.md.
+
+mod budgets;
+mod host_memory;
+mod placement;
+#[cfg(test)]
+mod tests;
+mod topology;
+
+use std::path::Path;
+
+use broker_model::config::cpu_list::CpuList;
+use broker_model::config::memory::MemoryScale;
+use broker_model::config::{BrokerConfig, ConfigError, LoadedConfig};
+
+pub(crate) use budgets::cleaner_buffer_bytes;
+use topology::Cpu;
+
+const SYSFS: &str = "/sys";
+
+/// Where the threads of one shard run.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct ShardAffinity {
+    /// The CPU of the shard's thread, or `None` if it is not pinned.
+    pub(crate) cpu: Option<usize>,
+    /// The CPUs of its kernel workers. It is empty if they may run anywhere.
+    pub(crate) worker_cpus: Vec<usize>,
+}
+
+/// The resources that the process may use.
+pub(crate) struct Machine {
+    cpus: Vec<Cpu>,
+    /// The number of CPUs, or the CPU quota of the cgroup if that is lower.
+    parallelism: u32,
+    memory_bytes: Option<u64>,
+}
+
+impl Machine {
+    /// Inspects the machine. The calling thread must not be pinned.
+    pub(crate) fn detect() -> Self {
+        Self {
+            cpus: topology::read_cpus(Path::new(SYSFS), &reactor::allowed_cpus().into_iter().collect()),
+            parallelism: available_cores(),
+            memory_bytes: host_memory::usable_bytes(),
+        }
+    }
+
+    /// Sets `cores` and all budgets that are not set explicitly.
+    ///
+    /// # Errors
+    /// Fails if `cpus` or `memory.bytes` is set and cannot be honored.
+    pub(crate) fn adapt(&self, loaded: LoadedConfig) -> Result<LoadedConfig, ConfigError> {
+        let LoadedConfig { mut config, mut warnings } = loaded;
+        self.check_cpus(&config)?;
+        let configured = config.server.memory_bytes;
+        let memory_bytes = configured.into_iter().chain(self.memory_bytes).min();
+        config.server.cores =
+            config.server.cores.or_else(|| Some(self.default_shards(&config, memory_bytes)));
+        let shards = shard_count(&config);
+        if config.settings.explicit("commit.log.bytes").is_none() {
+            config.commit_log_target_bytes = commit_log_target_bytes(&config, shards);
+        }
+        let Some(memory_bytes) = memory_bytes else { return Ok(LoadedConfig { config, warnings }) };
+        let available = format!("this process can use only {} MiB of memory", memory_bytes >> 20);
+        if let Some(configured) = configured.filter(|configured| *configured > memory_bytes) {
+            warnings.push(format!("memory.bytes={configured}, but {available}; the lower value applies"));
+        }
+        if let Some(config) = budgets::fit(&config, memory_bytes, shards) {
+            return Ok(LoadedConfig { config, warnings });
+        }
+        let needed = format!(
+            "the budgets for cores={shards} need at least {} MiB",
+            budgets::required_mib(&config, shards)
+        );
+        let remedy = "allow more memory, or lower cores or per-shard settings such as dirty.bytes";
+        if configured == Some(memory_bytes) {
+            return Err(config.reject("memory.bytes", &format!("{needed}; {remedy}")));
+        }
+        warnings.push(format!("{needed}, but {available}, which a heavy load can exhaust; {remedy}"));
+        Ok(LoadedConfig {
+            config: budgets::scaled(&config, memory_bytes, shards, MemoryScale::MIN),
+            warnings,
+        })
+    }
+
+    /// Returns the affinity of each shard, or nothing if shards are not pinned.
+    pub(crate) fn affinities(&self, config: &BrokerConfig) -> Vec<ShardAffinity> {
+        let server = &config.server;
+        let is_listed =
+            |cpu: &Cpu| server.pin_cores && server.cpus.as_ref().is_none_or(|list| list.0.contains(&cpu.id));
+        let cpus: Vec<Cpu> = self.cpus.iter().copied().filter(is_listed).collect();
+        let disk_nodes: Vec<_> = server
+            .data_dirs
+            .iter()
+            .map(|dir| topology::disk_node(Path::new(SYSFS), Path::new(dir)))
+            .collect();
+        let affinity = |cpu: Cpu| {
+            let is_numa = self.cpus.iter().any(|other| other.node != cpu.node);
+            let near = self.cpus.iter().filter(|other| is_numa && other.node == cpu.node);
+            ShardAffinity { cpu: Some(cpu.id), worker_cpus: near.map(|other| other.id).collect() }
+        };
+        placement::place(&cpus, shard_count(config) as usize, &disk_nodes).into_iter().map(affinity).collect()
+    }
+
+    /// Describes the shards and budgets of an adapted configuration to the operator.
+    pub(crate) fn describe(&self, config: &BrokerConfig) -> String {
+        let shards = shard_count(config);
+        let used: CpuList = self.affinities(config).iter().filter_map(|affinity| affinity.cpu).collect();
+        let spare: CpuList = self.cpus.iter().map(|cpu| cpu.id).filter(|id| !used.0.contains(id)).collect();
+        let cpus = match (used.0.is_empty(), spare.0.is_empty()) {
+            (true, _) => "not pinned".to_owned(),
+            (_, true) => format!("on CPUs {used}"),
+            _ => format!("on CPUs {used} (spare: {spare})"),
+        };
+        let memory =
+            config.server.memory_bytes.map_or("unknown".to_owned(), |bytes| format!("{} MiB", bytes >> 20));
+        let (shard_mib, percent) = (budgets::shard_bytes(config, shards) >> 20, config.memory_scale.of(100));
+        format!(
+            "shards: {shards}, {cpus}; memory: {memory}, with budgets of {shard_mib} MiB per shard (scale {percent}%)"
+        )
+    }
+
+    fn check_cpus(&self, config: &BrokerConfig) -> Result<(), ConfigError> {
+        let Some(list) = &config.server.cpus else { return Ok(()) };
+        let allowed: CpuList = self.cpus.iter().map(|cpu| cpu.id).collect();
+        let reason = if !config.server.pin_cores {
+            "a CPU list has no effect with cores.pin=false; remove one of the two".to_owned()
+        } else if !list.0.is_subset(&allowed.0) {
+            format!("this process may run only on CPUs {allowed}")
+        } else if let Some(cores) = config.server.cores.filter(|cores| *cores as usize > list.0.len()) {
+            format!("cores={cores} needs a CPU for each shard")
+        } else {
+            return Ok(());
+        };
+        Err(config.reject("cpus", &reason))
+    }
+
+    fn default_shards(&self, config: &BrokerConfig, memory_bytes: Option<u64>) -> u32 {
+        if let Some(list) = &config.server.cpus {
+            return list.0.len() as u32;
+        }
+        let by_cpus =
+            if self.cpus.is_empty() { self.parallelism } else { placement::preferred_shards(&self.cpus) };
+        let fits =
+            |shards: &u32| memory_bytes.is_none_or(|bytes| budgets::fit(config, bytes, *shards).is_some());
+        let preferred = (1..=by_cpus).rev().find(fits).unwrap_or(1);
+        placement::default_shards(preferred, self.parallelism, existing_shards(config))
+    }
+}
+
+/// Returns the number of shards of a node.
+pub(crate) fn shard_count(config: &BrokerConfig) -> u32 {
+    config.server.cores.unwrap_or_else(available_cores)
+}
+
+/// Returns the number of CPUs that this process can keep busy.
+pub(crate) fn available_cores() -> u32 {
+    std::thread::available_parallelism().map_or(1, |cores| cores.get() as u32)
+}
+
+/// Returns the number of shards that the data directories are laid out for, unless they are new or a change is
+/// under way. Each records its own, equal number of shards.
+fn existing_shards(config: &BrokerConfig) -> Option<u32> {
+    let per_dir: u32 = std::fs::read_to_string(config.data_dir().join("shards")).ok()?.trim().parse().ok()?;
+    per_dir.checked_mul(config.server.data_dirs.len() as u32)
+}
+
+fn commit_log_target_bytes(config: &BrokerConfig, shards: u32) -> u64 {
+    let disks = if config.store.commit_log_dir.is_some() { 1 } else { config.server.data_dirs.len() as u32 };
+    let space =
+        reactor::fs::nearest_existing_path(config.commit_log_dir()).and_then(|dir| reactor::fs::space(&dir));
+    space
+        .map_or(u64::MAX, |space| budgets::commit_log_target_bytes(space.total_bytes, shards.div_ceil(disks)))
+}
