@@ -7,6 +7,7 @@ import { h, internalTopicsNote, link, table } from "./view.js";
 
 /** Maximum number of replicas drawn per topic and node. */
 const REPLICAS_DRAWN_MAX = 64;
+const DISK_CLASSES = { online: "good", "read-only": "warning", offline: "bad" };
 const STATES = { lagging: "out of sync", leader: "leader", follower: "follower", unknown: "unknown" };
 
 /** Draws one marker for each replica that `node` hosts among `partitions`. */
@@ -43,6 +44,8 @@ export function nodes() {
     ["node", state, "address", "role", "rack", { key: "leads", bar: true }, "replicas", "in_sync"],
     { tools: [internalTopicsNote()] },
   );
+  const diskState = { key: "state", show: (row) => h("span", { class: DISK_CLASSES[row.state] }, row.state) };
+  const diskList = table("Disks", ["broker", "directory", diskState, "replicas", "records_bytes", "free_bytes"]);
   const legend = Object.entries(STATES).map(([state, label]) =>
     h("small", {}, h("span", { class: `replica ${state}` }), ` ${label}`),
   );
@@ -52,8 +55,9 @@ export function nodes() {
   });
   const map = h("div");
   async function refresh(read) {
-    const [{ nodes, partitions, controller }] = await read(["cluster", "status"]);
+    const [{ nodes, disks, partitions, controller }] = await read(["cluster", "status"]);
     list.show(nodes);
+    diskList.show(disks);
     const ids = nodes.map((row) => row.node);
     if (map.dataset.nodes !== ids.join()) {
       map.dataset.nodes = ids.join();
@@ -77,5 +81,5 @@ export function nodes() {
       ),
     );
   }
-  return { title: "Nodes", tools: [balance], parts: [list, map], refresh, readsHealth: true };
+  return { title: "Nodes", tools: [balance], parts: [list, map, diskList], refresh, readsHealth: true };
 }

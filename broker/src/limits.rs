@@ -69,6 +69,12 @@ pub const COMMIT_LOG_TARGET_BYTES_MIN: u64 = 56 << 20;
 /// A warning is logged if the shard counts of two nodes need more replication connections than this, and more than
 /// equal counts would.
 pub const REPLICATION_STREAMS_WARNING: u32 = 256;
+
+/// How often each shard of a node with several disks checks whether its disk has failed.
+pub const DISK_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The pause between two probe writes to a disk. It exceeds [`DISK_CHECK_INTERVAL`], so that a check sees it.
+pub const DISK_PROBE_INTERVAL: Duration = Duration::from_secs(2);
 const _: () = assert!(INDEX_INTERVAL_BYTES_MIN <= INDEX_INTERVAL_BYTES_MAX);
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 use std::process::ExitCode;
 
 use broker::serve;
+use broker_cli::args::disks::DisksCommand;
 use broker_cli::args::{Args, Command, compat};
 use clap::Parser as _;
 
@@ -14,6 +15,7 @@ fn main() -> ExitCode {
             serve.set.extend(json.then(|| "log.format=json".to_owned()));
             serve::run(&serve)
         }
+        Command::Disks(DisksCommand::Local(command)) => serve::disks::run(command, json),
         command => broker_cli::run(
             &command,
             if json { broker_cli::OutputFormat::Json } else { broker_cli::OutputFormat::Text },

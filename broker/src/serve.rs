@@ -4,12 +4,14 @@
 //! displaced. A configuration error exits with [`CONFIGURATION_EXIT_CODE`], which tells a supervisor not to
 //! restart the broker.
 
+pub mod disks;
 mod logging;
 mod supervisor;
 
 use std::fmt;
 use std::io::{IsTerminal as _, Write as _};
 use std::net::ToSocketAddrs as _;
+use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,7 +21,7 @@ use std::time::Instant;
 use broker_cli::args::ServeArgs;
 use broker_model::config::listener::{Addresses, Listener, Service};
 use broker_model::config::operation::ConsoleAccess;
-use broker_model::config::{BrokerConfig, ConfigError, LoadedConfig};
+use broker_model::config::{BrokerConfig, ConfigError, LoadedConfig, absolute_path};
 use reactor::{SyncMethod, signal};
 use tracing::{Level, error, info, warn};
 
@@ -55,7 +57,7 @@ pub fn run(args: &ServeArgs) -> ExitCode {
         Ok((broker, config, signals)) => {
             print_banner(&broker, &config, started);
             supervisor::notify(supervisor::READY);
-            log_read_ahead(&config, style);
+            config.data_dirs().iter().for_each(|dir| log_read_ahead(dir, style));
             let reason = wait_for_shutdown(&signals, &broker);
             supervisor::notify(supervisor::STOPPING);
             info!("shutting down: finishing in-flight requests and flushing segments");
@@ -173,7 +175,7 @@ fn check(loaded: Result<LoadedConfig, ConfigError>, machine: &Machine) -> ExitCo
     let text = format!(
         "the configuration is valid: {}; it would store data in {}",
         listeners.join("; "),
-        config.absolute_data_dir().display()
+        format_data_dirs(&config)
     );
     let _ = writeln!(std::io::stdout(), "{text}\n{}", machine.describe(&config));
     ExitCode::SUCCESS
@@ -215,8 +217,7 @@ fn start(
 }
 
 /// Warns about a large disk read-ahead, which makes commits queue behind the reads of lagging consumers.
-fn log_read_ahead(config: &BrokerConfig, style: MessageStyle) {
-    let dir = config.data_dir();
+fn log_read_ahead(dir: &Path, style: MessageStyle) {
     let Some(bytes) = reactor::blocking::read_ahead_bytes(dir) else { return };
     if bytes <= limits::READ_AHEAD_WARNING_BYTES || !tracing::enabled!(Level::WARN) {
         return;
@@ -271,7 +272,7 @@ fn banner_items(broker: &Broker, config: &BrokerConfig) -> Vec<String> {
     let direct = if config.store.o_direct { "" } else { " (storage.o_direct=false: for evaluation only)" };
     let volatile = if config.store.volatile { " (storage.volatile=true: for evaluation only)" } else { "" };
     let new = if broker.is_new { " (new)" } else { "" };
-    items.push(format!("data in {}{new}{direct}{volatile}", config.absolute_data_dir().display()));
+    items.push(format!("data in {}{new}{direct}{volatile}", format_data_dirs(config)));
     let shards = broker.recovered();
     let cores = if shards.len() == 1 { "1 core".to_owned() } else { format!("{} cores", shards.len()) };
     if let Some(slowest) = shards.iter().map(|shard| &shard.sync).max_by_key(|sync| sync.latency) {
@@ -283,6 +284,12 @@ fn banner_items(broker: &Broker, config: &BrokerConfig) -> Vec<String> {
         items.push(format!("{cores}, disk sync latency {ms:.2} ms ({method})"));
     }
     items
+}
+
+fn format_data_dirs(config: &BrokerConfig) -> String {
+    let dirs: Vec<_> =
+        config.data_dirs().iter().map(|dir| absolute_path(dir).display().to_string()).collect();
+    dirs.join(",")
 }
 
 /// Formats the bound addresses, with the listener names if there is more than one listener.

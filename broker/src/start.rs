@@ -10,6 +10,8 @@
 mod backups;
 mod bring_up;
 mod check;
+pub mod disk_commands;
+mod disk_watchdog;
 pub mod error;
 mod joining;
 mod layout;
@@ -77,7 +79,7 @@ impl Broker {
         let admin = admin.map(|port| port.with_tls(security.get(config.listeners.len()).cloned()));
         let console = Console::new(&config, &addresses, &security).map_err(StartError::Security)?;
         let mut admin = admin.map(|port| port.with_console(console).with_series_limits(&config.operation));
-        let (dir, is_standalone) = (config.data_dir().to_path_buf(), config.cluster.is_none());
+        let (dirs, is_standalone) = (config.data_dirs(), config.cluster.is_none());
         if let Some(port) = admin.as_mut().filter(|_| !is_standalone) {
             port.serve_while_joining()
                 .map_err(|error| StartError::Admin { address: port.address(), error })?;
@@ -89,10 +91,15 @@ impl Broker {
         let mut threads =
             SystemThreads { cpus, spin, shards: Vec::new(), admin, control: None, backups: Vec::new() };
         let result = Builder::new("start").run(move || async move {
+            if config.disk_count() > 1 {
+                for warning in check::check_disks(&config).await? {
+                    tracing::warn!(%warning, "configuration warning");
+                }
+            }
             let up = bring_up(config, addresses.clone(), security, shards, &mut threads).await?;
             threads.set_phase(Phase::Serving);
             backups::listen(
-                &dir,
+                dirs,
                 reserve_bytes,
                 Some(std::mem::take(&mut threads.backups)).filter(|_| is_standalone),
             );
@@ -111,11 +118,14 @@ impl Broker {
         let owned_config = config.clone();
         let inspect = move || async move {
             Ok::<_, StartError>((
+                check::check_disks(&owned_config).await?,
                 check::check_contents(&owned_config).await?,
                 storage::has_older_format(owned_config.data_dir()).await?,
             ))
         };
-        let (holder, is_older) = Builder::new("check").run(inspect).map_err(StartError::Reactor)??;
+        let (disk_warnings, holder, is_older) =
+            Builder::new("check").run(inspect).map_err(StartError::Reactor)??;
+        warnings.extend(disk_warnings);
         if is_older {
             let (dir, format) = (config.data_dir().display(), storage::FORMAT_VERSION);
             warnings.push(format!(
@@ -157,7 +167,8 @@ impl Broker {
     }
 
     /// Returns a storage directory whose path now resolves to a different directory, because it was moved or
-    /// mounted over. The broker keeps using the original, but a restart would not find it.
+    /// mounted over. The broker keeps using the original, but a restart would not find it. This covers the first
+    /// disk. Any other disk goes offline instead.
     pub fn displaced_dir(&self) -> Option<&Path> {
         self.started.displaced_dir()
     }

@@ -114,12 +114,20 @@ groups:
           summary: '{{ $value }} partitions in {{ $labels.job }} are under-replicated'
           description: 'Run `corelane cluster status`. If all nodes are up, look for a slow disk or network link.'
 
+      - alert: CorelaneDiskOffline
+        expr: corelane_disk_offline{disk!=""} == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: 'Disk {{ $labels.disk }} of {{ $labels.instance }} is offline'
+          description: 'Run `corelane disks list`, and see the log of the node for the cause and docs/operations/disks.md for the remedy.'
+
       - alert: CorelaneDiskFilling
         expr: corelane_disk_free_bytes / corelane_disk_size_bytes < 0.15
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: 'Only {{ $value | humanizePercentage }} of the disk of {{ $labels.instance }} is free'
+          summary: 'Only {{ $value | humanizePercentage }} of a disk of {{ $labels.instance }} is free'
           description: 'Find the largest topics with `corelane topic list --long` and lower their retention, or add space.'
 
       - alert: CorelaneDiskSlow
@@ -265,7 +273,7 @@ groups:
           description: 'The records are kept. Run `corelane status`, and look for a full disk or missing replicas. See "Delayed records are late" in docs/operations/troubleshooting.md.'
 
       - alert: CorelaneTimersBlockRetention
-        expr: corelane_timers_pinned_bytes / on (job, instance) group_left corelane_disk_size_bytes > 0.05
+        expr: corelane_timers_pinned_bytes / on (job, instance) group_left sum by (job, instance) (corelane_disk_size_bytes) > 0.05
         for: 15m
         labels: { severity: warning }
         annotations:

@@ -6,10 +6,32 @@
 //! its result discarded. This is safe because wakers may be woken from any thread and may outlive their task
 //! and reactor (see the `wake` module).
 
+use std::cell::Cell;
 use std::io;
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Poll, Waker};
+
+use crate::limits::DISKS_MAX;
+
+thread_local! {
+    /// The disk whose helper threads this thread uses.
+    static CURRENT_DISK: Cell<usize> = const { Cell::new(0) };
+}
+
+/// Makes the calling thread use the helper threads of disk `index` for blocking file operations. The default is 0.
+pub fn use_disk_threads(index: usize) {
+    assert!(index < DISKS_MAX);
+    CURRENT_DISK.set(index);
+}
+
+/// One [`BlockingThread`] per disk, so that a hung disk does not delay the calls for other disks.
+pub(crate) type DiskThreads = [BlockingThread; DISKS_MAX];
+
+/// Returns the thread for the caller's [disk](use_disk_threads).
+pub(crate) fn for_current_disk(threads: &DiskThreads) -> &BlockingThread {
+    &threads[CURRENT_DISK.get()]
+}
 
 /// A lazily started thread that runs blocking calls one at a time.
 pub struct BlockingThread {

@@ -6,13 +6,13 @@ use std::ffi::{OsStr, OsString};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::blocking_thread::BlockingThread;
+use crate::blocking_thread::{BlockingThread, DiskThreads, for_current_disk};
 use crate::dir_syscalls;
 use crate::faults::{FileOp, check};
 use crate::limits::{DIR_SCAN_QUEUE_MAX, SMALL_DIR_FILES_MAX, SMALL_DIRS_MAX};
 use crate::pinned_dir::system_path;
 
-static THREAD: BlockingThread = BlockingThread::new("directories", DIR_SCAN_QUEUE_MAX);
+static THREADS: DiskThreads = [const { BlockingThread::new("directories", DIR_SCAN_QUEUE_MAX) }; _];
 
 /// Returns the names of up to `limit` entries of `dir` that `predicate` accepts, in no particular order. The
 /// predicate receives the name and whether the entry is a directory.
@@ -31,7 +31,7 @@ pub async fn find_entries(
         return Ok(matching.map(|entry| entry.name).take(limit).collect());
     }
     let dir = dir.to_path_buf();
-    THREAD
+    for_current_disk(&THREADS)
         .call(move || {
             let mut names = Vec::new();
             let mut entries = std::fs::read_dir(system_path(&dir))?;
@@ -70,7 +70,7 @@ pub async fn remove_small_dirs(dirs: Vec<(PathBuf, PathBuf)>) -> io::Result<Vec<
         check(FileOp::Unlink, &to)?;
         dir_syscalls::remove_small_dir(&from, &to, SMALL_DIR_FILES_MAX)
     };
-    THREAD.call(move || Ok(dirs.into_iter().map(remove).collect())).await
+    for_current_disk(&THREADS).call(move || Ok(dirs.into_iter().map(remove).collect())).await
 }
 
 #[cfg(test)]

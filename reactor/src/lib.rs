@@ -85,7 +85,7 @@ mod wake;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-pub use blocking_thread::BlockingThread;
+pub use blocking_thread::{BlockingThread, use_disk_threads};
 #[cfg(feature = "simulator")]
 pub(crate) use buffer::alignment_of;
 pub use buffer::{FixedBuffer, aligned, fixed_buffer, is_aligned, prefer_huge_pages, read_buffer};

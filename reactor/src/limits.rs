@@ -175,3 +175,6 @@ pub const USAGE_LIMIT_FACTORS: [usize; 3] = [1, 32, 64];
 /// The usage limit factor for state without a known client, such as recovered state. That state counts as
 /// under pressure from half of this limit.
 pub const UNKNOWN_USAGE_LIMIT_FACTOR: usize = 4;
+
+/// Maximum number of disks that one process uses. Each has its own helper threads.
+pub const DISKS_MAX: usize = 64;

@@ -6,12 +6,12 @@
 use std::io;
 use std::path::PathBuf;
 
-use crate::blocking_thread::BlockingThread;
+use crate::blocking_thread::{BlockingThread, DiskThreads, for_current_disk};
 use crate::faults::{FileOp, check};
 use crate::limits::{CREATE_FILES_BATCH_MAX, CREATE_FILES_QUEUE_MAX};
 use crate::{File, OpenOptions, dir_syscalls};
 
-static THREAD: BlockingThread = BlockingThread::new("files", CREATE_FILES_QUEUE_MAX);
+static THREADS: DiskThreads = [const { BlockingThread::new("files", CREATE_FILES_QUEUE_MAX) }; _];
 
 /// A file to open with [`create_files`].
 #[derive(Clone, Debug)]
@@ -37,7 +37,7 @@ pub async fn create_files(files: Vec<NewFile>) -> io::Result<Vec<io::Result<File
     if crate::sim::is_running() {
         return Ok(create_files_simulated(files).await);
     }
-    let created = THREAD.call(move || {
+    let created = for_current_disk(&THREADS).call(move || {
         let created = files.into_iter().map(|file| (create_file(&file), file));
         Ok(created.collect::<Vec<_>>())
     });

@@ -11,14 +11,14 @@ use std::path::Path;
 use std::sync::Arc;
 
 use crate::File;
-use crate::blocking_thread::BlockingThread;
+use crate::blocking_thread::{BlockingThread, DiskThreads, for_current_disk};
 use crate::faults::FileOp;
 use crate::limits::FILE_SYSTEM_SYNCS_MAX;
 use crate::pinned_dir::system_path;
 use crate::ring::path::c_string;
 use crate::sys;
 
-static THREAD: BlockingThread = BlockingThread::new("sync", FILE_SYSTEM_SYNCS_MAX);
+static THREADS: DiskThreads = [const { BlockingThread::new("sync", FILE_SYSTEM_SYNCS_MAX) }; _];
 
 /// Writes out all dirty data on the file system that contains `handle`, a file or directory, and waits for
 /// the disk (`syncfs`).
@@ -49,7 +49,7 @@ pub async fn sync_file_system(handle: &File) -> io::Result<()> {
         let code = unsafe { libc::syncfs(file.raw()) };
         sys::check(code.into()).map(drop)
     };
-    THREAD.call(sync).await
+    for_current_disk(&THREADS).call(sync).await
 }
 
 /// Returns `true` if [`sync_file_system`] followed by one `fdatasync` makes all writes on the file system of

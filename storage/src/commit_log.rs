@@ -507,6 +507,10 @@ impl CommitLog {
         }
     }
 
+    pub(crate) fn has_in_flight(&self) -> bool {
+        !self.inner.state.borrow().in_flight.is_empty()
+    }
+
     pub(crate) fn stats(&self) -> CommitStats {
         self.inner.state.borrow().stats
     }

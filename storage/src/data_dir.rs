@@ -5,6 +5,8 @@
 //!
 //! ```text
 //! <data>/format               "corelane 2": the format version of everything below; written first
+//!                             (on a node with several disks, followed by the `label`)
+//! <data>/probe                rewritten periodically on a node with several disks (`disks`)
 //! <data>/shards               the number of shards that the commit logs and checkpoints are laid out for
 //! <data>/lock                 held by the running process
 //! <data>/clock                the last trusted time (`age_clock`)
@@ -23,6 +25,7 @@
 //! directories at or above that count are leftovers and are never read.
 
 pub(crate) mod age_clock;
+pub(crate) mod label;
 pub(crate) mod owner;
 pub(crate) mod shard_removal;
 pub(crate) mod slot_files;
@@ -40,6 +43,7 @@ use reactor::{File, OpenOptions, fs};
 
 use crate::error::StorageError;
 use crate::limits::FILE_READ_BYTES;
+use label::Label;
 use shard_removal::{remove_shards, shard_number};
 use temp_files::{remove_temp_files, temp_path};
 
@@ -60,6 +64,8 @@ const SHARDS_TEXT_BYTES: usize = 31;
 #[derive(Debug)]
 pub struct DataDir {
     path: PathBuf,
+    /// The identity of the directory, if its node has several.
+    label: Option<Label>,
     commit_logs: Option<PathBuf>,
     /// The directory locks, held until this value is dropped.
     locks: Vec<fs::DirLock>,
@@ -87,10 +93,14 @@ impl DataDir {
     /// * [`StorageError::UnknownFormat`] if the version is not supported, or the directory has data but no
     ///   version.
     pub async fn open(path: impl Into<PathBuf>) -> Result<Self, StorageError> {
-        let path = path.into();
+        Self::open_or_format(path.into(), None).await
+    }
+
+    /// Like [`Self::open`], and gives the directory `label` if it is new.
+    pub(crate) async fn open_or_format(path: PathBuf, label: Option<Label>) -> Result<Self, StorageError> {
         let lock = create_and_lock(&path, None).await?;
         owner::check_not_commit_log_dir(&path).await?;
-        let dir = Self { path, commit_logs: None, locks: vec![lock], pinned: Vec::new() };
+        let mut dir = Self { path, label, commit_logs: None, locks: vec![lock], pinned: Vec::new() };
         dir.check_format().await?;
         remove_temp_files(&dir.path).await?;
         age_clock::prepare(&dir.path).await;
@@ -130,10 +140,9 @@ impl DataDir {
     /// # Errors
     /// Fails on I/O errors.
     pub async fn pin_dirs(&mut self, shards: u32) -> Result<(), StorageError> {
-        let mut dirs = vec![
-            (self.path.join("topics"), MountPolicy::SameDevice),
-            (self.path.join("metadata"), MountPolicy::AnyDevice),
-        ];
+        let mut dirs = vec![(self.path.join("topics"), MountPolicy::SameDevice)];
+        let is_first = self.label.as_ref().is_none_or(|label| !label.members.is_empty());
+        dirs.extend(is_first.then(|| (self.path.join("metadata"), MountPolicy::AnyDevice)));
         for parent in std::iter::once(&self.path).chain(&self.commit_logs) {
             dirs.extend(
                 (0..shards).map(|shard| (parent.join(format!("shard-{shard}")), MountPolicy::AnyDevice)),
@@ -168,7 +177,7 @@ impl DataDir {
             let synced = async { File::open(&path, &OpenOptions::new().read(true)).await?.sync_data().await };
             return synced.await.map(|()| false).map_err(StorageError::io("sync", &path));
         }
-        let text = format!("{}\n", format_text(FORMAT_VERSION));
+        let text = self.format_file();
         match self.write_small_file("format", text.clone()).await {
             // A full copy-on-write file system cannot even overwrite in place. Free the startup reserve,
             // which is recreated later.
@@ -262,15 +271,34 @@ impl DataDir {
         Ok(())
     }
 
-    async fn check_format(&self) -> Result<(), StorageError> {
-        if has_format(&self.path).await? {
+    pub(crate) fn label(&self) -> Option<&Label> {
+        self.label.as_ref()
+    }
+
+    /// Atomically and durably replaces the label.
+    pub(crate) async fn set_label(&mut self, label: Option<Label>) -> Result<(), StorageError> {
+        self.label = label;
+        replace_file(&self.path, "format", |_| self.format_file()).await
+    }
+
+    fn format_file(&self) -> String {
+        format!(
+            "{}\n{}",
+            format_text(FORMAT_VERSION),
+            self.label.as_ref().map(Label::encode).unwrap_or_default()
+        )
+    }
+
+    async fn check_format(&mut self) -> Result<(), StorageError> {
+        if let Some(FormatFile { label }) = read_format(&self.path).await? {
+            self.label = label;
             return Ok(());
         }
         // Sync the directory's own entry first. If it were lost, everything inside would be lost with it.
         let parent = self.path.parent().filter(|parent| !parent.as_os_str().is_empty());
         let parent = parent.unwrap_or(Path::new("."));
         fs::sync_dir(parent).await.map_err(StorageError::io("sync", parent))?;
-        replace_file(&self.path, "format", |_| format!("{}\n", format_text(FORMAT_VERSION))).await
+        replace_file(&self.path, "format", |_| self.format_file()).await
     }
 }
 
@@ -284,18 +312,31 @@ fn format_text(version: u32) -> String {
 /// Fails on I/O errors.
 pub async fn has_older_format(dir: &Path) -> Result<bool, StorageError> {
     let found = read_text(&dir.join("format")).await?.unwrap_or_default();
-    Ok((1..FORMAT_VERSION).any(|version| found.trim() == format_text(version)))
+    Ok((1..FORMAT_VERSION).any(|version| split_format(&found).0 == format_text(version)))
 }
 
-/// Returns `true` if the directory has a supported format version and `false` if it is new. Fails otherwise.
-pub(crate) async fn has_format(dir: &Path) -> Result<bool, StorageError> {
+/// The content of a `format` file with a supported version.
+pub(crate) struct FormatFile {
+    pub(crate) label: Option<Label>,
+}
+
+/// Splits the content of a `format` file into the version line and the label, if there is one.
+fn split_format(text: &str) -> (&str, Option<&str>) {
+    text.trim().split_once('\n').map_or((text.trim(), None), |(version, label)| (version, Some(label)))
+}
+
+/// Reads the `format` file. Returns `None` if the directory is new, and fails if its version is not supported.
+pub(crate) async fn read_format(dir: &Path) -> Result<Option<FormatFile>, StorageError> {
     let path = dir.join("format");
     if let Some(text) = read_text(&path).await? {
-        let found = text.trim().to_owned();
+        let (found, label) = split_format(&text);
         return if (1..=FORMAT_VERSION).any(|version| found == format_text(version)) {
-            check_topics_mounted(dir).await.map(|()| true)
+            let parse =
+                |text| Label::parse(text).ok_or_else(|| StorageError::corrupt(&path, "invalid disk label"));
+            let label = label.map(parse).transpose()?;
+            check_topics_mounted(dir).await.map(|()| Some(FormatFile { label }))
         } else {
-            Err(StorageError::UnknownFormat { path, found })
+            Err(StorageError::UnknownFormat { path, found: found.to_owned() })
         };
     }
     for name in ["topics", "shard-0", "manifest"] {
@@ -303,7 +344,7 @@ pub(crate) async fn has_format(dir: &Path) -> Result<bool, StorageError> {
             return Err(StorageError::UnknownFormat { path, found: String::new() });
         }
     }
-    Ok(false)
+    Ok(None)
 }
 
 async fn is_topics_on_separate_disk(dir: &Path) -> Result<bool, StorageError> {

@@ -8,7 +8,7 @@ use reactor::fs;
 use crate::checkpoint::load;
 use crate::commit_log::ring;
 use crate::data_dir::owner;
-use crate::data_dir::{LOCK_FILE, check_not_data_dir, check_not_in_shard_dir, has_format};
+use crate::data_dir::{LOCK_FILE, check_not_data_dir, check_not_in_shard_dir, read_format};
 use crate::error::StorageError;
 use crate::recovery::missing_commit_log;
 
@@ -26,7 +26,7 @@ pub async fn check_dirs(data: &Path, commit_logs: &Path) -> Result<Option<String
     if resolved_data.is_some() {
         owner::check_not_nested(data, resolved_logs.as_deref())?;
         owner::check_not_commit_log_dir(data).await?;
-        has_format(data).await?;
+        read_format(data).await?;
     }
     if let Some(resolved_logs) = resolved_logs.filter(|resolved| resolved_data.as_ref() != Some(resolved)) {
         check_not_in_shard_dir(resolved_data.as_deref().unwrap_or(data), &resolved_logs)?;

@@ -1,4 +1,4 @@
-//! Tracks the disk space and inodes that the shards of a node will need soon.
+//! Tracks the disk space and inodes that the shards on one disk will need soon.
 //!
 //! These *claims* no longer count as free, so that new appends cannot take what writeback and checkpoints
 //! need for the data that was already accepted.

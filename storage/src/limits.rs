@@ -294,6 +294,10 @@ pub const HYSTERESIS_DIVISOR: u64 = 8;
 pub const CHECKPOINT_FAILURES_MAX: u32 = 5;
 /// Read size for checkpoint files and salvage files.
 pub const FILE_READ_BYTES: usize = 1 << 20;
+/// The number of partitions that a rebalance of disks copies at the same time.
+pub(crate) const REBALANCE_CONCURRENCY: usize = 16;
+/// The size of each read and write of such a copy.
+pub(crate) const REBALANCE_CHUNK_BYTES: usize = 1 << 20;
 /// Number of logs whose segment files are checked concurrently at startup. On a cold cache every check waits
 /// for the disk.
 pub const SEGMENT_CHECK_CONCURRENCY: usize = 32;

@@ -50,7 +50,7 @@ pub struct StoreOptions {
     pub data_dir: PathBuf,
     /// A separate directory for the commit logs, which then go in its `shard-<n>/` subdirectories.
     pub commit_log_dir: Option<PathBuf>,
-    /// The shard number.
+    /// The number of the shard among those in `data_dir`.
     pub shard: u32,
     /// The size of the fully grown commit log.
     pub commit_log_bytes: u64,
@@ -80,9 +80,9 @@ pub struct StoreOptions {
     pub producer_bytes_max: usize,
     /// The memory limit for the indexes of unfinalized segments, if it differs from the default.
     pub index_bytes_max: Option<usize>,
-    /// Commit activity, shared by all shards of a broker because they share a device.
+    /// Commit activity, shared by all shards in `data_dir` because they share a device.
     pub commit_activity: Arc<CommitActivity>,
-    /// Pending disk usage, shared by all shards of a broker because they share a file system.
+    /// Pending disk usage, shared by all shards in `data_dir` because they share a file system.
     pub claims: Arc<DiskClaims>,
     /// The listing of `topics/`, if several shards of the data directory open at the same time.
     pub dir_listing: Option<SharedDirListing>,

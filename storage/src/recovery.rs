@@ -31,6 +31,7 @@
 //! The [crate documentation](crate#terms) defines chain, incarnation, salvage file and the other terms.
 
 mod first_commit;
+pub(crate) mod offline;
 mod probe;
 pub(crate) mod progress_file;
 pub(crate) mod replay;

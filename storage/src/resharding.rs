@@ -351,7 +351,7 @@ fn existing_shards(options: &StoreOptions) -> Result<BTreeSet<u32>, StorageError
 }
 
 /// Recovers and drains one shard, and returns its checkpoint.
-async fn drain_shard(options: StoreOptions, catalog: &Catalog) -> Result<Snapshot, StorageError> {
+pub(crate) async fn drain_shard(options: StoreOptions, catalog: &Catalog) -> Result<Snapshot, StorageError> {
     let (shard, dir) = (options.shard, options.shard_dir());
     let options = StoreOptions { keep_slot_space: true, ..options };
     let (store, report) = Store::open(options.clone(), catalog).await?;
@@ -373,7 +373,7 @@ async fn drain_shard(options: StoreOptions, catalog: &Catalog) -> Result<Snapsho
 }
 
 /// Writes a full checkpoint for `shard` that contains exactly the logs in `ids`.
-async fn rewrite(
+pub(crate) async fn rewrite(
     options: &StoreOptions,
     shard: u32,
     snapshot: &mut Snapshot,

@@ -6,6 +6,7 @@
 //! equivalent to a crash.
 
 use std::cell::{Cell, RefCell};
+use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -123,6 +124,15 @@ impl Store {
             inner.tasks.borrow_mut().extend([watch, progress, compaction, freeing]);
             Ok((Store { handle: Rc::new(Handle { inner }) }, report))
         })
+    }
+
+    /// Returns a closed and poisoned store without logs, for a shard whose disk is unavailable. Its clock resumes
+    /// from the data directory `clock_dir`.
+    pub async fn offline(clock_dir: &Path, cause: &str) -> Store {
+        let inner = Self::assemble(crate::recovery::offline::empty(clock_dir).await, None);
+        inner.closed.set(true);
+        inner.commit.poison(cause);
+        Store { handle: Rc::new(Handle { inner }) }
     }
 
     fn assemble(recovered: Recovered, file_system: Option<File>) -> Rc<StoreInner> {
@@ -331,6 +341,16 @@ impl Store {
     /// Returns whether the commit log has failed, so that nothing is acknowledged until restart.
     pub fn is_poisoned(&self) -> bool {
         self.inner().commit.poisoned().is_some()
+    }
+
+    /// Poisons the commit log because its disk has failed. Appends that wait for the disk get an error.
+    pub fn poison(&self, cause: &str) {
+        self.inner().commit.poison(cause);
+    }
+
+    /// Returns whether a commit is waiting for the disk.
+    pub fn has_commit_in_flight(&self) -> bool {
+        self.inner().commit.has_in_flight()
     }
 
     /// Returns whether appends are rejected for lack of disk space.

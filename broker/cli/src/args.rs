@@ -3,6 +3,7 @@
 pub mod acl;
 pub mod amqp;
 pub mod compat;
+pub mod disks;
 pub mod groups;
 pub mod half;
 pub mod host;
@@ -100,6 +101,9 @@ pub enum Command {
     Status(ServerArgs),
     /// Check cluster health, and balance, remove or replace nodes
     Cluster(CommandGroup<ClusterCommand>),
+    /// List, add, remove and replace the disks of nodes
+    #[command(subcommand)]
+    Disks(disks::DisksCommand),
     /// Manage SCRAM users and their passwords
     User(CommandGroup<UserCommand>),
     /// Manage access control lists (ACLs)
@@ -155,6 +159,7 @@ impl Command {
             | Self::Health(_)
             | Self::Context(_)
             | Self::Backup(_)
+            | Self::Disks(disks::DisksCommand::Local(_))
             | Self::Version
             | Self::Completions { .. }
             | Self::Man { .. }
@@ -171,6 +176,7 @@ impl Command {
             | Self::Amqp(amqp::AmqpArgs { server, .. })
             | Self::Debug(host::DebugArgs { server, .. })
             | Self::Status(server)
+            | Self::Disks(disks::DisksCommand::List(server))
             | Self::Topic(CommandGroup { server, .. })
             | Self::Group(CommandGroup { server, .. })
             | Self::Queue(CommandGroup { server, .. })
@@ -213,7 +219,7 @@ pub struct ServeArgs {
     #[arg(long, value_name = "SIZE", value_parser = parse_memory)]
     #[allow(clippy::doc_markdown, reason = "the doc comment is help text")]
     pub memory: Option<u64>,
-    /// Data directory [default: ./data]
+    /// Data directory, or a comma-separated list with one per disk [default: ./data]
     #[arg(long, value_name = "DIR")]
     pub data: Option<PathBuf>,
     /// Address to listen on; prefix it with SSL:// for TLS, or SASL_SSL:// for TLS and SASL [default:

@@ -9,6 +9,7 @@
 //!
 //! ```text
 //! <backup>/files/…     same layout as a data directory
+//! <backup>/files/disk-<n>/…   likewise, for each further directory in log.dirs
 //! <backup>/manifest    "CRC-32C bytes name" per file, then "end" and the file count; written once the files are durable
 //! ```
 //!
@@ -111,21 +112,23 @@ struct Copier {
 }
 
 pub(super) fn run(command: &BackupCommand) -> Result<(), CliError> {
-    let (copier, summary) = match command {
-        BackupCommand::Create { backup, data } => {
-            (create(data, backup)?, format!("created backup {} of {}", backup.display(), data.display()))
-        }
+    let (entries, summary) = match command {
+        BackupCommand::Create { backup, data } => (
+            create(&data[0], backup)?.entries,
+            format!("created backup {} of {}", backup.display(), data[0].display()),
+        ),
         BackupCommand::Check { backup } => {
-            (restore(backup, None)?, format!("verified backup {}", backup.display()))
+            (restore(backup, &[])?, format!("verified backup {}", backup.display()))
         }
         BackupCommand::Restore { backup, data } => {
-            (restore(backup, Some(data))?, format!("restored backup to {}", data.display()))
+            let dirs: Vec<_> = data.iter().map(|dir| dir.to_string_lossy()).collect();
+            (restore(backup, data)?, format!("restored backup to {}", dirs.join(",")))
         }
     };
     output::print_message(&format!(
         "{summary}: {} files, {}",
-        copier.entries.len(),
-        format_size(copier.bytes as i64)
+        entries.len(),
+        format_size(entries.iter().map(|entry| entry.bytes as i64).sum())
     ))
 }
 
@@ -139,13 +142,7 @@ fn create(data: &Path, backup: &Path) -> Result<Copier, CliError> {
         ))
     })?;
     let (data, absolute_backup) = (&data.canonicalize()?, std::path::absolute(backup)?);
-    if absolute_backup
-        .ancestors()
-        .find_map(|ancestor| ancestor.canonicalize().ok())
-        .is_some_and(|ancestor| ancestor.starts_with(data))
-    {
-        return Err(CliError::Usage("the backup directory must be outside the data directory".to_owned()));
-    }
+    check_outside(&absolute_backup, std::slice::from_ref(data))?;
     let _entered = enter_private_dir(backup)?;
     // If two commands run concurrently, only one succeeds in creating this directory.
     DirBuilder::new().mode(0o700).create(FILES).map_err(CliError::for_file(backup))?;
@@ -177,6 +174,43 @@ fn create(data: &Path, backup: &Path) -> Result<Copier, CliError> {
     write_backup().inspect_err(|_| _ = (fs::remove_file(MANIFEST), fs::remove_dir_all(FILES)))
 }
 
+fn check_outside(backup: &Path, dirs: &[PathBuf]) -> Result<(), CliError> {
+    let existing = backup.ancestors().find_map(|ancestor| ancestor.canonicalize().ok()).unwrap_or_default();
+    if dirs.iter().any(|dir| dir.canonicalize().is_ok_and(|dir| existing.starts_with(dir))) {
+        return Err(CliError::Usage("the backup directory must be outside the data directory".to_owned()));
+    }
+    Ok(())
+}
+
+/// Returns the prefix of the names in a backup for the directory at position `disk` of `log.dirs`.
+fn disk_prefix(disk: usize) -> PathBuf {
+    if disk == 0 { PathBuf::new() } else { format!("disk-{disk}").into() }
+}
+
+/// Returns the position in `log.dirs` that a name in a backup belongs to, and its path in that directory.
+fn split_disk(name: &Path) -> (usize, &Path) {
+    let mut parts = name.iter();
+    let disk = parts.next().and_then(|first| first.to_str()?.strip_prefix("disk-")?.parse().ok());
+    disk.map_or((0, name), |disk| (disk, parts.as_path()))
+}
+
+/// Reads the small files of each directory. The `format` of the first directory comes last.
+fn read_small_files(dirs: &[PathBuf], copier: &Copier) -> Result<Vec<(PathBuf, Vec<u8>)>, CliError> {
+    let mut files = Vec::new();
+    for (disk, data) in dirs.iter().enumerate().rev() {
+        for name in ["clock", "shards", FORMAT]
+            .into_iter()
+            .filter(|name| *name != "clock" || data.join(name).exists())
+        {
+            files.push((
+                disk_prefix(disk).join(name),
+                copier.read(&data.join(name)).map_err(CliError::for_file(data))?,
+            ));
+        }
+    }
+    Ok(files)
+}
+
 fn copy_all(data: &Path, mut broker: &UnixStream, copier: &mut Copier) -> Result<(), CliError> {
     let mut lines = BufReader::new(broker).lines();
     let mut read_reply = || {
@@ -197,9 +231,13 @@ fn copy_all(data: &Path, mut broker: &UnixStream, copier: &mut Copier) -> Result
             "the broker runs a different version; use the same corelane binary as the broker".to_owned(),
         )
     })?;
+    let mut dirs: Vec<PathBuf> = serde_json::from_value(reply["other_dirs"].take()).unwrap_or_default();
+    dirs.insert(0, data.to_path_buf());
+    check_outside(&std::env::current_dir()?, &dirs)?;
     let mut to_pad = Vec::new();
     for (shard, ring) in rings.iter().enumerate() {
-        let dir = PathBuf::from(format!("shard-{shard}"));
+        let (disk, shard_dir) = (shard % dirs.len(), format!("shard-{}", shard / dirs.len()));
+        let dir = disk_prefix(disk).join(&shard_dir);
         for (path, bytes, used_bytes) in ring {
             let source =
                 Source { bytes: *used_bytes, ..copier.open(path).map_err(CliError::for_file(path))? };
@@ -207,29 +245,28 @@ fn copy_all(data: &Path, mut broker: &UnixStream, copier: &mut Copier) -> Result
             copier.copy(&source, dir.join(path.file_name().unwrap_or_default()))?;
         }
         let salvage_files = ring.first().map(|(path, ..)| (path.with_file_name(""), "salvage-"));
-        for (from, prefix) in salvage_files.into_iter().chain([(data.join(&dir), "checkpoint-")]) {
+        for (from, prefix) in salvage_files.into_iter().chain([(dirs[disk].join(&shard_dir), "checkpoint-")])
+        {
             for name in list_dir(&from)?.iter().filter(|name| name.to_string_lossy().starts_with(prefix)) {
                 copier.copy_from(&from.join(name), dir.join(name))?;
             }
         }
     }
-    let segments = open_segments(data, copier)?;
+    let mut segments = Vec::new();
+    for (disk, dir) in dirs.iter().enumerate() {
+        open_segments(dir, &disk_prefix(disk), copier, &mut segments)?;
+    }
     let metadata = read_metadata(data, copier)?;
     // Read these files now: during the long copy, the broker may restart with a different core count or
     // version.
-    let small_files =
-        ["clock", "shards", FORMAT].into_iter().filter(|name| *name != "clock" || data.join(name).exists());
-    let small_files = small_files
-        .map(|name| Ok((name.into(), copier.read(&data.join(name))?)))
-        .collect::<io::Result<Vec<_>>>()
-        .map_err(CliError::for_file(data))?;
+    let small_files = read_small_files(&dirs, copier)?;
     // If the broker has exited, the following read reports it.
     let _ = broker.write_all(&[0]);
     read_reply()?;
     check_metadata(&metadata, reply["metadata_version"].as_u64().unwrap_or(0))?;
     let remaining_bytes =
         segments.iter().map(|(_, source)| source.bytes).chain(to_pad.iter().map(|(_, bytes)| *bytes));
-    check_free_space(data, remaining_bytes.sum(), reply["reserve_bytes"].as_u64().unwrap_or(0))?;
+    check_free_space(&dirs, remaining_bytes.sum(), reply["reserve_bytes"].as_u64().unwrap_or(0))?;
     for (name, source) in segments {
         copier.copy(&source, name)?;
     }
@@ -240,11 +277,15 @@ fn copy_all(data: &Path, mut broker: &UnixStream, copier: &mut Copier) -> Result
     copier.make_durable()
 }
 
-/// Opens all segment files. When file descriptors run out, the smallest segments are copied immediately
-/// instead.
-fn open_segments(data: &Path, copier: &mut Copier) -> Result<Vec<(PathBuf, Source)>, CliError> {
-    let (max_open, mut open) =
-        (raise_descriptor_limit()?.saturating_sub(RESERVED_DESCRIPTORS) as usize, Vec::new());
+/// Adds all segment files of a directory to `open`. When file descriptors run out, the smallest segments are copied
+/// immediately instead.
+fn open_segments(
+    data: &Path,
+    prefix: &Path,
+    copier: &mut Copier,
+    open: &mut Vec<(PathBuf, Source)>,
+) -> Result<(), CliError> {
+    let max_open = raise_descriptor_limit()?.saturating_sub(RESERVED_DESCRIPTORS) as usize;
     for partition in
         list_dir(&data.join("topics"))?.into_iter().filter(|name| name != Path::new("lost+found"))
     {
@@ -261,7 +302,7 @@ fn open_segments(data: &Path, copier: &mut Copier) -> Result<Vec<(PathBuf, Sourc
             match copier.open(&data.join(&name)) {
                 // The topic was deleted, or no checkpoint references the file.
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
-                source => open.push((name.clone(), source.map_err(CliError::for_file(&name))?)),
+                source => open.push((prefix.join(&name), source.map_err(CliError::for_file(&name))?)),
             }
             if open.len() >= max_open {
                 open.sort_by_key(|(_, source)| std::cmp::Reverse(source.bytes));
@@ -269,7 +310,7 @@ fn open_segments(data: &Path, copier: &mut Copier) -> Result<Vec<(PathBuf, Sourc
             }
         }
     }
-    Ok(open)
+    Ok(())
 }
 
 /// Reads a consistent snapshot of the metadata files. The control thread is not frozen, so the files are read
@@ -298,8 +339,10 @@ fn read_metadata(data: &Path, copier: &Copier) -> Result<Vec<(PathBuf, Vec<u8>)>
 }
 
 /// Checks that a backup on the broker's own disk leaves enough free space for producers to continue.
-fn check_free_space(data: &Path, bytes: u64, reserve_bytes: u64) -> Result<(), CliError> {
-    let is_same_disk = data.join("topics").metadata()?.dev() == fs::metadata(FILES)?.dev();
+fn check_free_space(dirs: &[PathBuf], bytes: u64, reserve_bytes: u64) -> Result<(), CliError> {
+    let device = fs::metadata(FILES)?.dev();
+    let is_same_disk =
+        dirs.iter().any(|dir| dir.join("topics").metadata().is_ok_and(|topics| topics.dev() == device));
     let free =
         reactor::fs::space(Path::new(FILES))?.free_bytes.saturating_sub(reserve_bytes.saturating_mul(2));
     if is_same_disk && bytes > free {
@@ -331,21 +374,44 @@ fn check_metadata(files: &[(PathBuf, Vec<u8>)], version: u64) -> Result<(), CliE
     })
 }
 
-/// Restores a backup into `data`, or only verifies it if `data` is `None`.
-fn restore(backup: &Path, data: Option<&Path>) -> Result<Copier, CliError> {
+/// Restores a backup into `dirs`, or only verifies it if there are none. Returns its manifest.
+fn restore(backup: &Path, dirs: &[PathBuf]) -> Result<Vec<ManifestEntry>, CliError> {
     let path = backup.join(MANIFEST);
     let text = fs::read_to_string(&path).map_err(|error| match error.kind() {
         ErrorKind::PermissionDenied => CliError::for_file(&path)(error),
         _ => CliError::Failed(format!("{}: {error}; this is not a complete backup", path.display())),
     })?;
-    let corrupt = |path: &Path| {
-        CliError::Failed(format!(
-            "{} is corrupt; see docs/operations/backup.md for what can be recovered",
-            path.display()
-        ))
-    };
     let entries = read_manifest(&text).ok_or_else(|| corrupt(&path))?;
     let backup = backup.canonicalize()?;
+    let count = entries.iter().filter(|entry| split_disk(&entry.name).1 == Path::new(FORMAT)).count();
+    if entries.iter().any(|entry| split_disk(&entry.name).0 >= count) {
+        return Err(corrupt(&path));
+    }
+    if !dirs.is_empty() && dirs.len() != count {
+        return Err(CliError::Usage(format!(
+            "the number of directories in --data must be {count}, as on the broker that was backed up"
+        )));
+    }
+    // Restoring a directory changes the working directory.
+    let absolute = dirs.iter().map(std::path::absolute).collect::<io::Result<Vec<_>>>()?;
+    dirs.iter().try_for_each(|dir| check_empty(dir, dir))?;
+    // The first directory comes last, because no broker starts without it.
+    for disk in (0..count).rev() {
+        let own: Vec<_> = entries.iter().filter(|entry| split_disk(&entry.name).0 == disk).collect();
+        restore_dir(&backup, &own, absolute.get(disk).map(PathBuf::as_path))?;
+    }
+    Ok(entries)
+}
+
+fn corrupt(path: &Path) -> CliError {
+    CliError::Failed(format!(
+        "{} is corrupt; see docs/operations/backup.md for what can be recovered",
+        path.display()
+    ))
+}
+
+/// Restores the files of one data directory into `data`, or only verifies them if it is `None`.
+fn restore_dir(backup: &Path, entries: &[&ManifestEntry], data: Option<&Path>) -> Result<(), CliError> {
     let intended_path = data.map(std::path::absolute).transpose()?;
     let owner = data.map(enter_private_dir).transpose()?;
     let mut copier = Copier::new(data.map(|_| ".".into()), backup.metadata()?.uid());
@@ -358,13 +424,13 @@ fn restore(backup: &Path, data: Option<&Path>) -> Result<Copier, CliError> {
                 .to_owned(),
         ));
     }
-    for entry in &entries {
+    for entry in entries {
         if Some(entry) == entries.last() {
             copier.make_durable()?;
         }
         let path = backup.join(FILES).join(&entry.name);
-        copier.copy_from(&path, entry.name.clone())?;
-        if copier.entries.last() != Some(entry) {
+        copier.copy_from(&path, split_disk(&entry.name).1.to_path_buf())?;
+        if copier.entries.last().map(|copy| (copy.crc, copy.bytes)) != Some((entry.crc, entry.bytes)) {
             return Err(corrupt(&path));
         }
     }
@@ -372,7 +438,7 @@ fn restore(backup: &Path, data: Option<&Path>) -> Result<Copier, CliError> {
         // This fails for non-root users, who do not need it.
         let _ = lchown(name, owner.as_ref().map(|of| of.user), owner.as_ref().map(|owner| owner.group));
     }
-    copier.make_durable().map(|()| copier)
+    copier.make_durable()
 }
 
 fn read_manifest(text: &str) -> Option<Vec<ManifestEntry>> {
@@ -392,8 +458,6 @@ fn read_manifest(text: &str) -> Option<Vec<ManifestEntry>> {
 
 /// Changes into a new or empty directory and makes it accessible only to the current user.
 fn enter_private_dir(dir: &Path) -> Result<Owner, CliError> {
-    let is_empty =
-        || Ok::<_, CliError>(list_dir(".".as_ref())?.iter().all(|name| name == Path::new("lost+found")));
     let owner_path = "../"
         .repeat(std::path::absolute(dir)?.ancestors().take_while(|ancestor| !ancestor.is_dir()).count())
         + ".";
@@ -404,7 +468,7 @@ fn enter_private_dir(dir: &Path) -> Result<Owner, CliError> {
     let created = created.and_then(|()| DirBuilder::new().recursive(true).mode(0o700).create(dir));
     created.and_then(|()| std::env::set_current_dir(dir)).map_err(CliError::for_file(dir))?;
     let owner = fs::metadata(owner_path)?;
-    if is_empty()? {
+    if check_empty(".".as_ref(), dir).is_ok() {
         // Best effort: this depends on the user's privileges and on the file system.
         let _ = (
             lchown(".", Some(0), None),
@@ -412,14 +476,19 @@ fn enter_private_dir(dir: &Path) -> Result<Owner, CliError> {
             sync("..".as_ref()),
         );
     }
-    let not_empty = || {
-        CliError::Usage(format!(
-            "{} is not empty; choose a new directory or move the existing one away",
-            dir.display()
-        ))
-    };
     let owner = Owner { user: owner.uid(), group: owner.gid() };
-    is_empty()?.then_some(owner).ok_or_else(not_empty)
+    check_empty(".".as_ref(), dir).map(|()| owner)
+}
+
+/// Fails if `dir`, which the user knows as `name`, has any content.
+fn check_empty(dir: &Path, name: &Path) -> Result<(), CliError> {
+    if list_dir(dir)?.iter().all(|entry| entry == Path::new("lost+found")) {
+        return Ok(());
+    }
+    Err(CliError::Usage(format!(
+        "{} is not empty; choose a new directory or move the existing one away",
+        name.display()
+    )))
 }
 
 /// Lists a directory in sorted order. Returns an empty set if the path does not exist or is not a directory.

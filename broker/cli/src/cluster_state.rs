@@ -132,8 +132,11 @@ impl Probe {
         };
         let request = DescribeLogDirsRequest { topics: Some(Vec::new()), ..Default::default() };
         let dirs = connection.call(&request).unwrap_or_default().results;
-        let rejects_writes =
-            dirs.iter().any(|dir| dir.error_code != 0 && !corruption::is_nested_failure(dir, &dirs));
+        let rejects_writes = dirs.iter().any(|dir| {
+            dir.error_code != 0
+                && !super::disks::is_offline(dir, &dirs)
+                && !corruption::is_nested_failure(dir, &dirs)
+        });
         Ok(Self { quorum, has_controller, rejects_writes })
     }
 
@@ -426,6 +429,7 @@ impl ClusterState {
                 rejects_writes: node.rejects_writes.then(|| "see `corelane status` for the cause".to_owned()),
                 ..StorageFaults::default()
             },
+            offline_disks: Vec::new(),
             settings: Vec::new(),
         };
         let accepts_writes = |id: &&i32| self.nodes.get(id).is_some_and(|node| !node.rejects_writes);

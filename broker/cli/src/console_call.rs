@@ -13,6 +13,7 @@ use serde_json::Value;
 use super::client_settings::{self, ClientSettings, Credentials};
 use super::error::CliError;
 use super::output::{self, OutputFormat};
+use crate::args::disks::DisksCommand;
 use crate::args::security::UserCommand;
 use crate::args::{Args, ClusterCommand, Command};
 
@@ -85,6 +86,7 @@ fn is_allowed_in_console(command: &Command) -> bool {
             noun.verb,
             ClusterCommand::Status | ClusterCommand::MayStop { .. } | ClusterCommand::Balance { .. }
         ),
+        C::Disks(verb) => matches!(verb, DisksCommand::List(_)),
         C::Amqp(args) => !super::amqp::names_file(&args.verb),
         C::Produce(args) => args.files.is_empty(),
         C::Consume(args) => args.exit && args.group.is_none() && args.share_group.is_none(),

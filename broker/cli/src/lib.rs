@@ -30,6 +30,7 @@ mod dead_letter;
 mod debug;
 mod decision;
 mod decommission;
+mod disks;
 mod error;
 mod fetch;
 mod format;
@@ -73,6 +74,7 @@ use std::process::ExitCode;
 
 use clap::CommandFactory as _;
 
+use crate::args::disks::DisksCommand;
 use crate::args::{Args, Command};
 pub use error::CliError;
 pub use output::OutputFormat;
@@ -100,7 +102,9 @@ pub fn run(command: &Command, format: OutputFormat) -> ExitCode {
 
 fn execute(command: &Command) -> Result<(), CliError> {
     match command {
-        Command::Serve(_) => Ok(()),
+        // The binary runs these itself.
+        Command::Serve(_) | Command::Disks(DisksCommand::Local(_)) => Ok(()),
+        Command::Disks(DisksCommand::List(_)) => disks::list(),
         Command::Topic(args) => topic::run(&args.verb),
         Command::Group(args) => group::run(&args.verb),
         Command::Queue(args) => queue::run(&args.verb),

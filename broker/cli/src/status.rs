@@ -16,7 +16,7 @@ use super::partition_figures::{add_rates, rates, replica_rates};
 use super::share_group::GROUP_TYPE;
 use super::survey::{BrokerDetails, BrokerSettings, Survey, partition_of};
 use super::topic::pluralize;
-use super::{client_settings, corruption, note};
+use super::{client_settings, corruption, disks, note};
 
 /// The number of busiest topics that are listed.
 const BUSIEST_TOPICS_MAX: usize = 5;
@@ -160,7 +160,9 @@ fn summarize_broker(
     report["disk_bytes"] = sum(|dir| dir.total_bytes).into();
     for dir in dirs {
         let path = &*dir.log_dir;
-        if !corruption::is_nested_failure(dir, dirs) {
+        if disks::is_offline(dir, dirs) {
+            writeln!(out, "  {path}: OFFLINE")?;
+        } else if !corruption::is_nested_failure(dir, dirs) {
             writeln!(out, "  {}", describe(dir, settings))?;
         } else if let Some(name) = partition_of(dir) {
             writeln!(out, "  partition {name} has corrupt or missing data: {path}")?;
@@ -177,7 +179,7 @@ fn list_groups(details: &mut BrokerDetails) -> Option<Vec<ListedGroup>> {
     (groups.error_code == 0).then_some(groups.groups)
 }
 
-fn records_bytes(dir: &DescribeLogDirsResult) -> i64 {
+pub(super) fn records_bytes(dir: &DescribeLogDirsResult) -> i64 {
     let sizes =
         dir.topics.iter().flat_map(|topic| &topic.partitions).map(|partition| partition.partition_size);
     sizes.fold(0_i64, i64::saturating_add)

@@ -16,7 +16,7 @@ use super::config::RESOURCE_BROKER;
 use super::connection::Connection;
 use super::error::CliError;
 use super::status::format_size;
-use super::{client_settings, corruption, note, output};
+use super::{client_settings, corruption, disks, note, output};
 
 /// A broker that takes longer than this for a response counts as unresponsive.
 const BROKER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -45,7 +45,7 @@ pub(super) struct BrokerDetails {
 pub(super) struct BrokerSettings {
     /// Number of shards. Also `None` with `listen=direct`, where each broker is a single shard.
     pub(super) shards: Option<usize>,
-    /// The combined maximum size of the broker's commit logs.
+    /// The combined maximum size of the broker's commit logs on each disk.
     pub(super) commit_logs_bytes: Option<i64>,
     free_bytes_min: Option<i64>,
 }
@@ -56,7 +56,9 @@ pub(super) fn cluster_status() -> Result<(), CliError> {
     state.check_complete()?;
     let (survey, mut text) = (Survey::of(state), Vec::new());
     survey.state.print(&mut text)?;
-    survey.finish(survey.state.json(), &text)
+    let mut json = survey.state.json();
+    json["disks"] = disks::rows(&survey).into();
+    survey.finish(json, &text)
 }
 
 impl Survey {
@@ -74,6 +76,12 @@ impl Survey {
             let response = BrokerDetails::fetch(broker.id, &broker.address).ok();
             if let Some(BrokerDetails { status, settings, dirs, .. }) = &response {
                 node.storage.merge(&storage_faults(dirs, settings));
+                node.offline_disks.extend(
+                    dirs.iter().filter(|dir| disks::is_offline(dir, dirs)).map(|dir| dir.log_dir.to_string()),
+                );
+                // With `listen=direct`, several brokers report the same disk.
+                node.offline_disks.sort();
+                node.offline_disks.dedup();
                 let shared = status.iter().flat_map(|status| &status.settings);
                 node.settings =
                     shared.map(|setting| (setting.name.to_string(), setting.value.to_string())).collect();
@@ -134,7 +142,7 @@ impl BrokerDetails {
 
 impl BrokerSettings {
     fn fetch(connection: &mut Connection, id: i32) -> Result<Self, CliError> {
-        let names = ["cores", "listen", "commit.log.bytes", "free.bytes.min"];
+        let names = ["cores", "listen", "commit.log.bytes", "free.bytes.min", "log.dirs"];
         let resource = DescribeConfigsResource {
             resource_type: RESOURCE_BROKER,
             resource_name: Str::from(id.to_string()),
@@ -153,10 +161,12 @@ impl BrokerSettings {
         let number = |name: &str| value(name).and_then(|text| text.parse::<i64>().ok());
         let is_shard = value("listen") == Some("direct");
         let cores = number("cores").filter(|_| !is_shard);
+        let disks = value("log.dirs").map_or(1, |dirs| dirs.split(',').count() as i64);
+        let shards_per_disk = cores.map(|cores| (cores / disks).max(1));
         Ok(Self {
-            shards: cores.map(|cores| cores as usize),
+            shards: shards_per_disk.map(|shards| (shards * disks) as usize),
             commit_logs_bytes: number("commit.log.bytes")
-                .map(|bytes| bytes.saturating_mul(cores.unwrap_or(1))),
+                .map(|bytes| bytes.saturating_mul(shards_per_disk.unwrap_or(1))),
             free_bytes_min: number("free.bytes.min"),
         })
     }
@@ -172,7 +182,7 @@ pub(super) fn partition_of(entry: &DescribeLogDirsResult) -> Option<String> {
 /// Derives a broker's storage faults from its log directories.
 fn storage_faults(dirs: &[DescribeLogDirsResult], settings: &BrokerSettings) -> StorageFaults {
     let mut faults = StorageFaults::default();
-    for dir in dirs.iter().filter(|dir| dir.error_code != 0) {
+    for dir in dirs.iter().filter(|dir| dir.error_code != 0 && !disks::is_offline(dir, dirs)) {
         if !corruption::is_nested_failure(dir, dirs) {
             faults.rejects_writes = Some(rejection_reason(dir, settings));
         } else if let Some(name) = partition_of(dir) {
@@ -227,7 +237,13 @@ mod tests {
 
     fn problems(dirs: &[DescribeLogDirsResult]) -> Vec<String> {
         let storage = storage_faults(dirs, &BrokerSettings::default());
-        let nodes = vec![NodeFacts { id: 1, state: NodeState::Up, storage, settings: Vec::new() }];
+        let nodes = vec![NodeFacts {
+            id: 1,
+            state: NodeState::Up,
+            storage,
+            offline_disks: Vec::new(),
+            settings: Vec::new(),
+        }];
         let health = Facts { has_controller: true, nodes, ..Facts::default() }.assess();
         health.problems.into_iter().map(|problem| problem.text).collect()
     }

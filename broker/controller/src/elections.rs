@@ -190,9 +190,11 @@ impl Elections {
             let is_overdue =
                 !report.is_confirmed && first_seen.elapsed() >= ELECTION_GRACE_PERIOD_WITHOUT_MAJORITY;
             let (topic, partition) = is_overdue.then(|| image.partition_of(*log))??;
-            let down =
-                partition.replicas.iter().find(|replica| replica.in_sync && !image.is_live(replica.node))?;
-            partition.can_elect(|replica| image.is_live(replica.node)).then_some((
+            let down = partition
+                .replicas
+                .iter()
+                .find(|replica| replica.in_sync && !image.is_replica_live(replica))?;
+            partition.can_elect(|replica| image.is_replica_live(replica)).then_some((
                 topic,
                 partition.index,
                 down.node,
@@ -218,7 +220,7 @@ impl Elections {
         partition.lost_replicas.iter().filter(|lost| lost.in_sync).for_each(|_| election.add_lost_member());
         let (mut first_report, mut is_incomplete, mut report_count) = (reactor::now(), false, 0);
         for replica in
-            partition.replicas.iter().filter(|replica| replica.in_sync && image.is_live(replica.node))
+            partition.replicas.iter().filter(|replica| replica.in_sync && image.is_replica_live(replica))
         {
             let received = self
                 .reports

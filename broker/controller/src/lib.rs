@@ -17,6 +17,7 @@ pub mod cluster;
 pub mod command;
 pub mod commands;
 mod controller;
+pub mod disks;
 mod elections;
 mod jobs;
 pub mod limits;
@@ -43,7 +44,7 @@ use broker_model::ids::{NodeId, ShardId};
 use broker_model::metadata::acls::audit;
 use broker_model::metadata::image::{InconsistentMetadata, LocalContext, MetadataImage, TopicChange};
 use broker_model::metadata::records::{EndpointRecord, Record};
-use broker_model::metadata::version::WITH_USERS;
+use broker_model::metadata::version::{WITH_DISKS, WITH_USERS};
 use broker_model::metrics::SnapshotRequest;
 use broker_model::session::Session;
 use futures_util::future::Either;
@@ -447,7 +448,18 @@ fn initial_image(
         if previous_shards != 0 {
             warn!(before = previous_shards, now = wanted, "shard count changed; redistributing partitions");
         }
-        startup_records.extend(placement::reshard_records(&image, wanted));
+        if options.config.disk_count() == 1 {
+            startup_records.extend(placement::reshard_records(&image, wanted));
+        } else {
+            // Renumbering the slots would assign replicas to other disks.
+            startup_records.push(Record::Shards { node: node.0, count: wanted });
+        }
+    }
+    if let Some(record) = disks::startup_record(&options.config, &image) {
+        startup_records.extend(
+            (image.cluster_version() < WITH_DISKS).then_some(Record::Version { version: WITH_DISKS }),
+        );
+        startup_records.push(record);
     }
     startup_records.extend(commands::messaging::transient_removals(&image));
     if !startup_records.is_empty() {

@@ -81,7 +81,7 @@ pub fn check_data_dir(config: &BrokerConfig, contents: &LogContents) -> Result<(
     Ok(())
 }
 
-fn has_local_records(contents: &LogContents) -> bool {
+pub(super) fn has_local_records(contents: &LogContents) -> bool {
     contents
         .snapshot
         .iter()

@@ -38,9 +38,12 @@ impl<'a> Placer<'a> {
     pub fn next(&mut self, leader: NodeId, wanted: Option<ShardId>) -> ShardSlot {
         let loads =
             self.by_leader.entry(leader).or_insert_with(|| shard_loads(self.image, self.topic, leader));
-        let shards = loads.len();
-        let least_loaded =
-            || (0..shards).min_by_key(|&shard| (loads[shard].topic_partitions, loads[shard].total, shard));
+        let (shards, disks) = (loads.len(), self.image.disks_of(leader));
+        let least_loaded = || {
+            (0..shards)
+                .filter(|&shard| disks.is_online(loads[shard].next))
+                .min_by_key(|&shard| (loads[shard].topic_partitions, loads[shard].total, shard))
+        };
         let shard = wanted.map(ShardId::index).or_else(least_loaded).unwrap_or(0);
         let load = &mut loads[shard];
         let slot = load.next;

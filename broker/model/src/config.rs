@@ -286,6 +286,8 @@ pub struct BrokerConfig {
     pub memory_scale: memory::MemoryScale,
     /// The size beyond which a shard's commit log grows only for a batch that needs it.
     pub commit_log_target_bytes: u64,
+    /// The condition of the disks, once startup has opened them.
+    pub startup_disks: StartupDisks,
     /// The raw strings that the typed values were parsed from, with their sources.
     pub settings: Arc<Settings>,
 }
@@ -310,16 +312,7 @@ impl BrokerConfig {
         let admin_address = operation.admin_address().map_err(|reason| {
             invalid_setting(&settings, "admin.listener", &operation.admin_listener, &reason)
         })?;
-        if let [_, _, ..] = server.data_dirs.as_slice() {
-            let value = server.data_dirs.join(",");
-            return Err(invalid_setting(
-                &settings,
-                "log.dirs",
-                &value,
-                "multiple data directories are not supported; use a single directory, for example on a \
-             RAID 0 volume",
-            ));
-        }
+        check_data_dirs(&settings, &server, &store)?;
         if group.min_session_timeout_ms > group.max_session_timeout_ms {
             let value = group.min_session_timeout_ms.to_string();
             let reason = "must not exceed group.max.session.timeout.ms";
@@ -367,6 +360,7 @@ impl BrokerConfig {
             has_served: true,
             memory_scale: memory::MemoryScale::FULL,
             commit_log_target_bytes: u64::MAX,
+            startup_disks: StartupDisks::default(),
             server,
             network,
             log,
@@ -420,7 +414,23 @@ impl BrokerConfig {
         })
     }
 
-    /// Returns the data directory as configured.
+    /// Returns all data directories as configured. There is at least one.
+    pub fn data_dirs(&self) -> Vec<PathBuf> {
+        let others = self.server.data_dirs.iter().skip(1).map(PathBuf::from);
+        std::iter::once(self.data_dir().to_path_buf()).chain(others).collect()
+    }
+
+    /// Returns the number of data directories. The shard count is a multiple of it.
+    pub fn disk_count(&self) -> u32 {
+        self.server.data_dirs.len().max(1) as u32
+    }
+
+    /// Returns the position in `log.dirs` of the directory that a shard uses.
+    pub fn disk_of(&self, shard: crate::ids::ShardId) -> usize {
+        (shard.0 % self.disk_count()) as usize
+    }
+
+    /// Returns the first data directory, which holds the metadata, as configured.
     pub fn data_dir(&self) -> &Path {
         Path::new(self.server.data_dirs.first().map_or("./data", String::as_str))
     }
@@ -435,6 +445,30 @@ impl BrokerConfig {
     pub fn commit_log_dir(&self) -> &Path {
         self.store.commit_log_dir.as_deref().map_or(self.data_dir(), Path::new)
     }
+}
+
+/// The condition in which a starting node has found its disks, which it records in the metadata.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct StartupDisks {
+    /// The disks that are missing or have failed.
+    pub offline: crate::ids::DiskSet,
+    /// The position of each empty disk that replaces a lost one, and whether the operator allows data loss for it.
+    pub replacements: Vec<(u32, bool)>,
+}
+
+fn check_data_dirs(
+    settings: &Settings,
+    server: &ServerSettings,
+    store: &StoreSettings,
+) -> Result<(), ConfigError> {
+    let reason = if server.data_dirs.len() > reactor::limits::DISKS_MAX {
+        format!("at most {} directories are supported", reactor::limits::DISKS_MAX)
+    } else if server.data_dirs.len() > 1 && store.commit_log_dir.is_some() {
+        "each of several directories holds its own commit logs; unset commit.log.dir".to_owned()
+    } else {
+        return Ok(());
+    };
+    Err(invalid_setting(settings, "log.dirs", &server.data_dirs.join(","), &reason))
 }
 
 /// Makes `path` absolute using the working directory, without accessing the file system. Returns `path`
@@ -595,12 +629,9 @@ mod tests {
     }
 
     #[test]
-    fn multiple_data_directories_are_rejected() {
-        let error = config_with(&[("log.dirs", "/a,/b")]).unwrap_err().to_string();
-        assert_eq!(
-            error,
-            "log.dirs=/a,/b (from --set): multiple data directories are not supported; use a single \
-         directory, for example on a RAID 0 volume"
-        );
+    fn several_data_directories_exclude_a_commit_log_directory() {
+        assert_eq!(config_with(&[("log.dirs", "/a,/b")]).unwrap().disk_count(), 2);
+        let error = config_with(&[("log.dirs", "/a,/b"), ("commit.log.dir", "/c")]).unwrap_err().to_string();
+        assert!(error.starts_with("log.dirs=/a,/b") && error.ends_with("unset commit.log.dir"), "{error}");
     }
 }

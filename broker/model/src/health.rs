@@ -33,6 +33,7 @@ pub enum ProblemKind {
     Leaderless,
     BelowMinIsr,
     NodeDown,
+    DiskOffline,
     RejectingWrites,
     CorruptData,
     UnderReplicated,
@@ -72,6 +73,8 @@ pub struct NodeFacts {
     pub id: i32,
     pub state: NodeState,
     pub storage: StorageFaults,
+    /// The paths or positions of the offline disks, if the node has several.
+    pub offline_disks: Vec<String>,
     /// The names and values of the settings that must be the same on all nodes. Empty if they are unknown.
     pub settings: Vec<(String, String)>,
 }
@@ -154,11 +157,12 @@ impl Verdict {
 }
 
 impl ProblemKind {
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::NoController,
         Self::Leaderless,
         Self::BelowMinIsr,
         Self::NodeDown,
+        Self::DiskOffline,
         Self::RejectingWrites,
         Self::CorruptData,
         Self::UnderReplicated,
@@ -172,6 +176,7 @@ impl ProblemKind {
             Self::Leaderless => "leaderless",
             Self::BelowMinIsr => "below_min_isr",
             Self::NodeDown => "node_down",
+            Self::DiskOffline => "disk_offline",
             Self::RejectingWrites => "rejecting_writes",
             Self::CorruptData => "corrupt_data",
             Self::UnderReplicated => "under_replicated",
@@ -193,6 +198,7 @@ impl Health {
                 ProblemKind::NoController | ProblemKind::NodeDown => &problem.text,
                 ProblemKind::Leaderless => "some partitions have no leader",
                 ProblemKind::BelowMinIsr => "some partitions are below min.insync.replicas",
+                ProblemKind::DiskOffline => "a disk is offline",
                 ProblemKind::RejectingWrites => "a node is rejecting writes",
                 ProblemKind::CorruptData => "a node has corrupt or missing data",
                 ProblemKind::UnderReplicated => "some partitions are under-replicated",
@@ -248,7 +254,10 @@ impl Facts {
 
     fn assess_partitions(&self, report: &mut impl FnMut(ProblemKind, Verdict, String)) {
         let PartitionTallies { leaderless, below_min_isr, under_replicated, .. } = &self.partitions;
-        if leaderless.count > 0 {
+        if leaderless.count > 0 && self.nodes.iter().any(|node| !node.offline_disks.is_empty()) {
+            let text = format!("no leader for {leaderless}; the records may be on an offline disk");
+            report(ProblemKind::Leaderless, Verdict::Unavailable, text);
+        } else if leaderless.count > 0 {
             let text = format!(
                 "no leader for {leaderless}; an election may be waiting for a node that is down, so start it or see \
                  {RECOVERY_GUIDE}"
@@ -285,6 +294,12 @@ impl Facts {
 
     fn assess_storage(&self, node: &NodeFacts, report: &mut impl FnMut(ProblemKind, Verdict, String)) {
         let (id, StorageFaults { rejects_writes, is_low_on_inodes, corrupt }) = (node.id, &node.storage);
+        for disk in &node.offline_disks {
+            let text = format!(
+                "disk {disk} of node {id} is offline; see the node's log and docs/operations/disks.md"
+            );
+            report(ProblemKind::DiskOffline, Verdict::Degraded, text);
+        }
         if let Some(reason) = rejects_writes {
             let is_outage = self.partitions.unwritable.count > 0
                 || self.nodes.iter().all(|node| node.storage.rejects_writes.is_some());
@@ -384,6 +399,7 @@ mod tests {
             id,
             state: state.clone(),
             storage: StorageFaults::default(),
+            offline_disks: Vec::new(),
             settings: Vec::new(),
         };
         let mut partitions = PartitionTallies::default();

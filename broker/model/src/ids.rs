@@ -26,6 +26,22 @@ pub struct ShardId(pub u32);
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ShardSlot(pub u64);
 
+/// A set of a node's disks, with one bit for each position in `log.dirs`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct DiskSet(pub u64);
+
+impl DiskSet {
+    /// Returns whether the set has the disk at this position.
+    pub fn contains(self, disk: u32) -> bool {
+        self.0 & (1 << disk) != 0
+    }
+
+    /// Adds the disk at this position.
+    pub fn insert(&mut self, disk: u32) {
+        self.0 |= 1 << disk;
+    }
+}
+
 impl ShardSlot {
     /// The highest valid slot, chosen so that incrementing a slot never overflows.
     pub const MAX: ShardSlot = ShardSlot(u64::MAX / 2);

@@ -429,6 +429,8 @@ pub struct ShardSnapshot {
     pub store: StoreStats,
     /// The error that poisoned the shard's commit log, if any.
     pub poisoned: Option<String>,
+    /// The position of the shard's directory in `log.dirs`.
+    pub disk: usize,
     /// Whether other nodes may have newer metadata that this node is not receiving.
     pub is_isolated: bool,
     /// The number of open connections.

@@ -149,6 +149,11 @@ pub struct MeshCall {
 type MeshTask = Box<dyn FnOnce(Rc<Context>) -> Pin<Box<dyn Future<Output = ()>>> + Send>;
 
 impl Context {
+    /// Returns whether this shard's disk is one of several and has failed.
+    pub fn is_disk_offline(&self) -> bool {
+        self.config.disk_count() > 1 && self.shard.store.is_poisoned()
+    }
+
     /// Returns the security settings of the listener that `peer` connected to.
     pub fn security_for(&self, peer: &Peer) -> &ListenerSecurity {
         &self.listener_security[peer.session.borrow().listener.0]

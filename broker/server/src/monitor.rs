@@ -179,7 +179,9 @@ impl ClusterWatcher {
             let NodeReport { storage, settings, .. } =
                 report.map(|(_, report)| report.clone()).unwrap_or_default();
             accepts_writes.extend(is_up.then_some((node.id, storage.rejects_writes.is_none())));
-            nodes.push(NodeFacts { id: node.id.0, state, storage, settings });
+            let offline = (0..node.disks.count).filter(|disk| is_up && node.disks.offline.contains(*disk));
+            let offline_disks = offline.map(|disk| disk.to_string()).collect();
+            nodes.push(NodeFacts { id: node.id.0, state, storage, offline_disks, settings });
         }
         let inputs = TallyInputs { image_version: image.version(), accepts_writes };
         // Counting visits every partition, so it must not run continuously during a large failover.
@@ -227,19 +229,21 @@ async fn tally_partitions(
     accepts_writes: &BTreeMap<NodeId, bool>,
 ) -> PartitionTallies {
     let (mut tallies, mut budget) = (PartitionTallies::default(), YieldBudget::every(PARTITIONS_PER_YIELD));
-    // The partitions of a standalone node can have no problem unless it rejects writes.
-    if image.nodes().len() == 1 && accepts_writes.values().eq([&true]) {
+    // The partitions of a standalone node can have no problem unless it rejects writes or lacks a disk.
+    let has_all_disks = image.disks_of(image.local_node()).offline.0 == 0;
+    if image.nodes().len() == 1 && has_all_disks && accepts_writes.values().eq([&true]) {
         return tallies;
     }
     for (topic, partition) in image.partitions() {
         let in_sync = || {
-            let members = partition.replicas.iter().filter(|replica| replica.in_sync);
+            let members =
+                partition.replicas.iter().filter(|replica| replica.in_sync && image.is_disk_online(replica));
             members.filter_map(|replica| accepts_writes.get(&replica.node))
         };
         let facts = PartitionFacts {
-            has_leader: partition
-                .leader_replica()
-                .is_some_and(|leader| accepts_writes.contains_key(&leader.node)),
+            has_leader: partition.leader_replica().is_some_and(|leader| {
+                accepts_writes.contains_key(&leader.node) && image.is_disk_online(leader)
+            }),
             in_sync: in_sync().count(),
             writable: in_sync().filter(|accepts| **accepts).count(),
             expected_isr: partition

@@ -8,13 +8,14 @@
 
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::net::{UnixListener, UnixStream};
-use std::path::Path;
+use std::path::PathBuf;
 use std::pin::pin;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use async_channel::{Receiver, Sender, bounded};
 use broker_cli::backup::{create_socket_address, current_uid};
+use broker_model::config::absolute_path;
 use broker_server::context::Context;
 use futures_util::future::{join, select};
 use serde_json::{Value, json};
@@ -38,8 +39,8 @@ pub(super) struct BackupBarrier {
 
 /// Serves backup requests on a dedicated thread. `shards` is `None` on a cluster node, where backups are
 /// rejected.
-pub(super) fn listen(dir: &Path, reserve_bytes: u64, shards: Option<Vec<Sender<BackupBarrier>>>) {
-    let spawned = create_socket_address(dir).and_then(|address| {
+pub(super) fn listen(dirs: Vec<PathBuf>, reserve_bytes: u64, shards: Option<Vec<Sender<BackupBarrier>>>) {
+    let spawned = create_socket_address(&dirs[0]).and_then(|address| {
         let (listener, owner) = (UnixListener::bind_addr(&address)?, current_uid()?);
         std::thread::Builder::new().name("backups".to_owned()).spawn(move || {
             for client in listener.incoming() {
@@ -52,7 +53,9 @@ pub(super) fn listen(dir: &Path, reserve_bytes: u64, shards: Option<Vec<Sender<B
                     }
                     None => Err("backups are not supported on cluster nodes; see docs/operations/backup.md"
                         .to_owned()),
-                    Some(shards) => serve(&client, reserve_bytes, shards).map_err(|error| error.to_string()),
+                    Some(shards) => {
+                        serve(&client, &dirs, reserve_bytes, shards).map_err(|error| error.to_string())
+                    }
                 };
                 let _ = outcome.map_err(|reason| writeln!(&client, "{}", json!({ "refused": reason })));
             }
@@ -63,7 +66,12 @@ pub(super) fn listen(dir: &Path, reserve_bytes: u64, shards: Option<Vec<Sender<B
     }
 }
 
-fn serve(mut client: &UnixStream, reserve_bytes: u64, shards: &[Sender<BackupBarrier>]) -> io::Result<()> {
+fn serve(
+    mut client: &UnixStream,
+    dirs: &[PathBuf],
+    reserve_bytes: u64,
+    shards: &[Sender<BackupBarrier>],
+) -> io::Result<()> {
     let aborted = || {
         io::Error::other(format!("the broker is shutting down, or the freeze exceeded {FREEZE_TIMEOUT:?}"))
     };
@@ -94,7 +102,9 @@ fn serve(mut client: &UnixStream, reserve_bytes: u64, shards: &[Sender<BackupBar
     };
     let version = rings.iter().map(|(_, version)| version).max();
     let rings = rings.iter().map(|(ring, _)| ring.iter().map(part).collect::<io::Result<Value>>());
+    let other_dirs = dirs[1..].iter().map(|dir| absolute_path(dir).display().to_string());
     let reply = json!({
+        "other_dirs": other_dirs.collect::<Value>(),
         "rings": rings.collect::<io::Result<Value>>()?,
         "format": storage::FORMAT_VERSION,
         "metadata_version": version,
@@ -112,6 +122,11 @@ fn serve(mut client: &UnixStream, reserve_bytes: u64, shards: &[Sender<BackupBar
 pub(super) async fn run_on_shard(context: Rc<Context>, requests: Receiver<BackupBarrier>) {
     let store = &context.shard.store;
     while let Ok(barrier) = requests.recv().await {
+        if context.is_disk_offline() {
+            let _ =
+                barrier.done.try_send(Err("one of its disks is offline; see `corelane status`".to_owned()));
+            continue;
+        }
         // This checkpoint is only an optimization: it leaves little data to copy and much free space in the
         // commit log.
         let _ = store.checkpoint().await;

@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_channel::{Receiver, Sender, bounded};
 use broker_controller::cluster::{self, messages::ClusterRequest};
@@ -18,7 +19,7 @@ use broker_server::append::call::ProduceCall;
 use broker_server::client_keys::ClientKeyHasher;
 use broker_server::context::MeshCall;
 use broker_shard::mesh::mesh;
-use storage::{DataDir, SharedDirListing};
+use storage::{Disks, SharedDirListing};
 
 use super::error::StartError;
 use super::shard_lifecycle::{ShardRecovery, ShardSetup};
@@ -52,13 +53,13 @@ pub(super) struct Started {
     // Only the simulator uses this; real threads are joined through their own handles.
     pub(super) control: ControlClient,
     stops: Vec<Sender<()>>,
-    data_dir: DataDir,
+    disks: Disks,
 }
 
 impl Started {
     /// Returns a storage directory that is no longer at its configured path.
     pub(super) fn displaced_dir(&self) -> Option<&Path> {
-        self.data_dir.displaced_dir()
+        self.disks.check_in_place()
     }
 
     /// Signals every shard to finish in-flight requests, complete writeback and exit.
@@ -96,10 +97,11 @@ pub(super) async fn bring_up(
     shards: u32,
     spawner: &mut impl Spawner,
 ) -> Result<Started, StartError> {
-    let mut data_dir = open_directories(&mut config).await?;
-    let dir = data_dir.path().join("metadata");
+    assert!(shards.is_multiple_of(config.disk_count()), "all disks must have equally many shards");
+    let mut disks = open_directories(&mut config).await?;
+    let dir = config.data_dir().join("metadata");
     let (config, mut control, joined) = if config.cluster.is_some() {
-        if storage::has_older_format(data_dir.path()).await? {
+        if storage::has_older_format(config.data_dir()).await? {
             let text = "the data directory has an older format; start the broker once without --cluster to \
              upgrade it";
             return Err(ControlError::Cluster(text.to_owned()).into());
@@ -111,20 +113,20 @@ pub(super) async fn bring_up(
     } else {
         let config = Arc::new(config);
         let loaded =
-            layout::load(ControlOptions { config: Arc::clone(&config), dir, shards }, &data_dir).await?;
+            layout::load(ControlOptions { config: Arc::clone(&config), dir, shards }, &mut disks).await?;
         (config, ControlPlane::open(loaded)?, None)
     };
     let (client, mut image, shards) = (control.client(), Arc::clone(control.image()), control.shards());
     let (mut setups, stops, channels) =
-        shard_setups(&config, &data_dir, &mut control, &addresses, &security, shards)?;
+        shard_setups(&config, &disks, &mut control, &addresses, &security, shards)?;
     spawner.start_control(control)?;
     if let Some(joined) = &joined {
         image = joined.wait_for_registration(&mut setups).await?;
         shard_counts::warn_about_mismatches(&image);
     }
     let catalog = Arc::new(layout::catalog(&image).await);
-    layout::redistribute_logs(&config, &data_dir, &image, &catalog).await?;
-    data_dir.pin_dirs(shards).await?;
+    layout::adopt_replacements(&mut disks, &image).await?;
+    layout::redistribute_logs(&config, &mut disks, &image, &catalog).await?;
     for setup in setups {
         assert_eq!(setup.image.version(), image.version(), "the catalog must match the shard's image");
         spawner.start_shard(ShardSetup { catalog: Cell::new(Some(Arc::clone(&catalog))), ..setup })?;
@@ -137,26 +139,31 @@ pub(super) async fn bring_up(
     }
     channels.open_listeners().await?;
     joined.inspect(|joined| joined.cluster.request(ClusterRequest::Listening));
-    Ok(Started { recovered, control: client, stops, data_dir })
+    Ok(Started { recovered, control: client, stops, disks })
 }
 
 /// Opens and locks the node's directories. A `commit.log.dir` that is the data directory is treated as unset.
-async fn open_directories(config: &mut BrokerConfig) -> Result<DataDir, StartError> {
+async fn open_directories(config: &mut BrokerConfig) -> Result<Disks, StartError> {
     check::check_data_origin(config).await?;
-    let mut data_dir = DataDir::open(config.data_dir()).await?;
+    let mut disks =
+        Disks::open(&config.data_dirs(), Duration::from_millis(config.store.disk_timeout_ms)).await?;
+    config.startup_disks.replacements = disks.replacements();
+    for disk in disks.all().iter().filter(|disk| disk.failure().is_some()) {
+        config.startup_disks.offline.insert(disk.index);
+    }
     if let Some(dir) = config.store.commit_log_dir.take()
-        && data_dir.claim_commit_log_dir(Path::new(&dir)).await?
+        && disks.first().claim_commit_log_dir(Path::new(&dir)).await?
     {
         config.store.commit_log_dir = Some(dir);
     }
-    Ok(data_dir)
+    Ok(disks)
 }
 
 type ShardSetups = (Vec<ShardSetup>, Vec<Sender<()>>, StartupChannels);
 
 fn shard_setups(
     config: &Arc<BrokerConfig>,
-    data_dir: &DataDir,
+    disks: &Disks,
     control: &mut ControlPlane,
     addresses: &[Addresses],
     security: &[Arc<ListenerSecurity>],
@@ -169,8 +176,7 @@ fn shard_setups(
     let listeners = config.kafka_listeners().iter().zip(addresses);
     let brokers: Vec<Brokers> =
         listeners.map(|(listener, bound)| Brokers::new(ids, listener, bound)).collect();
-    let (commit_activity, claims) = (Arc::default(), Arc::default());
-    let dir_listing = SharedDirListing::default();
+    let dir_listings: Vec<_> = disks.all().iter().map(|_| SharedDirListing::default()).collect();
     let client_key_hasher = ClientKeyHasher::new(reactor::random_u64());
     let mesh_ends = mesh::<MeshCall>(count, limits::MESH_CALLS_MAX.count());
     let produce_mesh_ends = mesh::<ProduceCall>(count, limits::MESH_CALLS_MAX.count());
@@ -178,10 +184,11 @@ fn shard_setups(
     {
         let (stop_tx, stop) = bounded(1);
         let (listen_tx, listen_rx) = bounded(1);
+        let disk = config.disk_of(ShardId(index));
         setups.push(ShardSetup {
             index: ShardId(index),
             config: config.clone(),
-            data_dir: data_dir.path().to_path_buf(),
+            disk: Arc::clone(&disks.all()[disk]),
             control: control.client(),
             cluster: None,
             backups: None,
@@ -193,9 +200,7 @@ fn shard_setups(
             addresses: addresses_of(addresses, ShardId(index)),
             brokers: brokers.clone(),
             security: security.to_vec(),
-            commit_activity: Arc::clone(&commit_activity),
-            claims: Arc::clone(&claims),
-            dir_listing: dir_listing.clone(),
+            dir_listing: dir_listings[disk].clone(),
             catalog: Cell::new(None),
             client_key_hasher,
             recovered: recovered_tx.clone(),

@@ -4,6 +4,7 @@
 //! Startup begins with [`check_directories`] and [`warnings`]. `corelane serve --check` runs all checks,
 //! without disturbing a broker that is using the same directories and addresses.
 
+use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt as _;
@@ -19,7 +20,7 @@ use broker_model::ids::NodeId;
 use broker_model::metadata::records::Record;
 use broker_server::net::listener;
 use reactor::fs;
-use storage::StorageError;
+use storage::{DiskStatus, StorageError};
 
 use super::available_cores;
 use super::error::{StartError, is_permanent};
@@ -28,15 +29,51 @@ use crate::limits;
 /// Rejects directories that this user cannot write to or that are on a volatile file system.
 pub(super) fn check_directories(config: &BrokerConfig) -> Result<(), StartError> {
     let directories = [("log.dirs", config.data_dir()), ("commit.log.dir", config.commit_log_dir())];
-    for (setting, path) in directories {
-        if let Some(reason) = unusable_reason(path).or_else(|| unwritable_file(path)) {
-            return Err(StartError::Directory { setting, path: path.to_path_buf(), reason });
-        }
-        if !config.store.volatile {
-            storage::check_not_volatile(path)?;
-        }
+    directories.into_iter().try_for_each(|(setting, path)| check_directory(config, setting, path))
+}
+
+/// Like [`check_directories`], for one directory that `setting` names.
+pub(super) fn check_directory(
+    config: &BrokerConfig,
+    setting: &'static str,
+    path: &Path,
+) -> Result<(), StartError> {
+    if let Some(reason) = unusable_reason(path).or_else(|| unwritable_file(path)) {
+        return Err(StartError::Directory { setting, path: path.to_path_buf(), reason });
+    }
+    if !config.store.volatile {
+        storage::check_not_volatile(path)?;
     }
     Ok(())
+}
+
+/// Checks that `log.dirs` lists this node's disks, and returns warnings about them. Can run on any reactor.
+pub(super) async fn check_disks(config: &BrokerConfig) -> Result<Vec<String>, StartError> {
+    let (paths, mut warnings) = (config.data_dirs(), Vec::new());
+    let statuses =
+        storage::inspect_disks(&paths, Duration::from_millis(config.store.disk_timeout_ms)).await?;
+    let mut devices = BTreeMap::new();
+    for (path, status) in paths.iter().zip(statuses) {
+        let dir = path.display();
+        match status {
+            DiskStatus::Offline(cause) => {
+                warnings.push(format!("{dir} will be offline: {cause}"));
+                continue;
+            }
+            DiskStatus::Replacement { .. } => warnings.push(format!("{dir} will replace a lost disk")),
+            DiskStatus::New => check_directory(config, "log.dirs", path)?,
+            DiskStatus::Ready if !config.store.volatile => storage::check_not_volatile(path)?,
+            DiskStatus::Ready => {}
+        }
+        let metadata = fs::nearest_existing_path(path).and_then(std::fs::metadata);
+        if let Some(other) = metadata.ok().and_then(|metadata| devices.insert(metadata.dev(), path)) {
+            warnings.push(format!(
+                "{} and {dir} are on the same file system; check that all disks are mounted",
+                other.display()
+            ));
+        }
+    }
+    Ok(warnings)
 }
 
 /// Returns the reason why files cannot be created in a directory or, if it does not exist, in its nearest
@@ -99,6 +136,11 @@ pub(super) fn warnings(config: &BrokerConfig, shards: u32) -> Vec<String> {
              performance and use more memory"
         ));
     }
+    let disks = config.disk_count();
+    if let Some(wanted) = config.server.cores.filter(|wanted| wanted % disks != 0) {
+        warnings
+            .push(format!("cores={wanted} is not a multiple of the {disks} log.dirs; using {shards} shards"));
+    }
     if !config.store.retention {
         warnings.push(
             "storage.retention=false: records are never deleted by time or size, regardless of topic \
@@ -121,6 +163,7 @@ pub(super) fn warnings(config: &BrokerConfig, shards: u32) -> Vec<String> {
         ));
     }
     let (dir, bytes) = (config.commit_log_dir(), config.store.commit_log_bytes);
+    let shards = shards / disks;
     let required = bytes.min(config.commit_log_target_bytes).saturating_mul(shards.into());
     if let Some(space) = space(dir).filter(|space| space.total_bytes < required) {
         warnings.push(format!(

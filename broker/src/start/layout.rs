@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use broker_controller::{ControlOptions, LoadedMetadata};
@@ -11,13 +12,14 @@ use broker_model::config::memory::MemoryScale;
 use broker_model::config::running::DynamicSettings;
 use broker_model::config::server::ListenMode;
 use broker_model::config::store::SyncMethodSetting;
+use broker_model::health::Tally;
 use broker_model::ids::ShardId;
 use broker_model::metadata::image::{MetadataImage, Topic};
 use broker_model::metadata::partition::Partition;
 use broker_model::metadata::topic_name;
 use storage::types::LogId;
 use storage::{
-    Catalog, CleanerConfig, Compaction, DataDir, DirectIo, LogConfig, LogSpec, Replicas, Retention,
+    Catalog, CleanerConfig, Compaction, DirectIo, Disks, LogConfig, LogSpec, Replicas, Retention,
     ScrubberConfig, ShardPresence, StorageError, StoreOptions, SyncMode,
 };
 use tracing::{info, warn};
@@ -28,8 +30,8 @@ use crate::{limits, machine};
 /// Loads the metadata for the configured number of shards and, if that number changed, prepares the data
 /// directory for redistributing the logs. If the disk cannot take the necessary writes, the node keeps its
 /// previous shard count.
-pub(super) async fn load(options: ControlOptions, data_dir: &DataDir) -> Result<LoadedMetadata, StartError> {
-    let loaded = LoadedMetadata::open(&options)?;
+pub(super) async fn load(options: ControlOptions, disks: &mut Disks) -> Result<LoadedMetadata, StartError> {
+    let (loaded, data_dir) = (LoadedMetadata::open(&options)?, disks.first());
     if storage::has_older_format(data_dir.path()).await? {
         // Check before upgrading, so that a start that fails on its settings still allows a downgrade.
         storage::check_dirs(data_dir.path(), options.config.commit_log_dir()).await?;
@@ -40,18 +42,18 @@ pub(super) async fn load(options: ControlOptions, data_dir: &DataDir) -> Result<
     if !loaded.is_resharding() {
         return Ok(loaded);
     }
-    let store = store_options(&options.config, data_dir.path(), ShardId(0));
     let catalog = catalog(loaded.image()).await;
     let prepared = match loaded.reserve_space() {
-        Ok(()) => {
-            let shard_for = |log: LogId| shard_of_log(loaded.image(), log);
-            storage::begin_reshard(data_dir, &store, &catalog, options.shards, shard_for).await
-        }
+        Ok(()) => begin_resharding(&options.config, disks, loaded.image(), &catalog).await,
         Err(_) => Err(StorageError::NoSpace),
     };
     let Err(error) = prepared else { return Ok(loaded) };
     let (shards, wanted) = (loaded.previous_shards(), options.shards);
     drop(loaded);
+    // The previous count may predate a rebalance of the disks.
+    if !shards.is_multiple_of(options.config.disk_count()) {
+        return Err(error.into());
+    }
     match error {
         StorageError::Offline(_)
         | StorageError::NoSpace
@@ -68,18 +70,76 @@ pub(super) async fn load(options: ControlOptions, data_dir: &DataDir) -> Result<
     Ok(LoadedMetadata::open(&ControlOptions { shards, ..options })?)
 }
 
+/// Prepares each online disk for the shard count of `image`. An offline disk is resharded when it returns.
+async fn begin_resharding(
+    config: &BrokerConfig,
+    disks: &mut Disks,
+    image: &MetadataImage,
+    catalog: &Catalog,
+) -> Result<(), StorageError> {
+    let count = config.disk_count();
+    for (disk, dir) in disks.online() {
+        let options = store_options(config, dir.path(), ShardId(0));
+        let shard_for = |log: LogId| shard_of_log(image, log) / count;
+        match storage::begin_reshard(dir, &options, catalog, image.shards() / count, shard_for).await {
+            // These leave the disk usable with its previous shard count.
+            Err(error) if error.is_no_space() || matches!(error, StorageError::Offline(_)) => {
+                return Err(error);
+            }
+            result => result.or_else(|error| disk.fail_at_startup(error))?,
+        }
+    }
+    Ok(())
+}
+
+/// Adopts each replacement disk whose replicas this start has declared lost, and takes any other one offline. `image`
+/// must be durable and include this start's records.
+pub(super) async fn adopt_replacements(disks: &mut Disks, image: &MetadataImage) -> Result<(), StorageError> {
+    let recorded = image.disks_of(image.local_node());
+    for (index, _) in disks.replacements() {
+        let disk = Arc::clone(&disks.all()[index as usize]);
+        if recorded.count as usize != disks.all().len() {
+            disk.fail("replacing a disk requires cluster version 11; run `corelane cluster upgrade` and restart this node");
+        } else if recorded.offline.contains(index) {
+            let mut at_risk = Tally::default();
+            for (topic, partition) in image.partitions_needing_disk(recorded, index) {
+                at_risk.add(|| format!("{}-{}", topic.name, partition.index));
+            }
+            disk.fail(&format!(
+                "the old disk may have the only copy of records of {at_risk}; put it back, or repeat \
+                 `corelane disks replace` with --allow-data-loss"
+            ));
+        } else {
+            disks.adopt_replacement(index).await?;
+            info!(dir = %disk.path.display(), "replaced a lost disk; its replicas start empty");
+        }
+    }
+    Ok(())
+}
+
 /// Redistributes the logs if the shard count differs from the one that the data directory is laid out for.
+/// Then pins the directories.
+///
 /// Runs before any shard starts. After a crash midway, the next start completes the work.
 pub(super) async fn redistribute_logs(
     config: &BrokerConfig,
-    data_dir: &DataDir,
+    disks: &mut Disks,
     image: &MetadataImage,
     catalog: &Catalog,
 ) -> Result<(), StartError> {
-    let options = store_options(config, data_dir.path(), ShardId(0));
-    let shards = image.shards();
-    let shard_for = |log: LogId| shard_of_log(image, log);
-    let moved = storage::reshard(data_dir, &options, catalog, shards, shard_for).await?;
+    let (shards, count, mut moved) = (image.shards(), config.disk_count(), 0);
+    for (disk, dir) in disks.online() {
+        let options = store_options(config, dir.path(), ShardId(0));
+        let shard_for = |log: LogId| shard_of_log(image, log) / count;
+        let lay_out = async {
+            if disk.index > 0 {
+                dir.upgrade().await?;
+            }
+            moved += storage::reshard(dir, &options, catalog, shards / count, shard_for).await?;
+            dir.pin_dirs(shards / count).await
+        };
+        lay_out.await.or_else(|error| disk.fail_at_startup(error))?;
+    }
     if moved > 0 {
         info!(logs = moved, shards, "redistributed partitions for the new number of shards");
     }
@@ -112,6 +172,7 @@ pub(super) fn log_spec(topic: &Topic, partition: &Partition, id: LogId) -> LogSp
 /// Builds the storage options of one shard.
 pub(super) fn store_options(config: &BrokerConfig, data_dir: &Path, shard: ShardId) -> StoreOptions {
     let (scale, commit_log_target_bytes) = (config.memory_scale, config.commit_log_target_bytes);
+    let shard_on_disk = shard.0 / config.disk_count();
     let (has_served, in_cluster, config) = (config.has_served, config.cluster.is_some(), &config.store);
     StoreOptions {
         is_clustered: in_cluster,
@@ -131,7 +192,7 @@ pub(super) fn store_options(config: &BrokerConfig, data_dir: &Path, shard: Shard
         },
         // Logs are redistributed before any shard opens its store.
         presence: if has_served { ShardPresence::MustExist } else { ShardPresence::MayBeNew },
-        ..StoreOptions::new(data_dir, shard.0)
+        ..StoreOptions::new(data_dir, shard_on_disk)
     }
 }
 
@@ -197,8 +258,6 @@ pub(super) fn log_config(topic: &Topic, partition: &Partition) -> LogConfig {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use super::*;
     use broker_model::config::Settings;
     use broker_model::config::topic_config::{self, Layers, Overrides};

@@ -74,6 +74,7 @@ fn snapshot(messaging: &Messaging, lags: Arc<ConsumerLags>) -> ShardSnapshot {
         reactor: reactor::stats(),
         store: shard.store.stats(),
         poisoned: shard.store.poisoned(),
+        disk: context.config.disk_of(shard.index),
         is_isolated: context.is_isolated(),
         connections: context.connections.count() as u64,
         mesh_queued: (context.mesh.queued_calls() + context.produce_mesh.queued_calls()) as u64,

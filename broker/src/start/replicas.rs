@@ -197,6 +197,8 @@ fn open_replica(
             topic.config.clone(),
             leadership,
         ))),
+        // The shard has no disk.
+        Err(StorageError::Gone) => {}
         Err(error) => {
             if shard.log_limiter.allows() {
                 error!(topic = %topic.name, partition = id.index, %error, "failed to create the partition log");
@@ -266,8 +268,8 @@ fn start_coordinators(
     let configured_count = usize::try_from(parts.offsets_partitions).unwrap_or(0);
     let logs = topic.partitions.iter().map(|partition| partition.replicas[0].log);
     // No version with cluster support lets clients add partitions to these topics, and in a cluster their log
-    // IDs change.
-    let added = if parts.replica_manager.is_some() {
+    // IDs change. They also do when a disk is replaced.
+    let added = if parts.replica_manager.is_some() || image.disks_of(image.local_node()).count > 1 {
         PartitionsAdded::No
     } else {
         PartitionsAdded::detect(logs, configured_count)

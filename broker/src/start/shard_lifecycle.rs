@@ -3,7 +3,6 @@
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -51,20 +50,20 @@ use broker_shard::shard::Shard;
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::{Instant, Priority, TcpListener};
 use storage::{
-    Catalog, CommitActivity, DiskClaims, RecoveryReport, RetentionOutcome, SharedDirListing, StorageError,
-    Store, StoreOptions, SyncProbe,
+    Catalog, Disk, RecoveryReport, RetentionOutcome, SharedDirListing, StorageError, Store, StoreOptions,
+    SyncProbe,
 };
 use tracing::{error, info, warn};
 
 use super::error::StartError;
-use super::{layout, observe, producer_expiry, replicas};
+use super::{disk_watchdog, layout, observe, producer_expiry, replicas};
 use crate::limits;
 
 /// Everything that a shard needs to start.
 pub(super) struct ShardSetup {
     pub(super) index: ShardId,
     pub(super) config: Arc<BrokerConfig>,
-    pub(super) data_dir: PathBuf,
+    pub(super) disk: Arc<Disk>,
     pub(super) control: ControlClient,
     pub(super) cluster: Option<(cluster::ClusterClient, Receiver<InboundConnection>)>,
     pub(super) image: Arc<MetadataImage>,
@@ -77,8 +76,6 @@ pub(super) struct ShardSetup {
     /// The brokers to advertise on each Kafka listener.
     pub(super) brokers: Vec<Brokers>,
     pub(super) security: Vec<Arc<ListenerSecurity>>,
-    pub(super) commit_activity: Arc<CommitActivity>,
-    pub(super) claims: Arc<DiskClaims>,
     pub(super) dir_listing: SharedDirListing,
     /// The logs of `image`, shared by all shards. Recovery takes it, so that it is freed afterwards.
     pub(super) catalog: Cell<Option<Arc<Catalog>>>,
@@ -129,7 +126,7 @@ pub(super) async fn run(setup: ShardSetup) {
         .detach();
     let observing = observe::serve_snapshots(messaging.clone(), snapshot_requests.clone());
     reactor::spawn(Priority::Latency, "observe", observing).detach();
-    spawn_background_tasks(&context);
+    spawn_background_tasks(&context, &setup.disk);
     // If any shard fails, the main thread aborts startup. That closes this channel, and this shard exits too.
     if listen.recv().await.is_err() {
         return;
@@ -175,7 +172,8 @@ pub(super) async fn run(setup: ShardSetup) {
     audit::flush_period(reactor::yield_if_needed).await;
 }
 
-fn spawn_background_tasks(context: &Rc<Context>) {
+fn spawn_background_tasks(context: &Rc<Context>, disk: &Arc<Disk>) {
+    disk_watchdog::spawn(context, disk);
     reactor::spawn(Priority::Background, "stalls", observe::log_stalls(context.clone())).detach();
     let idle_ms = u64::try_from(context.config.network.connections_max_idle_ms);
     let idle = idle_ms.map_or(Duration::MAX, Duration::from_millis);
@@ -204,6 +202,26 @@ fn bind_all(addresses: &[(ListenerId, SocketAddr)]) -> Result<Listeners, StartEr
     addresses.iter().map(bind).collect()
 }
 
+/// Recovers the shard's store. A shard whose disk is offline gets one without logs, and still serves connections.
+async fn open_store(setup: &ShardSetup) -> Result<(Store, RecoveryReport), StartError> {
+    let (disk, catalog) = (&setup.disk, setup.catalog.take().ok_or(StartError::ShardExited)?);
+    reactor::use_disk_threads(disk.index as usize);
+    if disk.failure().is_none() {
+        let options = StoreOptions {
+            commit_activity: Arc::clone(&disk.commit_activity),
+            claims: Arc::clone(&disk.claims),
+            dir_listing: Some(setup.dir_listing.clone()),
+            ..layout::store_options(&setup.config, &disk.path, setup.index)
+        };
+        match Store::open(options, &catalog).await {
+            Ok(opened) => return Ok(opened),
+            Err(error) => disk.fail_at_startup(error)?,
+        }
+    }
+    let store = Store::offline(setup.config.data_dir(), disk.failure().unwrap_or_default()).await;
+    Ok((store, RecoveryReport::default()))
+}
+
 /// Opens the store, which replays the commit log, and opens the partitions that the image assigns to this
 /// shard.
 async fn recover(setup: &ShardSetup) -> Result<(Rc<Context>, ShardRecovery), StartError> {
@@ -215,15 +233,7 @@ async fn recover(setup: &ShardSetup) -> Result<(Rc<Context>, ShardRecovery), Sta
             "ACLs exist but are not enforced; set authorizer.class.name"
         );
     }
-    let options = StoreOptions {
-        commit_activity: Arc::clone(&setup.commit_activity),
-        claims: Arc::clone(&setup.claims),
-        dir_listing: Some(setup.dir_listing.clone()),
-        ..layout::store_options(config, &setup.data_dir, setup.index)
-    };
-    let catalog = setup.catalog.take().ok_or(StartError::ShardExited)?;
-    let (store, report) = Store::open(options, &catalog).await?;
-    drop(catalog);
+    let (store, report) = open_store(setup).await?;
     let recovery =
         ShardRecovery { report, sync: store.sync_probe(), commit_log_bytes: store.stats().ring_bytes };
     let frame_bytes_max = config.network.socket_request_max_bytes.unsigned_abs().into();
@@ -403,6 +413,10 @@ async fn shut_down(context: &Rc<Context>, listeners: &Listeners) {
     }
     connections.close_all();
     wait_for_other_shards(context, deadline).await;
+    // Closing would wait for a disk that may be hung.
+    if context.is_disk_offline() {
+        return;
+    }
     if let Err(error) = context.shard.store.close().await {
         error!(shard = %context.shard.index, %error, "failed to close the store cleanly; the next start will recover it");
     }

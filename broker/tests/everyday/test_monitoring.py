@@ -24,7 +24,7 @@ RULES = (MONITORING_DIR / "alerts.yml").read_text()
 
 
 class Monitoring(BrokerTestCase):
-    def start_prometheus(self, nodes):
+    def start_prometheus(self, nodes, other=None):
         self.prometheus = f"127.0.0.1:{free_port()}"
         write_file("alerts.yml", re.sub(r"for: \w+", "for: 0s", RULES))
         settings = (
@@ -35,6 +35,8 @@ class Monitoring(BrokerTestCase):
         )
         # The first node is a cluster of its own, so it needs its own job.
         settings += f"  - job_name: corelane-standalone\n    static_configs: [targets: ['{admin_address(nodes[0])}']]\n"
+        if other:
+            settings += f"  - job_name: corelane-other\n    static_configs: [targets: ['{admin_address(other)}']]\n"
         args = [
             "--config.file",
             write_file("prometheus.yml", settings),
@@ -45,7 +47,7 @@ class Monitoring(BrokerTestCase):
         ]
         server = subprocess.Popen(["prometheus", *args], stderr=subprocess.DEVNULL)
         self.addCleanup(lambda: (server.kill(), server.wait()))
-        eventually(lambda: len(self.query("corelane_ready == 1")) == len(nodes))
+        eventually(lambda: len(self.query("corelane_ready == 1")) == len(nodes) + bool(other))
 
     def query(self, text):
         try:
@@ -146,7 +148,8 @@ class Monitoring(BrokerTestCase):
         )
         nodes = self.spawn_cluster({"cores": 1, "queues.bytes": 7_500_000}, {"delete.topic.enable": "false"})
         await_ready(nodes)
-        self.start_prometheus([standalone, *nodes])
+        two_disks = self.start_node({"log.dirs": f"{WORK}/first-disk,{WORK}/second-disk"})
+        self.start_prometheus([standalone, *nodes], other=two_disks)
         # The state of the test machine alone can trigger these alerts, besides those for the drift.
         self.assertLessEqual(
             self.fired() - {"ConfigDrift", "ClusterDegraded"}, {"DiskFilling", "DiskSlow", "Down", "NodeFenced"}
@@ -208,6 +211,7 @@ class Monitoring(BrokerTestCase):
             standalone.broker.spawn()
             time.sleep(1.5)
         run("fallocate", "-l", str(shutil.disk_usage(disk).free - (20 << 20)), disk / "filler")
+        (WORK / "second-disk").rename(WORK / "detached-disk")
         self.await_alerts(*re.findall(r"alert: Corelane(?!Amqp)(\w+)", RULES))
         timer_alerts = self.query('max_over_time(ALERTS{alertname=~"Corelane(Timers|Half).*"}[1h])')
         self.assertEqual(

@@ -11,6 +11,7 @@ mod compaction;
 mod cores;
 mod corruption;
 mod data_dirs;
+mod disks;
 mod failing_disk;
 mod failover;
 mod fleet;

@@ -10,6 +10,7 @@
 
 pub mod admin;
 pub mod client;
+pub mod disks;
 pub mod faults;
 pub mod metrics;
 pub mod mounts;

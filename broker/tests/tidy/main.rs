@@ -170,7 +170,7 @@ const STORAGE_LAYERS: [&[&str]; 13] = [
     &["append", "truncate", "log_start", "retention", "log", "skip_corrupt"],
     &["compaction", "verify", "scrub", "flagged"],
     &["store"],
-    &["resharding"],
+    &["resharding", "disks"],
 ];
 
 fn check_layers(crate_name: &str, layers: &[&[&str]], all: &[(String, String)]) {

@@ -13,7 +13,7 @@ use super::Driver;
 use super::fixed::{self, Chunk};
 use super::ops::{Op, OpResources};
 use super::parts::Parts;
-use crate::blocking_thread::BlockingThread;
+use crate::blocking_thread::{BlockingThread, DiskThreads, for_current_disk};
 use crate::executor;
 use crate::file::AllocateMode;
 use crate::limits::{
@@ -226,7 +226,7 @@ pub(crate) async fn set_length(file: &Arc<OpenFile>, length: u64) -> io::Result<
 }
 
 async fn set_length_on_thread(file: &OpenFile, length: u64) -> io::Result<()> {
-    static THREAD: BlockingThread = BlockingThread::new("truncate", TRUNCATIONS_MAX);
+    static THREADS: DiskThreads = [const { BlockingThread::new("truncate", TRUNCATIONS_MAX) }; _];
     let length = i64::try_from(length).map_err(|_| io::Error::from_raw_os_error(libc::EFBIG))?;
     let truncate = move |file: &OwnedFd| {
         // SAFETY: No pointers are passed, and the descriptor is open.
@@ -234,7 +234,7 @@ async fn set_length_on_thread(file: &OpenFile, length: u64) -> io::Result<()> {
     };
     let Some(descriptor) = &file.descriptor else { return Ok(()) };
     if let Ok(copy) = descriptor.try_clone() {
-        match THREAD.call(move || truncate(&copy)).await {
+        match for_current_disk(&THREADS).call(move || truncate(&copy)).await {
             // The thread is unavailable or its queue is full, so truncate inline.
             Err(error) if error.kind() == io::ErrorKind::OutOfMemory => {}
             outcome => return outcome,

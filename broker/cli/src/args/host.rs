@@ -48,9 +48,10 @@ pub enum BackupCommand {
         /// Backup directory; must be new or empty
         #[arg(value_name = "DIR")]
         backup: PathBuf,
-        /// The broker's data directory
+        /// The broker's data directory; if it has several, the first is enough
         #[arg(long, value_name = "DIR", env = "CORELANE_LOG_DIRS", default_value = "./data")]
-        data: PathBuf,
+        #[arg(value_delimiter = ',')]
+        data: Vec<PathBuf>,
     },
     /// Verify the checksums of a backup
     Check {
@@ -63,9 +64,11 @@ pub enum BackupCommand {
         /// Backup directory
         #[arg(value_name = "DIR")]
         backup: PathBuf,
-        /// Data directory to restore into; must be new or empty
+        /// Data directory to restore into, or a comma-separated list of as many as the broker had; each must be
+        /// new or empty
         #[arg(long, value_name = "DIR", env = "CORELANE_LOG_DIRS", default_value = "./data")]
-        data: PathBuf,
+        #[arg(value_delimiter = ',')]
+        data: Vec<PathBuf>,
     },
 }
 

@@ -339,22 +339,30 @@ pub(super) const FAMILIES: &[Family] = &[
         metric: Metric {
             section: Section::Storage,
             name: "corelane_disk_size_bytes",
-            help: "total size of the data directory's file system",
+            help: "total size of each data directory's file system; with several `log.dirs`, `disk` is its position, \
+             from 0",
             alert_hint: "",
         },
-        read: Reader::Integer(|scrape| {
-            unlabeled(scrape.shards.iter().map(|shard| shard.last.store.disk_bytes).max().unwrap_or(0))
-        }),
+        read: Reader::Integer(|scrape| by_disk(scrape, |shard| shard.last.store.disk_bytes)),
     },
     Family {
         metric: Metric {
             section: Section::Storage,
             name: "corelane_disk_free_bytes",
-            help: "free space on the data directory's file system",
+            help: "free space on each data directory's file system",
             alert_hint: "near `free.bytes.min`: the disk is almost full; see [A disk that is \
              full](../operations/troubleshooting.md#free-space-on-a-full-disk)",
         },
-        read: Reader::Integer(disk_free),
+        read: Reader::Integer(|scrape| by_disk(scrape, |shard| shard.last.store.disk_free_bytes)),
+    },
+    Family {
+        metric: Metric {
+            section: Section::Storage,
+            name: "corelane_disk_offline",
+            help: "1 if the disk of a data directory has failed, is hung or is missing",
+            alert_hint: "1: see [Respond to an offline disk](../operations/disks.md#respond-to-an-offline-disk)",
+        },
+        read: Reader::Integer(|scrape| by_disk(scrape, |shard| shard.last.store.poisoned.into())),
     },
     Family {
         metric: Metric {
@@ -549,10 +557,16 @@ fn commits(
     })
 }
 
-/// All shards share one disk, so use any shard's value, preferably a fresh one.
-fn disk_free(scrape: &Scrape) -> Series<u64> {
-    let fresh = scrape.shards.iter().find(|shard| shard.responded).or(scrape.shards.first());
-    fresh.map(|shard| unlabeled(shard.last.store.disk_free_bytes)).unwrap_or_default()
+/// Returns one series per disk, which has no label if there is only one. The value is that of one of the disk's
+/// shards, preferably a failed one or else a fresh one.
+fn by_disk(scrape: &Scrape, value: fn(&ShardView) -> u64) -> Series<u64> {
+    let last = scrape.shards.iter().map(|shard| shard.last.disk).max().unwrap_or(0);
+    let series = |disk: usize| {
+        let shards = scrape.shards.iter().filter(|shard| shard.last.disk == disk);
+        let shard = shards.min_by_key(|shard| (!shard.last.store.poisoned, !shard.responded))?;
+        Some((Vec::from_iter((last > 0).then(|| ("disk", disk.to_string()))), value(shard)))
+    };
+    (0..=last).filter_map(series).collect()
 }
 
 /// Returns one series per shard and task name for polls longer than a millisecond.

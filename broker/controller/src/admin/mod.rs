@@ -326,7 +326,8 @@ fn warnings(shards: &[ShardView]) -> String {
             format!("partitions offline after file errors: {count} (listed by corelane status)\n")
         }
     };
-    rejected.to_owned() + &offline
+    let disks: String = shards.iter().filter_map(shard_problem).map(|problem| problem + "\n").collect();
+    disks + rejected + &offline
 }
 
 fn health(problems: impl Iterator<Item = String>) -> Response {
@@ -338,7 +339,12 @@ fn health(problems: impl Iterator<Item = String>) -> Response {
 }
 
 fn readiness_problems(shards: &[ShardView], published: &PublishedState) -> Vec<String> {
-    let mut problems: Vec<String> = shards.iter().filter_map(shard_problem).collect();
+    // The node stays ready for as long as one of its disks accepts writes.
+    let is_disk_usable =
+        |disk: usize| shards.iter().all(|shard| shard.last.disk != disk || shard_problem(shard).is_none());
+    let has_usable_disk = shards.iter().any(|shard| is_disk_usable(shard.last.disk));
+    let relevant = shards.iter().filter(|shard| !has_usable_disk || !shard.responded);
+    let mut problems: Vec<String> = relevant.filter_map(shard_problem).collect();
     if shards.iter().any(|shard| shard.last.is_isolated) {
         problems.push("partitioned: this node is not receiving metadata updates from the cluster".to_owned());
     }

@@ -73,7 +73,7 @@ fn apply_request(
         {
             let is_next = |replica: &&Replica| {
                 replica.in_sync
-                    && changes.image.is_live(replica.node)
+                    && changes.image.is_replica_live(replica)
                     && partition.leader != Some(replica.log)
             };
             let leader = partition.replicas.iter().find(is_next).map(|next| next.log);
@@ -108,7 +108,7 @@ fn apply_request(
             let sources_min = if is_verified { 1 } else { REBUILD_SOURCE_REPLICAS_MIN };
             let corrupt_node = partition.replicas.iter().find(|replica| replica.log == log)?.node;
             let is_other = |replica: &&Replica| {
-                replica.node != corrupt_node && replica.in_sync && changes.image.is_live(replica.node)
+                replica.node != corrupt_node && replica.in_sync && changes.image.is_replica_live(replica)
             };
             let is_allowed = epoch == partition.leader_epoch
                 && partition.replicas.iter().filter(is_other).count() >= sources_min

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use broker_model::ids::{NodeId, ShardId};
+use broker_model::ids::{NodeId, ShardId, ShardSlot};
 use broker_model::metadata::image::{MetadataImage, Node, Topic};
-use broker_model::metadata::records::{PartitionRecord, Record};
+use broker_model::metadata::records::{PartitionRecord, Record, ReplicaRecord};
 use broker_model::metadata::topic_name;
 use wire::kafka::{ErrorCode, Uuid};
 
@@ -162,13 +162,17 @@ pub(super) fn partition_records<'a>(
         let logs =
             assignment.nodes.iter().map(|node| node.0).zip((first_log + index as u64..).step_by(count));
         let mut state = PartitionRecord::new(logs, slot.0);
+        for replica in &mut state.replicas {
+            replica.slot = image.disks_of(NodeId(replica.node)).usable_slot(slot).0;
+        }
+        let is_live = |replica: &ReplicaRecord| {
+            let node = NodeId(replica.node);
+            image.is_live(node) && image.disks_of(node).is_online(ShardSlot(replica.slot))
+        };
         // Replicas on fenced nodes join the ISR when their nodes return.
-        if let Some(leader) = state.replicas.iter().find(|replica| image.is_live(NodeId(replica.node))) {
+        if let Some(leader) = state.replicas.iter().find(|replica| is_live(replica)) {
             state.leader = Some(leader.log);
-            state
-                .replicas
-                .iter_mut()
-                .for_each(|replica| replica.in_sync = image.is_live(NodeId(replica.node)));
+            state.replicas.iter_mut().for_each(|replica| replica.in_sync = is_live(replica));
         } else if state.replicas.len() > 1 {
             state.leader = None;
         }

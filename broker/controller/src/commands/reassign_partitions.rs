@@ -119,7 +119,7 @@ fn apply_action(
         PartitionAction::ElectPreferred => Ok(partition.reassigned_to(partition.target_nodes())),
         PartitionAction::ElectUnclean(overdue)
             if partition.epoch_bump_version > *overdue
-                && partition.can_elect(|replica| image.is_live(replica.node)) =>
+                && partition.can_elect(|replica| image.is_replica_live(replica)) =>
         {
             Ok(partition.clone())
         }
@@ -137,14 +137,14 @@ pub(crate) fn elect_unclean(
     // One dead member is enough, even if the live ones form a quorum: one of those may be corrupt and never
     // report.
     let all_are_live =
-        partition.replicas.iter().all(|replica| !replica.in_sync || image.is_live(replica.node));
+        partition.replicas.iter().all(|replica| !replica.in_sync || image.is_replica_live(replica));
     if image.live_leader(partition).is_some() || (all_are_live && partition.lost_replicas.is_empty()) {
         return Ok(partition.clone());
     }
     // Prefer the remaining ISR members, which are more complete than replicas that were removed from the ISR.
     partition
-        .with_unclean_isr(changes.version(), |replica| replica.in_sync && image.is_live(replica.node))
-        .or_else(|| partition.with_unclean_isr(changes.version(), |replica| image.is_live(replica.node)))
+        .with_unclean_isr(changes.version(), |replica| replica.in_sync && image.is_replica_live(replica))
+        .or_else(|| partition.with_unclean_isr(changes.version(), |replica| image.is_replica_live(replica)))
         .ok_or_else(|| {
             CommandError::new(
                 ErrorCode::EligibleLeadersNotAvailable,

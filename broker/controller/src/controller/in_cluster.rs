@@ -18,7 +18,7 @@ use broker_model::metadata::apply::ImageDelta;
 use broker_model::metadata::image::{InconsistentMetadata, MetadataImage};
 use broker_model::metadata::records::Record;
 use broker_model::metadata::records::local::{InitialNode, LocalRecord};
-use broker_model::metadata::version::{NodeRoles, OLDEST, WITH_MIN_ISR_DEFAULT, WITH_USERS};
+use broker_model::metadata::version::{NodeRoles, OLDEST, WITH_DISKS, WITH_MIN_ISR_DEFAULT, WITH_USERS};
 use broker_model::quorum::{Entry, EntryBody, Index, LogPosition, Message, MessageBody, RaftWrite};
 use bytes::{Buf as _, Bytes};
 use futures_util::future::{Either, select};
@@ -389,6 +389,10 @@ impl ClusterController {
             (image.local_node().0, image.node(image.local_node()).map(|node| node.roles).unwrap_or_default());
         let roles = NodeRoles { voter_override: current.voter_override, ..configured };
         records.extend((roles != current).then_some(Record::Roles { node, roles }));
+        // A process that registers again after it was fenced has been using its disks since.
+        if self.state.registration.1.is_some() && cluster_version >= WITH_DISKS {
+            records.extend(crate::disks::startup_record(&self.controller.config, image));
+        }
         records.push(Record::Liveness { node, is_live: true });
         records
     }

@@ -135,7 +135,8 @@ impl Brokers {
     pub fn replicas_and_isr(&self, image: &MetadataImage, partition: &Partition) -> (Vec<i32>, Vec<i32>) {
         let (all, id) = (partition.replicas.iter(), |replica| self.replica_broker_id(image, replica));
         let mut in_sync = Vec::with_capacity(all.len());
-        in_sync.extend(all.clone().filter(|replica| replica.in_sync && image.is_live(replica.node)).map(id));
+        in_sync
+            .extend(all.clone().filter(|replica| replica.in_sync && image.is_replica_live(replica)).map(id));
         (all.map(id).collect(), in_sync)
     }
 
@@ -145,7 +146,7 @@ impl Brokers {
         let offline = partition
             .replicas
             .iter()
-            .filter(|replica| (replica.in_sync || !isr_only) && !image.is_live(replica.node));
+            .filter(|replica| (replica.in_sync || !isr_only) && !image.is_replica_live(replica));
         offline.map(|replica| self.replica_broker_id(image, replica)).collect()
     }
 

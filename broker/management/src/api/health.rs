@@ -112,8 +112,9 @@ async fn quorum_critical(call: &Call<'_>) -> Result {
     let is_critical = |queue: &QueueDefinition| {
         let Some(topic) = queue.topic().and_then(|id| image.topic_by_id(&id)) else { return false };
         topic.partitions.iter().filter(|partition| partition.replicas.len() > 1).any(|partition| {
-            let online =
-                || partition.replicas.iter().filter(|replica| replica.in_sync && image.is_live(replica.node));
+            let online = || {
+                partition.replicas.iter().filter(|replica| replica.in_sync && image.is_replica_live(replica))
+            };
             online().any(|replica| replica.node == image.local_node())
                 && online().count() <= topic.min_isr(partition)
         })

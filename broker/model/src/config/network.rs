@@ -40,8 +40,8 @@ settings! {
         /// leader.replication.throttled.rate applies.
         "follower.replication.throttled.rate" => follower_throttled_rate: Option<i64> = None,
             check: Check::AtLeast(0), scope: Scope::ClusterWide;
-        /// The rate limit for moving replicas between log directories. No effect: a node has only one data
-        /// directory.
+        /// The rate limit for moving replicas between log directories. No effect: they move only while the
+        /// node is stopped.
         "replica.alter.log.dirs.io.max.bytes.per.second" => log_dirs_throttled_rate: Option<i64> = None,
             check: Check::AtLeast(0), scope: Scope::ClusterWide;
     }

@@ -108,7 +108,8 @@ settings! {
         /// inter-broker listener, as in a cluster that is derived from controller.quorum.voters. It then
         /// accepts nodes but no clients.
         "controller.listener.names" => controller_listener_names: Vec<String> = None;
-        /// The data directory; log.dir is used if this is not set. Only one directory is supported. A
+        /// The data directories, one per disk; log.dir is used if this is not set. The first also holds the
+        /// metadata. Their order matters, and changing their number requires corelane disks rebalance. A
         /// relative path is resolved against the working directory.
         "log.dirs" => data_dirs: Vec<String> = Some("./data"), check: Check::NotEmpty;
         /// The number of shards. Defaults to the number of entries in cpus, or else to about one per physical

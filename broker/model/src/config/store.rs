@@ -42,7 +42,7 @@ settings! {
         /// The memory per shard for records that await writeback to segment files. These records are already
         /// durable in the commit log. A low memory.bytes reduces the default.
         "dirty.bytes" => dirty_bytes: u64 = Some("54525952"), check: Check::AtLeast(1_048_576);
-        /// The minimum free space on the data directory's file system. Below it, produce requests fail with
+        /// The minimum free space on each data directory's file system. Below it, produce requests fail with
         /// KAFKA_STORAGE_ERROR until space is freed. Fetches and deletions continue to work.
         "free.bytes.min" => free_bytes_min: u64 = Some("67108864"), check: Check::AtLeast(0);
         /// The memory per shard for caching the newest batches for consumers. The cache also uses any unused
@@ -54,6 +54,8 @@ settings! {
         /// minutes. When it is full, new producers get POLICY_VIOLATION. Both affect the clients that use the
         /// most first. If not set, it is derived from memory.bytes.
         "producer.state.bytes" => producer_state_bytes: u64 = Some("25165824"), check: Check::AtLeast(1_048_576);
+        /// With several log.dirs, a disk goes offline until the next restart if it completes no write for this long.
+        "log.dir.io.timeout.ms" => disk_timeout_ms: u64 = Some("30000"), check: Check::Between(1000, 86_400_000);
         /// The limit on the scrubber's read throughput, divided among the shards. The scrubber verifies all stored
         /// records in the background, so that corrupt replicas are found and rebuilt. 0 disables it.
         "log.scrubber.io.max.bytes.per.second" => scrubber_bytes_per_second: u64 = Some("8388608"),

@@ -262,6 +262,7 @@ impl ImageBuilder {
                 self.node_or_insert(registration.node, true).registration = Some((**registration).clone());
             }
             Record::LostDisk { node } => self.lose_disk(NodeId(*node))?,
+            Record::Disks { node, count, offline, lost } => self.set_disks(*node, *count, *offline, *lost)?,
             Record::RemoveNode { node } => self.remove_node(NodeId(*node))?,
             Record::Reassignment { topic, index, from, to } => {
                 self.set_reassignment(Uuid(*topic), *index, from, to)?;

@@ -80,6 +80,8 @@ pub struct Node {
     pub registration: Option<NodeRegistration>,
     /// The node's roles in the cluster.
     pub roles: NodeRoles,
+    /// The state of the node's disks.
+    pub disks: super::disks::NodeDisks,
 }
 
 impl Node {
@@ -345,12 +347,13 @@ impl MetadataImage {
 
     /// Returns the partition's leader if it is available.
     ///
-    /// The sole replica of an unreplicated partition remains its leader while its node is down, but is not
-    /// returned here.
+    /// The sole replica of an unreplicated partition remains its leader while its node or disk is down, but
+    /// is not returned here.
     pub fn live_leader<'a>(&self, partition: &'a Partition) -> Option<&'a Replica> {
         partition
             .leader_replica()
             .filter(|leader| leader.node == self.local.node || self.is_live(leader.node))
+            .filter(|leader| self.is_disk_online(leader))
     }
 
     /// Computes the topic changes since `earlier` by comparison. Used when this image was not derived from

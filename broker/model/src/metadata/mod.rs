@@ -9,6 +9,7 @@ pub mod acls;
 pub mod apply;
 pub mod client_quotas;
 pub mod describe;
+pub mod disks;
 pub mod image;
 pub mod internal_topic;
 pub mod messaging;

@@ -158,7 +158,8 @@ impl Partition {
     pub fn recover_diskless_isr(&self, image: &MetadataImage) -> Option<Self> {
         let is_empty = self.lost_replicas.is_empty()
             && self.replicas.iter().all(|replica| !replica.in_sync || !image.has_disk(replica.node));
-        is_empty.then(|| self.with_unclean_isr(image.version() + 1, |replica| image.is_live(replica.node)))?
+        is_empty
+            .then(|| self.with_unclean_isr(image.version() + 1, |replica| image.is_replica_live(replica)))?
     }
 
     /// Drops the replicas that the reassignment removes and that have already left the ISR.
@@ -243,11 +244,12 @@ impl<'a> PartitionChanges<'a> {
         partition.drop_removed_replicas();
         let (image, mut replicas) = (self.image, partition.replicas.to_vec());
         let is_busy = partition.next_to_remove().is_some()
-            || replicas.iter().any(|replica| replica.is_adding && image.is_live(replica.node));
+            || replicas.iter().any(|replica| replica.is_adding && image.is_replica_live(replica));
         let next = to.iter().find(|node| partition.replica_on(**node).is_none() && image.is_live(**node));
         if let Some(&node) = next.filter(|_| !is_busy) {
             let (slot, log, in_sync) =
                 (replicas[0].slot, self.allocate_log(), is_injected(InjectedBug::ReassignedInSync));
+            let slot = image.disks_of(node).usable_slot(slot);
             replicas.push(Replica { node, slot, log, in_sync, is_adding: !in_sync });
         }
         partition.replicas = replicas.into();
@@ -262,8 +264,10 @@ impl<'a> PartitionChanges<'a> {
             .map(|replica| (replica.node, replica.is_adding))
             .eq(to.iter().map(|node| (*node, false)));
         let first = &replicas[0];
-        let awaits_leader =
-            from == to && first.in_sync && image.is_live(first.node) && partition.leader != Some(first.log);
+        let awaits_leader = from == to
+            && first.in_sync
+            && image.is_replica_live(first)
+            && partition.leader != Some(first.log);
         partition.reassignment.take_if(|_| is_complete && !awaits_leader);
         partition.replicas = replicas.into();
     }

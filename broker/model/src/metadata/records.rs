@@ -210,6 +210,19 @@ pub enum Record {
     },
     /// Changes a namespace, or one of the AMQP definitions.
     Messaging(Box<messaging::MessagingRecord>),
+    /// Sets the state of a node's [disks](super::disks), and ends the leaderships of the replicated partitions on
+    /// offline ones.
+    Disks {
+        /// The node id.
+        node: i32,
+        /// The number of disks.
+        count: u32,
+        /// The disks that are offline, one bit each.
+        offline: u64,
+        /// The disks that were replaced, one bit each. Each of their replicas is replaced by a new, empty log. A node
+        /// sets this only before its shards start.
+        lost: u64,
+    },
 }
 
 impl Record {
@@ -242,6 +255,7 @@ impl Record {
             | Self::Liveness { .. }
             | Self::LogStart { .. }
             | Self::LostDisk { .. }
+            | Self::Disks { .. }
             | Self::RemoveNode { .. }
             | Self::Reassignment { .. }
             | Self::Version { .. }

@@ -22,6 +22,9 @@ impl MetadataImage {
                 (node.roles != NodeRoles::default())
                     .then_some(Record::Roles { node: node.id.0, roles: node.roles }),
             );
+            records.extend(
+                (node.disks.count > 1).then(|| node.disks.to_record(node.id, crate::ids::DiskSet(0))),
+            );
             // This precedes all topics, so it bumps no leader epochs.
             if node.is_fenced || node.registration.is_some() {
                 records.push(Record::Liveness { node: node.id.0, is_live: !node.is_fenced });

@@ -59,6 +59,8 @@ pub const WITH_HIDDEN_RECORDS: u8 = 9;
 pub const WITH_FILTERS: u8 = 9;
 /// The first version with namespaces, AMQP definitions, and the calls between nodes that serve AMQP queues.
 pub const WITH_MESSAGING: u8 = 10;
+/// The first version that records the state of each of a node's disks.
+pub const WITH_DISKS: u8 = 11;
 
 /// Returns the lowest cluster version that supports a topic setting or a group setting. An older node would store
 /// the setting, but neither apply nor describe it.
@@ -100,6 +102,7 @@ impl Record {
             Self::Acl(_) | Self::RemoveAcl(_) => WITH_ACLS,
             Self::InitialVersion { .. } => WITH_MIN_ISR_DEFAULT,
             Self::Messaging(_) => WITH_MESSAGING,
+            Self::Disks { .. } => WITH_DISKS,
             _ => OLDEST,
         }
     }

@@ -71,6 +71,11 @@ fn read_shard(context: &Context) -> (ShardCounters, StorageFaults) {
     };
     let rejection =
         store.poisoned.then_some("its disk has failed").or(store.no_space.then_some("its disk is full"));
+    // An offline disk is reported through the metadata, because the node's other disks still accept writes.
+    let image = context.shard.image();
+    if !image.disks_of(image.local_node()).is_shard_online(context.shard.index) {
+        return (counters, StorageFaults::default());
+    }
     let faults = StorageFaults {
         rejects_writes: rejection.map(str::to_owned),
         is_low_on_inodes: store.low_inodes,

@@ -43,8 +43,9 @@ impl Rack {
         let (topic, partition) = image.view_for(session).find_partition(requested).ok()?;
         let leader = image.live_leader(partition).filter(|leader| !self.0.contains(&leader.node))?;
         let local = partition.replica_on(image.local_node())?;
-        let mut candidates =
-            partition.replicas.iter().filter(|replica| replica.in_sync && self.0.contains(&replica.node));
+        let mut candidates = partition.replicas.iter().filter(|replica| {
+            replica.in_sync && self.0.contains(&replica.node) && image.is_disk_online(replica)
+        });
         let selected = if local == leader {
             RackReplica::Remote(candidates.next()?.node)
         } else {

@@ -96,9 +96,9 @@ fn backlog(manager: &ReplicaManager) -> usize {
 /// Disconnects streams whose follower is fenced, unresponsive or restarted.
 async fn check_streams(manager: &ReplicaManager) {
     let streams: Vec<_> =
-        manager.outgoing.borrow().iter().map(|((node, _), stream)| (*node, Rc::clone(stream))).collect();
-    for (node, stream) in streams {
-        let is_fenced = !manager.shard.image().is_live(node);
+        manager.outgoing.borrow().iter().map(|(peer, stream)| (*peer, Rc::clone(stream))).collect();
+    for ((node, shard), stream) in streams {
+        let is_fenced = !manager.shard.image().is_shard_live((node, shard));
         let is_silent = stream
             .waiting_since
             .get()

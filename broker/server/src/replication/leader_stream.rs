@@ -259,7 +259,7 @@ impl LeaderStream {
 /// Keeps the stream connected, reconnecting as needed, until it has no followers left.
 async fn maintain_stream(manager: Rc<ReplicaManager>, stream: Rc<LeaderStream>, peer: Peer) {
     while !stream.followers.borrow().is_empty() {
-        let is_live = manager.shard.image().is_live(peer.0);
+        let is_live = manager.shard.image().is_shard_live(peer);
         let incarnation = manager.shard.image().incarnation_of(peer.0);
         if stream.incarnation.replace(incarnation).is_some_and(|before| Some(before) != incarnation)
             || !is_live

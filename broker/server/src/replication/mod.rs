@@ -534,7 +534,7 @@ impl ReplicaManager {
             let (image, metadata) = (self.shard.image(), replica.metadata.borrow());
             let others =
                 metadata.0.replicas.iter().filter(|replica| replica.log != log.id() && replica.in_sync);
-            others.filter(|replica| image.is_live(replica.node)).count() >= REBUILD_SOURCE_REPLICAS_MIN
+            others.filter(|replica| image.is_replica_live(replica)).count() >= REBUILD_SOURCE_REPLICAS_MIN
         };
         (log.is_offline() && self.may_rebuild(log.id())) || (replica.partition.is_corrupt() && has_others())
     }

@@ -1,9 +1,10 @@
-//! `AlterReplicaLogDirs` (KIP-113). A node has a single data directory, so nothing is ever moved: a replica
-//! is already in that directory, and any other directory is unknown.
+//! `AlterReplicaLogDirs` (KIP-113). Replicas are never moved while the node runs, so a request succeeds only
+//! for the directory that a replica is already in.
 
 use std::path::Path;
 use std::rc::Rc;
 
+use broker_model::config::absolute_path;
 use broker_model::metadata::view::{Operation, PartitionAccess, TopicRef};
 use wire::kafka::ErrorCode;
 use wire::kafka::alter_replica_log_dirs::{
@@ -21,10 +22,10 @@ pub async fn handle(
     request: &IncomingRequest,
     body: AlterReplicaLogDirsRequest,
 ) -> Result<Response, RequestError> {
-    let data_dir = context.config.absolute_data_dir();
+    let data_dirs: Vec<_> = context.config.data_dirs().iter().map(|dir| absolute_path(dir)).collect();
     let mut results = Vec::new();
     for dir in body.dirs {
-        let is_data_dir = Path::new(dir.path.as_str()) == data_dir;
+        let disk = data_dirs.iter().position(|data_dir| Path::new(dir.path.as_str()) == data_dir);
         for topic in dir.topics {
             let outcome = |index: &i32| {
                 let requested = PartitionAccess {
@@ -32,11 +33,8 @@ pub async fn handle(
                     index: *index,
                     operation: Operation::Describe,
                 };
-                let code = if is_data_dir {
-                    check_local_replica(context, requested)
-                } else {
-                    ErrorCode::LogDirNotFound
-                };
+                let code = disk
+                    .map_or(ErrorCode::LogDirNotFound, |disk| check_local_replica(context, requested, disk));
                 AlterReplicaLogDirPartitionResult { partition_index: *index, error_code: code.code() }
             };
             let partitions = yielding::collect(topic.partitions.iter().map(outcome)).await;
@@ -50,12 +48,18 @@ pub async fn handle(
     respond_yielding(request, AlterReplicaLogDirsResponse { results, ..Default::default() }).await
 }
 
-/// Returns `ErrorCode::None` if this broker has a replica of the partition, or else the error to report.
-fn check_local_replica(context: &Context, requested: PartitionAccess<'_>) -> ErrorCode {
+/// Returns `ErrorCode::None` if this broker has a replica of the partition on `disk`, or else the error to report.
+fn check_local_replica(context: &Context, requested: PartitionAccess<'_>, disk: usize) -> ErrorCode {
     let image = context.shard.image();
     match image.operator_view().find_partition(requested) {
         Ok((_, partition)) => match partition.replica_on(image.local_node()) {
-            Some(replica) if context.can_serve(image.shard_of(replica)) => ErrorCode::None,
+            Some(replica) if context.can_serve(image.shard_of(replica)) => {
+                if context.config.disk_of(image.shard_of(replica)) == disk {
+                    ErrorCode::None
+                } else {
+                    ErrorCode::PolicyViolation
+                }
+            }
             _ => ErrorCode::ReplicaNotAvailable,
         },
         Err(denied) => denied.code,

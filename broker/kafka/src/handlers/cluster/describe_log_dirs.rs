@@ -1,6 +1,8 @@
 //! `DescribeLogDirs` (KIP-113): reports the size of each partition, collected from every shard of the broker.
 //!
-//! If the disk is full or has failed, so that appends are rejected, the data directory is reported with
+//! One of several disks that is offline is reported as in Kafka: with `KAFKA_STORAGE_ERROR` and nothing else.
+//!
+//! If a disk is full or has failed, so that appends are rejected, the data directory is reported with
 //! `KAFKA_STORAGE_ERROR`, like an offline log directory in Kafka. The following are reported with the same
 //! error, each as a log directory of its own:
 //!
@@ -14,6 +16,7 @@ use std::rc::Rc;
 
 use broker_model::activity::Rates;
 use broker_model::config::absolute_path;
+use broker_model::ids::ShardId;
 use broker_model::metadata::view::{Operation, TopicRef};
 use broker_shard::PartitionId;
 use futures_util::future::join_all;
@@ -37,7 +40,32 @@ pub async fn handle(
     body: DescribeLogDirsRequest,
 ) -> Result<Response, RequestError> {
     let requested = requested_partitions(context, &body).await;
-    let calls = context.shards_of_broker().map(|shard| {
+    let mut results = Vec::new();
+    for (disk, dir) in context.config.data_dirs().iter().enumerate() {
+        let shards: Vec<ShardId> =
+            context.shards_of_broker().filter(|shard| context.config.disk_of(*shard) == disk).collect();
+        // With `listen=direct`, a broker has only the disk of its shard.
+        let Some(first) = shards.first() else { continue };
+        let is_offline = |owner: Rc<Context>| async move { owner.is_disk_offline() };
+        if context.config.disk_count() > 1 && context.on_shard(*first, is_offline).await.unwrap_or(false) {
+            results.push(failed_log_dir(dir, Vec::new()));
+        } else {
+            results.extend(describe_dir(context, request, &body, requested.as_ref(), dir, &shards).await);
+        }
+    }
+    respond_yielding(request, DescribeLogDirsResponse { results, ..Default::default() }).await
+}
+
+/// Describes the data directory of `shards`, followed by the paths in it that have failed.
+async fn describe_dir(
+    context: &Rc<Context>,
+    request: &IncomingRequest,
+    body: &DescribeLogDirsRequest,
+    requested: Option<&HashSet<PartitionId>>,
+    dir: &Path,
+    shards: &[ShardId],
+) -> Vec<DescribeLogDirsResult> {
+    let calls = shards.iter().map(|&shard| {
         context.on_shard(shard, |owner| async move {
             let store = &owner.shard.store;
             let stats = store.stats();
@@ -52,7 +80,7 @@ pub async fn handle(
     let mut topics: BTreeMap<Str, Vec<DescribeLogDirsPartition>> = BTreeMap::new();
     let image = context.shard.image();
     let find = |id: PartitionId| image.operator_view().find(TopicRef::Id(id.topic), Operation::Describe).ok();
-    let is_requested = |id: &PartitionId| requested.as_ref().is_none_or(|requested| requested.contains(id));
+    let is_requested = |id: &PartitionId| requested.is_none_or(|requested| requested.contains(id));
     let mut yield_budget = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
     let view = image.view_for(&request.session).unaudited();
     for (id, bytes, rates) in sizes.into_iter().flatten() {
@@ -72,11 +100,10 @@ pub async fn handle(
         described.push(DescribeLogDirsTopic { name, partitions });
         yield_budget.step().await;
     }
-    let dir = context.config.data_dir();
     let space = reactor::fs::space(dir).ok();
     let result = DescribeLogDirsResult {
         error_code: if rejects_appends.contains(&true) { ErrorCode::KafkaStorageError as i16 } else { 0 },
-        log_dir: Str::from(context.config.absolute_data_dir().display().to_string()),
+        log_dir: Str::from(absolute_path(dir).display().to_string()),
         topics: described,
         total_bytes: space.map_or(-1, |space| space.total_bytes as i64),
         usable_bytes: space.map_or(-1, |space| space.free_bytes as i64),
@@ -89,8 +116,7 @@ pub async fn handle(
         Some(failed_log_dir(&file, vec![topic]))
     });
     let without_inodes = few_inodes.contains(&true).then(|| failed_log_dir(&dir.join("topics"), Vec::new()));
-    let results = std::iter::once(result).chain(without_inodes).chain(failed).collect();
-    respond_yielding(request, DescribeLogDirsResponse { results, ..Default::default() }).await
+    std::iter::once(result).chain(without_inodes).chain(failed).collect()
 }
 
 fn partition_result(index: i32, bytes: u64, rates: Rates) -> DescribeLogDirsPartition {

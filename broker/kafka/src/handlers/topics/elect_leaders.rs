@@ -138,7 +138,7 @@ async fn wait_for_clean_elections<T>(
         let may_elect = {
             let image = context.shard.image();
             let found = image.operator_view().find_partition(requested);
-            found.is_ok_and(|(_, partition)| partition.can_elect(|replica| image.is_live(replica.node)))
+            found.is_ok_and(|(_, partition)| partition.can_elect(|replica| image.is_replica_live(replica)))
         };
         if may_elect && wait_for_leader(context, requested, UNCLEAN, deadline).await.is_err() {
             *overdue = version;
@@ -180,7 +180,7 @@ fn election_error(
     if is_elected(image, partition, election_type) {
         return Some((ErrorCode::ElectionNotNeeded, "Leader election not needed for topic partition."));
     }
-    let is_missing = election_type == PREFERRED && !(preferred.in_sync && image.is_live(preferred.node));
+    let is_missing = election_type == PREFERRED && !(preferred.in_sync && image.is_replica_live(preferred));
     is_missing.then_some((ErrorCode::PreferredLeaderNotAvailable, "The preferred leader was not available."))
 }
 

@@ -6,9 +6,10 @@ use reactor::injected_bugs::{InjectedBug, is_injected};
 use wire::kafka::Uuid;
 
 use super::{ImageBuilder, inconsistent};
-use crate::ids::NodeId;
+use crate::ids::{DiskSet, NodeId};
+use crate::metadata::disks::NodeDisks;
 use crate::metadata::image::{InconsistentMetadata, Node};
-use crate::metadata::partition::{Partition, Reassignment};
+use crate::metadata::partition::{Partition, Reassignment, Replica};
 use crate::metadata::version::{self, NodeRoles};
 
 impl ImageBuilder {
@@ -22,6 +23,7 @@ impl ImageBuilder {
             is_fenced,
             registration: None,
             roles: NodeRoles::default(),
+            disks: NodeDisks::SINGLE,
         };
         self.image.nodes.entry(id).or_insert_with(new)
     }
@@ -84,7 +86,38 @@ impl ImageBuilder {
         registration
             .ok_or_else(|| inconsistent("lost-disk record for a node that is live or not registered"))?
             .disk = None;
-        self.touch_all(|partition| partition.replica_on(node).is_some());
+        self.rebuild_replicas(node, |_| true)
+    }
+
+    pub(super) fn set_disks(
+        &mut self,
+        node: i32,
+        count: u32,
+        offline: u64,
+        lost: u64,
+    ) -> Result<(), InconsistentMetadata> {
+        let (node, disks) = (NodeId(node), NodeDisks { count, offline: DiskSet(offline) });
+        let entry = self.image.nodes.get_mut(&node).filter(|_| (1..=u64::BITS).contains(&count));
+        entry.ok_or_else(|| inconsistent("disks of an unknown node, or an invalid number of disks"))?.disks =
+            disks;
+        self.bump_epochs(|partition| {
+            partition
+                .leader_replica()
+                .is_some_and(|leader| leader.node == node && !disks.is_online(leader.slot))
+        });
+        if lost == 0 {
+            return Ok(());
+        }
+        self.rebuild_replicas(node, |replica| DiskSet(lost).contains(disks.disk_of(replica.slot)))
+    }
+
+    /// Replaces each lost replica on `node` with a new, empty log.
+    fn rebuild_replicas(
+        &mut self,
+        node: NodeId,
+        is_lost: impl Fn(&Replica) -> bool,
+    ) -> Result<(), InconsistentMetadata> {
+        self.touch_all(|partition| partition.replica_on(node).is_some_and(&is_lost));
         // Sort by name so that every node allocates the same log ids, no matter how it batched the earlier
         // records.
         let mut topics: Vec<_> = self
@@ -96,7 +129,7 @@ impl ImageBuilder {
         for (_, id, count) in topics {
             for index in 0..count as i32 {
                 let before = self.partition_mut(id, index)?.clone();
-                if before.replica_on(node).is_some() {
+                if before.replica_on(node).is_some_and(&is_lost) {
                     let image = &self.image;
                     let after = before.with_rebuilt_replica(node, image.next_log, image.version, |other| {
                         image.has_disk(other)

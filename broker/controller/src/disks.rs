@@ -1,0 +1,89 @@
+//! Records the state of this node's disks in the metadata, at startup and when one fails (decision 0061).
+
+use std::hash::Hash;
+use std::sync::Arc;
+
+use broker_model::config::BrokerConfig;
+use broker_model::ids::DiskSet;
+use broker_model::metadata::disks::NodeDisks;
+use broker_model::metadata::image::{LocalContext, MetadataImage};
+use broker_model::metadata::records::Record;
+use broker_model::metadata::version::WITH_DISKS;
+
+use crate::command::{Command, CommandContext, CommandError, Decision, DecisionResult};
+use crate::membership::{self, Membership};
+use crate::{ControlError, open_log};
+
+/// Takes the local disk at this position offline. The sender repeats it until its image reflects it.
+#[derive(Debug, Clone, Copy)]
+pub struct FailDisk(pub u32);
+
+impl Command for FailDisk {
+    type Response = ();
+
+    const IS_CLIENT_REQUEST: bool = false;
+
+    fn key(&self) -> impl Hash + Eq {}
+
+    fn duplicate_error(&self) -> Option<CommandError> {
+        None
+    }
+
+    fn decide(&self, context: &mut CommandContext<'_>) -> DecisionResult<()> {
+        let (image, node) = (context.image, context.image.local_node());
+        let mut disks = NodeDisks { count: context.config.disk_count(), ..image.disks_of(node) };
+        disks.offline.insert(self.0);
+        let is_news = disks != image.disks_of(node) && image.cluster_version() >= WITH_DISKS;
+        let records = Vec::from_iter(is_news.then(|| disks.to_record(node, DiskSet::default())));
+        Ok(Decision { records, response: () })
+    }
+}
+
+/// Returns the record for the disks that this process has found, or `None` if the image is up to date.
+///
+/// A replacement either comes online in the same record that declares its replicas lost, or stays offline because
+/// that would lose data. An empty log therefore never has the id of a replica that was in sync.
+pub(crate) fn startup_record(config: &BrokerConfig, image: &MetadataImage) -> Option<Record> {
+    let mut disks = NodeDisks { count: config.disk_count(), offline: config.startup_disks.offline };
+    let (node, mut lost) = (image.local_node(), DiskSet::default());
+    for &(disk, allows_data_loss) in &config.startup_disks.replacements {
+        if allows_data_loss || image.partitions_needing_disk(disks, disk).next().is_none() {
+            lost.insert(disk);
+        } else {
+            disks.offline.insert(disk);
+        }
+    }
+    (lost.0 != 0 || disks != image.disks_of(node)).then(|| disks.to_record(node, lost))
+}
+
+/// Returns every image that may be the current one of a stopped node, oldest first. A cluster node has several if it
+/// does not know whether its last entries are committed. The caller must hold the lock on the data directory.
+///
+/// # Errors
+/// Fails if the metadata log cannot be read, or if the node has never started.
+pub fn stored_images(config: &BrokerConfig) -> Result<Vec<MetadataImage>, ControlError> {
+    let dir = config.data_dir().join("metadata");
+    let local = |node| LocalContext { node, settings: Arc::clone(&config.settings) };
+    let (_, contents) = open_log(&dir)?;
+    if !membership::has_local_records(&contents) {
+        let replay = |local| {
+            let base = membership::image_from_snapshot(local, &contents.snapshot, contents.snapshot_version);
+            base.and_then(|base| base.replay(&contents.batches)).map_err(ControlError::Inconsistent)
+        };
+        let node = replay(membership::placeholder_context())?.nodes().next().map(|node| node.id);
+        let node =
+            node.ok_or_else(|| ControlError::Cluster(format!("{} holds no metadata", dir.display())))?;
+        return Ok(vec![replay(local(node))?]);
+    }
+    let mut member = Membership::open(&dir, 1)?;
+    let node = member.identity()?.member.node;
+    let (stored, mut image) = member.recover_raft_state(local(node))?;
+    let uncertain = &stored.parts().0[stored.committed().len()..];
+    let mut images = Vec::new();
+    for entries in std::iter::once(stored.committed()).chain(uncertain.chunks(1)) {
+        let next = membership::decode_entries(entries).and_then(|batches| image.replay(&batches));
+        image = next.map_err(ControlError::Inconsistent)?;
+        images.push(image.clone());
+    }
+    Ok(images)
+}

@@ -1,0 +1,58 @@
+//! `corelane disks rebalance` and `corelane disks replace`. They read the configuration as `corelane serve` does.
+
+use std::io::Write as _;
+use std::process::ExitCode;
+
+use broker_cli::args::disks::LocalDisksCommand;
+use serde_json::json;
+
+use super::{StartupFailure, logging, print_stderr};
+use crate::start::disk_commands;
+use crate::start::error::StartError;
+
+/// Runs the command, prints its outcome, and returns the exit code.
+pub fn run(command: LocalDisksCommand, is_json: bool) -> ExitCode {
+    match execute(command) {
+        Ok(message) => {
+            let text = if is_json { json!({ "message": message }).to_string() } else { message };
+            let _ = writeln!(std::io::stdout(), "{text}");
+            ExitCode::SUCCESS
+        }
+        Err(StartupFailure { reason, .. }) => {
+            print_stderr(&reason);
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn execute(command: LocalDisksCommand) -> Result<String, StartupFailure> {
+    let (LocalDisksCommand::Rebalance { node, .. } | LocalDisksCommand::Replace { node, .. }) = &command;
+    let config = node.sources().load()?.config;
+    logging::init(Some(&config.operation)).1.map_err(StartupFailure::configuration)?;
+    // If this fails, the operation that runs out of descriptors reports it.
+    let _ = reactor::process::raise_descriptor_limit();
+    let work = move || async move {
+        Ok::<_, StartError>(match command {
+            LocalDisksCommand::Rebalance { remove, .. } => {
+                disk_commands::check_access(&config, &config.data_dirs())?;
+                let report = disk_commands::rebalance(&config, &remove).await?;
+                let dirs = config.server.data_dirs.join(",");
+                format!(
+                    "partitions moved: {} ({} bytes); start the node with log.dirs={dirs}",
+                    report.logs, report.bytes
+                )
+            }
+            LocalDisksCommand::Replace { dir, allow_data_loss, .. } => {
+                disk_commands::check_access(&config, std::slice::from_ref(&dir))?;
+                disk_commands::replace(&config, &dir, allow_data_loss).await?;
+                let condition =
+                    if allow_data_loss { "" } else { ", if other nodes have all of their records" };
+                format!(
+                    "prepared {}; at the node's next start, its replicas start empty{condition}",
+                    dir.display()
+                )
+            }
+        })
+    };
+    Ok(reactor::Builder::new("disks").run(work).map_err(StartError::Reactor)??)
+}

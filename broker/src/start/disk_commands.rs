@@ -1,0 +1,73 @@
+//! The work of `corelane disks rebalance` and `corelane disks replace`, which change a node's directories.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use broker_model::config::{BrokerConfig, absolute_path};
+use broker_model::ids::ShardId;
+use broker_model::metadata::image::MetadataImage;
+use storage::types::LogId;
+use storage::{Catalog, DataDir, RebalanceReport};
+
+use super::error::StartError;
+use super::{check, layout};
+
+/// Checks that the node has data, and that this process may create files for it in `dirs`.
+///
+/// # Errors
+/// Fails if the process runs as another user than the node, or if a directory is unusable.
+pub fn check_access(config: &BrokerConfig, dirs: &[PathBuf]) -> Result<(), StartError> {
+    let first = config.data_dir();
+    let format = first.join("format").metadata();
+    let owner =
+        format.map_err(|error| rejected(first, format!("cannot find the node's data: {error}")))?.uid();
+    if broker_cli::backup::current_uid().is_ok_and(|user| user != owner) {
+        return Err(rejected(first, format!("it belongs to uid {owner}; run this command as that user")));
+    }
+    dirs.iter().try_for_each(|dir| check::check_directory(config, "log.dirs", dir))
+}
+
+/// Moves the partitions of a stopped node to their directories in `log.dirs`, and out of those in `removed`. Can run
+/// on any reactor.
+///
+/// # Errors
+/// Fails if the node is running, and as [`storage::rebalance`] does.
+pub async fn rebalance(config: &BrokerConfig, removed: &[PathBuf]) -> Result<RebalanceReport, StartError> {
+    let first = DataDir::open(config.data_dir()).await?;
+    if storage::has_older_format(first.path()).await? {
+        return Err(rejected(first.path(), "it has an older format; start this version on it once first"));
+    }
+    if config.store.commit_log_dir.is_some() {
+        return Err(rejected(first.path(), "move the commit logs into it and unset commit.log.dir first"));
+    }
+    let images = broker_controller::disks::stored_images(config)?;
+    let mut catalog = Catalog::default();
+    for image in &images {
+        let Catalog { live, issued_max } = layout::catalog(image).await;
+        catalog.live.extend(live);
+        catalog.issued_max = issued_max;
+    }
+    let disk_in = |image: &MetadataImage, log: LogId| {
+        let replica = image.partition_of(log)?.1.replica_on(image.local_node());
+        Some(replica.map_or(0, |replica| replica.slot.shard(config.disk_count()).index()))
+    };
+    let disk_of = |log| images.iter().find_map(|image| disk_in(image, log));
+    let options = layout::store_options(config, first.path(), ShardId(0));
+    Ok(storage::rebalance(first, &config.data_dirs(), removed, &options, &catalog, disk_of).await?)
+}
+
+/// Prepares the empty directory `dir` to replace a lost disk at the node's next start. Can run on any reactor.
+///
+/// # Errors
+/// Fails if `dir` is not in `log.dirs`, and as [`storage::prepare_replacement`] does.
+pub async fn replace(config: &BrokerConfig, dir: &Path, allows_data_loss: bool) -> Result<(), StartError> {
+    let paths = config.data_dirs();
+    let index = paths.iter().position(|path| absolute_path(path) == absolute_path(dir));
+    let index = index.ok_or_else(|| rejected(dir, "it is not one of the node's directories"))?;
+    let options = layout::store_options(config, dir, ShardId(0));
+    Ok(storage::prepare_replacement(&paths, index, allows_data_loss, &options).await?)
+}
+
+fn rejected(path: &Path, reason: impl Into<String>) -> StartError {
+    storage::StorageError::ForeignDirectory { path: path.to_path_buf(), reason: reason.into() }.into()
+}

@@ -1,0 +1,71 @@
+//! Takes a failed or hung disk offline, on a node that has several (decision 0061).
+//!
+//! Every shard watches its own commit log, and the first shard of each disk also probes the disk. Once one of them
+//! finds a failure, all shards of the disk poison their stores, and the first records the disk as offline in the
+//! metadata. That moves its leaderships and keeps new replicas away from it.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use broker_controller::command::Mode;
+use broker_controller::disks::FailDisk;
+use broker_server::context::Context;
+use reactor::Priority;
+use storage::Disk;
+
+use crate::limits::{DISK_CHECK_INTERVAL, DISK_PROBE_INTERVAL};
+
+/// Starts the watchdog of a shard, unless the node has a single disk.
+pub(super) fn spawn(context: &Rc<Context>, disk: &Arc<Disk>) {
+    if context.config.disk_count() > 1 {
+        reactor::spawn(Priority::Latency, "disk-watchdog", watch(Rc::clone(context), Arc::clone(disk)))
+            .detach();
+    }
+}
+
+async fn watch(context: Rc<Context>, disk: Arc<Disk>) {
+    let (shard, is_probing) = (&context.shard, Rc::new(Cell::new(false)));
+    let is_first_of_disk = shard.index.0 == disk.index;
+    if is_first_of_disk {
+        reactor::spawn(Priority::Latency, "disk-probe", probe(Arc::clone(&disk), Rc::clone(&is_probing)))
+            .detach();
+    }
+    let is_recorded = || {
+        let image = shard.image();
+        image.disks_of(image.local_node()).offline.contains(disk.index)
+    };
+    let timeout = Duration::from_millis(context.config.store.disk_timeout_ms);
+    let (mut commits, mut stalled_for) = (0, Duration::ZERO);
+    while disk.failure().is_none() {
+        reactor::sleep(DISK_CHECK_INTERVAL).await;
+        let before = std::mem::replace(&mut commits, shard.store.stats().commits.commits);
+        let is_stalled = before == commits && (is_probing.get() || shard.store.has_commit_in_flight());
+        // Count checks rather than elapsed time, so that a paused process does not blame its disks.
+        stalled_for = if is_stalled { stalled_for + DISK_CHECK_INTERVAL } else { Duration::ZERO };
+        if let Some(cause) = shard.store.poisoned() {
+            disk.fail(&cause);
+        } else if stalled_for > timeout {
+            disk.fail(&format!("a write has not completed within log.dir.io.timeout.ms ({timeout:?})"));
+        }
+    }
+    shard.store.poison(disk.failure().unwrap_or_default());
+    while is_first_of_disk
+        && !is_recorded()
+        && context.control.propose(vec![FailDisk(disk.index)], Mode::Apply).await.is_ok()
+    {
+        reactor::sleep(DISK_PROBE_INTERVAL).await;
+    }
+}
+
+async fn probe(disk: Arc<Disk>, is_probing: Rc<Cell<bool>>) {
+    while disk.failure().is_none() {
+        is_probing.set(true);
+        if let Err(error) = disk.probe().await {
+            disk.fail(&error.to_string());
+        }
+        is_probing.set(false);
+        reactor::sleep(DISK_PROBE_INTERVAL).await;
+    }
+}
