@@ -30,6 +30,14 @@ pub enum InjectedBug {
     /// Logs move to other shards after a normal shutdown, which leaves the data of idle logs in the commit
     /// log.
     IncompleteDrain,
+    /// A batch is left out of its commit although its segment has not been synced.
+    ReferenceBeforeData,
+    /// Batches bypass the commit log into a segment whose directory entry is not durable.
+    BypassBeforeDirSync,
+    /// Writeback pads a block with zeros although a batch that bypassed the commit log continues in it.
+    WritebackIgnoresBypass,
+    /// Recovery truncates a segment before batches that bypassed the commit log.
+    SpillTruncatesBypassed,
     /// A parked request remains charged for its frame.
     ParkedKeepsFrame,
     /// A request keeps waiting for its timeout after the client has closed the connection.
@@ -361,7 +369,11 @@ pub enum InjectedBug {
 
 impl InjectedBug {
     /// The storage bugs, which the storage simulation detects.
-    pub const STORAGE: [InjectedBug; 27] = [
+    pub const STORAGE: [InjectedBug; 31] = [
+        InjectedBug::ReferenceBeforeData,
+        InjectedBug::BypassBeforeDirSync,
+        InjectedBug::WritebackIgnoresBypass,
+        InjectedBug::SpillTruncatesBypassed,
         InjectedBug::AckBeforeSync,
         InjectedBug::UnlinkedWriteAndSync,
         InjectedBug::StaleSuffix,

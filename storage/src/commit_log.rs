@@ -14,6 +14,8 @@
 //! acknowledged in sequence order. A buffer is immutable, including header and checksums, before it is
 //! written, and readers get slices of the same memory.
 //!
+//! Large batches may be written to their segments first, and are then left out of their commits (see `bypass`).
+//!
 //! # Failures
 //! A failed write or sync poisons the commit log until restart. Neither that commit nor any later one is
 //! acknowledged, waiters get the error immediately, and further appends are rejected. A sync is never
@@ -24,9 +26,12 @@
 
 pub(crate) mod admission;
 mod body_crc;
+pub(crate) mod bypass;
 mod committer;
+pub(crate) mod downgrade_guard;
 pub(crate) mod format;
 mod fragments;
+pub(crate) mod reference;
 pub(crate) mod ring;
 mod trickle;
 mod window;
@@ -56,6 +61,7 @@ use crate::types::Weight;
 use crate::types::{Lsn, Offset};
 use admission::WaitReason;
 use body_crc::BodyCrc;
+use bypass::Bypass;
 use format::{ENTRY_BYTES, Entry, EntryKind, HEADER_BYTES};
 use fragments::LargeAppends;
 pub(crate) use fragments::{BatchToStage, CommitTarget};
@@ -89,6 +95,8 @@ pub(crate) struct CommitLimits {
     pub(crate) commit_bytes_max: usize,
     /// The maximum number of commits in flight.
     pub(crate) in_flight_max: usize,
+    /// See [`StoreOptions::bypass_bytes_min`](crate::StoreOptions::bypass_bytes_min).
+    pub(crate) bypass_bytes_min: Option<u64>,
     pub(crate) method: SyncMethod,
     pub(crate) fail_from: Option<u64>,
 }
@@ -139,12 +147,15 @@ struct SealedCommit {
     /// Light if any of the commit's appends is light.
     weight: Weight,
     bytes: Bytes,
+    /// What is written instead of `bytes`, if some appends have bypassed the commit log.
+    abridged: Option<Vec<u8>>,
     entries: Vec<StagedEntry>,
 }
 
 struct InFlight {
     sealed: SealedCommit,
-    commit: Commit,
+    /// The write and sync, or `None` if the commit shares those of its predecessor.
+    commit: Option<Commit>,
     started: Instant,
 }
 
@@ -198,6 +209,7 @@ struct Inner {
     limits: CommitLimits,
     rate: CommitRate,
     pool: Rc<BufferPool>,
+    bypass: Bypass,
     /// Data that logs copied out of evicted commit buffers.
     copies: CopyTracker,
     /// Appended bytes that writeback has not processed yet.
@@ -297,6 +309,7 @@ impl CommitLog {
             rate: initial.rate,
             pool: BufferPool::new(COMMIT_BUFFER_BYTES, pooled_bytes, COMMIT_BUFFERS_READY),
             copies: CopyTracker::default(),
+            bypass: Bypass::default(),
             dirty: Cell::new(0),
             raised_dirty_limit: Cell::new(0),
             unsynced: Cell::new(0),
@@ -329,6 +342,7 @@ impl CommitLog {
             commits.abandon_large_append();
             commits.ended.set(true);
             commits.end.notify_all();
+            commits.bypass.wake_tasks();
         };
         reactor::spawn(reactor::Priority::Latency, "commit-log", task).detach();
         Self { inner }
@@ -628,7 +642,7 @@ impl CommitLog {
 impl State {
     /// Returns the staged bytes that have not been assigned a position in the ring yet.
     fn staged_bytes(&self) -> usize {
-        self.sealed.iter().map(|sealed| sealed.bytes.len()).sum::<usize>() + self.buffer.len()
+        self.sealed.iter().map(SealedCommit::ring_bytes).sum::<usize>() + self.buffer.len()
     }
 
     /// Returns the notification that fires when `sequence` becomes durable.

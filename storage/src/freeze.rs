@@ -3,7 +3,8 @@
 //! While a store is frozen, no checkpoint is written, no file that a checkpoint refers to is unlinked, and no
 //! ring file is reused. Its checkpoint, its segments and a [snapshot of its commit
 //! log](FrozenStore::snapshot_ring) are therefore what a power failure at that moment would have left.
-//! Appends continue as long as the commit log and memory have space.
+//! Appends continue as long as the commit log and memory have space. Large batches still extend segment files,
+//! so their lengths must be taken after the snapshot.
 //!
 //! The snapshots of several stores are consistent if all stores [pause](FrozenStore::pause) before the first
 //! snapshot and none resumes before the last. No snapshot then contains an effect whose cause is missing from
@@ -16,6 +17,7 @@ use std::rc::Rc;
 use reactor::sync::Permit;
 
 use crate::checkpoint;
+use crate::commit_log::downgrade_guard;
 use crate::commit_log::ring::{self, Ring};
 use crate::error::StorageError;
 use crate::log_state::Health;
@@ -102,7 +104,13 @@ impl FrozenStore {
             bytes,
             used_bytes,
         };
-        Ok(extents.into_iter().map(part).collect())
+        let guard_path = downgrade_guard::path(&dir);
+        let guard = match reactor::fs::metadata(&guard_path).await {
+            Ok(file) => Some((downgrade_guard::FILE_NUMBER, file.len, file.len)),
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
+            Err(error) => return Err(StorageError::io("stat", guard_path)(error)),
+        };
+        Ok(extents.into_iter().chain(guard).map(part).collect())
     }
 }
 

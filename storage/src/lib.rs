@@ -42,6 +42,8 @@
 //! * **Torn tail**: incomplete commits that a crash left at the end of the commit log. They were never
 //!   acknowledged.
 //! * **Poisoned**: the state of a commit log after a failed write or sync. It accepts nothing until restart.
+//! * **Bypass**: large batches are written to their segments before their commits, which are held back as a
+//!   **group**. The commits are then **abridged**: they hold **references** instead of those batches.
 //! * **Admission**: the wait for memory and commit log space before an append is staged. Appends of clients
 //!   that send little are **light**, and go before **heavy** ones (see [`Weight`]).
 //!

@@ -39,6 +39,28 @@ pub const COMMIT_LATENCY_PERIOD: Duration = Duration::from_secs(10);
 /// Maximum bytes that may be staged but not yet submitted when a heavy append is admitted: two commits. With
 /// a single commit, two producers sending 64 MB requests reached only two thirds of the throughput.
 pub const HEAVY_BACKLOG_BYTES: Knob = Knob::new("HEAVY_AHEAD_BYTES", 2 << 20, 0..100_000);
+/// Default for the bytes of large batches that one log must have staged in order to bypass the commit log. With
+/// less, the sync of its segment costs more than the second write.
+pub const BYPASS_BYTES_MIN: u64 = 512 << 10;
+/// Fraction of that threshold with which another log joins a group that is written anyway.
+pub const BYPASS_JOIN_DIVISOR: u64 = 4;
+/// Fraction of that threshold from which a batch counts as large.
+pub const BYPASS_BATCH_DIVISOR: u64 = 16;
+/// Multiple of [`HEAVY_BACKLOG_BYTES`] up to which large batches are staged while no low-volume producer is
+/// active.
+pub const BYPASS_BACKLOG_FACTOR: usize = 4;
+/// Maximum number of commits in one bypass group.
+pub const BYPASS_GROUP_COMMITS_MAX: Knob = Knob::new("BYPASS_GROUP_COMMITS_MAX", 16, 1..6);
+/// Maximum bytes that a group writes to a segment, as a multiple of the log's large batches in that group.
+pub const BYPASS_CATCH_UP_FACTOR: u64 = 4;
+/// Bytes that a group gathers for a write between yield checks.
+pub const BYPASS_GATHER_BYTES: u64 = 512 << 10;
+/// Maximum number of blocks that writeback writes and syncs while a group may be waiting for the same log.
+pub const BYPASS_WRITEBACK_BLOCKS_MAX: Knob = Knob::new("BYPASS_WRITEBACK_BLOCKS_MAX", 1024, 2..20);
+/// Maximum number of logs per shard that bypass the commit log. Checkpoints sync their files individually.
+pub const BYPASS_LOGS_MAX: Knob = Knob::new("BYPASS_LOGS_MAX", 256, 1..6);
+/// Time without a group after which a log no longer counts towards [`BYPASS_LOGS_MAX`].
+pub const BYPASS_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Size of a buffer in which consecutive commits are built: two huge pages, of which less than one commit is
 /// wasted.
 pub const COMMIT_BUFFER_BYTES: usize = 4 << 20;
@@ -439,6 +461,7 @@ const _: () = {
         ZERO_COPY_WRITE_BYTES_MIN <= ALIGNED_PAYLOAD_BYTES_MIN,
         "aligned payloads must be written without copying"
     );
+    assert!(BLOCK + BYPASS_GATHER_BYTES <= reactor::limits::FIXED_BUFFER_BYTES as u64);
     assert!(TIME_SEARCH_LONG_BYTES <= LARGE_DECOMPRESSION_BYTES);
     assert!(COLD_READS_MAX * FIRST_READ_BUFFERS_MAX <= reactor::limits::READ_BUFFERS as usize);
     assert!(COLD_INDEX_BYTES_PER_SEGMENT <= COLD_INDEX_BYTES_MAX);

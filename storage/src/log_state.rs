@@ -362,7 +362,11 @@ impl LogCore {
         }
         let first = self.segments.partition_point(|segment| segment.id < from.segment);
         for segment in self.segments.range_mut(first..).take_while(|segment| segment.id <= to.segment) {
-            segment.advance_synced(if segment.id < to.segment { segment.bytes } else { to.position });
+            segment.advance_synced(if segment.id < to.segment {
+                segment.bytes
+            } else {
+                to.position.min(segment.bytes)
+            });
             segment.written = segment.synced / BLOCK * BLOCK;
         }
     }
@@ -391,6 +395,11 @@ impl LogCore {
     pub(crate) fn unflushed_bytes(&self) -> u64 {
         let first = self.segments.partition_point(|segment| segment.id < self.flushed_position.segment);
         self.segments.range(first..).map(|segment| segment.bytes - self.flushed_bytes(segment)).sum()
+    }
+
+    /// Returns the bytes that have not been written to segment files.
+    pub(crate) fn unwritten_bytes(&self) -> u64 {
+        self.segments.range(self.first_unsynced()..).map(Segment::unwritten).sum()
     }
 
     /// Assigns a batch its offsets and position, rolling the segment if necessary. Returns `None` if offsets

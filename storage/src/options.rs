@@ -9,7 +9,9 @@ use std::time::Duration;
 use crate::commit_rate::CommitActivity;
 use crate::dir_listing::SharedDirListing;
 use crate::disk_claims::DiskClaims;
-use crate::limits::{PRODUCER_BYTES_MAX, RING_FILE_BYTES, RING_FIRST_FILE_BYTES, SHARED_SYNC_FILES_MIN};
+use crate::limits::{
+    BYPASS_BYTES_MIN, PRODUCER_BYTES_MAX, RING_FILE_BYTES, RING_FIRST_FILE_BYTES, SHARED_SYNC_FILES_MIN,
+};
 use crate::types::LogId;
 
 /// Whether files are written with direct I/O.
@@ -60,6 +62,9 @@ pub struct StoreOptions {
     pub ring_first_file_bytes: u64,
     /// The size of each additional ring file.
     pub ring_file_bytes: u64,
+    /// The bytes of large batches that one log must have staged for them to be written straight to its segment,
+    /// instead of through the commit log. `None` disables that, as does [`DirectIo::Off`].
+    pub bypass_bytes_min: Option<u64>,
     /// The dirty budget: appends wait while more than this many bytes await writeback.
     pub dirty_bytes: u64,
     /// The size of the tail cache, which keeps the newest batches in memory for readers.
@@ -109,6 +114,7 @@ impl StoreOptions {
             commit_log_target_bytes: u64::MAX,
             ring_first_file_bytes: RING_FIRST_FILE_BYTES,
             ring_file_bytes: RING_FILE_BYTES,
+            bypass_bytes_min: Some(BYPASS_BYTES_MIN),
             dirty_bytes: 64 << 20,
             tail_bytes: 64 << 20,
             free_bytes_min: 64 << 20,

@@ -54,6 +54,7 @@ use reactor::sync::Notify;
 
 use crate::checkpoint::log_record::{LogRecord, RecordScope};
 use crate::checkpoint::{CheckpointSlots, RingSummary, Snapshot, load_with_bytes, rewrite_slot, write_full};
+use crate::commit_log::format::EntryKind;
 use crate::commit_log::ring::{self, Ring};
 use crate::commit_log::{CommitLimits, CommitLog, InitialState, RetainedCommit};
 use crate::commit_rate::CommitRate;
@@ -106,6 +107,8 @@ pub struct RecoveryReport {
     pub commits: u64,
     /// The total size of those commits.
     pub bytes: u64,
+    /// The number of replayed appends that had bypassed the commit log.
+    pub references: u64,
     /// The peak memory held by replayed commits, in bytes.
     pub peak_memory_bytes: u64,
     /// How many times replayed data was spilled to segments to limit memory.
@@ -314,6 +317,7 @@ fn limits(options: &StoreOptions, method: SyncMethod, smallest: u64) -> CommitLi
         // A quarter of the smallest file, rounded down to whole blocks.
         commit_bytes_max: (smallest / 4 / BLOCK as usize * BLOCK as usize).min(COMMIT_BYTES_MAX),
         in_flight_max: if one_by_one { 1 } else { COMMITS_IN_FLIGHT_MAX },
+        bypass_bytes_min: options.bypass_bytes_min.filter(|_| options.direct == DirectIo::Required),
         method,
         fail_from: options.fail_commits_from,
     }
@@ -458,6 +462,7 @@ async fn replay_all(
         let mut ids = Vec::new();
         for (number, (entry, payload)) in found.entries.into_iter().enumerate() {
             let lsn = Lsn { sequence: found.sequence, entry: number as u32 };
+            report.references += u64::from(entry.kind == EntryKind::Reference);
             if replay.entry(lsn, &entry, payload).map_err(to_storage_error)? {
                 ids.push(entry.log);
             }
@@ -468,7 +473,9 @@ async fn replay_all(
             if !std::mem::replace(&mut is_chain_checked, true) {
                 // Check the whole chain before the first spill. Segments may hold data that a corrupt commit
                 // log lacks, and a failed recovery must leave them untouched.
-                check_chain_complete(options, snapshot, scan, &scan.find_end(chain.clone()).await?).await?;
+                let end =
+                    scan.find_end(chain.clone(), |entry, payload| spill.preview(entry, payload)).await?;
+                check_chain_complete(options, snapshot, scan, &end).await?;
             }
             spill.spill(&mut replay, found.sequence).await?;
             held.clear();

@@ -17,6 +17,7 @@ use reactor::resource::ClientKey;
 use reactor::resource::FairSemaphore;
 use reactor::sync::{Notify, Semaphore};
 
+use crate::commit_log::downgrade_guard;
 use crate::data_dir::age_clock::AgeClock;
 use crate::deletion::DetachedLog;
 use crate::error::{StageError, StorageError};
@@ -40,6 +41,7 @@ use crate::shard_state::watch_sweep::WatchSweep;
 use crate::shard_state::{StoreInner, SyncProbe};
 use crate::types::Weight;
 use crate::types::{LogId, Offset, Timestamp};
+use crate::writeback::bypass;
 use crate::writeback::scheduling::CheckpointGoal;
 
 /// A handle to one shard's storage. Clones refer to the same store, and dropping the last one stops it as a
@@ -122,6 +124,13 @@ impl Store {
             let freeing = crate::incremental_free::run(Rc::clone(&inner));
             let freeing = reactor::spawn(reactor::Priority::Background, "incremental-free", freeing);
             inner.tasks.borrow_mut().extend([watch, progress, compaction, freeing]);
+            if inner.options.bypass_bytes_min.is_some() {
+                let groups = bypass::write_groups(Rc::clone(&inner));
+                let groups = reactor::spawn(reactor::Priority::Latency, "bypass-groups", groups);
+                let segments = bypass::prepare_segments(Rc::clone(&inner));
+                let segments = reactor::spawn(reactor::Priority::Background, "bypass-segments", segments);
+                inner.tasks.borrow_mut().extend([groups, segments]);
+            }
             Ok((Store { handle: Rc::new(Handle { inner }) }, report))
         })
     }
@@ -449,6 +458,12 @@ impl Store {
                 task.await;
             }
             inner.commit.wait_stopped().await;
+            let summary = inner.summary.get();
+            let last_reference =
+                inner.commit.last_group_sequence().max(summary.incarnation_start.saturating_sub(1));
+            if result.is_ok() && last_reference <= summary.reclaimed {
+                downgrade_guard::remove(&inner.options.ring_dir()).await;
+            }
             if inner.options.shard == 0 {
                 inner.age_clock.persist(&inner.options.data_dir, Duration::ZERO).await;
             }

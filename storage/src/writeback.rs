@@ -1,7 +1,7 @@
 //! Writeback: copies data from memory to segment files in the background.
 //!
-//! Only bytes that are durable in the commit log are written. They are written in whole aligned blocks with
-//! direct I/O, and large batches are written without copying (see `write_gather`).
+//! Except in `bypass`, only bytes that are durable in the commit log are written. They are written in whole
+//! aligned blocks with direct I/O, and large batches are written without copying (see `write_gather`).
 //!
 //! A partial last block stays in memory and in the commit log. It is written, padded with zeros, only when no
 //! more bytes are expected: on roll, on shutdown, and for an idle partition. Rewriting that block later with
@@ -14,6 +14,7 @@
 //!
 //! The [crate documentation](crate#terms) defines block, synced, finalized and the other terms.
 
+pub(crate) mod bypass;
 pub(crate) mod drain;
 pub(crate) mod new_segments;
 pub(crate) mod salvage;
@@ -23,7 +24,7 @@ pub(crate) mod write_gather;
 
 use std::io::ErrorKind;
 use std::ops::{ControlFlow, Range};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -33,8 +34,8 @@ use reactor::{File, OpenOptions};
 
 use crate::error::StorageError;
 use crate::limits::{
-    BLOCK, GATHER_STEP_BYTES, HEADER_SCAN_BYTES, PREALLOCATE_BYTES_MAX, PREALLOCATE_DIVISOR,
-    PREALLOCATE_THRESHOLD_BYTES, SEGMENT_WRITE_BYTES, SEGMENT_WRITE_LOW_LATENCY_BYTES,
+    BLOCK, BYPASS_WRITEBACK_BLOCKS_MAX, GATHER_STEP_BYTES, HEADER_SCAN_BYTES, PREALLOCATE_BYTES_MAX,
+    PREALLOCATE_DIVISOR, PREALLOCATE_THRESHOLD_BYTES, SEGMENT_WRITE_BYTES, SEGMENT_WRITE_LOW_LATENCY_BYTES,
 };
 use crate::log_state::segment::Segment;
 use crate::log_state::tail::LogPosition;
@@ -97,6 +98,17 @@ struct Job {
     may_preallocate: bool,
 }
 
+impl Job {
+    /// Limits the job to `bytes_max`, a multiple of the block size. Returns whether it was longer.
+    fn shorten(&mut self, bytes_max: u64) -> bool {
+        let is_longer = self.to > self.from + bytes_max;
+        if is_longer {
+            (self.to, self.finalize) = (self.from + bytes_max, false);
+        }
+        is_longer
+    }
+}
+
 /// Writes back the durable data of one log. The caller must hold the maintenance lock.
 ///
 /// # Errors
@@ -118,9 +130,19 @@ pub(crate) async fn write_back(
         let core = cell.core.borrow();
         core.dirty_bytes.saturating_sub(core.unflushed_bytes())
     };
+    // A bypass group syncs the same files, and must not consume the error of a write that is synced later.
+    let bypass = inner.commit.bypass_log(cell.id);
+    let sync = if bypass.is_some() { SyncPolicy::Immediate } else { sync };
+    let due_end = cell.core.borrow().flushed_position;
     loop {
         inner.check_not_closing()?;
-        let (job, dir) = {
+        let files = match &bypass {
+            Some(log) if !is_injected(InjectedBug::WritebackIgnoresBypass) => {
+                Some(log.files.acquire(1).await)
+            }
+            _ => None,
+        };
+        let (mut job, dir) = {
             let core = cell.core.borrow();
             if core.health != Health::Serving {
                 break;
@@ -130,11 +152,18 @@ pub(crate) async fn write_back(
                 None => break,
             }
         };
-        if let Err(error) = run_job(inner, cell, &dir, job, sync).await {
+        let is_shortened = bypass.is_some() && job.shorten(BYPASS_WRITEBACK_BLOCKS_MAX.get() * BLOCK);
+        let result = run_job(inner, cell, &dir, job, sync).await;
+        // Salvaging waits for commits, which may be waiting for these files.
+        drop(files);
+        if let Err(error) = result {
             return handle_error(inner, cell, error).await;
         }
+        if is_shortened && (LogPosition { segment: job.segment_id, position: job.to }) > due_end {
+            break;
+        }
         // If the segment was truncated in the meantime, visit it again.
-        if is_still_in_log(cell, job.segment_id, job.to) {
+        if !is_shortened && is_still_in_log(cell, job.segment_id, job.to) {
             after = Some(job.segment_id);
         }
     }
@@ -143,7 +172,9 @@ pub(crate) async fn write_back(
     }
     let mut core = cell.core.borrow_mut();
     // Data appended in the meantime stays dirty, and some data may have been deleted.
-    let released = due.min(core.dirty_bytes.saturating_sub(core.unflushed_bytes()));
+    // A bypass group may also have released some of the bytes that were due.
+    let unwritten = if bypass.is_some() { core.unwritten_bytes().saturating_sub(BLOCK) } else { 0 };
+    let released = due.min(core.dirty_bytes.saturating_sub(core.unflushed_bytes().max(unwritten)));
     core.dirty_bytes -= released;
     drop(core);
     if !sync.will_sync() {
@@ -388,7 +419,7 @@ async fn write_blocks(
     inner: &Rc<StoreInner>,
     cell: &Rc<LogCell>,
     file: &File,
-    path: &PathBuf,
+    path: &Path,
     job: Job,
 ) -> Result<ControlFlow<()>, StorageError> {
     let mut from = job.from;
@@ -416,24 +447,9 @@ async fn write_blocks(
                 Ok(ControlFlow::Break(()))
             };
         };
-        let length = (to - from).next_multiple_of(BLOCK);
-        let written = match source.bytes {
-            WriteBuffers::Contiguous(bytes) => file.write_at(bytes, from).await,
-            WriteBuffers::Vectored(parts) => match file.write_parts_at(parts, from).await {
-                // The device has larger sectors, so copy everything from now on.
-                Err(error) if error.kind() == ErrorKind::InvalidInput => {
-                    inner.zero_copy_writes.set(false);
-                    continue;
-                }
-                written => written,
-            },
-        };
-        written.map_err(StorageError::io("write", path))?;
-        let counters = &inner.counters;
-        counters.writeback_writes.add(1);
-        counters.writeback_bytes.add(length);
-        counters.writeback_copied_bytes.add(source.copied);
-        inner.refresh_space_if_stale()?;
+        if !write_source(inner, file, path, source, from..to).await? {
+            continue;
+        }
         if let Some(segment) = cell.core.borrow_mut().segment_mut(job.segment_id) {
             segment.advance_written(to / BLOCK * BLOCK);
         }
@@ -443,6 +459,36 @@ async fn write_blocks(
         }
     }
     Ok(ControlFlow::Continue(()))
+}
+
+/// Writes the gathered bytes of `range`. Returns `false` if they have to be gathered again.
+async fn write_source(
+    inner: &StoreInner,
+    file: &File,
+    path: &Path,
+    source: WriteSource,
+    range: Range<u64>,
+) -> Result<bool, StorageError> {
+    let Range { start: from, end: to } = range;
+    let length = (to - from).next_multiple_of(BLOCK);
+    let written = match source.bytes {
+        WriteBuffers::Contiguous(bytes) => file.write_at(bytes, from).await,
+        WriteBuffers::Vectored(parts) => match file.write_parts_at(parts, from).await {
+            // The device has larger sectors, so copy everything from now on.
+            Err(error) if error.kind() == ErrorKind::InvalidInput => {
+                inner.zero_copy_writes.set(false);
+                return Ok(false);
+            }
+            written => written,
+        },
+    };
+    written.map_err(StorageError::io("write", path))?;
+    let counters = &inner.counters;
+    counters.writeback_writes.add(1);
+    counters.writeback_bytes.add(length);
+    counters.writeback_copied_bytes.add(source.copied);
+    inner.refresh_space_if_stale()?;
+    Ok(true)
 }
 
 /// Returns whether the log is online and still contains the segment's bytes up to `to`.

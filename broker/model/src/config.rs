@@ -313,6 +313,10 @@ impl BrokerConfig {
             invalid_setting(&settings, "admin.listener", &operation.admin_listener, &reason)
         })?;
         check_data_dirs(&settings, &server, &store)?;
+        if let Some(bytes) = store.commit_bypass_min_bytes.filter(|bytes| *bytes > 0 && !store.o_direct) {
+            let reason = "must be 0 with storage.o_direct=false";
+            return Err(invalid_setting(&settings, "commit.bypass.min.bytes", &bytes.to_string(), reason));
+        }
         if group.min_session_timeout_ms > group.max_session_timeout_ms {
             let value = group.min_session_timeout_ms.to_string();
             let reason = "must not exceed group.max.session.timeout.ms";

@@ -180,6 +180,11 @@ pub(super) fn store_options(config: &BrokerConfig, data_dir: &Path, shard: Shard
         commit_log_bytes: config.commit_log_bytes,
         commit_log_target_bytes,
         index_bytes_max: Some(scale.of_usize(storage::limits::OPEN_INDEX_BYTES_MAX.count())),
+        // A separate commit log device is there to keep the syncs of the data disk out of the produce latency.
+        bypass_bytes_min: config
+            .commit_bypass_min_bytes
+            .or(config.commit_log_dir.is_none().then_some(storage::limits::BYPASS_BYTES_MIN))
+            .filter(|bytes| *bytes > 0),
         dirty_bytes: config.dirty_bytes,
         tail_bytes: config.tail_bytes,
         free_bytes_min: config.free_bytes_min,

@@ -11,6 +11,7 @@
 //! A fourth test simulates power loss on a real ext4 file system, whose disk keeps flushed writes and a
 //! random subset of the others ([`volatile_disk`]). `POWER_CUTS` sets the number of power failures (default
 //! 3). This test needs root. If it cannot run, it prints a notice, or fails if `REQUIRE_LOOP` is set.
+//! A fifth does the same with a threshold at which most bytes bypass the commit log.
 #![forbid(unsafe_code)]
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests should panic on unexpected errors")]
 #![allow(unreachable_pub, reason = "these modules are private to one test binary")]
@@ -34,6 +35,7 @@ use rdkafka::client::DefaultClientContext;
 
 use committer::Committer;
 use ledger::Ledger;
+use support::metrics::sum;
 use support::records::{client_config, now_ms};
 use support::{Broker, SetOnDrop};
 use volatile_disk::VolatileDisk;
@@ -72,6 +74,18 @@ fn acknowledged_records_survive_with_dsync_and_changing_core_count() {
 
 #[test]
 fn acknowledged_records_survive_power_cuts_on_ext4() {
+    run_power_cuts(&[]);
+}
+
+#[test]
+fn batches_that_bypass_the_commit_log_survive_power_cuts_on_ext4() {
+    let bypassed_bytes = run_power_cuts(&["commit.bypass.min.bytes=4096", "log.segment.bytes=4194304"]);
+    assert_ne!(bypassed_bytes, Some(0), "no batch bypassed the commit log before a power cut");
+}
+
+/// Returns the bytes that bypassed the commit log, or `None` if power cuts cannot be tested.
+fn run_power_cuts(extra_settings: &[&str]) -> Option<u64> {
+    let mut bypassed_bytes = 0;
     let seed = env_or("CRASH_SEED", now_ms() as u64);
     let cuts = env_or("POWER_CUTS", 3_u64);
     println!("reproduce with CRASH_SEED={seed} POWER_CUTS={cuts}");
@@ -81,15 +95,18 @@ fn acknowledged_records_survive_power_cuts_on_ext4() {
             Err(reason) => {
                 assert!(std::env::var_os("REQUIRE_LOOP").is_none(), "power cuts cannot be tested: {reason}");
                 eprintln!("\nNOT TESTED: power cuts, which need root, FUSE and loop devices: {reason}\n");
-                return;
+                return None;
             }
         };
-        let settings = ["commit.log.bytes=16777216", "free.bytes.min=16777216"];
+        let settings = [&["commit.log.bytes=16777216", "free.bytes.min=16777216"], extra_settings].concat();
         let cores =
             if (first / POWER_CUTS_PER_DISK).is_multiple_of(2) { Cores::Fixed } else { Cores::Varying };
         let mut test = CrashTest::new(seed ^ first, &settings, cores, Some(disk));
         test.run_rounds(POWER_CUTS_PER_DISK.min(cuts - first));
+        bypassed_bytes += test.bypassed_bytes;
     }
+    println!("{bypassed_bytes} bytes bypassed the commit log");
+    Some(bypassed_bytes)
 }
 
 /// Whether the core count changes at each restart.
@@ -123,6 +140,8 @@ struct CrashTest {
     random: Rng,
     seed: u64,
     writer_count: u32,
+    /// The bytes that had bypassed the commit log shortly before each crash, in total.
+    bypassed_bytes: u64,
     permanent_topics: Vec<Topic>,
     temporary_topics: Vec<Topic>,
     committer: Committer,
@@ -149,6 +168,7 @@ impl CrashTest {
             random: Rng::with_seed(seed),
             seed,
             writer_count: 0,
+            bypassed_bytes: 0,
             permanent_topics: Vec::new(),
             temporary_topics: Vec::new(),
             committer,
@@ -251,6 +271,7 @@ impl CrashTest {
             // reported.
             let _stop = SetOnDrop(&stop);
             std::thread::sleep(Duration::from_millis(load_ms));
+            self.bypassed_bytes += sum(broker, "corelane_commit_log_bypassed_bytes_total") as u64;
             let down_since = Instant::now();
             let method = match &mut disk {
                 Some(disk) => {

@@ -138,6 +138,9 @@ fn config(random: &Random, seed: u64) -> BrokerConfig {
     if random.one_in(3) {
         config.store.producer_state_bytes = random.range(400..4_000);
     }
+    if Random::new(seed, "bypass").one_in(3) && config.store.o_direct {
+        config.store.commit_bypass_min_bytes = Some(1);
+    }
     if Random::new(seed, "folders").one_in(3) {
         config.store.commit_log_dir = Some("/fast".to_owned());
     }

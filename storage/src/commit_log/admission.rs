@@ -29,8 +29,8 @@ use super::format::{ENTRY_BYTES, HEADER_BYTES};
 use super::{CommitLimits, CommitLog, Inner};
 use crate::error::{StageError, StorageError};
 use crate::limits::{
-    BATCH_BYTES_MAX, BLOCK, COMMIT_EAGER_BYTES, HEAVY_BACKLOG_BYTES, LIGHT_RESERVE_DIVISOR,
-    OVERSIZE_HEADROOM_DIVISOR, RING_RESERVE_DIVISOR, SECTOR,
+    BATCH_BYTES_MAX, BLOCK, COMMIT_EAGER_BYTES, LIGHT_RESERVE_DIVISOR, OVERSIZE_HEADROOM_DIVISOR,
+    RING_RESERVE_DIVISOR, SECTOR,
 };
 use crate::log_state::LogCell;
 use crate::options::Purpose;
@@ -223,9 +223,9 @@ impl CommitLog {
         {
             return Ok(WaitReason::Backlog);
         }
-        let staged = state.staged_bytes();
+        let staged = inner.backlog_bytes(&state);
         let has_backlog =
-            staged >= COMMIT_EAGER_BYTES.count() && staged + bytes > HEAVY_BACKLOG_BYTES.count();
+            staged >= COMMIT_EAGER_BYTES.count() && staged + bytes > inner.backlog_bytes_max(bytes);
         Ok(if weight == Weight::Heavy && has_backlog { WaitReason::Backlog } else { WaitReason::Nothing })
     }
 
@@ -360,12 +360,7 @@ impl CommitLog {
 
     /// Returns `bytes` to the dirty budget after they were written back or deleted.
     pub(crate) fn release_dirty(&self, bytes: u64) {
-        let (dirty, raised_limit) = (&self.inner.dirty, &self.inner.raised_dirty_limit);
-        assert!(bytes <= dirty.get());
-        dirty.set(dirty.get() - bytes);
-        let ceiling = dirty.get() + self.inner.limits.dirty_bytes / OVERSIZE_HEADROOM_DIVISOR;
-        raised_limit.set(raised_limit.get().saturating_sub(bytes.div_ceil(2)).min(ceiling));
-        self.inner.admit_next();
+        self.inner.release_dirty(bytes);
     }
 
     /// Records that `bytes` were written back without a sync.
@@ -412,6 +407,16 @@ impl Drop for QueueGuard<'_> {
 }
 
 impl Inner {
+    /// See [`CommitLog::release_dirty`].
+    pub(super) fn release_dirty(&self, bytes: u64) {
+        let (dirty, raised_limit) = (&self.dirty, &self.raised_dirty_limit);
+        assert!(bytes <= dirty.get());
+        dirty.set(dirty.get() - bytes);
+        let ceiling = dirty.get() + self.limits.dirty_bytes / OVERSIZE_HEADROOM_DIVISOR;
+        raised_limit.set(raised_limit.get().saturating_sub(bytes.div_ceil(2)).min(ceiling));
+        self.admit_next();
+    }
+
     /// Wakes the head of each admission queue so that it checks again.
     pub(super) fn admit_next(&self) {
         for queue in &self.queues {

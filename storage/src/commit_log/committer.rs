@@ -7,6 +7,7 @@ use std::pin::{Pin, pin};
 use std::task::Poll;
 
 use reactor::PoolBuffer;
+use reactor::injected_bugs::{InjectedBug, is_injected};
 
 use super::body_crc::BodyCrc;
 use super::format::{CommitHeader, ENTRY_BYTES, Entry, HEADER_BYTES};
@@ -94,7 +95,13 @@ impl Inner {
             });
         }
         let weight = std::mem::replace(&mut state.weight, Weight::Heavy);
-        state.sealed.push_back(SealedCommit { sequence: state.next_sequence, weight, bytes, entries });
+        state.sealed.push_back(SealedCommit {
+            sequence: state.next_sequence,
+            weight,
+            bytes,
+            abridged: None,
+            entries,
+        });
         state.previous_crc = crc;
         state.advertised_durable = state.durable;
         if state.advertised_checkpoint.0 < state.checkpoint {
@@ -112,7 +119,10 @@ impl Inner {
         let state = &mut *self.state.borrow_mut();
         let mut started = false;
         let light_active = self.rate.has_light_producer(reactor::now());
-        while state.poisoned.is_none() && state.in_flight.len() < self.limits.in_flight_max {
+        while state.poisoned.is_none()
+            && !self.bypass.is_holding()
+            && state.writes_in_flight() < self.limits.in_flight_max
+        {
             if state.sealed.is_empty() {
                 if !state.should_seal(light_active) {
                     return started;
@@ -120,24 +130,34 @@ impl Inner {
                 self.seal(state);
             }
             let Some(sealed) = state.sealed.front() else { return started };
-            if !state.may_start(sealed.bytes.len(), light_active) {
+            let (sequence, ring_bytes) = (sealed.sequence, sealed.ring_bytes());
+            if !state.may_start(ring_bytes, light_active) {
                 return started;
             }
-            let Some((file, at)) = state.ring.allocate(sealed.bytes.len() as u64, sealed.sequence) else {
+            if self.start_group(state) {
+                return true;
+            }
+            let Some((file, at)) = state.ring.allocate(ring_bytes as u64, sequence) else {
                 self.pressure.notify_one();
                 return started;
             };
             let Some(sealed) = state.sealed.pop_front() else { return started };
             started = true;
-            state.in_flight_bytes += sealed.bytes.len();
+            self.bypass.discard_candidates(sequence);
+            let (bytes, joined) = match &sealed.abridged {
+                Some(abridged) => self.join_abridged(state, abridged),
+                None => (sealed.bytes.clone(), Vec::new()),
+            };
+            state.in_flight_bytes += bytes.len();
             // Fault injection for tests: write at a position beyond the maximum file size.
             let failing = self.limits.fail_from.is_some_and(|from| sealed.sequence >= from);
             let at = if failing { i64::MAX as u64 / BLOCK * BLOCK } else { at };
-            let commit = file.write_and_sync(sealed.bytes.clone(), at, self.limits.method);
+            let commit = Some(file.write_and_sync(bytes, at, self.limits.method));
             if let Some(before) = state.in_flight.back() {
                 reactor::injected_bugs::corrupt_in_flight_buffer(&before.sealed.bytes);
             }
             state.in_flight.push_back(InFlight { sealed, commit, started: reactor::now() });
+            state.in_flight.extend(joined);
         }
         started
     }
@@ -147,17 +167,17 @@ impl Inner {
         let mut state = self.state.borrow_mut();
         let Some(InFlight { sealed, started, .. }) = state.in_flight.pop_front() else { return };
         assert!(sealed.sequence == state.durable + 1);
-        state.in_flight_bytes -= sealed.bytes.len();
+        state.in_flight_bytes -= sealed.ring_bytes();
         state.durable = sealed.sequence;
         self.progress.notify_one();
         let now = reactor::now();
         self.rate.record_commit(now, sealed.weight);
         let latency = now.since(started);
-        state.window.record_commit(sealed.bytes.len(), latency, now);
+        state.window.record_commit(sealed.ring_bytes(), latency, now);
         let us = latency.as_micros() as u64;
         let stats = &mut state.stats;
         stats.commits += 1;
-        let bytes = sealed.bytes.len() as u64;
+        let bytes = sealed.ring_bytes() as u64;
         stats.bytes += bytes;
         stats.bytes_log2[(64 - bytes.leading_zeros() as usize).min(23)] += 1;
         stats.entries += sealed.entries.len() as u64;
@@ -172,6 +192,9 @@ impl Inner {
             if entry.cell.mark_retained(sealed.sequence) {
                 cells.push(entry.cell);
             }
+        }
+        for cell in cells.iter().filter(|_| !is_injected(InjectedBug::WritebackIgnoresBypass)) {
+            self.apply_bypassed(cell);
         }
         self.notifier.notify_logs(cells.iter().filter(|cell| cell.take_grown()));
         let bytes = sealed.bytes.len();
@@ -247,6 +270,10 @@ impl Inner {
 }
 
 impl State {
+    fn writes_in_flight(&self) -> usize {
+        self.in_flight.iter().filter(|in_flight| in_flight.commit.is_some()).count()
+    }
+
     /// Returns whether the open commit should be sealed and submitted now.
     ///
     /// With other commits in flight, that requires either enough bytes, or a light append that would
@@ -273,7 +300,7 @@ pub(super) async fn run(inner: &Inner) {
         if inner.submit_ready() {
             inner.admit_next();
         }
-        let idle = inner.state.borrow().in_flight.is_empty();
+        let idle = inner.state.borrow().in_flight.is_empty() && !inner.bypass.is_holding();
         if idle && inner.stopped.get() {
             return;
         }
@@ -285,7 +312,10 @@ pub(super) async fn run(inner: &Inner) {
         let mut woken = pin!(inner.wake.notified());
         let finished = poll_fn(|context| {
             if let Some(oldest) = inner.state.borrow_mut().in_flight.front_mut()
-                && let Poll::Ready(result) = Pin::new(&mut oldest.commit).poll(context)
+                && let Poll::Ready(result) = oldest
+                    .commit
+                    .as_mut()
+                    .map_or(Poll::Ready(Ok(())), |commit| Pin::new(commit).poll(context))
             {
                 return Poll::Ready(Some(result));
             }
@@ -302,7 +332,7 @@ pub(super) async fn run(inner: &Inner) {
                 // The other commits are never acknowledged, but their writes must finish before the task
                 // exits.
                 let abandoned = std::mem::take(&mut inner.state.borrow_mut().in_flight);
-                for InFlight { commit, .. } in abandoned.into_iter().skip(1) {
+                for commit in abandoned.into_iter().skip(1).filter_map(|in_flight| in_flight.commit) {
                     let _ = commit.await;
                 }
                 return;

@@ -5,7 +5,8 @@
 //!   0 magic u64 | 8 version u32 | 12 header crc u32 (of the other 124 bytes) | 16 ring id u128
 //!  32 incarnation u64 | 40 sequence u64 | 48 length u32 (header and entries) | 52 entry count u32
 //!  56 header crc of the previous commit u32 | 60 body crc u32 (of the entries)
-//!  64 highest durable sequence u64 | 72 highest durable checkpoint u64 | 80 zeros
+//!  64 highest durable sequence u64 | 72 highest durable checkpoint u64
+//!  80 abridged u8 | 84 header crc before abridging u32 | 88 zeros
 //! entry (56 bytes, little-endian, followed by `padding` zeros and `length` bytes of payload)
 //!   0 kind u8 | 1 segment generation, low 24 bits | 4 length u32 | 8 log id u64
 //!  16 segment base i64 | 24 position in the segment u64 | 32 offset i64
@@ -13,8 +14,11 @@
 //!  48 leader epoch i32 | 52 padding u16 | 54 segment generation, high 8 bits | 55 zero
 //! ```
 //!
-//! Version 1 has zeros for the generation and lacks the last two entry kinds. It therefore parses as version
+//! Version 1 has zeros for the generation and has only four entry kinds. It therefore parses as version
 //! 2, and a ring may mix both.
+//!
+//! An abridged commit (see `reference`) is encoded after its successor may have been sealed. The successor
+//! therefore holds the CRC of the original header, which the abridged header repeats.
 //!
 //! Large payloads are padded to have the same sector alignment in the commit as in their segment file.
 //! Writeback can then write them directly from the commit buffer, and copies only the sectors that two
@@ -100,8 +104,18 @@ impl CommitHeader {
         (out, crc)
     }
 
-    /// Decodes the header at the start of `block` and returns it with its CRC. Returns `None` if the block
-    /// does not start with a valid header, which is normal.
+    /// Encodes the header of an abridged commit whose original header had `original_crc`.
+    pub(crate) fn encode_abridged(&self, original_crc: u32) -> [u8; HEADER_BYTES] {
+        let (mut out, _) = self.encode();
+        out[80] = 1;
+        out[84..88].copy_from_slice(&original_crc.to_le_bytes());
+        let crc = header_crc(&out);
+        out[CRC_POSITION..CRC_POSITION + 4].copy_from_slice(&crc.to_le_bytes());
+        out
+    }
+
+    /// Decodes the header at the start of `block`, and returns it with the CRC that the next commit stores.
+    /// Returns `None` if the block does not start with a valid header, which is normal.
     pub(crate) fn decode(block: &[u8]) -> Option<(Self, u32)> {
         let bytes: &[u8; HEADER_BYTES] = block.first_chunk()?;
         if u64_at(bytes, 0) != MAGIC || !(1..=VERSION).contains(&u32_at(bytes, 8)) {
@@ -123,6 +137,7 @@ impl CommitHeader {
             checkpoint: u64_at(bytes, 72),
         };
         let length = header.length as usize;
+        let crc = if bytes[80] == 1 { u32_at(bytes, 84) } else { crc };
         ((HEADER_BYTES..=COMMIT_BYTES_MAX).contains(&length)).then_some((header, crc))
     }
 }
@@ -144,6 +159,8 @@ pub(crate) enum EntryKind {
     EpochMarker = 5,
     /// Empties the log and restarts it at `offset`, in a segment of the next generation.
     TruncateFully = 6,
+    /// An append whose leading bytes are in the segment file (see [`reference`](super::reference)).
+    Reference = 7,
 }
 
 /// A commit log entry, without its payload.
@@ -219,6 +236,7 @@ impl Entry {
             4 => EntryKind::LogStart,
             5 => EntryKind::EpochMarker,
             6 => EntryKind::TruncateFully,
+            7 => EntryKind::Reference,
             _ => return None,
         };
         let generation = u32::from_le_bytes([bytes[1], bytes[2], bytes[3], bytes[54]]);

@@ -225,8 +225,9 @@ impl Inner {
 
     /// Stages the next fragment of the large append if the backlog is small. Returns whether it did.
     pub(super) fn maybe_stage_fragment(&self) -> bool {
-        let staged = self.state.borrow().staged_bytes();
-        (staged == 0 || staged < HEAVY_BACKLOG_BYTES.count()) && self.stage_fragment()
+        let staged = self.backlog_bytes(&self.state.borrow());
+        (staged == 0 || staged < self.backlog_bytes_max(self.limits.commit_bytes_max))
+            && self.stage_fragment()
     }
 
     /// Stages the next fragment of the large append. Returns `false` if there is no large append.
@@ -286,6 +287,7 @@ impl Inner {
         }
         let start = LogPosition { segment: slot.at.segment, position: entry.position.0 };
         let end = LogPosition { position: start.position + length as u64, ..start };
+        self.add_bypass_candidate(state.next_sequence, cell.id, end, length);
         let (base_offset, next_offset) = (slot.base_offset, slot.next_offset);
         let chunk = StagedChunk { at: start, range, base_offset, next_offset, edges };
         let flushes_to = entry.is_last_fragment().then_some((next_offset, end));

@@ -132,12 +132,16 @@ impl Ring {
             self.files.iter().position(|file| file.number == number).map(|index| (index, position));
     }
 
+    /// Returns whether a commit of `bytes` would directly follow the previous one.
+    pub(crate) fn fits_current_file(&self, bytes: u64) -> bool {
+        self.current.is_some_and(|(index, at)| at + bytes <= self.files[index].bytes)
+    }
+
     /// Allocates `bytes` for the commit with this sequence. Returns the file and position, or `None` if no
     /// file has enough space.
     pub(crate) fn allocate(&mut self, bytes: u64, sequence: u64) -> Option<(File, u64)> {
         assert!(bytes.is_multiple_of(BLOCK) && bytes > 0);
-        let fits = self.current.is_some_and(|(index, at)| at + bytes <= self.files[index].bytes);
-        if !fits {
+        if !self.fits_current_file(bytes) {
             // Pick the smallest file that fits, to keep large files for large commits.
             let free = (0..self.files.len())
                 .filter(|index| {

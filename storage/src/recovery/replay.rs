@@ -17,6 +17,7 @@ use wire::kafka::record_batch::BatchHeader;
 
 use crate::checkpoint::log_record::LogRecord;
 use crate::commit_log::format::{Entry, EntryKind};
+use crate::commit_log::reference::Reference;
 use crate::corrupt::Corrupt;
 use crate::data_dir::age_clock::ClockReading;
 use crate::log_state::index_budget::IndexBudget;
@@ -49,7 +50,8 @@ struct RecoveringLog {
     pending: Option<(Entry, BatchHeader, u32)>,
     /// All appends before this position are complete.
     complete_to: LogPosition,
-    /// Everything before this position has been spilled to segments. It is applied to `core` at the end.
+    /// Everything before this position is in segments, because it was spilled or a reference says so. It is
+    /// applied to `core` at the end.
     spilled: LogPosition,
     /// Whether this log must not be spilled during recovery.
     no_spill: bool,
@@ -163,12 +165,21 @@ impl<'a> Replay<'a> {
             self.logs.insert(entry.log, RecoveringLog::new(core, Lsn::default()));
         }
         let Some(log) = self.logs.get_mut(&entry.log) else { return Ok(false) };
-        log.overlay(lsn.sequence, entry, payload.clone());
+        let corrupt = |reason| {
+            let at = format!("commit {}, entry {}, log {}", lsn.sequence, lsn.entry, entry.log);
+            ReplayError::Corrupt(format!("{at}: {reason}"))
+        };
+        let (effect, leading_bytes) = if entry.kind == EntryKind::Reference {
+            let reference =
+                Reference::decode(entry, payload.clone()).ok_or_else(|| corrupt("invalid reference"))?;
+            log.overlay_reference(lsn.sequence, &reference);
+            (reference.append, reference.batch_header)
+        } else {
+            log.overlay(lsn.sequence, entry, payload.clone());
+            (*entry, payload.clone())
+        };
         if lsn >= log.from {
-            log.apply(entry, &payload, self.reading).map_err(|reason| {
-                let at = format!("commit {}, entry {}, log {}", lsn.sequence, lsn.entry, entry.log);
-                ReplayError::Corrupt(format!("{at}: {reason}"))
-            })?;
+            log.apply(&effect, &leading_bytes, self.reading).map_err(corrupt)?;
             self.thin_indexes();
         }
         Ok(!payload.is_empty())
@@ -235,7 +246,21 @@ impl RecoveringLog {
                 self.truncate_chunks(LogPosition { segment: SegmentId::default(), position: 0 });
             }
             EntryKind::LogStart | EntryKind::EpochMarker => {}
+            EntryKind::Reference => unreachable!("references are decoded first"),
         }
+    }
+
+    /// Like [`Self::overlay`], for an append whose leading bytes are in its segment.
+    fn overlay_reference(&mut self, sequence: u64, reference: &Reference) {
+        let Reference { append, synced_to, rest, .. } = reference;
+        self.truncate_chunks(LogPosition { position: append.position.0, ..*synced_to });
+        // The segments also hold all earlier bytes.
+        self.chunks.clear();
+        self.spilled = *synced_to;
+        if append.is_last_fragment() {
+            self.complete_to = LogPosition { position: synced_to.position + rest.len() as u64, ..*synced_to };
+        }
+        self.fill_gaps(*synced_to, rest, sequence);
     }
 
     /// Drops the bytes at or after `at`.
@@ -294,6 +319,7 @@ impl RecoveringLog {
         match entry.kind {
             EntryKind::Append => self.append(entry, payload, reading),
             EntryKind::Carry => Ok(()),
+            EntryKind::Reference => unreachable!("references are decoded first"),
             EntryKind::Truncate => self.truncate(entry),
             EntryKind::TruncateFully => {
                 self.flush();
@@ -475,7 +501,8 @@ impl RecoveringLog {
 /// Returns the next segment if `at` is the end of its segment.
 fn next_segment_if_at_end(core: &LogCore, at: LogPosition) -> Option<SegmentId> {
     let index = core.segments.binary_search_by_key(&at.segment, |segment| segment.id).ok()?;
-    let is_at_end = core.segments[index].bytes == at.position;
+    // A reference to a fragment of a batch that was never completed points beyond the end.
+    let is_at_end = core.segments[index].bytes <= at.position;
     core.segments.get(index + 1).filter(|_| is_at_end).map(|segment| segment.id)
 }
 

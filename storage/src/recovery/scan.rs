@@ -22,6 +22,7 @@ use reactor::File;
 use reactor::injected_bugs::{InjectedBug, is_injected};
 
 use crate::checkpoint::RingSummary;
+use crate::commit_log::downgrade_guard;
 use crate::commit_log::format::{CommitHeader, Entry, HEADER_BYTES, decode_entries};
 use crate::commit_log::ring::{self, RingFile, file_number};
 use crate::error::StorageError;
@@ -135,7 +136,9 @@ pub(crate) async fn scan(
     let names = reactor::fs::read_dir(dir).map_err(StorageError::io("read directory", dir))?;
     for entry in names {
         let name = entry.name.to_string_lossy().into_owned();
-        let Some(number) = file_number(&name) else { continue };
+        let Some(number) = file_number(&name).filter(|number| *number != downgrade_guard::FILE_NUMBER) else {
+            continue;
+        };
         let path = dir.join(&name);
         if scan.files.len() == RING_FILES_MAX {
             let reason = format!("the commit log has more than the maximum of {RING_FILES_MAX} ring files");
@@ -219,9 +222,17 @@ impl Scan {
         Ok(Some(found))
     }
 
-    /// Returns the end of the chain. This reads all remaining commits without retaining them.
-    pub(crate) async fn find_end(&self, mut chain: Chain) -> Result<Chain, StorageError> {
-        while self.follow(&mut chain).await?.is_some() {}
+    /// Returns the end of the chain. This reads all remaining commits, and passes their entries to `visit`.
+    pub(crate) async fn find_end(
+        &self,
+        mut chain: Chain,
+        mut visit: impl FnMut(&Entry, Bytes),
+    ) -> Result<Chain, StorageError> {
+        while let Some((commit, _)) = self.follow(&mut chain).await? {
+            for (entry, payload) in commit.entries {
+                visit(&entry, payload);
+            }
+        }
         Ok(chain)
     }
 

@@ -6,21 +6,28 @@
 //! synced position in the last checkpoint, and never changes bytes before that position. The order is: write
 //! the data, sync the files or their file system, release the memory, and write the recovery checkpoint.
 //!
+//! Batches that bypassed the commit log are only in their segments, also beyond that position. The rest of the
+//! chain is therefore searched for references first, and the bytes that they cover are left alone.
+//!
 //! Spilling is best effort. A log whose file cannot be written stays in memory, and the next writeback
 //! reports the error. If the disk is full, all logs stay in memory.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use bytes::{Bytes, BytesMut};
+use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::{File, OpenOptions, fs};
 
 use super::replay::{Replay, SegmentRun, UnwrittenData};
+use crate::commit_log::format::{Entry, EntryKind};
+use crate::commit_log::reference::Reference;
 use crate::error::StorageError;
 use crate::limits::{BLOCK, SEGMENT_WRITE_BYTES};
 use crate::options::StoreOptions;
 use crate::shard_state::cold_segments::segment_path;
 use crate::shard_state::log_dir;
-use crate::types::LogId;
+use crate::types::{LogId, SegmentId};
 use crate::writeback::{checked_length, truncate_unsynced};
 
 /// Tracks the commit buffers that replay has held since the last spill.
@@ -33,6 +40,8 @@ pub(super) struct Spill<'a> {
     held_bytes: u64,
     /// The logs that hold slices of those buffers.
     logs: Vec<LogId>,
+    /// The length of each segment that is durable according to the references after the first spill.
+    referenced: BTreeMap<(LogId, SegmentId), u64>,
     /// The latest commit whose buffer has been released.
     released_sequence: u64,
     /// A handle for syncing the whole file system, if that is supported. It is opened before the first write.
@@ -54,6 +63,7 @@ impl<'a> Spill<'a> {
             durable,
             held_bytes: 0,
             logs: Vec::new(),
+            referenced: BTreeMap::new(),
             released_sequence: 0,
             file_system: None,
             is_opened: false,
@@ -78,6 +88,24 @@ impl<'a> Spill<'a> {
         }
         self.peak_bytes = self.peak_bytes.max(self.held_bytes + replay.retained_bytes());
         self.held_bytes > self.options.dirty_bytes + self.options.tail_bytes && sequence <= self.durable
+    }
+
+    /// Takes note of an entry that has yet to be replayed. All of them must be passed, in order, before the first
+    /// spill.
+    pub(super) fn preview(&mut self, entry: &Entry, payload: Bytes) {
+        let key = (entry.log, entry.segment);
+        match entry.kind {
+            EntryKind::Reference if !is_injected(InjectedBug::SpillTruncatesBypassed) => {
+                if let Some(reference) = Reference::decode(entry, payload) {
+                    self.referenced.insert(key, reference.synced_to.position);
+                }
+            }
+            // An append may take the place of a batch whose last fragment was lost in a crash.
+            EntryKind::Append | EntryKind::Truncate => {
+                self.referenced.entry(key).and_modify(|bytes| *bytes = entry.position.0.min(*bytes));
+            }
+            _ => {}
+        }
     }
 
     /// Spills, and releases the buffers of all commits up to `sequence`. Segment files lose any data beyond
@@ -121,7 +149,12 @@ impl<'a> Spill<'a> {
             self.file_system.as_ref().filter(|_| files >= self.options.shared_sync_files_min.max(1));
         let mut written = Vec::with_capacity(due.len());
         let mut last = None;
-        for (log, unwritten) in due {
+        for (log, mut unwritten) in due {
+            for run in &mut unwritten.runs {
+                let referenced = self.referenced.get(&(log, run.segment)).copied().unwrap_or(0);
+                run.synced = run.synced.max(run.from).max(referenced);
+                unwritten.has_files |= run.synced > 0;
+            }
             let dir = log_dir(self.options, log, &unwritten.name);
             let to = unwritten.to;
             match write_log(&dir, unwritten, shared_sync.is_none()).await {
@@ -188,7 +221,7 @@ async fn open(path: &Path, run: &SegmentRun) -> Result<File, StorageError> {
     let options = OpenOptions::new().write(true).create(run.synced == 0);
     let file = File::open(path, &options).await.map_err(StorageError::io("open", path))?;
     let length = checked_length(&file, path, run.synced).await?;
-    truncate_unsynced(&file, path, run.synced.max(run.from)..length).await?;
+    truncate_unsynced(&file, path, run.synced..length).await?;
     Ok(file)
 }
 

@@ -20,6 +20,12 @@ reactor::metrics! {
             "bytes copied in order to be written to segments: small batches, and the unaligned ends \
              of large ones"
             "close to all written bytes despite large batches: the device has 4 KiB sectors";
+        bypassed_bytes: Counter => CommitLog ByShard "corelane_commit_log_bypassed_bytes_total"
+            "bytes of large batches that were written only to their segments, and not to the commit log"
+            "far below the produce rate on a saturated disk: batches are small, or spread over many partitions";
+        bypass_syncs: Counter => CommitLog ByShard "corelane_commit_log_bypass_syncs_total"
+            "segment syncs for batches that bypass the commit log"
+            "";
         /// The number of writes to segment files.
         writeback_writes: Counter;
         checkpoints: Counter => Storage ByShard "corelane_checkpoints_total"

@@ -61,6 +61,12 @@ pub(crate) async fn take_offline(
     cell: &Rc<LogCell>,
     cause: &StorageError,
 ) -> Result<(), StorageError> {
+    mark_offline(inner, cell, cause);
+    salvage_pending(inner, cell).await
+}
+
+/// Takes a log whose files have failed offline. Its next writeback salvages its data.
+pub(crate) fn mark_offline(inner: &StoreInner, cell: &Rc<LogCell>, cause: &StorageError) {
     {
         let mut core = cell.core.borrow_mut();
         if core.health == Health::Serving {
@@ -70,7 +76,6 @@ pub(crate) async fn take_offline(
         }
     }
     inner.commit.notify([cell]);
-    salvage_pending(inner, cell).await
 }
 
 /// Salvages an offline log's unsynced data, unless that has already been done.

@@ -55,6 +55,11 @@ impl Gather {
         self.at
     }
 
+    /// Returns how many more bytes can be added, even if all of them have to be copied.
+    pub(crate) fn copy_capacity(&self) -> u64 {
+        self.buffer.remaining() as u64
+    }
+
     /// Adds the next bytes.
     pub(crate) fn add(&mut self, bytes: &Bytes) {
         let mut bytes = bytes.clone();

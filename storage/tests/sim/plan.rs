@@ -135,6 +135,7 @@ impl Plan {
             tail_bytes: random.range(1..9) * (64 << 10),
             free_bytes_min: *Random::new(seed, "reserve").pick(&[32 << 10, 128 << 10, 128 << 10, 512 << 10]),
             commit_log_dir,
+            bypass_bytes_min: *Random::new(seed, "bypass").pick(&[None, Some(1), Some(3_000), Some(10_000)]),
             direct,
             shared_sync_files_min: shared_sync_from,
             sync: *random.pick(&[SyncMode::Auto, SyncMode::Fdatasync, SyncMode::Dsync]),

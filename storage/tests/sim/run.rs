@@ -25,7 +25,7 @@ use crate::workload::{self, Controls, Shard};
 
 /// Coverage counters. Each must be non-zero across a set of runs, to prove that the simulation exercised that
 /// path.
-pub(crate) const COVERAGE_EVENTS: [&str; 34] = [
+pub(crate) const COVERAGE_EVENTS: [&str; 37] = [
     "acknowledged",
     "duplicates",
     "reads",
@@ -55,6 +55,9 @@ pub(crate) const COVERAGE_EVENTS: [&str; 34] = [
     "files created in bulk",
     "poisoned",
     "commits replayed",
+    "blocks bypassed",
+    "references replayed",
+    "replays with references and writeback",
     "writebacks during replay",
     "failed startups",
     "clock skews",
@@ -82,6 +85,16 @@ impl Coverage {
     /// Adds `count` to the counter of `event`, which must be in [`COVERAGE_EVENTS`].
     pub(crate) fn add(&mut self, event: &'static str, count: u64) {
         *self.counts.get_mut(event).expect("unknown coverage event") += count;
+    }
+
+    fn add_recovery(&mut self, report: &storage::RecoveryReport) {
+        self.add("commits replayed", report.commits);
+        self.add("writebacks during replay", report.spills);
+        self.add("references replayed", report.references);
+        self.add(
+            "replays with references and writeback",
+            u64::from(report.references > 0 && report.spills > 0),
+        );
     }
 
     pub(crate) fn get(&self, event: &str) -> u64 {
@@ -507,8 +520,7 @@ impl Run {
                     Err(error) => panic!("shard {index} failed to start: {error}"),
                 };
                 checks::bounds::recovery(&report, &options);
-                coverage.borrow_mut().add("commits replayed", report.commits);
-                coverage.borrow_mut().add("writebacks during replay", report.spills);
+                coverage.borrow_mut().add_recovery(&report);
                 let shard =
                     Shard { index, shards, store, model, random, coverage, timestamps, compaction, controls };
                 check_recovered_shard(&shard).await;
@@ -652,6 +664,7 @@ fn update_coverage(shard: &Shard, before: &mut StoreStats) {
     coverage.add("compactions without space", stats.compaction_waits - before.compaction_waits);
     let may_fail = shard.controls.segments_fail.get();
     assert!(stats.uncleanable_logs == 0 || may_fail, "a log is uncleanable although its disk is healthy");
+    coverage.add("blocks bypassed", (stats.bypassed_bytes - before.bypassed_bytes) / BLOCK);
     coverage.add("blocks carried", stats.carried_blocks - before.carried_blocks);
     coverage.add("file system syncs", stats.shared_syncs - before.shared_syncs);
     let in_place = |stats: &StoreStats| (stats.writeback_bytes - stats.writeback_copied_bytes) / BLOCK;

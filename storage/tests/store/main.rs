@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)] // Clippy exempts only `#[test]` functions, not their helpers.
 
 mod back_pressure;
+mod bypass;
 mod compaction;
 mod corruption;
 mod data_path;

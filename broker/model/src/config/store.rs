@@ -35,6 +35,11 @@ settings! {
         /// The directory for the commit logs, for placing them on a separate device. Defaults to the data
         /// directory.
         "commit.log.dir" => commit_log_dir: Option<String> = None, check: Check::NotEmpty;
+        /// The bytes of large batches that must be waiting for one partition for them to be written straight to
+        /// its segment file, instead of to the commit log first. This halves their disk writes and is equally
+        /// durable, but takes an additional sync. A batch is large from 1/16 of this size. 0 disables the bypass.
+        /// Defaults to 524288, or to 0 if commit.log.dir is set or storage.o_direct is false.
+        "commit.bypass.min.bytes" => commit_bypass_min_bytes: Option<u64> = None, check: Check::AtLeast(0);
         /// How commit log writes are synced. auto: measure both methods at startup and use the faster.
         /// fdatasync: a write followed by fdatasync. dsync: a single synchronous write.
         "commit.sync.method" => commit_sync_method: SyncMethodSetting = Some("auto"),
