@@ -29,7 +29,7 @@ use std::os::unix::fs::{
 use std::os::unix::net::{SocketAddr, UnixStream};
 use std::path::{Component, Path, PathBuf};
 
-use broker_controller::metadata_log::MetadataLog;
+use broker_controller::metadata_log::{LogItem, MetadataLog};
 use reactor::process::{O_DIRECT, peer_uid, raise_descriptor_limit};
 use serde_json::Value;
 
@@ -360,8 +360,14 @@ fn check_metadata(files: &[(PathBuf, Vec<u8>)], version: u64) -> Result<(), CliE
     let dir = Path::new("metadata");
     DirBuilder::new().mode(0o700).create(dir)?;
     let opened = files.iter().try_for_each(|(name, bytes)| fs::write(name, bytes)).map(|()| {
-        match MetadataLog::open(dir) {
-            Ok((_, found)) if found.snapshot_version + found.batches.len() as u64 >= version => Ok(()),
+        let mut found = 0;
+        let opened = MetadataLog::open_with(dir, &mut |item| match item {
+            LogItem::SnapshotEnd(version) => found = version,
+            LogItem::Batch(_) => found += 1,
+            LogItem::Snapshot(_) | LogItem::TornTail(_) => {}
+        });
+        match opened {
+            Ok(_) if found >= version => Ok(()),
             Ok(_) => Err("the metadata log is truncated".to_owned()),
             Err(error) => Err(error.to_string()),
         }

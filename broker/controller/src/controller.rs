@@ -34,12 +34,12 @@ use crate::admin::PublishedState;
 use crate::command::{Command, CommandContext, CommandError, Decision, Mode, Outcomes};
 use crate::jobs::{Job, Jobs, find_duplicates};
 use crate::limits::{
-    ELEMENTS_ESTIMATED_MAX, JOBS_MAX, METADATA_BYTES_MAX, PARTITIONS_PER_REQUEST_MAX, REPLACED_IMAGES_MAX,
-    ROUND_BYTES_MAX, ROUND_WORK_MAX, TOPIC_REFRESH_WORK, TOPICS_PER_REFRESH_STEP, UPDATES_MAX,
+    ELEMENTS_ESTIMATED_MAX, JOBS_MAX, PARTITIONS_PER_REQUEST_MAX, REPLACED_IMAGES_MAX, ROUND_BYTES_MAX,
+    ROUND_WORK_MAX, TOPIC_REFRESH_WORK, TOPICS_PER_REFRESH_STEP, UPDATES_MAX,
 };
 use crate::metadata_log::{Capacity, MetadataBatch, MetadataLog, MetadataLogError, encode_batches};
 use crate::mutation_quota::MutationQuota;
-use crate::{ImageUpdate, audit_summary};
+use crate::{ImageUpdate, audit_summary, capacity};
 pub(super) use in_cluster::{ClusterState, RecoveredState};
 
 /// A request in transit to the control thread.
@@ -218,6 +218,8 @@ pub(super) struct Round {
     /// If set, every command fails with this error, because nothing can be committed.
     error: Option<CommandError>,
     image: MetadataImage,
+    /// An earlier state of `image`, and the number of `batches` that it includes. See [`Self::roll_back`].
+    savepoint: (MetadataImage, usize),
     batches: Vec<MetadataBatch>,
     changes: Vec<TopicChange>,
     /// Whether a client's command has succeeded in this round, with or without records.
@@ -385,9 +387,9 @@ impl Controller {
         if !self.log.wants_snapshot() {
             return;
         }
-        let (version, state) = (self.image.version(), self.image.snapshot_records());
-        match self.log.snapshot(version, &state) {
-            Ok(()) => info!(version, records = state.len(), "metadata snapshot written"),
+        let (version, mut records) = (self.image.version(), 0_usize);
+        match self.log.snapshot(version, self.image.snapshot_iter().inspect(|_| records += 1)) {
+            Ok(()) => info!(version, records, "metadata snapshot written"),
             Err(failure) => {
                 exit_if_indeterminate(&failure).await;
                 error!(error = %failure, "metadata snapshot failed");
@@ -403,6 +405,7 @@ impl Round {
             capacity,
             error: None,
             image: image.clone(),
+            savepoint: (image.clone(), 0),
             batches: Vec::new(),
             changes: Vec::new(),
             has_client_success: false,
@@ -450,27 +453,56 @@ impl Round {
         if mode == Mode::Apply && self.capacity < Capacity::needed_by(&records) && !is_internal_topic {
             return Err(CommandError::new(ErrorCode::KafkaStorageError, DISK_FULL_MESSAGE));
         }
-        let applied = self.image.apply(&records).map_err(|fault| {
+        match (self.apply(&records, is_internal_topic), mode) {
+            (Ok(changes), Mode::Apply) => {
+                self.needs_topic_refresh =
+                    records.iter().any(|record| matches!(record, Record::BrokerConfig { .. }));
+                self.changes.extend(changes);
+                self.batches.push(records);
+                Ok(response)
+            }
+            (result, _) => {
+                self.roll_back();
+                result.map(|_| response)
+            }
+        }
+    }
+
+    /// Applies records to the round's image. This happens in place, because copying the paths through the image's
+    /// indexes for each decision would cost more than the decision.
+    fn apply(
+        &mut self,
+        records: &[Record],
+        is_internal_topic: bool,
+    ) -> Result<Vec<TopicChange>, CommandError> {
+        let bytes_before = capacity::metadata_bytes(&self.image, &self.config);
+        let changes = self.image.apply_in_place(records).map_err(|fault| {
             error!(%fault, "a command produced records that are inconsistent with the metadata image");
             CommandError::new(ErrorCode::UnknownServerError, fault.to_string())
         })?;
-        self.work += work_of(&applied.changes);
-        let accounted_bytes = applied.image.accounted_bytes();
-        if accounted_bytes > METADATA_BYTES_MAX.max(self.image.accounted_bytes()) && !is_internal_topic {
+        self.work += work_of(&changes);
+        let limit = capacity::metadata_bytes_limit(&self.image, &self.config);
+        if capacity::metadata_bytes(&self.image, &self.config) > limit.max(bytes_before) && !is_internal_topic
+        {
             let text = format!(
-                "Names, configuration and quotas in the metadata have a hard limit of \
-                 {METADATA_BYTES_MAX} bytes. Delete topics or configuration overrides first."
+                "Names, configuration and quotas in the metadata have a hard limit of {limit} bytes. Delete \
+                 topics or configuration overrides first."
             );
             return Err(CommandError::new(ErrorCode::PolicyViolation, text));
         }
-        if mode == Mode::Apply {
-            self.needs_topic_refresh =
-                records.iter().any(|record| matches!(record, Record::BrokerConfig { .. }));
-            self.image = applied.image;
-            self.changes.extend(applied.changes);
-            self.batches.push(records);
+        Ok(changes)
+    }
+
+    /// Restores the image that results from the accepted batches. The savepoint advances, so no batch is applied
+    /// more than twice.
+    fn roll_back(&mut self) {
+        let (image, included) = &mut self.savepoint;
+        for batch in &self.batches[*included..] {
+            let applied = image.apply_in_place(batch);
+            assert!(applied.is_ok(), "an accepted batch cannot be applied again");
         }
-        Ok(response)
+        *included = self.batches.len();
+        self.image = image.clone();
     }
 
     /// Refreshes the configuration of some stale topics. Returns whether more remain.
@@ -479,6 +511,7 @@ impl Round {
         self.work += TOPICS_PER_REFRESH_STEP.get() * TOPIC_REFRESH_WORK + work_of(&applied.changes);
         self.image = applied.image;
         self.changes.extend(applied.changes);
+        self.savepoint = (self.image.clone(), self.batches.len());
         self.refresh_steps += 1;
         self.image.has_stale_topics()
     }

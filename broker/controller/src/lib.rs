@@ -13,6 +13,7 @@
 pub mod admin;
 mod audit_summary;
 mod bootstrap_user;
+mod capacity;
 pub mod cluster;
 pub mod command;
 pub mod commands;
@@ -42,6 +43,7 @@ use async_channel::{Receiver, Sender};
 use broker_model::config::BrokerConfig;
 use broker_model::ids::{NodeId, ShardId};
 use broker_model::metadata::acls::audit;
+use broker_model::metadata::apply::Replay;
 use broker_model::metadata::image::{InconsistentMetadata, LocalContext, MetadataImage, TopicChange};
 use broker_model::metadata::records::{EndpointRecord, Record};
 use broker_model::metadata::version::{WITH_DISKS, WITH_USERS};
@@ -57,7 +59,7 @@ use admin::{AdminPort, PhaseCell, PublishedState};
 use command::{Command, CommandError, Mode, Outcomes};
 use controller::{ClusterState, Controller, PendingResponses, Proposal};
 use limits::{ADMIN_SCRAPES_QUEUED_MAX, REQUESTS_MAX, UPDATES_MAX};
-use metadata_log::{LogContents, MetadataLog, MetadataLogError};
+use metadata_log::{LogItem, MetadataLog, MetadataLogError};
 use mutation_quota::MutationQuota;
 
 /// Options for starting the control plane.
@@ -138,9 +140,8 @@ impl LoadedMetadata {
     /// # Errors
     /// Fails if the log is corrupt, the data directory belongs to another node, or an I/O error occurs.
     pub fn open(options: &ControlOptions) -> Result<Self, ControlError> {
-        let (log, contents) = open_log(&options.dir)?;
-        membership::check_data_dir(&options.config, &contents)?;
-        let (image, previous_shards, startup_records) = initial_image(options, &contents)?;
+        let (log, image) = replay_log(options)?;
+        let (image, previous_shards, startup_records) = initial_image(options, image)?;
         Ok(Self { config: Arc::clone(&options.config), log, image, previous_shards, startup_records })
     }
 
@@ -171,12 +172,38 @@ impl LoadedMetadata {
     }
 }
 
-fn open_log(dir: &std::path::Path) -> Result<(MetadataLog, LogContents), ControlError> {
-    let (log, contents) = MetadataLog::open(dir).map_err(ControlError::Log)?;
-    if contents.torn_bytes > 0 {
-        warn!(bytes = contents.torn_bytes, "truncated a torn write at the end of the metadata log");
+fn open_log(dir: &std::path::Path, mut visit: impl FnMut(LogItem)) -> Result<MetadataLog, ControlError> {
+    let opened = MetadataLog::open_with(dir, &mut |item| {
+        if let LogItem::TornTail(bytes) = item {
+            warn!(bytes, "truncated a torn write at the end of the metadata log");
+        }
+        visit(item);
+    });
+    opened.map_err(ControlError::Log)
+}
+
+/// Opens a standalone node's log and builds its image. The decoded records are not kept, because together they
+/// take more memory than the image.
+fn replay_log(options: &ControlOptions) -> Result<(MetadataLog, MetadataImage), ControlError> {
+    let config = &options.config;
+    let local = LocalContext { node: NodeId(config.server.node_id), settings: Arc::clone(&config.settings) };
+    let mut image = MetadataImage::empty(local).map_err(ControlError::Inconsistent)?;
+    let (mut replay, mut result, mut is_member) = (Replay::new(&mut image), Ok(()), false);
+    let log = open_log(&options.dir, |item| match item {
+        LogItem::Snapshot(batch) | LogItem::Batch(batch) => {
+            is_member |= batch.iter().any(|record| matches!(record, Record::Local(_)));
+            if result.is_ok() {
+                result = replay.apply(&batch);
+            }
+        }
+        LogItem::SnapshotEnd(version) => replay.set_version(version),
+        LogItem::TornTail(_) => {}
+    })?;
+    if is_member {
+        return Err(membership::cluster_data_dir_error(config));
     }
-    Ok((log, contents))
+    result.and_then(|()| replay.finish()).map_err(ControlError::Inconsistent)?;
+    Ok((log, image))
 }
 
 /// The control plane, opened but not yet serving.
@@ -234,8 +261,11 @@ impl ControlPlane {
         let (client, requests) = async_channel::bounded(REQUESTS_MAX);
         let (scrape_senders, scrape_receivers): (Vec<_>, Vec<_>) =
             (0..shard_count).map(|_| async_channel::bounded(ADMIN_SCRAPES_QUEUED_MAX)).unzip();
-        let (published, publications) =
-            watch::channel(PublishedState { image: Arc::clone(&image), log_failed: false });
+        let (published, publications) = watch::channel(PublishedState {
+            config: Arc::clone(&config),
+            image: Arc::clone(&image),
+            log_failed: false,
+        });
         let controller = Controller {
             config,
             log,
@@ -425,18 +455,12 @@ impl ControlClient {
     }
 }
 
-/// Replays the log and applies this startup's records. Returns the image, the previous shard count and those
-/// records.
+/// Applies this startup's records. Returns the image, the previous shard count and those records.
 fn initial_image(
     options: &ControlOptions,
-    contents: &LogContents,
+    mut image: MetadataImage,
 ) -> Result<(MetadataImage, u32, Vec<Record>), ControlError> {
     let node = NodeId(options.config.server.node_id);
-    let local = LocalContext { node, settings: Arc::clone(&options.config.settings) };
-    let mut image = MetadataImage::empty(local).map_err(ControlError::Inconsistent)?;
-    image = image.replay(&contents.snapshot).map_err(ControlError::Inconsistent)?;
-    image = image.at_version(contents.snapshot_version);
-    image = image.replay(&contents.batches).map_err(ControlError::Inconsistent)?;
     if image.nodes().len() > 0 && image.node(node).is_none() {
         let found = image.nodes().next().map_or(node, |other| other.id);
         return Err(ControlError::OtherNode { found, started: node });

@@ -39,8 +39,21 @@ pub const UPDATES_MAX: Knob = Knob::new("UPDATES_MAX", 64, 1..4);
 pub const TOPIC_PARTITIONS_MAX: usize = 100_000;
 /// The maximum number of partitions that one request may create, as in Kafka's controller.
 pub const PARTITIONS_PER_REQUEST_MAX: usize = 10_000;
-/// The maximum number of partitions in a cluster. Internal topics are exempt.
-pub const PARTITIONS_MAX: usize = 1_000_000;
+/// The maximum number of partitions in a cluster, whose metadata snapshot must fit in [`PEER_FRAME_BYTES_MAX`].
+/// Internal topics are exempt.
+pub const CLUSTER_PARTITIONS_MAX: u64 = 1_000_000;
+/// The maximum number of partitions on a standalone node. Changing its shard count can take a record for each,
+/// and those must fit in [`FRAME_BYTES_MAX`].
+pub const STANDALONE_PARTITIONS_MAX: u64 = 4_000_000;
+/// The default of `shard.partitions.max` on older nodes, and on a node without a memory limit.
+pub const SHARD_PARTITIONS_FALLBACK: u64 = 131_072;
+/// The part of the node's memory limit that each partition requires by default. An unused one takes less than a
+/// quarter of this, which is the share that the shards' budgets leave free.
+pub const MEMORY_BYTES_PER_PARTITION: u64 = 4 << 10;
+/// Like [`MEMORY_BYTES_PER_PARTITION`], for each replica of a replicated partition.
+pub const MEMORY_BYTES_PER_REPLICA: u64 = 16 << 10;
+/// The replication factor that the default partition limit of a cluster assumes.
+pub const ASSUMED_REPLICATION_FACTOR: u64 = 3;
 /// The maximum number of partitions that all views together report. They take no resources, except in the response
 /// to a `Metadata` request for all topics.
 pub const VIEW_PARTITIONS_MAX: usize = 1_000_000;
@@ -55,6 +68,8 @@ pub const LIST_ELEMENTS_MAX: usize = 4_096;
 /// The memory limit for names, configuration overrides and quotas, as counted by
 /// `broker/model/src/metadata/accounting.rs`. Internal topics are exempt.
 pub const METADATA_BYTES_MAX: u64 = 256 << 20;
+/// How much each topic raises [`METADATA_BYTES_MAX`] on a standalone node. This covers a name and a few settings.
+pub const METADATA_BYTES_PER_TOPIC: u64 = 512;
 /// The maximum number of groups with configuration overrides.
 pub const CONFIGURED_GROUPS_MAX: usize = 10_000;
 /// The maximum id length of a group with configuration overrides, in bytes. No group can have a longer id.

@@ -71,14 +71,17 @@ impl MemberIdentity {
 /// Checks that a standalone node is not started on the data directory of a cluster node.
 pub fn check_data_dir(config: &BrokerConfig, contents: &LogContents) -> Result<(), ControlError> {
     if config.cluster.is_none() && has_local_records(contents) {
-        let dir = config.absolute_data_dir();
-        let text = format!(
-            "{} belongs to a cluster node: start it with --cluster and the list of all nodes",
-            dir.display()
-        );
-        return Err(ControlError::Cluster(text));
+        return Err(cluster_data_dir_error(config));
     }
     Ok(())
+}
+
+/// Returns the error for a standalone node that is started on the data directory of a cluster node.
+pub(super) fn cluster_data_dir_error(config: &BrokerConfig) -> ControlError {
+    ControlError::Cluster(format!(
+        "{} belongs to a cluster node: start it with --cluster and the list of all nodes",
+        config.absolute_data_dir().display()
+    ))
 }
 
 pub(super) fn has_local_records(contents: &LogContents) -> bool {
@@ -97,7 +100,8 @@ impl Membership {
     /// # Errors
     /// Fails if the log is corrupt or cannot be written.
     pub fn open(dir: &Path, shards: u32) -> Result<Self, ControlError> {
-        let (log, mut contents) = open_log(dir)?;
+        let mut contents = LogContents::default();
+        let log = open_log(dir, |item| contents.add(item))?;
         let id = u64::from_le_bytes(reactor::blocking::random_bytes().map_err(ControlError::Io)?);
         let (is_member, disk, state) =
             (has_local_records(&contents), DiskInfo { id, shards }, (Vec::new(), contents.snapshot_version));
@@ -201,8 +205,8 @@ impl Membership {
         let (vote, base) = (Vote { term: last.term, voted_for: None }, Some(SnapshotMeta { last, voters }));
         let write =
             RaftWrite { vote, base, first_index: last.index + 1, entries: Vec::new(), commit: last.index };
-        let records: Vec<Record> = state.iter().cloned().chain(identity.records(write.clone())).collect();
-        self.log.snapshot(version, &records).map_err(ControlError::Log)?;
+        let records = state.iter().cloned().chain(identity.records(write.clone()));
+        self.log.snapshot(version, records).map_err(ControlError::Log)?;
         (self.state, self.writes) = ((vec![state], version), vec![write]);
         Ok(())
     }

@@ -86,6 +86,30 @@ pub struct LogContents {
     pub torn_bytes: u64,
 }
 
+/// One part of a log's contents. They are read in the order of the variants.
+#[derive(Debug)]
+pub enum LogItem {
+    /// A batch of the snapshot.
+    Snapshot(MetadataBatch),
+    /// The end of the snapshot, with its image version.
+    SnapshotEnd(u64),
+    /// A batch that was appended after the snapshot.
+    Batch(MetadataBatch),
+    /// A torn last frame of this many bytes, which is discarded.
+    TornTail(u64),
+}
+
+impl LogContents {
+    pub(crate) fn add(&mut self, item: LogItem) {
+        match item {
+            LogItem::Snapshot(batch) => self.snapshot.push(batch),
+            LogItem::SnapshotEnd(version) => self.snapshot_version = version,
+            LogItem::Batch(batch) => self.batches.push(batch),
+            LogItem::TornTail(bytes) => self.torn_bytes = bytes,
+        }
+    }
+}
+
 /// An error from opening or writing the metadata log.
 #[derive(Debug, thiserror::Error)]
 pub enum MetadataLogError {
@@ -113,6 +137,16 @@ impl MetadataLog {
     /// # Errors
     /// Fails on I/O errors and corruption.
     pub fn open(dir: &Path) -> Result<(Self, LogContents), MetadataLogError> {
+        let mut contents = LogContents::default();
+        let log = Self::open_with(dir, &mut |item| contents.add(item))?;
+        Ok((log, contents))
+    }
+
+    /// Like [`Self::open`], but passes the contents to `visit` as they are decoded, instead of collecting them.
+    ///
+    /// # Errors
+    /// Fails on I/O errors and corruption, possibly after some items were visited.
+    pub fn open_with(dir: &Path, visit: &mut dyn FnMut(LogItem)) -> Result<Self, MetadataLogError> {
         blocking::create_dir_all(dir).map_err(io_error_at(dir))?;
         // Make the directory's own entry durable first. Otherwise its synced contents could be lost with it.
         if let Some(parent) = dir.parent().filter(|parent| !parent.as_os_str().is_empty()) {
@@ -129,21 +163,20 @@ impl MetadataLog {
             let path = path_of(dir, base, "snapshot");
             return Err(MetadataLogError::Corrupt(path, "the log that follows it is missing".to_owned()));
         }
-        let mut contents = LogContents::default();
         let mut snapshot_bytes = 0;
         if !snapshots.is_empty() {
-            snapshot_bytes = read_snapshot(&path_of(dir, base, "snapshot"), base, &mut contents)?;
+            snapshot_bytes = read_snapshot(&path_of(dir, base, "snapshot"), base, visit)?;
         }
         let path = path_of(dir, base, "log");
         let (mut log, unsealed) = if logs.contains(&base) {
-            let (log, unsealed) = read_log(&path, base, &mut contents)?;
+            let (log, unsealed) = read_log(&path, base, visit)?;
             (Self { dir: dir.to_owned(), snapshot_bytes, ..log }, unsealed)
         } else {
             (Self::create(dir, base, snapshot_bytes)?, UnsealedTail::default())
         };
         log.finish_open(&unsealed)?;
         remove_older(dir, base)?;
-        Ok((log, contents))
+        Ok(log)
     }
 
     /// Writes batches in one frame and syncs it. They are durable when this returns.
@@ -295,7 +328,11 @@ impl MetadataLog {
     /// After an I/O error before the snapshot is renamed, the current log stays in use, and the next attempt
     /// is due when it has grown. A later failure is [`MetadataLogError::Indeterminate`], because the next
     /// startup may load the snapshot and miss anything appended to the old log.
-    pub fn snapshot(&mut self, version: u64, state: &[Record]) -> Result<(), MetadataLogError> {
+    pub fn snapshot(
+        &mut self,
+        version: u64,
+        state: impl IntoIterator<Item = Record>,
+    ) -> Result<(), MetadataLogError> {
         // The base always increases, so that no file name is reused.
         let base = self.sequence.max(self.header.base + 1);
         // Open everything before the rename. Running out of file descriptors afterward would be fatal,
@@ -423,7 +460,7 @@ enum ReservePolicy {
     Always,
 }
 
-fn read_snapshot(path: &Path, base: u64, contents: &mut LogContents) -> Result<u64, MetadataLogError> {
+fn read_snapshot(path: &Path, base: u64, visit: &mut dyn FnMut(LogItem)) -> Result<u64, MetadataLogError> {
     let bytes = blocking::read(path).map_err(io_error_at(path))?;
     let corrupt = |reason: String| MetadataLogError::Corrupt(path.to_owned(), reason);
     let header = FileHeader::decode(&bytes).map_err(|bad| corrupt(bad.to_string()))?;
@@ -437,10 +474,14 @@ fn read_snapshot(path: &Path, base: u64, contents: &mut LogContents) -> Result<u
         position += frame.size();
         // The last frame is empty, and its sequence number is the image version.
         if frame.payload.is_empty() {
-            contents.snapshot_version = frame.sequence;
+            visit(LogItem::SnapshotEnd(frame.sequence));
             break;
         }
-        contents.snapshot.extend(decode_batches(frame.payload).map_err(corrupt)?);
+        decode_batches(frame.payload)
+            .map_err(corrupt)?
+            .into_iter()
+            .map(LogItem::Snapshot)
+            .for_each(&mut *visit);
     }
     if position == bytes.len() {
         Ok(bytes.len() as u64)
@@ -465,7 +506,7 @@ struct UnsealedTail {
 fn read_log(
     path: &Path,
     base: u64,
-    contents: &mut LogContents,
+    visit: &mut dyn FnMut(LogItem),
 ) -> Result<(MetadataLog, UnsealedTail), MetadataLogError> {
     let mut bytes = blocking::read(path).map_err(io_error_at(path))?;
     let corrupt = |reason: String| MetadataLogError::Corrupt(path.to_owned(), reason);
@@ -483,6 +524,7 @@ fn read_log(
             }
             if bytes[position..].iter().any(|byte| *byte != 0) {
                 torn_bytes = bytes.len() - position;
+                visit(LogItem::TornTail(torn_bytes as u64));
             }
             break;
         };
@@ -491,14 +533,13 @@ fn read_log(
             return Err(corrupt(format!("at byte {position}, frame {actual} follows frame {sequence}")));
         }
         sequence = frame.sequence;
-        contents.batches.extend(decode_batches(frame.payload).map_err(corrupt)?);
+        decode_batches(frame.payload).map_err(corrupt)?.into_iter().map(LogItem::Batch).for_each(&mut *visit);
         needs_seal = !frame.payload.is_empty();
         if !needs_seal {
             unsealed = position;
         }
         position += frame.size();
     }
-    contents.torn_bytes = torn_bytes as u64;
     let file = File::open(path, &OpenOptions::new().write(true)).map_err(io_error_at(path))?;
     let (dir, log_bytes) = (PathBuf::new(), position as u64);
     let unsealed_bytes = bytes[unsealed..position].to_vec();
@@ -583,7 +624,12 @@ fn rename(dir: &Path, base: u64, extension: &str) -> Result<(), MetadataLogError
 }
 
 /// Writes and syncs a snapshot under its temporary name. Returns its size in bytes.
-fn write_snapshot(new: &Path, base: u64, version: u64, state: &[Record]) -> Result<u64, MetadataLogError> {
+fn write_snapshot(
+    new: &Path,
+    base: u64,
+    version: u64,
+    state: impl IntoIterator<Item = Record>,
+) -> Result<u64, MetadataLogError> {
     let header = FileHeader {
         kind: FileKind::Snapshot,
         base,
@@ -605,16 +651,20 @@ fn write_snapshot(new: &Path, base: u64, version: u64, state: &[Record]) -> Resu
 }
 
 /// Splits a snapshot's records into frames.
-pub(super) fn split_into_frames(state: &[Record]) -> impl Iterator<Item = &[Record]> {
-    let mut remaining = state;
+pub(super) fn split_into_frames(
+    state: impl IntoIterator<Item = Record>,
+) -> impl Iterator<Item = MetadataBatch> {
+    let mut remaining = state.into_iter().peekable();
     std::iter::from_fn(move || {
-        let mut bytes = 0;
-        let fitting = remaining.iter().take(SNAPSHOT_FRAME_RECORDS).take_while(|record| {
+        let (mut frame, mut bytes) = (Vec::new(), 0);
+        while frame.len() < SNAPSHOT_FRAME_RECORDS
+            && let Some(record) = remaining.next_if(|record| {
+                frame.is_empty() || bytes + record.text_bytes() <= SNAPSHOT_FRAME_TEXT_BYTES
+            })
+        {
             bytes += record.text_bytes();
-            bytes <= SNAPSHOT_FRAME_TEXT_BYTES
-        });
-        let (frame, rest) = remaining.split_at(fitting.count().max(1).min(remaining.len()));
-        remaining = rest;
+            frame.push(record);
+        }
         (!frame.is_empty()).then_some(frame)
     })
 }

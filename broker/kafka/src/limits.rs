@@ -81,6 +81,8 @@ pub const STREAMED_RESPONSE_CHUNK_BYTES: usize = 64 << 10;
 pub const CONFIGS_RESPONSE_BYTES_MAX: usize = 1 << 30;
 /// The maximum number of partitions that a `Metadata` response describes without waiting for its turn.
 pub const SMALL_METADATA_PARTITIONS_MAX: usize = 256;
+/// The number of distinct topic configurations that a `CreateTopics` request keeps in order to describe each once.
+pub const DESCRIBED_CONFIGS_MAX: usize = 128;
 /// The maximum number of topics that a `CreateTopics` response describes without waiting for its turn.
 pub const SMALL_CREATE_TOPICS_MAX: usize = 8;
 /// The maximum number of committed offsets that a request may fetch without waiting for its turn.

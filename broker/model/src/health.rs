@@ -358,6 +358,11 @@ impl fmt::Display for Tally {
 impl PartitionTallies {
     /// Counts partition `index` of `topic` under each problem that it has.
     pub fn add(&mut self, topic: &str, index: i32, partition: PartitionFacts) {
+        self.add_with_similar(topic, index, partition, 0);
+    }
+
+    /// Like [`Self::add`], but also counts `similar` other partitions that are in the same state.
+    pub fn add_with_similar(&mut self, topic: &str, index: i32, partition: PartitionFacts, similar: usize) {
         let PartitionFacts { has_leader, in_sync, writable, expected_isr, min_isr } = partition;
         for (tally, applies) in [
             (&mut self.leaderless, !has_leader),
@@ -367,6 +372,7 @@ impl PartitionTallies {
         ] {
             if applies {
                 tally.add(|| format!("{topic}-{index}"));
+                tally.count += similar as u64;
             }
         }
     }

@@ -18,6 +18,7 @@ use super::cluster_families::TopicSeries;
 use super::observer::ShardView;
 use super::process::ProcessStats;
 use super::timer_families::TimerSeries;
+use crate::capacity;
 
 /// The data collected for one scrape.
 #[derive(Debug)]
@@ -94,10 +95,21 @@ pub(super) const FAMILIES: &[Family] = &[
             section: Section::Node,
             name: "corelane_partitions",
             help: "number of partitions",
-            alert_hint: "near `shard.partitions.max` per shard, or 1000000: further partitions are rejected with \
+            alert_hint: "near `corelane_partitions_limit`: further partitions are rejected with \
              POLICY_VIOLATION; see [too many topics](../operations/troubleshooting.md#the-partition-limit-is-reached)",
         },
         read: Reader::Integer(|scrape| unlabeled(scrape.published.image.partition_count() as u64)),
+    },
+    Family {
+        metric: Metric {
+            section: Section::Node,
+            name: "corelane_partitions_limit",
+            help: "number of partitions up to which this node creates more",
+            alert_hint: "",
+        },
+        read: Reader::Integer(|Scrape { published, .. }| {
+            unlabeled(capacity::partition_limit(&published.image, &published.config).partitions)
+        }),
     },
     Family {
         metric: Metric {
@@ -115,11 +127,24 @@ pub(super) const FAMILIES: &[Family] = &[
             section: Section::Node,
             name: "corelane_metadata_bytes",
             help: "memory charged for topic names, topic and group configuration, and quotas: four times \
-             each string, plus 1,200 bytes per topic with overrides",
-            alert_hint: "near 268435456 (256 MiB): further changes are rejected with POLICY_VIOLATION. A client \
-             is creating topics with large configurations; see [too many topics](../operations/troubleshooting.md#the-partition-limit-is-reached)",
+             each string, plus 1,200 bytes per distinct set of overrides",
+            alert_hint: "near `corelane_metadata_limit_bytes`: further changes are rejected with POLICY_VIOLATION. \
+             A client is creating topics with large configurations; see [too many topics](../operations/troubleshooting.md#the-partition-limit-is-reached)",
         },
-        read: Reader::Integer(|scrape| unlabeled(scrape.published.image.accounted_bytes())),
+        read: Reader::Integer(|Scrape { published, .. }| {
+            unlabeled(capacity::metadata_bytes(&published.image, &published.config))
+        }),
+    },
+    Family {
+        metric: Metric {
+            section: Section::Node,
+            name: "corelane_metadata_limit_bytes",
+            help: "current limit on `corelane_metadata_bytes`",
+            alert_hint: "",
+        },
+        read: Reader::Integer(|Scrape { published, .. }| {
+            unlabeled(capacity::metadata_bytes_limit(&published.image, &published.config))
+        }),
     },
     Family {
         metric: Metric {

@@ -39,6 +39,7 @@ use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use broker_model::config::BrokerConfig;
 use broker_model::config::operation::OperationSettings;
 use broker_model::metadata::image::MetadataImage;
 use broker_model::metrics::{ConsumerLags, SnapshotRequest};
@@ -89,6 +90,7 @@ impl PhaseCell {
 /// The state that the controller publishes for metrics and health checks.
 #[derive(Debug, Clone)]
 pub(super) struct PublishedState {
+    pub(super) config: Arc<BrokerConfig>,
     pub(super) image: Arc<MetadataImage>,
     /// Whether the last metadata write failed.
     pub(super) log_failed: bool,

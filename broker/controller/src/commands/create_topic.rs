@@ -269,7 +269,7 @@ fn new_overrides(context: &CommandContext<'_>, topic: &CreateTopic) -> Result<Ov
     }
     context
         .image
-        .with_layers(&overrides, |layers| layers.check_consistency())
+        .check_topic_overrides(&overrides)
         .and_then(|()| internal_topic::check_overrides(&topic.name, &overrides))
         .map_err(|text| CommandError::new(ErrorCode::InvalidConfig, text))?;
     Ok(overrides)

@@ -9,8 +9,9 @@ use broker_model::metadata::records::{PartitionRecord, Record, ReplicaRecord};
 use broker_model::metadata::topic_name;
 use wire::kafka::{ErrorCode, Uuid};
 
+use crate::capacity::{PartitionLimit, partition_limit};
 use crate::command::{CommandContext, CommandError};
-use crate::limits::{PARTITIONS_MAX, PARTITIONS_PER_REQUEST_MAX, TOPIC_PARTITIONS_MAX};
+use crate::limits::{PARTITIONS_PER_REQUEST_MAX, TOPIC_PARTITIONS_MAX};
 use crate::placement::Placer;
 
 /// The placement of one partition.
@@ -129,19 +130,10 @@ pub(super) fn check_limits(
     if topic_name::is_internal(topic) {
         return Ok(());
     }
-    if existing + added > PARTITIONS_MAX {
+    let PartitionLimit { partitions, remedy } = partition_limit(image, config);
+    if (existing + added) as u64 > partitions {
         return reject(format!(
-            "The cluster has {existing} partitions, and the hard limit is {PARTITIONS_MAX} \
-             partitions. Delete topics first."
-        ));
-    }
-    let shards: u64 =
-        image.nodes().filter(|node| !node.roles.is_voter_only).map(|node| u64::from(node.shards)).sum();
-    let max_partitions = config.store.shard_partitions_max.saturating_mul(shards.max(1));
-    if (existing + added) as u64 > max_partitions {
-        return reject(format!(
-            "The cluster has {existing} partitions, and its cores allow at most {max_partitions} \
-             partitions. Delete topics or raise shard.partitions.max."
+            "The cluster has {existing} partitions, and the limit is {partitions} partitions. {remedy}"
         ));
     }
     Ok(())

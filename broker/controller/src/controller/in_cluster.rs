@@ -607,12 +607,11 @@ impl ClusterController {
     }
 
     fn snapshot(&mut self, write: RaftWrite) -> Result<(), MetadataLogError> {
-        let (version, mut state) = (self.state.base.1.version(), self.state.base.1.snapshot_records());
-        state.extend(self.state.identity.records(write));
-        self.controller
-            .log
-            .snapshot(version, &state)
-            .inspect(|()| info!(version, records = state.len(), "metadata snapshot written"))
+        let (image, mut records) = (&self.state.base.1, 0_usize);
+        let state = image.snapshot_iter().chain(self.state.identity.records(write)).inspect(|_| records += 1);
+        self.controller.log.snapshot(image.version(), state)?;
+        info!(version = image.version(), records, "metadata snapshot written");
+        Ok(())
     }
 
     /// Encodes the snapshot that `message` refers to, or returns `None` if it has been replaced.
@@ -624,7 +623,7 @@ impl ClusterController {
             return None;
         }
         let mut bytes = [&[0; 4][..], &image.version().to_le_bytes()].concat();
-        for records in split_into_frames(&image.snapshot_records()) {
+        for records in split_into_frames(image.snapshot_iter()) {
             bytes.extend(encode_batches(&[records]).ok()?);
         }
         let crc = crc32c::crc32c(&bytes[4..]);

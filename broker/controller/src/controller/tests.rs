@@ -197,3 +197,17 @@ fn images_are_merged_instead_of_waiting_for_a_stalled_shard() {
         assert!(updates.is_empty() && responses.iter().all(|response| response.try_recv().is_ok()));
     });
 }
+
+#[test]
+fn rejected_and_validated_decisions_leave_no_trace_in_the_round() {
+    let mut round = Round::empty();
+    let mut create = |names: &[&str], mode| {
+        let record =
+            |name: &&str| Record::Topic { topic: [name.as_bytes()[0]; 16], name: (*name).to_owned() };
+        round.accept(Decision { records: names.iter().map(record).collect(), response: () }, mode).is_ok()
+    };
+    assert!(create(&["a"], Mode::Apply) && !create(&["b", "a"], Mode::Apply));
+    assert!(create(&["c"], Mode::Apply) && create(&["d"], Mode::ValidateOnly) && create(&["e"], Mode::Apply));
+    assert!(round.image.topics().map(|topic| topic.name.as_str()).eq(["a", "c", "e"]));
+    assert_eq!((round.image.version(), round.batches.len(), round.changes.len()), (3, 3, 3));
+}

@@ -14,10 +14,10 @@ impl MetadataLog {
         let (snapshots, logs) = (list_bases(dir, "snapshot")?, list_bases(dir, "log")?);
         let base = snapshots.last().copied().unwrap_or(0);
         if !snapshots.is_empty() {
-            read_snapshot(&path_of(dir, base, "snapshot"), base, &mut contents)?;
+            read_snapshot(&path_of(dir, base, "snapshot"), base, &mut |item| contents.add(item))?;
         }
         if logs.contains(&base) {
-            read_log(&path_of(dir, base, "log"), base, &mut contents)?;
+            read_log(&path_of(dir, base, "log"), base, &mut |item| contents.add(item))?;
         }
         Ok(contents)
     }

@@ -132,7 +132,7 @@ fn snapshot_replaces_earlier_batches() {
     let dir = tempfile::tempdir().unwrap();
     let (mut log, _) = MetadataLog::open(dir.path()).unwrap();
     log.append(&[batch(1), batch(2)]).unwrap();
-    log.snapshot(2, &batch(2)).unwrap();
+    log.snapshot(2, batch(2)).unwrap();
     log.append(&[batch(3)]).unwrap();
     let expected = LogContents {
         snapshot: vec![batch(2)],
@@ -141,8 +141,8 @@ fn snapshot_replaces_earlier_batches() {
         ..LogContents::default()
     };
     assert_eq!(MetadataLog::open(dir.path()).unwrap().1, expected);
-    log.snapshot(3, &batch(3)).unwrap();
-    log.snapshot(3, &batch(3)).unwrap();
+    log.snapshot(3, batch(3)).unwrap();
+    log.snapshot(3, batch(3)).unwrap();
     let contents = MetadataLog::open(dir.path()).unwrap().1;
     assert_eq!(
         (contents.snapshot, contents.snapshot_version, contents.batches.len()),
@@ -157,7 +157,7 @@ fn crash_at_any_snapshot_step_loses_nothing() {
     append(dir.path(), &[batch(1)]);
     let old = fs::read(only_log(dir.path())).unwrap();
     let (mut log, _) = MetadataLog::open(dir.path()).unwrap();
-    log.snapshot(1, &batch(1)).unwrap();
+    log.snapshot(1, batch(1)).unwrap();
     let (log_path, snapshot_path) = (only_log(dir.path()), path_of(dir.path(), 2, "snapshot"));
     let (log_bytes, snapshot_bytes) = (fs::read(&log_path).unwrap(), fs::read(&snapshot_path).unwrap());
     let files: [(&str, &[u8]); 5] = [
@@ -193,10 +193,13 @@ fn snapshot_frames_are_limited_by_bytes_and_records() {
     let long = |bytes: usize| Record::Cluster { id: "x".repeat(bytes) };
     let limit = SNAPSHOT_FRAME_TEXT_BYTES;
     let state = [long(limit / 2), long(limit / 2), long(1), long(limit + 1), long(limit), long(0)];
-    assert_eq!(split_into_frames(&state).map(<[_]>::len).collect::<Vec<_>>(), [2, 1, 1, 2]);
+    assert_eq!(split_into_frames(state).map(|frame| frame.len()).collect::<Vec<_>>(), [2, 1, 1, 2]);
     let state = vec![Record::NextLogId { next: 1 }; SNAPSHOT_FRAME_RECORDS + 1];
-    assert_eq!(split_into_frames(&state).map(<[_]>::len).collect::<Vec<_>>(), [SNAPSHOT_FRAME_RECORDS, 1]);
-    assert_eq!(split_into_frames(&[]).count(), 0);
+    assert_eq!(
+        split_into_frames(state).map(|frame| frame.len()).collect::<Vec<_>>(),
+        [SNAPSHOT_FRAME_RECORDS, 1]
+    );
+    assert_eq!(split_into_frames([]).count(), 0);
 }
 
 #[test]
@@ -206,7 +209,7 @@ fn failed_snapshot_leaves_log_intact() {
     log.append(&[batch(1)]).unwrap();
     let obstacle = path_of(dir.path(), 2, "snapshot.new");
     fs::create_dir(&obstacle).unwrap();
-    assert!(matches!(log.snapshot(1, &batch(1)), Err(MetadataLogError::Io(..))));
+    assert!(matches!(log.snapshot(1, batch(1)), Err(MetadataLogError::Io(..))));
     log.append(&[batch(2)]).unwrap();
     fs::remove_dir(&obstacle).unwrap();
     drop(log);
@@ -242,7 +245,7 @@ fn disk_full_during_snapshot_does_not_prevent_startup() {
         simulation.set_capacity(machine, simulation.used(machine) + free_blocks * BLOCK);
         let snapshot = || {
             let (mut log, _) = MetadataLog::open(Path::new(DIR)).unwrap();
-            log.snapshot(1, &batch(1)).is_ok()
+            log.snapshot(1, batch(1)).is_ok()
         };
         rejected += u32::from(!run_process(&simulation, machine, snapshot));
         let opened = run_process(&simulation, machine, || MetadataLog::open(Path::new(DIR)).is_ok());
@@ -260,7 +263,7 @@ fn log_appends_and_opens_on_full_disk() {
         let machine = simulation.machine(u64::MAX, None);
         assert!(run_process(&simulation, machine, move || {
             let mut log = MetadataLog::open(Path::new(DIR)).unwrap().0;
-            append_many(&mut log) && log.snapshot(1, &batch(1)).is_ok() && append_many(&mut log)
+            append_many(&mut log) && log.snapshot(1, batch(1)).is_ok() && append_many(&mut log)
         }));
         simulation.set_noisy_neighbor(machine, true);
         for run in 0..6 {
@@ -269,7 +272,7 @@ fn log_appends_and_opens_on_full_disk() {
                 // An oversized change is partially written before it fails.
                 let too_large = vec![Record::Cluster { id: "x".repeat(2 * RESERVE_BYTES as usize) }];
                 assert!(matches!(log.append(&[too_large]), Err(MetadataLogError::Io(..))));
-                assert!(log.snapshot(2, &batch(2)).is_err(), "there is no space for another snapshot");
+                assert!(log.snapshot(2, batch(2)).is_err(), "there is no space for another snapshot");
                 assert!(append_many(&mut log));
                 contents.batches.len()
             });
@@ -418,7 +421,7 @@ fn corrupt_or_missing_snapshot_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let (mut log, _) = MetadataLog::open(dir.path()).unwrap();
     log.append(&[batch(1)]).unwrap();
-    log.snapshot(1, &batch(1)).unwrap();
+    log.snapshot(1, batch(1)).unwrap();
     let path = path_of(dir.path(), 2, "snapshot");
     let log_path = only_log(dir.path());
     let log_bytes = fs::read(&log_path).unwrap();
@@ -457,7 +460,7 @@ fn descriptor_exhaustion_during_snapshot_is_never_indeterminate() {
             machine,
             Fault { on: FaultOp::Open, path: DIR.to_owned(), errno: EMFILE, after, times: u64::MAX },
         );
-        let written = run_process(&simulation, machine, move || Some(open().ok()?.0.snapshot(1, &batch(1))));
+        let written = run_process(&simulation, machine, move || Some(open().ok()?.0.snapshot(1, batch(1))));
         assert!(
             !matches!(written, Some(Err(MetadataLogError::Indeterminate(..)))),
             "after {after} files: {written:?}"

@@ -12,7 +12,9 @@ use reactor::resource::ClientKey;
 use super::*;
 use crate::command::{Command, CommandContext};
 use crate::commands::alter_client_quotas::AlterClientQuotas;
-use crate::limits::{METADATA_BYTES_MAX, PARTITIONS_MAX, PARTITIONS_PER_REQUEST_MAX, VIEW_PARTITIONS_MAX};
+use crate::limits::{
+    METADATA_BYTES_MAX, PARTITIONS_PER_REQUEST_MAX, STANDALONE_PARTITIONS_MAX, VIEW_PARTITIONS_MAX,
+};
 
 const THROTTLED: &str = "leader.replication.throttled.replicas";
 
@@ -247,8 +249,9 @@ fn topic_partition_count_is_capped_at_client_limit() {
 fn internal_topics_are_exempt_from_partition_limit() {
     let dir = tempfile::tempdir().unwrap();
     let control = start(dir.path(), 1, &[]);
-    let config = options(dir.path(), 1, &[]).config;
-    let image = MetadataImage::clone(control.image()).with_partition_count(PARTITIONS_MAX);
+    let config = options(dir.path(), 1, &[("shard.partitions.max", "9000000")]).config;
+    let image =
+        MetadataImage::clone(control.image()).with_partition_count(STANDALONE_PARTITIONS_MAX as usize);
     let ensure = |name| {
         EnsureTopic(Str::from_static(name)).decide(&mut CommandContext::new(
             &image,
@@ -259,7 +262,7 @@ fn internal_topics_are_exempt_from_partition_limit() {
     };
     let error = ensure("orders").unwrap_err();
     assert_eq!(error.code, ErrorCode::PolicyViolation);
-    assert!(error.message.contains("1000000 partitions"), "{error}");
+    assert!(error.message.contains("limit is 4000000 partitions"), "{error}");
     let internal = ensure("__consumer_offsets").unwrap().response;
     assert_eq!(internal.partitions, config.group.offsets_topic_partitions);
     control.stop();

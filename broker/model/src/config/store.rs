@@ -70,8 +70,10 @@ settings! {
         "log.scrubber.interval.ms" => scrubber_interval_ms: u64 = Some("86400000"), check: Check::AtLeast(1000),
             scope: Scope::ClusterWide;
         /// The maximum number of partitions per shard. Creating more fails with POLICY_VIOLATION. Memory use,
-        /// startup time and checkpoint time grow with the number of non-empty partitions.
-        "shard.partitions.max" => shard_partitions_max: u64 = Some("131072"), check: Check::AtLeast(1);
+        /// startup time and checkpoint time grow with the number of non-empty partitions. If not set, a
+        /// standalone node accepts one partition per 4 KiB of its memory limit, and a cluster of three nodes one
+        /// per 16 KiB.
+        "shard.partitions.max" => shard_partitions_max: Option<u64> = None, check: Check::AtLeast(1);
         /// Whether writes bypass the page cache with O_DIRECT. Set to false only for evaluation on file
         /// systems without O_DIRECT support.
         "storage.o_direct" => o_direct: bool = Some("true");

@@ -265,6 +265,16 @@ fn check_consistency(overrides: &Overrides) -> Result<(), String> {
     }
 }
 
+/// Validates the constraints between a topic's overrides, and within the configuration that they resolve to.
+pub(crate) fn check_resolved(overrides: &Overrides, config: Option<&TopicConfig>) -> Result<(), String> {
+    check_consistency(overrides)?;
+    let Some(config) = config.filter(|config| config.hides_records() && config.is_compacted()) else {
+        return Ok(());
+    };
+    let setting = if config.delay_enable { "delay.enable=true" } else { "dedup.window.ms" };
+    Err(format!("{setting} cannot be combined with compaction; set cleanup.policy=delete on the topic"))
+}
+
 /// Returns whether a topic's overrides enable `retention.consumed`.
 pub fn retains_until_consumed(overrides: &Overrides) -> bool {
     overrides.get("retention.consumed").is_some_and(|value| value.eq_ignore_ascii_case("true"))
@@ -360,14 +370,7 @@ impl Layers<'_> {
     /// # Errors
     /// Returns a message about the conflict.
     pub fn check_consistency(&self) -> Result<(), String> {
-        check_consistency(self.topic)?;
-        let Some(config) =
-            self.resolve().ok().filter(|config| config.hides_records() && config.is_compacted())
-        else {
-            return Ok(());
-        };
-        let setting = if config.delay_enable { "delay.enable=true" } else { "dedup.window.ms" };
-        Err(format!("{setting} cannot be combined with compaction; set cleanup.policy=delete on the topic"))
+        check_resolved(self.topic, self.resolve().ok().as_ref())
     }
 
     /// Resolves the effective topic configuration.

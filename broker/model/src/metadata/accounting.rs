@@ -15,8 +15,9 @@ use crate::metadata::view_topic::VIEW_FILTER;
 /// How many copies of a string can be in memory at once: at startup, one each in the log's bytes, the decoded
 /// records and the image, plus one in the previous image while the next is built.
 const STRING_COPIES: u64 = 4;
-/// The overhead of having any overrides: their map and the resolved configuration.
-const OVERRIDES_OVERHEAD_BYTES: u64 = 1_200;
+/// The overhead of having any overrides: their map and the resolved configuration. Topics with equal
+/// overrides share it. Their strings still count for each topic, because snapshots repeat them.
+pub(super) const OVERRIDES_OVERHEAD_BYTES: u64 = 1_200;
 /// The overhead of one override, excluding its strings.
 const SETTING_OVERHEAD_BYTES: u64 = 64;
 /// The overhead of one quota entity, excluding its names.

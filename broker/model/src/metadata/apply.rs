@@ -29,6 +29,8 @@ use crate::metadata::{accounting, topic_name};
 
 /// The maximum number of shards per node, which is the upper bound of the `cores` setting.
 const SHARDS_MAX: u32 = 1024;
+/// The number of new topics after which a replay stores its working copies in the image.
+const REPLAY_NEW_TOPICS_MAX: usize = 100;
 
 /// The result of applying records: the next image and how it differs from the previous one.
 #[derive(Debug, Clone)]
@@ -39,12 +41,48 @@ pub struct ImageDelta {
     pub changes: Vec<TopicChange>,
 }
 
+/// Applies batches to an image as they are read, so that they need not all be in memory. See
+/// [`MetadataImage::replay`].
+///
+/// The image may be used only after [`Self::finish`] has succeeded.
+pub struct Replay<'a>(ImageBuilder<'a>);
+
+impl<'a> Replay<'a> {
+    /// Starts a replay on top of `image`.
+    pub fn new(image: &'a mut MetadataImage) -> Self {
+        Self(ImageBuilder { track_changes: false, ..ImageBuilder::new(image) })
+    }
+
+    /// Applies the next batch.
+    pub fn apply(&mut self, batch: &[Record]) -> Result<(), InconsistentMetadata> {
+        self.0.apply_batch(batch)
+    }
+
+    /// Sets the image's version at the end of a snapshot. See [`MetadataImage::at_version`].
+    pub fn set_version(&mut self, version: u64) {
+        self.0.image.version = version;
+    }
+
+    /// Completes the image.
+    pub fn finish(self) -> Result<(), InconsistentMetadata> {
+        self.0.finish().map(drop)
+    }
+}
+
 impl MetadataImage {
     /// Applies one batch of records.
     ///
     /// # Errors
     /// Fails if the records are inconsistent with this image. `self` is never modified.
     pub fn apply(&self, batch: &[Record]) -> Result<ImageDelta, InconsistentMetadata> {
+        self.apply_all(&[batch])
+    }
+
+    /// Like [`Self::apply`], but does not copy the parts that this image shares with no other.
+    ///
+    /// # Errors
+    /// Fails if the records are inconsistent with this image, which must then be discarded.
+    pub fn apply_in_place(&mut self, batch: &[Record]) -> Result<Vec<TopicChange>, InconsistentMetadata> {
         ImageBuilder::new(self).apply_batches(&[batch])
     }
 
@@ -53,18 +91,22 @@ impl MetadataImage {
     /// # Errors
     /// As for [`Self::apply`].
     pub fn apply_all(&self, batches: &[impl AsRef<[Record]>]) -> Result<ImageDelta, InconsistentMetadata> {
-        ImageBuilder::new(self).apply_batches(batches)
+        let mut image = self.clone();
+        let changes = ImageBuilder::new(&mut image).apply_batches(batches)?;
+        Ok(ImageDelta { image, changes })
     }
 
     /// Applies batches in order without reporting topic changes.
     ///
-    /// Each topic is copied only once, however many batches change it, because a tiny record can affect a
+    /// A topic is not copied for each batch that changes it, because a tiny record can affect a
     /// topic with very many partitions.
     ///
     /// # Errors
     /// As for [`Self::apply`].
     pub fn replay(&self, batches: &[impl AsRef<[Record]>]) -> Result<MetadataImage, InconsistentMetadata> {
-        Ok(ImageBuilder { track_changes: false, ..ImageBuilder::new(self) }.apply_batches(batches)?.image)
+        let mut image = self.clone();
+        Replay::new(&mut image).0.apply_batches(batches)?;
+        Ok(image)
     }
 
     /// Returns whether some topics may not reflect the latest broker configuration change yet.
@@ -76,7 +118,8 @@ impl MetadataImage {
     /// configuration changed.
     #[must_use]
     pub fn refresh_topic_configs(&self, max_topics: usize) -> ImageDelta {
-        let mut builder = ImageBuilder::new(self);
+        let mut image = self.clone();
+        let mut builder = ImageBuilder::new(&mut image);
         if let Some(from) = builder.image.stale_from.take() {
             let mut remaining = self.topics_from(&from);
             for topic in remaining.by_ref().take(max_topics) {
@@ -89,7 +132,8 @@ impl MetadataImage {
             }
             builder.image.stale_from = remaining.next().map(|topic| topic.name.clone());
         }
-        ImageDelta { image: builder.image, changes: builder.changes }
+        let changes = builder.changes;
+        ImageDelta { image, changes }
     }
 }
 
@@ -122,10 +166,9 @@ impl MetadataImage {
     /// Registers the logs and the slot of a partition.
     fn register_partition(&mut self, topic: Uuid, partition: &Partition) -> Result<(), InconsistentMetadata> {
         for log in partition.logs() {
-            if log.0 == 0 || log.0 == u64::MAX || self.live_logs.contains_key(&log) {
+            if log.0 == 0 || log.0 == u64::MAX || !self.live_logs.insert(log, (topic, partition.index)) {
                 return Err(inconsistent(&format!("log id {log} is invalid or already in use")));
             }
-            self.live_logs.insert_mut(log, (topic, partition.index));
             self.next_log = self.next_log.max(LogId(log.0 + 1));
         }
         let Replica { node, slot, .. } = partition.replicas[0];
@@ -139,7 +182,7 @@ impl MetadataImage {
     /// Unregisters the logs of a partition.
     fn unregister_partition(&mut self, partition: &Partition) {
         for log in partition.logs() {
-            let was_live = self.live_logs.remove_mut(&log);
+            let was_live = self.live_logs.remove(&log).is_some();
             assert!(was_live, "log {log} of a partition is not live");
         }
         self.update_shard_load(partition, &LoadChange::Decrement);
@@ -149,14 +192,14 @@ impl MetadataImage {
     /// Asserts that the redundant indexes and counters agree.
     fn assert_consistent(&self) {
         let local_replicas: usize = self.shard_loads.iter().map(|load| *load as usize).sum();
-        assert!(local_replicas <= self.partition_count && self.partition_count <= self.live_logs.size());
-        assert!((self.live_logs.size() as u64) < self.next_log.0, "a log id was allocated twice");
+        assert!(local_replicas <= self.partition_count && self.partition_count <= self.live_logs.len());
+        assert!((self.live_logs.len() as u64) < self.next_log.0, "a log id was allocated twice");
     }
 }
 
 /// Builds the next image from a sequence of records.
-struct ImageBuilder {
-    image: MetadataImage,
+struct ImageBuilder<'a> {
+    image: &'a mut MetadataImage,
     /// Working copies of the topics that the records modify.
     touched: HashMap<Uuid, Topic>,
     /// The names of the topics that the records create.
@@ -166,36 +209,44 @@ struct ImageBuilder {
     changes: Vec<TopicChange>,
     /// Whether the caller wants the list of changes.
     track_changes: bool,
+    /// Whether a broker setting has changed since the defaults were computed.
+    defaults_changed: bool,
 }
 
-impl ImageBuilder {
-    fn new(image: &MetadataImage) -> Self {
+impl<'a> ImageBuilder<'a> {
+    fn new(image: &'a mut MetadataImage) -> Self {
         Self {
-            image: image.clone(),
+            image,
             touched: HashMap::new(),
             new_names: HashSet::new(),
             order: Vec::new(),
             changes: Vec::new(),
             track_changes: true,
+            defaults_changed: false,
         }
     }
 
-    fn apply_batches(mut self, batches: &[impl AsRef<[Record]>]) -> Result<ImageDelta, InconsistentMetadata> {
-        let mut defaults_changed = false;
-        for batch in batches {
-            self.image.version += 1;
-            for record in batch.as_ref() {
-                defaults_changed |= matches!(record, Record::BrokerConfig { .. });
-                self.apply_record(record)?;
-            }
-        }
+    fn apply_batches(
+        mut self,
+        batches: &[impl AsRef<[Record]>],
+    ) -> Result<Vec<TopicChange>, InconsistentMetadata> {
+        batches.iter().try_for_each(|batch| self.apply_batch(batch.as_ref()))?;
+        self.finish()
+    }
+
+    fn apply_batch(&mut self, batch: &[Record]) -> Result<(), InconsistentMetadata> {
+        self.image.version += 1;
+        batch.iter().try_for_each(|record| self.apply_record(record))
+    }
+
+    fn finish(mut self) -> Result<Vec<TopicChange>, InconsistentMetadata> {
         self.flush_touched()?;
-        if defaults_changed {
+        if self.defaults_changed {
             self.refresh_defaults()?;
         }
         assert!(self.touched.is_empty());
         self.image.assert_consistent();
-        Ok(ImageDelta { image: self.image, changes: self.changes })
+        Ok(self.changes)
     }
 
     fn apply_record(&mut self, record: &Record) -> Result<(), InconsistentMetadata> {
@@ -235,6 +286,8 @@ impl ImageBuilder {
                     None => &mut self.image.cluster_overrides,
                 };
                 set_override(Arc::make_mut(overrides), config::find(name), name, value.as_deref());
+                self.image.override_sets.invalidate_configs();
+                self.defaults_changed = true;
             }
             Record::ProducerIds { next } => {
                 self.image.next_producer_id = self.image.next_producer_id.max(*next);
@@ -313,6 +366,12 @@ impl ImageBuilder {
     }
 
     fn create_topic(&mut self, id: Uuid, name: &str) -> Result<(), InconsistentMetadata> {
+        if !self.track_changes && self.new_names.len() >= REPLAY_NEW_TOPICS_MAX {
+            // A later record may replace a value that is invalid, so only `finish` reports these errors.
+            if !self.defaults_changed || self.refresh_defaults().is_ok() {
+                let _ = self.flush_touched();
+            }
+        }
         let name_taken = self.image.has_topic(name) || self.new_names.contains(name);
         if name_taken || self.image.has_topic_id(&id) || self.touched.contains_key(&id) {
             return Err(inconsistent(&format!("topic {name} already exists")));
@@ -322,8 +381,8 @@ impl ImageBuilder {
             id,
             name: Str::from(name.to_owned()),
             internal: topic_name::is_internal(name),
-            partitions: Vec::new(),
-            overrides: Arc::default(),
+            partitions: Vec::with_capacity(1),
+            overrides: Arc::clone(&self.image.override_sets.empty),
             config: Arc::clone(&self.image.default_config),
         };
         self.new_names.insert(topic.name.clone());
@@ -441,10 +500,7 @@ impl ImageBuilder {
         }
         let topic = self.image.topics.remove(&id);
         let topic = topic.ok_or_else(|| inconsistent("cannot remove an unknown topic"))?;
-        let unified = topic_name::normalized(&topic.name);
-        if self.image.by_normalized_name.get(&unified) == Some(&topic.name) {
-            self.image.by_normalized_name.remove_mut(&unified);
-        }
+        self.image.override_sets.release(&topic.overrides);
         for partition in &topic.partitions {
             self.image.unregister_partition(partition);
         }
@@ -454,35 +510,48 @@ impl ImageBuilder {
         Ok(())
     }
 
-    /// Resolves the configuration of all touched topics and stores them in the image.
+    /// Resolves the configuration of all touched topics and stores them in the image. A topic whose configuration
+    /// is invalid remains touched.
     fn flush_touched(&mut self) -> Result<(), InconsistentMetadata> {
+        let mut result = Ok(());
         self.new_names.clear();
         for id in std::mem::take(&mut self.order) {
-            if let Some(mut topic) = self.touched.remove(&id) {
-                // Resolving overrides is slow, and most changes leave them as they are.
-                let keeps_config = !topic.overrides.is_empty()
-                    && self.image.topic_by_id(&id).is_some_and(|before| {
-                        Arc::ptr_eq(&before.overrides, &topic.overrides)
-                            && self.image.derived_min_isr_of(before) == self.image.derived_min_isr_of(&topic)
-                    });
-                if !keeps_config {
-                    topic.config = self.resolve(&topic)?;
-                }
+            let Some(topic) = self.touched.remove(&id) else { continue };
+            // Resolving overrides is slow, and most changes leave them as they are.
+            let keeps_config = !topic.overrides.is_empty()
+                && self.image.topic_by_id(&id).is_some_and(|before| {
+                    Arc::ptr_eq(&before.overrides, &topic.overrides)
+                        && self.image.derived_min_isr_of(before) == self.image.derived_min_isr_of(&topic)
+                });
+            if keeps_config {
                 self.store_topic(topic);
+                continue;
+            }
+            match self.resolve(&topic) {
+                Ok(config) => self.store_topic(Topic { config, ..topic }),
+                Err(invalid) => {
+                    result = Err(invalid);
+                    self.new_names.insert(topic.name.clone());
+                    self.touched.insert(id, topic);
+                    self.order.push(id);
+                }
             }
         }
-        Ok(())
+        result
     }
 
-    fn store_topic(&mut self, topic: Topic) {
+    fn store_topic(&mut self, mut topic: Topic) {
+        let previous = self.image.topics.by_id(&topic.id).map(|before| &before.overrides);
+        if previous.is_none_or(|previous| !Arc::ptr_eq(previous, &topic.overrides)) {
+            topic.overrides = self.image.override_sets.acquire(&topic.overrides);
+            previous.inspect(|previous| self.image.override_sets.release(previous));
+        }
+        topic.partitions.shrink_to_fit();
         let after = Arc::new(topic);
         let before = self.image.topics.insert(Arc::clone(&after));
         self.image.accounted_bytes -= before.as_deref().map_or(0, accounting::topic_bytes);
         self.image.accounted_bytes += accounting::topic_bytes(&after);
         self.image.views.insert(&after);
-        if before.is_none() && topic_name::may_collide(&after.name) {
-            self.image.by_normalized_name.insert_mut(topic_name::normalized(&after.name), after.name.clone());
-        }
         self.note_change(match before {
             Some(before) => TopicChange::Changed { before, after },
             None => TopicChange::Created(after),
@@ -495,8 +564,8 @@ impl ImageBuilder {
         }
     }
 
-    /// Resolves a topic's effective configuration. Topics without overrides share their instances.
-    fn resolve(&self, topic: &Topic) -> Result<Arc<TopicConfig>, InconsistentMetadata> {
+    /// Resolves a topic's effective configuration. Topics with equal overrides share their instances.
+    fn resolve(&mut self, topic: &Topic) -> Result<Arc<TopicConfig>, InconsistentMetadata> {
         let min_isr = self.image.derived_min_isr_of(topic);
         match min_isr {
             None if topic.overrides.is_empty() => Ok(Arc::clone(&self.image.default_config)),
@@ -504,10 +573,16 @@ impl ImageBuilder {
                 Ok(Arc::clone(&self.image.replicated_config))
             }
             _ => {
+                let shared = self.image.override_sets.configs(&topic.overrides);
+                if let Some((_, config)) = shared.iter().find(|(derived, _)| *derived == min_isr) {
+                    return Ok(Arc::clone(config));
+                }
                 let resolved = self.image.with_layers(&topic.overrides, |layers| layers.resolve());
                 let mut config = resolved.map_err(|invalid| InconsistentMetadata(invalid.to_string()))?;
                 config.min_insync_replicas = min_isr.unwrap_or(config.min_insync_replicas);
-                Ok(Arc::new(config))
+                let config = Arc::new(config);
+                self.image.override_sets.add_config(&topic.overrides, min_isr, &config);
+                Ok(config)
             }
         }
     }
@@ -522,6 +597,7 @@ impl ImageBuilder {
         self.image.running = Arc::new(running.map_err(|invalid| InconsistentMetadata(invalid.to_string()))?);
         let first = self.image.topics().next().map(|topic| topic.name.clone());
         self.image.stale_from = first;
+        self.defaults_changed = false;
         Ok(())
     }
 }

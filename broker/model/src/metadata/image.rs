@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use rpds::{HashTrieMapSync, RedBlackTreeMapSync};
+use rpds::RedBlackTreeMapSync;
 use storage::types::LogId;
 use wire::kafka::{Str, Uuid};
 
@@ -18,13 +18,16 @@ use crate::config::broker_ids::BrokerIds;
 use crate::config::definition::Setting as _;
 use crate::config::running::DynamicSettings;
 use crate::config::server::ListenMode;
-use crate::config::topic_config::{Layers, Overrides, TopicConfig};
+use crate::config::topic_config::{self, Layers, Overrides, TopicConfig};
 use crate::ids::{NodeId, ShardId, ShardSlot};
+use crate::metadata::accounting::OVERRIDES_OVERHEAD_BYTES;
 use crate::metadata::acls::Acls;
 use crate::metadata::client_quotas::ClientQuotas;
 use crate::metadata::messaging::vhost::Definitions;
 use crate::metadata::min_isr::REPLICATED_MIN_ISR;
+use crate::metadata::override_sets::OverrideSets;
 use crate::metadata::partition::{Partition, Replica};
+use crate::metadata::persistent_map::PersistentMap;
 use crate::metadata::records::EndpointRecord;
 use crate::metadata::records::registration::{NodeRegistration, Registrations};
 use crate::metadata::topic_name;
@@ -148,6 +151,8 @@ pub struct LocalContext {
 pub struct MetadataImage {
     pub(super) version: u64,
     pub(super) local: LocalContext,
+    /// The local node's `listen` setting, which is needed for every replica that a response lists.
+    listen_mode: Option<ListenMode>,
     pub(super) cluster_id: Str,
     pub(super) cluster_version: u8,
     /// See [`Record::InitialVersion`](super::records::Record::InitialVersion).
@@ -155,10 +160,9 @@ pub struct MetadataImage {
     pub(super) nodes: BTreeMap<NodeId, Node>,
     pub(super) topics: TopicTable,
     pub(super) views: ViewIndex,
-    /// Topic names that contain '.' or '_', keyed by their normalized form, for collision checks.
-    pub(super) by_normalized_name: HashTrieMapSync<String, Str>,
+    pub(super) override_sets: OverrideSets,
     /// Ordered, because logs are allocated, elected and reported in order of id.
-    pub(super) live_logs: RedBlackTreeMapSync<LogId, (Uuid, i32)>,
+    pub(super) live_logs: PersistentMap<LogId, (Uuid, i32)>,
     pub(super) cluster_overrides: Arc<Overrides>,
     pub(super) node_overrides: BTreeMap<NodeId, Arc<Overrides>>,
     pub(super) running: Arc<DynamicSettings>,
@@ -210,6 +214,7 @@ impl MetadataImage {
             Authorizer::from_settings(&local.settings).map_err(|(_, reason)| InconsistentMetadata(reason))?;
         Ok(Self {
             version: 0,
+            listen_mode: ListenMode::read(local.settings.text("listen")).ok(),
             local,
             cluster_id: Str::default(),
             cluster_version: version::OLDEST,
@@ -217,8 +222,8 @@ impl MetadataImage {
             nodes: BTreeMap::new(),
             topics: TopicTable::new(),
             views: ViewIndex::default(),
-            by_normalized_name: HashTrieMapSync::new_sync(),
-            live_logs: RedBlackTreeMapSync::new_sync(),
+            override_sets: OverrideSets::default(),
+            live_logs: PersistentMap::new(),
             cluster_overrides: no_overrides,
             node_overrides: BTreeMap::new(),
             running: Arc::new(running),
@@ -267,7 +272,7 @@ impl MetadataImage {
     /// Returns the scheme by which the broker ids of `node` are assigned.
     pub fn broker_ids(&self, node: NodeId) -> BrokerIds {
         let mode = if node == self.local.node {
-            ListenMode::read(self.local.settings.text("listen")).ok()
+            self.listen_mode
         } else {
             self.node(node).filter(|node| node.roles.is_direct).map(|_| ListenMode::Direct)
         };
@@ -446,6 +451,11 @@ impl MetadataImage {
         self.topics.in_name_order(name)
     }
 
+    /// Returns all topics in storage order, which is faster than name order but differs between nodes.
+    pub fn topics_unordered(&self) -> impl Iterator<Item = &Arc<Topic>> {
+        self.topics.unordered()
+    }
+
     /// Returns the number of topics.
     pub fn topic_count(&self) -> usize {
         self.topics.len()
@@ -459,6 +469,11 @@ impl MetadataImage {
     /// Returns the estimated memory, in bytes, used by topic names, configuration overrides, quotas and AMQP
     /// definitions.
     pub fn accounted_bytes(&self) -> u64 {
+        self.unshared_accounted_bytes() - self.override_sets.saved_copies() as u64 * OVERRIDES_OVERHEAD_BYTES
+    }
+
+    /// Like [`Self::accounted_bytes`], for an older node, on which topics do not share their overrides.
+    pub fn unshared_accounted_bytes(&self) -> u64 {
         self.accounted_bytes + self.messaging.bytes
     }
 
@@ -487,9 +502,7 @@ impl MetadataImage {
         if !topic_name::may_collide(name) {
             return None;
         }
-        self.by_normalized_name
-            .get(&topic_name::normalized(name))
-            .filter(|existing| existing.as_str() != name)
+        self.topics.colliding(name).map(|topic| &topic.name)
     }
 
     /// Returns the topic and partition that a log belongs to.
@@ -501,7 +514,7 @@ impl MetadataImage {
 
     /// Returns whether a log id is live, deleted or was never allocated.
     pub fn log_status(&self, log: LogId) -> LogStatus {
-        if self.live_logs.contains_key(&log) {
+        if self.live_logs.get(&log).is_some() {
             LogStatus::Live
         } else if log < self.next_log && log.0 > 0 {
             LogStatus::Deleted
@@ -558,6 +571,18 @@ impl MetadataImage {
     /// Returns the configuration of topics without overrides.
     pub fn default_config(&self) -> &Arc<TopicConfig> {
         &self.default_config
+    }
+
+    /// Like [`Layers::check_consistency`], but reuses the configuration of topics with the same overrides.
+    ///
+    /// # Errors
+    /// Returns a message about the conflict.
+    pub fn check_topic_overrides(&self, overrides: &Overrides) -> Result<(), String> {
+        let shared = self.override_sets.configs(overrides).first().map(|(_, config)| config);
+        match shared.or(overrides.is_empty().then_some(&self.default_config)) {
+            Some(config) => topic_config::check_resolved(overrides, Some(config)),
+            None => self.with_layers(overrides, |layers| layers.check_consistency()),
+        }
     }
 
     /// Calls `f` with the configuration layers, in order of precedence, of a topic that has the overrides

@@ -8,6 +8,11 @@ use crate::metadata::version::{self, NodeRoles};
 impl MetadataImage {
     /// Returns the records that rebuild this image, except for its version, from an empty one.
     pub fn snapshot_records(&self) -> Vec<Record> {
+        self.snapshot_iter().collect()
+    }
+
+    /// Like [`Self::snapshot_records`], but creates the records of each topic only when they are needed.
+    pub fn snapshot_iter(&self) -> impl Iterator<Item = Record> {
         let mut records = vec![Record::Cluster { id: self.cluster_id.as_str().to_owned() }];
         // Omit the version record at the oldest version, so that older programs can still read the snapshot.
         let version = self.cluster_version;
@@ -52,15 +57,19 @@ impl MetadataImage {
         }
         records.extend(self.users.snapshot_records());
         records.extend(self.acls.list(None).map(|acl| Record::Acl(Box::new(acl.as_ref().clone()))));
-        self.topics().for_each(|topic| topic_records(topic, &mut records));
-        records.extend(self.messaging.snapshot_records().map(Record::from));
-        records.push(Record::NextLogId { next: self.next_log.0 });
-        records.push(Record::ProducerIds { next: self.next_producer_id });
         records
+            .into_iter()
+            .chain(self.topics().flat_map(|topic| topic_records(topic)))
+            .chain(self.messaging.snapshot_records().map(Record::from))
+            .chain([
+                Record::NextLogId { next: self.next_log.0 },
+                Record::ProducerIds { next: self.next_producer_id },
+            ])
     }
 }
 
-fn topic_records(topic: &Topic, records: &mut Vec<Record>) {
+fn topic_records(topic: &Topic) -> Vec<Record> {
+    let mut records = Vec::with_capacity(1 + topic.partitions.len() + topic.overrides.len());
     let id = topic.id.0;
     records.push(Record::Topic { topic: id, name: topic.name.as_str().to_owned() });
     records.extend(topic.partitions.iter().map(|partition| Record::Partition {
@@ -86,6 +95,7 @@ fn topic_records(topic: &Topic, records: &mut Vec<Record>) {
         name: name.clone(),
         value: Some(value.clone()),
     }));
+    records
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@
 //! | 8 | share groups, streams groups and their settings; a standalone node adopts it with its first queue or such setting |
 //! | 9 | hidden records, views, filters, the key index and their settings; a standalone node adopts it with its first such setting |
 //! | 10 | namespaces, AMQP definitions and messaging calls; a standalone node adopts it with its first definition |
-//! | 11 | the state of the disks of a node; a standalone node adopts it with its second disk |
+//! | 11 | higher limits on topics, and the state of the disks of a node; a standalone node adopts it with its second disk |
 
 use super::client_quotas::Quota;
 use super::image::{MetadataImage, Node};
@@ -57,6 +57,8 @@ pub const WITH_STREAMS_GROUPS: u8 = 8;
 pub const WITH_HIDDEN_RECORDS: u8 = 9;
 /// The first version with views, `share.filter` and the key index.
 pub const WITH_FILTERS: u8 = 9;
+/// The first version in which all nodes store topics compactly, so that higher limits apply (decision 0064).
+pub const WITH_COMPACT_TOPICS: u8 = 11;
 /// The first version with namespaces, AMQP definitions, and the calls between nodes that serve AMQP queues.
 pub const WITH_MESSAGING: u8 = 10;
 /// The first version that records the state of each of a node's disks.

@@ -263,9 +263,16 @@ impl<'a> View<'a> {
     /// Yields `None` for each topic that the client may not describe. There can be a million of those in a
     /// row, and the caller must be able to yield between them.
     pub fn iter_from(self, name: &str) -> impl Iterator<Item = Option<&'a Arc<Topic>>> + use<'a> {
-        self.image.topics_from(name).map(move |topic| {
-            self.unaudited().check_topic_acl(&topic.name, Access::Describe).is_ok().then_some(topic)
-        })
+        self.image.topics_from(name).map(move |topic| self.if_visible(topic))
+    }
+
+    /// Like [`Self::iter_from`], for all topics in storage order.
+    pub fn iter_unordered(self) -> impl Iterator<Item = Option<&'a Arc<Topic>>> {
+        self.image.topics_unordered().map(move |topic| self.if_visible(topic))
+    }
+
+    fn if_visible(self, topic: &Arc<Topic>) -> Option<&Arc<Topic>> {
+        self.unaudited().check_topic_acl(&topic.name, Access::Describe).is_ok().then_some(topic)
     }
 
     /// Returns whether the topic does not exist, and the client may both learn that and create it through

@@ -1,10 +1,13 @@
 //! `CreateTopics`. The response is sent after every shard has applied the new metadata image, so the client
 //! can produce immediately.
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use broker_controller::command::{self, Mode};
 use broker_controller::commands::create_topic::{Assignment, CreateTopic, CreatedTopic};
+use broker_model::config::topic_config::Overrides;
 use broker_model::metadata::describe;
 use broker_model::metadata::view::Operation;
 use wire::kafka::Str;
@@ -15,6 +18,12 @@ use wire::kafka::create_topics::{
 use crate::handlers::response::{Response, respond, respond_yielding};
 use crate::handlers::{Context, IncomingRequest, RequestError, yielding};
 use crate::limits;
+
+/// The first version whose response lists the settings of each topic (KIP-525).
+const CONFIGS_MIN_VERSION: i16 = 5;
+
+/// The settings that a response lists, by the overrides and the derived `min.insync.replicas` of their topics.
+type DescribedConfigs = BTreeMap<(Arc<Overrides>, Option<i32>), Vec<CreatableTopicConfigs>>;
 
 /// Handles a `CreateTopics` request.
 pub async fn handle(
@@ -36,10 +45,10 @@ pub async fn handle(
     if is_large {
         request.grow_for_large_response(context).await?;
     }
-    let mut topics = Vec::with_capacity(names.len());
+    let (mut topics, mut described) = (Vec::with_capacity(names.len()), DescribedConfigs::new());
     for (name, outcome) in names.into_iter().zip(outcomes) {
         topics.push(match outcome {
-            Ok(created) => created_result(context, request, created),
+            Ok(created) => created_result(context, request, created, &mut described),
             Err(error) => error_result(name, error),
         });
         // A small response is built without yielding. Otherwise thousands of half-built responses could
@@ -70,6 +79,7 @@ fn created_result(
     context: &Context,
     request: &IncomingRequest,
     created: CreatedTopic,
+    described: &mut DescribedConfigs,
 ) -> CreatableTopicResult {
     let image = context.shard.image();
     if let Err(denied) = image
@@ -87,21 +97,30 @@ fn created_result(
     }
     let min_isr =
         image.derived_min_isr(&created.name, created.replication_factor as usize, &created.overrides);
-    let mut entries = describe::topic(&image, &created.overrides, min_isr);
-    entries.sort_unstable_by_key(|entry| entry.name);
-    let configs = entries.into_iter().map(|entry| CreatableTopicConfigs {
-        name: Str::from_static(entry.name),
-        value: entry.value.map(Str::from),
-        read_only: entry.read_only,
-        config_source: entry.source as i8,
-        is_sensitive: entry.sensitive,
+    if described.len() >= limits::DESCRIBED_CONFIGS_MAX {
+        described.pop_last();
+    }
+    let configs = described.entry((created.overrides, min_isr)).or_insert_with_key(|(overrides, _)| {
+        if request.header.api_version < CONFIGS_MIN_VERSION {
+            return Vec::new();
+        }
+        let mut entries = describe::topic(&image, overrides, min_isr);
+        entries.sort_unstable_by_key(|entry| entry.name);
+        let configs = entries.into_iter().map(|entry| CreatableTopicConfigs {
+            name: Str::from_static(entry.name),
+            value: entry.value.map(Str::from),
+            read_only: entry.read_only,
+            config_source: entry.source as i8,
+            is_sensitive: entry.sensitive,
+        });
+        configs.collect()
     });
     CreatableTopicResult {
         name: created.name,
         topic_id: created.id,
         num_partitions: created.partitions,
         replication_factor: created.replication_factor,
-        configs: Some(configs.collect()),
+        configs: Some(configs.clone()),
         ..Default::default()
     }
 }

@@ -12,7 +12,7 @@ use crate::metadata::image::{InconsistentMetadata, Node};
 use crate::metadata::partition::{Partition, Reassignment, Replica};
 use crate::metadata::version::{self, NodeRoles};
 
-impl ImageBuilder {
+impl ImageBuilder<'_> {
     /// Returns the node with this id, inserting it if it is new.
     pub(super) fn node_or_insert(&mut self, id: NodeId, is_fenced: bool) -> &mut Node {
         let new = || Node {

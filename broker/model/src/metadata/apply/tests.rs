@@ -72,6 +72,57 @@ fn replay_equals_applying_batches_one_by_one() {
     assert_eq!(replayed, one_by_one);
 }
 
+fn set_retention(number: u8, value: &str) -> Record {
+    Record::TopicConfig {
+        topic: [number; 16],
+        name: "retention.ms".to_owned(),
+        value: Some(value.to_owned()),
+    }
+}
+
+/// Returns batches that create the topics `t1` to `t250`, all with the same setting.
+fn equal_topics() -> Vec<Vec<Record>> {
+    let create = |number| {
+        [topic(number, &format!("t{number}"), 1, u64::from(number)), vec![set_retention(number, "5")]]
+            .concat()
+    };
+    (1..=250).map(create).collect()
+}
+
+#[test]
+fn equal_overrides_are_shared_and_charged_once() {
+    let image = empty().apply_all(&equal_topics()).unwrap().image;
+    let [one, other] = ["t2", "t250"].map(|name| image.topic(name).unwrap());
+    assert!(Arc::ptr_eq(&one.overrides, &other.overrides) && Arc::ptr_eq(&one.config, &other.config));
+    assert_eq!(image.unshared_accounted_bytes() - image.accounted_bytes(), 249 * 1_200);
+
+    let altered = image.apply(&[set_retention(2, "6"), set_retention(3, "5")]).unwrap().image;
+    assert_eq!(["t2", "t3"].map(|name| altered.topic(name).unwrap().config.retention_ms), [6, 5]);
+    assert_eq!(altered.accounted_bytes(), image.accounted_bytes() + 1_200);
+    let removals: Vec<_> = (1..=250).map(|number| Record::RemoveTopic { topic: [number; 16] }).collect();
+    assert_eq!(altered.apply(&removals).unwrap().image.accounted_bytes(), 0);
+}
+
+#[test]
+fn shared_configs_follow_a_broker_setting_wherever_it_is_replayed() {
+    for position in [0, 150, 250] {
+        let (mut batches, name) = (equal_topics(), "log.retention.bytes".to_owned());
+        batches
+            .insert(position, vec![Record::BrokerConfig { node: None, name, value: Some("7".to_owned()) }]);
+        let image = empty().replay(&batches).unwrap().refresh_topic_configs(usize::MAX).image;
+        assert_eq!(image.topics().filter(|topic| topic.config.retention_bytes == 7).count(), 250);
+    }
+}
+
+#[test]
+fn replay_accepts_an_invalid_value_only_if_it_is_replaced_later() {
+    let mut batches = equal_topics();
+    batches[0].push(set_retention(1, "soon"));
+    assert!(empty().replay(&batches).is_err());
+    batches.push(vec![set_retention(1, "8")]);
+    assert_eq!(empty().replay(&batches).unwrap().topic("t1").unwrap().config.retention_ms, 8);
+}
+
 #[test]
 fn replay_time_is_independent_of_topic_width() {
     let time = |partitions, rounds| {
