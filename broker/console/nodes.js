@@ -3,7 +3,7 @@
 import { action } from "./action.js";
 import { command } from "./call.js";
 import { stateLabel } from "./health.js";
-import { h, internalTopicsNote, link, table } from "./view.js";
+import { count, h, internalTopicsNote, link, table } from "./view.js";
 
 /** Maximum number of replicas drawn per topic and node. */
 const REPLICAS_DRAWN_MAX = 64;
@@ -54,9 +54,12 @@ export function nodes() {
     preview: ["topic", "partition", "replicas", "new_replicas"],
   });
   const map = h("div");
+  const omitted = h("p", { hidden: true });
   async function refresh(read) {
-    const [{ nodes, disks, partitions, controller }] = await read(["cluster", "status"]);
+    const [{ nodes, disks, partitions, partitions_omitted, controller }] = await read(["cluster", "status"]);
     list.show(nodes);
+    omitted.hidden = !partitions_omitted;
+    omitted.textContent = `The map omits ${count(partitions_omitted)} partitions that look like one that it shows.`;
     diskList.show(disks);
     const ids = nodes.map((row) => row.node);
     if (map.dataset.nodes !== ids.join()) {
@@ -81,5 +84,5 @@ export function nodes() {
       ),
     );
   }
-  return { title: "Nodes", tools: [balance], parts: [list, map, diskList], refresh, readsHealth: true };
+  return { title: "Nodes", tools: [balance], parts: [list, omitted, map, diskList], refresh, readsHealth: true };
 }

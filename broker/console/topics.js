@@ -8,8 +8,10 @@ import { quantityField, quantityValue, settingsPanel } from "./settings.js";
 import { halfMessages, timers } from "./timers.js";
 import { RATE_COLUMNS, route, count, h, link, size, sum, table, tiles, statusLabel } from "./view.js";
 
-/** Number of topics whose offsets and sizes are loaded until the user asks for all of them. */
+/** Number of topics whose offsets and sizes are loaded until the user asks for more. */
 const INITIAL_TOPICS_MAX = 500;
+/** Maximum number of topics that are loaded. The filter finds the others. */
+const TOPICS_MAX = 20_000;
 
 /** The retention fields of the form that creates a topic. */
 const RETENTION = [
@@ -41,7 +43,8 @@ export function topics(name, tab, tabState) {
     [filter, limit] = query;
     dispatchEvent(new Event("changed"));
   };
-  const loadAll = h("button", { hidden: true, onclick: () => reload(filter, null) }, "Load all topics");
+  const loadMore = h("button", { hidden: true, onclick: () => reload(filter, TOPICS_MAX) }, "Load more topics");
+  const truncated = h("small", { hidden: true }, `Showing the first ${count(TOPICS_MAX)}. Filter to find others.`);
   const columns = [
     { key: "topic", show: (row) => h("span", {}, link("topics", row.topic), viewNote(row), queueNote(row)) },
     "partitions",
@@ -51,7 +54,10 @@ export function topics(name, tab, tabState) {
     "size_bytes",
     ...RATE_COLUMNS,
   ];
-  const list = table("All topics", columns, { tools: [loadAll], onfilter: (text) => reload(text, limit) });
+  const list = table("All topics", columns, {
+    tools: [loadMore, truncated],
+    onfilter: (text) => reload(text, limit),
+  });
   const create = action("Create", "Create a topic", {
     fields: [
       { name: "topic", label: "Name", required: true },
@@ -83,9 +89,10 @@ export function topics(name, tab, tabState) {
       command("topic create", [form.topic], option("--view-of", form.source), option("--filter", form.filter)),
   });
   async function refresh(read) {
-    const [rows] = await read(command("topic list", [filter], option("--count", limit && limit + 1)));
-    loadAll.hidden = !limit || rows.length <= limit;
-    list.show(rows.slice(0, limit ?? Infinity));
+    const [rows] = await read(command("topic list", [filter], option("--count", limit + 1)));
+    loadMore.hidden = limit === TOPICS_MAX || rows.length <= limit;
+    truncated.hidden = rows.length <= TOPICS_MAX;
+    list.show(rows.slice(0, limit));
   }
   return { title: "Topics", tools: [create, createView], parts: [list], refresh };
 }

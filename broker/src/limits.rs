@@ -11,6 +11,9 @@ use reactor::Knob;
 /// The capacity of one mesh channel, which is about one or two event loop iterations' worth of calls. It is
 /// small because a new call waits for all queued ones, whichever client they belong to.
 pub const MESH_CALLS_MAX: Knob = Knob::new("MESH_CALLS_MAX", 128, 1..4);
+/// The number of open replicas from which a shard opens empty, unreplicated ones only when they are used. Below it,
+/// they cost little, and their topics have metrics from the start.
+pub const EAGER_REPLICAS_MAX: Knob = Knob::new("EAGER_REPLICAS_MAX", 1_000, 0..3);
 /// How long startup waits for the admin port, which an exited process may release later than its listeners.
 pub const ADMIN_PORT_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How many seconds a restart on an existing data directory waits for its address, which a recently killed

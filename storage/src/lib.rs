@@ -142,7 +142,7 @@ pub use log_state::leader_epochs::EpochEnd;
 pub use log_state::transactions::{CompletedTransaction, OpenTransaction};
 pub use log_state::watch::Watch;
 pub use options::{
-    Catalog, CleanerConfig, Compaction, DirectIo, LogConfig, LogSpec, Purpose, Replicas, Retention,
+    Catalog, CleanerConfig, Compaction, DirectIo, LiveLogs, LogConfig, LogSpec, Purpose, Replicas, Retention,
     ScrubberConfig, ShardPresence, StoreOptions, SyncMode,
 };
 pub use read::parts::{LogRead, ReadPart, ReadPosition};

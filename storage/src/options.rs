@@ -280,8 +280,55 @@ pub struct LogSpec {
 #[derive(Clone, Debug, Default)]
 pub struct Catalog {
     /// The logs that exist, on all shards.
-    pub live: HashMap<LogId, LogSpec>,
+    pub live: LiveLogs,
     /// The highest id ever issued. An id up to this one that is not live was deleted, and a higher one
     /// belongs to another broker.
     pub issued_max: LogId,
+}
+
+/// The logs that exist. They are looked up one by one, because recovery needs only those that have data, which
+/// may be few among millions.
+#[derive(Clone)]
+pub struct LiveLogs(Arc<dyn Fn(LogId) -> Option<LogSpec> + Send + Sync>);
+
+impl LiveLogs {
+    /// Wraps a function that returns the specification of a log if it exists.
+    pub fn from_fn(look_up: impl Fn(LogId) -> Option<LogSpec> + Send + Sync + 'static) -> Self {
+        Self(Arc::new(look_up))
+    }
+
+    /// Returns the specification of a log if it exists.
+    pub fn get(&self, id: LogId) -> Option<LogSpec> {
+        self.0(id)
+    }
+
+    /// Returns whether a log exists.
+    pub fn contains(&self, id: LogId) -> bool {
+        self.get(id).is_some()
+    }
+}
+
+impl FromIterator<(LogId, LogSpec)> for LiveLogs {
+    fn from_iter<I: IntoIterator<Item = (LogId, LogSpec)>>(logs: I) -> Self {
+        let logs: HashMap<LogId, LogSpec> = logs.into_iter().collect();
+        Self::from_fn(move |id| logs.get(&id).cloned())
+    }
+}
+
+impl<const COUNT: usize> From<[(LogId, LogSpec); COUNT]> for LiveLogs {
+    fn from(logs: [(LogId, LogSpec); COUNT]) -> Self {
+        logs.into_iter().collect()
+    }
+}
+
+impl Default for LiveLogs {
+    fn default() -> Self {
+        Self::from_fn(|_| None)
+    }
+}
+
+impl std::fmt::Debug for LiveLogs {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("LiveLogs").finish_non_exhaustive()
+    }
 }

@@ -280,6 +280,12 @@ impl Store {
         self.inner().logs.borrow().get(&id).cloned().map(|cell| self.log_handle(cell))
     }
 
+    /// Returns whether the store has neither a log nor files with this id, so that [`Self::create_log`] would
+    /// create an empty one.
+    pub fn is_unused(&self, id: LogId) -> bool {
+        !self.inner().logs.borrow().contains_key(&id) && !self.inner().orphans.contains(id)
+    }
+
     /// Returns the ids of all logs.
     pub fn log_ids(&self) -> Vec<LogId> {
         self.inner().logs.borrow().keys().copied().collect()

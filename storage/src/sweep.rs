@@ -33,7 +33,7 @@ pub(crate) fn leftovers(options: &StoreOptions, catalog: &Catalog, dirs: &[(Stri
     if options.shard != SWEEPING_SHARD || is_injected(InjectedBug::NoSweep) {
         return Vec::new();
     }
-    let is_deleted = |id: &LogId| *id <= catalog.issued_max && !catalog.live.contains_key(id);
+    let is_deleted = |id: &LogId| *id <= catalog.issued_max && !catalog.live.contains(*id);
     dirs.iter().filter(|(_, id)| is_deleted(id)).map(|(name, _)| name.clone()).collect()
 }
 

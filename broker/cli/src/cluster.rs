@@ -9,7 +9,9 @@ use wire::kafka::create_topics::{CreatableTopic, CreateTopicsRequest};
 use wire::kafka::describe_cluster::{DescribeClusterRequest, NodeStatus};
 use wire::kafka::describe_log_dirs::{DescribeLogDirsRequest, DescribeLogDirsResult};
 use wire::kafka::find_coordinator::FindCoordinatorRequest;
-use wire::kafka::metadata::{MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseTopic};
+use wire::kafka::metadata::{
+    ListingRequest, MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseTopic,
+};
 use wire::kafka::{ErrorCode, Str};
 
 use super::connection::{Connection, RESPONSE_TIMEOUT};
@@ -27,6 +29,9 @@ const AUTO_CREATE_WAIT: Duration = Duration::from_secs(1);
 const VERSION_WITH_DEFAULTS: i16 = 4;
 /// The last `FindCoordinator` version that takes a single key.
 const VERSION_WITH_ONE_KEY: i16 = 3;
+
+/// The number of partitions in one page of a topic listing.
+pub(super) const PAGE_PARTITIONS: i32 = 10_000;
 
 /// A cluster client that keeps one connection per broker.
 #[derive(Debug)]
@@ -128,11 +133,29 @@ impl Cluster {
             mark_views: true,
             ..Default::default()
         };
-        let response = match self.bootstrap.call(&request) {
+        self.call_metadata(&request)
+    }
+
+    /// Fetches one page of all topics, or their summary, in name order. Kafka and older versions of Corelane ignore
+    /// `listing`, and return all topics as the last page.
+    pub(super) fn list_topics(&mut self, listing: &ListingRequest) -> Result<MetadataResponse, CliError> {
+        let mut response = self.call_metadata(&MetadataRequest {
+            topics: None,
+            allow_auto_topic_creation: false,
+            mark_views: true,
+            listing: listing.clone(),
+            ..Default::default()
+        })?;
+        response.topics.sort_by(|a, b| a.name.cmp(&b.name));
+        Ok(response)
+    }
+
+    fn call_metadata(&mut self, request: &MetadataRequest) -> Result<MetadataResponse, CliError> {
+        let response = match self.bootstrap.call(request) {
             // A node without a controller sends metadata only on a new connection, and closes older ones.
             Err(CliError::Unreachable { address, error }) if error.kind() == ErrorKind::UnexpectedEof => {
                 self.bootstrap = Connection::open_with_timeout(&address, self.response_timeout)?;
-                self.bootstrap.call(&request)?
+                self.bootstrap.call(request)?
             }
             response => response?,
         };
@@ -204,14 +227,14 @@ impl Cluster {
         CliError::check(context, result.error_code, result.error_message.as_deref())
     }
 
-    /// Returns a broker's log directories with their partition sizes. The list is empty if the broker does
+    /// Returns a broker's log directories with their failed partitions. The list is empty if the broker does
     /// not support `DescribeLogDirs`.
     pub(super) fn log_dirs(&mut self, node: i32) -> Result<Vec<DescribeLogDirsResult>, CliError> {
         let connection = self.connection_to(node)?;
         if !connection.supports::<DescribeLogDirsRequest>() {
             return Ok(Vec::new());
         }
-        let response = connection.call(&DescribeLogDirsRequest::default())?;
+        let response = connection.call(&DescribeLogDirsRequest { summarize: true, ..Default::default() })?;
         CliError::check(
             || format!("cannot describe the log directories of broker {node}"),
             response.error_code,

@@ -16,11 +16,13 @@ use wire::kafka::describe_log_dirs::DescribeLogDirsRequest;
 use wire::kafka::describe_quorum::{
     DescribeQuorumRequest, QuorumPartition, QuorumPartitionResult, QuorumTopic,
 };
-use wire::kafka::list_partition_reassignments::ListPartitionReassignmentsRequest;
-use wire::kafka::metadata::{MetadataResponseBroker, MetadataResponseTopic};
+use wire::kafka::list_partition_reassignments::{
+    ListPartitionReassignmentsRequest, OngoingPartitionReassignment,
+};
+use wire::kafka::metadata::{ListingRequest, MetadataResponseBroker, MetadataResponseTopic};
 use wire::kafka::{Str, Uuid};
 
-use super::cluster::{Cluster, IfMissing, node_status};
+use super::cluster::{Cluster, IfMissing, PAGE_PARTITIONS, node_status};
 use super::connection::Connection;
 use super::corruption;
 use super::error::CliError;
@@ -43,6 +45,7 @@ pub(super) struct ClusterState {
     pub(super) nodes: BTreeMap<i32, Node>,
     /// The brokers in order of ID. A fenced node is represented by its first broker.
     pub(super) brokers: Vec<Broker>,
+    /// In a large cluster, one entry can stand for many partitions. See [`Self::count`].
     pub(super) partitions: Vec<PartitionState>,
     /// Number of partitions that are being reassigned.
     reassigning: usize,
@@ -98,6 +101,8 @@ pub(super) struct PartitionState {
     pub(super) topic: String,
     pub(super) index: i32,
     pub(super) is_internal: bool,
+    /// The number of other partitions that are in the same state and are not listed.
+    similar: usize,
     /// The leader's node, or -1 if there is no leader or its node is not up.
     pub(super) leader: i32,
     pub(super) leader_broker: Option<i32>,
@@ -210,10 +215,22 @@ impl ClusterState {
         self.nodes.values().map(|node| node.max_version).max().filter(|newest| *newest > self.version)
     }
 
-    /// Fetches the full cluster state.
+    /// Fetches the cluster state, in which similar partitions may be summarized.
     pub(super) fn fetch(server: &str) -> Result<Self, CliError> {
-        let state = Self::fetch_with(server, |_, _| true)?;
+        let state = Self::fetch_with(server, true, |_, _| true)?;
         state.check_complete().map(|()| state)
+    }
+
+    /// Like [`Self::fetch`], but with an entry for each partition.
+    pub(super) fn fetch_every_partition(server: &str) -> Result<Self, CliError> {
+        let state = Self::fetch_with(server, false, |_, _| true)?;
+        state.check_complete().map(|()| state)
+    }
+
+    /// Returns the number of partitions whose state matches `predicate`.
+    pub(super) fn count(&self, predicate: impl Fn(&PartitionState) -> bool) -> usize {
+        let matching = self.partitions.iter().filter(|partition| predicate(partition));
+        matching.map(|partition| 1 + partition.similar).sum()
     }
 
     /// Fails if ACLs hide a part of the cluster from this user.
@@ -237,7 +254,7 @@ impl ClusterState {
     ///
     /// The state may be [incomplete](Self::check_complete).
     pub(super) fn fetch_for_status(server: &str) -> Result<Self, CliError> {
-        let mut state = Self::fetch_with(server, |state, topic| {
+        let mut state = Self::fetch_with(server, true, |state, topic| {
             state.has_controller()
                 && topic.partitions.iter().any(|partition| {
                     partition.isr_nodes.iter().filter(|id| state.is_up(state.node(**id))).count()
@@ -249,6 +266,7 @@ impl ClusterState {
 
     fn fetch_with(
         server: &str,
+        summarize: bool,
         needs_min_isr: fn(&Self, &MetadataResponseTopic) -> bool,
     ) -> Result<Self, CliError> {
         let (mut seed, mut state) = (Cluster::connect(server)?, Self::default());
@@ -263,49 +281,67 @@ impl ClusterState {
         });
         let moving: BTreeMap<_, _> = moving.collect();
         state.reassigning = moving.len();
-        let mut metadata = cluster.metadata(None, IfMissing::Fail)?;
-        state.tolerate_denial(permissions::check_none_hidden(&mut cluster, &metadata.topics))?;
-        // The partitions of a view are those of its source, and must not be counted or moved twice.
-        metadata.topics.retain(|topic| !topic.is_view);
-        metadata.cluster_id.as_deref().unwrap_or("(no ID)").clone_into(&mut state.id);
-        state.apply_brokers(&metadata.brokers);
-        for topics in metadata.topics.chunks(TOPICS_PER_REQUEST) {
-            let min_isr =
-                fetch_min_isr(&mut cluster, topics.iter().filter(|topic| needs_min_isr(&state, topic)));
-            let min_isr = state.tolerate_denial(min_isr)?;
-            for topic in topics {
-                let name = topic.name.as_deref().unwrap_or_default();
-                for partition in &topic.partitions {
-                    let in_sync = partition
-                        .isr_nodes
-                        .iter()
-                        .map(|id| state.node(*id))
-                        .filter(|id| state.is_up(*id))
-                        .collect();
-                    let mut adding = moving
-                        .get(&(name, partition.partition_index))
-                        .into_iter()
-                        .flat_map(|reassignment| &reassignment.adding_replicas);
-                    let is_added = adding
-                        .any(|id| partition.replica_nodes.contains(id) && !partition.isr_nodes.contains(id));
-                    let leader_broker = Some(partition.leader_id).filter(|id| state.is_up(state.node(*id)));
-                    state.partitions.push(PartitionState {
-                        topic: name.to_owned(),
-                        index: partition.partition_index,
-                        is_internal: topic.is_internal,
-                        leader: leader_broker.map_or(-1, |id| state.node(id)),
-                        leader_broker,
-                        expected_isr: partition.replica_nodes.len() - usize::from(is_added),
-                        replicas: partition.replica_nodes.iter().map(|id| state.node(*id)).collect(),
-                        in_sync,
-                        min_isr: min_isr
-                            .get(name)
-                            .map_or(1, |min_isr| partition.replica_nodes.len().min(*min_isr)),
-                    });
-                }
+        let mut listing = ListingRequest { partitions_max: PAGE_PARTITIONS, summarize, ..Default::default() };
+        loop {
+            let mut metadata = cluster.list_topics(&listing)?;
+            state.tolerate_denial(permissions::check_none_hidden(&mut cluster, &metadata))?;
+            // The partitions of a view are those of its source, and must not be counted or moved twice.
+            metadata.topics.retain(|topic| !topic.is_view);
+            if listing.first_name.is_empty() {
+                metadata.cluster_id.as_deref().unwrap_or("(no ID)").clone_into(&mut state.id);
+                state.apply_brokers(&metadata.brokers);
+            }
+            for topics in metadata.topics.chunks(TOPICS_PER_REQUEST) {
+                let min_isr =
+                    fetch_min_isr(&mut cluster, topics.iter().filter(|topic| needs_min_isr(&state, topic)));
+                let min_isr = state.tolerate_denial(min_isr)?;
+                state.add_partitions(topics, &min_isr, &moving);
+            }
+            listing.first_name = metadata.listing.next_name;
+            if listing.first_name.is_empty() {
+                return Ok(state);
             }
         }
-        Ok(state)
+    }
+
+    fn add_partitions(
+        &mut self,
+        topics: &[MetadataResponseTopic],
+        min_isr: &BTreeMap<String, usize>,
+        moving: &BTreeMap<(&str, i32), &OngoingPartitionReassignment>,
+    ) {
+        for topic in topics {
+            let name = topic.name.as_deref().unwrap_or_default();
+            for partition in &topic.partitions {
+                let in_sync = partition
+                    .isr_nodes
+                    .iter()
+                    .map(|id| self.node(*id))
+                    .filter(|id| self.is_up(*id))
+                    .collect();
+                let mut adding = moving
+                    .get(&(name, partition.partition_index))
+                    .into_iter()
+                    .flat_map(|reassignment| &reassignment.adding_replicas);
+                let is_added = adding
+                    .any(|id| partition.replica_nodes.contains(id) && !partition.isr_nodes.contains(id));
+                let leader_broker = Some(partition.leader_id).filter(|id| self.is_up(self.node(*id)));
+                self.partitions.push(PartitionState {
+                    topic: name.to_owned(),
+                    index: partition.partition_index,
+                    is_internal: topic.is_internal,
+                    similar: partition.similar_count.max(0) as usize,
+                    leader: leader_broker.map_or(-1, |id| self.node(id)),
+                    leader_broker,
+                    expected_isr: partition.replica_nodes.len() - usize::from(is_added),
+                    replicas: partition.replica_nodes.iter().map(|id| self.node(*id)).collect(),
+                    in_sync,
+                    min_isr: min_isr
+                        .get(name)
+                        .map_or(1, |min_isr| partition.replica_nodes.len().min(*min_isr)),
+                });
+            }
+        }
     }
 
     fn apply_brokers(&mut self, listed: &[MetadataResponseBroker]) {
@@ -376,7 +412,7 @@ impl ClusterState {
 
     /// Describes the remaining work of removing a node. Returns `None` once the node is gone.
     pub(super) fn removal_progress(&self, id: i32) -> Option<String> {
-        let replicas = self.partitions.iter().filter(|partition| partition.replicas.contains(&id)).count();
+        let replicas = self.count(|partition| partition.replicas.contains(&id));
         let delay_reason = self.worst_problem().map_or_else(
             || "; the rate is limited by leader.replication.throttled.rate, if set".to_owned(),
             |problem| format!("; {problem}"),
@@ -396,11 +432,11 @@ impl ClusterState {
     /// Describes the partitions that match `predicate` by their count and the first one. Returns `None` if
     /// none match.
     fn describe_matching(&self, predicate: impl Fn(&PartitionState) -> bool) -> Option<String> {
-        let mut matching = self.partitions.iter().filter(|partition| predicate(partition));
-        let first = matching.next().map(|first| format!("{}-{}", first.topic, first.index))?;
-        Some(match matching.count() {
-            0 => format!("partition {first}"),
-            more => format!("{} partitions ({first}, ...)", more + 1),
+        let first = self.partitions.iter().find(|partition| predicate(partition))?;
+        let first = format!("{}-{}", first.topic, first.index);
+        Some(match self.count(predicate) {
+            1 => format!("partition {first}"),
+            count => format!("{count} partitions ({first}, ...)"),
         })
     }
 
@@ -442,7 +478,7 @@ impl ClusterState {
                 expected_isr: partition.expected_isr,
                 min_isr: partition.min_isr,
             };
-            partitions.add(&partition.topic, partition.index, facts);
+            partitions.add_with_similar(&partition.topic, partition.index, facts, partition.similar);
         }
         Facts {
             has_controller: self.has_controller(),
@@ -516,9 +552,9 @@ impl ClusterState {
                 "state": node.liveness(),
                 "leaving": node.is_leaving,
                 "role": self.role(*id),
-                "leads": self.has_controller().then(|| self.partitions.iter().filter(|partition| partition.leader == *id).count()),
-                "replicas": self.partitions.iter().filter(|partition| partition.replicas.contains(id)).count(),
-                "in_sync": self.has_controller().then(|| self.partitions.iter().filter(|partition| partition.in_sync.contains(id)).count()),
+                "leads": self.has_controller().then(|| self.count(|partition| partition.leader == *id)),
+                "replicas": self.count(|partition| partition.replicas.contains(id)),
+                "in_sync": self.has_controller().then(|| self.count(|partition| partition.in_sync.contains(id))),
             })
         });
         let partitions = self.partitions.iter().map(|partition| {
@@ -527,6 +563,7 @@ impl ClusterState {
         });
         let mut status = json!({ "cluster": self.id, "version": self.version, "controller": self.controller, "moving": self.reassigning });
         (status["nodes"], status["partitions"]) = (nodes.collect(), partitions.collect());
+        status["partitions_omitted"] = (self.count(|_| true) - self.partitions.len()).into();
         status
     }
 
@@ -534,9 +571,6 @@ impl ClusterState {
         let version =
             if self.nodes.len() > 1 { format!(", cluster version {}", self.version) } else { String::new() };
         writeln!(out, "cluster {}, {}{version}", self.id, pluralize(self.nodes.len(), "node"))?;
-        let count = |predicate: &dyn Fn(&PartitionState) -> bool| {
-            self.partitions.iter().filter(|partition| predicate(partition)).count()
-        };
         for (id, node) in &self.nodes {
             let role = self.role(*id);
             let liveness = if node.is_up { "up".to_owned() } else { node.liveness().to_uppercase() };
@@ -559,17 +593,20 @@ impl ClusterState {
             };
             let voter_only = if node.is_voter_only { "; voter only" } else { "" };
             let replicas = if self.has_controller() {
-                let leads = count(&|partition| partition.leader == *id);
-                format!("leader of {leads}, in ISR of {}", count(&|partition| partition.in_sync.contains(id)))
+                let leads = self.count(|partition| partition.leader == *id);
+                format!(
+                    "leader of {leads}, in ISR of {}",
+                    self.count(|partition| partition.in_sync.contains(id))
+                )
             } else {
-                format!("replica of {}", count(&|partition| partition.replicas.contains(id)))
+                format!("replica of {}", self.count(|partition| partition.replicas.contains(id)))
             };
             writeln!(
                 out,
                 "{id:>3}  {address:<21}  {liveness:<4}  {role:<10}  {replicas}{rack}{voter_only}{supports}{detail}{leaving}"
             )?;
         }
-        let (partitions, tallies) = (pluralize(self.partitions.len(), "partition"), self.facts().partitions);
+        let (partitions, tallies) = (pluralize(self.count(|_| true), "partition"), self.facts().partitions);
         if !self.has_controller() {
             return Ok(writeln!(out, "{partitions}: leaders and ISRs are unknown without a controller")?);
         }
@@ -629,6 +666,7 @@ mod tests {
             topic: "t".to_owned(),
             index: 0,
             is_internal: false,
+            similar: 0,
             leader: 4,
             leader_broker: Some(4),
             expected_isr: replicas,

@@ -47,7 +47,7 @@ pub(super) fn replace(server: &str, node: i32, allow_data_loss: bool) -> Result<
 /// Runs an unclean election for every partition without a leader, or only lists those partitions unless
 /// `is_confirmed` is set.
 pub(super) fn elect_unclean(server: &str, is_confirmed: bool) -> Result<String, CliError> {
-    let state = ClusterState::fetch(server)?;
+    let state = ClusterState::fetch_every_partition(server)?;
     let leaderless: Vec<_> = state.partitions.iter().filter(|partition| partition.leader < 0).collect();
     if leaderless.is_empty() {
         return Ok("every partition has a leader".to_owned());

@@ -79,6 +79,39 @@ pub(super) fn list(rows: Vec<Value>, columns: &[&str]) -> Result<(), CliError> {
     print(&rows.into(), |rows| table(rows, columns))
 }
 
+/// Prints a [`list`] page by page, so that its rows need not all be in memory.
+#[derive(Default)]
+pub(super) struct PagedList {
+    /// The columns of the last page that had rows.
+    columns: Option<Vec<&'static str>>,
+}
+
+impl PagedList {
+    /// Prints the next rows. In a table, the headings are repeated only if the columns change.
+    pub(super) fn add(&mut self, rows: Vec<Value>, columns: &[&'static str]) -> Result<(), CliError> {
+        if rows.is_empty() {
+            return Ok(());
+        }
+        let previous = self.columns.replace(columns.to_vec());
+        let text: String = if is_json() {
+            let rows: Vec<String> = rows.iter().map(Value::to_string).collect();
+            format!("{}{}", if previous.is_some() { ',' } else { '[' }, rows.join(","))
+        } else {
+            let has_headings = previous.as_deref() == Some(columns);
+            table(&rows.into(), columns).split_inclusive('\n').skip(has_headings.into()).collect()
+        };
+        write(text.as_bytes())
+    }
+
+    pub(super) fn finish(self) -> Result<(), CliError> {
+        match self.columns {
+            None => list(Vec::new(), &[]),
+            Some(_) if is_json() => write(b"]\n"),
+            Some(_) => Ok(()),
+        }
+    }
+}
+
 /// Decides whether to apply a previewed change, prompting on a terminal. Returns `false` for a dry run and an
 /// error if the change is not confirmed.
 pub(super) fn should_apply(flags: ConfirmArgs, question: &str) -> Result<bool, CliError> {

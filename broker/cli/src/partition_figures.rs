@@ -47,18 +47,19 @@ impl PartitionFigures {
             );
             return Ok(Self::default());
         }
-        let requested = topics.iter().map(|topic| DescribableLogDirTopic {
+        let requested = |topic: &MetadataResponseTopic| DescribableLogDirTopic {
             topic: topic.name.clone().unwrap_or_default(),
             partitions: topic.partitions.iter().map(|partition| partition.partition_index).collect(),
-        });
-        let request = DescribeLogDirsRequest {
-            topics: (topics.len() <= TOPICS_PER_REQUEST).then(|| requested.collect()),
-            include_rates: status.is_some(),
         };
         let (bounds, mut usage) = (Bounds::fetch(cluster, topics), BTreeMap::<_, Usage>::new());
         for broker in cluster.brokers()? {
-            let response = cluster.connection_to(broker).and_then(|broker| broker.call(&request));
-            for topic in response.unwrap_or_default().results.into_iter().flat_map(|dir| dir.topics) {
+            let responses = topics.chunks(TOPICS_PER_REQUEST).map_while(|topics| {
+                let topics = Some(topics.iter().map(requested).collect());
+                let request =
+                    DescribeLogDirsRequest { topics, include_rates: status.is_some(), summarize: false };
+                cluster.connection_to(broker).and_then(|broker| broker.call(&request)).ok()
+            });
+            for topic in responses.flat_map(|response| response.results).flat_map(|dir| dir.topics) {
                 for replica in topic.partitions {
                     let total = usage.entry((topic.name.clone(), replica.partition_index)).or_default();
                     total.size_bytes = total.size_bytes.max(replica.partition_size);
@@ -66,7 +67,7 @@ impl PartitionFigures {
                 }
             }
         }
-        Ok(Self { is_current: true, bounds, usage, has_rates: request.include_rates })
+        Ok(Self { is_current: true, bounds, usage, has_rates: status.is_some() })
     }
 
     /// Adds the total size and rates of `partitions` to a row. They are null if those of a partition are unknown.

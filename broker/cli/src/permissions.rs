@@ -6,7 +6,7 @@ use std::collections::HashSet;
 use broker_controller::commands::alter_configs::RESOURCE_TOPIC;
 use wire::kafka::ErrorCode;
 use wire::kafka::list_config_resources::ListConfigResourcesRequest;
-use wire::kafka::metadata::MetadataResponseTopic;
+use wire::kafka::metadata::MetadataResponse;
 
 use super::cluster::{Cluster, IfMissing};
 use super::error::CliError;
@@ -27,19 +27,21 @@ pub(super) fn check(code: i16) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Fails if ACLs hide any topic that is not in `visible`. Topics that were merely created in the meantime do
+/// Fails if ACLs hide any topic from the listing `visible`. Topics that were merely created in the meantime do
 /// not count.
-pub(super) fn check_none_hidden(
-    cluster: &mut Cluster,
-    visible: &[MetadataResponseTopic],
-) -> Result<(), CliError> {
+pub(super) fn check_none_hidden(cluster: &mut Cluster, visible: &MetadataResponse) -> Result<(), CliError> {
+    match visible.listing.has_hidden_topics {
+        0 => return Ok(()),
+        1 => return check(ErrorCode::TopicAuthorizationFailed.code()),
+        _ => {}
+    }
     if !cluster.bootstrap().version::<ListConfigResourcesRequest>(i16::MAX).is_ok_and(|version| version > 0) {
         return Ok(());
     }
     let listed =
         cluster.bootstrap().call(&ListConfigResourcesRequest { resource_types: vec![RESOURCE_TOPIC] })?;
     check(listed.error_code)?;
-    let visible: HashSet<&str> = visible.iter().filter_map(|topic| topic.name.as_deref()).collect();
+    let visible: HashSet<&str> = visible.topics.iter().filter_map(|topic| topic.name.as_deref()).collect();
     let others: Vec<&str> = listed
         .config_resources
         .iter()

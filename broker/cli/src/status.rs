@@ -59,21 +59,21 @@ pub(super) fn run() -> Result<(), CliError> {
 }
 
 fn summarize_topics(state: &ClusterState, out: &mut impl Write) -> Result<Value, CliError> {
-    let (internal, user): (Vec<_>, Vec<_>) =
-        state.partitions.iter().partition(|partition| partition.is_internal);
-    let (topics, tallies) =
-        (user.iter().filter(|partition| partition.index == 0).count(), state.facts().partitions);
+    let internal = state.count(|partition| partition.is_internal);
+    let user = state.count(|partition| !partition.is_internal);
+    let topics = state.count(|partition| !partition.is_internal && partition.index == 0);
+    let tallies = state.facts().partitions;
     writeln!(out, "cluster {}", state.id)?;
-    write!(out, "{}, {}", pluralize(topics, "topic"), pluralize(user.len(), "partition"))?;
-    if !internal.is_empty() {
-        write!(out, "; {} in internal topics", pluralize(internal.len(), "partition"))?;
+    write!(out, "{}, {}", pluralize(topics, "topic"), pluralize(user, "partition"))?;
+    if internal > 0 {
+        write!(out, "; {} in internal topics", pluralize(internal, "partition"))?;
     }
     writeln!(out)?;
     Ok(json!({
         "cluster": state.id,
         "topics": topics,
-        "partitions": user.len(),
-        "internal_partitions": internal.len(),
+        "partitions": user,
+        "internal_partitions": internal,
         "leaderless": tallies.leaderless.count,
         "under_replicated": tallies.under_replicated.count,
     }))
@@ -143,12 +143,12 @@ fn summarize_broker(
     facts.extend((state.controller_broker() == Some(*id)).then(|| "controller".to_owned()));
     facts.extend((liveness != "up").then(|| liveness.to_uppercase()));
     writeln!(out, "{}", facts.join(", "))?;
-    let leads = state.partitions.iter().filter(|partition| partition.leader_broker == Some(*id));
+    let leads = state.count(|partition| partition.leader_broker == Some(*id));
     let mut report = json!({
         "broker": id,
         "address": address,
         "state": liveness,
-        "leads": state.has_controller().then(|| leads.count()),
+        "leads": state.has_controller().then_some(leads),
     });
     let Some(BrokerDetails { settings, dirs, .. }) = details else { return Ok(report) };
     let sum = |field: fn(&DescribeLogDirsResult) -> i64| {

@@ -133,7 +133,11 @@ impl BrokerDetails {
         let mut dirs = Vec::new();
         if connection.supports::<DescribeLogDirsRequest>() {
             dirs = connection
-                .call(&DescribeLogDirsRequest { topics: None, include_rates: status.is_some() })?
+                .call(&DescribeLogDirsRequest {
+                    topics: None,
+                    include_rates: status.is_some(),
+                    summarize: true,
+                })?
                 .results;
         }
         Ok(Self { connection, status, settings, dirs })

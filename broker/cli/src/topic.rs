@@ -14,10 +14,10 @@ use wire::kafka::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
 use wire::kafka::describe_configs::{
     DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult as Setting,
 };
-use wire::kafka::metadata::{MetadataResponsePartition, MetadataResponseTopic};
+use wire::kafka::metadata::{ListingRequest, MetadataResponsePartition, MetadataResponseTopic};
 use wire::kafka::{ErrorCode, Request as _, Str};
 
-use super::cluster::{Cluster, IfMissing};
+use super::cluster::{Cluster, IfMissing, PAGE_PARTITIONS};
 use super::error::CliError;
 use super::offsets::TOPICS_PER_REQUEST;
 use super::partition_figures::PartitionFigures;
@@ -40,18 +40,8 @@ pub(super) fn run(command: &TopicCommand) -> Result<(), CliError> {
             args.names.iter().try_for_each(|name| create(&mut cluster, name, args))
         }
         TopicCommand::List { text, count, internal, long } => {
-            let mut cluster = Cluster::connect_default()?;
-            let mut topics = cluster.metadata(None, IfMissing::Fail)?.topics;
-            topics.retain(|topic| {
-                (*internal || !topic.is_internal)
-                    && name_of(topic).contains(text.as_deref().unwrap_or_default())
-            });
-            topics.sort_by(|a, b| a.name.cmp(&b.name));
-            topics.truncate(count.unwrap_or(usize::MAX));
-            if *long || output::is_json() || std::io::stdout().is_terminal() {
-                return list(&mut cluster, &topics);
-            }
-            topics.iter().try_for_each(|topic| output::print_message(&name_of(topic)))
+            let is_long = *long || output::is_json() || std::io::stdout().is_terminal();
+            list(text.as_deref().unwrap_or_default(), count.unwrap_or(usize::MAX), *internal, is_long)
         }
         TopicCommand::Describe { name } => describe(name),
         TopicCommand::Alter { name, configs, unset } => config::alter(&config_target(name), configs, unset),
@@ -118,7 +108,38 @@ pub(super) fn config_target(name: &str) -> ConfigTarget {
     ConfigTarget { topic: Some(name.to_owned()), ..ConfigTarget::default() }
 }
 
-fn list(cluster: &mut Cluster, topics: &[MetadataResponseTopic]) -> Result<(), CliError> {
+/// Lists the first `count` topics whose names contain `text`, one page at a time.
+fn list(text: &str, mut count: usize, with_internal: bool, is_long: bool) -> Result<(), CliError> {
+    let (mut cluster, mut rows) = (Cluster::connect_default()?, output::PagedList::default());
+    let queues = if is_long { amqp::queues_by_topic(cluster.bootstrap()) } else { BTreeMap::new() };
+    let mut listing =
+        ListingRequest { partitions_max: PAGE_PARTITIONS, name_contains: text.into(), ..Default::default() };
+    loop {
+        let page = cluster.list_topics(&listing)?;
+        let mut topics = page.topics;
+        topics.retain(|topic| (with_internal || !topic.is_internal) && name_of(topic).contains(text));
+        topics.truncate(count);
+        count -= topics.len();
+        if is_long {
+            print_rows(&mut cluster, &topics, &queues, &mut rows)?;
+        } else {
+            let lines = topics.iter().flat_map(|topic| [topic.name.as_deref().unwrap_or_default(), "\n"]);
+            output::write(lines.collect::<String>().as_bytes())?;
+        }
+        listing.first_name = page.listing.next_name;
+        if count == 0 || listing.first_name.is_empty() {
+            return rows.finish();
+        }
+        super::interrupt::check()?;
+    }
+}
+
+fn print_rows(
+    cluster: &mut Cluster,
+    topics: &[MetadataResponseTopic],
+    queues: &BTreeMap<String, Value>,
+    rows: &mut output::PagedList,
+) -> Result<(), CliError> {
     const COLUMNS: [&str; 9] = [
         "topic",
         "partitions",
@@ -131,7 +152,6 @@ fn list(cluster: &mut Cluster, topics: &[MetadataResponseTopic]) -> Result<(), C
         "under_replicated",
     ];
     let (figures, views) = (PartitionFigures::fetch(cluster, topics)?, fetch_views(cluster, topics)?);
-    let queues = amqp::queues_by_topic(cluster.bootstrap());
     let row = |topic: &MetadataResponseTopic| {
         let keys = || topic.partitions.iter().map(|partition| (name_of(topic), partition.partition_index));
         let count = |matches: fn(&&MetadataResponsePartition) -> bool| {
@@ -151,7 +171,7 @@ fn list(cluster: &mut Cluster, topics: &[MetadataResponseTopic]) -> Result<(), C
     let view_column = topics.iter().any(|topic| topic.is_view).then_some("view_of");
     let queue_column =
         topics.iter().any(|topic| queues.contains_key(&*name_of(topic))).then_some("amqp_queue");
-    output::list(
+    rows.add(
         topics.iter().map(row).collect(),
         &COLUMNS.into_iter().chain(view_column).chain(queue_column).collect::<Vec<_>>(),
     )

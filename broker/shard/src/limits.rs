@@ -251,6 +251,8 @@ pub const READ_ERROR_LOG_INTERVAL: Duration = Duration::from_secs(10);
 pub const READ_FAILURE_REPORT_TTL: Duration = Duration::from_secs(60);
 /// The maximum number of failed files that one shard reports.
 pub const FAILED_FILES_REPORTED_MAX: usize = 100;
+/// The number of a shard's replicas that a summary of the log directories lists individually.
+pub const BUSIEST_LOGS_REPORTED_MAX: usize = 1_000;
 /// The bytes of a response that are encoded between yield checks.
 pub const ENCODE_STEP_BYTES: usize = 16 << 10;
 /// The backoff of an unsatisfied fetch as a multiple of the time that its last read took. It is multiplied

@@ -1,12 +1,13 @@
 //! The state of one shard: its partitions, its resource limits and the current metadata image.
 
+mod log_sizes;
+mod on_demand;
+
 use std::cell::{Cell, RefCell};
-use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
 
 use broker_filter::Filter;
-use broker_model::activity::Rates;
 use broker_model::config::memory::MemoryScale;
 use broker_model::config::running::DynamicSettings;
 use broker_model::config::topic_config::TopicConfig;
@@ -35,6 +36,8 @@ use super::budgets::validation_limiter::ValidationLimiter;
 use super::partition::{Leadership, Partition, Role};
 use super::rejected_batches::RejectedBatches;
 use crate::limits::{self, Budgets};
+pub use log_sizes::{LogSelection, LogSize, OTHER_LOGS};
+pub use on_demand::{OpenReplica, can_open_on_demand};
 
 /// The data plane of one core.
 pub struct Shard {
@@ -69,6 +72,7 @@ pub struct Shard {
     image: RefCell<Arc<MetadataImage>>,
     image_changed: Notify,
     partitions: RefCell<IndexMap<PartitionId, Rc<Partition>>>,
+    on_demand: on_demand::OnDemand,
 }
 
 /// A partition that this node leads, as resolved from the metadata image.
@@ -115,6 +119,7 @@ impl Shard {
             image: RefCell::new(image),
             image_changed: Notify::new(),
             partitions: RefCell::default(),
+            on_demand: on_demand::OnDemand::default(),
             store,
         }
     }
@@ -153,6 +158,7 @@ impl Shard {
             previous.version() <= self.image.borrow().version(),
             "metadata images must be applied in order"
         );
+        self.on_demand.ahead_of_image.take();
         self.image_changed.notify_all();
     }
 
@@ -178,8 +184,14 @@ impl Shard {
         self.image.borrow().client_quotas().for_client(session.principal.user()?, client_id, quota)
     }
 
-    /// Returns the partition with this ID, if the shard has a replica of it.
+    /// Returns the partition with this ID, if the shard has a replica of it. Opens the replica if this is its
+    /// first use.
     pub fn partition(&self, id: PartitionId) -> Option<Rc<Partition>> {
+        self.partition_if_open(id).or_else(|| self.open_on_demand(id))
+    }
+
+    /// Like [`Self::partition`], but ignores a replica that is [not open yet](can_open_on_demand).
+    pub fn partition_if_open(&self, id: PartitionId) -> Option<Rc<Partition>> {
         self.partitions.borrow().get(&id).cloned()
     }
 
@@ -195,12 +207,12 @@ impl Shard {
         Some((self.partition(PartitionId { topic: source.id, ..id })?, Some(view.view_filter.clone()?)))
     }
 
-    /// Returns the number of partitions on this shard.
+    /// Returns the number of open partitions on this shard.
     pub fn partition_count(&self) -> usize {
         self.partitions.borrow().len()
     }
 
-    /// Returns all partitions of this shard without yielding. Code that runs while clients are being served
+    /// Returns all open partitions without yielding. Code that runs while clients are being served
     /// should iterate with [`Self::partition_at`] instead.
     pub fn partitions(&self) -> Vec<Rc<Partition>> {
         self.partitions.borrow().values().cloned().collect()
@@ -218,30 +230,6 @@ impl Shard {
         if let Some(partition) = removed {
             partition.set_leadership(Leadership { role: Role::Removed, ..partition.leadership() });
         }
-    }
-
-    /// Returns the log size in bytes and the recent rates of every partition on this shard.
-    pub async fn log_sizes(&self) -> Vec<(PartitionId, u64, Rates)> {
-        let mut sizes = Vec::with_capacity(self.partition_count());
-        while let Some(partition) = self.partition_at(sizes.len()) {
-            sizes.push((partition.id, partition.log.size_bytes(), partition.traffic.rates()));
-            reactor::yield_if_needed().await;
-        }
-        sizes
-    }
-
-    /// Returns the partitions with storage failures, each with the affected file or directory. The length of
-    /// the list is capped.
-    pub async fn failed_files(&self) -> Vec<(PartitionId, PathBuf)> {
-        let (mut failed, mut next) = (Vec::new(), 0);
-        while let Some(partition) =
-            self.partition_at(next).filter(|_| failed.len() < limits::FAILED_FILES_REPORTED_MAX)
-        {
-            next += 1;
-            failed.extend(partition.failed_file().map(|file| (partition.id, file)));
-            reactor::yield_if_needed().await;
-        }
-        failed
     }
 
     /// Calls `append` with the purpose for a batch of `bytes` bytes that delivers or cancels hidden records.

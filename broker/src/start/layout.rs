@@ -1,6 +1,5 @@
 //! Translates the node's configuration and metadata into storage options, and assigns each log to a shard.
 
-use std::collections::HashMap;
 use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -19,7 +18,7 @@ use broker_model::metadata::partition::Partition;
 use broker_model::metadata::topic_name;
 use storage::types::LogId;
 use storage::{
-    Catalog, CleanerConfig, Compaction, DirectIo, Disks, LogConfig, LogSpec, Replicas, Retention,
+    Catalog, CleanerConfig, Compaction, DirectIo, Disks, LiveLogs, LogConfig, LogSpec, Replicas, Retention,
     ScrubberConfig, ShardPresence, StorageError, StoreOptions, SyncMode,
 };
 use tracing::{info, warn};
@@ -154,14 +153,10 @@ fn shard_of_log(image: &MetadataImage, log: LogId) -> u32 {
 
 /// Builds the catalog of all live logs, on any shard. Recovery deletes logs that are not in it.
 pub(super) async fn catalog(image: &MetadataImage) -> Catalog {
-    let mut live: HashMap<LogId, LogSpec> = HashMap::with_capacity(image.partition_count());
-    for topic in image.topics() {
-        for partition in &topic.partitions {
-            live.extend(partition.logs().map(|log| (log, log_spec(topic, partition, log))));
-        }
-        reactor::yield_if_needed().await;
-    }
-    Catalog { live, issued_max: LogId(image.next_log().0.saturating_sub(1)) }
+    let (image, issued_max) = (image.clone(), LogId(image.next_log().0.saturating_sub(1)));
+    let look_up =
+        move |log| image.partition_of(log).map(|(topic, partition)| log_spec(topic, partition, log));
+    Catalog { live: LiveLogs::from_fn(look_up), issued_max }
 }
 
 /// Builds the storage specification of a partition's log.

@@ -19,7 +19,7 @@ use broker_server::replication::ReplicaManager;
 use broker_server::{key_index, timers};
 use broker_shard::PartitionId;
 use broker_shard::partition::{Leadership, Partition, Role};
-use broker_shard::shard::Shard;
+use broker_shard::shard::{Shard, can_open_on_demand};
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::{Priority, YieldBudget};
 use storage::{DetachedLog, StorageError};
@@ -68,7 +68,18 @@ impl<'a> ShardParts<'a> {
 pub(super) async fn apply_initial_image(context: &Rc<Context>, image: &Arc<MetadataImage>) {
     let parts = ShardParts::new(context);
     configure_store(context);
-    for topic in image.topics() {
+    parts.shard.open_on_demand_with(open_sole_replica);
+    let mut budget = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
+    for topic in image.topics_unordered() {
+        // Take a shortcut for what most of a very large number of topics look like.
+        if let [partition] = &topic.partitions[..]
+            && image
+                .replica_at(partition, parts.shard.index)
+                .is_none_or(|_| stays_closed(parts.shard, topic, partition))
+        {
+            budget.step().await;
+            continue;
+        }
         reconcile_replicas(parts, image, None, topic).await;
         timers::start_for_topic(context, topic).await;
         key_index::update_for_topic(context, topic).await;
@@ -121,6 +132,7 @@ fn configure_store(context: &Context) {
 }
 
 async fn apply(parts: ShardParts<'_>, image: &Arc<MetadataImage>, change: &TopicChange) {
+    parts.shard.begin_change(change);
     match change {
         TopicChange::Created(topic) => {
             reconcile_replicas(parts, image, None, topic).await;
@@ -153,7 +165,7 @@ async fn reconcile_replicas(
         let role = if partition.leader == Some(replica.log) { Role::Leader } else { Role::Follower };
         let leadership = Leadership { role, epoch: partition.leader_epoch };
         let id = PartitionId { topic: topic.id, index: partition.index };
-        if let Some(existing) = shard.partition(id) {
+        if let Some(existing) = shard.partition_if_open(id) {
             assert!(existing.log.id() == replica.log, "the previous replica must have been removed");
             if same_config.is_some_and(|before| before.partition(partition.index) == Some(partition)) {
                 continue;
@@ -167,18 +179,30 @@ async fn reconcile_replicas(
                 parts.stop_coordinator(topic, partition.index);
             }
             existing.set_config(topic.config.clone(), layout::log_config(topic, partition));
-        } else {
+        } else if !stays_closed(shard, topic, partition) {
             let forgets_epoch_bump =
                 is_injected(InjectedBug::EpochBumpForgotten) && partition.leader.is_none();
             let epoch = storage::types::LeaderEpoch(leadership.epoch.0 - i32::from(forgets_epoch_bump));
             open_replica(shard, topic, partition, replica, Leadership { epoch, ..leadership });
         }
         if let Some(replica_manager) = parts.replica_manager
-            && let Some(existing) = shard.partition(id)
+            && let Some(existing) = shard.partition_if_open(id)
         {
             replica_manager.update_replica(&existing, image, topic, partition);
         }
     }
+}
+
+/// Returns whether the shard's replica of a partition is left for the first request to open.
+fn stays_closed(shard: &Shard, topic: &Topic, partition: &described::Partition) -> bool {
+    shard.partition_count() >= limits::EAGER_REPLICAS_MAX.count()
+        && can_open_on_demand(topic, partition)
+        && shard.store.is_unused(partition.replicas[0].log)
+}
+
+fn open_sole_replica(shard: &Shard, topic: &Topic, partition: &described::Partition) {
+    let leadership = Leadership { role: Role::Leader, epoch: partition.leader_epoch };
+    open_replica(shard, topic, partition, &partition.replicas[0], leadership);
 }
 
 fn open_replica(
@@ -223,7 +247,11 @@ async fn remove_unassigned(
         let local_log = |partition| Some(image.replica_at(partition, shard.index)?.log);
         if local_log(partition).is_some_and(|log| current.and_then(local_log) != Some(log)) {
             parts.stop_coordinator(before, partition.index);
-            shard.remove(PartitionId { topic: before.id, index: partition.index });
+            let id = PartitionId { topic: before.id, index: partition.index };
+            // If the replica was never opened, a request may already have opened its successor.
+            if shard.partition_if_open(id).map(|open| open.log.id()) == local_log(partition) {
+                shard.remove(id);
+            }
             parts
                 .replica_manager
                 .zip(local_log(partition))
@@ -316,6 +344,28 @@ mod tests {
             apply(parts, &image, change).await;
         }
         parts.shard.set_image(image);
+    }
+
+    #[test]
+    fn replica_opened_during_an_image_update_reflects_that_update() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().to_path_buf();
+        let run = move || async move {
+            let shard = shard_with(&path, image(&[("orders", 2)])).await;
+            shard.open_on_demand_with(open_sole_replica);
+            let begin = |record| shard.begin_change(&shard.image().apply(&[record]).unwrap().changes[0]);
+            assert_eq!(shard.query_partition(ID, Partition::high_watermark), Some(0));
+            assert!(shard.partition_count() == 0 && shard.store.log_ids().is_empty());
+
+            let (name, value) = ("retention.ms".to_owned(), Some("7".to_owned()));
+            begin(Record::TopicConfig { topic: ID.topic.0, name, value });
+            assert_eq!(shard.partition(ID).unwrap().log.config().retention_ms, Some(7));
+            assert!(shard.query_partition(ID, |_| ()).is_some() && shard.partition_count() == 1);
+
+            begin(Record::RemoveTopic { topic: ID.topic.0 });
+            assert!(shard.partition(PartitionId { index: 1, ..ID }).is_none());
+        };
+        reactor::Builder::new("test").run(run).unwrap();
     }
 
     #[test]

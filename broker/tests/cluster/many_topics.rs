@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use wire::kafka::Str;
 use wire::kafka::create_topics::{CreatableTopic, CreateTopicsRequest};
 use wire::kafka::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
-use wire::kafka::metadata::{MetadataRequest, MetadataResponsePartition};
+use wire::kafka::metadata::{ListingRequest, MetadataRequest, MetadataResponsePartition};
 
 use crate::start_cluster;
 use crate::support::Broker;
@@ -74,9 +74,16 @@ fn wait_until_balanced(nodes: &[Broker], names: &[Str]) {
 }
 
 fn all_partitions(node: &Broker, predicate: impl Fn(&MetadataResponsePartition) -> bool) -> bool {
-    let request = MetadataRequest { topics: None, ..Default::default() };
-    let response = Client::connect(node.bootstrap()).call(9, &request);
-    response.topics.iter().flat_map(|topic| &topic.partitions).all(predicate)
+    let (mut client, mut first_name) = (Client::connect(node.bootstrap()), Str::default());
+    loop {
+        let listing = ListingRequest { partitions_max: 50_000, first_name, ..Default::default() };
+        let page = client.call(9, &MetadataRequest { topics: None, listing, ..Default::default() });
+        let all_match = page.topics.iter().flat_map(|topic| &topic.partitions).all(&predicate);
+        first_name = page.listing.next_name;
+        if !all_match || first_name.is_empty() {
+            return all_match;
+        }
+    }
 }
 
 #[test]

@@ -176,8 +176,11 @@ fn topic_rates_respect_acls() {
         has_rates(json!(["open", "secret"]))
     });
     assert_eq!(run(&broker, "acl deny ANONYMOUS describe --topic secret").0, 0);
-    let request =
-        wire::kafka::describe_log_dirs::DescribeLogDirsRequest { topics: None, include_rates: true };
+    let request = wire::kafka::describe_log_dirs::DescribeLogDirsRequest {
+        topics: None,
+        include_rates: true,
+        summarize: false,
+    };
     let response = crate::support::client::Client::connect(broker.bootstrap()).call(4, &request);
     let topics = response.results[0].topics.iter().filter(|topic| topic.partitions[0].bytes_in_rate.0 > 0.0);
     assert_eq!(topics.map(|topic| &*topic.name).collect::<Vec<_>>(), ["open"]);

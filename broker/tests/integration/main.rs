@@ -23,6 +23,7 @@ mod librdkafka;
 mod listen;
 mod loadgen;
 mod loadgen_commands;
+mod many_topics;
 mod metrics;
 mod old_formats;
 mod protocol;

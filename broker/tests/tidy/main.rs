@@ -194,7 +194,14 @@ fn modules_do_not_import_from_higher_layers() {
 
 #[test]
 fn request_handlers_use_only_authorized_topic_lookup() {
-    let forbidden = ["image.topic(", "image().topic(", "topic_by_id(", ".topics()", ".topics_from("];
+    let forbidden = [
+        "image.topic(",
+        "image().topic(",
+        "topic_by_id(",
+        ".topics()",
+        ".topics_from(",
+        ".topics_unordered(",
+    ];
     let serves_clients = |path: &str| {
         [
             "broker/kafka/src/handlers/",

@@ -124,8 +124,8 @@ impl<'a> Replay<'a> {
 
     /// Returns the configuration of a live log, or `None` if it was deleted.
     fn config(&mut self, id: LogId, name: Option<&str>) -> Result<Option<LogConfig>, ReplayError> {
-        if let Some(spec) = self.catalog.live.get(&id) {
-            return Ok(Some(spec.config.clone()));
+        if let Some(spec) = self.catalog.live.get(id) {
+            return Ok(Some(spec.config));
         }
         if id > self.catalog.issued_max {
             return Err(ReplayError::UnknownLog { id, name: name.unwrap_or("unknown").to_owned() });
@@ -149,7 +149,7 @@ impl<'a> Replay<'a> {
             log.core.salvage = Salvage::Restored;
             log.core.changed = true;
         }
-        self.catalog.live.contains_key(&id)
+        self.catalog.live.contains(id)
     }
 
     /// Replays one entry. Returns whether a log now holds its payload.
@@ -159,7 +159,7 @@ impl<'a> Replay<'a> {
                 return Ok(false);
             }
             let Some(config) = self.config(entry.log, None)? else { return Ok(false) };
-            let Some(spec) = self.catalog.live.get(&entry.log) else { return Ok(false) };
+            let Some(spec) = self.catalog.live.get(entry.log) else { return Ok(false) };
             let (budget, index_memory) = (Rc::clone(&self.budget), Rc::clone(&self.index_memory));
             let core = LogCore::new(&spec.name, Rc::new(config), budget, index_memory);
             self.logs.insert(entry.log, RecoveringLog::new(core, Lsn::default()));

@@ -18,7 +18,11 @@ pub(super) async fn check_not_stale(
     catalog: &Catalog,
     snapshot: &Snapshot,
 ) -> Result<(), StorageError> {
-    for record in snapshot.logs.values().filter(|record| catalog.live.contains_key(&LogId(record.id))) {
+    for record in snapshot
+        .logs
+        .values()
+        .filter(|record| record.extras.is_some() && catalog.live.contains(LogId(record.id)))
+    {
         for new in record.extras.iter().flat_map(|extras| &extras.pending_outputs).map(SegmentId::from) {
             // The original first input may have been deleted because the log start offset advanced.
             let old = record.segments.iter().find(|old| old.base >= new.base.0.max(record.first_base));

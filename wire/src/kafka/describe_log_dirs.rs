@@ -12,6 +12,9 @@ messages! {
         topics: Option<Vec<DescribableLogDirTopic>> [0+],
         /// Corelane extension: also reports the rates of the partitions whose topics the client may describe.
         include_rates: bool [2+ tag 10000 ignorable],
+        /// Corelane extension: if `topics` is null, lists only the busiest partitions and those that have failed. A
+        /// topic with an empty name accounts for the size of the others.
+        summarize: bool [2+ tag 10001 ignorable],
     }
 
     /// The requested partitions of one topic.

@@ -15,6 +15,30 @@ messages! {
         include_topic_authorized_operations: bool [8+],
         /// Corelane extension: also reports which topics are views.
         mark_views: bool [9+ tag 10000 ignorable],
+        /// Corelane extension: limits the response if `topics` is null.
+        listing: ListingRequest [9+ tag 10001 ignorable],
+    }
+
+    /// A request for one page of all topics in name order, or for their summary.
+    struct ListingRequest {
+        /// The number of partitions after which no further topic is added to a page. Unless this is positive, the
+        /// other fields are ignored.
+        partitions_max: i32 [9+],
+        /// The name at which the page starts.
+        first_name: Str [9+],
+        /// A text that the names on the page must contain.
+        name_contains: Str [9+],
+        /// Requests a summary of all topics except views, in no particular order. After `partitions_max`
+        /// partitions, it omits those that it can add to the `similar_count` of another.
+        summarize: bool [9+],
+    }
+
+    /// The outcome of a [`ListingRequest`].
+    struct ListingResult {
+        /// The name at which the next page starts. It is empty on the last page.
+        next_name: Str [9+],
+        /// 1 if ACLs have hidden a topic, 0 if not, and -1 if the broker does not tell.
+        has_hidden_topics: i8 [9+] = -1,
     }
 
     /// A topic, identified by name, or from version 12 by ID if the name is null.
@@ -35,6 +59,8 @@ messages! {
         /// A bit field of the authorized operations, or `i32::MIN` if not requested.
         cluster_authorized_operations: i32 [8-10] = i32::MIN,
         error_code: i16 [13+ ignorable],
+        /// Corelane extension: the outcome of the request's `listing`.
+        listing: ListingResult [9+ tag 10000 ignorable],
     }
 
     /// A broker and its advertised endpoint.
@@ -68,5 +94,8 @@ messages! {
         replica_nodes: Vec<i32> [0+],
         isr_nodes: Vec<i32> [0+],
         offline_replicas: Vec<i32> [5+ ignorable],
+        /// Corelane extension: the number of partitions that a summary omits because they have the same leader,
+        /// replicas, ISR and `min.insync.replicas`. They also agree in being internal, and in having index 0.
+        similar_count: i32 [9+ tag 10000 ignorable],
     }
 }

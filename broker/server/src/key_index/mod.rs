@@ -107,7 +107,7 @@ pub async fn update_for_topic(context: &Rc<Context>, topic: &Topic) {
     }
     for partition in &topic.partitions {
         if let Some(partition) =
-            context.shard.partition(PartitionId { topic: topic.id, index: partition.index })
+            context.shard.partition_if_open(PartitionId { topic: topic.id, index: partition.index })
         {
             match context.key_indexes.of(&partition) {
                 Some(index) => index.watch.mark(0),
@@ -126,7 +126,7 @@ pub fn remove_disabled(context: &Rc<Context>, image: &Arc<MetadataImage>) {
         for topic in image.topics().filter(|topic| !topic.config.index_keys && !is_internal(&topic.name)) {
             for partition in &topic.partitions {
                 let replica =
-                    context.shard.partition(PartitionId { topic: topic.id, index: partition.index });
+                    context.shard.partition_if_open(PartitionId { topic: topic.id, index: partition.index });
                 if let Some(replica) = replica.filter(|replica| replica.log.end_offset().0 > 0)
                     && reactor::fs::exists(&FILES.snapshot_path(&replica.log.dir())).await.unwrap_or(false)
                     && context.key_indexes.of(&replica).is_none()

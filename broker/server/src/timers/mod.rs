@@ -121,7 +121,9 @@ impl Timers {
 pub async fn start_for_topic(context: &Rc<Context>, topic: &Topic) {
     for partition in &topic.partitions {
         let id = PartitionId { topic: topic.id, index: partition.index };
-        if let Some(partition) = context.shard.partition(id).filter(|partition| needs_timers(partition)) {
+        if let Some(partition) =
+            context.shard.partition_if_open(id).filter(|partition| needs_timers(partition))
+        {
             ReplicaTimers::start(context, &partition);
         }
         reactor::yield_if_needed().await;

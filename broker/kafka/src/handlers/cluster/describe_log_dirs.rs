@@ -10,15 +10,17 @@
 //! - each file that recently could not be read;
 //! - the `topics` directory, with no partitions, while no new files can be created in it.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use broker_model::activity::Rates;
 use broker_model::config::absolute_path;
 use broker_model::ids::ShardId;
 use broker_model::metadata::view::{Operation, TopicRef};
 use broker_shard::PartitionId;
+use broker_shard::shard::{LogSelection, OTHER_LOGS};
 use futures_util::future::join_all;
 use reactor::YieldBudget;
 use wire::kafka::describe_log_dirs::{
@@ -50,7 +52,7 @@ pub async fn handle(
         if context.config.disk_count() > 1 && context.on_shard(*first, is_offline).await.unwrap_or(false) {
             results.push(failed_log_dir(dir, Vec::new()));
         } else {
-            results.extend(describe_dir(context, request, &body, requested.as_ref(), dir, &shards).await);
+            results.extend(describe_dir(context, request, &body, &requested, dir, &shards).await);
         }
     }
     respond_yielding(request, DescribeLogDirsResponse { results, ..Default::default() }).await
@@ -61,16 +63,18 @@ async fn describe_dir(
     context: &Rc<Context>,
     request: &IncomingRequest,
     body: &DescribeLogDirsRequest,
-    requested: Option<&HashSet<PartitionId>>,
+    requested: &LogSelection,
     dir: &Path,
     shards: &[ShardId],
 ) -> Vec<DescribeLogDirsResult> {
     let calls = shards.iter().map(|&shard| {
-        context.on_shard(shard, |owner| async move {
+        let requested = requested.clone();
+        context.on_shard(shard, move |owner| async move {
             let store = &owner.shard.store;
             let stats = store.stats();
             let rejects_appends = stats.no_space || store.poisoned().is_some();
-            let partitions = (owner.shard.log_sizes().await, owner.shard.failed_files().await);
+            let partitions =
+                (owner.shard.log_sizes(&requested).await, owner.shard.failed_files(&requested).await);
             ((rejects_appends, stats.low_inodes), partitions)
         })
     });
@@ -80,19 +84,16 @@ async fn describe_dir(
     let mut topics: BTreeMap<Str, Vec<DescribeLogDirsPartition>> = BTreeMap::new();
     let image = context.shard.image();
     let find = |id: PartitionId| image.operator_view().find(TopicRef::Id(id.topic), Operation::Describe).ok();
-    let is_requested = |id: &PartitionId| requested.is_none_or(|requested| requested.contains(id));
     let mut yield_budget = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
     let view = image.view_for(&request.session).unaudited();
     for (id, bytes, rates) in sizes.into_iter().flatten() {
         yield_budget.step().await;
-        let Some(topic) = find(id) else { continue };
-        if is_requested(&id) {
-            let shows_rates =
-                body.include_rates && view.find(TopicRef::Id(id.topic), Operation::Describe).is_ok();
-            let result =
-                partition_result(id.index, bytes, if shows_rates { rates } else { Rates::default() });
-            topics.entry(topic.name.clone()).or_default().push(result);
-        }
+        let name = find(id).map(|topic| topic.name.clone());
+        let Some(name) = name.or((id == OTHER_LOGS).then(Str::default)) else { continue };
+        let shows_rates =
+            body.include_rates && view.find(TopicRef::Id(id.topic), Operation::Describe).is_ok();
+        let result = partition_result(id.index, bytes, if shows_rates { rates } else { Rates::default() });
+        topics.entry(name).or_default().push(result);
     }
     let mut described = Vec::with_capacity(topics.len());
     for (name, mut partitions) in topics {
@@ -109,7 +110,7 @@ async fn describe_dir(
         usable_bytes: space.map_or(-1, |space| space.free_bytes as i64),
         is_cordoned: false,
     };
-    let failed = failed.into_iter().flatten().filter(|(id, _)| is_requested(id)).filter_map(|(id, file)| {
+    let failed = failed.into_iter().flatten().filter_map(|(id, file)| {
         let name = find(id)?.name.clone();
         let topic =
             DescribeLogDirsTopic { name, partitions: vec![partition_result(id.index, 0, Rates::default())] };
@@ -143,24 +144,23 @@ fn failed_log_dir(file: &Path, topics: Vec<DescribeLogDirsTopic>) -> DescribeLog
     }
 }
 
-/// Returns the requested partitions of existing topics, or `None` if the request covers all partitions.
-async fn requested_partitions(
-    context: &Context,
-    body: &DescribeLogDirsRequest,
-) -> Option<HashSet<PartitionId>> {
-    let topics = body.topics.as_ref()?;
+/// Returns the requested partitions of existing topics.
+async fn requested_partitions(context: &Context, body: &DescribeLogDirsRequest) -> LogSelection {
+    let Some(topics) = &body.topics else {
+        return if body.summarize { LogSelection::Busiest } else { LogSelection::All };
+    };
     let image = context.shard.image();
     let view = image.operator_view();
-    // Preallocate, because rehashing a large table would stall the shard.
-    let mut partitions = HashSet::with_capacity(topics.iter().map(|topic| topic.partitions.len()).sum());
+    let mut partitions = BTreeSet::new();
     let mut yield_budget = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
     for requested in topics {
         yield_budget.step().await;
         let Ok(topic) = view.find(TopicRef::Name(&requested.topic), Operation::Describe) else { continue };
         for index in &requested.partitions {
-            partitions.insert(PartitionId { topic: topic.id, index: *index });
+            partitions
+                .extend(topic.partition(*index).map(|_| PartitionId { topic: topic.id, index: *index }));
             yield_budget.step().await;
         }
     }
-    Some(partitions)
+    LogSelection::Only(Arc::new(partitions))
 }

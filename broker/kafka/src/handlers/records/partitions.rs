@@ -76,8 +76,8 @@ where
             let mut found = Vec::with_capacity(requested.len());
             let mut yield_budget = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
             for (index, id, argument) in requested {
-                let partition = owner.shard.partition_or_source(id).ok_or(ErrorCode::NotLeaderOrFollower);
-                found.push((index, partition.and_then(|(partition, _)| query(&partition, argument))));
+                let result = owner.shard.query_partition(id, |partition| query(partition, argument));
+                found.push((index, result.unwrap_or(Err(ErrorCode::NotLeaderOrFollower))));
                 yield_budget.step().await;
             }
             found

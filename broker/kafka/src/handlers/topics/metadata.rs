@@ -15,11 +15,11 @@ use reactor::YieldBudget;
 use wire::kafka::Str;
 use wire::kafka::error_code::ErrorCode;
 use wire::kafka::metadata::{
-    MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseBroker,
+    ListingResult, MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseBroker,
     MetadataResponsePartition, MetadataResponseTopic,
 };
 
-use super::auto_create;
+use super::{auto_create, listing};
 use crate::handlers::brokers::AsBroker as _;
 use crate::handlers::brokers::{Broker, Brokers};
 use crate::handlers::response::{Response, respond_yielding};
@@ -47,7 +47,16 @@ pub async fn handle(
     {
         return respond_yielding(request, invalid_request(requested.into_iter().flatten()).await).await;
     }
+    let mut listing = ListingResult::default();
     let topics = match &mut requested {
+        None if body.listing.partitions_max > 0 => {
+            request.grow_for_large_response(context).await?;
+            // Boxed to keep the future of ordinary requests small.
+            let (topics, result) =
+                Box::pin(listing::list(&context.shard.image(), request, &body.listing)).await;
+            listing = result;
+            topics
+        }
         None => {
             request.grow_for_large_response(context).await?;
             all_topics(context, request).await
@@ -84,6 +93,7 @@ pub async fn handle(
         cluster_id: Some(image.cluster_id().clone()),
         controller_id: context.controller_id(&image),
         topics,
+        listing,
         ..Default::default()
     };
     if body.include_topic_authorized_operations {
@@ -268,7 +278,11 @@ fn unknown_topic_code(name: &str) -> ErrorCode {
     }
 }
 
-async fn describe(brokers: &Brokers, image: &MetadataImage, topic: &Topic) -> MetadataResponseTopic {
+pub(super) async fn describe(
+    brokers: &Brokers,
+    image: &MetadataImage,
+    topic: &Topic,
+) -> MetadataResponseTopic {
     let source = image.source_of(topic);
     let mut partitions = Vec::with_capacity(source.partitions.len());
     let mut yield_budget = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
@@ -276,6 +290,13 @@ async fn describe(brokers: &Brokers, image: &MetadataImage, topic: &Topic) -> Me
         partitions.push(describe_partition(brokers, image, state));
         yield_budget.step().await;
     }
+    topic_entry(topic, partitions)
+}
+
+pub(super) fn topic_entry(
+    topic: &Topic,
+    partitions: Vec<MetadataResponsePartition>,
+) -> MetadataResponseTopic {
     MetadataResponseTopic {
         error_code: 0,
         name: Some(topic.name.clone()),
@@ -286,7 +307,7 @@ async fn describe(brokers: &Brokers, image: &MetadataImage, topic: &Topic) -> Me
     }
 }
 
-fn describe_partition(
+pub(super) fn describe_partition(
     brokers: &Brokers,
     image: &MetadataImage,
     describe_partition: &Partition,
@@ -304,5 +325,6 @@ fn describe_partition(
         replica_nodes,
         isr_nodes,
         offline_replicas: brokers.offline_replicas(image, describe_partition, false),
+        similar_count: 0,
     }
 }

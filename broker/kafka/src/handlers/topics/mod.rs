@@ -6,6 +6,7 @@ pub mod create_topics;
 pub mod delete_topics;
 pub mod describe_topic_partitions;
 pub mod elect_leaders;
+mod listing;
 pub mod metadata;
 mod partition_changes;
 pub mod reassignments;
