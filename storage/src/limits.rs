@@ -244,6 +244,16 @@ pub const FREQUENT_COMMITS: u32 = 10;
 pub const FREQUENT_COMMITS_WINDOW: Duration = Duration::from_secs(1);
 /// Maximum number of reactor read buffers that one first read of old batches uses.
 pub const FIRST_READ_BUFFERS_MAX: usize = 16;
+/// Size from which a first read uses direct I/O even if commits are rare. Smaller reads rely on the page cache to
+/// combine them into larger device requests.
+pub const DIRECT_READ_BYTES_MIN: u64 = 512 << 10;
+/// Size of one extent of readahead, in blocks.
+pub const READ_AHEAD_EXTENT_BLOCKS: Knob =
+    Knob::new("READ_AHEAD_EXTENT_BLOCKS", reactor::limits::READ_BUFFER_BYTES as u64 / BLOCK, 1..4);
+/// Maximum number of read buffers that hold readahead on a shard.
+pub const READ_AHEAD_EXTENTS_MAX: usize = reactor::limits::READ_BUFFERS as usize / 2;
+/// How long readahead is kept for its reader, up to the next housekeeping.
+pub const READ_AHEAD_TTL: Duration = Duration::from_secs(2);
 /// Maximum memory for the cached indexes of finalized segments.
 pub const COLD_INDEX_BYTES_MAX: usize = 8 << 20;
 /// Maximum memory for the cached indexes of one segment. Larger indexes are thinned, which leaves a 1 GiB

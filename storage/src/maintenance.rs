@@ -57,6 +57,7 @@ async fn run(inner: Rc<StoreInner>) {
         if housekeeping_due {
             last_housekeeping = reactor::now();
             housekeep(&inner).await;
+            inner.cold.read_ahead.expire();
             if last_idle_close.elapsed() >= COLD_FILE_IDLE_TIMEOUT {
                 last_idle_close = last_housekeeping;
                 inner.cold.close_idle().await;

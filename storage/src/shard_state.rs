@@ -9,6 +9,7 @@ pub(crate) mod cleaner;
 pub(crate) mod cold_segments;
 pub(crate) mod handle;
 pub(crate) mod metrics;
+pub(crate) mod read_ahead;
 pub(crate) mod rolled_segments;
 pub(crate) mod scrubber;
 pub(crate) mod space;

@@ -448,8 +448,9 @@ async fn read_first(
             return None;
         }
     }
+    let mode = reader.buffered_read_mode(&file, position..end);
     // After a failure, `validate_rest` reports the error and finds where any corruption starts.
-    let first = first_read::read(reader, position..end, header.base_offset).await.ok()??;
+    let first = first_read::read(reader, position..end, header.base_offset, mode).await.ok()??;
     let buffered_end = first.range.to;
     permit.consume((buffered_end - position) as usize);
     let rest = read.parts.split_off(1);
@@ -542,7 +543,7 @@ async fn find(
     Anchors { floor: anchor, next }: Anchors,
 ) -> Result<Option<(u64, BatchHeader)>, StorageError> {
     if let Some((position, last_offset)) = next.filter(|(position, _)| *position < end)
-        && let Ok(header) = reader.next_header(position, None).await
+        && let Ok(header) = reader.peek_header(position, None).await
         && header.last_offset() == last_offset
         && (header.base_offset..=last_offset).contains(&from.0)
     {
@@ -554,7 +555,7 @@ async fn find(
         Anchor::Last(_) | Anchor::Unknown => None,
     };
     while position < end {
-        let header = reader.next_header(position, expected).await?;
+        let header = reader.peek_header(position, expected).await?;
         if let Anchor::Last(offset) = anchor
             && position == floor
             && header.last_offset() != offset

@@ -1,10 +1,9 @@
 //! The first read of old batches since they were last in the page cache, which reads them into buffers,
-//! validates them in place and serves them from there (decisions 0007 and 0043).
+//! validates them in place and serves them from there (decisions 0007, 0043 and 0063).
 //!
-//! While commits are frequent (see [`commit_rate`](crate::commit_rate)), batches that nobody has read yet are
-//! read with direct I/O. That avoids a copy and page cache usage, and keeps device requests small so that
-//! commits are not delayed. All other reads use the page cache, which provides readahead and serves the next
-//! reader (see [`reader`](crate::read::reader)).
+//! Batches that nobody has read yet are normally read with direct I/O, which saves allocating page cache and
+//! copying out of it. Sequential readers then get [readahead](crate::shard_state::read_ahead) from the broker.
+//! All other reads use the page cache, which serves the next reader (see [`reader`](crate::read::reader)).
 //!
 //! Slow consumers can hold buffers for a long time, and the reactor has only a limited number
 //! ([`reactor::read_buffer`]). When none is left, the rest is read through the page cache.
@@ -17,6 +16,7 @@ use wire::kafka::record_batch::{BatchHeader, HEADER_LEN};
 use super::segment_reader::SegmentReader;
 use crate::error::StorageError;
 use crate::limits::{BLOCK, FIRST_READ_BUFFERS_MAX};
+use crate::shard_state::cold_segments::ReadMode;
 use crate::shard_state::validation::BatchRange;
 
 /// The result of a first read.
@@ -35,9 +35,12 @@ pub(crate) async fn read(
     reader: &SegmentReader<'_>,
     range: Range<u64>,
     base_offset: i64,
+    mode: ReadMode,
 ) -> Result<Option<FirstRead>, StorageError> {
-    let mode = reader.buffered_read_mode(range.start);
     let file = reader.open(mode).await?;
+    if mode == ReadMode::Direct {
+        reader.schedule_read_ahead(&file, range.clone())?;
+    }
     let mut rope = Rope { begin: range.start / BLOCK * BLOCK, length: 0, buffers: Vec::new() };
     let mut validated: Option<BatchRange> = None;
     let has_partial_batch = loop {
@@ -62,8 +65,15 @@ pub(crate) async fn read(
                 if rope.buffers.len() == FIRST_READ_BUFFERS_MAX {
                     break false;
                 }
-                let Some(buffer) = reactor::read_buffer().await else { break false };
                 let from = rope.begin + rope.length as u64;
+                if mode == ReadMode::Direct
+                    && let Some(bytes) = reader.read_ahead_at(from).await
+                {
+                    rope.length += bytes.len();
+                    rope.buffers.push(bytes);
+                    continue;
+                }
+                let Some(buffer) = reactor::read_buffer().await else { break false };
                 let remaining = (range.end - from).next_multiple_of(BLOCK);
                 let length = buffer.remaining().min(remaining as usize);
                 let (read, buffer) = file.read_fixed(buffer, length, from).await;

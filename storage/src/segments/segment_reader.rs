@@ -8,9 +8,13 @@ use reactor::{File, SharedFile};
 use wire::kafka::record_batch::{BatchHeader, CRC_COVERS_FROM, HEADER_LEN, IncrementalCrc};
 
 use crate::error::StorageError;
-use crate::limits::{BATCH_BYTES_MAX, HEADER_SCAN_BYTES, VALIDATION_READ_BYTES};
+use crate::limits::{
+    BATCH_BYTES_MAX, COLD_READ_BYTES_PER_PERMIT, DIRECT_READ_BYTES_MIN, HEADER_SCAN_BYTES,
+    VALIDATION_READ_BYTES,
+};
 use crate::shard_state::cold_segments::{ReadMode, segment_path};
 use crate::shard_state::handle::Log;
+use crate::shard_state::read_ahead::Pace;
 use crate::shard_state::validation::BatchRange;
 use crate::types::{LogId, Offset, SegmentId};
 
@@ -50,6 +54,21 @@ impl<'a> SegmentReader<'a> {
         expected: Option<i64>,
     ) -> Result<BatchHeader, StorageError> {
         let header = self.header(position).await?;
+        self.check_header(position, &header, expected)?;
+        Ok(header)
+    }
+
+    /// Like [`Self::next_header`], but prefers readahead to the file. The result therefore says nothing about the
+    /// copy in the page cache.
+    pub(crate) async fn peek_header(
+        &mut self,
+        position: u64,
+        expected: Option<i64>,
+    ) -> Result<BatchHeader, StorageError> {
+        let header = match self.read_ahead_at(position).await {
+            Some(bytes) if bytes.len() >= HEADER_LEN => self.parse_header(position, &bytes[..HEADER_LEN])?,
+            _ => self.header(position).await?,
+        };
         self.check_header(position, &header, expected)?;
         Ok(header)
     }
@@ -115,7 +134,11 @@ impl<'a> SegmentReader<'a> {
     pub(crate) async fn header(&mut self, position: u64) -> Result<BatchHeader, StorageError> {
         let length = (self.end.saturating_sub(position)).min(HEADER_LEN as u64) as usize;
         let bytes = self.bytes(position, length, self.read_size).await?;
-        let header = BatchHeader::peek(&bytes).map_err(|error| self.corruption(position, &error))?;
+        self.parse_header(position, &bytes)
+    }
+
+    fn parse_header(&self, position: u64, bytes: &[u8]) -> Result<BatchHeader, StorageError> {
+        let header = BatchHeader::peek(bytes).map_err(|error| self.corruption(position, &error))?;
         if header.size as u64 > self.end - position {
             return Err(self.corruption(position, &"batch extends beyond the end of the segment"));
         }
@@ -170,20 +193,48 @@ impl<'a> SegmentReader<'a> {
         (self.log.cell.id, self.segment_id)
     }
 
-    /// Chooses how to read the unvalidated batches at `position`. Data that is read for the first time
-    /// bypasses the page cache while commits are frequent.
-    pub(crate) fn buffered_read_mode(&self, position: u64) -> ReadMode {
-        let store = &self.log.store;
-        let was_read = store.cold.with_validation(self.key(), |state| state.was_read(position)) == Some(true);
-        if !was_read && store.options.commit_activity.is_frequent(reactor::now()) {
+    /// Chooses how to read the unvalidated batches in `range` of `file`. Data that is read for the first time
+    /// bypasses the page cache, unless commits are rare and the range is small or already cached.
+    pub(crate) fn buffered_read_mode(&self, file: &SharedFile, range: Range<u64>) -> ReadMode {
+        let is_large = range.end - range.start >= DIRECT_READ_BYTES_MIN;
+        if !self.was_read(range.start)
+            && (self.are_commits_frequent() || (is_large && !file.is_cached(range)))
+        {
             ReadMode::Direct
         } else {
             ReadMode::Sequential
         }
     }
 
+    fn was_read(&self, position: u64) -> bool {
+        self.log.store.cold.with_validation(self.key(), |state| state.was_read(position)) == Some(true)
+    }
+
+    fn are_commits_frequent(&self) -> bool {
+        self.log.store.options.commit_activity.is_frequent(reactor::now())
+    }
+
+    /// If `range` continues an earlier read, starts loading it and as much again from `file`, which must be open
+    /// for direct I/O.
+    pub(crate) fn schedule_read_ahead(&self, file: &File, range: Range<u64>) -> Result<(), StorageError> {
+        let length = range.end - range.start;
+        // The rest of a longer read goes through the page cache.
+        if length <= COLD_READ_BYTES_PER_PERMIT as u64 && range.start > 0 && self.was_read(range.start - 1) {
+            let pace = if self.are_commits_frequent() { Pace::Serial } else { Pace::Concurrent };
+            let (wanted, file_end) = (range.start..range.end + length, self.file_end()?.min(self.end));
+            self.log.store.cold.read_ahead.schedule(self.key(), file, wanted, file_end, pace);
+        }
+        Ok(())
+    }
+
+    /// Returns some of the bytes from `position` on, if readahead has them.
+    pub(crate) async fn read_ahead_at(&self, position: u64) -> Option<Bytes> {
+        self.log.store.cold.read_ahead.get(self.key(), position).await
+    }
+
     /// Records that a range of batches was read in `mode` and is valid.
     pub(crate) fn mark_read(&self, range: BatchRange, mode: ReadMode) {
+        self.log.store.cold.read_ahead.release(self.key(), range.from..range.to);
         self.log.store.cold.update_validation(self.key(), |state| {
             state.mark_read(range);
             if mode != ReadMode::Direct {

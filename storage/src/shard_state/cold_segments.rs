@@ -12,6 +12,7 @@ use std::rc::Rc;
 use reactor::{File, Instant, OpenOptions, YieldBudget};
 
 use super::handle::Log;
+use super::read_ahead::ReadAhead;
 use super::validation::Validation;
 use crate::error::StorageError;
 use crate::limits::{
@@ -64,6 +65,7 @@ struct State {
 /// A shard's cache of per-segment read state.
 pub(crate) struct ColdSegments {
     state: RefCell<State>,
+    pub(crate) read_ahead: ReadAhead,
     /// When a shortage of file descriptors was last logged.
     last_warning: Cell<Option<Instant>>,
 }
@@ -75,7 +77,7 @@ pub(crate) fn segment_path(dir: &Path, segment_id: SegmentId, extension: &str) -
 
 impl ColdSegments {
     pub(crate) fn new() -> Self {
-        Self { state: RefCell::default(), last_warning: Cell::new(None) }
+        Self { state: RefCell::default(), read_ahead: ReadAhead::new(), last_warning: Cell::new(None) }
     }
 
     /// Returns a segment's file opened in the given mode, from the cache if possible.
@@ -183,10 +185,12 @@ impl ColdSegments {
     /// Evicts a segment whose file is about to be unlinked or has changed.
     pub(crate) fn evict(&self, log: LogId, segment_id: SegmentId) {
         self.state.borrow_mut().remove((log, segment_id));
+        self.read_ahead.evict(log);
     }
 
     /// Evicts all segments of a log.
     pub(crate) fn evict_log(&self, log: LogId) {
+        self.read_ahead.evict(log);
         let mut state = self.state.borrow_mut();
         let key_range = (log, SegmentId::default())..=(log, SegmentId::new(i64::MAX, u32::MAX));
         let keys: Vec<Key> = state.entries.range(key_range).map(|(key, _)| *key).collect();

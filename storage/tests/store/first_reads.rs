@@ -258,3 +258,41 @@ fn direct_read_does_not_vouch_for_the_next_read() {
         assert!(log.read(Offset(0), 1, Offset::MAX).await.is_err());
     });
 }
+
+/// Returns the bytes that this thread has requested from the disk.
+fn disk_read_bytes() -> usize {
+    let counters = std::fs::read_to_string("/proc/thread-self/io").unwrap();
+    counters.lines().find_map(|line| line.strip_prefix("read_bytes: ")).unwrap().parse().unwrap()
+}
+
+#[test]
+fn large_sequential_first_reads_are_read_ahead_and_validated() {
+    const BAD: usize = 22;
+    let dir = temp_dir();
+    let options = StoreOptions { commit_log_bytes: 8 << 20, dirty_bytes: 4 << 20, ..options(dir.path()) };
+    let specs = write_logs(options.clone(), vec![32]);
+    run(move || async move {
+        // A new instance knows nothing of the commits that wrote the log.
+        let (store, _) = open(StoreOptions { commit_activity: Arc::default(), ..options }, &specs).await;
+        let log = store.create_log(spec(1)).unwrap();
+        let segment = log.dir().join("00000000000000000000.log");
+        flip_bit_on_disk(&segment, (BAD * LARGE_BATCH_BYTES + 100_000) as u64);
+        let (mut next, before, started) = (0, disk_read_bytes(), reactor::now());
+        while next < BAD {
+            let read = log.read(Offset(next as i64), 1 << 20, Offset::MAX).await.unwrap();
+            for batch in Batches::new(read.into_bytes().await.unwrap()) {
+                assert!(contains(&batch.unwrap().bytes, &value(next as u64, LARGE_BATCH_BYTES)));
+                next += 1;
+            }
+            while next > 4 && disk_read_bytes() - before < (next + 3) * LARGE_BATCH_BYTES {
+                assert!(started.elapsed().as_secs() < 30, "nothing was read ahead of batch {next}");
+                reactor::sleep(std::time::Duration::from_millis(1)).await;
+            }
+        }
+        assert_eq!(next, BAD);
+        let read = log.read(Offset(BAD as i64), 1 << 20, Offset::MAX).await;
+        assert!(matches!(&read, Err(ReadError::Storage(cause)) if cause.is_corruption()), "{read:?}");
+        let (cached, sampled) = cached_pages(&segment);
+        assert!(cached < sampled / 2, "{cached} of {sampled}");
+    });
+}
