@@ -206,6 +206,21 @@ impl Context {
         self.on_shard(target, work).await?.ok_or(ShardGone)
     }
 
+    /// Starts `work` as a task on shard `target`, without waiting for its result. It is dropped if that shard has
+    /// stopped.
+    pub(crate) async fn spawn_on_shard<F, Fut>(self: &Rc<Self>, target: ShardId, work: F)
+    where
+        F: FnOnce(Rc<Context>) -> Fut + Send + 'static,
+        Fut: Future<Output = ()> + 'static,
+    {
+        if target == self.mesh.local_shard() {
+            return reactor::spawn(Priority::Latency, "mesh-call", work(self.clone())).detach();
+        }
+        self.shard.metrics.hops.add(1);
+        let work: MeshTask = Box::new(move |context| Box::pin(work(context)));
+        let _ = self.mesh.send(target, MeshCall { scheduling: reactor::scheduling_context(), work }).await;
+    }
+
     /// Like [`Self::on_shard`], for internal work that is not counted in the mesh call metric.
     pub async fn on_shard_uncounted<T, F, Fut>(
         self: &Rc<Self>,

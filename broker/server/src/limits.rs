@@ -101,6 +101,15 @@ pub const PARK_FAILED_READ_TIMEOUT: Duration = Duration::from_millis(100);
 /// How long a response that failed to park keeps its request's permit while it is sent. After that it counts
 /// as unread.
 pub const PARK_FAILED_SEND_TIMEOUT: Duration = Duration::from_millis(100);
+/// How long a connection reuses its fetch subscriptions. This frees those of a client that has stopped fetching,
+/// and bounds the delay of changes that mark no watch, such as a new preferred replica.
+pub const SUBSCRIPTION_TTL: Duration = Duration::from_millis(200);
+/// The maximum number of partitions in a fetch that uses subscriptions. Their state is copied without yielding.
+pub const SUBSCRIPTION_PARTITIONS_MAX: usize = 512;
+/// The bytes that a subscription retains for its task and channels.
+pub const SUBSCRIPTION_BYTES: usize = 4 << 10;
+/// Fetches use subscriptions only while less than 1/N of the `parked` pool is in use.
+pub const SUBSCRIPTION_MEMORY_DIVISOR: usize = 8;
 /// How long a response may wait after its socket first fills up before its records are released. They are
 /// then read again chunk by chunk.
 pub const SLOW_READER_TIMEOUT: Duration = Duration::from_millis(200);

@@ -12,6 +12,8 @@ use reactor::Instant;
 use reactor::resource::ClientKey;
 use reactor::sync::Notify;
 
+use crate::read::subscriptions::KeptSubscriptions;
+
 /// How long a client's requests may wait.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 enum WaitPolicy {
@@ -145,6 +147,8 @@ pub struct Peer {
     pub is_producer: Cell<bool>,
     /// The current session. Each request takes a copy when it arrives.
     pub session: RefCell<Session>,
+    /// The subscriptions that the next fetch may reuse.
+    pub(crate) subscriptions: KeptSubscriptions,
 }
 
 impl Peer {

@@ -2,13 +2,15 @@
 //!
 //! Each owning shard reads its partitions in request order, within the remaining byte limit. If there is too
 //! little data, the owners wait until there is enough or the timeout has passed, and reread only the
-//! partitions that changed. This takes one mesh call if a single shard owns all partitions, and otherwise two
-//! per shard.
+//! partitions that changed. This takes one mesh call if a single shard owns all partitions. Otherwise, a
+//! fetch that waits for any record uses [`subscriptions`], and calls only the shards on which it has fallen
+//! behind. The remaining fetches take two calls per shard.
 //!
 //! A client that has closed its side still gets a response, because it may be reading. It gets only what can
 //! be read quickly, because most such clients are gone.
 
 mod racks;
+pub(crate) mod subscriptions;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -24,16 +26,18 @@ use broker_shard::budgets::permit::RequestPermit;
 use broker_shard::fetching::{FetchLimits, FetchProgress, ReadAllowance};
 use broker_shard::partition::{Isolation, RackReplica, ReadOutcome, ReadSpec};
 use futures_channel::oneshot;
+use futures_util::FutureExt;
 use futures_util::future::{Either, join_all, select};
 use reactor::YieldBudget;
 use wire::kafka::ErrorCode;
 
 use crate::context::Context;
 use crate::net::outgoing::RecordSource;
-use crate::peer::{Caller, ClientLiveness};
+use crate::peer::{Caller, ClientLiveness, Peer};
 use crate::route::{self, Leader, Reach, RoutingError};
 use crate::{limits, throttle, yielding};
 pub use racks::Rack;
+use subscriptions::Subscriptions;
 
 /// One partition to read.
 pub struct PartitionRead<'a> {
@@ -120,7 +124,7 @@ pub async fn read<'a>(
     let liveness = &caller.peer.liveness;
     let read = {
         // Pin the future here. Passing it by value would store it twice in every connection's future.
-        let reading = pin!(read_or_wait(context, liveness, &items, fetch_limits));
+        let reading = pin!(read_or_wait(context, caller, &items, fetch_limits));
         liveness.timeout_after_close(limits::HALF_CLOSED_READ_TIMEOUT, reading).await
     };
     let mut outcomes = if let Some(read) = read { read } else { error_outcomes(&items).await };
@@ -215,11 +219,16 @@ async fn reauthorize(context: &Context, session: &Session, items: &[ReadItem], o
 /// Otherwise every owner reads first, and then each waits and streams the results of partitions that change.
 async fn read_or_wait(
     context: &Rc<Context>,
-    liveness: &ClientLiveness,
+    caller: &Caller<'_>,
     items: &[ReadItem],
     fetch_limits: FetchLimits,
 ) -> Vec<ReadOutcome> {
+    let liveness = &caller.peer.liveness;
     let mut shard_reads = group_by_shard(items).await;
+    let kept = caller.peer.subscriptions.take();
+    let subscriptions =
+        Subscriptions::admit(context, caller.key, kept, shard_reads.len(), items.len(), &fetch_limits)
+            .filter(|_| !liveness.is_expedited() && items.iter().all(|item| item.target.is_ok()));
     if let Some((shard, specs)) = sole_owner(items, &mut shard_reads) {
         drop(shard_reads);
         let _parked = context.shard.metrics.fetches_parked.enter();
@@ -236,7 +245,11 @@ async fn read_or_wait(
         };
         return if let Ok(outcomes) = outcomes { outcomes } else { error_outcomes(items).await };
     }
-    let mut progress = read_all(context, items, &shard_reads, fetch_limits).await;
+    let mut progress = if let Some(subscriptions) = subscriptions {
+        read_subscribed(context, caller.peer, subscriptions, items, &shard_reads, fetch_limits).await
+    } else {
+        read_all(context, items, &shard_reads, fetch_limits).await
+    };
     if items.is_empty() || progress.is_satisfied(&fetch_limits) || reactor::now() >= fetch_limits.deadline {
         return progress.outcomes;
     }
@@ -292,25 +305,61 @@ async fn error_outcomes(items: &[ReadItem]) -> Vec<ReadOutcome> {
     outcomes
 }
 
-/// Reads every item on its owning shard. The owners cannot see each other's results, so the combined result
-/// is trimmed here in request order.
+/// Waits until some owning shard has something to report or the deadline passes, and returns the results of all.
+async fn read_subscribed(
+    context: &Rc<Context>,
+    peer: &Peer,
+    mut subscriptions: Subscriptions,
+    items: &[ReadItem],
+    shard_reads: &ShardReads,
+    fetch_limits: FetchLimits,
+) -> FetchProgress {
+    let wanted = shard_reads.iter().map(|(shard, shard_read)| (*shard, &shard_read.specs[..]));
+    subscriptions.subscribe(context, wanted, fetch_limits.allowance()).await;
+    {
+        let _parked = context.shard.metrics.fetches_parked.enter();
+        let (changed, expedited) = (pin!(subscriptions.changed()), pin!(peer.liveness.expedited()));
+        let _ =
+            reactor::timeout(fetch_limits.deadline.since(reactor::now()), select(changed, expedited)).await;
+    }
+    let progress = combine(context, items, shard_reads, subscriptions.outcomes(), fetch_limits).await;
+    if progress.is_satisfied(&fetch_limits) {
+        peer.subscriptions.keep(subscriptions);
+    }
+    progress
+}
+
+/// Reads every item on its owning shard.
 async fn read_all(
     context: &Rc<Context>,
     items: &[ReadItem],
     shard_reads: &ShardReads,
     fetch_limits: FetchLimits,
 ) -> FetchProgress {
-    let outcomes = RefCell::new(error_outcomes(items).await);
     let allowance = fetch_limits.allowance();
-    let reads = shard_reads.iter().map(|(shard, shard_read)| {
+    let reads = shard_reads.iter().map(|(shard, shard_read)| async move {
+        let specs = shard_read.specs.clone();
+        let read = context.on_shard_cancelable(*shard, move |owner| async move {
+            owner.shard.read_many(&specs, allowance).await
+        });
+        read.await.unwrap_or_default()
+    });
+    combine(context, items, shard_reads, reads, fetch_limits).await
+}
+
+/// Awaits `reads`, one for each entry of `shard_reads`. The owners cannot see each other's results, so the
+/// combined result is trimmed here in request order.
+async fn combine(
+    context: &Rc<Context>,
+    items: &[ReadItem],
+    shard_reads: &ShardReads,
+    reads: impl Iterator<Item = impl Future<Output = Vec<ReadOutcome>>>,
+    fetch_limits: FetchLimits,
+) -> FetchProgress {
+    let outcomes = RefCell::new(error_outcomes(items).await);
+    let reads = shard_reads.values().zip(reads).map(|(shard_read, read)| {
         let outcomes = &outcomes;
-        async move {
-            let specs = shard_read.specs.clone();
-            let read = context.on_shard_cancelable(*shard, move |owner| async move {
-                owner.shard.read_many(&specs, allowance).await
-            });
-            store_outcomes(outcomes, &shard_read.indexes, read.await.unwrap_or_default()).await;
-        }
+        read.then(move |read| store_outcomes(outcomes, &shard_read.indexes, read))
     });
     let mut all_reads = pin!(join_all(reads));
     while reactor::timeout(limits::RECORD_PIN_TIMEOUT, all_reads.as_mut()).await.is_err() {

@@ -150,7 +150,8 @@ async fn read_or_release(read: impl Future<Output = ReadOutcome>, held: &mut [Re
     read.await
 }
 
-fn completes_fetch(outcome: &ReadOutcome) -> bool {
+/// Returns whether `outcome` must be reported without waiting for more records.
+pub fn completes_fetch(outcome: &ReadOutcome) -> bool {
     outcome.error != ErrorCode::None
         || outcome.is_truncated
         || outcome.diverging.is_some()
@@ -347,7 +348,8 @@ impl Shard {
         watch.grown().await
     }
 
-    async fn read_changed(
+    /// Reads the partitions whose indexes in `specs` are listed in `changed`.
+    pub async fn read_changed(
         &self,
         specs: &[ReadSpec],
         changed: Vec<u32>,
@@ -359,7 +361,7 @@ impl Shard {
 
     /// Creates a watch on the partitions. Those whose high watermark or leadership has already changed are
     /// marked immediately.
-    async fn watch(&self, known_watermarks: impl ExactSizeIterator<Item = (&ReadSpec, i64)>) -> Watch {
+    pub async fn watch(&self, known_watermarks: impl ExactSizeIterator<Item = (&ReadSpec, i64)>) -> Watch {
         let watch = Watch::new(known_watermarks.len());
         let mut yield_budget = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
         for (token, (spec, high_watermark)) in (0..).zip(known_watermarks) {

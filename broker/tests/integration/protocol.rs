@@ -3,6 +3,7 @@
 
 mod admin;
 mod settings;
+mod tailing;
 
 use std::io::Write as _;
 use std::sync::{Arc, Mutex, PoisonError, Weak};

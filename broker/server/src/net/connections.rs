@@ -18,6 +18,7 @@ use reactor::{Instant, Shutdown, TcpStream, YieldBudget};
 
 use crate::limits;
 use crate::peer::{ClientLiveness, Peer};
+use crate::read::subscriptions::KeptSubscriptions;
 
 /// The resource that a new connection is short of.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -251,6 +252,7 @@ impl Connections {
                 client_id: OnceCell::new(),
                 liveness: ClientLiveness::default(),
                 session: RefCell::new(Session::new(listener, address)),
+                subscriptions: KeptSubscriptions::default(),
             }),
             last_active: Cell::new(reactor::now()),
             moved_bytes: Cell::new(0),

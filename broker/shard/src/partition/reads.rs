@@ -16,7 +16,7 @@ use crate::batch_codec::DecodedBatch;
 use crate::error_codes::storage_error_code;
 
 /// The parameters of a fetch for one partition.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReadSpec {
     /// The partition to read, which may belong to a view.
     pub id: PartitionId,
