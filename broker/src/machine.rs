@@ -149,9 +149,10 @@ impl Machine {
     }
 }
 
-/// Returns the number of shards of a node.
+/// Returns the number of shards of a node, rounded so that all disks have equally many, and at least one.
 pub(crate) fn shard_count(config: &BrokerConfig) -> u32 {
-    config.server.cores.unwrap_or_else(available_cores)
+    let cores = config.server.cores.unwrap_or_else(available_cores);
+    (cores / config.disk_count()).max(1) * config.disk_count()
 }
 
 /// Returns the number of CPUs that this process can keep busy.
