@@ -558,7 +558,7 @@ fn partition_dirs(options: &StoreOptions, catalog: &Catalog) -> Result<Arc<DirLi
             let Some(name) = entry.name.to_str().filter(|_| entry.is_dir) else { continue };
             let Some(id) = sweep::parse_log_id(name) else { continue };
             listing.logs.push(id);
-            if !catalog.live.contains_key(&id) {
+            if !catalog.live.contains(id) {
                 listing.not_live.push((name.to_owned(), id));
             }
         }

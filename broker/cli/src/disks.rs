@@ -1,7 +1,7 @@
 //! `corelane disks list`: the state and usage of each data directory.
 
 use serde_json::{Value, json};
-use wire::kafka::describe_log_dirs::DescribeLogDirsResult;
+use wire::kafka::describe_log_dirs::{DescribeLogDirsResult, DescribeLogDirsTopic};
 
 use super::cluster_state::ClusterState;
 use super::corruption::is_nested_failure;
@@ -35,7 +35,7 @@ pub(super) fn rows(survey: &Survey) -> Vec<Value> {
                 _ if is_online => "read-only",
                 _ => "offline",
             };
-            let replicas: usize = dir.topics.iter().map(|topic| topic.partitions.len()).sum();
+            let replicas: usize = dir.topics.iter().map(replica_count).sum();
             rows.push(json!({
                 "broker": broker.id,
                 "directory": &*dir.log_dir,
@@ -48,6 +48,16 @@ pub(super) fn rows(survey: &Survey) -> Vec<Value> {
         }
     }
     rows
+}
+
+/// Returns the number of replicas that an entry stands for. In a summary, the partition indexes of the topic without
+/// a name are the numbers of omitted replicas.
+fn replica_count(topic: &DescribeLogDirsTopic) -> usize {
+    if topic.name.is_empty() {
+        topic.partitions.iter().map(|omitted| omitted.partition_index.max(0) as usize).sum()
+    } else {
+        topic.partitions.len()
+    }
 }
 
 /// Returns whether `dir`, one of a broker's `dirs`, is an offline disk. A disk that only rejects writes reports its

@@ -12,6 +12,7 @@ use broker_model::metadata::version::WITH_DISKS;
 
 use crate::command::{Command, CommandContext, CommandError, Decision, DecisionResult};
 use crate::membership::{self, Membership};
+use crate::metadata_log::LogContents;
 use crate::{ControlError, open_log};
 
 /// Takes the local disk at this position offline. The sender repeats it until its image reflects it.
@@ -64,7 +65,8 @@ pub(crate) fn startup_record(config: &BrokerConfig, image: &MetadataImage) -> Op
 pub fn stored_images(config: &BrokerConfig) -> Result<Vec<MetadataImage>, ControlError> {
     let dir = config.data_dir().join("metadata");
     let local = |node| LocalContext { node, settings: Arc::clone(&config.settings) };
-    let (_, contents) = open_log(&dir)?;
+    let mut contents = LogContents::default();
+    open_log(&dir, |item| contents.add(item))?;
     if !membership::has_local_records(&contents) {
         let replay = |local| {
             let base = membership::image_from_snapshot(local, &contents.snapshot, contents.snapshot_version);

@@ -124,7 +124,7 @@ pub(super) async fn bring_up(
         image = joined.wait_for_registration(&mut setups).await?;
         shard_counts::warn_about_mismatches(&image);
     }
-    let catalog = Arc::new(layout::catalog(&image).await);
+    let catalog = Arc::new(layout::catalog(&image));
     layout::adopt_replacements(&mut disks, &image).await?;
     layout::redistribute_logs(&config, &mut disks, &image, &catalog).await?;
     for setup in setups {

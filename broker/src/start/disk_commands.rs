@@ -7,7 +7,7 @@ use broker_model::config::{BrokerConfig, absolute_path};
 use broker_model::ids::ShardId;
 use broker_model::metadata::image::MetadataImage;
 use storage::types::LogId;
-use storage::{Catalog, DataDir, RebalanceReport};
+use storage::{Catalog, DataDir, LiveLogs, RebalanceReport};
 
 use super::error::StartError;
 use super::{check, layout};
@@ -41,12 +41,11 @@ pub async fn rebalance(config: &BrokerConfig, removed: &[PathBuf]) -> Result<Reb
         return Err(rejected(first.path(), "move the commit logs into it and unset commit.log.dir first"));
     }
     let images = broker_controller::disks::stored_images(config)?;
-    let mut catalog = Catalog::default();
-    for image in &images {
-        let Catalog { live, issued_max } = layout::catalog(image).await;
-        catalog.live.extend(live);
-        catalog.issued_max = issued_max;
-    }
+    let catalogs: Vec<Catalog> = images.iter().map(layout::catalog).collect();
+    let catalog = Catalog {
+        issued_max: catalogs.last().map(|newest| newest.issued_max).unwrap_or_default(),
+        live: LiveLogs::from_fn(move |log| catalogs.iter().rev().find_map(|catalog| catalog.live.get(log))),
+    };
     let disk_in = |image: &MetadataImage, log: LogId| {
         let replica = image.partition_of(log)?.1.replica_on(image.local_node());
         Some(replica.map_or(0, |replica| replica.slot.shard(config.disk_count()).index()))

@@ -41,7 +41,7 @@ pub(super) async fn load(options: ControlOptions, disks: &mut Disks) -> Result<L
     if !loaded.is_resharding() {
         return Ok(loaded);
     }
-    let catalog = catalog(loaded.image()).await;
+    let catalog = catalog(loaded.image());
     let prepared = match loaded.reserve_space() {
         Ok(()) => begin_resharding(&options.config, disks, loaded.image(), &catalog).await,
         Err(_) => Err(StorageError::NoSpace),
@@ -152,7 +152,7 @@ fn shard_of_log(image: &MetadataImage, log: LogId) -> u32 {
 }
 
 /// Builds the catalog of all live logs, on any shard. Recovery deletes logs that are not in it.
-pub(super) async fn catalog(image: &MetadataImage) -> Catalog {
+pub(super) fn catalog(image: &MetadataImage) -> Catalog {
     let (image, issued_max) = (image.clone(), LogId(image.next_log().0.saturating_sub(1)));
     let look_up =
         move |log| image.partition_of(log).map(|(topic, partition)| log_spec(topic, partition, log));

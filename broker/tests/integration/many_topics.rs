@@ -56,6 +56,7 @@ fn unopened_partitions_are_listed_written_and_recovered() {
     let status = run_json(&node, "status");
     assert_eq!(json!([status["topics"], status["partitions"]]), json!([3, 10_003]));
     assert_eq!(status["brokers"][0]["records_bytes"], column("size_bytes").iter().sum::<u64>());
+    assert_eq!(run_json(&node, "cluster status")["disks"][0]["replicas"], 10_003);
 
     let dirs = Client::connect(node.bootstrap()).call(4, &DescribeLogDirsRequest::default()).results;
     assert!(dirs[0].topics.iter().map(|topic| topic.partitions.len()).eq([10_000, 2, 1]));

@@ -13,8 +13,9 @@ use super::{Shard, can_open_on_demand};
 use crate::partition::Partition;
 use crate::{PartitionId, limits};
 
-/// The ID under which [`LogSelection::Busiest`] reports the total size of all other replicas.
-pub const OTHER_LOGS: PartitionId = PartitionId { topic: Uuid::ZERO, index: -1 };
+/// The topic ID under which [`LogSelection::Busiest`] reports the total size of all other replicas. The partition
+/// index is their number.
+pub const OTHER_LOGS: Uuid = Uuid::ZERO;
 
 /// The replicas to report.
 #[derive(Debug, Clone)]
@@ -70,7 +71,10 @@ impl Shard {
                     budget.step().await;
                 }
                 sizes.extend(busiest.into_values());
-                sizes.extend((other_bytes > 0).then(|| (OTHER_LOGS, other_bytes, Rates::default())));
+                let assigned = self.image().shard_loads().get(self.index.index()).copied().unwrap_or(0);
+                let index = assigned.saturating_sub(sizes.len() as u32) as i32;
+                let others = (PartitionId { topic: OTHER_LOGS, index }, other_bytes, Rates::default());
+                sizes.extend((index > 0).then_some(others));
             }
         }
         sizes

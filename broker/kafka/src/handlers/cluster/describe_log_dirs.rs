@@ -89,7 +89,7 @@ async fn describe_dir(
     for (id, bytes, rates) in sizes.into_iter().flatten() {
         yield_budget.step().await;
         let name = find(id).map(|topic| topic.name.clone());
-        let Some(name) = name.or((id == OTHER_LOGS).then(Str::default)) else { continue };
+        let Some(name) = name.or((id.topic == OTHER_LOGS).then(Str::default)) else { continue };
         let shows_rates =
             body.include_rates && view.find(TopicRef::Id(id.topic), Operation::Describe).is_ok();
         let result = partition_result(id.index, bytes, if shows_rates { rates } else { Rates::default() });
