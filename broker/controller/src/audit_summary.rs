@@ -75,6 +75,7 @@ fn describe_record(image: &MetadataImage, record: &Record) -> Option<String> {
         | Record::ProducerIds { .. }
         | Record::Liveness { .. }
         | Record::LogStart { .. }
+        | Record::Disks { .. }
         | Record::Local(_) => return None,
     })
 }
