@@ -126,7 +126,8 @@ function login() {
     event.preventDefault();
     logIn(formValues(form)).then(showPage, (error) => (current.errorBox.textContent = error.message));
   };
-  return { title: "Log in", parts: [h("section", { class: "login" }, form)], isPaused: () => true };
+  const hint = h("p", {}, h("small", {}, "A user imported from RabbitMQ must first have its password set on Corelane."));
+  return { title: "Log in", parts: [h("section", { class: "login" }, form, hint)], isPaused: () => true };
 }
 
 const { style } = document.documentElement;

@@ -50,6 +50,7 @@ function emptyState() {
     ),
     h("p", {}, "Select Create to choose these settings, or start a share consumer with the default ones:"),
     h("pre", {}, "corelane consume orders --share-group billing"),
+    h("p", {}, "The queues of RabbitMQ clients are on the ", h("a", { href: "#/amqp/queues" }, "AMQP page"), "."),
   );
 }
 

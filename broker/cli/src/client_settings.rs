@@ -52,6 +52,12 @@ pub(super) fn init(args: &ServerArgs) -> Result<(), CliError> {
 
 /// Builds the connection settings, reading the files that `args` names.
 pub(super) fn load(server: &str, args: &SecurityArgs) -> Result<ClientSettings, CliError> {
+    if server.contains("://") {
+        // The message omits the URL, which may contain a password.
+        return Err(CliError::Usage(format!(
+            "--server expects the host:port of a Kafka listener, such as {DEFAULT_SERVER}, and not a URL"
+        )));
+    }
     let properties = ClientProperties::load(args)?;
     let tls = properties.uses_tls.then(|| properties.tls_config()).transpose()?;
     let login = match (&args.sasl_user, &args.sasl_password_file) {

@@ -250,7 +250,7 @@ impl Connection {
         let response = self.client.receive::<R>(version, correlation_id).map_err(|error| match error {
             wire_client::Error::Io(error) => self.connection_error(error),
             wire_client::Error::NotKafka(prefix) => {
-                CliError::NotKafka { address: self.address.clone(), http: &prefix == b"HTTP" }
+                CliError::NotKafka { address: self.address.clone(), prefix }
             }
             malformed => CliError::Protocol(malformed.to_string()),
         })?;

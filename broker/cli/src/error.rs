@@ -32,12 +32,12 @@ pub enum CliError {
         error: io::Error,
     },
     /// The server does not speak the Kafka protocol.
-    #[error("{address} {}", explain_not_kafka(*.http))]
+    #[error("{address} {}", explain_not_kafka(*.prefix))]
     NotKafka {
         /// The server's address.
         address: String,
-        /// Whether the server responded with HTTP.
-        http: bool,
+        /// The first bytes of the response.
+        prefix: [u8; 4],
     },
     /// TLS, authentication or authorization failed.
     #[error("{0}")]
@@ -163,8 +163,10 @@ fn advice_for_unreachable() -> &'static str {
     }
 }
 
-fn explain_not_kafka(is_http: bool) -> &'static str {
-    if is_http {
+fn explain_not_kafka(prefix: [u8; 4]) -> &'static str {
+    if &prefix == b"AMQP" {
+        "is an AMQP port; set --server to a Kafka listener (default: 127.0.0.1:9092)"
+    } else if &prefix == b"HTTP" {
         "responded with HTTP instead of the Kafka protocol and may be the admin port; set --server to an \
          address from listeners (default: 127.0.0.1:9092)"
     } else {

@@ -50,7 +50,7 @@ impl ShareGroup {
         let advice = if group::committed_offsets(cluster, id)?.is_some() {
             format!("{id} is a consumer group, see `corelane group describe {id}`")
         } else {
-            "see `corelane queue list`".to_owned()
+            "see `corelane queue list`, or `corelane amqp queue list` for AMQP queues".to_owned()
         };
         Err(CliError::Failed(format!("share group {id} does not exist; {advice}")))
     }

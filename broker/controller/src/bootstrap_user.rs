@@ -7,6 +7,7 @@ use broker_model::metadata::image::MetadataImage;
 use broker_model::metadata::records::Record;
 use broker_model::metadata::users::Users;
 use reactor::blocking::random_bytes;
+use tracing::warn;
 use wire::scram::{Credential, Hash, ITERATIONS_MIN, SALT_BYTES, to_alphanumeric};
 
 /// Returns whether the bootstrap user may be created. Once any user exists, the configuration must neither
@@ -18,9 +19,16 @@ pub(super) fn is_needed(image: &MetadataImage) -> bool {
 /// Returns the records that create the bootstrap user for both SCRAM mechanisms. They are empty if none is
 /// configured or [needed](is_needed).
 pub(super) fn records(config: &BrokerConfig, image: &MetadataImage) -> io::Result<Vec<Record>> {
-    let Some(user) = config.bootstrap_user.as_ref().filter(|_| is_needed(image)) else {
+    let Some(user) = &config.bootstrap_user else { return Ok(Vec::new()) };
+    if !is_needed(image) {
+        if image.users().credentials(&user.name).next().is_none() {
+            warn!(
+                user = %user.name,
+                "the bootstrap user was not created because other users exist; use corelane user create"
+            );
+        }
         return Ok(Vec::new());
-    };
+    }
     let secret = random_bytes()?;
     let record = |hash: Hash| {
         let salt = to_alphanumeric(&random_bytes::<SALT_BYTES>()?).into_bytes();

@@ -18,7 +18,7 @@ use crate::output::sanitize;
 pub(super) const DEFAULT_EXCHANGE: &str = "amq.default";
 
 /// The advice for a failure whose reason contains the given text.
-const ADVICE: [(&str, &str); 8] = [
+const ADVICE: [(&str, &str); 9] = [
     ("Not management user", "an administrator can allow it with `corelane amqp user tags USER management`"),
     ("Not policymaker user", "this requires the tag policymaker; see `corelane amqp user tags`"),
     ("Not administrator user", "this requires the tag administrator; see `corelane amqp user tags`"),
@@ -26,6 +26,7 @@ const ADVICE: [(&str, &str); 8] = [
     ("to access virtual host", "an administrator can allow it with `corelane amqp permission set`"),
     ("for user '", "an administrator can allow it with `corelane amqp permission set`"),
     ("inequivalent arg", "declare it with its current settings, or delete it first"),
+    ("not a valid message-ttl", "expected a number of milliseconds"),
     ("vhost_or_user_not_found", "see `corelane amqp user list` and `corelane amqp vhost list`"),
 ];
 
@@ -185,7 +186,10 @@ impl<'a> Api<'a> {
         if response.status < 300 {
             return CliError::check(|| context, response.error_code, None).map(|()| response);
         }
-        let reason = sanitize(parse(&response.body)?["reason"].as_str().unwrap_or("unknown reason"));
+        let failure = parse(&response.body)?;
+        // As in RabbitMQ, the reason for an invalid policy has several lines.
+        let reason = failure["reason"].as_str().unwrap_or("unknown reason");
+        let reason = sanitize(&reason.trim_end().replace("\n\n", ": ").replace('\n', "; "));
         if response.status == 404
             && let Some(message) = self.explain_not_found(target, &reason)?
         {
@@ -216,7 +220,8 @@ pub(super) fn exchange_name(name: &str) -> &str {
     if name.is_empty() { DEFAULT_EXCHANGE } else { name }
 }
 
-fn parse(body: &[u8]) -> Result<Value> {
+/// Parses the body of a response. An empty body is `null`.
+pub(super) fn parse(body: &[u8]) -> Result<Value> {
     if body.is_empty() {
         return Ok(Value::Null);
     }

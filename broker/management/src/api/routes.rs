@@ -44,6 +44,7 @@ pub(super) fn find<'a>(call: &'a Call<'a>, method: &str, path: &'a [&'a str]) ->
         "GET", ["feature-flags"], Management, SMALL => cluster::feature_flags(call);
         "PUT", ["feature-flags", name, "enable"], Administrator, SMALL => cluster::enable_feature_flag(name);
         "GET", ["health", "checks", check @ ..], Management, SMALL => health::check(call, check);
+        "GET", ["healthchecks", "node"], Management, SMALL => health::check(call, &["is-in-service"]);
         "GET", ["aliveness-test", vhost], Management, SMALL => messages::aliveness_test(call, vhost);
 
         "GET", ["definitions"] | ["definitions", _], Administrator, LARGE => definitions::export(call, second);

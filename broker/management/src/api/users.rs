@@ -200,13 +200,15 @@ pub(super) fn exists(call: &Call<'_>, name: &str) -> bool {
         || image.users().credentials(name).next().is_some()
 }
 
-pub(super) fn user(call: &Call<'_>, name: &str) -> Value {
+/// Returns a user as definitions contain it. It has only the stored tags, so that an import does not turn a
+/// superuser's configured access into a permanent tag.
+pub(super) fn definition(call: &Call<'_>, name: &str) -> Value {
     let attributes = call.topology.image.messaging().user(name);
     let tags = attributes.map_or(&[][..], |attributes| &attributes.tags);
     let hash = attributes.and_then(|attributes| attributes.password_hash.as_ref());
     json!({
         "name": name,
-        "tags": if is_guest(call, name) { json!([ADMINISTRATOR]) } else { json!(tags) },
+        "tags": tags,
         "password_hash": hash.map(|(_, hash)| STANDARD.encode(hash)).unwrap_or_default(),
         "hashing_algorithm": hash.map_or(DEFAULT_ALGORITHM, |(algorithm, _)| algorithm),
         "limits": {},
@@ -217,6 +219,18 @@ pub(super) fn permissions_in(vhost: &Vhost) -> impl Iterator<Item = Value> {
     vhost.permissions.iter().map(|(user, patterns)| permissions(vhost, user, patterns))
 }
 
+/// Returns a user as listings show it: a superuser has the tag `administrator`.
+fn user(call: &Call<'_>, name: &str) -> Value {
+    let mut item = definition(call, name);
+    if (is_guest(call, name) || call.messaging.context.config.administrators.names.contains(name))
+        && let Some(tags) = item["tags"].as_array_mut()
+        && !tags.iter().any(|tag| tag == ADMINISTRATOR)
+    {
+        tags.push(ADMINISTRATOR.into());
+    }
+    item
+}
+
 fn permissions(vhost: &Vhost, user: &str, permissions: &Permissions) -> Value {
     let [configure, write, read] =
         [Permission::Configure, Permission::Write, Permission::Read].map(|it| permissions.pattern(it));
@@ -224,7 +238,7 @@ fn permissions(vhost: &Vhost, user: &str, permissions: &Permissions) -> Value {
 }
 
 /// Returns whether `name` is that of the development user, and that user is enabled.
-fn is_guest(call: &Call<'_>, name: &str) -> bool {
+pub(super) fn is_guest(call: &Call<'_>, name: &str) -> bool {
     name == GUEST && auth::is_guest_enabled(call.messaging)
 }
 

@@ -33,7 +33,7 @@ use crate::response::{Failure, Result};
 use crate::{Management, Request, Response, api, limits, wait_for_turn};
 
 const INTRODUCTION: &str = "This port serves Corelane's RabbitMQ-compatible management API under /api/.\n\
-    The web console is on the admin port.\n";
+    The web console is on the admin port (admin.listener), by default at http://127.0.0.1:9644\n";
 
 /// The state of one HTTP connection.
 struct HttpConnection<'a> {

@@ -79,6 +79,7 @@ class Commands(CliTest):
         channel = self.channel(vhost=self.vhost)
         channel.queue_declare("orders", durable=True, arguments=arguments)
         self.amqp("queue declare log --type stream --max-age 7d")
+        self.assertIn("already exists", self.amqp("queue declare log --type stream --max-age 7D"))
         channel.queue_declare("log", durable=True, arguments={"x-queue-type": "stream", "x-max-age": "7D"})
         self.assert_fails("queue declare orders", "inequivalent arg", "delete it first")
         self.assert_fails("queue declare other --message-ttl 5", "with a unit", code=2)
@@ -219,6 +220,47 @@ class Commands(CliTest):
         self.amqp("vhost delete", copy)
         self.assertNotIn(copy, self.column("vhost", "vhost list"))
         self.assert_fails("definitions import", "not valid JSON", stdin=b"{")
+
+    def test_export_warns_of_users_without_a_hash_and_omits_guest(self):
+        user = self.unique("user")
+        self.amqp("user create", user)
+        self.amqp("permission set --all", self.broker.user)
+        result = self.run_cli("definitions export", vhost=None)
+        self.assertRegex(result.stderr.decode(), f"without a password: .*{user}.*RabbitMQ")
+        document = json.loads(result.stdout)
+        self.assertNotIn("guest", [it["name"] for it in document["users"]])
+        self.assertNotIn("guest", [it["user"] for it in document["permissions"]])
+        self.assertEqual(self.run_cli("definitions export").stderr, b"")
+
+    def test_import_reports_what_it_skips(self):
+        user, queues = self.unique("user"), ("orders", "amq.gen-1", "amq.gen-2")
+        self.amqp("user create", user)
+        binding = {"vhost": self.vhost, "source": "amq.fanout", "destination_type": "queue"}
+        document = {
+            "users": [{"name": user, "password_hash": "A" * 48, "tags": []}],
+            "queues": [{"vhost": self.vhost, "name": name, "durable": True} for name in queues],
+            "bindings": [binding | {"destination": name} for name in queues[:2]],
+        }
+        self.assertEqual(
+            self.amqp("definitions import", stdin=json.dumps(document).encode(), vhost=None).splitlines(),
+            [
+                "imported definitions (users: 1, queues: 1, bindings: 1)",
+                "skipped server-named queues (queues: 2, bindings: 1)",
+                f"kept the current passwords, but imported the tags and permissions, of: {user}",
+            ],
+        )
+
+    def test_invalid_policy_is_explained_on_one_line(self):
+        self.assert_fails("policy set p . message-ttl=1h", "Validation failed: 1h", "value; expected a number of milli")
+
+    def test_amqp_address_is_explained_without_its_password(self):
+        address = f"127.0.0.1:{self.broker.nodes[0].amqp_port}"
+        tls = ["--tls-ca", authority()] if self.broker.secure else []
+        for server in (address, f"amqp://alice:hunter2@{address}"):
+            command = [BINARY, "amqp", "status", "-s", server, *tls]
+            error = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT).stderr
+            self.assertIn("a Kafka listener", error)
+            self.assertNotIn("hunter2", error)
 
     def test_errors_name_the_missing_object(self):
         for line in ("queue describe x", "queue peek x", "queue get x", "queue purge x", "publish -q x body"):

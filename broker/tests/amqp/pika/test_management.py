@@ -126,6 +126,7 @@ class Topology(ManagementTest):
         checks = "alarms local-alarms virtual-hosts node-is-quorum-critical is-in-service below-node-connection-limit"
         for check in checks.split():
             self.assertEqual(self.api("GET", f"health/checks/{check}")["status"], "ok")
+        self.assertEqual(self.api("GET", "healthchecks/node"), {"status": "ok"})
         for check in ("port-listener/1", "protocol-listener/mqtts"):
             self.assertEqual(self.status("GET", f"health/checks/{check}"), 503)
 
@@ -296,6 +297,26 @@ class Superusers(ManagementTest):
         self.assertEqual(self.status("POST", "definitions", {"users": [account]}, auth=administrator), 400)
         self.assertEqual(self.api("GET", "whoami")["name"], name)
 
+    def test_imported_hash_cannot_take_over_a_privileged_user(self):
+        administrator, without_password = self.user("administrator"), self.unique("billing")
+        self.broker.cli("acl", "allow", without_password, "read", "--topic", "payments")
+        for name, status in ((self.broker.user, 204), (without_password, 400)):
+            document = {"users": [{"name": name, "password_hash": rabbitmq_hash("stolen"), "tags": "management"}]}
+            self.assertEqual(self.status("POST", "definitions", document, auth=administrator), status)
+            self.assertEqual(self.status("GET", "whoami", auth=(name, "stolen")), 401)
+        self.assertEqual(self.api("GET", "whoami")["tags"], ["administrator"])
+
+    def test_superuser_is_listed_as_an_administrator(self):
+        self.assertIn("administrator", self.api("GET", f"users/{self.broker.user}")["tags"])
+
+    def test_skipped_bootstrap_user_is_logged(self):
+        [node], warning = self.broker.nodes, "the bootstrap user was not created"
+        node.settings["super.users"] += ";User:late"
+        for name in ("late", self.broker.user):
+            node.settings["bootstrap.user.name"] = name
+            node.restart()
+            self.assertEqual(warning in node.log_text(), name == "late")
+
     def test_administrator_cannot_take_over_a_user_with_kafka_acls(self):
         administrator, name = self.user("administrator"), self.unique("billing")
         account = {"password": "stolen", "tags": ""}
@@ -347,11 +368,12 @@ class Definitions(ManagementTest):
 
     def test_import_does_not_replace_a_password_that_kafka_clients_use(self):
         user = self.user("management")
-        entry = {"name": user[0], "password_hash": rabbitmq_hash("other"), "tags": "management"}
-        response = self.request("POST", "definitions", {"users": [entry]})
-        self.assertEqual(response.status_code, 400)
-        self.assertIn(user[0], response.json()["reason"])
-        self.assertEqual(self.api("GET", "whoami", auth=user)["name"], user[0])
+        entry = {"name": user[0], "password_hash": rabbitmq_hash("other"), "tags": "monitoring"}
+        document = {"users": [entry], "permissions": [{"user": user[0], "vhost": self.vhost} | EVERYTHING]}
+        self.assertEqual(self.status("POST", "definitions", document), 204)
+        self.assertEqual(self.api("GET", "whoami", auth=user)["tags"], ["monitoring"])
+        self.assertEqual(self.status("GET", "whoami", auth=(user[0], "other")), 401)
+        self.connect(vhost=self.vhost, user=user[0], password=user[1])
 
     def test_unsupported_entries_fail_by_name_before_any_change(self):
         vhost, user = self.unique("vhost"), self.unique("user")

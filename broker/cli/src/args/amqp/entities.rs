@@ -274,7 +274,8 @@ fn parse_property(text: &str) -> Result<Argument, String> {
 }
 
 fn parse_duration_ms(text: &str) -> Result<u64, &'static str> {
-    config::parse_duration_ms(text)
+    // RabbitMQ writes days as `D`.
+    config::parse_duration_ms(&text.replace('D', "d"))
         .ok_or("expected a duration with a unit, such as 500ms, 30s, 10m, 1h or 7d")
 }
 

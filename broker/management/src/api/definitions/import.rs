@@ -6,14 +6,17 @@
 use broker_messaging::auth::Client;
 use broker_messaging::{admin, declare};
 use futures_util::{StreamExt as _, stream};
+use serde_json::json;
 use wire::amqp::Exception;
 
-use super::plan::{self, Change, Step};
+use super::plan::{self, Change, Plan, Step};
 use crate::api::{Call, users};
 use crate::limits;
 use crate::response::{Failure, Response, Result};
 
 /// Imports definitions into the cluster, or into one virtual host.
+///
+/// As in RabbitMQ, the response is empty, unless the parameter `report=true` requests what was skipped.
 pub(in crate::api) async fn import(call: &Call<'_>, only: Option<&str>) -> Result {
     call.vhosts(only)?;
     let text = call.request.text()?;
@@ -24,7 +27,8 @@ pub(in crate::api) async fn import(call: &Call<'_>, only: Option<&str>) -> Resul
             }
             None => text,
         };
-    for stage in plan::read(call, document, only).await? {
+    let Plan { stages, skipped } = plan::read(call, document, only).await?;
+    for stage in stages {
         let mut results =
             stream::iter(stage).map(|step| run(call, step)).buffer_unordered(limits::IMPORT_CONCURRENCY);
         // Finish the stage after a failure, so that no change is abandoned in the middle.
@@ -35,7 +39,12 @@ pub(in crate::api) async fn import(call: &Call<'_>, only: Option<&str>) -> Resul
         }
         outcome?;
     }
-    Ok(Response::no_content())
+    if !call.request.flag("report") {
+        return Ok(Response::no_content());
+    }
+    Ok(Response::json(&json!({ "skipped": {
+        "password_hashes": skipped.password_hashes, "queues": skipped.queues, "bindings": skipped.bindings,
+    } })))
 }
 
 async fn run(call: &Call<'_>, Step { subject, vhost, change }: Step) -> Result<()> {

@@ -36,10 +36,18 @@ pub(super) async fn export(call: &Call<'_>, only: Option<&str>) -> Result {
     extend(&mut head, scope);
     let out = &mut open_object(&head);
     if only.is_none() {
-        write_member(out, "users", users::names(call).await.into_iter().map(|name| users::user(call, name)))
-            .await;
+        // The development user has no hash, so importing it would erase the password of RabbitMQ's `guest`.
+        let is_exported = |name: &str| !users::is_guest(call, name);
+        let names = users::names(call).await.into_iter().filter(|name| is_exported(name));
+        write_member(out, "users", names.map(|name| users::definition(call, name))).await;
         write_member(out, "vhosts", all().map(|vhost| vhosts::definition(vhost))).await;
-        write_member(out, "permissions", all().flat_map(|vhost| users::permissions_in(vhost))).await;
+        let permissions = all().flat_map(|vhost| users::permissions_in(vhost));
+        write_member(
+            out,
+            "permissions",
+            permissions.filter(|it| it["user"].as_str().is_some_and(is_exported)),
+        )
+        .await;
     }
     let scoped = |mut item: Value| {
         if let Some(members) = item.as_object_mut().filter(|_| only.is_some()) {

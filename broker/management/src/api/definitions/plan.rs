@@ -21,6 +21,24 @@ use crate::response::{Failure, Result};
 const IGNORED_GLOBAL_PARAMETERS: [&str; 3] =
     ["cluster_tags", "imported_definition_hash", "internal_cluster_id"];
 
+/// The changes of an import, and the parts of the document that it leaves out.
+pub(super) struct Plan {
+    /// A step depends only on earlier stages.
+    pub(super) stages: Vec<Vec<Step>>,
+    pub(super) skipped: Skipped,
+}
+
+/// The valid parts of a document that are not imported.
+#[derive(Default)]
+pub(super) struct Skipped {
+    /// The users who keep their current password instead of the document's hash.
+    pub(super) password_hashes: Vec<String>,
+    /// The number of server-named queues.
+    pub(super) queues: usize,
+    /// The number of bindings to server-named queues.
+    pub(super) bindings: usize,
+}
+
 /// One change of an import.
 pub(super) struct Step {
     /// Names the definition in errors.
@@ -51,13 +69,14 @@ struct Planner<'a> {
     vhosts: BTreeMap<String, Vhost>,
     exchanges: BTreeMap<(String, Str), ExchangeKind>,
     queues: BTreeSet<(String, Str)>,
+    skipped: Skipped,
 }
 
-/// Returns the steps of an import, in stages. A step depends only on earlier stages.
+/// Plans an import.
 ///
 /// # Errors
 /// Fails if any entry is invalid or unsupported, and names those entries.
-pub(super) async fn read<'a>(call: &'a Call<'a>, text: &str, only: Option<&str>) -> Result<Vec<Vec<Step>>> {
+pub(super) async fn read<'a>(call: &'a Call<'a>, text: &str, only: Option<&str>) -> Result<Plan> {
     let cluster_sections: [(&str, &str, Reader<'a>); 5] = [
         ("global_parameters", "global parameter", Planner::global_parameter),
         ("users", "user", Planner::user),
@@ -82,6 +101,7 @@ pub(super) async fn read<'a>(call: &'a Call<'a>, text: &str, only: Option<&str>)
         vhosts: BTreeMap::new(),
         exchanges: BTreeMap::new(),
         queues: BTreeSet::new(),
+        skipped: Skipped::default(),
     };
     let (mut stages, mut problems) = (Vec::new(), Vec::new());
     for (key, kind, reader) in cluster_sections.into_iter().filter(|_| only.is_none()).chain(vhost_sections) {
@@ -110,7 +130,11 @@ pub(super) async fn read<'a>(call: &'a Call<'a>, text: &str, only: Option<&str>)
         }
         stages.push(stage);
     }
-    if problems.is_empty() { Ok(stages) } else { Err(rejection(&problems, "")) }
+    if problems.is_empty() {
+        Ok(Plan { stages, skipped: planner.skipped })
+    } else {
+        Err(rejection(&problems, ""))
+    }
 }
 
 #[allow(clippy::unused_self, reason = "every section has a method with the signature of `Reader`")]
@@ -131,10 +155,9 @@ impl Planner<'_> {
         let password = match users::parse_password(entry)? {
             Password::None | Password::Unchanged => Password::Unchanged,
             Password::Hash(..) if self.call.topology.image.users().credentials(&name).next().is_some() => {
-                return Err(Failure::bad_request(
-                    "the user has a password that a hash would replace, and Kafka clients cannot log in with a hash; \
-                     remove the user or its password_hash from the file",
-                ));
+                // A hash would replace the SCRAM credentials, and lock the user out of the Kafka listeners.
+                self.skipped.password_hashes.push(name.to_string());
+                Password::Unchanged
             }
             password => users::authorize_credential_change(self.call, &name).map(|()| password)?,
         };
@@ -189,7 +212,11 @@ impl Planner<'_> {
 
     fn queue(&mut self, entry: &Object, vhost: &str) -> Result<Option<Change>> {
         let request = queues::parse(entry, entry.required_text("name")?)?;
-        if is_reserved_name(&request.queue) || self.has_queue(vhost, &request.queue) {
+        if is_reserved_name(&request.queue) {
+            self.skipped.queues += 1;
+            return Ok(None);
+        }
+        if self.has_queue(vhost, &request.queue) {
             return Ok(None);
         }
         self.queues.insert((vhost.to_owned(), request.queue.clone()));
@@ -210,7 +237,10 @@ impl Planner<'_> {
             "exchange" => self.find_exchange(vhost, &name).map(|_| Destination::Exchange(name))?,
             "queue" if self.has_queue(vhost, &name) => Destination::Queue(name),
             // A queue that the exporting broker has named is not imported.
-            "queue" if is_reserved_name(&name) => return Ok(None),
+            "queue" if is_reserved_name(&name) => {
+                self.skipped.bindings += 1;
+                return Ok(None);
+            }
             "queue" => return Err(Failure::bad_request(format!("no queue '{name}'"))),
             other => return Err(Failure::bad_request(format!("unknown destination_type '{other}'"))),
         };
