@@ -1,5 +1,5 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- The tests of the jms and spring suites. -->
+<!-- The tests of the hop, jms and spring suites. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>corelane.tests</groupId>
@@ -15,6 +15,11 @@
       <groupId>com.rabbitmq</groupId>
       <artifactId>amqp-client</artifactId>
       <version>5.35.0</version>
+    </dependency>
+    <dependency>
+      <groupId>com.rabbitmq</groupId>
+      <artifactId>http-client</artifactId>
+      <version>5.4.0</version>
     </dependency>
     <dependency>
       <groupId>com.rabbitmq.jms</groupId>
