@@ -271,7 +271,8 @@ impl<P: Protocol> Reader<'_, P> {
 }
 
 /// Sends the output until it is closed. Each send carries everything that was written since the previous one.
-async fn write(session: Rc<Session>, connection: Connection) {
+async fn write(session: Rc<Session>, mut connection: Connection) {
+    connection.unread = Rc::clone(&session.messaging.unread);
     let (output, mut frames) = (&session.output, Vec::new());
     while let Some(encoded) = output.begin_send().await {
         let bytes = encoded.len();

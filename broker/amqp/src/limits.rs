@@ -22,6 +22,8 @@ pub(crate) const BACKLOG_BYTES_MAX: usize = 256 << 10;
 
 /// Deliveries pause while a connection has this many unsent bytes.
 pub(crate) const UNSENT_BYTES_MAX: usize = 1 << 20;
+/// This replaces [`UNSENT_BYTES_MAX`] once unread deliveries fill a quarter of the shard's memory for them.
+pub(crate) const CONGESTED_UNSENT_BYTES_MAX: usize = 32 << 10;
 /// Requests pause while a connection has this many unsent bytes of responses, confirms and returns.
 pub(crate) const UNSENT_RESPONSE_BYTES_MAX: usize = 4 << 20;
 /// Direct replies, which have no queue to wait in, are dropped while a connection has this many unsent bytes.

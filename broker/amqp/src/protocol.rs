@@ -1,6 +1,6 @@
 //! The AMQP state of one shard: its open connections, and the events that close all or some of them.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
 
@@ -30,7 +30,6 @@ pub struct AmqpProtocol {
     /// The open connections, by their ID on this shard.
     sessions: RefCell<BTreeMap<u64, Weak<Session>>>,
     listeners: RefCell<Vec<Rc<TcpListener>>>,
-    is_stopping: Cell<bool>,
 }
 
 impl AmqpProtocol {
@@ -41,7 +40,6 @@ impl AmqpProtocol {
             content_pool: MemoryPool::new(limits::CONTENT_POOL_BYTES),
             sessions: RefCell::default(),
             listeners: RefCell::default(),
-            is_stopping: Cell::new(false),
         });
         reactor::spawn(Priority::Latency, "amqp-access", Rc::clone(&protocol).enforce_access()).detach();
         reactor::spawn(Priority::Latency, "amqp-isolation", Rc::clone(&protocol).close_when_isolated())
@@ -65,7 +63,7 @@ impl AmqpProtocol {
     /// Closes this shard's listeners and connections, and waits for a limited time until those of all shards have received their
     /// confirms and committed their acknowledgements. The shard's queues must keep running until then.
     pub async fn shut_down(&self) {
-        self.is_stopping.set(true);
+        self.messaging.begin_shutdown();
         for listener in self.listeners.take() {
             listener.close();
         }
@@ -140,7 +138,7 @@ impl Protocol for AmqpProtocol {
         connection.mark_authenticated();
         let session =
             Rc::new(Session::new(Rc::clone(&self.messaging), client, info, Rc::clone(&self.content_pool)));
-        if self.is_stopping.get() {
+        if self.messaging.is_shutting_down() {
             session.fail(shutdown_exception());
         }
         let id = connection.peer().connection;

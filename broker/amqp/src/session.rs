@@ -124,7 +124,11 @@ impl Session {
 
     /// Returns whether consumers may receive more messages.
     pub(crate) fn has_capacity(&self) -> bool {
-        self.output.unsent_bytes() < limits::UNSENT_BYTES_MAX && !self.is_throttled() && !self.is_ending()
+        let unread = self.messaging.unread.pool();
+        let is_congested = unread.used() > unread.limit() / 4;
+        let bytes_max =
+            if is_congested { limits::CONGESTED_UNSENT_BYTES_MAX } else { limits::UNSENT_BYTES_MAX };
+        self.output.unsent_bytes() < bytes_max && !self.is_throttled() && !self.is_ending()
     }
 
     /// Returns whether `consumer_byte_rate` is holding back deliveries.

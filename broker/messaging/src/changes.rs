@@ -2,7 +2,8 @@
 //!
 //! The controller decides all waiting commands in one round, so concurrent changes share a commit. It waits only
 //! briefly for other nodes. A client must not lose a message that it publishes through a slow node after a
-//! `bind-ok`, so a *barrier* follows: a call to each node that returns once all its shards have the change.
+//! `bind-ok`, so a *barrier* follows: a call to each node that returns once all its shards have the change. A fenced
+//! node cannot be asked, so the change waits until that node's routing lease has expired.
 #![allow(missing_docs, reason = "the rkyv derives generate undocumented types")]
 
 use std::cell::Cell;
@@ -52,6 +53,9 @@ pub(crate) async fn commit(
             Ok(Ok(Effect::Partial)) => since = reactor::now(),
             Ok(Ok(effect)) => {
                 barrier(messaging).await;
+                if let Some(replicas) = &messaging.context.replica_manager {
+                    replicas.wait_for_fenced_leases().await;
+                }
                 return Ok(effect);
             }
             Ok(Err(rejection)) => return Err(rejection),

@@ -44,7 +44,7 @@ pub(crate) async fn publish(
     let forwarder = Forwarder::new(messaging, &queue.vhost, exchange);
     for (message, reason) in messages {
         forwarder.ready().await;
-        send(&forwarder, queue, message, reason);
+        send(messaging, &forwarder, queue, message, reason);
     }
     forwarder.finish().await
 }
@@ -59,7 +59,7 @@ pub(crate) fn send_overflow(
     let Some(exchange) = &queue.settings.dead_letter_exchange else { return };
     let forwarder = Forwarder::new(messaging, &queue.vhost, exchange);
     for message in messages.take_while(|_| forwarder.has_memory()) {
-        send(&forwarder, queue, message, DeathReason::MaxLength);
+        send(messaging, &forwarder, queue, message, DeathReason::MaxLength);
     }
 }
 
@@ -74,9 +74,23 @@ impl DeathReason {
     }
 }
 
-fn send(forwarder: &Forwarder, queue: &QueueDefinition, message: Message, reason: DeathReason) {
+fn send(
+    messaging: &Messaging,
+    forwarder: &Forwarder,
+    queue: &QueueDefinition,
+    message: Message,
+    reason: DeathReason,
+) {
     let (message, deaths) = to_dead_letter(message, queue, reason);
-    forwarder.send(message, |target| target.is_delay_queue || !is_cycle(&deaths, &target.name));
+    let topology = messaging.topology();
+    let would_cycle = |target: &QueueDefinition| match target.topic() {
+        // With `x-source`, the record reaches every queue on the topic.
+        Some(topic) => {
+            topology.image.messaging().queues_of_topic(&topic).any(|it| is_cycle(&deaths, &it.name))
+        }
+        None => is_cycle(&deaths, &target.name),
+    };
+    forwarder.send(message, |target| target.is_delay_queue || !would_cycle(target));
 }
 
 /// Returns the message as it goes to the dead-letter exchange, and the entries of its `x-death`.

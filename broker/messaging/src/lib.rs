@@ -35,10 +35,12 @@ mod store;
 pub mod temporary;
 pub mod topology;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use broker_server::context::Context;
+use broker_server::net::unread::UnreadResponses;
+use reactor::resource::MemoryPool;
 
 pub use message::Message;
 pub use topology::Topology;
@@ -49,14 +51,18 @@ pub struct Messaging {
     pub context: Rc<Context>,
     /// The connections and channels of this shard, and its message counts.
     pub stats: stats::Registry,
+    /// The deliveries that wait for busy clients. Unlike the records of a fetch, they cannot be read again.
+    pub unread: Rc<UnreadResponses>,
     passwords: auth::PasswordCache,
     topology: RefCell<Option<Rc<Topology>>>,
     barrier: changes::Barrier,
     publishing: publish::Publishing,
     consuming: consume::Consuming,
+    consumer_pool: Rc<MemoryPool>,
     hosts: host::Hosts,
     read_cache: Rc<store::ReadCache>,
     temporary: temporary::Directory,
+    is_shutting_down: Cell<bool>,
 }
 
 impl Messaging {
@@ -66,14 +72,17 @@ impl Messaging {
         let messaging = Rc::new(Self {
             context: Rc::clone(context),
             stats: stats::Registry::default(),
+            unread: Rc::new(UnreadResponses::new(MemoryPool::new(limits::UNREAD_BYTES_MAX))),
             passwords: auth::PasswordCache::default(),
             topology: RefCell::default(),
             barrier: changes::Barrier::default(),
             publishing: publish::Publishing::default(),
             consuming: consume::Consuming::default(),
+            consumer_pool: MemoryPool::new(limits::CONSUMERS_BYTES_MAX),
             hosts: host::Hosts::default(),
             read_cache: Rc::default(),
             temporary: temporary::Directory::default(),
+            is_shutting_down: Cell::new(false),
         });
         context.messaging.register(&messaging);
         auth::start(&messaging);
@@ -81,6 +90,17 @@ impl Messaging {
         host::start(&messaging);
         stats::start(&messaging);
         messaging
+    }
+
+    /// Records that the broker is about to close this shard's connections. Stored auto-delete queues survive the loss
+    /// of their consumers from then on.
+    pub fn begin_shutdown(&self) {
+        self.is_shutting_down.set(true);
+    }
+
+    /// Returns whether [`Self::begin_shutdown`] was called.
+    pub fn is_shutting_down(&self) -> bool {
+        self.is_shutting_down.get()
     }
 
     /// Returns the memory that messages occupy on this shard. It is 0 without connections and queues.

@@ -15,6 +15,8 @@ pub(crate) const GRANTED_NAMES_MAX: usize = 64;
 pub(crate) const CHANGE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(15);
 /// The delay before a change, or the call of a barrier, is repeated.
 pub(crate) const CHANGE_RETRY_DELAY: std::time::Duration = std::time::Duration::from_millis(100);
+/// How often a publisher checks whether its shard has regained the routing lease.
+pub(crate) const ROUTING_LEASE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a change waits for a node that neither applies it nor is fenced.
 pub(crate) const BARRIER_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
 /// How often a declaration starts over because other clients have created or deleted its queue or exchange.
@@ -118,6 +120,12 @@ pub const HOST_WAIT_MAX: std::time::Duration = std::time::Duration::from_secs(30
 pub const CLOSE_WAIT_MAX: std::time::Duration = std::time::Duration::from_secs(10);
 /// The longest pause between two attempts to reach a host.
 pub const HOST_RETRY_PAUSE_MAX: std::time::Duration = std::time::Duration::from_millis(500);
+/// The memory of a shard for deliveries that their clients are not reading. Beyond it, connections are closed.
+pub(crate) const UNREAD_BYTES_MAX: usize = 256 << 20;
+/// The memory for the consumers whose connections are on one shard. One connection gets at most half of it.
+pub(crate) const CONSUMERS_BYTES_MAX: usize = 128 << 20;
+/// The memory that a consumer is charged for each part of its queue, in addition to its arguments.
+pub(crate) const SUBSCRIPTION_BYTES: usize = 1 << 10;
 /// How long an unused queue is kept after a failover, so that its consumers can subscribe again.
 pub const RESUBSCRIPTION_GRACE: std::time::Duration = std::time::Duration::from_secs(5);
 /// The number of loading hosts from which a shard delays the hosts that no client is waiting for.

@@ -20,8 +20,8 @@ use reactor::Knob;
 pub const SHUTDOWN_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// How often a shard confirms that its metadata is current.
 pub const METADATA_CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// How long after a confirmation a shard may delete records based on its metadata. It is long enough for a
-/// compaction pass to outlast an election.
+/// How long after a confirmation a shard may delete records or route messages based on its metadata. It is
+/// long enough for a compaction pass to outlast an election.
 pub const METADATA_LEASE_DURATION: Duration = Duration::from_secs(3);
 /// A node that has had no controller for this long considers itself isolated from the nodes that it cannot
 /// reach.

@@ -80,7 +80,7 @@ fn snapshot(messaging: &Messaging, lags: Arc<ConsumerLags>) -> ShardSnapshot {
         is_isolated: context.is_isolated(),
         connections: context.connections.count() as u64,
         mesh_queued: calls + appends,
-        requests: request_budget(context),
+        requests: request_budget(context, messaging),
         memory: memory_usage(context).into_iter().chain(amqp_metrics::memory_usage(messaging)).collect(),
         partitions: shard.partition_count() as u64,
         groups: context.groups.group_count() as u64,
@@ -95,9 +95,12 @@ fn snapshot(messaging: &Messaging, lags: Arc<ConsumerLags>) -> ShardSnapshot {
 
 /// Returns the request memory snapshot. Connections that were closed for response memory also count as
 /// evicted.
-fn request_budget(context: &Context) -> BudgetSnapshot {
+fn request_budget(context: &Context, messaging: &Messaging) -> BudgetSnapshot {
     let requests = context.shard.request_budget.snapshot();
-    BudgetSnapshot { evicted: requests.evicted + context.unread.evicted_count(), ..requests }
+    BudgetSnapshot {
+        evicted: requests.evicted + context.unread.evicted_count() + messaging.unread.evicted_count(),
+        ..requests
+    }
 }
 
 /// Returns the usage of each kind of memory that clients can make the shard hold. The kinds are described in

@@ -164,7 +164,7 @@ impl OpenChannel {
     }
 
     fn may_publish(&self) -> bool {
-        self.is_transactional() || self.publisher().is_ready()
+        if self.is_transactional() { self.publisher().may_route() } else { self.publisher().is_ready() }
     }
 
     /// Routes a complete message, and sends it or adds it to the transaction.

@@ -606,8 +606,7 @@ impl QuorumDriver {
         QuorumStatus {
             controller: raft.leader().map(|leader| leader.node),
             is_stable: !self.is_out_of_contact()
-                && self.unstable_at.elapsed() >= 3 * self.timeouts.fetch + CONTROLLER_STEADY_MARGIN
-                && self.clocks.excessive_skew_ms() <= 0,
+                && self.unstable_at.elapsed() >= 3 * self.timeouts.fetch + CONTROLLER_STEADY_MARGIN,
             clock_skew_ms: self.clocks.excessive_skew_ms(),
             is_stalled: self.is_write_stalled()
                 || self.lagging.is_some_and(|(since, _)| {

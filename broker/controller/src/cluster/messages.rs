@@ -112,7 +112,7 @@ pub struct QuorumInit {
 pub struct QuorumStatus {
     pub controller: Option<NodeId>,
     /// Whether this node has been running with a known controller long enough to have learned of a
-    /// replacement, and its clock is not far ahead.
+    /// replacement.
     pub is_stable: bool,
     /// How far the local clock is ahead of the others' (negative if behind), or 0 unless the skew is
     /// excessive.

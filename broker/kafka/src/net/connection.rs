@@ -107,7 +107,7 @@ struct ReaderTask<'a> {
 }
 
 async fn read_requests(task: ReaderTask<'_>) {
-    let (queue, Connection { context, stream, activity }) = (task.queue, task.connection);
+    let (queue, Connection { context, stream, activity, .. }) = (task.queue, task.connection);
     let peer = activity.peer();
     let mut reader = FrameReader::new(task.connection);
     // One receive can deliver many small requests that never block, so yield periodically.

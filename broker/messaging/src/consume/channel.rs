@@ -10,6 +10,7 @@ use broker_model::metadata::messaging::queue::QueueDefinition;
 use futures_util::future::join_all;
 use reactor::Task;
 use reactor::injected_bugs::{InjectedBug, is_injected};
+use reactor::resource::Reservation;
 use wire::kafka::Uuid;
 
 use super::prefetch::Prefetch;
@@ -63,6 +64,7 @@ pub(super) struct Consumer {
     pub(super) positions: BTreeMap<i32, i64>,
     /// For a queue with `x-source`, the task that follows the topic's partitions and ACLs.
     pub(super) source_watcher: Option<Task<()>>,
+    pub(super) _memory: Reservation,
 }
 
 /// A subscription exists while its consumer uses it, a request is pending, or it has unsettled deliveries.
@@ -120,6 +122,7 @@ impl Channel {
 
     /// Passes messages to the sink as far as the limits allow, and returns the others to their queue.
     pub(super) fn on_messages(self: &Rc<Self>, id: SubscriptionId, messages: Vec<StoredMessage>) {
+        self.cancel_if_unauthorized(id);
         let state = &mut *self.state.borrow_mut();
         let Some(subscription) = state.subscriptions.get_mut(&id) else { return };
         let Some(consumer_id) = subscription.consumer else { return };
@@ -271,7 +274,13 @@ impl Channel {
         for (id, Subscription { route, unsettled, is_lost, .. }) in std::mem::take(&mut state.subscriptions) {
             if !is_lost {
                 route.unregister(id);
-                replies.push(route.request(|request| Command::Close(Some(request), id)));
+                replies.push(route.request(|request| {
+                    if self.messaging.is_shutting_down() {
+                        Command::Disconnect(request, id)
+                    } else {
+                        Command::Close(Some(request), id)
+                    }
+                }));
                 if unsettled > 0 {
                     self.record_route(&mut state.uncommitted, &route);
                 }

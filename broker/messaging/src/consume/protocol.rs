@@ -53,6 +53,8 @@ pub(crate) enum Command {
     Cancel(RequestId, SubscriptionId),
     /// Ends a subscription, and requeues its unsettled messages.
     Close(Option<RequestId>, SubscriptionId),
+    /// Like `Close`, because the gateway is shutting down. The client is expected to reconnect.
+    Disconnect(RequestId, SubscriptionId),
     /// Requests a reply, which proves that the earlier settlements were applied.
     Synchronize(RequestId),
     /// Waits until the host with this instance number has committed the earlier settlements.

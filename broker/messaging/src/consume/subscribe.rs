@@ -5,8 +5,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use broker_model::metadata::messaging::queue::{QueueDefinition, QueueStorage};
+use broker_model::metadata::messaging::vhost::Permission;
 use broker_model::metadata::view::Operation;
 use futures_util::future::join_all;
+use reactor::resource::Reservation;
 use wire::amqp::{Exception, ReplyCode, Value};
 
 use super::channel::{Channel, Consumer, Subscription};
@@ -14,8 +16,9 @@ use super::protocol::{Command, Reply, Subscribe, SubscriptionId};
 use super::retry::{self, Backoff};
 use super::session::{PendingReply, Route};
 use super::{ConsumeOptions, ConsumerId, Delivery, Receipt, link};
+use crate::auth::Resource;
 use crate::host::{self, ConsumerStatus};
-use crate::limits::{CHANNEL_UNSETTLED_MAX, HOST_WAIT_MAX};
+use crate::limits::{CHANNEL_UNSETTLED_MAX, HOST_WAIT_MAX, SUBSCRIPTION_BYTES};
 use crate::store::{Settlement, StoredMessage};
 use crate::topology::QueuePart;
 
@@ -54,6 +57,7 @@ impl Channel {
         options: ConsumeOptions,
     ) -> Result<ConsumerId, Exception> {
         let (id, parts) = (ConsumerId(self.messaging.consuming.next_id()), self.parts_of(&queue)?);
+        let memory = self.reserve_consumer(&options, parts.len())?;
         self.state.borrow_mut().prefetch.add_consumer(id, options.prefetch, options.no_ack);
         let consumer = Consumer {
             queue: Arc::clone(&queue),
@@ -63,6 +67,7 @@ impl Channel {
             subscriptions: BTreeSet::new(),
             positions: BTreeMap::new(),
             source_watcher: None,
+            _memory: memory,
         };
         self.state.borrow_mut().consumers.insert(id, consumer);
         let mut registration = Registration(self, Some(id));
@@ -162,6 +167,28 @@ impl Channel {
             self.cancel_and_notify(consumer);
         }
         self.on_lost(id);
+    }
+
+    /// Cancels the consumer of a subscription if its user may no longer read the queue.
+    pub(super) fn cancel_if_unauthorized(self: &Rc<Self>, id: SubscriptionId) {
+        let state = self.state.borrow();
+        let Some(consumer) = state.subscriptions.get(&id).and_then(|it| it.consumer) else { return };
+        let Some(Consumer { queue, .. }) = state.consumers.get(&consumer) else { return };
+        if self.client.authorize(&self.messaging, Permission::Read, Resource::Queue, &queue.name).is_err() {
+            drop(state);
+            self.cancel_and_notify(consumer);
+        }
+    }
+
+    /// Reserves the memory that a consumer needs here and at its hosts.
+    fn reserve_consumer(&self, options: &ConsumeOptions, parts: usize) -> Result<Reservation, Exception> {
+        // At worst, each encoded byte is a value of its own.
+        let encoded_bytes = options.arguments.to_bytes().len();
+        let bytes = encoded_bytes * size_of::<Value>() + parts * (SUBSCRIPTION_BYTES + encoded_bytes);
+        self.messaging.consumer_pool.try_reserve(self.client.user.key, bytes).ok_or_else(|| {
+            ReplyCode::PreconditionFailed
+                .because("reached the memory limit for consumers; cancel unused ones")
+        })
     }
 
     fn parts_of(&self, queue: &QueueDefinition) -> Result<Vec<QueuePart>, Exception> {

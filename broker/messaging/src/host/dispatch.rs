@@ -97,9 +97,15 @@ impl Dispatcher<'_> {
                     self.remove(holder);
                     self.departures.extend(responder);
                 }
-                Job::Disconnect => {
-                    self.host.state.borrow_mut().lifetime.expect_resubscriptions(reactor::now());
+                Job::Disconnect(responder) => {
                     self.remove(holder);
+                    self.departures.extend(responder);
+                    let mut state = self.host.state.borrow_mut();
+                    state.lifetime.expect_resubscriptions(reactor::now());
+                    // The loss of a node must not delete confirmed messages.
+                    if state.queue.topic().is_some() {
+                        state.lifetime.keep_for_next_consumer();
+                    }
                 }
                 Job::Unblock(permit) => {
                     self.host.state.borrow_mut().schedule.set_blocked(holder, false);

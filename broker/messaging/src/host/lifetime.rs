@@ -28,6 +28,11 @@ impl Lifetime {
         (self.last_used, self.has_had_consumer) = (now, true);
     }
 
+    /// Keeps an auto-delete queue until another consumer has left.
+    pub(super) fn keep_for_next_consumer(&mut self) {
+        self.has_had_consumer = false;
+    }
+
     /// Keeps the queue for consumers that may have lost their subscriptions at `since`.
     pub(super) fn expect_resubscriptions(&mut self, since: Instant) {
         self.keep_until(since + RESUBSCRIPTION_GRACE);

@@ -74,8 +74,8 @@ pub(super) enum Job {
     Get(Responder),
     Cancel(Responder),
     Close(Option<Responder>),
-    /// The session has ended.
-    Disconnect,
+    /// The session has ended, or the gateway is shutting down.
+    Disconnect(Option<Responder>),
     /// The session has room again, which this permit reserves.
     Unblock(Permit),
 }

@@ -125,6 +125,10 @@ impl Session {
                 self.push(id, Job::Close(request.map(responder)));
                 self.subscriptions.borrow_mut().remove(&id);
             }
+            Command::Disconnect(request, id) => {
+                self.push(id, Job::Disconnect(Some(responder(request))));
+                self.subscriptions.borrow_mut().remove(&id);
+            }
             Command::Synchronize(request) => responder(request).respond(Reply::Done),
             Command::Commit { request, part, instance } => {
                 commit(messaging, part, instance, responder(request));
@@ -173,7 +177,7 @@ impl Session {
         self.link.end();
         for (host, holder) in self.subscriptions.take().into_values() {
             if let Some(host) = host.upgrade() {
-                host.push(holder, Job::Disconnect);
+                host.push(holder, Job::Disconnect(None));
             }
         }
     }

@@ -39,7 +39,7 @@ impl Forwarder {
         Self { sender, vhost: vhost.clone(), exchange: exchange.clone(), results }
     }
 
-    /// Waits until there is memory for another message, and yields if necessary.
+    /// Waits until another message may be routed and sent, and yields if necessary.
     pub(crate) async fn ready(&self) {
         reactor::yield_if_needed().await;
         self.sender.ready().await;

@@ -160,8 +160,14 @@ impl Publisher {
             && self.throttled_until.get().is_none()
     }
 
-    /// Waits until the unconfirmed messages fit into their memory limits, and the client's quota allows more. This is
-    /// cancel safe.
+    /// Returns whether the caller may route a message, which requires current metadata. If not, it must first wait
+    /// for [`Self::ready`]. [`Self::is_ready`] implies this.
+    pub fn may_route(&self) -> bool {
+        self.sender.may_route()
+    }
+
+    /// Waits until the unconfirmed messages fit into their memory limits, the client's quota allows more, and the
+    /// metadata is current. This is cancel safe.
     pub async fn ready(&self) {
         let bytes = self.uncharged_bytes.get();
         if bytes >= QUOTA_STEP_BYTES {

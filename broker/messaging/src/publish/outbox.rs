@@ -211,11 +211,15 @@ impl Outbox {
         {
             let attempt = reactor::timeout(remaining, self.attempt(messaging, &batch, client));
             result = attempt.await.unwrap_or(Err(StoreError::Unavailable));
-            if result != Err(StoreError::Unavailable) {
-                self.last_response.set(reactor::now());
-                break;
+            match result {
+                Err(StoreError::Unavailable) => *may_be_stored = true,
+                // A leader with a full disk hands its partitions to a replica that has space.
+                Err(StoreError::DiskFull) if messaging.context.replica_manager.is_some() => {}
+                _ => {
+                    self.last_response.set(reactor::now());
+                    break;
+                }
             }
-            *may_be_stored = true;
             if is_injected(InjectedBug::RetryWithNewSequence) {
                 self.producer.set(None);
                 let count = batch.header.record_count as u32;

@@ -65,7 +65,7 @@ pub(super) async fn append_on_host(
         && let Some(host) = messaging.topology().host_of(part)
         && messaging.publishing.full_hosts.borrow_mut().insert(host.address)
     {
-        reactor::spawn(Priority::Latency, "amqp-disk", watch_disk(Rc::clone(messaging), host.address))
+        reactor::spawn(Priority::Latency, "amqp-disk", watch_disk(Rc::clone(messaging), part, host.address))
             .detach();
     }
     result
@@ -86,12 +86,13 @@ async fn append(
     host::append(messaging, part, batch, client).await
 }
 
-/// Blocks publishing until a host has free space again, or stops responding.
-async fn watch_disk(messaging: Rc<Messaging>, host: ShardAddress) {
+/// Blocks publishing until a host has free space again, stops responding, or no longer hosts `part`.
+async fn watch_disk(messaging: Rc<Messaging>, part: QueuePart, host: ShardAddress) {
     loop {
         reactor::sleep(DISK_PROBE_INTERVAL).await;
         let response = messaging.call(host, calls::Request::Publish(Request::CheckDisk)).await;
-        if result_of(response) != Err(StoreError::DiskFull) {
+        let has_moved = messaging.topology().host_of(part).is_none_or(|current| current.address != host);
+        if has_moved || result_of(response) != Err(StoreError::DiskFull) {
             break;
         }
     }

@@ -22,7 +22,7 @@ use super::outbox::{Outbox, Target};
 use super::routing::{BCC, Found};
 use crate::limits::{
     BATCH_BYTES_MAX, COPY_OVERHEAD_BYTES, EAGER_COPIES_BYTES_MAX, OUTBOX_CONGESTED_BYTES,
-    SHARD_CONGESTED_BYTES, SHARD_PENDING_BYTES_MAX, STICKY_PARTITION_BYTES,
+    ROUTING_LEASE_POLL_INTERVAL, SHARD_CONGESTED_BYTES, SHARD_PENDING_BYTES_MAX, STICKY_PARTITION_BYTES,
 };
 use crate::stats::ExchangeCounters;
 use crate::temporary::reply;
@@ -170,7 +170,12 @@ impl Sender {
     }
 
     pub(super) fn is_ready(&self) -> bool {
-        self.confirms.has_room() && self.shard_has_room()
+        self.confirms.has_room() && self.shard_has_room() && self.may_route()
+    }
+
+    /// Returns whether this shard is known to have the current queues and bindings.
+    pub(super) fn may_route(&self) -> bool {
+        self.messaging.context.replica_manager.as_ref().is_none_or(|replicas| replicas.has_routing_lease())
     }
 
     pub(super) fn shard_has_room(&self) -> bool {
@@ -180,12 +185,13 @@ impl Sender {
     /// Waits until [`Self::is_ready`].
     pub(super) async fn ready(&self) {
         while !self.is_ready() {
-            let signal = if self.confirms.has_room() {
-                &self.messaging.publishing.drained
+            if !self.confirms.has_room() {
+                self.confirms.progress.notified().await;
+            } else if !self.shard_has_room() {
+                self.messaging.publishing.drained.notified().await;
             } else {
-                &self.confirms.progress
-            };
-            signal.notified().await;
+                reactor::sleep(ROUTING_LEASE_POLL_INTERVAL).await;
+            }
         }
     }
 

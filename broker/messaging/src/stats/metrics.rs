@@ -68,9 +68,11 @@ pub fn snapshot(messaging: &Messaging) -> AmqpSnapshot {
     }
 }
 
-/// Returns the memory that this shard holds for temporary queues and for unconfirmed messages.
-pub fn memory_usage(messaging: &Messaging) -> [MemoryUse; 2] {
+/// Returns the memory that this shard holds for consumers, temporary queues, and messages in transit.
+pub fn memory_usage(messaging: &Messaging) -> [MemoryUse; 4] {
     [
+        ("amqp_consumers", messaging.consumer_pool.used(), messaging.consumer_pool.limit()),
+        ("amqp_unread", messaging.unread.pool().used(), messaging.unread.pool().limit()),
         ("amqp_temporary", messaging.temporary.message_bytes.get(), MEMORY_SHARD_BYTES_MAX),
         ("amqp_unconfirmed", messaging.publishing.pending_bytes(), SHARD_PENDING_BYTES_MAX),
     ]

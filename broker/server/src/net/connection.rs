@@ -12,6 +12,7 @@ use crate::context::Context;
 use crate::net::connections::Activity;
 use crate::net::outgoing::OutgoingFrame;
 use crate::net::protocol::Protocol;
+use crate::net::unread::UnreadResponses;
 use crate::net::{handshake, send};
 use crate::peer::Peer;
 
@@ -26,6 +27,8 @@ pub struct Connection {
     /// The protocol reports its requests here, so that a connection is neither closed as idle nor cut short
     /// by a shutdown while one is running.
     pub activity: Rc<Activity>,
+    /// Limits the frames that the client does not read. A protocol that pushes messages replaces it with a larger one.
+    pub unread: Rc<UnreadResponses>,
 }
 
 impl Connection {
@@ -55,8 +58,7 @@ impl Connection {
         release_queued: impl Fn() -> usize,
     ) -> io::Result<()> {
         self.activity.set_sending(true);
-        let sent =
-            send::send_all(&self.context, &self.stream, self.peer().address(), frames, release_queued).await;
+        let sent = send::send_all(self, frames, release_queued).await;
         self.activity.set_sending(false);
         self.context.shard.metrics.sent_bytes.add(sent?);
         Ok(())
@@ -95,7 +97,12 @@ pub(super) async fn serve<P: Protocol>(
     let Some(stream) = registered.activity.unless_closed(handshake).await.flatten().map(Rc::new) else {
         return;
     };
-    let connection = Connection { context: context.clone(), stream, activity: registered.activity.clone() };
+    let connection = Connection {
+        context: context.clone(),
+        stream,
+        activity: registered.activity.clone(),
+        unread: context.unread.clone(),
+    };
     protocol.serve(&connection).await;
     let _ = connection.stream.socket().shutdown(Shutdown::Both);
 }

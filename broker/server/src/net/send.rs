@@ -7,8 +7,6 @@
 //! [`limits::PINNED_RECORDS_BYTES_MAX`].
 
 use std::collections::VecDeque;
-use std::net::SocketAddr;
-use std::rc::Rc;
 use std::time::Duration;
 
 use broker_security::transport::Transport;
@@ -20,6 +18,7 @@ use reactor::sync::{Permit, Semaphore};
 
 use crate::context::Context;
 use crate::limits;
+use crate::net::connection::Connection;
 use crate::net::outgoing::{OutgoingFrame, Part, RecordSpan, StreamedBody};
 use crate::net::unread::UnreadGuard;
 use crate::net::{bulk, slow_reader};
@@ -49,16 +48,15 @@ pub(super) struct Unsent {
 /// While the client is not reading, `release_queued` is called periodically. It must release the memory of
 /// the requests queued behind these responses, and return the bytes that they still hold.
 pub(super) async fn send_all(
-    context: &Rc<Context>,
-    stream: &Transport,
-    peer: SocketAddr,
+    connection: &Connection,
     responses: &mut Vec<OutgoingFrame>,
     release_queued: impl Fn() -> usize,
 ) -> std::io::Result<u64> {
+    let Connection { context, stream, unread, .. } = connection;
     let limiter = &context.bulk_sends;
     let (mut unsent, mut full_since) = (Unsent::from_responses(responses), None);
     if !unsent.try_pin_records(&context.shard.pinned_records) {
-        return slow_reader::send(context, stream, peer, unsent, release_queued).await;
+        return slow_reader::send(connection, unsent, release_queued).await;
     }
     let mut blocking_since = unsent.permit.may_block_others().then(reactor::now);
     while unsent.refill(context).await?
@@ -107,8 +105,11 @@ pub(super) async fn send_all(
             .take_if(|since| socket_full || since.elapsed() >= limits::PARK_FAILED_SEND_TIMEOUT)
             .is_some()
         {
-            unsent.unread_guard =
-                Some(context.unread.track_slow(stream.socket(), peer, unsent.non_record_bytes()));
+            unsent.unread_guard = Some(unread.track_slow(
+                stream.socket(),
+                connection.peer().address(),
+                unsent.non_record_bytes(),
+            ));
             unsent.permit.release();
         }
         if socket_full {
@@ -117,7 +118,7 @@ pub(super) async fn send_all(
             match unsent.wait_writable(stream, timeout).await {
                 Ok(writable) => writable?,
                 Err(_elapsed) => {
-                    return slow_reader::send(context, stream, peer, unsent, release_queued).await;
+                    return slow_reader::send(connection, unsent, release_queued).await;
                 }
             }
         }

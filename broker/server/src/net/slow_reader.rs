@@ -7,7 +7,6 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::net::SocketAddr;
 use std::rc::Rc;
 
 use broker_security::transport::Transport;
@@ -17,6 +16,7 @@ use reactor::SharedFile;
 use reactor::limits::SEND_PARTS_MAX;
 
 use super::bulk;
+use super::connection::Connection;
 use super::outgoing::{Part, RecordSource};
 use super::send::Unsent;
 use crate::context::Context;
@@ -41,12 +41,12 @@ enum Piece {
 /// Sends the rest of a response as fast as the client reads it. Returns the total size of the response in
 /// bytes.
 pub(super) async fn send(
-    context: &Rc<Context>,
-    stream: &Transport,
-    peer: SocketAddr,
+    connection: &Connection,
     mut unsent: Unsent,
     release_queued: impl Fn() -> usize,
 ) -> io::Result<u64> {
+    let Connection { context, stream, unread: tracker, .. } = connection;
+    let peer = connection.peer().address();
     let (mut total, has_started, mut streamed) = (unsent.sent, unsent.sent > 0, unsent.streamed.take());
     if let Some(streamed) = &mut streamed {
         streamed.release_shared();
@@ -59,7 +59,6 @@ pub(super) async fn send(
     let charged_bytes =
         charged_bytes.sum::<usize>() + pieces.capacity() * size_of::<Piece>() + retained_bytes;
     // If nothing has been sent yet, the client has not shown itself to be slow.
-    let tracker = &context.unread;
     let unread = if has_started {
         tracker.track_stalled(stream.socket(), peer, charged_bytes)
     } else {

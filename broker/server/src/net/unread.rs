@@ -153,6 +153,11 @@ impl UnreadResponses {
         UnreadGuard { tracker: self.clone(), id }
     }
 
+    /// Returns the pool to which the responses are charged.
+    pub fn pool(&self) -> &MemoryPool {
+        &self.pool
+    }
+
     /// Returns the number of connections that were closed to free memory.
     pub fn evicted_count(&self) -> u64 {
         self.evicted.get()

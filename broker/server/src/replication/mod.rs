@@ -22,6 +22,7 @@ mod isr_maintenance;
 mod leader_state;
 mod leader_stream;
 mod protocol;
+mod routing_lease;
 pub mod rpc;
 mod session;
 mod truncated_records;
@@ -117,6 +118,7 @@ pub struct ReplicaManager {
     controller: Cell<Option<NodeId>>,
     recent_images: failover::RecentImages,
     isolation: isolation::Isolation,
+    routing_lease: routing_lease::RoutingLease,
     rpc: rpc::RpcState,
 }
 
@@ -240,6 +242,7 @@ impl ReplicaManager {
             controller: Cell::new(None),
             recent_images: failover::RecentImages::default(),
             isolation: isolation::Isolation::default(),
+            routing_lease: routing_lease::RoutingLease::default(),
             rpc: rpc::RpcState::default(),
         });
         manager.recent_images.record(manager.shard.image().version());
@@ -280,7 +283,7 @@ impl ReplicaManager {
         manager
     }
 
-    /// Renews the lease under which retention and compaction may delete records.
+    /// Renews the lease under which retention and compaction may delete records, and the routing lease.
     ///
     /// A paused or partitioned node may have missed a longer retention setting. The lease is therefore
     /// renewed only while the node has a stable controller and this shard has applied the newest image that
@@ -290,7 +293,12 @@ impl ReplicaManager {
         loop {
             let (checked_at, checked_at_ms) = (reactor::now(), reactor::wall_clock_ms());
             let Some(status) = self.cluster.status().await else { return };
-            if status.is_stable && self.shard.image().version() >= newest {
+            let is_current = status.is_stable && self.shard.image().version() >= newest;
+            if is_current {
+                self.routing_lease.expires_at.set(checked_at + METADATA_LEASE_DURATION);
+            }
+            self.record_fenced_nodes();
+            if is_current && status.clock_skew_ms <= 0 {
                 self.trusted_until.set(checked_at + METADATA_LEASE_DURATION);
                 let until = Timestamp(checked_at_ms + METADATA_LEASE_DURATION.as_millis() as i64);
                 self.shard.store.set_config_lease((self.trusted_until.get(), until));

@@ -185,6 +185,18 @@ class Permissions(AccessTest):
         self.assert_denied("write", "exchange 'amq.direct'", publish, channel)
 
     @corelane_only
+    def test_revoking_read_cancels_a_consumer_and_keeps_its_messages(self):
+        channel, events = self.channel(confirm=True, **self.login), []
+        channel.queue_declare("jobs", durable=True)
+        channel.add_on_cancel_callback(lambda _: events.append("canceled"))
+        channel.basic_consume("jobs", lambda *_: events.append("delivered"), auto_ack=True)
+        self.permit(read="^$")
+        channel.basic_publish("", "jobs", b"secret")
+        self.assertEqual(self.eventually(lambda: channel.connection.sleep(0.05) or events), ["canceled"])
+        self.permit()
+        self.assertEqual(self.eventually(lambda: channel.basic_get("jobs")[2]), b"secret")
+
+    @corelane_only
     def test_clearing_permissions_closes_connections(self):
         connection = self.connect(**self.login)
         self.api("DELETE", f"permissions/{self.vhost}/{self.user}")

@@ -309,3 +309,35 @@ class Lifetime(ConsumerTest):
         consumer.ack()
         method, _, body = channel.basic_get(queue, auto_ack=True)
         self.assertEqual((body, method.redelivered), (b"0", True))
+
+
+class Bounds(ConsumerTest):
+    def test_busy_consumers_keep_their_connections_and_large_messages(self):
+        node = self.broker.next_node()
+        channel = self.channel(node)
+        queue = self.declare(channel)
+        consumers = [Consumer(self.channel(node), queue, auto_ack=True) for _ in range(12)]
+        for number in range(12):
+            self.publish(channel, queue, [number], size=8 << 20)
+        time.sleep(3)
+        receive(12, *consumers)
+
+    @corelane_only
+    def test_memory_of_consumers_is_limited_and_freed_with_their_channel(self):
+        connection = self.connect()
+        channel, arguments = connection.channel(), {"padding": "x" * 100_000}
+        queue = self.declare(channel)
+        consume_many = lambda: [Consumer(channel, queue, arguments=arguments) for _ in range(100)]
+        self.assert_rejected(406, "memory limit for consumers", consume_many)
+        Consumer(connection.channel(), queue, arguments=arguments)
+
+    @corelane_only
+    def test_dead_letter_does_not_cycle_through_a_shared_topic(self):
+        channel, topic = self.channel(), unique()
+        self.broker.cli("topic", "create", topic)
+        target = self.declare(channel, 0, {"x-source": topic})
+        dead_letters = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": target}
+        expiring = self.declare(channel, 1, {"x-source": topic, "x-message-ttl": 0} | dead_letters)
+        eventually(lambda: self.ready(channel, expiring) == 0, "the message to expire")
+        channel.connection.sleep(1)
+        self.assertEqual(self.ready(channel, target), 1)

@@ -1,7 +1,11 @@
 """Consumers while the node of their queue, or the node of their connection, fails."""
 
+import contextlib
+import threading
+
 from confluent_kafka.admin import AdminClient
 from harness import TIMEOUT, Node, eventually
+from pika.exceptions import AMQPError
 from test_consume import Consumer, ConsumerTest, receive, wait
 
 
@@ -96,3 +100,51 @@ class Failover(ConsumerTest):
         host.kill()
         eventually(lambda: self.request("GET", f"queues/%2F/{expiring}").status_code == 404, "the queue to expire")
         self.assertTrue(self.exists(self.connect(gateway), kept))
+
+    def test_durable_auto_delete_queue_survives_the_loss_of_its_consumers_node(self):
+        for fail in Node.stop, Node.kill:
+            queue, host, gateway, _ = self.declare_with_nodes(3, auto_delete=True)
+            receive(3, Consumer(self.channel(gateway), queue))
+            fail(gateway)
+            channel = self.channel(host)
+            eventually(lambda: self.ready(channel, queue) == 3, "the messages to be requeued")
+            # The host waits five seconds for a lost consumer in any case.
+            channel.connection.sleep(6)
+            self.assertEqual(self.ready(channel, queue), 3)
+            channel.basic_cancel(Consumer(channel, queue).tag)
+            self.assertFalse(self.exists(channel.connection, queue))
+            self.broker.start()
+
+    def test_node_that_missed_a_declaration_confirms_no_message_that_it_drops(self):
+        stale, *others = self.broker.nodes
+        publisher = self.channel(stale, confirm=True)
+        stale.pause()
+        queue = self.declare(self.channel(others[0]))
+        # The message is waiting in the socket when the node resumes, so it is read before the node can catch up.
+        resuming = threading.Timer(0.5, stale.resume)
+        resuming.start()
+        confirmed = 0
+        with contextlib.suppress(AMQPError):
+            publisher.basic_publish("", queue, b"")
+            confirmed += 1
+        resuming.join()
+        self.broker.start()
+        self.assertGreaterEqual(self.ready(self.channel(others[0]), queue), confirmed)
+
+
+class FullDisk(ConsumerTest):
+    nodes = 3
+
+    def test_messages_wait_until_a_leader_with_a_full_disk_is_replaced(self):
+        full, gateway, _ = self.broker.nodes
+        full.settings["free.bytes.min"] = 1 << 50
+        full.stop()
+        full.spawn()
+        admin = AdminClient(self.broker.kafka_config())
+        eventually(lambda: len(admin.list_topics(timeout=TIMEOUT).brokers) == 3, "the node to rejoin")
+        channel = self.channel(gateway, confirm=True, blocked_connection_timeout=TIMEOUT)
+        # Each node leads some of the new queues.
+        for _ in range(6):
+            queue = self.declare(channel)
+            channel.basic_publish("", queue, b"")
+            self.assertEqual(self.ready(channel, queue), 1)
