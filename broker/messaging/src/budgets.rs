@@ -16,6 +16,8 @@ pub struct Budgets {
     pub(crate) expanded: usize,
     pub(crate) incoming: usize,
     pub(crate) overshoot: usize,
+    pub(crate) unread: usize,
+    pub(crate) consumers: usize,
     pub(crate) read_cache: usize,
     pub(crate) temporary_queue: usize,
     pub(crate) temporary_queues: usize,
@@ -35,6 +37,8 @@ impl Budgets {
             expanded: scale.of_usize(limits::EXPANDED_BYTES_MAX),
             incoming: scale.of_usize(limits::INCOMING_BYTES_MAX),
             overshoot: scale.of_usize(limits::SHARD_OVERSHOOT_BYTES_MAX),
+            unread: for_messages(2, limits::UNREAD_BYTES_MAX),
+            consumers: scale.of_usize(limits::CONSUMERS_BYTES_MAX),
             read_cache: scale.of_usize(limits::READ_CACHE_BYTES_MAX),
             temporary_queue: for_messages(1, limits::MEMORY_QUEUE_BYTES_MAX),
             temporary_queues: for_messages(2, limits::MEMORY_SHARD_BYTES_MAX),
@@ -46,6 +50,7 @@ impl Budgets {
     /// Returns the memory in use if all budgets are exhausted at once.
     pub fn total_bytes(&self) -> usize {
         let publishing = self.pending + self.expanded + self.incoming;
-        publishing + self.overshoot + self.read_cache + self.temporary_queues + self.reply_outboxes
+        let consuming = self.overshoot + self.unread + self.consumers + self.read_cache;
+        publishing + consuming + self.temporary_queues + self.reply_outboxes
     }
 }

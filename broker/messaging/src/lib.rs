@@ -36,10 +36,12 @@ mod store;
 pub mod temporary;
 pub mod topology;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use broker_server::context::Context;
+use broker_server::net::unread::UnreadResponses;
+use reactor::resource::MemoryPool;
 
 pub use message::Message;
 pub use topology::Topology;
@@ -50,15 +52,19 @@ pub struct Messaging {
     pub context: Rc<Context>,
     /// The connections and channels of this shard, and its message counts.
     pub stats: stats::Registry,
+    /// The deliveries that wait for busy clients. Unlike the records of a fetch, they cannot be read again.
+    pub unread: Rc<UnreadResponses>,
     budgets: budgets::Budgets,
     passwords: auth::PasswordCache,
     topology: RefCell<Option<Rc<Topology>>>,
     barrier: changes::Barrier,
     publishing: publish::Publishing,
     consuming: consume::Consuming,
+    consumer_pool: Rc<MemoryPool>,
     hosts: host::Hosts,
     read_cache: Rc<store::ReadCache>,
     temporary: temporary::Directory,
+    is_shutting_down: Cell<bool>,
 }
 
 impl Messaging {
@@ -70,14 +76,17 @@ impl Messaging {
             budgets,
             context: Rc::clone(context),
             stats: stats::Registry::default(),
+            unread: Rc::new(UnreadResponses::new(MemoryPool::new(budgets.unread))),
             passwords: auth::PasswordCache::default(),
             topology: RefCell::default(),
             barrier: changes::Barrier::default(),
             publishing: publish::Publishing::new(budgets.expanded),
             consuming: consume::Consuming::default(),
+            consumer_pool: MemoryPool::new(budgets.consumers),
             hosts: host::Hosts::default(),
             read_cache: Rc::new(store::ReadCache::new(budgets.read_cache)),
             temporary: temporary::Directory::default(),
+            is_shutting_down: Cell::new(false),
         });
         context.messaging.register(&messaging);
         auth::start(&messaging);
@@ -85,6 +94,17 @@ impl Messaging {
         host::start(&messaging);
         stats::start(&messaging);
         messaging
+    }
+
+    /// Records that the broker is about to close this shard's connections. Stored auto-delete queues survive the loss
+    /// of their consumers from then on.
+    pub fn begin_shutdown(&self) {
+        self.is_shutting_down.set(true);
+    }
+
+    /// Returns whether [`Self::begin_shutdown`] was called.
+    pub fn is_shutting_down(&self) -> bool {
+        self.is_shutting_down.get()
     }
 
     /// Returns the memory that messages occupy on this shard. It is 0 without connections and queues.
