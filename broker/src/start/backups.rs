@@ -17,6 +17,7 @@ use async_channel::{Receiver, Sender, bounded};
 use broker_cli::backup::{create_socket_address, current_uid};
 use broker_model::config::absolute_path;
 use broker_server::context::Context;
+use broker_shard::shard::LogSelection;
 use futures_util::future::{join, select};
 use serde_json::{Value, json};
 use storage::RingFileExtent;
@@ -132,7 +133,7 @@ pub(super) async fn run_on_shard(context: Rc<Context>, requests: Receiver<Backup
         let _ = store.checkpoint().await;
         let steps = async {
             let freeze = store.freeze().await.ok()?;
-            let is_healthy = context.shard.failed_files().await.is_empty()
+            let is_healthy = context.shard.failed_files(&LogSelection::All).await.is_empty()
                 && store.stats().offline_logs == 0
                 && !store.is_poisoned();
             barrier
