@@ -46,8 +46,8 @@ pub const BYPASS_BYTES_MIN: u64 = 512 << 10;
 pub const BYPASS_JOIN_DIVISOR: u64 = 4;
 /// Fraction of that threshold from which a batch counts as large.
 pub const BYPASS_BATCH_DIVISOR: u64 = 16;
-/// Multiple of [`HEAVY_BACKLOG_BYTES`] up to which large batches are staged while no low-volume producer is
-/// active.
+/// Multiple of [`HEAVY_BACKLOG_BYTES`] up to which large batches are staged while a bypass group is written
+/// and no low-volume producer is active.
 pub const BYPASS_BACKLOG_FACTOR: usize = 4;
 /// Maximum number of commits in one bypass group.
 pub const BYPASS_GROUP_COMMITS_MAX: Knob = Knob::new("BYPASS_GROUP_COMMITS_MAX", 16, 1..6);

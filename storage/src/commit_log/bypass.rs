@@ -161,10 +161,12 @@ impl Inner {
         state.staged_bytes().saturating_sub(self.bypass.held_bytes.get())
     }
 
-    /// Returns the backlog up to which a heavy append of `bytes` is staged. Groups need a longer backlog than
-    /// commits to be efficient, and get it while no low-volume producer would have to wait for it.
+    /// Returns the backlog up to which a heavy append of `bytes` is staged. While a group is written, a longer
+    /// backlog makes the next one more efficient, unless a low-volume producer would have to wait for it.
     pub(super) fn backlog_bytes_max(&self, bytes: usize) -> usize {
-        let is_long = self.limits.may_bypass(bytes) && !self.rate.has_light_producer(reactor::now());
+        let is_long = self.bypass.is_holding()
+            && self.limits.may_bypass(bytes)
+            && !self.rate.has_light_producer(reactor::now());
         HEAVY_BACKLOG_BYTES.count() * if is_long { BYPASS_BACKLOG_FACTOR } else { 1 }
     }
 
