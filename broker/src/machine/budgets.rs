@@ -27,7 +27,8 @@ pub(super) fn scaled(
     shards: u32,
     scale: MemoryScale,
 ) -> BrokerConfig {
-    let mut config = BrokerConfig { memory_scale: scale, ..config.clone() };
+    let mut config = config.clone();
+    config.memory_scale = scale;
     config.scale_to_memory(memory_bytes, shards);
     config
 }
