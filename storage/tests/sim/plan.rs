@@ -135,12 +135,12 @@ impl Plan {
             tail_bytes: random.range(1..9) * (64 << 10),
             free_bytes_min: *Random::new(seed, "reserve").pick(&[32 << 10, 128 << 10, 128 << 10, 512 << 10]),
             commit_log_dir,
-            bypass_bytes_min: *Random::new(seed, "bypass").pick(&[None, Some(1), Some(3_000), Some(10_000)]),
             direct,
             shared_sync_files_min: shared_sync_from,
             sync: *random.pick(&[SyncMode::Auto, SyncMode::Fdatasync, SyncMode::Dsync]),
             ..StoreOptions::new(Path::new("/data"), 0)
         };
+        let options = with_bypass(seed, options);
         let shards = random.range(1..4) as u32;
         // A crash storm has many short incarnations, most of which end with commits in flight.
         let mut incarnations: Vec<Incarnation> = if random.one_in(3) {
@@ -187,6 +187,17 @@ impl Plan {
             compaction: CompactionPlan::from_seed(seed),
         }
     }
+}
+
+/// Picks the threshold of the commit log bypass. Some runs also get so little memory that recovery has to write
+/// to segments between references.
+fn with_bypass(seed: u64, options: StoreOptions) -> StoreOptions {
+    let random = Random::new(seed, "bypass");
+    let bypass_bytes_min = *random.pick(&[None, Some(1), Some(3_000), Some(10_000)]);
+    if bypass_bytes_min > Some(1) && random.one_in(2) {
+        return StoreOptions { bypass_bytes_min, dirty_bytes: 64 << 10, tail_bytes: 4 << 10, ..options };
+    }
+    StoreOptions { bypass_bytes_min, ..options }
 }
 
 fn random_incarnation(random: &Random, shards: u32) -> Incarnation {

@@ -25,11 +25,14 @@ pub(crate) fn records(bytes: &Bytes, base_offset: i64) -> Vec<Record> {
 pub(crate) fn check(log: &ModelLog, from: i64, bytes: Bytes, consumer: Option<i64>) -> (i64, Vec<Record>) {
     let id = log.spec.id;
     let (mut next, mut read) = (None, Vec::new());
+    let mut follows_empty_batch = false;
     for Batch { header, bytes } in Batches::new(bytes).map_while(Result::ok) {
         let base = header.base_offset;
         assert_eq!(header.verify_crc(&bytes), Ok(()), "log {id}: batch at offset {base} is corrupt");
         if let Some(next) = next {
-            assert_eq!(base, next, "log {id}: offsets are not contiguous");
+            // A consumer gets only the first of several consecutive empty batches.
+            let may_skip = consumer.is_some() && follows_empty_batch && base > next;
+            assert!(base == next || may_skip, "log {id}: offset {base} follows a batch that ends at {next}");
         } else {
             assert!(
                 header.last_offset() >= from && (base <= from || consumer.is_some()),
@@ -41,6 +44,7 @@ pub(crate) fn check(log: &ModelLog, from: i64, bytes: Bytes, consumer: Option<i6
                 "log {id}: a consumer read starts with the empty batch at {base} and could stall"
             );
         }
+        follows_empty_batch = header.is_empty_batch();
         next = Some(header.next_offset());
         let batch_records = records(&bytes, base);
         if let Some(max_timestamp) = batch_records.iter().map(|record| record.timestamp).max() {
