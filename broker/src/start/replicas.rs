@@ -351,7 +351,12 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().to_path_buf();
         let run = move || async move {
-            let shard = shard_with(&path, image(&[("orders", 2)])).await;
+            let partitions = [0, 1].map(|index| {
+                let state = Box::new(PartitionRecord::new([(1, index as u64 + 1)], 0));
+                Record::Partition { topic: ID.topic.0, index, state }
+            });
+            let image = image(&[("orders", 1)]).apply(&partitions).unwrap().image;
+            let shard = shard_with(&path, Arc::new(image)).await;
             shard.open_on_demand_with(open_sole_replica);
             let begin = |record| shard.begin_change(&shard.image().apply(&[record]).unwrap().changes[0]);
             assert_eq!(shard.query_partition(ID, Partition::high_watermark), Some(0));

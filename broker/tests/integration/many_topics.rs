@@ -45,7 +45,7 @@ fn unopened_partitions_are_listed_written_and_recovered() {
     node.kill();
     node.restart();
 
-    assert_eq!(run(&node, "consume c-used --from start --exit"), "hello\n");
+    assert_eq!(run(&node, "consume c-used --from beginning --exit"), "hello\n");
     assert_eq!(run(&node, "topic list"), "a-wide\nb-idle\nc-used\n");
     assert_eq!(run(&node, "topic list --count 2"), "a-wide\nb-idle\n");
     assert_eq!(run(&node, "topic list used"), "c-used\n");
