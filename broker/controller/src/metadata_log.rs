@@ -30,6 +30,7 @@
 //! At every moment there is thus a complete snapshot with its log, or without it if a crash came between the
 //! renames. The highest base wins.
 
+mod contents;
 pub mod frame;
 mod read_only;
 mod rewrite;
@@ -47,6 +48,7 @@ use crate::limits::{
     FRAME_BYTES_MAX, LOG_BYTES_BEFORE_SNAPSHOT, RESERVE_BYTES, RESERVE_BYTES_PER_PARTITION,
     SNAPSHOT_FRAME_RECORDS, SNAPSHOT_FRAME_TEXT_BYTES,
 };
+pub use contents::{LogContents, LogItem};
 use frame::{FRAME_HEADER_BYTES, FileHeader, FileKind, HEADER_BYTES};
 
 /// The records of one decision, which are written and applied atomically.
@@ -71,43 +73,6 @@ pub struct MetadataLog {
     reserve_failure_logged: bool,
     /// The disk space to keep allocated past the end of the log.
     reserve_bytes: u64,
-}
-
-/// What was read when the log was opened.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub struct LogContents {
-    /// The snapshot, as batches that rebuild its state from an empty image.
-    pub snapshot: Vec<MetadataBatch>,
-    /// The image version of the snapshot: the number of batches that it replaces.
-    pub snapshot_version: u64,
-    /// The batches appended after the snapshot.
-    pub batches: Vec<MetadataBatch>,
-    /// The size of the torn last frame that was discarded, in bytes.
-    pub torn_bytes: u64,
-}
-
-/// One part of a log's contents. They are read in the order of the variants.
-#[derive(Debug)]
-pub enum LogItem {
-    /// A batch of the snapshot.
-    Snapshot(MetadataBatch),
-    /// The end of the snapshot, with its image version.
-    SnapshotEnd(u64),
-    /// A batch that was appended after the snapshot.
-    Batch(MetadataBatch),
-    /// A torn last frame of this many bytes, which is discarded.
-    TornTail(u64),
-}
-
-impl LogContents {
-    pub(crate) fn add(&mut self, item: LogItem) {
-        match item {
-            LogItem::Snapshot(batch) => self.snapshot.push(batch),
-            LogItem::SnapshotEnd(version) => self.snapshot_version = version,
-            LogItem::Batch(batch) => self.batches.push(batch),
-            LogItem::TornTail(bytes) => self.torn_bytes = bytes,
-        }
-    }
 }
 
 /// An error from opening or writing the metadata log.
