@@ -109,11 +109,11 @@ fn shard_is_pinned_to_the_listed_cpu() {
 
 #[test]
 fn low_memory_limit_shrinks_the_pools_but_admits_large_batches() {
-    let mut broker = Broker::spawn(&["cores=2", "message.max.bytes=20000000"]);
+    let mut broker = Broker::spawn(&["cores=2", "message.max.bytes=8000000"]);
     let limits = |broker: &Broker| metrics::samples(broker, "corelane_memory_limit_bytes");
     let before = limits(&broker);
     broker.stop();
-    broker.set(&format!("memory.bytes={}", 640 << 20));
+    broker.set(&format!("memory.bytes={}", 610 << 20));
     broker.restart();
     let after = limits(&broker);
     for kind in ["write", "responses", "groups", "producers", "indexes", "amqp_temporary", "amqp_unconfirmed"]
@@ -123,7 +123,8 @@ fn low_memory_limit_shrinks_the_pools_but_admits_large_batches() {
         assert!(limit(&after) < limit(&before), "{kind}");
     }
     Admin::new(&broker).create_named("large", 2);
-    let mut records = [0, 1].map(|partition| Record::new(partition, vec![7; 16 << 20]));
-    send_all(broker.bootstrap(), "large", &[("message.max.bytes", "20000000")], &mut records);
+    // Each record is larger than the dirty budget.
+    let mut records = [0, 1].map(|partition| Record::new(partition, vec![7; 7_900_000]));
+    send_all(broker.bootstrap(), "large", &[], &mut records);
     assert_topic_contains(broker.bootstrap(), "large", 2, &records);
 }
