@@ -221,21 +221,21 @@ fn shared_mode_makes_cross_shard_calls() {
 }
 
 #[test]
-fn long_poll_takes_one_mesh_call_for_single_owner_and_two_for_split() {
+fn long_poll_takes_one_mesh_call_unless_it_is_split_and_has_a_minimum_size() {
     let broker = Broker::spawn(&[]);
     let admin = Admin::new(&broker);
     let (one, both) = (admin.create("one", 1), admin.create("both", 2));
     let mut seen = BTreeSet::new();
     // The kernel assigns each connection to a shard, so repeat until both have been hit.
     for _ in 0..24 {
-        let calls = [(&one, 1), (&both, 2)].map(|(topic, partitions)| {
+        let calls = [(&one, 1, 1), (&both, 2, 1), (&both, 2, 100)].map(|(topic, partitions, min_bytes)| {
             let fetch_partition =
                 |partition| FetchPartition { partition, partition_max_bytes: 1 << 20, ..Default::default() };
             let partitions = (0..partitions).map(fetch_partition).collect();
             let topic = FetchTopic { topic: Str::from(topic.as_str()), partitions, ..Default::default() };
             let fetch = FetchRequest {
                 max_wait_ms: 50,
-                min_bytes: 1,
+                min_bytes,
                 max_bytes: 1 << 20,
                 topics: vec![topic],
                 ..Default::default()
@@ -245,7 +245,7 @@ fn long_poll_takes_one_mesh_call_for_single_owner_and_two_for_split() {
             assert!(response.responses[0].partitions.iter().all(|partition| partition.error_code == 0));
             (metrics::sum(&broker, MESH_CALLS) - before) as u32
         });
-        assert!(calls[0] <= 1 && calls[1] == 2, "{calls:?}");
+        assert!(calls[0] <= 1 && calls[1..] == [1, 2], "{calls:?}");
         seen.insert(calls[0]);
     }
     assert_eq!(seen, BTreeSet::from([0, 1]), "connections should reach both shards");

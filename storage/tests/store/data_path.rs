@@ -362,7 +362,8 @@ fn slow_readers_are_bounded_by_read_buffer_pool() {
         }
         let mut held = Vec::new();
         let mut in_memory = 0;
-        for number in 0..batches - 30 {
+        // Read backwards, because sequential reads share the buffers of readahead.
+        for number in (0..batches - 30).rev() {
             let read = log.read(Offset(number as i64), 1, Offset::MAX).await.unwrap();
             if read.parts.iter().any(|part| matches!(part, storage::ReadPart::Memory(_))) {
                 in_memory += 1;
@@ -372,7 +373,7 @@ fn slow_readers_are_bounded_by_read_buffer_pool() {
         // A 100 kB batch occupies one or two buffers.
         let buffers = u64::from(reactor::limits::READ_BUFFERS);
         assert!(in_memory >= buffers / 2 && in_memory <= buffers, "{in_memory}");
-        for (number, read) in held.into_iter().enumerate() {
+        for (number, read) in held.into_iter().rev().enumerate() {
             let bytes = read.into_bytes().await.unwrap();
             assert!(contains(&bytes, &value(number as u64, 100_000)), "{number}");
         }
