@@ -181,7 +181,7 @@ pub const RECORD_PIN_TIMEOUT: Duration = Duration::from_millis(100);
 pub const FRAME_BUFFER_BYTES: usize = 1 << 20;
 /// The total size of a shard's pooled frame buffers.
 pub const FRAME_BUFFERS_BYTES_MAX: u64 = 10 << 20;
-/// The number of free frame buffers that a shard keeps ready once it has received two large frames.
+/// The number of free frame buffers that a shard keeps ready once it receives more than a trickle.
 pub const FRAME_BUFFERS_READY: usize = 2;
 /// The minimum bytes that a frame without records must deliver per [`FRAME_STALL_TIMEOUT`] while others wait.
 pub const FRAME_CHUNK_BYTES: usize = 64 << 10;

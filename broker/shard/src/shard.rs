@@ -19,9 +19,10 @@ use broker_model::metadata::view::{PartitionAccess, View};
 use broker_model::metrics::Metrics;
 use broker_model::session::Session;
 use indexmap::IndexMap;
-use reactor::BufferPool;
-use reactor::resource::FairSemaphore;
+use reactor::resource::{FairSemaphore, TokenBucket};
 use reactor::sync::{Notify, Semaphore};
+use reactor::{BufferPool, PoolBuffer};
+use storage::limits::{TRICKLE_BYTES_MAX, TRICKLE_PERIOD};
 use storage::types::LeaderEpoch;
 use storage::{Purpose, Store};
 use wire::kafka::error_code::ErrorCode;
@@ -52,7 +53,9 @@ pub struct Shard {
     /// The pools for all other memory that is held on behalf of clients.
     pub memory: ShardMemory,
     /// Pooled receive buffers for large frames.
-    pub frame_buffers: Rc<BufferPool>,
+    frame_buffers: Rc<BufferPool>,
+    /// The allowance for frames that use the heap, so that a trickle does not make the pool resident.
+    unpooled_frames: TokenBucket,
     /// Limits expensive validation of produced batches. See [`super::validate`].
     pub validation_limiter: ValidationLimiter,
     /// Lets one request at a time build a large response.
@@ -108,6 +111,10 @@ impl Shard {
                 limits::FRAME_BUFFERS_BYTES_MAX,
                 limits::FRAME_BUFFERS_READY,
             ),
+            unpooled_frames: TokenBucket::new(
+                TRICKLE_BYTES_MAX as f64 / TRICKLE_PERIOD.as_secs_f64(),
+                TRICKLE_BYTES_MAX as f64,
+            ),
             validation_limiter: ValidationLimiter::new(store.large_decompression(), budgets.write_bytes),
             large_responses: FairSemaphore::new(1),
             filtered_reads: FairSemaphore::new(limits::FILTERED_READS_MAX.count()),
@@ -122,6 +129,14 @@ impl Shard {
             on_demand: on_demand::OnDemand::default(),
             store,
         }
+    }
+
+    /// Allocates a buffer for a frame. A pooled buffer also has space for the data that follows the frame.
+    pub fn frame_buffer(&self, frame_bytes: usize) -> PoolBuffer {
+        let uses_pool = frame_bytes <= limits::FRAME_BUFFER_BYTES
+            && !self.unpooled_frames.try_take(frame_bytes as f64, reactor::now());
+        let pooled = if uses_pool { self.frame_buffers.take(limits::FRAME_BUFFER_BYTES) } else { None };
+        pooled.unwrap_or_else(|| PoolBuffer::plain(frame_bytes))
     }
 
     /// Returns the most recently applied metadata image.

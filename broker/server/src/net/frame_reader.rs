@@ -184,28 +184,18 @@ impl<P: Protocol> FrameReader<P> {
         let preallocate = len <= limits::FRAME_BUFFER_BYTES || permit.may_preallocate();
         let len = if preallocate { len } else { limits::FRAME_BUFFER_BYTES };
         let Some(mut block) = self.block.take() else {
-            let mut body = self.allocate(len);
+            let mut body = self.context.shard.frame_buffer(len);
             body.extend_from_slice(&self.pending[prefix_len..]);
             self.pending = PendingBytes::default();
             return body;
         };
         block.skip(prefix_len);
         if block.capacity() < len {
-            let mut larger = self.allocate(len);
+            let mut larger = self.context.shard.frame_buffer(len);
             larger.extend_from_slice(&block);
             block = larger;
         }
         block
-    }
-
-    /// Allocates a buffer for a frame. A pooled buffer also has space for the data that follows the frame.
-    fn allocate(&self, len: usize) -> PoolBuffer {
-        let pooled = if len <= limits::FRAME_BUFFER_BYTES {
-            self.context.shard.frame_buffers.take(limits::FRAME_BUFFER_BYTES)
-        } else {
-            None
-        };
-        pooled.unwrap_or_else(|| PoolBuffer::plain(len))
     }
 
     /// Keeps the bytes that were received after a frame, if there are any.
