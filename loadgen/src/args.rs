@@ -22,6 +22,7 @@ pub(crate) use output::OutputArgs;
 pub(crate) use profile::ProfileArgs;
 pub(crate) use queue::QueueArgs;
 pub(crate) use read::ReadArgs;
+pub(crate) use security::SecurityArgs;
 pub(crate) use transaction::TransactionArgs;
 pub(crate) use write::WriteArgs;
 

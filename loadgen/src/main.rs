@@ -10,7 +10,7 @@
 //! 4. [`accumulator`] collects records into batches, and [`sender`] sends them through [`client`] and
 //!    measures their latency. [`fetcher`] consumes them, or [`queue`] does so in a share group.
 //! 5. Each thread counts into a [`tally`], and the [`recorder`] merges the tallies interval by interval.
-//! 6. The results become a [`report`] and a [`run_file`].
+//! 6. The results become a [`report`], its [`summary`] and a [`run_file`].
 //!
 //! In an open loop, latency is measured from each record's intended send time, which avoids coordinated
 //! omission. In a closed loop it is measured from the actual send, and the report says so. The CPU time of
@@ -50,6 +50,7 @@ mod run_file;
 mod scenario;
 mod send_stats;
 mod sender;
+mod summary;
 mod tally;
 mod threads;
 mod transaction;
@@ -75,10 +76,10 @@ const EXIT_ERROR: u8 = 2;
 fn main() -> ExitCode {
     let argv: Vec<String> = std::env::args_os().map(|arg| arg.to_string_lossy().into_owned()).collect();
     let invocation = Invocation::parse(&argv).unwrap_or_else(|error| error.exit());
-    let prints_json = invocation.output.prints_json();
+    let (prints_json, verbose) = (invocation.output.prints_json(), invocation.output.verbose);
     match execute(invocation, argv) {
-        Ok(outcome) if prints_json => print_outcome(&Outcome { reports: Vec::new(), ..outcome }),
-        Ok(outcome) => print_outcome(&outcome),
+        Ok(outcome) if prints_json => print_outcome(&Outcome { reports: Vec::new(), ..outcome }, verbose),
+        Ok(outcome) => print_outcome(&outcome, verbose),
         Err(error) => {
             eprintln!("loadgen: {error}");
             ExitCode::from(EXIT_ERROR)
@@ -116,12 +117,12 @@ fn execute(invocation: Invocation, command_line: Vec<String>) -> Result<Outcome,
 }
 
 /// Prints the reports and failures, and returns the exit status.
-fn print_outcome(outcome: &Outcome) -> ExitCode {
+fn print_outcome(outcome: &Outcome, verbose: bool) -> ExitCode {
     for (index, (name, report)) in outcome.reports.iter().enumerate() {
         if outcome.reports.len() > 1 {
             println!("{}[{name}]", if index > 0 { "\n" } else { "" });
         }
-        print!("{report}");
+        print!("{}", if verbose { report.to_string() } else { summary::summarize(report) });
     }
     if outcome.interrupted {
         eprintln!("loadgen: interrupted; results are partial");

@@ -3,12 +3,15 @@
 //! The profile first benchmarks the machine without the broker ([`host_limits`]). It then measures points in
 //! the order given by [`plan`]. Each point creates a topic, warms up, runs the measurement ([`harness`]) and
 //! deletes the topic. Before the first point of a series, a search ([`clients`]) finds the client concurrency
-//! that saturates the broker.
+//! that saturates the broker. Replication, TLS and share groups are optional, and have points of their own
+//! ([`features`]).
 //!
 //! The profile file ([`record`]) is rewritten after each point, so an interrupted profile is valid and can be
 //! resumed.
 
 mod clients;
+mod endpoint;
+mod features;
 mod harness;
 mod host_limits;
 mod plan;
@@ -19,26 +22,24 @@ use std::fmt::Write as _;
 use std::path::Path;
 use std::time::Duration;
 
-use reactor::Instant;
-
 use clients::{Concurrency, LoadParams, SaturationSearch, Target};
-use harness::Harness;
+use endpoint::Endpoint;
+use features::FeatureSetup;
 use host_limits::BenchmarkSettings;
 use plan::{Flow, Load, Step, Workload};
 use record::{Broker, Extent, Measurement, Point, Profile, Series, Tool};
-use topic::TopicAdmin;
 
 pub(crate) use plan::ProfileSize;
 
 use crate::args::{OutputArgs, ProfileArgs};
 use crate::client::ClientError;
 use crate::host::Host;
-use crate::limits::{PROFILE_IDLE_WAIT_MAX, PROFILE_POLL_INTERVAL, PROFILE_SPACE_WAIT_MAX};
+use crate::limits::{PROFILE_POLL_INTERVAL, PROFILE_SPACE_WAIT_MAX};
 use crate::metrics::Scrape;
 use crate::process::{self, Usage};
 use crate::progress::Progress;
 use crate::report::Report;
-use crate::run::{Outcome, fetch_cluster_info};
+use crate::run::Outcome;
 use crate::run_file::{print_json, rfc_3339};
 use crate::tally::StopFlag;
 
@@ -66,9 +67,6 @@ const BENCHMARK_FILE_BYTES_MAX: u64 = 2 << 30;
 /// wrong process.
 const LOADED_CORES_MIN: f64 = 0.01;
 
-/// CPU usage, in cores, below which the broker counts as idle.
-const IDLE_CORES_MAX: f64 = 0.05;
-
 /// Creates a profile, or resumes one.
 pub(crate) fn run_profile(
     args: &ProfileArgs,
@@ -81,10 +79,13 @@ pub(crate) fn run_profile(
             "a profile is written to --out; --json FILE and --hdr are not supported".to_owned(),
         ));
     }
-    let started = reactor::now();
     let mut profiler = Profiler::new(args, output, command_line, stop)?;
     profiler.measure_host_limits()?;
-    let measured = profiler.measure_points(started);
+    // Features come first, so that a problem with their brokers shows early.
+    let limit = args.points.unwrap_or(usize::MAX);
+    let measured = profiler
+        .measure_features(limit)
+        .and_then(|count| Ok(count + profiler.measure_points(limit - count)?));
     if let Some(progress) = &mut profiler.progress {
         progress.clear();
     }
@@ -97,8 +98,9 @@ pub(crate) fn run_profile(
 
 struct Profiler<'a> {
     args: &'a ProfileArgs,
-    harness: Harness,
-    topics: TopicAdmin,
+    /// The listener of `--server`.
+    main: Endpoint,
+    features: Vec<FeatureSetup>,
     profile: Option<Profile>,
     /// The header fields of a new profile, kept until the host limits are measured.
     header: ProfileHeader,
@@ -148,8 +150,8 @@ impl<'a> Profiler<'a> {
                 "process {pid} is loadgen itself; --pid must be the broker's process ID"
             ));
         }
-        let connect_config = args.connect_config()?;
-        fetch_cluster_info(&connect_config)?;
+        let main = Endpoint::connect(args, &args.bootstrap, &[pid], &args.main_security(), stop)?;
+        let features = features::setups(args, &main)?;
         let scrape = output.metrics.as_ref().map(crate::metrics::MetricsUrl::scrape).transpose()?;
         let steps = plan::steps(args.size(), args.rounds());
         let cores = args.broker_cores.map(f64::from);
@@ -160,19 +162,20 @@ impl<'a> Profiler<'a> {
             broker: Broker {
                 name: args.broker_name.clone().unwrap_or_else(|| broker_name(scrape.as_ref(), pid)),
                 cores: cores.unwrap_or(1.0),
-                protocol: args.security.protocol().to_owned(),
+                protocol: args.main_security().protocol().to_owned(),
             },
             extent: Extent {
                 size: args.size().name().to_owned(),
                 rounds: args.rounds(),
                 seconds: args.seconds(),
-                points: steps.len(),
+                points: steps.len() + features::steps(&features, args.rounds()).len(),
+                features: features.iter().map(|setup| setup.feature).collect(),
             },
         };
         let mut profiler = Self {
             args,
-            harness: Harness { pid, stop, security: args.security.to_args() },
-            topics: TopicAdmin { connect_config, configs: args.topic_configs.clone() },
+            main,
+            features,
             profile: None,
             header,
             progress: Progress::to_terminal(),
@@ -208,6 +211,7 @@ impl<'a> Profiler<'a> {
             limits,
             series: Vec::new(),
             points: Vec::new(),
+            features: Vec::new(),
         }
     }
 
@@ -239,7 +243,7 @@ impl<'a> Profiler<'a> {
     }
 
     fn is_stopped(&self) -> bool {
-        self.harness.stop.is_set()
+        self.main.harness.stop.is_set()
     }
 
     /// Benchmarks the disk and the loopback interface, unless an existing profile is being resumed.
@@ -251,7 +255,7 @@ impl<'a> Profiler<'a> {
         let file_bytes = (self.args.space_bytes() as f64 * BENCHMARK_FILE_FRACTION) as u64;
         let duration = Duration::from_secs_f64(self.args.seconds() / 2.0);
         let settings = BenchmarkSettings { file_bytes: file_bytes.min(BENCHMARK_FILE_BYTES_MAX), duration };
-        let Some(limits) = host_limits::measure(&self.args.dir, settings, &self.harness.stop)? else {
+        let Some(limits) = host_limits::measure(&self.args.dir, settings, &self.main.harness.stop)? else {
             return Ok(());
         };
         self.print_line(&format!(
@@ -273,16 +277,17 @@ impl<'a> Profiler<'a> {
         self.write()
     }
 
-    /// Measures the missing points and returns how many were measured.
-    fn measure_points(&mut self, started: Instant) -> Result<usize, ClientError> {
+    /// Measures at most `limit` of the missing points, and returns how many were measured.
+    fn measure_points(&mut self, limit: usize) -> Result<usize, ClientError> {
+        let started = reactor::now();
         let Some(profile) = &self.profile else { return Ok(0) };
         let steps = plan::steps(self.args.size(), self.args.rounds());
         let mut missing: Vec<Step> =
             steps.into_iter().filter(|step| !profile.has_point(&step.name())).collect();
-        let total = profile.points.len() + missing.len();
-        let mut number = profile.points.len();
-        missing.truncate(self.args.points.unwrap_or(usize::MAX));
-        let Some(first) = missing.first() else { return Ok(0) };
+        let total = profile.point_count() + missing.len();
+        let mut number = profile.point_count();
+        missing.truncate(limit);
+        let Some(first) = missing.first().filter(|_| !self.is_stopped()) else { return Ok(0) };
         self.show_status("warming up");
         self.warm_broker(&first.case.workload)?;
         for (index, step) in missing.iter().enumerate() {
@@ -337,13 +342,13 @@ impl<'a> Profiler<'a> {
         let clients = Concurrency { threads: 2.min(workload.partitions as usize), in_flight: 5 };
         let params = self.load_params(workload, clients, seconds);
         let measured = self.with_topic(workload, |profiler, target| {
-            profiler.harness.measure(&workload.prefill_commands(target, &params))
+            profiler.main.harness.measure(&workload.prefill_commands(target, &params))
         })?;
         match measured {
             Some(measured) if measured.broker.cpu_s < measured.seconds * LOADED_CORES_MIN => {
                 Err(ClientError::Usage(format!(
                     "process {} used no CPU time while {} was under load; check that --pid is that broker",
-                    self.harness.pid, self.args.bootstrap
+                    self.main.harness.pids[0], self.args.bootstrap
                 )))
             }
             _ => Ok(()),
@@ -375,11 +380,11 @@ impl<'a> Profiler<'a> {
             if !profiler.prefill(&workload, target, clients)? {
                 return Ok(None);
             }
-            if profiler.harness.measure(&workload.commands(target, &warm_up))?.is_none() {
+            if profiler.main.harness.measure(&workload.commands(target, &warm_up))?.is_none() {
                 return Ok(None);
             }
             start_s = (reactor::wall_clock_ms() as u64).saturating_sub(started_unix_ms) as f64 / 1e3;
-            profiler.harness.measure(&workload.commands(target, &params))
+            profiler.main.harness.measure(&workload.commands(target, &params))
         })?;
         let Some(measured) = measured else { return Ok(None) };
         Ok(Some(Point {
@@ -419,7 +424,7 @@ impl<'a> Profiler<'a> {
                 let mut params = profiler.load_params(workload, clients, seconds);
                 params.records_max = (params.records_max / 8).max(1);
                 let commands = workload.commands(target, &params);
-                let Some(measured) = profiler.harness.measure(&commands)? else { return Ok(None) };
+                let Some(measured) = profiler.main.harness.measure(&commands)? else { return Ok(None) };
                 search.record(measured.records_per_s());
             }
             let Some(saturation) = search.saturation() else { return Ok(None) };
@@ -433,7 +438,7 @@ impl<'a> Profiler<'a> {
             let rate = Some(saturation.records_per_s * OVERLOAD_FACTOR);
             let commands = workload
                 .commands(target, &LoadParams { rate, records_max: params.records_max / 4, ..params });
-            let overloaded = profiler.harness.measure(&commands)?;
+            let overloaded = profiler.main.harness.measure(&commands)?;
             Ok(overloaded.map(|measured| (saturation, Some(measured.records_per_s()))))
         })?;
         let Some((saturation, open_records_per_s)) = search else { return Ok(None) };
@@ -470,52 +475,46 @@ impl<'a> Profiler<'a> {
         let mut params = self.load_params(workload, clients, self.args.seconds() * PREFILL_FRACTION);
         params.clients.in_flight = 20;
         params.records_max = (params.records_max / 2).max(1);
-        let filled = self.harness.measure(&workload.prefill_commands(target, &params))?;
-        self.wait_until_idle();
+        let filled = self.main.harness.measure(&workload.prefill_commands(target, &params))?;
+        self.main.wait_until_idle();
         Ok(filled.is_some())
     }
 
-    /// Creates a topic, runs `work` on it, and deletes it whether or not `work` succeeds.
     fn with_topic<T>(
         &mut self,
+        workload: &Workload,
+        work: impl FnOnce(&mut Self, &Target) -> Result<T, ClientError>,
+    ) -> Result<T, ClientError> {
+        self.with_topic_on(&self.main.clone(), workload, work)
+    }
+
+    /// Creates a topic, runs `work` on it, and deletes it whether or not `work` succeeds.
+    fn with_topic_on<T>(
+        &mut self,
+        endpoint: &Endpoint,
         workload: &Workload,
         work: impl FnOnce(&mut Self, &Target) -> Result<T, ClientError>,
     ) -> Result<T, ClientError> {
         self.topics_created += 1;
         let topic = format!("{}-{}", self.topic_prefix, self.topics_created);
         let target = Target {
-            bootstrap: self.args.bootstrap.clone(),
+            bootstrap: endpoint.topics.connect_config.bootstrap.clone(),
             timeout_ms: self.args.timeout().as_millis(),
             topic: topic.clone(),
         };
-        let created = self.topics.create(&topic, workload.partitions);
+        let created = endpoint.topics.create(&topic, workload.partitions);
         let result = created.and_then(|()| work(self, &target));
-        let deleted = self.topics.delete(&topic);
+        let deleted = endpoint.topics.delete(&topic);
         let result = result?;
         deleted?;
-        self.wait_until_idle();
+        endpoint.wait_until_idle();
         Ok(result)
-    }
-
-    /// Waits until the broker is idle, for at most [`PROFILE_IDLE_WAIT_MAX`].
-    fn wait_until_idle(&self) {
-        let pid = self.harness.pid.to_string();
-        let started = reactor::now();
-        while started.elapsed() < PROFILE_IDLE_WAIT_MAX && !self.is_stopped() {
-            let Ok(before) = Usage::of_process(&pid) else { return };
-            std::thread::sleep(PROFILE_POLL_INTERVAL);
-            let Ok(after) = Usage::of_process(&pid) else { return };
-            if after.cpu_seconds - before.cpu_seconds <= IDLE_CORES_MAX * PROFILE_POLL_INTERVAL.as_secs_f64()
-            {
-                return;
-            }
-        }
     }
 
     fn outcome(&self, measured: usize) -> Outcome {
         let mut report = Report::new();
         report.put("points_made", measured);
-        let in_file = self.profile.as_ref().map_or(0, |profile| profile.points.len());
+        let in_file = self.profile.as_ref().map_or(0, Profile::point_count);
         report.put("points", in_file);
         report.put("points_missing", self.header.extent.points - in_file);
         if self.profile.is_some() {

@@ -128,9 +128,13 @@ impl Report {
         self.rows.0.push((name.into(), value.into()));
     }
 
+    pub(crate) fn value(&self, name: &str) -> Option<&Value> {
+        self.rows.0.iter().find(|(row_name, _)| row_name == name).map(|(_, value)| value)
+    }
+
     /// Returns the numeric result called `name`, if there is one.
     pub(crate) fn number(&self, name: &str) -> Option<f64> {
-        match self.rows.0.iter().find(|(row_name, _)| row_name == name)?.1 {
+        match *self.value(name)? {
             Value::Count(count) => Some(count as f64),
             Value::Number(number) => Some(number),
             Value::None | Value::Flag(_) | Value::Text(_) => None,

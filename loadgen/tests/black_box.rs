@@ -24,7 +24,13 @@ impl Run {
     /// Runs `loadgen` with the arguments in `line` against `broker`.
     fn against(broker: &str, line: &str) -> Self {
         let mut command = Command::new(env!("CARGO_BIN_EXE_loadgen"));
-        command.args(line.split_whitespace()).args(["--bootstrap", broker, "--timeout-ms", "5000"]);
+        command.args(line.split_whitespace()).args([
+            "--bootstrap",
+            broker,
+            "--timeout-ms",
+            "5000",
+            "--verbose",
+        ]);
         let Output { status, stdout, stderr } = command.output().unwrap();
         let mut text = String::from_utf8(stdout).unwrap();
         write!(text, "{}", String::from_utf8(stderr).unwrap()).unwrap();

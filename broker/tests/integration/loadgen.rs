@@ -49,7 +49,7 @@ fn profile_can_be_resumed_and_validated() {
     assert!(output_text(&mismatched).contains("its extent is"), "{}", output_text(&mismatched));
     let resumed = profile(&program, &broker, dir.path(), "--resume --points 10");
     assert!(resumed.status.success(), "{}", output_text(&resumed));
-    assert!(output_text(&resumed).contains("points_made     10"), "{}", output_text(&resumed));
+    assert!(output_text(&resumed).contains("Points made     10"), "{}", output_text(&resumed));
 
     let text = std::fs::read_to_string(dir.path().join("profile.json")).unwrap();
     assert!(text.contains("\"name\": \"corelane "), "the name should come from the metrics endpoint");
@@ -74,6 +74,26 @@ fn profile_can_be_resumed_and_validated() {
         "profile topics were not deleted: {}",
         topics(&broker)
     );
+}
+
+#[test]
+fn profile_measures_queues_and_rejects_a_cluster_of_one_node() {
+    let (program, broker) = (loadgen_binary(), Broker::spawn(&[]));
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = format!("--cluster-server {} --cluster-pids {}", broker.bootstrap(), broker.pid());
+    let rejected = output_text(&profile(&program, &broker, dir.path(), &cluster));
+    assert!(rejected.contains("needs at least 3 brokers"), "{rejected}");
+    for args in ["--queues --points 1", "--queues --points 1 --resume"] {
+        let output = profile(&program, &broker, dir.path(), args);
+        assert!(output.status.success(), "{}", output_text(&output));
+    }
+    let file: serde_json::Value =
+        serde_json::from_slice(&std::fs::read(dir.path().join("profile.json")).unwrap()).unwrap();
+    for (index, batch_bytes) in [1024, 16_384].into_iter().enumerate() {
+        let point = &file["features"][index];
+        assert!(point["feature"] == "queue" && point["batch_bytes"] == batch_bytes, "{point}");
+        assert!(point["measured"]["read"]["bytes"].as_u64() > Some(0), "{point}");
+    }
 }
 
 fn topics(broker: &Broker) -> String {

@@ -19,6 +19,9 @@ pub(crate) struct OutputArgs {
     /// and everything needed to repeat the run.
     #[arg(long, global = true, value_name = "FILE", num_args = 0..=1, default_missing_value = "-")]
     pub(crate) json: Option<PathBuf>,
+    /// Print every result under its name in the run file, instead of a summary.
+    #[arg(long, global = true)]
+    pub(crate) verbose: bool,
     /// Write per-interval histograms to FILE as a standard `HdrHistogram` log.
     #[arg(long, global = true, value_name = "FILE")]
     pub(crate) hdr: Option<PathBuf>,

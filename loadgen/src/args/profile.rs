@@ -54,6 +54,18 @@ pub(crate) struct ProfileArgs {
     /// Configuration of the created topics.
     #[arg(long = "topic-config", value_name = "NAME=VALUE", value_parser = parse::name_and_value)]
     pub(crate) topic_configs: Vec<(String, String)>,
+    /// Also measure replication, on a separate cluster of at least three nodes on this machine.
+    #[arg(long, value_name = "HOST:PORT", requires = "cluster_pids")]
+    pub(crate) cluster_server: Option<String>,
+    /// Process IDs of all nodes of that cluster.
+    #[arg(long, value_name = "PID,…", value_delimiter = ',', requires = "cluster_server")]
+    pub(crate) cluster_pids: Vec<u32>,
+    /// Also measure TLS, on this listener of the same broker. The security options then apply only to it.
+    #[arg(long, value_name = "HOST:PORT")]
+    pub(crate) tls_server: Option<String>,
+    /// Also measure share groups.
+    #[arg(long)]
+    pub(crate) queues: bool,
     #[command(flatten)]
     pub(crate) security: SecurityArgs,
 }
@@ -75,10 +87,15 @@ impl ProfileArgs {
         (self.space * 1e9) as u64
     }
 
+    /// Returns the security options of `--server` and `--cluster-server`.
+    pub(crate) fn main_security(&self) -> SecurityArgs {
+        if self.tls_server.is_some() { SecurityArgs::default() } else { self.security.clone() }
+    }
+
     /// Builds the client configuration, reading any certificate and password files.
     pub(crate) fn connect_config(&self) -> Result<ConnectConfig, ClientError> {
         let (bootstrap, timeout) = (self.bootstrap.clone(), self.timeout());
-        Ok(ConnectConfig { bootstrap, timeout, security: self.security.load()? })
+        Ok(ConnectConfig { bootstrap, timeout, security: self.main_security().load()? })
     }
 
     pub(crate) fn timeout(&self) -> Duration {

@@ -89,7 +89,7 @@ impl SecurityArgs {
         ]
     }
 
-    fn uses_tls(&self) -> bool {
+    pub(crate) fn uses_tls(&self) -> bool {
         self.tls || self.tls_ca.is_some() || self.tls_cert.is_some() || self.tls_name.is_some()
     }
 }

@@ -90,6 +90,8 @@ pub(super) fn run(args: &QueueArgs, context: &Context) -> Result<Report, ClientE
     let records = sent.records - findings.lost;
     report.put("records", sent.records);
     report.put("value_bytes", sent.value_bytes);
+    report.put("batch_bytes", sent.batch_bytes);
+    report.put("batches", sent.batches);
     report.put("requests", totals.requests);
     report.put("seconds", seconds);
     report.put("records_per_s", per_second(records, seconds));

@@ -175,14 +175,26 @@ impl Workload {
         WorkloadCommands::Write { writer: self.produce_command(target, params), readers: Vec::new() }
     }
 
+    /// Returns the command that produces a backlog of this workload's records and drains it with a share group.
+    pub(crate) fn queue_commands(&self, target: &Target, params: &LoadParams) -> WorkloadCommands {
+        let params = LoadParams { clients: Concurrency { threads: 1, in_flight: 5 }, ..*params };
+        WorkloadCommands::Drain {
+            consumer: format!("queue --backlog {}", self.producer_args(target, &params)),
+        }
+    }
+
     fn produce_command(&self, target: &Target, params: &LoadParams) -> String {
+        format!("produce {}", self.producer_args(target, params))
+    }
+
+    fn producer_args(&self, target: &Target, params: &LoadParams) -> String {
         let LoadParams { clients, rate, seconds, records_max } = params;
         let arrivals = match rate {
             Some(rate) => format!("--arrivals poisson --rate {rate:.3} --linger-ms {}", self.linger_ms()),
             None => String::new(),
         };
         format!(
-            "produce {} --size fixed:{} --batch-bytes {} --in-flight {} --seconds {seconds} --records {records_max} {arrivals}",
+            "{} --size fixed:{} --batch-bytes {} --in-flight {} --seconds {seconds} --records {records_max} {arrivals}",
             target.common_args(clients.threads),
             self.record_bytes,
             self.batch_bytes,

@@ -25,10 +25,10 @@ use crate::tally::{Message, RecorderLink, StopFlag};
 /// Time allowed for tailing consumers to send their first fetch before the producer starts.
 const CONSUMER_STARTUP_DELAY: Duration = Duration::from_millis(100);
 
-/// Runs workloads against the broker process `pid` and measures them.
+/// Runs workloads against the broker processes `pids` and measures them.
 #[derive(Clone, Debug)]
 pub(crate) struct Harness {
-    pub(crate) pid: u32,
+    pub(crate) pids: Vec<u32>,
     pub(crate) stop: StopFlag,
     /// Command-line arguments for TLS and SASL.
     pub(crate) security: Vec<String>,
@@ -41,6 +41,8 @@ pub(crate) enum WorkloadCommands {
     Write { writer: String, readers: Vec<String> },
     /// A consumer that reads the whole topic repeatedly for `seconds`.
     Read { reader: String, seconds: f64 },
+    /// A share group that consumes a backlog once. Producing the backlog is not measured.
+    Drain { consumer: String },
 }
 
 /// The cumulative resource usage of the broker, the clients and the host at one instant.
@@ -73,6 +75,7 @@ impl Harness {
         match workload {
             WorkloadCommands::Write { writer, readers } => self.write(writer, readers),
             WorkloadCommands::Read { reader, seconds } => self.read(reader, *seconds),
+            WorkloadCommands::Drain { consumer } => self.read(consumer, 0.0),
         }
     }
 
@@ -156,15 +159,31 @@ impl Harness {
             (results, monitored.map(|()| monitor.samples))
         });
         let reports = results.into_iter().collect::<Result<Vec<_>, _>>()?;
+        if let Some(fault) = reports.iter().flat_map(Report::faults).next().filter(|_| !self.stop.is_set()) {
+            return Err(ClientError::Usage(format!("a profile point failed: {fault}")));
+        }
         let samples = samples?;
         let (before, after) = samples.before.zip(samples.after).ok_or_else(no_result)?;
         Ok(RunResult { reports, before, after, resident_bytes_max: samples.resident_bytes_max })
     }
 
+    /// Returns the total usage of all broker processes.
+    pub(crate) fn broker_usage(&self) -> Result<Usage, ClientError> {
+        let all =
+            self.pids.iter().map(|pid| Usage::of_process(&pid.to_string())).collect::<Result<Vec<_>, _>>()?;
+        Ok(Usage {
+            cpu_seconds: all.iter().map(|usage| usage.cpu_seconds).sum(),
+            resident_bytes_max: all.iter().map(|usage| usage.resident_bytes_max).sum(),
+            resident_bytes: all.iter().map(|usage| usage.resident_bytes).sum(),
+            written_bytes: all.iter().map(|usage| usage.written_bytes).sum(),
+            read_bytes: all.iter().map(|usage| usage.read_bytes).sum(),
+        })
+    }
+
     fn sample_usage(&self) -> Result<UsageSample, ClientError> {
         Ok(UsageSample {
             at: reactor::now(),
-            broker: Usage::of_process(&self.pid.to_string())?,
+            broker: self.broker_usage()?,
             client: Usage::of_process("self")?,
             host_cpu_s: process::host_cpu_seconds(),
         })
@@ -220,7 +239,7 @@ impl Monitor<'_> {
                 Err(RecvTimeoutError::Disconnected) => return Ok(()),
                 Ok(Message::Started { .. } | Message::Stats { .. }) | Err(RecvTimeoutError::Timeout) => {}
             }
-            let resident = Usage::of_process(&self.harness.pid.to_string())?.resident_bytes;
+            let resident = self.harness.broker_usage()?.resident_bytes;
             self.samples.resident_bytes_max = self.samples.resident_bytes_max.max(resident);
         }
     }

@@ -86,7 +86,12 @@ impl ProfileSize {
 }
 
 impl Workload {
-    const fn writing(record_bytes: usize, batch_bytes: usize, partitions: u32, readers: u32) -> Self {
+    pub(super) const fn writing(
+        record_bytes: usize,
+        batch_bytes: usize,
+        partitions: u32,
+        readers: u32,
+    ) -> Self {
         Self { record_bytes, batch_bytes, partitions, flow: Flow::Write { readers } }
     }
 
@@ -138,7 +143,7 @@ fn format_bytes(count: usize) -> String {
     }
 }
 
-const KIB: usize = 1024;
+pub(super) const KIB: usize = 1024;
 
 /// Workloads that get a latency curve: large batches, single-record batches, and medium batches with a
 /// consumer.

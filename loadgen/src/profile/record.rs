@@ -7,6 +7,7 @@ use std::path::Path;
 
 use serde_derive::{Deserialize, Serialize};
 
+use super::features::{Feature, FeaturePoint};
 use super::host_limits::Limits;
 use super::plan::{Role, Workload};
 use crate::client::ClientError;
@@ -33,6 +34,8 @@ pub(crate) struct Profile {
     pub(crate) limits: Limits,
     pub(crate) series: Vec<Series>,
     pub(crate) points: Vec<Point>,
+    #[serde(default)]
+    pub(crate) features: Vec<FeaturePoint>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -61,8 +64,10 @@ pub(crate) struct Extent {
     pub(crate) size: String,
     pub(crate) rounds: u32,
     pub(crate) seconds: f64,
-    /// The planned number of points. An incomplete profile contains fewer.
+    /// The planned number of points, including those of features. An incomplete profile contains fewer.
     pub(crate) points: usize,
+    #[serde(default)]
+    pub(crate) features: Vec<Feature>,
 }
 
 /// The parameters shared by all points of one workload.
@@ -235,6 +240,10 @@ impl Profile {
     pub(crate) fn series(&self, workload: &Workload) -> Option<&Series> {
         let name = workload.name();
         self.series.iter().find(|series| series.name == name)
+    }
+
+    pub(crate) fn point_count(&self) -> usize {
+        self.points.len() + self.features.len()
     }
 
     pub(crate) fn has_point(&self, point: &str) -> bool {

@@ -14,6 +14,7 @@ const NO_DELETE_DELAY: (&str, &str) = ("file.delete.delay.ms", "0");
 pub(crate) struct TopicAdmin {
     pub(crate) connect_config: ConnectConfig,
     pub(crate) configs: Vec<(String, String)>,
+    pub(crate) replication_factor: i16,
 }
 
 impl TopicAdmin {
@@ -21,7 +22,7 @@ impl TopicAdmin {
         let mut spec = TopicSpec {
             name: name.to_owned(),
             partitions: Some(i32::try_from(partitions).unwrap_or(i32::MAX)),
-            replication_factor: 1,
+            replication_factor: self.replication_factor,
             configs: self.configs.clone(),
         };
         let fallback = spec.clone();
