@@ -95,6 +95,9 @@ pub(crate) struct RenderArgs {
 pub(crate) struct ReportArgs {
     /// Directory that contains report.json.
     pub(crate) dir: PathBuf,
+    /// Also replace the generated chart and summary in this file. The report must have at least five rounds.
+    #[arg(long, value_name = "README.md")]
+    pub(crate) readme: Option<PathBuf>,
     /// Print JSON instead of text.
     #[arg(long)]
     pub(crate) json: bool,
@@ -173,9 +176,15 @@ pub(crate) struct PlanArgs {
     /// Target p99 produce latency, from a record's intended send time to its acknowledgement, such as 20ms.
     #[arg(long, value_name = "TIME", value_parser = units::milliseconds, required_unless_present = "validate")]
     pub(crate) p99: Option<f64>,
-    /// Number of times each record is consumed.
-    #[arg(long, default_value_t = 1.0, value_parser = non_negative)]
-    pub(crate) fan_out: f64,
+    /// Number of consumer groups that read each record [default: 1, or 0 with --queue-groups].
+    #[arg(long, value_parser = non_negative)]
+    pub(crate) fan_out: Option<f64>,
+    /// Number of share groups (queues) that consume and acknowledge each record.
+    #[arg(long, value_name = "COUNT", default_value_t = 0.0, value_parser = non_negative)]
+    pub(crate) queue_groups: f64,
+    /// Plan for TLS, both to clients and between nodes.
+    #[arg(long)]
+    pub(crate) tls: bool,
     /// Replication factor.
     #[arg(long = "replicas", value_name = "COUNT", alias = "replication", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=9))]
     pub(crate) replication: u32,
@@ -201,7 +210,7 @@ pub(crate) struct PlanArgs {
     /// throughput.
     #[arg(long, value_name = "RATE", value_parser = |text: &str| units::rate(text, 1e6))]
     pub(crate) disk_speed: Option<f64>,
-    /// Maximum number of disks striped into each machine's volume.
+    /// Maximum number of data disks per machine, each of which is a directory in `log.dirs`.
     #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub(crate) disks_max: u32,
     /// Network bandwidth per machine, such as 10Gbit/s or 10 [default: chosen from 1 to 100 Gbit/s].

@@ -57,8 +57,21 @@ fn report(args: &ReportArgs) -> Result<Outcome, ReportError> {
     for (name, text) in report.files() {
         write(&args.dir.join(name), &text)?;
     }
+    if let Some(path) = &args.readme {
+        let updated = updated_readme(&report, &args.dir, path).map_err(|reason| {
+            ReportError::invalid_input(format!("cannot update {}: {reason}", path.display()))
+        })?;
+        write(path, &updated)?;
+    }
     emit(&report.text(), &report.json(), args.json.then_some(Path::new(STDOUT_PATH)))?;
     Ok(Outcome::Passed)
+}
+
+fn updated_readme(report: &Report, dir: &Path, readme: &Path) -> Result<String, Box<dyn std::error::Error>> {
+    let (dir, readme) = (dir.canonicalize()?, readme.canonicalize()?);
+    let link = readme.parent().and_then(|parent| dir.strip_prefix(parent).ok());
+    let link = link.ok_or("the report must be in a directory below it")?;
+    Ok(report.update_readme(&fs::read_to_string(&readme)?, &link.to_string_lossy())?)
 }
 
 fn compare(args: &CompareArgs) -> Result<Outcome, ReportError> {
@@ -125,7 +138,9 @@ fn plan(args: &PlanArgs) -> Result<Outcome, ReportError> {
 fn requirements(args: &PlanArgs) -> Option<Requirements> {
     Some(Requirements {
         ingress_bytes_per_s: args.ingress?,
-        fan_out: args.fan_out,
+        fan_out: args.fan_out.unwrap_or(if args.queue_groups > 0.0 { 0.0 } else { 1.0 }),
+        queue_groups: args.queue_groups,
+        tls: args.tls,
         cold_share: args.cold / 100.0,
         record_bytes: args.record,
         batch_bytes: args.batch,

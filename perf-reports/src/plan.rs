@@ -4,7 +4,8 @@
 //! using [`curve`], and [`validate`] measures the model's error. [`sizing`] finds the minimum number of
 //! nodes, and [`machines`] chooses their type. [`planner`] assembles the plan, recording the source of each
 //! value, and [`show`] renders it. [`requirements`] holds the user's input and the defaults for omitted
-//! values.
+//! values. [`overheads`] adds the cost of replication, TLS and queues, [`range`] represents uncertainty, and
+//! [`extrapolation`] lists where a plan goes beyond the measurements.
 //!
 //! Terms used throughout (see also `perf-reports/PROFILE_FORMAT.md`):
 //!
@@ -19,11 +20,14 @@
 //! - *Spare* nodes are the failures that a plan tolerates. The remaining *survivors* carry the whole load.
 
 mod curve;
+mod extrapolation;
 mod fit;
 mod machines;
 mod model;
+mod overheads;
 mod planner;
 mod profile;
+mod range;
 mod requirements;
 mod show;
 mod sizing;

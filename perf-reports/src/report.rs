@@ -6,6 +6,7 @@
 
 mod overview;
 mod page;
+mod summary;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -25,12 +26,14 @@ const REPORT: FileKind = FileKind { name: "report", kind: Some("report"), format
 #[serde(default)]
 pub(crate) struct Report {
     title: String,
+    /// The conditions that all runs share, such as the host and the scale.
+    setup: Value,
     /// Introductory paragraphs.
     text: Vec<String>,
     /// The metrics to show, each as its name in the run results, its heading, and its number of decimal
     /// places.
     figures: Vec<(String, String, u8)>,
-    /// The brokers being compared. Ratios are of the first to each of the others.
+    /// The brokers being compared. Ratios are of a side's baseline, or else of the first side, to that side.
     sides: Vec<Side>,
     rows: Vec<Row>,
     /// The reason why a broker is missing from the comparison, by broker name.
@@ -54,6 +57,8 @@ struct Side {
     commands: Vec<String>,
     /// The index of the broker's entry in the overview legend.
     group: usize,
+    /// The variant of Corelane that this broker is compared with. Losses are listed only for sides that have one.
+    baseline: Option<String>,
 }
 
 /// One workload of the report.

@@ -210,13 +210,32 @@ fn plan_requires_disk_size_and_prints_summary() {
     let text =
         output_text(&perf_reports(dir.path(), &format!("{line} --disk 8TB --disks-max 8 --out p.html")));
     assert!(
-        text.starts_with("One machine with 2 cores, 8 × 8 TB and 10 Gbit/s; disk space is the bottleneck.\n"),
+        text.starts_with("One machine with 8 cores, 8 × 8 TB and 10 Gbit/s; disk space is the bottleneck.\n"),
         "{text}"
     );
     let page = fs::read_to_string(dir.path().join("p.html")).unwrap();
-    for part in ["RAID 0 or LVM", "syncs in 0.118 ms", "16,384 B (--batch)", ">target: 20 ms", ">planned: "] {
+    for part in
+        ["8 disks in log.dirs", "syncs in 0.118 ms", "16,384 B (--batch)", ">target: 20 ms", ">planned: "]
+    {
         assert!(page.contains(part), "{part}");
     }
+}
+
+#[test]
+fn noisy_profile_leaves_a_latency_target_unconfirmed_instead_of_rejecting_it() {
+    let plan = |p99: &str| {
+        let line = "plan --profile profile.json --ingress 1MB/s --retention 1d --disk 8TB --replicas 3 --p99";
+        let output =
+            perf_reports(&Path::new(REPORTS_DIR).join("2026-11-22-profile"), &format!("{line} {p99}"));
+        assert!(output.status.success(), "{}", output_text(&output));
+        output_text(&output)
+    };
+    let text = plan("10ms");
+    assert!(
+        text.starts_with("Three machines with 2 cores") && text.contains("10 ms is unconfirmed"),
+        "{text}"
+    );
+    assert!(!plan("500ms").contains("unconfirmed"));
 }
 
 #[test]

@@ -1,10 +1,10 @@
-//! Chooses among realistic hardware: common machine sizes, a node count that Corelane supports, and one
-//! volume per node.
+//! Chooses among realistic hardware: common machine sizes, and a node count that Corelane supports.
 
 use std::ops::RangeInclusive;
 
 use super::model::Model;
 use super::profile::Profile;
+use super::range::Range;
 use super::requirements::Requirements;
 use super::sizing::{NODES_MAX, Node, NodeLoad, Resource};
 use crate::number::{compact, significant};
@@ -16,27 +16,35 @@ const NETWORK_BYTES_PER_S: [f64; 4] = [GBIT, 10.0 * GBIT, 25.0 * GBIT, 100.0 * G
 const NUMBER_WORDS: [&str; 10] =
     ["No", "One", "Two", "Three", "Four", "Five", "Six", "Seven", "Eight", "Nine"];
 
+/// The pessimistic gain in throughput for each doubling of the cores beyond the profiled count. It is an
+/// assumption, because a profile cannot measure it.
+pub(super) const GAIN_PER_DOUBLING: f64 = 1.6;
+
 /// Returns the machine types that the requirements allow, smallest first. Never empty.
 pub(super) fn candidates(
     profile: &Profile,
     requirements: &Requirements,
     model: &Model,
     disk_bytes: f64,
+    cpu_error: f64,
 ) -> Vec<Node> {
     // If clients shared the profiled host, a broker on a dedicated node also gets their share of the CPU.
     let dedicated_share = model.busy.filter(|_| profile.clients_on_host);
     let mut candidates = Vec::new();
     for cores in requirements.node_cores.map_or(CORE_COUNTS.to_vec(), |given| vec![given]) {
+        let scaling_loss = (2.0 / GAIN_PER_DOUBLING).powf((cores / profile.broker.cores).log2().max(0.0));
         for network_bytes_per_s in
             requirements.nic_bytes_per_s.map_or(NETWORK_BYTES_PER_S.to_vec(), |given| vec![given])
         {
             candidates.push(Node {
                 cores,
+                cpu_error: Range { high: cpu_error * scaling_loss, ..Range::around(1.0, cpu_error) },
                 usable: dedicated_share.map_or(model.usable, |busy| busy.max(model.usable)),
                 network_bytes_per_s,
                 disk_bytes,
                 disk_bytes_per_s: requirements.disk_bytes_per_s,
-                disks_max: f64::from(requirements.disks_max),
+                // Each disk needs a shard of its own.
+                disks_max: f64::from(requirements.disks_max).min(cores),
                 load_max: requirements.load_max,
             });
         }
@@ -66,9 +74,18 @@ pub(super) fn with_network_headroom<'a>(
 }
 
 /// Summarizes the plan in one sentence.
-pub(super) fn summary(nodes: u32, node: &Node, disks: f64, limit: Resource) -> String {
-    let number = NUMBER_WORDS.get(nodes as usize).map_or(nodes.to_string(), |word| (*word).to_owned());
-    let (machines, each) = if nodes == 1 { ("machine", "") } else { ("machines", " each") };
+pub(super) fn summary(nodes: Range, node: &Node, disks: f64, limit: Resource) -> String {
+    let word =
+        |count: f64| NUMBER_WORDS.get(count as usize).map_or(count.to_string(), |word| (*word).to_owned());
+    let expected = word(nodes.expected).to_lowercase();
+    let number = if nodes.high.is_infinite() {
+        format!("{} or more (expected: {expected})", word(nodes.low))
+    } else if nodes.high > nodes.low {
+        format!("{} to {} (expected: {expected})", word(nodes.low), word(nodes.high).to_lowercase())
+    } else {
+        word(nodes.expected)
+    };
+    let (machines, each) = if nodes.high > 1.0 { ("machines", " each") } else { ("machine", "") };
     let cores = if node.cores > 1.0 { format!("{} cores", node.cores) } else { "1 core".to_owned() };
     let times = if disks > 1.0 { format!("{disks} × ") } else { String::new() };
     let (disk, gbit) = (format_size(node.disk_bytes), compact(node.network_bytes_per_s / GBIT));
@@ -115,7 +132,7 @@ pub(super) fn conditions(
     }
     if node_load.disks > 1.0 {
         conditions.push(format!(
-            "Corelane uses one data directory, so stripe the {} disks into one volume (RAID 0 or LVM).",
+            "List one directory on each of the {} disks in log.dirs; see docs/operations/disks.md.",
             node_load.disks
         ));
     }
@@ -159,7 +176,7 @@ mod tests {
         for (input, prefix) in [
             (
                 small.clone(),
-                "One machine with 2 cores, 3 × 4 TB and 10 Gbit/s; disk space is the bottleneck.",
+                "One machine with 4 cores, 3 × 4 TB and 10 Gbit/s; disk space is the bottleneck.",
             ),
             (
                 Requirements { disks_max: 1, ..small },
@@ -176,7 +193,7 @@ mod tests {
             (Requirements { replication: 2, ..sample_requirements() }, "Three machines"),
             (
                 Requirements { ingress_bytes_per_s: 2e9, retention_s: 60.0, ..sample_requirements() },
-                "One machine with 4 cores",
+                "One to two (expected: one) machines with 4 cores",
             ),
         ] {
             let summary = compute_plan(&profile, &input).unwrap().summary;

@@ -14,6 +14,7 @@ use serde_derive::Deserialize;
 use super::curve::{Curves, Shape};
 use super::fit::non_negative;
 use super::profile::{Percentiles, Point};
+use super::range::Range;
 use crate::number::median;
 
 /// The number of cost terms in the model.
@@ -52,6 +53,9 @@ const POINTS_MIN: usize = 6;
 /// The utilization from which a host's resource counts as exhausted.
 pub(crate) const SATURATION_THRESHOLD: f64 = 0.7;
 
+/// Batch sizes within this factor of each other are assumed to have the same write amplification.
+const SIMILAR_BATCH_FACTOR: f64 = 1.5;
+
 /// The traffic in one direction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Deserialize)]
 pub(crate) struct Traffic {
@@ -70,6 +74,8 @@ pub(crate) struct Work {
     pub(crate) partitions: f64,
     /// The broker's number of cores.
     pub(crate) cores: f64,
+    /// CPU seconds that the cost terms do not cover, such as those of TLS. They grow with the traffic.
+    pub(crate) extra_cpu_s: f64,
 }
 
 impl Traffic {
@@ -122,7 +128,12 @@ impl Work {
 
     /// Returns this work with its traffic multiplied by `factor` over the same time.
     fn scaled(&self, factor: f64) -> Self {
-        Self { written: self.written.scaled(factor), read: self.read.scaled(factor), ..*self }
+        Self {
+            written: self.written.scaled(factor),
+            read: self.read.scaled(factor),
+            extra_cpu_s: self.extra_cpu_s * factor,
+            ..*self
+        }
     }
 }
 
@@ -142,8 +153,8 @@ pub(crate) struct Model {
     other_costs: Option<[f64; TERMS]>,
     /// The maximum throughput of each series, in bytes written plus read per second.
     max_throughput: BTreeMap<String, f64>,
-    /// Bytes written to disk per byte of ingress (write amplification).
-    pub(crate) written_per_byte: Option<f64>,
+    /// The batch size and write amplification of each unthrottled point.
+    amplifications: Vec<(f64, f64)>,
     /// The disk's write throughput: the measured limit, or the broker's observed rate if that is higher.
     pub(crate) disk_bytes_per_s: f64,
     /// The highest disk write rate of any point, in bytes per second.
@@ -184,7 +195,7 @@ impl Model {
             busy: None,
             other_costs: None,
             max_throughput: max_throughput(points),
-            written_per_byte: written_per_byte(points),
+            amplifications: amplifications(points),
             disk_bytes_per_s: written_max(points).max(host.append_bytes_per_s),
             written_max: written_max(points),
             memory_costs: fit_memory(points),
@@ -253,9 +264,17 @@ impl Model {
         point.saturated && (is_cpu_bound || is_disk_bound || point.partitions < cores)
     }
 
+    /// Returns the bytes written to disk per byte stored, from the points with the most similar batch size.
+    pub(crate) fn write_amplification(&self, batch_bytes: f64) -> Option<Range> {
+        let distance = |point: &(f64, f64)| (point.0 / batch_bytes).ln().abs();
+        let limit = self.amplifications.iter().map(distance).reduce(f64::min)? + SIMILAR_BATCH_FACTOR.ln();
+        let similar = self.amplifications.iter().filter(|point| distance(point) <= limit);
+        Range::of(&similar.map(|point| point.1).collect::<Vec<_>>())
+    }
+
     /// Returns the CPU seconds that `work` takes.
     pub(crate) fn cpu_s(&self, work: &Work) -> f64 {
-        cost(&self.costs, &work.terms(self.commit_s))
+        cost(&self.costs, &work.terms(self.commit_s)) + work.extra_cpu_s
     }
 
     /// Returns a point's load as a fraction of saturation, relative to the measured maximum throughput of its
@@ -280,7 +299,8 @@ impl Model {
             }),
             None => self.saturation_within(work, self.usable),
         };
-        let disk_rate = work.written.bytes * self.written_per_byte.unwrap_or(1.0) / work.seconds;
+        let amplification = self.write_amplification(work.written.bytes / work.written.batches);
+        let disk_rate = work.written.bytes * amplification.map_or(1.0, |range| range.expected) / work.seconds;
         if disk_rate > 0.0 { by_cpu.min(self.disk_bytes_per_s / disk_rate) } else { by_cpu }
     }
 
@@ -410,12 +430,15 @@ fn written_max(points: &[&Point]) -> f64 {
     rates.fold(0.0, f64::max)
 }
 
-/// Returns the median write amplification of the points that have writes.
-fn written_per_byte(points: &[&Point]) -> Option<f64> {
-    let writing = points.iter().filter(|point| point.written.bytes > 0.0);
-    let ratios: Vec<f64> =
-        writing.filter_map(|point| Some(point.broker.written_bytes? / point.written.bytes)).collect();
-    median(&ratios)
+/// Returns the batch size and write amplification of the unthrottled points that have writes.
+fn amplifications(points: &[&Point]) -> Vec<(f64, f64)> {
+    let writing = points.iter().filter(|point| point.latency_ms.is_none() && point.written.bytes > 0.0);
+    // A point can end before all of its bytes are written, but every byte is written at least once.
+    writing
+        .filter_map(|point| {
+            Some((point.batch_bytes(), (point.broker.written_bytes? / point.written.bytes).max(1.0)))
+        })
+        .collect()
 }
 
 /// Returns the terms of the memory model: a constant, thousands of partitions, and GB per second.
@@ -458,7 +481,7 @@ mod tests {
         assert!((model.commit_s / truth.commit_s - 1.0).abs() < 0.1, "{}", model.commit_s);
         assert!((model.usable - truth.usable).abs() < 1e-3, "{}", model.usable);
         assert!((model.busy.unwrap() - 0.95).abs() < 1e-6);
-        assert!((model.written_per_byte.unwrap() - 2.0).abs() < 1e-9);
+        assert!((model.write_amplification(1024.0).unwrap().expected - 2.0).abs() < 1e-9);
     }
 
     #[test]

@@ -1,14 +1,22 @@
 //! Computes a capacity plan. Each value records whether it was measured, extrapolated, given or calculated.
 
-use super::curve::Shape;
+use super::extrapolation::extrapolation_reasons;
 use super::machines;
-use super::model::{Model, shape};
-use super::profile::{Network, Point, Profile, Role};
+use super::model::Model;
+use super::overheads::Overheads;
+use super::profile::{Feature, Point, Profile, Role};
+use super::range::{Range, Scenario};
 use super::requirements::Requirements;
-use super::sizing::{Demand, NODES_MAX, NodeLoad, Resource, Sizing};
-use super::validate::{self, Validation};
+use super::sizing::{Demand, NODES_MAX, Node, Resource, Sizing};
+use super::validate::{self, ValidatedMetric, Validation};
 use crate::number::{compact, significant};
 use crate::units::GBIT;
+
+/// The variation of p99 between repeated measurements above which a profile cannot rule out a latency target.
+const P99_NOISE_MAX: f64 = 0.25;
+
+const CPU_METRICS: [ValidatedMetric; 3] =
+    [ValidatedMetric::CpuPerGb, ValidatedMetric::CpuPerRequest, ValidatedMetric::Saturation];
 
 /// How a planned value was obtained.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,7 +46,7 @@ impl Source {
 #[derive(Clone, Debug)]
 pub(crate) struct Estimate {
     pub(crate) name: &'static str,
-    pub(crate) value: f64,
+    pub(crate) value: Range,
     pub(crate) unit: &'static str,
     pub(crate) source: Source,
 }
@@ -47,6 +55,10 @@ pub(crate) struct Estimate {
 #[derive(Debug)]
 pub(crate) struct Plan {
     pub(crate) summary: String,
+    /// Why the profile cannot confirm the latency target, if it cannot.
+    pub(crate) latency_warning: Option<String>,
+    /// The measured overheads that the plan includes.
+    pub(crate) overheads: Vec<String>,
     /// The defaults that were used for omitted requirements.
     pub(crate) assumptions: Vec<String>,
     /// What the user must verify for the plan to hold.
@@ -87,15 +99,21 @@ pub(crate) enum PlanError {
 pub(crate) fn compute_plan(profile: &Profile, requirements: &Requirements) -> Result<Plan, PlanError> {
     let disk_bytes = requirements.disk_bytes().map_err(PlanError::MissingInput)?;
     let (model, validation) = validate::fit_and_validate(profile).map_err(PlanError::Profile)?;
-    let demand = demand(profile, requirements).map_err(PlanError::Profile)?;
+    let demand = demand(profile, requirements, &model, &validation).map_err(PlanError::Profile)?;
     if let Some(sync) = profile.limits.sync_p50_ms.filter(|sync| *sync > requirements.p99_ms) {
         return Err(PlanError::Infeasible(format!(
-            "a p99 of {} ms cannot be met: the median sync latency of the profiled disk is {} ms",
+            "a p99 of {} ms cannot be met on the profiled machine: the median sync latency of its disk is {} ms",
             significant(requirements.p99_ms),
             significant(sync)
         )));
     }
-    let machine_types = machines::candidates(profile, requirements, &model, disk_bytes);
+    let machine_types = machines::candidates(
+        profile,
+        requirements,
+        &model,
+        disk_bytes,
+        validation.error_factor(&CPU_METRICS),
+    );
     let sizing_for = |node| Sizing { model: &model, limits: &profile.limits, node };
     let tried = machine_types
         .iter()
@@ -117,7 +135,11 @@ pub(crate) fn compute_plan(profile: &Profile, requirements: &Requirements) -> Re
     let (headroom, bottleneck) = sizing.headroom(&demand, survivors, node_load.disks);
     let reasons = extrapolation_reasons(profile, requirements, &demand, &sizing, nodes, &node_load);
     let source = if reasons.is_empty() { Source::Measured } else { Source::Extrapolated };
-    let estimates = estimates(profile, requirements, &sizing, nodes, &node_load, source);
+    let node_range = node_range(&sizing, &demand, requirements, node_load.disks);
+    let p99 =
+        node_load.p99_ms.map(|p99| Range::around(p99, validation.error_factor(&[ValidatedMetric::P99])));
+    let mut estimates = estimates(profile, requirements, &sizing, &demand, node_range, source);
+    estimates.extend(p99.map(|value| Estimate { name: "p99_ms", value, unit: "ms", source }));
     Ok(Plan {
         profile: format!(
             "{} on {} ({} cores of {}), profiled {} by loadgen {}",
@@ -128,7 +150,9 @@ pub(crate) fn compute_plan(profile: &Profile, requirements: &Requirements) -> Re
             profile.started_at,
             profile.tool.version
         ),
-        summary: machines::summary(nodes, node, node_load.disks, bottleneck),
+        latency_warning: p99.and_then(|p99| latency_warning(profile, &demand, p99)),
+        overheads: demand.overheads.describe(),
+        summary: machines::summary(node_range, node, node_load.disks, bottleneck),
         assumptions: requirements.assumptions(),
         conditions: machines::conditions(profile, requirements, nodes, &node_load),
         resource_usage: machines::resource_usage(node, &node_load),
@@ -145,8 +169,49 @@ pub(crate) fn compute_plan(profile: &Profile, requirements: &Requirements) -> Re
     })
 }
 
+/// Returns how many machines of the chosen type each scenario needs. The count is infinite if none suffices.
+fn node_range(sizing: &Sizing<'_>, demand: &Demand, requirements: &Requirements, disks: f64) -> Range {
+    let node = Node { disks_max: disks, ..sizing.node.clone() };
+    let sizing = Sizing { node: &node, ..*sizing };
+    Range::from_fn(|scenario| {
+        let survivors =
+            sizing.min_nodes(&demand.in_scenario(scenario), machines::survivor_range(requirements));
+        survivors.map_or(f64::INFINITY, |survivors| f64::from(survivors + requirements.spare_nodes()))
+    })
+}
+
+/// Returns a warning if the range of the predicted p99 reaches above the target.
+fn latency_warning(profile: &Profile, demand: &Demand, p99: Range) -> Option<String> {
+    let mut sentences = vec![format!(
+        "The p99 target of {} ms is unconfirmed: this profile predicts {} ms.",
+        compact(demand.p99_ms),
+        p99.format(significant)
+    )];
+    sentences.extend(demand.p99_noise.map(|noise| {
+        format!(
+            "Its p99 varied by {:.0} % between repeats, which is too noisy to show a limit of the broker.",
+            noise * 100.0
+        )
+    }));
+    let light_load = profile.features(Feature::Replication).filter_map(|point| {
+        let run = if demand.replication > 1.0 { &point.measured } else { point.baseline.as_ref()? };
+        Some(run.latency_ms?.p99)
+    });
+    let light_load = Range::of(&light_load.collect::<Vec<_>>());
+    sentences.extend(
+        light_load.map(|p99| format!("At a light load, it measured {} ms.", p99.format(significant))),
+    );
+    sentences.push("Test your workload on your hardware with loadgen produce --rate.".to_owned());
+    (p99.high > demand.p99_ms).then(|| sentences.join(" "))
+}
+
 /// Converts the requirements into a demand, taking request sizes from the most similar profile points.
-fn demand(profile: &Profile, requirements: &Requirements) -> Result<Demand, String> {
+fn demand(
+    profile: &Profile,
+    requirements: &Requirements,
+    model: &Model,
+    validation: &Validation,
+) -> Result<Demand, String> {
     let calibration = profile.points(Role::Calibration);
     let write_point = nearest(calibration.iter().filter(|point| point.written.bytes > 0.0), requirements)
         .ok_or("the profile has no calibration point with writes")?;
@@ -176,6 +241,10 @@ fn demand(profile: &Profile, requirements: &Requirements) -> Result<Demand, Stri
         retention_s: requirements.retention_s,
         p99_ms: requirements.p99_ms,
         round_trip_ms: requirements.round_trip_ms,
+        queue_groups: requirements.queue_groups,
+        p99_noise: validation.noise_of(ValidatedMetric::P99).filter(|noise| *noise > P99_NOISE_MAX),
+        overheads: Overheads::new(profile, model, requirements)?,
+        scenario: Scenario::Expected,
     })
 }
 
@@ -202,16 +271,16 @@ fn explain_infeasible(sizing: &Sizing<'_>, demand: &Demand, requirements: &Requi
     };
     let limit = sizing.min_nodes(&spread, allowed).err().unwrap_or(Resource::Partitions);
     let message = match (limit, sizing.min_p99(demand)) {
-        (Resource::Latency, Some(min_p99)) => format!(
-            "a p99 of {} ms cannot be met: the lowest p99 that this profile predicts for such records \
-             is {} ms, with any number of nodes",
+        (Resource::Latency, Some(min_p99)) if demand.p99_noise.is_none() => format!(
+            "a p99 of {} ms cannot be met on the profiled machine: the lowest p99 at the measured loads is {} ms. \
+             This is not a limit of the broker; a lighter load or a faster disk may meet the target",
             significant(demand.p99_ms),
             significant(min_p99)
         ),
         (Resource::Partitions, _) => match partitions_needed(sizing, demand, requirements) {
             Some(needed) => format!(
                 "the requirements cannot be met with {} partitions: too few to spread the load over \
-                 enough cores and nodes; about {} are needed",
+                 enough cores, disks and nodes; about {} are needed",
                 compact(demand.partitions),
                 compact(needed)
             ),
@@ -243,114 +312,38 @@ fn partitions_needed(sizing: &Sizing<'_>, demand: &Demand, requirements: &Requir
     })
 }
 
-/// Lists every way in which the plan extrapolates beyond the measurements.
-fn extrapolation_reasons(
-    profile: &Profile,
-    requirements: &Requirements,
-    demand: &Demand,
-    sizing: &Sizing<'_>,
-    nodes: u32,
-    node_load: &NodeLoad,
-) -> Vec<String> {
-    let mut reasons = Vec::new();
-    if nodes > 1 {
-        reasons.push(format!(
-            "{nodes} nodes: only one was measured, and the plan is sized for the busiest node"
-        ));
-    }
-    if requirements.replication > 1 {
-        reasons.push(
-            "replication was not measured: each follower is assumed to cost one read on the leader \
-             and one write"
-                .to_owned(),
-        );
-    }
-    if sizing.node.cores.total_cmp(&profile.broker.cores).is_ne() {
-        reasons.push(format!("{} cores per node: {} were measured", sizing.node.cores, profile.broker.cores));
-    }
-    if profile.clients_on_host {
-        reasons.push(match sizing.model.busy {
-            Some(_) => {
-                "clients shared the profiled host; a dedicated node is assumed to be able to use their \
-             CPU share"
-                    .to_owned()
-            }
-            None => "clients shared the profiled host and their CPU use is unknown; dedicated nodes may \
-             perform better"
-                .to_owned(),
-        });
-    }
-    add_out_of_range(profile, demand, sizing.model, node_load, &mut reasons);
-    if profile.limits.network == Network::Loopback {
-        reasons
-            .push("the network was measured on loopback; a real network has a different CPU cost".to_owned());
-    }
-    if node_load.disks > 1.0 {
-        reasons.push("multiple disks per node: only one was measured".to_owned());
-    }
-    reasons
-}
-
-/// Selects one dimension of a [`Shape`].
-type Dimension = fn(&Shape) -> f64;
-
-/// Adds a reason for each size or load that lies outside the measured range.
-fn add_out_of_range(
-    profile: &Profile,
-    demand: &Demand,
-    model: &Model,
-    node_load: &NodeLoad,
-    reasons: &mut Vec<String>,
-) {
-    let shapes: Vec<Shape> = profile
-        .points(Role::Calibration)
-        .into_iter()
-        .filter(|point| point.written.bytes > 0.0)
-        .map(shape)
-        .collect();
-    let dimensions: [(&str, &str, f64, Dimension); 4] = [
-        ("records", "bytes", demand.record_bytes, |shape| shape.record_bytes),
-        ("batches", "bytes", demand.batch_bytes, |shape| shape.batch_bytes),
-        ("partitions", "per node", node_load.partitions, |shape| shape.partitions),
-        ("reads", "per write", demand.fan_out, |shape| shape.fan_out),
-    ];
-    for (name, unit, value, select) in dimensions {
-        let min = shapes.iter().map(select).fold(f64::INFINITY, f64::min);
-        let max = shapes.iter().map(select).fold(0.0, f64::max);
-        // Allow 1% of slack, because the measured sizes are averages.
-        if value < min * 0.99 || value > max * 1.01 {
-            let (value, min, max) = (compact(value), compact(min), compact(max));
-            reasons.push(format!("{name}: {value} {unit}, but only {min} to {max} were measured"));
-        }
-    }
-    let work_shape = Shape {
-        record_bytes: demand.record_bytes,
-        batch_bytes: demand.batch_bytes,
-        partitions: node_load.partitions,
-        fan_out: demand.fan_out,
-    };
-    if let Some((min_load, _)) =
-        model.measured_loads(&work_shape).filter(|range| node_load.utilization < range.0)
-    {
-        let (load, min_load) = (significant(node_load.utilization * 100.0), significant(min_load * 100.0));
-        reasons.push(format!("latency at {load} % load: the lowest measured load is {min_load} %"));
-    }
-}
-
 /// Computes the plan's values for the state in which the spare nodes are down.
 fn estimates(
     profile: &Profile,
     requirements: &Requirements,
     sizing: &Sizing<'_>,
-    nodes: u32,
-    node_load: &NodeLoad,
+    demand: &Demand,
+    nodes: Range,
     source: Source,
 ) -> Vec<Estimate> {
-    let node_count = f64::from(nodes);
-    let mut estimates = Vec::new();
-    let mut put = |name, value, unit, source| estimates.push(Estimate { name, value, unit, source });
-    put("nodes", node_count, "", source);
-    put("cores", node_count * sizing.node.cores, "", source);
+    let survivors = nodes.expected - f64::from(requirements.spare_nodes());
+    let load = |scenario| sizing.load(&demand.in_scenario(scenario), survivors);
+    let node_load = load(Scenario::Expected);
+    let disk_source =
+        if demand.overheads.write_amplification.is_some() { source } else { Source::Extrapolated };
+    let ranges = [
+        ("nodes", nodes, "", source),
+        ("cores", nodes.times(sizing.node.cores), "", source),
+        ("disks", nodes.times(node_load.disks), "", source),
+        ("cpu_cores_busy", Range::from_fn(|scenario| load(scenario).cpu_cores), "", source),
+        ("utilisation", Range::from_fn(|scenario| load(scenario).utilization * 100.0), "%", source),
+        (
+            "disk_written_mb_per_s",
+            Range::from_fn(|scenario| load(scenario).disk_written / 1e6),
+            "MB/s",
+            disk_source,
+        ),
+    ];
+    let mut estimates =
+        Vec::from(ranges.map(|(name, value, unit, source)| Estimate { name, value, unit, source }));
+    let mut put = |name, value, unit, source| {
+        estimates.push(Estimate { name, value: Range::exact(value), unit, source });
+    };
     put(
         "cores_per_node",
         sizing.node.cores,
@@ -361,16 +354,8 @@ fn estimates(
         if requirements.nic_bytes_per_s.is_some() { Source::Given } else { Source::Calculated };
     put("network_gbit_per_s", sizing.node.network_bytes_per_s / GBIT, "Gbit/s", network_source);
     put("disk_gb", sizing.node.disk_bytes / 1e9, "GB", Source::Given);
-    put("cpu_cores_busy", node_load.cpu_cores, "", source);
-    put("utilisation", node_load.utilization * 100.0, "%", source);
-    if let Some(p99) = node_load.p99_ms {
-        put("p99_ms", p99, "ms", source);
-    }
-    put("disks", node_count * node_load.disks, "", source);
     put("disks_per_node", node_load.disks, "", source);
     put("disk_space_gb", node_load.disk_space / 1e9, "GB", Source::Calculated);
-    let disk_source = if sizing.model.written_per_byte.is_some() { source } else { Source::Extrapolated };
-    put("disk_written_mb_per_s", node_load.disk_written / 1e6, "MB/s", disk_source);
     put("disk_read_mb_per_s", node_load.disk_read / 1e6, "MB/s", Source::Calculated);
     put("network_in_mb_per_s", node_load.network_in / 1e6, "MB/s", Source::Calculated);
     put("network_out_mb_per_s", node_load.network_out / 1e6, "MB/s", Source::Calculated);
@@ -387,10 +372,15 @@ fn estimates(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plan::samples::{sample_requirements, truth};
+    use crate::plan::profile::Network;
+    use crate::plan::samples::{GroundTruth, profile_with_features, sample_requirements, truth};
+
+    fn range(plan: &Plan, name: &str) -> Range {
+        plan.estimates.iter().find(|estimate| estimate.name == name).unwrap().value
+    }
 
     fn value(plan: &Plan, name: &str) -> f64 {
-        plan.estimates.iter().find(|estimate| estimate.name == name).unwrap().value
+        range(plan, name).expected
     }
 
     fn plan(requirements: &Requirements) -> Plan {
@@ -453,6 +443,50 @@ mod tests {
     }
 
     #[test]
+    fn measured_features_add_their_cpu_time() {
+        let profile = profile_with_features();
+        let base = Requirements { node_cores: Some(32.0), ..sample_requirements() };
+        let busy = |input: &Requirements| value(&compute_plan(&profile, input).unwrap(), "cpu_cores_busy");
+        // 0.1 GB/s is received and sent at 4 s/GB, or consumed by two share groups at 5 s/GB.
+        assert!((busy(&Requirements { tls: true, ..base.clone() }) - busy(&base) - 0.8).abs() < 1e-6);
+        assert!((busy(&Requirements { queue_groups: 2.0, ..base.clone() }) - busy(&base) - 1.0).abs() < 1e-6);
+        // Each of three nodes leads 0.1 GB/s, which goes to two followers at 2 s/GB.
+        let replicated = Requirements {
+            replication: 3,
+            spare_nodes: Some(0),
+            ingress_bytes_per_s: 300e6,
+            retention_s: 60.0,
+            disk_bytes_per_s: Some(1e12),
+            ..base.clone()
+        };
+        assert!((busy(&replicated) - busy(&base) - 0.4).abs() < 1e-6);
+        let reasons = compute_plan(&profile, &replicated).unwrap().reasons.join("; ");
+        assert!(reasons.contains("replication was measured"), "{reasons}");
+    }
+
+    #[test]
+    fn ranges_widen_with_noise_and_with_unmeasured_cores() {
+        let plan = |noise, cores| {
+            let input = Requirements {
+                ingress_bytes_per_s: 20e9,
+                partitions: Some(1000.0),
+                retention_s: 60.0,
+                disk_bytes_per_s: Some(1e12),
+                node_cores: Some(cores),
+                ..sample_requirements()
+            };
+            compute_plan(&GroundTruth { noise, ..truth() }.profile(), &input).unwrap()
+        };
+        let width = |plan: &Plan| range(plan, "utilisation").high / range(plan, "utilisation").low;
+        let (exact, noisy) = (plan(0.0, 2.0), plan(0.2, 2.0));
+        assert!(width(&exact) < 1.05 && width(&noisy) > 1.2, "{} {}", width(&exact), width(&noisy));
+        assert!((width(&plan(0.0, 8.0)) / width(&exact) - 1.25 * 1.25).abs() < 1e-6);
+        let nodes = range(&noisy, "nodes");
+        assert!(nodes.low < nodes.expected && nodes.expected < nodes.high, "{nodes:?}");
+        assert!(noisy.summary.starts_with(&format!("{} to {} ", nodes.low, nodes.high)), "{}", noisy.summary);
+    }
+
+    #[test]
     fn sizes_outside_measured_range_are_reported() {
         let plan =
             plan(&Requirements { record_bytes: Some(50_000.0), fan_out: 6.0, ..sample_requirements() });
@@ -474,7 +508,7 @@ mod tests {
     #[test]
     fn infeasible_plans_report_the_cause_and_a_remedy() {
         let message = infeasible_reason(&Requirements { p99_ms: 0.5, ..sample_requirements() });
-        assert!(message.contains("a p99 of 0.500 ms cannot be met: the lowest"), "{message}");
+        assert!(message.contains("a p99 of 0.500 ms cannot be met on the profiled machine"), "{message}");
         let message = infeasible_reason(&Requirements { p99_ms: 0.01, ..sample_requirements() });
         assert!(message.contains("median sync latency"), "{message}");
         let message = infeasible_reason(&Requirements {

@@ -21,12 +21,17 @@ pub(crate) struct Profile {
     pub(crate) clients_on_host: bool,
     pub(crate) limits: Limits,
     pub(crate) points: Vec<Point>,
+    #[serde(default)]
+    pub(crate) features: Vec<FeaturePoint>,
 }
 
 #[derive(Clone, Debug, Deserialize)]
 pub(crate) struct ProfiledBroker {
     pub(crate) name: String,
     pub(crate) cores: f64,
+    /// Kafka's name for the security protocol of the points.
+    #[serde(default)]
+    pub(crate) protocol: String,
 }
 
 /// The host's raw disk and network limits, measured without the broker.
@@ -82,6 +87,36 @@ pub(crate) struct Point {
     pub(crate) latency_ms: Option<Percentiles>,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Feature {
+    Replication,
+    Tls,
+    Queue,
+    #[serde(other)]
+    Unknown,
+}
+
+/// A run with a feature and, except for queues, the same run without it.
+#[derive(Clone, Debug, Deserialize)]
+pub(crate) struct FeaturePoint {
+    pub(crate) feature: Feature,
+    pub(crate) record_bytes: f64,
+    pub(crate) batch_bytes: f64,
+    pub(crate) replicas: f64,
+    pub(crate) baseline: Option<Measurement>,
+    pub(crate) measured: Measurement,
+}
+
+/// One run of a feature point. On a cluster, the usage is the total of all nodes.
+#[derive(Clone, Debug, Deserialize)]
+pub(crate) struct Measurement {
+    pub(crate) written: Traffic,
+    pub(crate) read: Traffic,
+    pub(crate) broker: BrokerUsage,
+    pub(crate) latency_ms: Option<Percentiles>,
+}
+
 /// The resources that the broker process used.
 #[derive(Clone, Debug, Deserialize)]
 pub(crate) struct BrokerUsage {
@@ -120,6 +155,10 @@ impl Profile {
         ] {
             check_positive(name, value)?;
         }
+        for point in &self.features {
+            check_positive("record_bytes of a feature point", point.record_bytes)?;
+            check_positive("batch_bytes of a feature point", point.batch_bytes)?;
+        }
         for point in &self.points {
             let name = |field: &str| format!("{field} of point \"{}\"", point.name);
             check_positive(&name("seconds"), point.seconds)?;
@@ -154,6 +193,10 @@ impl Profile {
         Ok(())
     }
 
+    pub(crate) fn features(&self, feature: Feature) -> impl Iterator<Item = &FeaturePoint> {
+        self.features.iter().filter(move |point| point.feature == feature)
+    }
+
     /// Returns the points with the given role.
     pub(crate) fn points(&self, role: Role) -> Vec<&Point> {
         self.points.iter().filter(|point| point.role == role).collect()
@@ -164,7 +207,7 @@ impl Point {
     /// Returns the work done in this run by a broker with `cores` cores.
     pub(crate) fn work(&self, cores: f64) -> Work {
         let Self { written, read, seconds, partitions, .. } = *self;
-        Work { written, read, seconds, partitions, cores }
+        Work { written, read, seconds, partitions, cores, extra_cpu_s: 0.0 }
     }
 
     /// Returns the case name, which repeated measurements of the same workload share.

@@ -15,8 +15,12 @@ const DEFAULT_PARTITIONS: f64 = 100.0;
 #[derive(Clone, Debug)]
 pub(crate) struct Requirements {
     pub(crate) ingress_bytes_per_s: f64,
-    /// The number of times each byte is consumed.
+    /// The number of consumer groups that read each byte.
     pub(crate) fan_out: f64,
+    /// The number of share groups that consume each byte.
+    pub(crate) queue_groups: f64,
+    /// Whether all traffic is encrypted.
+    pub(crate) tls: bool,
     /// The fraction of reads that are served from disk rather than memory.
     pub(crate) cold_share: f64,
     pub(crate) record_bytes: Option<f64>,
@@ -98,6 +102,10 @@ impl Requirements {
         parts.push(format!("p99 {} ms", compact(self.p99_ms)));
         parts.push(format!("fan-out {}", compact(self.fan_out)));
         parts.push(format!("{} replica{}", self.replication, if self.replication == 1 { "" } else { "s" }));
+        parts.extend(
+            (self.queue_groups > 0.0).then(|| format!("queue fan-out {}", compact(self.queue_groups))),
+        );
+        parts.extend(self.tls.then(|| "TLS".to_owned()));
         parts.extend(self.record_bytes.map(|bytes| format!("records of {} B", compact(bytes))));
         parts.extend(self.batch_bytes.map(|_| format!("batches of {} B", compact(self.batch_bytes()))));
         parts.extend(self.partitions.map(|count| format!("{} partitions", compact(count))));

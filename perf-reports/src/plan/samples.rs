@@ -95,6 +95,8 @@ pub(crate) fn sample_requirements() -> Requirements {
     Requirements {
         ingress_bytes_per_s: 100e6,
         fan_out: 1.0,
+        queue_groups: 0.0,
+        tls: false,
         cold_share: 0.0,
         record_bytes: Some(1024.0),
         batch_bytes: Some(131_072.0),
@@ -113,6 +115,31 @@ pub(crate) fn sample_requirements() -> Requirements {
         load_max: 0.7,
         spare_nodes: None,
     }
+}
+
+/// Returns a profile in which every feature was measured three times. With 128 KiB batches, they take 3, 5 and 7
+/// CPU seconds per GB against a baseline of 1, and with 16 KiB batches eight times as much.
+pub(crate) fn profile_with_features() -> Profile {
+    let run = |cpu_s: f64| {
+        let traffic = json!({"bytes": 5e8, "records": 1, "batches": 1, "requests": 1});
+        json!({"written": traffic, "read": traffic, "broker": {"cpu_s": cpu_s}})
+    };
+    let mut points = Vec::new();
+    for (feature, replicas) in [("replication", 3), ("tls", 1), ("queue", 1)] {
+        for factor in [1.0, 8.0] {
+            points.extend([3.0, 5.0, 7.0].map(|cpu_s| {
+                json!({"feature": feature, "record_bytes": 1024, "batch_bytes": 131_072.0 / factor,
+                    "replicas": replicas, "measured": run(cpu_s * factor),
+                    "baseline": (feature != "queue").then(|| run(factor))})
+            }));
+        }
+    }
+    let mut light = points[0].clone();
+    light["measured"] = run(1000.0);
+    light["measured"]["latency_ms"] = json!({"p99": 5, "p99.9": 9});
+    light["baseline"]["latency_ms"] = json!({"p99": 1, "p99.9": 9});
+    points.push(light);
+    Profile { features: serde_json::from_value(points.into()).unwrap(), ..truth().profile() }
 }
 
 impl GroundTruth {

@@ -38,12 +38,18 @@ impl Plan {
     }
 
     fn blocks(&self) -> Vec<Block> {
-        let mut overview = vec![format!("Requirements: {}.", self.requirements)];
+        let mut overview = Vec::new();
+        if !self.reasons.is_empty() {
+            overview
+                .push("This plan is extrapolated, not measured. The reasons are listed below.".to_owned());
+        }
+        overview.extend(self.latency_warning.clone());
+        overview.push(format!("Requirements: {}.", self.requirements));
         if !self.assumptions.is_empty() {
             overview.push(format!("Assumed: {}.", self.assumptions.join(", ")));
         }
         overview.push(format!(
-            "Headroom: {} times the ingress, with disks at most {:.0} % full and other resources at most \
+            "Expected headroom: {} times the ingress, with disks at most {:.0} % full and other resources at most \
          {:.0} % utilized.",
             format_ratio(self.headroom),
             DISK_FILL_MAX * 100.0,
@@ -53,6 +59,8 @@ impl Plan {
         blocks.extend(self.charts().map(|chart| Block::Figure(Box::new(chart), None)));
         blocks.extend([
             Block::Table(self.table()),
+            Block::Heading("Measured overheads".to_owned()),
+            Block::List(self.overheads.clone()),
             Block::Heading("Before you buy".to_owned()),
             Block::List(self.conditions.clone()),
             Block::Heading("Model accuracy".to_owned()),
@@ -88,19 +96,22 @@ impl Plan {
     }
 
     fn table(&self) -> Table {
-        let mut table = Table::new(["busiest machine", "planned"]);
+        let mut table = Table::new(["busiest machine", "range", "expected"]);
         for (name, label) in TABLE_ROWS {
             let Some(estimate) = self.estimates.iter().find(|estimate| estimate.name == name) else {
                 continue;
             };
-            let value = match estimate.unit {
-                "GB" => format_size(estimate.value * 1e9),
-                "MB/s" => format_size(estimate.value * 1e6) + "/s",
-                "" => compact(estimate.value.round()),
-                unit => format!("{} {unit}", compact(estimate.value)),
+            let format = |value: f64| match estimate.unit {
+                "GB" => format_size(value * 1e9),
+                "MB/s" => format_size(value * 1e6) + "/s",
+                "" => compact(value.round()),
+                unit => format!("{} {unit}", compact(value)),
             };
+            let value = format(estimate.value.expected);
+            let range =
+                Some(estimate.value.format(format)).filter(|range| *range != value).unwrap_or_default();
             let approx = if estimate.source == Source::Extrapolated { "≈ " } else { "" };
-            table.row([label.to_owned(), format!("{approx}{value}")]);
+            table.row([label.to_owned(), range, format!("{approx}{value}")]);
         }
         table
     }
@@ -111,7 +122,8 @@ impl Plan {
             .iter()
             .map(|estimate| {
                 let value =
-                    json!({"value": estimate.value, "unit": estimate.unit, "source": estimate.source.label()});
+                    json!({"value": estimate.value.expected, "low": estimate.value.low, "high": estimate.value.high,
+                        "unit": estimate.unit, "source": estimate.source.label()});
                 (estimate.name.to_owned(), value)
             })
             .collect();
@@ -119,6 +131,7 @@ impl Plan {
             "kind": "plan", "format": 1,
             "answer": self.summary, "assumed": self.assumptions, "conditions": self.conditions,
             "asked": self.requirements, "profile": self.profile,
+            "latency_warning": self.latency_warning, "overheads": self.overheads,
             "figures": estimates,
             "bottleneck": self.bottleneck.label(), "headroom": self.headroom, "load_max": self.load_max,
             "extrapolated_because": self.reasons,

@@ -4,7 +4,9 @@ use std::ops::RangeInclusive;
 
 use super::curve::Shape;
 use super::model::{Model, Traffic, Work};
+use super::overheads::Overheads;
 use super::profile::{Limits, Percentiles};
+use super::range::{Range, Scenario};
 
 /// The maximum number of nodes in a Corelane cluster.
 pub(crate) const NODES_MAX: u32 = 64;
@@ -18,8 +20,10 @@ pub(crate) const DISK_FILL_MAX: f64 = 0.85;
 pub(crate) struct Demand {
     /// Bytes of batches received from producers.
     pub(crate) ingress: f64,
-    /// The number of times each byte is consumed.
+    /// The number of consumer groups that read each byte.
     pub(crate) fan_out: f64,
+    /// The number of share groups that consume each byte.
+    pub(crate) queue_groups: f64,
     /// The fraction of reads that are served from disk rather than memory.
     pub(crate) cold_share: f64,
     pub(crate) record_bytes: f64,
@@ -35,9 +39,23 @@ pub(crate) struct Demand {
     pub(crate) p99_ms: f64,
     /// The round-trip time between nodes.
     pub(crate) round_trip_ms: f64,
+    /// Set if the profile's p99 is too noisy to rule out a target. A p99 then also passes if it is within this
+    /// fraction of the p99 at the lowest load.
+    pub(crate) p99_noise: Option<f64>,
+    pub(crate) overheads: Overheads,
+    pub(crate) scenario: Scenario,
 }
 
 impl Demand {
+    pub(crate) fn in_scenario(&self, scenario: Scenario) -> Self {
+        Self { scenario, ..self.clone() }
+    }
+
+    /// Returns how often each byte is sent to a consumer or a follower.
+    fn sends(&self) -> f64 {
+        self.fan_out + self.queue_groups + self.replication - 1.0
+    }
+
     /// Returns the total number of partition replicas.
     fn replicas(&self) -> f64 {
         self.partitions * self.replication
@@ -59,9 +77,15 @@ impl Demand {
     fn work(&self, nodes: f64, cores: f64) -> Work {
         let followers = self.replication - 1.0;
         let share = self.busiest_share(nodes);
-        let written = self.ingress * self.replication * share;
+        // Without a measured cost, each follower counts as one more consumer and one more producer.
+        let modeled_followers = if self.overheads.follower_s_per_gb.is_some() { 0.0 } else { followers };
+        let cost = |range: Option<Range>| range.map_or(0.0, |range| range.at(self.scenario));
+        let extra_s_per_gb = cost(self.overheads.follower_s_per_gb) * followers
+            + cost(self.overheads.queue_s_per_gb) * self.queue_groups
+            + cost(self.overheads.tls_s_per_gb) * (self.replication + self.sends());
+        let written = self.ingress * (1.0 + modeled_followers) * share;
         let batches = written / self.batch_bytes;
-        let read = self.ingress * (self.fan_out + followers) * share;
+        let read = self.ingress * (self.fan_out + modeled_followers) * share;
         Work {
             written: Traffic {
                 bytes: written,
@@ -78,6 +102,7 @@ impl Demand {
             seconds: 1.0,
             partitions: self.replicas() * share,
             cores,
+            extra_cpu_s: self.ingress * share / 1e9 * extra_s_per_gb,
         }
     }
 
@@ -86,7 +111,7 @@ impl Demand {
             record_bytes: self.record_bytes,
             batch_bytes: self.batch_bytes,
             partitions: work.partitions,
-            fan_out: work.read.bytes / work.written.bytes,
+            fan_out: self.sends() / self.replication,
         }
     }
 }
@@ -97,6 +122,8 @@ pub(crate) struct Node {
     pub(crate) cores: f64,
     /// The fraction of each core that the broker can use at saturation.
     pub(crate) usable: f64,
+    /// The factor by which the real utilization may differ from the model's.
+    pub(crate) cpu_error: Range,
     pub(crate) network_bytes_per_s: f64,
     pub(crate) disk_bytes: f64,
     /// The throughput of one disk. If `None`, the profiled disk's throughput is used.
@@ -151,6 +178,8 @@ pub(crate) struct NodeLoad {
     disk_bottleneck: Resource,
     /// The predicted produce latency, or `None` if the utilization is above the measured range.
     pub(crate) p99_ms: Option<f64>,
+    /// The highest p99 that the plan accepts.
+    p99_limit_ms: f64,
 }
 
 /// The inputs for sizing with one machine type.
@@ -165,36 +194,49 @@ impl Sizing<'_> {
     /// Computes the load on the busiest of `nodes` that share the `requested` demand.
     pub(crate) fn load(&self, requested: &Demand, nodes: f64) -> NodeLoad {
         let demand = &requested.capped_to(nodes);
-        let work = demand.work(nodes, self.node.cores);
-        let cpu_cores = self.model.cpu_s(&work);
-        let utilization = 1.0 / self.model.saturation_within(&work, self.node.usable);
-        let followers = demand.replication - 1.0;
         let ingress = demand.ingress * demand.busiest_share(nodes);
-        let disk_written = ingress * demand.replication * self.model.written_per_byte.unwrap_or(1.0);
-        let disk_read = ingress * demand.fan_out * demand.cold_share;
+        let amplification =
+            demand.overheads.write_amplification.map_or(1.0, |range| range.at(demand.scenario));
+        let disk_written = ingress * demand.replication * amplification;
+        let disk_read = ingress * (demand.fan_out + demand.queue_groups) * demand.cold_share;
         let disk_space = ingress * demand.replication * demand.retention_s;
         let disks_for_bandwidth = (disk_written
             / self.node.disk_bytes_per_s.unwrap_or(self.model.disk_bytes_per_s)
             + disk_read / self.node.disk_bytes_per_s.unwrap_or(self.limits.read_bytes_per_s))
             / self.node.load_max;
         let disks_for_space = disk_space / (self.node.disk_bytes * DISK_FILL_MAX);
-        let latency = self.model.latency(&demand.shape(&work), utilization);
+        // A replica is on one disk, so the result is infinite if a single replica needs more than that.
+        let replicas = (demand.replicas() / nodes).ceil();
+        let replicas_per_disk = (replicas / disks_for_bandwidth.max(disks_for_space)).floor();
+        let disks = (replicas / replicas_per_disk).ceil().max(1.0);
+        // Every disk has the same number of shards.
+        let shards = if disks <= self.node.cores {
+            self.node.cores - self.node.cores % disks
+        } else {
+            self.node.cores
+        };
+        let work = demand.work(nodes, shards);
+        let cpu_error = self.node.cpu_error.at(demand.scenario);
+        let utilization = cpu_error / self.model.saturation_within(&work, self.node.usable);
+        let p99_at = |load| Some(replicated_p99(self.model.latency(&demand.shape(&work), load)?, requested));
+        let within_noise = demand.p99_noise.and_then(|noise| Some(p99_at(0.0)? * (1.0 + noise)));
         NodeLoad {
-            cpu_cores,
+            cpu_cores: self.model.cpu_s(&work) * cpu_error,
             utilization,
             partitions: work.partitions,
-            network_in: ingress * (1.0 + followers),
-            network_out: ingress * (demand.fan_out + followers),
+            network_in: ingress * demand.replication,
+            network_out: ingress * demand.sends(),
             disk_written,
             disk_read,
             disk_space,
-            disks: disks_for_bandwidth.max(disks_for_space).ceil().max(1.0),
+            disks,
             disk_bottleneck: if disks_for_space > disks_for_bandwidth {
                 Resource::DiskSpace
             } else {
                 Resource::DiskBandwidth
             },
-            p99_ms: latency.map(|latency| replicated_p99(latency, requested)),
+            p99_ms: p99_at(utilization),
+            p99_limit_ms: demand.p99_ms.max(within_noise.unwrap_or(0.0)),
         }
     }
 
@@ -213,12 +255,12 @@ impl Sizing<'_> {
 
     /// Returns the first resource that exceeds its limit, or `None` if all suffice. The node may have up
     /// to `disks` disks.
-    pub(crate) fn bottleneck(&self, demand: &Demand, node_load: &NodeLoad, disks: f64) -> Option<Resource> {
+    pub(crate) fn bottleneck(&self, node_load: &NodeLoad, disks: f64) -> Option<Resource> {
         let network = node_load.network_in.max(node_load.network_out);
         if node_load.utilization > self.node.load_max {
             let has_idle_cores = node_load.partitions < self.node.cores;
             Some(if has_idle_cores { Resource::Partitions } else { Resource::Cpu })
-        } else if node_load.p99_ms.is_none_or(|p99| p99 > demand.p99_ms) {
+        } else if node_load.p99_ms.is_none_or(|p99| p99 > node_load.p99_limit_ms) {
             Some(Resource::Latency)
         } else if network > self.node.network_bytes_per_s * self.node.load_max {
             Some(Resource::Network)
@@ -237,12 +279,13 @@ impl Sizing<'_> {
         let max_useful = (demand.replicas() as u32).max(*allowed.start()).min(*allowed.end());
         for nodes in *allowed.start()..=max_useful {
             let node_load = self.load(demand, f64::from(nodes));
-            match self.bottleneck(demand, &node_load, self.node.disks_max) {
+            match self.bottleneck(&node_load, self.node.disks_max) {
                 None => return Ok(nodes),
                 Some(resource) => bottleneck = resource,
             }
         }
-        let is_too_slow = self.min_p99(demand).is_none_or(|min_p99| min_p99 > demand.p99_ms);
+        let is_too_slow =
+            demand.p99_noise.is_none() && self.min_p99(demand).is_none_or(|min_p99| min_p99 > demand.p99_ms);
         Err(match bottleneck {
             Resource::Latency if is_too_slow => bottleneck,
             _ if max_useful < *allowed.end() => Resource::Partitions,
@@ -258,7 +301,7 @@ impl Sizing<'_> {
             let next = factor * 1.01;
             let grown = Demand { ingress: demand.ingress * next, ..demand.clone() };
             let node_load = self.load(&grown, nodes);
-            match self.bottleneck(&grown, &node_load, disks) {
+            match self.bottleneck(&node_load, disks) {
                 Some(resource) => return (factor, resource),
                 // Bound the search.
                 None if next > 1e6 => return (factor, Resource::Cpu),
@@ -274,7 +317,7 @@ impl Sizing<'_> {
 }
 
 /// Estimates the p99 latency of the slowest replica. With R independent replicas, each must be on time with
-/// probability 0.99^(1/R).
+/// probability 0.99^(1/R). If replication was measured to add more than that, the measurement counts.
 fn replicated_p99(latency: Percentiles, demand: &Demand) -> f64 {
     if demand.replication <= 1.0 {
         return latency.p99;
@@ -283,7 +326,8 @@ fn replicated_p99(latency: Percentiles, demand: &Demand) -> f64 {
     // Interpolate the logarithm of the latency between p99 (two nines) and p99.9 (three nines).
     let nines = -(1.0 - per_replica).log10();
     let (ln_p99, ln_p999) = (latency.p99.ln(), latency.p999.ln());
-    (ln_p99 + (ln_p999 - ln_p99) * (nines - 2.0)).exp() + demand.round_trip_ms
+    let measured = latency.p99 + demand.overheads.replication_ms.map_or(0.0, |added| added.expected);
+    (ln_p99 + (ln_p999 - ln_p99) * (nines - 2.0)).exp().max(measured) + demand.round_trip_ms
 }
 
 #[cfg(test)]
@@ -308,6 +352,10 @@ mod tests {
             retention_s: 0.0,
             p99_ms: 1000.0,
             round_trip_ms: 0.5,
+            queue_groups: 0.0,
+            p99_noise: None,
+            overheads: Overheads { write_amplification: Some(Range::exact(2.0)), ..Overheads::default() },
+            scenario: Scenario::Expected,
         }
     }
 
@@ -315,6 +363,7 @@ mod tests {
         Node {
             cores: 2.0,
             usable: 0.5,
+            cpu_error: Range::exact(1.0),
             network_bytes_per_s: 1e12,
             disk_bytes: 1e12,
             disk_bytes_per_s: None,
@@ -374,7 +423,7 @@ mod tests {
         sizing(&node(), |sizing, _| {
             assert_eq!(sizing.min_nodes(&retained, 1..=NODES_MAX), Err(Resource::Partitions));
             assert!(
-                sizing.min_nodes(&Demand { partitions: 60.0, ..retained.clone() }, 1..=NODES_MAX).is_ok()
+                sizing.min_nodes(&Demand { partitions: 120.0, ..retained.clone() }, 1..=NODES_MAX).is_ok()
             );
         });
     }
@@ -396,11 +445,21 @@ mod tests {
     }
 
     #[test]
+    fn a_replica_is_not_split_across_disks() {
+        // Each partition retains 500 GB, so only one fits on a disk of which 850 GB are usable.
+        let six = Demand { partitions: 6.0, retention_s: 30_000.0, ..demand() };
+        sizing(&node(), |sizing, _| {
+            let disks = |partitions| sizing.load(&Demand { partitions, ..six.clone() }, 1.0).disks;
+            assert_eq!(format!("{} {} {}", disks(600.0), disks(6.0), disks(3.0)), "4 6 inf");
+        });
+    }
+
+    #[test]
     fn identifies_each_bottleneck() {
         let bottleneck = |node: Node, demand: Demand| {
             sizing(&node, |sizing, _| {
                 let node_load = sizing.load(&demand, 1.0);
-                sizing.bottleneck(&demand, &node_load, 1.0)
+                sizing.bottleneck(&node_load, 1.0)
             })
         };
         assert_eq!(bottleneck(node(), demand()), None);

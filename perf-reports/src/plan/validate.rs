@@ -21,6 +21,9 @@ const LARGE_REQUEST_BYTES: f64 = 16_384.0;
 /// Latency predictions are evaluated only below this fraction of saturation.
 const LATENCY_LOAD_MAX: f64 = 0.7;
 
+/// The error factor that is assumed for a metric that could not be validated.
+const UNVALIDATED_FACTOR: f64 = 2.0;
+
 /// A metric on which the model is evaluated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ValidatedMetric {
@@ -209,6 +212,17 @@ impl Validation {
             .map(|prediction| prediction.error().abs())
             .collect();
         Some((median(&errors)?, errors.len()))
+    }
+
+    /// Returns the factor within which nine of ten predictions of `metrics` matched their measurement, or the
+    /// variation between repeated measurements if that is larger.
+    pub(crate) fn error_factor(&self, metrics: &[ValidatedMetric]) -> f64 {
+        let relevant = self.predictions.iter().filter(|prediction| metrics.contains(&prediction.metric));
+        let ratios = relevant.map(|prediction| prediction.predicted / prediction.measured);
+        let mut factors: Vec<f64> = ratios.map(|ratio| ratio.max(ratio.recip())).collect();
+        factors.sort_by(f64::total_cmp);
+        let error = factors.get(factors.len() * 9 / 10).copied().unwrap_or(UNVALIDATED_FACTOR);
+        metrics.iter().filter_map(|metric| Some(1.0 + self.noise_of(*metric)?)).fold(error, f64::max)
     }
 
     /// Summarizes the model's errors for inclusion in every plan.

@@ -10,7 +10,7 @@ use crate::number::{fixed, significant};
 
 /// The CPU steal time, in percent, above which a run is flagged. Such a run reflects the host as much as the
 /// broker.
-const STOLEN_PERCENT_MAX: f64 = 1.0;
+pub(super) const STOLEN_PERCENT_MAX: f64 = 1.0;
 
 const HOW_TO_READ: &str = "Each cell shows the median of the runs and their [min–max] range. Brokers ran in alternation, and \
  ratios compare runs of the same round. † marks runs affected by CPU steal time \
@@ -28,8 +28,13 @@ impl Report {
     }
 
     pub(crate) fn text(&self) -> String {
-        let blocks: Vec<Block> =
-            self.rows.iter().flat_map(|row| self.section(row)).chain(self.lead()).collect();
+        let blocks: Vec<Block> = self
+            .rows
+            .iter()
+            .flat_map(|row| self.section(row))
+            .chain(self.losses())
+            .chain(self.lead())
+            .collect();
         document::text(&blocks)
     }
 
@@ -46,6 +51,7 @@ impl Report {
         });
         let absent = self.absent.iter().map(|(name, reason)| format!("{name}: {reason}"));
         blocks.push(Block::List(sides.chain(absent).collect()));
+        blocks.extend(self.losses());
         blocks.extend(self.rows.iter().flat_map(|row| self.section(row)));
         if !self.clients.is_empty() {
             blocks.extend([Block::Heading("Load generators".to_owned()), Block::List(self.clients.clone())]);
@@ -111,7 +117,7 @@ impl Report {
         };
         let values = sides.iter().filter_map(median).collect();
         let description =
-            format!("Medians; {} is better.", if metric.ends_with("_per_s") { "higher" } else { "lower" });
+            format!("Medians; {} is better.", if is_higher_better(metric) { "higher" } else { "lower" });
         let bars = BarChart { title, description, unit: String::new(), end_min: 0.0, values };
         (bars.values.len() > 1).then(|| Block::Figure(Box::new(Chart::Bars(bars)), None))
     }
@@ -119,12 +125,19 @@ impl Report {
     /// Builds a table with one column per side and per ratio, transposed if there are many sides.
     fn table(&self, row: &Row, sides: &[&str]) -> Table {
         let (first, many) = (sides[0], sides.len() > COLUMNS_MAX);
+        let baseline = |name: &str| {
+            self.sides
+                .iter()
+                .find(|side| side.name == name)
+                .and_then(|side| side.baseline.as_deref())
+                .unwrap_or(first)
+        };
         let others = if many { &[] } else { &sides[1..] };
         let mut headers = vec![if many { "broker" } else { "metric" }.to_owned()];
         headers.extend(
             sides.iter().map(|side| format!("{side}{}", self.steal_note(row, side).map_or("", |_| " †"))),
         );
-        headers.extend(others.iter().map(|other| format!("{first} / {other}")));
+        headers.extend(others.iter().map(|other| format!("{} / {other}", baseline(other))));
         let mut table = Table::new(headers);
         for (name, heading, digits) in self.figures.iter().filter(|metric| !row.without.contains(&metric.0)) {
             let values = |side: &&str| self.values(&row.name, side, name);
@@ -135,8 +148,12 @@ impl Report {
                 // A value that is displayed as 0, or is a negative difference, has no ratio.
                 let smallest_shown = 0.5 / 10_f64.powi(i32::from(*digits));
                 let has_ratio = *side != first
-                    && [first, *side].iter().flat_map(values).all(|value| value >= smallest_shown);
-                if has_ratio { cell(self.ratios(&row.name, first, side, name), 2) } else { String::new() }
+                    && [baseline(side), *side].iter().flat_map(values).all(|value| value >= smallest_shown);
+                if has_ratio {
+                    cell(self.ratios(&row.name, baseline(side), side, name), 2)
+                } else {
+                    String::new()
+                }
             };
             let cells = sides.iter().map(|side| cell(values(side), *digits));
             table.row([heading.clone()].into_iter().chain(cells).chain(others.iter().map(ratio)));
@@ -170,6 +187,10 @@ impl Report {
             )
         })
     }
+}
+
+pub(super) fn is_higher_better(metric: &str) -> bool {
+    metric.ends_with("_per_s")
 }
 
 fn cell(values: Vec<f64>, digits: u8) -> String {

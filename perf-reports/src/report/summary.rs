@@ -1,0 +1,176 @@
+//! The measurements in which another broker beat Corelane, and the summary for the project's README.
+
+use super::page::{STOLEN_PERCENT_MAX, is_higher_better};
+use super::{Report, Row, arithmetic_median, result};
+use crate::document::{Block, Document, Table};
+use crate::number::significant;
+
+/// The minimum number of rounds of a published report.
+const ROUNDS_MIN: usize = 5;
+
+/// The comments that enclose the generated part of a README.
+const BEGIN: &str = "<!-- begin generated: perf-reports report --readme -->";
+const END: &str = "<!-- end generated -->";
+
+/// One primary metric of one workload, for another broker and its baseline.
+struct Matchup<'a> {
+    row: &'a Row,
+    heading: &'a str,
+    baseline: &'a str,
+    peer: &'a str,
+    ours: f64,
+    theirs: f64,
+    rounds_lost: usize,
+    rounds: usize,
+    /// Whether the peer has the better median or won most rounds, however small the difference.
+    is_lost: bool,
+}
+
+impl Report {
+    /// Returns the section that lists every loss. It is empty if no side has a baseline.
+    pub(super) fn losses(&self) -> Vec<Block> {
+        let matchups = self.matchups();
+        if matchups.is_empty() {
+            return Vec::new();
+        }
+        let mut table = Table::new(["workload", "metric", "Corelane", "other broker", "rounds lost"]);
+        for loss in matchups.iter().filter(|matchup| matchup.is_lost) {
+            table.row([
+                loss.row.name.clone(),
+                loss.heading.to_owned(),
+                format!("{} {}", loss.baseline, significant(loss.ours)),
+                format!("{} {}", loss.peer, significant(loss.theirs)),
+                format!("{} of {}", loss.rounds_lost, loss.rounds),
+            ]);
+        }
+        let text = format!(
+            "In {} of {} comparisons, the other broker has the better median or won most rounds. A difference that \
+             does not hold in every round may be noise.",
+            table.rows.len(),
+            matchups.len()
+        );
+        vec![Block::Heading("Where Corelane loses".to_owned()), Block::Text(text), Block::Table(table)]
+    }
+
+    /// Returns `readme` with its generated part replaced. `link` is the path from it to the report's directory.
+    pub(crate) fn update_readme(&self, readme: &str, link: &str) -> Result<String, String> {
+        let (before, after) = readme
+            .split_once(BEGIN)
+            .and_then(|(before, rest)| Some((before, rest.split_once(END)?.1)))
+            .ok_or(format!("it lacks the lines {BEGIN} and {END}"))?;
+        if self.setup["scale"].as_f64().is_some_and(|scale| scale < 1.0) {
+            return Err("the report is from a trial run".to_owned());
+        }
+        let mut matchups = self.matchups();
+        let (total, rounds) =
+            (matchups.len(), matchups.iter().map(|matchup| matchup.rounds).min().unwrap_or(0));
+        if rounds < ROUNDS_MIN {
+            return Err(format!("every comparison needs {ROUNDS_MIN} rounds, but one has {rounds}"));
+        }
+        matchups.retain(|matchup| matchup.is_lost);
+        let is_same = |a: &Matchup<'_>, b: &Matchup<'_>| {
+            (&a.row.name, a.heading, a.baseline) == (&b.row.name, b.heading, b.baseline)
+        };
+        let mut table = Table::new(["Workload", "Metric", "Corelane", "Better"]);
+        for losses in matchups.chunk_by(is_same) {
+            let Matchup { row, heading, baseline, ours, .. } = losses[0];
+            let peers: Vec<String> =
+                losses.iter().map(|loss| format!("{} {}", loss.peer, significant(loss.theirs))).collect();
+            table.row([
+                row.title.clone(),
+                heading.to_owned(),
+                format!("{baseline} {}", significant(ours)),
+                peers.join(", "),
+            ]);
+        }
+        let page = Document { title: String::new(), blocks: vec![Block::Table(table)] }.markdown();
+        let table = page.trim_start_matches('#').trim();
+        let stolen =
+            self.runs.iter().filter(|run| result(run, "stolen_percent") > Some(STOLEN_PERCENT_MAX)).count();
+        let (title, samples, lost) = (&self.title, self.runs.len(), matchups.len());
+        Ok(format!(
+            "{before}{BEGIN}\n\n![{title}]({link}/chart.svg)\n\n\
+             Dots are medians and whiskers are the range of {rounds} interleaved rounds. Corelane always syncs \
+             before it acknowledges, and each other broker ran both with and without that guarantee. Corelane is \
+             level or ahead in {} of {total} comparisons, and behind in these {lost}:\n\n{table}\n\n\
+             The [full report]({link}/README.md) has all results, versions and commands. It marks the {stolen} of \
+             {samples} samples in which the hypervisor took more than {STOLEN_PERCENT_MAX}% of the CPU time.\n\n{END}{after}",
+            total - lost
+        ))
+    }
+
+    fn matchups(&self) -> Vec<Matchup<'_>> {
+        let mut matchups = Vec::new();
+        for row in &self.rows {
+            for (metric, heading, _) in self.figures.iter().filter(|figure| row.chief.contains(&figure.0)) {
+                let is_worse = |ratio: f64| if is_higher_better(metric) { ratio < 1.0 } else { ratio > 1.0 };
+                let median = |side: &str| arithmetic_median(self.values(&row.name, side, metric));
+                matchups.extend(self.sides.iter().filter_map(|side| {
+                    let (baseline, peer) = (side.baseline.as_deref()?, side.name.as_str());
+                    let (ours, theirs) = (median(baseline)?, median(peer)?);
+                    let ratios = self.ratios(&row.name, baseline, peer, metric);
+                    let (rounds, rounds_lost) =
+                        (ratios.len(), ratios.iter().filter(|ratio| is_worse(**ratio)).count());
+                    let is_lost = is_worse(ours / theirs) || 2 * rounds_lost > rounds;
+                    Some(Matchup { row, heading, baseline, peer, ours, theirs, rounds_lost, rounds, is_lost })
+                }));
+            }
+        }
+        matchups
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::run::samples::{RunParams, run_from_json, run_json};
+
+    fn report(rounds: usize) -> Report {
+        let sides = json!([{"name": "ours"}, {"name": "kafka", "baseline": "ours"},
+            {"name": "amqp"}, {"name": "rabbit", "baseline": "amqp"}]);
+        let manifest = json!({"figures": [["mb_per_s", "MB/s", 0], ["ms", "p99", 0]], "sides": sides,
+            "rows": [{"name": "r", "title": "Produce", "chief": ["mb_per_s", "ms"]}]});
+        let mut report: Report = serde_json::from_value(manifest).unwrap();
+        for round in 1..=rounds {
+            for (side, rate, ms) in
+                [("ours", 900, 5), ("kafka", 500, round), ("amqp", 100, 7), ("rabbit", 200, 8)]
+            {
+                let mut run = run_json(RunParams::default());
+                run["notes"] = json!({"row": "r", "broker": side, "round": round.to_string()});
+                run["parts"][0]["results"] = json!({"mb_per_s": rate, "ms": ms});
+                report.runs.push(run_from_json(side, &run));
+            }
+        }
+        report
+    }
+
+    #[test]
+    fn losses_respect_the_direction_of_a_metric_and_the_baseline_of_a_peer() {
+        let Some(Block::Table(table)) = report(5).losses().pop() else { panic!("expected a table") };
+        assert_eq!(
+            table.rows,
+            [
+                ["r", "MB/s", "amqp 100", "rabbit 200", "5 of 5"],
+                ["r", "p99", "ours 5.00", "kafka 3.00", "4 of 5"]
+            ]
+        );
+    }
+
+    #[test]
+    fn readme_is_updated_between_its_markers_and_only_from_a_complete_report() {
+        let readme = format!("above\n{BEGIN}\nstale\n{END}\nbelow\n");
+        let updated = report(5).update_readme(&readme, "dir").unwrap();
+        for part in
+            ["above\n", "(dir/chart.svg)", "2 of 4", "| Produce | p99 | ours 5.00 | kafka 3.00 |", "below\n"]
+        {
+            assert!(updated.contains(part) && !updated.contains("stale"), "{part} in {updated}");
+        }
+        assert_eq!(report(5).update_readme(&updated, "dir").unwrap(), updated);
+        assert!(report(4).update_readme(&readme, "dir").unwrap_err().contains("one has 4"));
+        assert!(report(5).update_readme("text", "dir").unwrap_err().contains("lacks"));
+        let trial = Report { setup: json!({"scale": 0.5}), ..report(5) };
+        assert!(trial.update_readme(&readme, "dir").unwrap_err().contains("trial"));
+    }
+}
