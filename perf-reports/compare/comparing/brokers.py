@@ -59,6 +59,13 @@ def wait_until_port_is_free(port):
         time.sleep(0.1)
 
 
+def write_keystore(path):
+    """Writes a private key and a self-signed certificate for 127.0.0.1 to one PEM file."""
+    subject = ["-subj", "/CN=broker", "-addext", "subjectAltName=IP:127.0.0.1", "-addext", "basicConstraints=CA:FALSE"]
+    command = ["openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-keyout", "-", *subject]
+    path.write_bytes(subprocess.run(command, capture_output=True, check=True).stdout)
+
+
 class Broker:
     """A local broker process with its own port, data directory and log file under `work`."""
 

@@ -39,6 +39,13 @@ def run_file_name(metric):
     return RUN_FILE_NAMES.get(metric, metric)
 
 
+def write_json(path, value, indent=None):
+    """Replaces a file atomically, so that an interrupted script can resume."""
+    staging = path.with_suffix(".part")
+    staging.write_text(json.dumps(value, indent=indent, ensure_ascii=False) + "\n", encoding="utf-8")
+    staging.replace(path)
+
+
 def add_report_options(parser, default_out="a new directory under --work"):
     parser.add_argument("--out", type=pathlib.Path, help=f"report directory ({default_out})")
     parser.add_argument(
@@ -78,7 +85,7 @@ class Report:
             self.manifest = json.loads(self.manifest_path.read_text(encoding="utf-8"))
             if different := [key for key in setup if self.manifest["setup"].get(key) != setup[key]]:
                 raise SetupMismatch(
-                    f"{directory} holds runs with a different {', '.join(different)}; use another directory for --out"
+                    f"{directory} holds runs with a different {', '.join(different)}; delete it or choose another --out"
                 )
         self.manifest["figures"] = [(run_file_name(metric), heading, digits) for metric, heading, digits in columns]
         self.manifest["text"] = [
@@ -111,22 +118,25 @@ class Report:
         for path in self.directory.glob(f"runs/{row}.*.*.json"):
             path.unlink()
 
+    def sample_path(self, row, variant, round_id):
+        name = ".".join(re.sub(r"[^\w-]+", "-", str(part)) for part in (row, variant, round_id))
+        return self.directory / f"runs/{name}.json"
+
     def add_sample(self, row, variant, round_id, sample):
         """Writes the sample to disk immediately, so that it survives a later failure."""
         self.set_variant(variant)
         self.write_manifest()
-        name = ".".join(re.sub(r"[^\w-]+", "-", str(part)) for part in (row, variant, round_id))
         run = run_file(self.manifest["setup"], {"row": row, "broker": variant, "round": str(round_id)}, sample)
-        (self.directory / f"runs/{name}.json").write_text(json.dumps(run, ensure_ascii=False) + "\n", encoding="utf-8")
+        write_json(self.sample_path(row, variant, round_id), run)
 
     def write_manifest(self):
         (self.directory / "runs").mkdir(parents=True, exist_ok=True)
-        self.manifest_path.write_text(json.dumps(self.manifest, indent=1, ensure_ascii=False) + "\n", encoding="utf-8")
+        write_json(self.manifest_path, self.manifest, indent=1)
 
-    def render(self, perf_reports):
+    def render(self, perf_reports, *options):
         """Runs `perf-reports report`, which writes the pages and prints the tables."""
         self.write_manifest()
-        subprocess.run([perf_reports, "report", self.directory], check=True)
+        subprocess.run([perf_reports, "report", self.directory, *options], check=True)
         print(f"\n{self.directory / 'index.html'}")
 
 

@@ -20,6 +20,7 @@ from comparing.peers import layout, measurement, parse, probes, rounds  # noqa: 
 from comparing.peers.peer import Load, Peer, PeerConfig, PeerError, process_tree  # noqa: E402
 from comparing.report import SetupMismatch  # noqa: E402
 
+WORKLOADS = [workload for workload in rounds.WORKLOADS if not workload.kafka_only]
 HOST = {"cores": 2, "cpu": "one", "memory_mb": 1000, "kernel": "6", "filesystem": "ext4", "device": "vda", "java": "17"}
 
 
@@ -61,41 +62,9 @@ class Parsers(unittest.TestCase):
         with self.assertRaises(parse.ParseError):
             parse.redis_benchmark("Could not connect to Redis at 127.0.0.1:1: Connection refused", 10, 1)
 
-    def test_perf_test_gives_the_requested_rate_and_latency(self):
-        metrics = parse.perf_test(output("perf-test-produce.txt"), 40_000, 1024, "sending", "confirm")
-        self.assertAlmostEqual(metrics["rec_s"], 10144)
-        self.assertEqual((metrics["p50_ms"], metrics["p99_ms"]), (12.989, 51.422))
-        metrics = parse.perf_test(output("perf-test-consume.txt"), 40_000, 1024, "receiving")
-        self.assertAlmostEqual(metrics["rec_s"], 23474)
-        self.assertNotIn("p50_ms", metrics)
-        metrics = parse.perf_test(output("perf-test-end-to-end.txt"), 5_000, 1024, "receiving", "consumer")
-        self.assertEqual((metrics["p50_ms"], metrics["p99_ms"]), (1.498, 95.721))
-
-    def test_perf_test_rejects_missing_rate(self):
-        with self.assertRaisesRegex(parse.ParseError, "receiving"):
-            parse.perf_test(output("perf-test-produce.txt"), 40_000, 1024, "receiving")
-
-    def test_perf_test_accepts_latency_in_milliseconds(self):
-        text = output("perf-test-end-to-end.txt").replace("399/1498/5597/59317/95721 µs", "0/1/5/59/95 ms")
-        self.assertEqual(parse.perf_test(text, 5_000, 1024, "receiving", "consumer")["p99_ms"], 95)
-
-    def test_rocketmq_counts_messages_and_not_batches(self):
-        metrics = parse.rocketmq(output("rocketmq-batch.txt"), 1024)
-        self.assertEqual((metrics["rec_s"], metrics["mean_ms"]), (56439, 12.827))
-        self.assertAlmostEqual(metrics["MB_s"], 57.79, 1)
-        self.assertNotIn("p99_ms", metrics)
-
-    def test_rocketmq_rejects_failed_messages_and_short_runs(self):
-        text = output("rocketmq-batch.txt")
-        with self.assertRaisesRegex(parse.ParseError, "failed"):
-            parse.rocketmq(text.replace("Send Failed: 0", "Send Failed: 3"), 1024)
-        with self.assertRaisesRegex(parse.ParseError, "ten seconds"):
-            parse.rocketmq(text.split("Current")[0], 1024)
-
     def test_bundled_client_rejects_too_few_bytes(self):
         line = {"records": 10, "bytes": 10240, "seconds": 2.0, "p50_ms": 1.5}
         self.assertEqual(parse.bundled_client("noise\n" + json.dumps(line), 1024)["rec_s"], 5)
-        self.assertEqual(parse.bundled_client(json.dumps({**line, "sent": 13}), 1024)["sent"], 13)
         with self.assertRaises(parse.ParseError):
             parse.bundled_client(json.dumps({**line, "bytes": 10239}), 1024)
         with self.assertRaises(parse.ParseError):
@@ -158,7 +127,7 @@ class PeerRuns(unittest.TestCase):
         self.peer = StubPeer(PeerConfig(self.directory, 26390))
 
     def run_peer(self):
-        return rounds.PeerRun(self.peer, NoDevice(), lambda _: None).run(rounds.WORKLOADS)
+        return rounds.PeerRun(self.peer, NoDevice(), lambda _: None).run(WORKLOADS)
 
     def test_failed_workloads_do_not_stop_the_others(self):
         run = self.run_peer()
@@ -173,7 +142,7 @@ class PeerRuns(unittest.TestCase):
         self.peer.command = ["sh", "-c", "echo no such disk; exit 1"]
         run = self.run_peer()
         self.assertEqual(run.samples, [])
-        self.assertEqual(list(run.failures), [workload.name for workload in rounds.WORKLOADS])
+        self.assertEqual(list(run.failures), [workload.name for workload in WORKLOADS])
         self.assertIn("no such disk", run.failures["start"])
 
     def test_run_leaves_no_process_or_directory(self):
@@ -198,10 +167,12 @@ class PeerRuns(unittest.TestCase):
             time.sleep(0.01)
         self.assertFalse(any(alive(state) for state in states))
 
-    def test_timed_load_is_terminated_and_its_output_returned(self):
+    def test_measurement_starts_after_the_warm_up_of_a_load(self):
         line = json.dumps({"records": 1, "bytes": 1, "seconds": 1.0})
-        load = Load(["sh", "-c", f"echo '{line}'; exec sleep 60"], self.peer.parser(1), 1, seconds=0.3)
-        self.assertIn("records", measurement.execute(load))
+        command = ["sh", "-c", f"sleep 1; echo warmed up; sleep 1; echo '{line}'"]
+        started = time.monotonic()
+        metrics = measurement.measure(self.peer, Load(command, self.peer.parser(1), 1, warm_up_records=1), NoDevice())
+        self.assertLess(metrics["wall_s"], time.monotonic() - started - 1)
 
     def test_missing_load_generator_raises_os_error(self):
         with self.assertRaises(OSError):
@@ -238,6 +209,24 @@ class Report(unittest.TestCase):
         self.assertEqual([side["name"] for side in reopened.manifest["sides"]], ["corelane", "nats"])
         with self.assertRaisesRegex(SetupMismatch, "different scale"):
             self.open_report(0.1)
+
+    def test_rounds_alternate_and_resume_with_the_missing_samples(self):
+        peers = [StubPeer(PeerConfig(self.directory, 26390), durable) for durable in (False, True)]
+
+        def run(failing):
+            report, calls = self.open_report(), []
+
+            def run_peer(peer, workloads, round_number):
+                calls.append((peer.variant, round_number, len(workloads)))
+                for sample in {(workload.name, peer.variant, round_number) for workload in workloads} - {failing}:
+                    report.add_sample(*sample, {})
+
+            return rounds.run_rounds(report, rounds.WORKLOADS, peers, 2, run_peer), calls
+
+        everything = [("stub", 1, 6), ("stub-durable", 1, 6), ("stub-durable", 2, 6), ("stub", 2, 6)]
+        self.assertEqual(run(("consume", "stub", 2)), (1, everything))
+        self.assertEqual(run(None), (0, [("stub", 2, 1)]))
+        self.assertEqual(run(None), (0, []))
 
     def test_discarding_a_row_keeps_rows_with_the_same_prefix(self):
         report = self.open_report()

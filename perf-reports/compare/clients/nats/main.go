@@ -1,4 +1,4 @@
-// A load generator for NATS JetStream. It prints its results as one line of JSON.
+// A load generator for NATS JetStream. It prints its results as one line of JSON, and is built with ../common.go.
 //
 // Usage: natsload URL produce|consume|latency STREAM RECORDS SIZE ARGUMENT
 //
@@ -9,10 +9,8 @@ package main
 
 import (
 	"encoding/binary"
-	"encoding/json"
 	"fmt"
 	"os"
-	"sort"
 	"strconv"
 	"time"
 
@@ -20,44 +18,6 @@ import (
 )
 
 const subjects = 6
-
-func must(err error) {
-	if err != nil {
-		fmt.Fprintln(os.Stderr, err)
-		os.Exit(1)
-	}
-}
-
-func parseInt(text string) int {
-	value, err := strconv.Atoi(text)
-	must(err)
-	return value
-}
-
-func payload(size int) []byte {
-	letters := make([]byte, size)
-	random := uint64(88172645463325252)
-	for i := range letters {
-		random ^= random << 13
-		random ^= random >> 7
-		random ^= random << 17
-		letters[i] = 'A' + byte((random>>33)%26)
-	}
-	return letters
-}
-
-func report(records, bytes int, elapsed time.Duration, latencies []float64) {
-	result := map[string]any{"records": records, "bytes": bytes, "seconds": elapsed.Seconds()}
-	if len(latencies) > 0 {
-		sort.Float64s(latencies)
-		at := func(quantile float64) float64 {
-			return latencies[min(int(quantile*float64(len(latencies))), len(latencies)-1)]
-		}
-		result["p50_ms"], result["p99_ms"] = at(.5), at(.99)
-		result["p999_ms"], result["max_ms"] = at(.999), at(1)
-	}
-	must(json.NewEncoder(os.Stdout).Encode(result))
-}
 
 type pending struct {
 	future nats.PubAckFuture
@@ -72,8 +32,8 @@ func produce(stream nats.JetStreamContext, name string, records, size, inFlight 
 	go func() {
 		for publish := range waiting {
 			select {
-			case <-one.future.Ok():
-			case err := <-one.future.Err():
+			case <-publish.future.Ok():
+			case err := <-publish.future.Err():
 				must(err)
 			}
 			latencies = append(latencies, float64(time.Since(publish.sent).Nanoseconds())/1e6)
@@ -97,7 +57,7 @@ func consume(stream nats.JetStreamContext, name string, records, batch int) {
 	must(err)
 	received, bytes := 0, 0
 	for received < records {
-		messages, err := subscription.Fetch(min(batch, records-got), nats.MaxWait(10*time.Second))
+		messages, err := subscription.Fetch(min(batch, records-received), nats.MaxWait(10*time.Second))
 		must(err)
 		received += len(messages)
 		for _, message := range messages {
@@ -122,10 +82,10 @@ func latency(stream nats.JetStreamContext, name string, records, size, rate int)
 	started := time.Now()
 	for i := range records {
 		due := started.Add(time.Duration(float64(i) * 1e9 / float64(rate)))
-		time.Sleep(time.Until(due))
+		sleepUntil(due)
 		record := append([]byte(nil), body...)
 		binary.LittleEndian.PutUint64(record, uint64(due.UnixNano()))
-		_, err := stream.PublishAsync(name+"."+strconv.Itoa(i%subjects), record)
+		_, err := stream.PublishAsync(name+"."+strconv.Itoa(i%subjects), record, nats.StallWait(time.Minute))
 		must(err)
 	}
 	select {

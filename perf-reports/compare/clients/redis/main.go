@@ -1,5 +1,5 @@
 // A load generator for the Redis Streams workloads that redis-benchmark cannot run. It prints its results as one line
-// of JSON.
+// of JSON, and is built with ../common.go.
 //
 // Usage: redisload ADDRESS consume|latency KEY RECORDS SIZE ARGUMENT
 //
@@ -11,31 +11,16 @@ package main
 import (
 	"bufio"
 	"bytes"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"net"
 	"os"
-	"sort"
 	"strconv"
 	"time"
 )
 
 const streams = 6
-
-func must(err error) {
-	if err != nil {
-		fmt.Fprintln(os.Stderr, err)
-		os.Exit(1)
-	}
-}
-
-func parseInt(text string) int {
-	value, err := strconv.Atoi(text)
-	must(err)
-	return value
-}
 
 // connection is a minimal RESP2 client.
 type connection struct {
@@ -82,19 +67,6 @@ func (c *connection) readResponse(scratch *[]byte, bulk func([]byte)) {
 			c.readResponse(scratch, bulk)
 		}
 	}
-}
-
-func report(records, total int, elapsed time.Duration, latencies []float64) {
-	result := map[string]any{"records": records, "bytes": total, "seconds": elapsed.Seconds()}
-	if len(latencies) > 0 {
-		sort.Float64s(latencies)
-		at := func(quantile float64) float64 {
-			return latencies[min(int(quantile*float64(len(latencies))), len(latencies)-1)]
-		}
-		result["p50_ms"], result["p99_ms"] = at(.5), at(.99)
-		result["p999_ms"], result["max_ms"] = at(.999), at(1)
-	}
-	must(json.NewEncoder(os.Stdout).Encode(result))
 }
 
 func isID(word []byte) bool {
@@ -181,7 +153,7 @@ func latency(address, key string, records, size, rate int) {
 	started := time.Now()
 	for i := range records {
 		due := started.Add(time.Duration(float64(i) * 1e9 / float64(rate)))
-		time.Sleep(time.Until(due))
+		sleepUntil(due)
 		writer.send("XADD", key, "*", "v", strconv.FormatInt(due.UnixNano(), 10)+filler)
 	}
 	select {

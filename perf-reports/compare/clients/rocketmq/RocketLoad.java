@@ -1,8 +1,13 @@
 import java.nio.ByteBuffer;
+import java.util.ArrayList;
 import java.util.Arrays;
+import java.util.Collections;
 import java.util.List;
 import java.util.Locale;
+import java.util.concurrent.Callable;
 import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.Executors;
+import java.util.concurrent.Future;
 import java.util.concurrent.Semaphore;
 import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.TimeUnit;
@@ -11,25 +16,30 @@ import java.util.concurrent.atomic.AtomicLong;
 import java.util.concurrent.locks.LockSupport;
 import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
 import org.apache.rocketmq.client.consumer.listener.ConsumeConcurrentlyStatus;
+import org.apache.rocketmq.client.exception.MQBrokerException;
+import org.apache.rocketmq.client.exception.MQClientException;
 import org.apache.rocketmq.client.producer.DefaultMQProducer;
 import org.apache.rocketmq.client.producer.SendCallback;
 import org.apache.rocketmq.client.producer.SendResult;
+import org.apache.rocketmq.client.producer.SendStatus;
 import org.apache.rocketmq.common.consumer.ConsumeFromWhere;
 import org.apache.rocketmq.common.message.Message;
 import org.apache.rocketmq.common.message.MessageExt;
 
 /**
- * A load generator for the RocketMQ workloads that its own benchmarks do not cover. It prints its results as one line
- * of JSON.
+ * A load generator for RocketMQ. It prints its results as one line of JSON.
  *
- * <p>Usage: RocketLoad NAME_SERVER consume|latency|schedule TOPIC RECORDS SIZE ARGUMENT [TIME]
+ * <p>Usage: RocketLoad NAME_SERVER produce|consume|latency|schedule TOPIC RECORDS SIZE ARGUMENT WARM_UP|TIME
  *
- * <p>consume reads RECORDS messages in batches of ARGUMENT, timed from the first batch. latency sends ARGUMENT messages
- * per second, and measures from each intended send time until delivery. schedule sends messages that are due at random
- * times from TIME to ARGUMENT milliseconds later.
+ * <p>produce sends batches of ARGUMENT messages from several threads, and consume reads batches of ARGUMENT. latency
+ * sends ARGUMENT messages per second, and measures from each intended send time until delivery. All three first warm up
+ * this JVM and the broker's with WARM_UP messages, and then print a line that says so. schedule sends messages that are
+ * due at random times from TIME to ARGUMENT milliseconds later.
  */
 public class RocketLoad {
-    static final int WARM_UP_SECONDS = 3;
+    static final String WARMED_UP = "warmed up";
+    static final int SENDERS = 8;
+    static final int SEND_ATTEMPTS = 20;
     static final int SENDS_IN_FLIGHT = 256;
 
     interface BatchHandler {
@@ -55,28 +65,95 @@ public class RocketLoad {
         return consumer;
     }
 
-    static void consume(String[] arguments, int records, int batch) throws Exception {
-        AtomicInteger received = new AtomicInteger();
-        AtomicLong bytes = new AtomicLong();
-        AtomicLong started = new AtomicLong();
-        AtomicLong last = new AtomicLong();
-        CountDownLatch done = new CountDownLatch(1);
-        consumer(arguments, batch, messages -> {
-            started.compareAndSet(0, System.nanoTime());
-            long size = 0;
-            for (MessageExt message : messages) {
-                size += message.getBody().length;
+    static DefaultMQProducer producer(String[] arguments) throws Exception {
+        DefaultMQProducer producer = new DefaultMQProducer("load");
+        producer.setNamesrvAddr(arguments[0]);
+        producer.setSendMsgTimeout(30_000);
+        producer.start();
+        return producer;
+    }
+
+    /** Sends a batch and waits for its acknowledgement. A busy broker rejects some, which are sent again. */
+    static void sendBatch(DefaultMQProducer producer, List<Message> messages) throws Exception {
+        for (int attempt = 1; ; attempt++) {
+            try {
+                var result = messages.size() == 1 ? producer.send(messages.get(0)) : producer.send(messages);
+                if (result.getSendStatus() != SendStatus.SEND_OK) {
+                    throw new IllegalStateException("the broker responded with " + result.getSendStatus());
+                }
+                return;
+            } catch (MQBrokerException | MQClientException error) {
+                if (attempt == SEND_ATTEMPTS) {
+                    throw error;
+                }
+                Thread.sleep(10L * attempt);
             }
-            bytes.addAndGet(size);
-            last.set(System.nanoTime());
-            if (received.addAndGet(messages.size()) >= records) {
-                done.countDown();
+        }
+    }
+
+    /** Sends at least the given number of messages as fast as possible, and returns the latency of each batch. */
+    static long[] flood(DefaultMQProducer producer, String topic, int records, int size, int batch) throws Exception {
+        long[] latencies = new long[(records + batch - 1) / batch];
+        AtomicInteger next = new AtomicInteger();
+        byte[] body = new byte[size];
+        Callable<Void> sender = () -> {
+            for (int index = next.getAndIncrement(); index < latencies.length; index = next.getAndIncrement()) {
+                List<Message> messages = new ArrayList<>(batch);
+                for (int i = 0; i < batch; i++) {
+                    messages.add(new Message(topic, body));
+                }
+                long sent = System.nanoTime();
+                sendBatch(producer, messages);
+                latencies[index] = System.nanoTime() - sent;
+            }
+            return null;
+        };
+        for (Future<Void> result : Executors.newCachedThreadPool().invokeAll(Collections.nCopies(SENDERS, sender))) {
+            result.get();
+        }
+        return latencies;
+    }
+
+    static void produce(String[] arguments, int records, int size, int batch) throws Exception {
+        DefaultMQProducer producer = producer(arguments);
+        flood(producer, arguments[2], Integer.parseInt(arguments[6]), size, batch);
+        System.out.println(WARMED_UP);
+        long started = System.nanoTime();
+        long[] latencies = flood(producer, arguments[2], records, size, batch);
+        int sent = latencies.length * batch;
+        print(sent, (long) sent * size, System.nanoTime() - started, percentiles(latencies));
+    }
+
+    static void consume(String[] arguments, int records, int batch) throws Exception {
+        int warmUp = Integer.parseInt(arguments[6]);
+        CountDownLatch done = new CountDownLatch(1);
+        consumer(arguments, batch, new BatchHandler() {
+            int skipped;
+            int received;
+            long bytes;
+            long started;
+
+            @Override
+            public synchronized void batch(List<MessageExt> messages) {
+                if (skipped <= warmUp) {
+                    skipped += messages.size();
+                    if (skipped > warmUp) {
+                        System.out.println(WARMED_UP);
+                        started = System.nanoTime();
+                    }
+                } else if (received < records) {
+                    received += messages.size();
+                    messages.forEach(message -> bytes += message.getBody().length);
+                    if (received >= records) {
+                        print(received, bytes, System.nanoTime() - started, "");
+                        done.countDown();
+                    }
+                }
             }
         });
         if (!done.await(100, TimeUnit.SECONDS)) {
-            throw new IllegalStateException(received + " of " + records + " records arrived");
+            throw new IllegalStateException("fewer than " + records + " records arrived");
         }
-        print(received.get(), bytes.get(), last.get() - started.get(), "");
     }
 
     /** Sends messages at a fixed rate, each carrying its intended send time. Returns the start time in nanoseconds. */
@@ -128,40 +205,42 @@ public class RocketLoad {
                 }
             }
         });
-        DefaultMQProducer producer = new DefaultMQProducer("load");
-        producer.setNamesrvAddr(arguments[0]);
-        producer.start();
+        DefaultMQProducer producer = producer(arguments);
         // Send until the consumer has been assigned its queues, warm up the JVM, and wait for those messages to arrive.
         int sent = 0;
         for (int i = 0; i < 300 && warmUpReceived.get() == 0; i++) {
             send(producer, arguments[2], 10, size, 100, failed);
             sent += 10;
         }
-        send(producer, arguments[2], WARM_UP_SECONDS * rate, size, rate, failed);
-        sent += WARM_UP_SECONDS * rate;
-        for (int i = 0; i < 500 && warmUpReceived.get() < sent; i++) {
+        sent += flood(producer, arguments[2], Integer.parseInt(arguments[6]), size, 1).length;
+        send(producer, arguments[2], records / 2, size, rate, failed);
+        sent += records / 2;
+        for (int i = 0; i < 3000 && warmUpReceived.get() + failed.get() < sent; i++) {
             Thread.sleep(10);
         }
+        failed.set(0);
+        System.out.println(WARMED_UP);
         measureFrom.set(System.nanoTime());
         long started = send(producer, arguments[2], records, size, rate, failed);
         if (!done.await(30, TimeUnit.SECONDS) || failed.get() > 0) {
             throw new IllegalStateException(received + " of " + records + " records arrived, " + failed + " failed");
         }
-        long elapsed = System.nanoTime() - started;
+        print(records, (long) records * size, System.nanoTime() - started, percentiles(latencies));
+    }
+
+    /** Returns the percentiles of latencies in nanoseconds as JSON fields. */
+    static String percentiles(long[] latencies) {
         Arrays.sort(latencies);
-        String extraFields = ",\"sent\":" + (sent + records);
+        String extraFields = "";
         for (String[] part : new String[][] {{"p50", "0.5"}, {"p99", "0.99"}, {"p999", "0.999"}, {"max", "1"}}) {
-            int index = Math.min((int) (Double.parseDouble(part[1]) * records), records - 1);
+            int index = Math.min((int) (Double.parseDouble(part[1]) * latencies.length), latencies.length - 1);
             extraFields += String.format(Locale.ROOT, ",\"%s_ms\":%.3f", part[0], latencies[index] / 1e6);
         }
-        print(records, (long) records * size, elapsed, extraFields);
+        return extraFields;
     }
 
     static void schedule(String[] arguments, int records, int size, int spreadMs) throws Exception {
-        DefaultMQProducer producer = new DefaultMQProducer("load");
-        producer.setNamesrvAddr(arguments[0]);
-        producer.setSendMsgTimeout(30_000);
-        producer.start();
+        DefaultMQProducer producer = producer(arguments);
         long firstMs = Long.parseLong(arguments[6]);
         Semaphore inFlight = new Semaphore(SENDS_IN_FLIGHT);
         AtomicInteger failed = new AtomicInteger();
@@ -201,15 +280,17 @@ public class RocketLoad {
     }
 
     public static void main(String[] arguments) throws Exception {
-        if (arguments.length < 6) {
-            System.err.println("usage: RocketLoad NAME_SERVER consume|latency|schedule TOPIC RECORDS SIZE ARGUMENT [TIME]");
+        if (arguments.length != 7) {
+            System.err.println("usage: RocketLoad NAME_SERVER MODE TOPIC RECORDS SIZE ARGUMENT WARM_UP|TIME");
             System.exit(2);
         }
         int records = Integer.parseInt(arguments[3]);
         int size = Integer.parseInt(arguments[4]);
         int argument = Integer.parseInt(arguments[5]);
         try {
-            if (arguments[1].equals("consume")) {
+            if (arguments[1].equals("produce")) {
+                produce(arguments, records, size, argument);
+            } else if (arguments[1].equals("consume")) {
                 consume(arguments, records, argument);
             } else if (arguments[1].equals("schedule")) {
                 schedule(arguments, records, size, argument);

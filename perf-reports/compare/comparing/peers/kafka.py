@@ -4,7 +4,7 @@ import time
 
 from .. import brokers
 from . import parse
-from .peer import END_TO_END_RATE, END_TO_END_SECONDS, PARTITIONS, PeerError, KIB, Load, Peer
+from .peer import END_TO_END_RATE, PARTITIONS, PeerError, KIB, Load, Peer
 
 # Gives a single Kafka node the same durability as Corelane. Kafka's documentation recommends replication instead.
 FSYNC_EVERY_APPEND = "log.flush.interval.messages=1\n"
@@ -14,6 +14,7 @@ class KafkaProtocolPeer(Peer):
     """Adapts a `brokers.Broker` to the Peer interface."""
 
     loadgen = None
+    speaks_kafka = True
 
     def __init__(self, config, durable=False):
         super().__init__(config, durable)
@@ -45,7 +46,7 @@ class KafkaProtocolPeer(Peer):
             raise OSError(str(error)) from error
 
     def prepare_workload(self, workload):
-        if workload == "consume":
+        if workload.startswith("consume"):
             return
         try:
             with self.broker.client() as client:
@@ -71,16 +72,17 @@ class KafkaProtocolPeer(Peer):
     def consume(self):
         return self.load("produce-1k", "consume", size=KIB)
 
-    def fixed_rate(self, topic, rate, seconds):
-        arrivals = ["--rate", rate, "--arrivals", "constant", "--records", rate * seconds, "--size", KIB]
+    def fixed_rate(self, topic, rate, records):
+        arrivals = ["--rate", rate, "--arrivals", "constant", "--records", records, "--size", KIB]
         return self.load(topic, "latency", "--partitions", PARTITIONS, "--acks", "all", *arrivals, size=KIB)
 
     def end_to_end(self):
-        return self.fixed_rate("end-to-end", END_TO_END_RATE, END_TO_END_SECONDS)
+        return self.fixed_rate("end-to-end", END_TO_END_RATE, self.end_to_end_records())
 
 
 class Corelane(KafkaProtocolPeer):
     name = "corelane"
+    baseline = None
     recommended_settings = "default settings: fsync before each acknowledgement"
     records = {
         "warm-up": (500_000, 0),
@@ -112,7 +114,8 @@ class Kafka(KafkaProtocolPeer):
     recommended_settings = "default settings, 4 GB heap: acknowledges from the page cache"
     durable_settings = "log.flush.interval.messages=1 (not recommended by Kafka): fsync before each acknowledgement"
     records = {
-        "warm-up": (6_000_000, 1_500_000),
+        "warm-up": (4_000_000, 2_000_000),
+        "warm-up-100b": (3_000_000, 1_000_000),
         "produce-1k": (2_000_000, 500_000),
         "produce-100b": (8_000_000, 3_000_000),
     }
@@ -126,11 +129,16 @@ class Kafka(KafkaProtocolPeer):
         return f"Apache Kafka {self.release}"
 
     def warm_ups(self):
-        """Sends large batches and then small requests, so that JIT compilation of both paths precedes measurement."""
+        """Runs every kind of load, so that the JVM compiles its code before the measurement."""
         yield from super().warm_ups()
+        yield self.load("warm-up", "consume", size=KIB)
+        self.prepare_workload("warm-up-100b")
+        yield self.produce("warm-up-100b", 100)
         self.prepare_workload("warm-up-small")
-        rate = END_TO_END_RATE if self.durable else 4 * END_TO_END_RATE
-        yield self.fixed_rate("warm-up-small", rate, END_TO_END_SECONDS)
+        rate = 2 * END_TO_END_RATE if self.durable else 4 * END_TO_END_RATE
+        # The second run recompiles what closing the first one's connections has invalidated.
+        for _ in range(2):
+            yield self.fixed_rate("warm-up-small", rate, self.end_to_end_records(rate))
 
     def set_up(self):
         super().set_up()

@@ -18,19 +18,28 @@ COLUMNS = [
     ("mean_ms", "mean ms", 2),
     ("records_per_request", "records/request", 0),
     ("peak_mb", "peak RSS MB", 0),
+    ("write_amplification", "disk bytes/payload byte", 2),
     ("device_flushes", "device flushes", 0),
+    ("jit_percent", "JIT % of broker CPU", 0),
     ("stolen_percent", "steal time %", 1),
 ]
-# The metrics that get a chart and a ratio to Corelane, by workload.
-CHARTED = {"start": ["s"], "memory": ["start_mb"], "end-to-end": ["cpu_s_per_million", "p50_ms", "p99_ms"]}
+# The metrics that get a chart and a ratio to Corelane, by workload. They are also searched for Corelane's losses.
+LATENCY_ROWS = ("end-to-end", "end-to-end-5000")
+CHARTED = {
+    "start": ["s"],
+    "memory": ["start_mb"],
+    "produce-1k": ["rec_s", "cpu_s_per_million", "peak_mb", "write_amplification"],
+    **dict.fromkeys(LATENCY_ROWS, ["cpu_s_per_million", "p50_ms", "p99_ms"]),
+}
 CHARTED_BY_DEFAULT = ["rec_s", "cpu_s_per_million"]
 # The metrics to leave out of each table. The throughput of end-to-end is an input, not a result.
-HIDDEN = {"start": [], "end-to-end": ["s", "rec_s", "MB_s", "cpu_s_per_gb", "mean_ms"]}
+HIDDEN = {"start": [], **dict.fromkeys(LATENCY_ROWS, ["s", "rec_s", "MB_s", "cpu_s_per_gb", "mean_ms"])}
 HIDDEN_BY_DEFAULT = ["s"]
 # The panels of chart.svg: (workload, metric, title, unit)
 PANELS = [
     ("produce-1k", "MB_s", "Produce throughput, 1 KiB", "MB/s, higher is better"),
     ("produce-1k", "cpu_s_per_gb", "Broker CPU for produce", "s per GB, lower is better"),
+    ("end-to-end", "p50_ms", "End-to-end p50 at 1,000/s", "ms, lower is better"),
     ("end-to-end", "p99_ms", "End-to-end p99 at 1,000/s", "ms, lower is better"),
 ]
 # Indexed by a variant's "group" in the manifest.
@@ -40,11 +49,15 @@ LEGEND = [
     "recommended settings: may acknowledge before fsync",
 ]
 INTRODUCTION = [
-    "Each round starts with Corelane. Every broker runs alone on the machine and starts with an empty data directory. "
+    "Each round runs every broker, and every second round reverses their order. A broker runs alone on the machine "
+    "and starts with an empty data directory. RabbitMQ is compared with corelane-amqp, which has the same client. "
     "Ratios are Corelane's value divided by the other broker's, so a ratio above 1 favors Corelane for throughput, "
     "and a ratio below 1 favors it for CPU, time and memory.",
     f"{RESOURCE_NOTE} Device flushes are counted by the kernel for the whole disk, and show which brokers fsync "
     "before acknowledging. Dirty pages are flushed before each workload and are not counted.",
+    "Kafka and RocketMQ are warmed up in every round with at least 2 GB, with reads and with single records. The JIT "
+    "column shows how much of their CPU time still went into compilation during the measurement. That time is not "
+    "counted in their CPU per GB or per record.",
 ]
 # How each peer is loaded. The report includes the entries for the peers that it contains.
 CLIENT_NOTES = {
@@ -53,12 +66,10 @@ CLIENT_NOTES = {
     "redis-streams": "Redis: redis-benchmark with 10 connections and pipelines of 100 commands, one entry per command, "
     "to six streams. The consume and end-to-end workloads use clients/redis.",
     "nats": "NATS: clients/nats, which uses the official Go library, with 1,000 publishes in flight.",
-    "rabbitmq": "RabbitMQ: PerfTest with one publisher, up to 1,000 unconfirmed messages and no batching, and one "
-    "consumer that acknowledges 100 messages at a time. Latency counts from the actual send time, so it is subject to "
-    "coordinated omission.",
-    "rocketmq": "RocketMQ: its BatchProducer benchmark with eight threads and 100 KB batches for 12.5 s. Throughput "
-    "covers the last 10 s, and there are no percentiles. The consume and end-to-end workloads use clients/rocketmq, "
-    "whose consumer acknowledges every batch. RocketMQ maps its files, so its RSS includes page cache.",
+    "rabbitmq": "RabbitMQ and corelane-amqp: clients/amqp, which uses RabbitMQ's Go library, with one queue, one "
+    "publisher with up to 1,000 unconfirmed messages, and one consumer that acknowledges 100 messages at a time.",
+    "rocketmq": "RocketMQ: clients/rocketmq, which uses its Java library, with eight threads and 100 KB batches, and a "
+    "consumer that acknowledges every batch. RocketMQ maps its files, so its RSS includes page cache.",
 }
 
 
@@ -83,10 +94,10 @@ def open_report(directory, date, setup, go_version):
     return report
 
 
-def add_variant(report, variant, description, commands):
+def add_variant(report, variant, description, commands, baseline=None):
     """Adds a variant, keeping the variants in REPORT_ORDER with recommended settings before durable ones."""
-    group = 0 if variant == "corelane" else 1 if variant.endswith("-durable") else 2
-    report.set_variant(variant, about=description, commands=commands, group=group)
+    group = 0 if variant.startswith("corelane") else 1 if variant.endswith("-durable") else 2
+    report.set_variant(variant, about=description, commands=commands, group=group, baseline=baseline)
     rank = {name: index for index, name in enumerate(REPORT_ORDER)}
     variants = report.manifest["sides"]
     variants.sort(key=lambda entry: (rank.get(entry["name"].removesuffix("-durable"), len(rank)), entry["name"]))
@@ -97,7 +108,8 @@ def add_variant(report, variant, description, commands):
 def add_run(report, run, round_id, commit):
     """Adds the samples and failures of a PeerRun, replacing local paths with placeholders."""
     peer = run.peer
-    placeholders = {peer.config.work: "WORK", getattr(peer, "loadgen", None): "loadgen", peer.binary: peer.name}
+    program = peer.name.removesuffix("-amqp")
+    placeholders = {peer.config.work: "WORK", getattr(peer, "loadgen", None): "loadgen", peer.binary: program}
 
     def hide_paths(text):
         for path, placeholder in placeholders.items():
@@ -105,7 +117,7 @@ def add_run(report, run, round_id, commit):
         return text
 
     commands = [hide_paths(" ".join(command)) for command in peer.commands]
-    add_variant(report, peer.variant, f"{peer.version()}; {peer.settings}", commands)
+    add_variant(report, peer.variant, f"{peer.version()}; {peer.settings}", commands, peer.baseline)
     for sample in run.samples:
         command = hide_paths(sample.get("command", ""))
         report.add_sample(sample["row"], peer.variant, round_id, {**sample, "command": command, "commit": commit})

@@ -1,6 +1,7 @@
 """Runs a load against a peer and measures CPU time, memory and disk activity."""
 
 import os
+import pathlib
 import resource
 import subprocess
 import tempfile
@@ -10,13 +11,17 @@ from .. import host
 from .parse import ParseError
 from .peer import PeerError
 
+LOAD_TIMEOUT_SECONDS = 150
+WARMED_UP = b"warmed up"
+JIT_THREADS = ("C1 CompilerThre", "C2 CompilerThre")
+
 
 def cpu_seconds(pids):
     """Returns the CPU time of processes and their reaped children. Redis forks a child to rewrite its log."""
     total = 0.0
     for pid in pids:
         fields = host.read(f"/proc/{pid}/stat").rsplit(")", 1)[1].split()
-        total += sum(map(int, fields[11:15])) / host.TICKS_PER_SECOND
+        total += host.cpu_seconds(pid) + sum(map(int, fields[13:15])) / host.TICKS_PER_SECOND
     return total
 
 
@@ -33,8 +38,13 @@ def memory_mb(pids, field="VmRSS"):
     return sum(host.memory_mb(pid, field) for pid in pids)
 
 
-def execute(load):
-    """Runs the load's command until it exits or `load.seconds` have passed, and returns its output."""
+def remove_timer_slack():
+    """Makes sleeps end on time, as loadgen's timers do. Linux otherwise delays them by up to 50 µs."""
+    pathlib.Path("/proc/self/timerslack_ns").write_text("1", encoding="ascii")
+
+
+def execute(load, on_warmed_up=lambda pid: None):
+    """Runs the load's command and returns its output. `on_warmed_up` gets its process ID when its warm-up ends."""
     environment = {**os.environ, **load.environment}
     # Output goes to a file because an unread pipe would block a long-running command.
     with tempfile.TemporaryFile() as output:
@@ -44,17 +54,18 @@ def execute(load):
             stderr=subprocess.STDOUT,
             stdin=subprocess.DEVNULL,
             env=environment,
+            preexec_fn=remove_timer_slack,
         )
         try:
-            code = process.wait(load.seconds or 150)
+            deadline = time.monotonic() + LOAD_TIMEOUT_SECONDS
+            while load.warm_up_records and process.poll() is None and time.monotonic() < deadline:
+                if WARMED_UP in os.pread(output.fileno(), 1 << 20, 0):
+                    on_warmed_up(process.pid)
+                    break
+                time.sleep(0.01)
+            code = process.wait(deadline - time.monotonic())
         except subprocess.TimeoutExpired:
-            process.terminate()
-            try:
-                process.wait(10)
-            except subprocess.TimeoutExpired:
-                process.kill()
-                process.wait()
-            code = 0 if load.seconds else "none (timed out after 150 s)"
+            code = f"none (timed out after {LOAD_TIMEOUT_SECONDS} s)"
         finally:
             if process.poll() is None:
                 process.kill()
@@ -67,42 +78,60 @@ def execute(load):
     return text
 
 
-def measure(peer, load, device):
-    """Runs a load against a running peer and returns its metrics."""
+class Counters:
+    """The cumulative resource usage of a broker, its clients and the host at one instant."""
+
+    def __init__(self, pids, device, running_client=None):
+        self.time, self.steal_timer = time.monotonic(), host.StealTimer()
+        self.cpu, self.busy = cpu_seconds(pids), host.busy_seconds()
+        self.disk, self.written_mb = device.counters(), written_mb(pids)
+        children = resource.getrusage(resource.RUSAGE_CHILDREN)
+        self.client = children.ru_utime + children.ru_stime + (host.cpu_seconds(running_client) if running_client else 0)
+        self.jit = sum(host.threads_cpu_seconds(pid, name) for pid in pids for name in JIT_THREADS)
+
+
+def measure(peer, load, device, settle_seconds=0):
+    """Runs a load against a running peer and returns its metrics.
+
+    The broker's usage includes `settle_seconds` after the load, in which it finishes deferred work such as writeback.
+    """
     pids = peer.pids()
     for pid in pids:
         host.reset_peak_memory(pid)
     # Flush earlier writes, so that they are not attributed to this workload.
     os.sync()
-    disk_before, written, client = device.counters(), written_mb(pids), resource.getrusage(resource.RUSAGE_CHILDREN)
-    cpu, busy, started = cpu_seconds(pids), host.busy_seconds(), time.monotonic()
-    steal_timer = host.StealTimer()
-    text = execute(load)
-    wall, steal = time.monotonic() - started, steal_timer.metrics()
-    cpu, busy = cpu_seconds(pids) - cpu, host.busy_seconds() - busy
-    after = resource.getrusage(resource.RUSAGE_CHILDREN)
-    client_cpu = after.ru_utime + after.ru_stime - client.ru_utime - client.ru_stime
+    starts = [Counters(pids, device)]
+    text = execute(load, lambda client: starts.append(Counters(pids, device, client)))
+    before = starts[-1]
+    wall, steal = time.monotonic() - before.time, before.steal_timer.metrics()
+    time.sleep(settle_seconds)
+    after = Counters(pids, device)
+    cpu, busy, client_cpu = after.cpu - before.cpu, after.busy - before.busy, after.client - before.client
+    # The difference is negative if the JVM has ended an idle compiler thread.
+    jit = min(cpu, max(0, after.jit - before.jit))
     try:
         metrics = load.parse(load.output.read_text(encoding="utf-8") if load.output else text)
     except (ParseError, OSError, KeyError, ValueError) as error:
         raise PeerError(f"cannot parse the load generator's output: {error}") from error
-    if load.count_records:
-        # The load generator reported only a rate, so query the broker for the record count.
-        metrics["records"] = load.count_records()
-    # A client with its own warm-up phase sends more records than it times, and all of them cost CPU.
-    records = metrics.get("sent", metrics["records"])
+    records = metrics["records"]
     metrics.update(
         **steal,
         wall_s=wall,
         broker_cpu_s=cpu,
-        cpu_s_per_gb=cpu / (records * load.record_bytes / 1e9),
-        cpu_s_per_million=cpu / (records / 1e6),
+        cpu_s_per_gb=(cpu - jit) / (records * load.record_bytes / 1e9),
+        cpu_s_per_million=(cpu - jit) / (records / 1e6),
         client_cpu_s=client_cpu,
         other_cpu_s=busy - cpu - client_cpu,
         peak_mb=memory_mb(pids, "VmHWM"),
-        written_mb=written_mb(pids) - written,
+        written_mb=after.written_mb - before.written_mb,
     )
-    disk_after = device.counters()
-    if disk_before and disk_after:
-        metrics["device_flushes"] = disk_after["flushes"] - disk_before["flushes"]
+    if after.jit and cpu:
+        metrics["jit_percent"] = 100 * jit / cpu
+    if before.disk and after.disk:
+        metrics["device_flushes"] = after.disk["flushes"] - before.disk["flushes"]
+        if settle_seconds:
+            os.sync()
+            # Dirty pages of a load's own warm-up reach the disk later, so this figure covers the warm-up too.
+            written = device.counters()["written_bytes"] - starts[0].disk["written_bytes"]
+            metrics["write_amplification"] = written / ((records + load.warm_up_records) * load.record_bytes)
     return metrics

@@ -1,12 +1,9 @@
 """NATS JetStream, driven by clients/nats."""
 
-import pathlib
-
 from .. import host
 from . import packages, parse, probes
-from .peer import END_TO_END_RATE, END_TO_END_SECONDS, KIB, Load, Peer
+from .peer import END_TO_END_RATE, KIB, Load, Peer
 
-CLIENT = pathlib.Path(__file__).resolve().parents[2] / "clients" / "nats" / "main.go"
 SERVER, SERVER_VERSION = "github.com/nats-io/nats-server/v2", "v2.15.2"
 LIBRARY = "github.com/nats-io/nats.go@v1.55.0"
 IN_FLIGHT, FETCH_BATCH = 1000, 2000
@@ -22,18 +19,18 @@ class Nats(Peer):
     durable_settings = "JetStream file storage, sync_interval always: fsync before each acknowledgement"
     records = {
         "warm-up": (100_000, 2_000),
-        "produce-1k": (600_000, 15_000),
-        "produce-100b": (1_000_000, 15_000),
+        "produce-1k": (400_000, 10_000),
+        "produce-100b": (400_000, 10_000),
     }
 
     def __init__(self, config, durable=False):
         super().__init__(config, durable)
         self.server = config.work / "nats" / "nats-server"
-        self.client = config.work / "nats-client" / "load"
+        self.client = None
 
     def set_up(self):
         packages.go_program(self.server.parent, SERVER, SERVER_VERSION)
-        packages.go_client(self.client.parent, CLIENT, [LIBRARY])
+        self.client = packages.go_client(self.config.work, "nats", [LIBRARY])
 
     def version(self):
         return "NATS " + host.output(str(self.server), "--version").split()[-1]
@@ -51,12 +48,7 @@ class Nats(Peer):
 
     def load(self, mode, stream, records, size, argument):
         command = [self.client, f"nats://127.0.0.1:{self.config.port}", mode, stream, records, size, argument]
-
-        def parse_output(text):
-            metrics = parse.bundled_client(text, size, mode == "latency")
-            return {**metrics, "latency_from": "sending"} if mode == "produce" else metrics
-
-        return Load(command, parse_output, size)
+        return Load(command, lambda text: parse.bundled_client(text, size, mode == "latency"), size)
 
     def produce(self, workload, size):
         return self.load("produce", workload, self.record_count(workload), size, IN_FLIGHT)
@@ -65,4 +57,4 @@ class Nats(Peer):
         return self.load("consume", "produce-1k", self.record_count("produce-1k"), KIB, FETCH_BATCH)
 
     def end_to_end(self):
-        return self.load("latency", "end-to-end", END_TO_END_RATE * END_TO_END_SECONDS, KIB, END_TO_END_RATE)
+        return self.load("latency", "end-to-end", self.end_to_end_records(), KIB, END_TO_END_RATE)

@@ -1,11 +1,14 @@
 """Downloads Debian, Maven and Go packages into a directory, without installing them on the system."""
 
+import hashlib
 import os
 import pathlib
 import shutil
 import subprocess
 
 from .peer import PeerError
+
+CLIENTS_DIR = pathlib.Path(__file__).resolve().parents[2] / "clients"
 
 POM = """<project xmlns="http://maven.apache.org/POM/4.0.0"><modelVersion>4.0.0</modelVersion>
 <groupId>corelane</groupId><artifactId>jars</artifactId><version>1</version><dependencies>
@@ -79,6 +82,22 @@ def maven(directory, coordinates):
     return create_once(directory, populate)
 
 
+def conda(work, package, version):
+    """Installs a conda-forge package in an environment of its own, and returns that directory."""
+    # An environment cannot be renamed, so a marker file shows that it is complete.
+    directory = work / f"{package}-{version}"
+    if not (directory / "complete").exists():
+        shutil.rmtree(directory, ignore_errors=True)
+        run(["micromamba", "create", "-q", "-y", "-p", directory, "-c", "conda-forge", f"{package}={version}"])
+        (directory / "complete").touch()
+    return directory
+
+
+def digest(*files):
+    """Returns a short hash of the contents of files."""
+    return hashlib.sha256(b"".join(file.read_bytes() for file in files)).hexdigest()[:12]
+
+
 def go_program(directory, module, version):
     """Builds the program of a Go module at the given version."""
 
@@ -90,16 +109,18 @@ def go_program(directory, module, version):
     return create_once(directory, populate)
 
 
-def go_client(directory, source, requires=()):
+def go_client(work, name, requires=()):
     """Builds one of the Go programs in clients/ and returns the path of the binary."""
+    sources = [CLIENTS_DIR / name / "main.go", CLIENTS_DIR / "common.go"]
 
     def populate(staging):
         if not shutil.which("go"):
             raise PeerError("Go is required")
-        shutil.copy(source, staging / "main.go")
+        for source in sources:
+            shutil.copy(source, staging)
         run(["go", "mod", "init", "load"], cwd=staging)
         for module in requires:
             run(["go", "get", module], cwd=staging)
         run(["go", "build", "-o", "load", "."], cwd=staging)
 
-    return create_once(directory, populate) / "load"
+    return create_once(work / f"{name}-client-{digest(*sources)}", populate) / "load"

@@ -6,7 +6,6 @@ mean_ms. Metrics that a tool does not report are omitted.
 
 import csv
 import json
-import re
 
 
 class ParseError(Exception):
@@ -58,10 +57,10 @@ def bundled_client(text, size, fixed_rate=False):
     if results["bytes"] < results["records"] * size:
         raise ParseError(f"only {results['bytes']} bytes for {results['records']} records of {size} bytes")
     metrics = throughput(results["records"], results["seconds"], size)
-    metrics.update(
-        {name: results[name] for name in ("p50_ms", "p99_ms", "p999_ms", "max_ms", "sent") if name in results}
-    )
-    return {**metrics, "latency_from": "intended time"} if fixed_rate else metrics
+    latencies = {name: results[name] for name in ("p50_ms", "p99_ms", "p999_ms", "max_ms") if name in results}
+    if latencies:
+        metrics.update(latencies, latency_from="intended time" if fixed_rate else "sending")
+    return metrics
 
 
 def redis_benchmark(text, records, size):
@@ -81,45 +80,4 @@ def redis_benchmark(text, records, size):
         mean_ms=row["avg_latency_ms"],
         latency_from="sending",
     )
-    return metrics
-
-
-PERF_TEST_LATENCY = re.compile(r"id: [^,]+, (consumer|confirm) latency min/median/75th/95th/99th ([\d/]+) (µs|ms)")
-PERF_TEST_RATE = re.compile(r"id: [^,]+, (sending|receiving) rate avg: (\d+) msg/s")
-
-
-def perf_test(text, records, size, side, latency=None):
-    """Parses the summary of RabbitMQ PerfTest.
-
-    `side` selects the rate ("sending" or "receiving"), and `latency` the percentiles ("confirm" or "consumer").
-    """
-    averages = {kind: int(value) for kind, value in PERF_TEST_RATE.findall(text)}
-    if not averages.get(side):
-        raise ParseError(f"no {side} rate in {text[-300:]!r}")
-    metrics = throughput(records, records / averages[side], size)
-    for kind, values, unit in PERF_TEST_LATENCY.findall(text):
-        if kind == latency:
-            per_ms = 1000 if unit == "µs" else 1
-            median, _, _, p99 = (int(value) / per_ms for value in values.split("/")[1:])
-            metrics.update(p50_ms=median, p99_ms=p99, latency_from="sending")
-    if latency and "p50_ms" not in metrics:
-        raise ParseError(f"no {latency} latency in {text[-300:]!r}")
-    return metrics
-
-
-ROCKETMQ_WINDOW = re.compile(
-    r"Current Time: .*\| Send MPS: (\d+) \|.*Average RT\(ms\): +([\d.]+) \| Average Message RT"
-)
-ROCKETMQ_FAILED = re.compile(r"Failed: (\d+)")
-
-
-def rocketmq(text, size):
-    """Parses the last progress line of RocketMQ's BatchProducer, which covers the preceding ten seconds."""
-    lines = [match for match in map(ROCKETMQ_WINDOW.search, text.splitlines()) if match]
-    if not lines:
-        raise ParseError(f"the run was shorter than ten seconds: {text[-300:]!r}")
-    if any(int(failed) for failed in ROCKETMQ_FAILED.findall(text)):
-        raise ParseError("some messages failed")
-    metrics = throughput(int(lines[-1][1]) * 10, 10, size)
-    metrics.update(mean_ms=float(lines[-1][2]), latency_from="sending")
     return metrics

@@ -17,7 +17,7 @@ PARTITIONS = 6
 END_TO_END_RATE = 1000
 END_TO_END_SECONDS = 8
 
-REPORT_ORDER = ("corelane", "kafka", "redis-streams", "nats", "rabbitmq", "rocketmq")
+REPORT_ORDER = ("corelane", "kafka", "redis-streams", "nats", "rocketmq", "corelane-amqp", "rabbitmq")
 
 
 class PeerError(Exception):
@@ -42,11 +42,9 @@ class Load:
     record_bytes: int
     # The file to parse, if the command does not print its results.
     output: pathlib.Path | None = None
-    # When to terminate a command that does not exit by itself.
-    seconds: float | None = None
     environment: dict = dataclasses.field(default_factory=dict)
-    # Queries the broker for the number of records written, if the command does not report it.
-    count_records: Callable[[], int] | None = None
+    # The records of the command's own warm-up, after which it prints "warmed up" and the measurement begins.
+    warm_up_records: int = 0
 
 
 def process_tree(pids):
@@ -73,6 +71,9 @@ class Peer:
     records = {}
     # The path of a locally built broker. Reports show the peer's name instead.
     binary = None
+    # The variant of Corelane that this peer is compared with, or None for Corelane itself.
+    baseline = "corelane"
+    speaks_kafka = False
 
     def __init__(self, config, durable=False):
         self.config, self.durable = config, durable
@@ -90,7 +91,13 @@ class Peer:
 
     def record_count(self, workload):
         recommended, durable = self.records[workload]
-        return max(1000, int((durable if self.durable else recommended) * self.config.scale))
+        return self.scaled(durable if self.durable else recommended)
+
+    def scaled(self, records):
+        return max(1000, int(records * self.config.scale))
+
+    def end_to_end_records(self, rate=END_TO_END_RATE):
+        return self.scaled(rate * END_TO_END_SECONDS)
 
     # --- Methods for subclasses to override
 
@@ -157,6 +164,8 @@ class Peer:
         self.commands = []
         self.wait_for_port()
         self.prepare()
+        # Finish deleting the previous broker's data, which would otherwise delay this one's first fsync.
+        os.sync()
         started = time.monotonic()
         self.spawn()
         while True:

@@ -1,57 +1,105 @@
-"""RabbitMQ from Debian's packages, driven by RabbitMQ PerfTest."""
+"""RabbitMQ and Corelane's AMQP listener, both driven by clients/amqp."""
 
-import re
 import socket
 import time
 
+from .. import brokers
 from . import packages, parse, probes
-from .peer import END_TO_END_RATE, END_TO_END_SECONDS, KIB, PeerError, Load, Peer, process_tree
+from .kafka import Corelane
+from .peer import END_TO_END_RATE, KIB, Load, Peer, process_tree
 
-PERF_TEST = "2.22.1"
-MAX_UNCONFIRMED, PREFETCH, ACK_BATCH = 1000, 500, 100
+RELEASE = "4.2.5"
+LIBRARY = "github.com/rabbitmq/amqp091-go@v1.10.0"
+MAX_UNCONFIRMED, ACK_BATCH = 1000, 100
 
 
-class RabbitMq(Peer):
-    name = "rabbitmq"
-    recommended_settings = "durable classic queue, persistent messages, confirms: observed to fsync before confirming"
-    durable_settings = "single-member quorum queue, persistent messages, confirms: fsync before confirming"
+class AmqpPeer(Peer):
+    """A broker with one durable queue per workload."""
+
     records = {
-        "warm-up": (40_000, 30_000),
-        "produce-1k": (100_000, 60_000),
-        "produce-100b": (100_000, 60_000),
+        "warm-up": (20_000, 20_000),
+        "produce-1k": (100_000, 80_000),
+        "produce-100b": (100_000, 80_000),
     }
-
-    def __init__(self, config, durable=False):
-        super().__init__(config, durable)
-        self.files = config.work / "rabbitmq"
-        self.jars = config.work / f"perf-test-{PERF_TEST}"
-        self.kind = "quorum" if durable else "classic"
+    client = None
 
     @property
-    def erlang(self):
-        return self.files / "usr/lib/erlang"
+    def queue_type(self):
+        return "quorum" if self.durable else "classic"
 
     def set_up(self):
-        packages.debian(self.files, ["rabbitmq-server"], also=["erlang-"])
-        # Debian's erl script hard-codes the installation path. Point it at the extracted copy.
-        start = self.erlang / "bin/erl"
-        text = start.read_text(encoding="utf-8")
-        start.write_text(re.sub(r"\bROOTDIR=/\S+", f"ROOTDIR={self.erlang}", text), encoding="utf-8")
-        packages.maven(self.jars, [f"com.rabbitmq:perf-test:{PERF_TEST}"])
+        self.client = packages.go_client(self.config.work, "amqp", [LIBRARY])
 
-    def server(self):
-        found = sorted(self.files.glob("usr/lib/rabbitmq/lib/rabbitmq_server-*/sbin/rabbitmq-server"))
-        if not found:
-            raise PeerError("rabbitmq-server was not found in the Debian package")
-        return found[-1]
+    def send_first_message(self):
+        probes.amqp(self.config.port, "first", self.queue_type)
+
+    def warm_ups(self):
+        """Fills and drains the queue of the produce-1k workload."""
+        self.prepare_workload("produce-1k")
+        yield self.load("produce", "produce-1k", self.record_count("warm-up"), KIB, MAX_UNCONFIRMED)
+        yield self.consume("warm-up")
+
+    def prepare_workload(self, workload):
+        connection = probes.Amqp(self.config.port)
+        try:
+            connection.declare("produce-1k" if workload == "consume" else workload, self.queue_type)
+        finally:
+            connection.close()
+
+    def load(self, mode, queue, records, size, argument):
+        command = [self.client, f"amqp://guest:guest@127.0.0.1:{self.config.port}", mode, queue, records, size, argument]
+        return Load(command, lambda text: parse.bundled_client(text, size, mode == "latency"), size)
+
+    def produce(self, workload, size):
+        return self.load("produce", workload, self.record_count(workload), size, MAX_UNCONFIRMED)
+
+    def consume(self, workload="produce-1k"):
+        return self.load("consume", "produce-1k", self.record_count(workload), KIB, ACK_BATCH)
+
+    def end_to_end(self):
+        return self.load("latency", "end-to-end", self.end_to_end_records(), KIB, END_TO_END_RATE)
+
+
+class CorelaneAmqp(AmqpPeer):
+    name = "corelane-amqp"
+    baseline = None
+    recommended_settings = "AMQP listener, persistent messages, confirms: fsync before confirming"
+    queue_type = "quorum"
+    # The warm-up grows the commit log to its full size, which happens once in the life of a data directory.
+    records = {**AmqpPeer.records, "warm-up": (250_000, 0)}
+
+    def __init__(self, config):
+        super().__init__(config)
+        self.binary = Corelane.binary
+        self.broker = brokers.Corelane(config.work, config.port + 1, self.binary, Corelane.options)
+        self.broker.data = self.data
+        self.broker.listen = f"PLAINTEXT://{self.broker.listen},AMQP://127.0.0.1:{config.port}"
 
     def version(self):
-        return "RabbitMQ " + self.server().parents[1].name.split("-")[-1]
+        return self.broker.version()
+
+    def spawn(self):
+        self.launch(self.broker.command())
+
+
+class RabbitMq(AmqpPeer):
+    name = "rabbitmq"
+    baseline = CorelaneAmqp.name
+    recommended_settings = "durable classic queue, persistent messages, confirms: may confirm before fsync"
+    durable_settings = "single-member quorum queue, persistent messages, confirms: fsync before confirming"
+    files = None
+
+    def set_up(self):
+        super().set_up()
+        self.files = packages.conda(self.config.work, "rabbitmq-server", RELEASE)
+
+    def version(self):
+        return f"RabbitMQ {RELEASE}"
 
     def environment(self):
         port, directory = self.config.port, self.directory
         return {
-            "PATH": f"{self.erlang}/bin:/usr/sbin:/usr/bin:/sbin:/bin",
+            "PATH": f"{self.files}/bin:/usr/sbin:/usr/bin:/sbin:/bin",
             "HOME": str(directory),
             "ERL_EPMD_PORT": str(port + 2),
             "ERL_EPMD_ADDRESS": "127.0.0.1",
@@ -74,46 +122,14 @@ class RabbitMq(Peer):
     def spawn(self):
         # Start epmd explicitly. Otherwise the server would start it as a daemon that outlives the run.
         epmd_port = self.config.port + 2
-        self.launch([self.erlang / "bin/epmd", "-address", "127.0.0.1", "-port", epmd_port], self.environment())
+        self.launch([self.files / "bin/epmd", "-address", "127.0.0.1", "-port", epmd_port], self.environment())
         for _ in range(200):
             with socket.socket() as probe:
                 if probe.connect_ex(("127.0.0.1", epmd_port)) == 0:
                     break
             time.sleep(0.005)
-        self.launch([self.server()], self.environment())
+        self.launch([self.files / "lib/rabbitmq/sbin/rabbitmq-server"], self.environment())
 
     def pids(self):
         # The server is a child of its start script and has helper processes of its own.
         return process_tree(super().pids())
-
-    def send_first_message(self):
-        probes.amqp(self.config.port, "first", self.kind)
-
-    def prepare_workload(self, workload):
-        connection = probes.Amqp(self.config.port)
-        try:
-            connection.declare("produce-1k" if workload == "consume" else workload, self.kind)
-        finally:
-            connection.close()
-
-    def perf_test(self, arguments, records, size, side, latency=None):
-        java = ["java", "-Xmx1g", "-cp", f"{self.jars}/*", "com.rabbitmq.perf.PerfTest"]
-        target = ["-h", f"amqp://guest:guest@127.0.0.1:{self.config.port}", "-p", "-f", "persistent"]
-        command = [*java, *target, *arguments]
-        return Load(command, lambda text: parse.perf_test(text, records, size, side, latency), size)
-
-    def produce(self, workload, size):
-        records = self.record_count(workload)
-        arguments = ["-u", workload, "-x", 1, "-y", 0, "-s", size, "-c", MAX_UNCONFIRMED, "-C", records]
-        return self.perf_test(arguments, records, size, "sending", "confirm")
-
-    def consume(self):
-        records = self.record_count("produce-1k")
-        arguments = ["-u", "produce-1k", "-x", 0, "-y", 1, "-q", PREFETCH, "-A", ACK_BATCH, "-D", records]
-        return self.perf_test(arguments, records, KIB, "receiving")
-
-    def end_to_end(self):
-        records = END_TO_END_RATE * END_TO_END_SECONDS
-        clients = ["-x", 1, "-y", 1, "-s", KIB, "-c", MAX_UNCONFIRMED, "-q", PREFETCH, "-r", END_TO_END_RATE]
-        limits = ["-C", records, "-D", records]
-        return self.perf_test(["-u", "end-to-end", *clients, *limits], records, KIB, "receiving", "consumer")

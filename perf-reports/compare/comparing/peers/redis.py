@@ -1,12 +1,9 @@
 """Redis Streams. redis-benchmark produces, and clients/redis consumes and measures latency."""
 
-import pathlib
-
 from .. import host
 from . import packages, parse, probes
-from .peer import END_TO_END_RATE, END_TO_END_SECONDS, KIB, Load, Peer
+from .peer import END_TO_END_RATE, KIB, Load, Peer
 
-CLIENT = pathlib.Path(__file__).resolve().parents[2] / "clients" / "redis" / "main.go"
 # redis-benchmark expands __rand_int__ to 12 digits. This is the stream key without the last digit.
 STREAM_PREFIX = "{workload}:" + "0" * 11
 CONNECTIONS, PIPELINE, STREAMS = 10, 100, 6
@@ -25,11 +22,11 @@ class Redis(Peer):
     def __init__(self, config, durable=False):
         super().__init__(config, durable)
         self.files = config.work / "redis"
-        self.client = config.work / "redis-client" / "load"
+        self.client = None
 
     def set_up(self):
         packages.debian(self.files, ["redis-server", "redis-tools", "liblzf1", "libjemalloc2", "libatomic1"])
-        packages.go_client(self.client.parent, CLIENT)
+        self.client = packages.go_client(self.config.work, "redis")
 
     def program(self, name):
         return str(self.files / "usr/bin" / name)
@@ -76,4 +73,4 @@ class Redis(Peer):
         )
 
     def end_to_end(self):
-        return self.run_client("latency", "end-to-end", END_TO_END_RATE * END_TO_END_SECONDS, END_TO_END_RATE)
+        return self.run_client("latency", "end-to-end", self.end_to_end_records(), END_TO_END_RATE)

@@ -1,22 +1,23 @@
-"""Apache RocketMQ. Its own benchmark produces, and clients/rocketmq consumes and measures latency.
+"""Apache RocketMQ, driven by clients/rocketmq.
 
 The name server and the broker run in a network namespace, because one of their ports cannot be bound to loopback only.
 """
 
 import os
-import pathlib
 import shutil
 import subprocess
 import time
 
 from . import packages, parse, probes
-from .peer import END_TO_END_RATE, END_TO_END_SECONDS, KIB, PARTITIONS, PeerError, Load, Peer
+from .peer import END_TO_END_RATE, KIB, PARTITIONS, PeerError, Load, Peer
 
 RELEASE = "5.5.0"
-CLIENT = pathlib.Path(__file__).resolve().parents[2] / "clients" / "rocketmq" / "RocketLoad.java"
+CLIENT = packages.CLIENTS_DIR / "rocketmq" / "RocketLoad.java"
 REBALANCE_INTERVAL = "rocketmq.client.rebalance.waitInterval"
 NAME_SERVER_PORT, BROKER_PORT = 9876, 10911
-SENDERS, BATCH_BYTES, PRODUCE_SECONDS, WARM_UP_SECONDS = 8, 100_000, 12.5, 6
+BATCH_BYTES, CONSUME_BATCH = 100_000, 32
+# The messages with which each workload warms up the broker and its own client.
+WARM_UP_RECORDS = {"end-to-end": 50_000, "produce-1k": 2_000_000, "consume": 300_000, "produce-100b": 1_500_000}
 
 CONFIGURATION = """brokerClusterName=compare
 brokerName=broker
@@ -30,6 +31,9 @@ storePathRootDir={data}
 storePathCommitLog={data}/commitlog
 brokerRole=ASYNC_MASTER
 flushDiskType={flush}
+# Make a stall delay messages, as in the other brokers, instead of rejecting them.
+brokerFastFailureEnable=false
+osPageCacheBusyTimeOutMills=30000
 """
 
 
@@ -37,13 +41,12 @@ class RocketMq(Peer):
     name = "rocketmq"
     recommended_settings = "flushDiskType=ASYNC_FLUSH (the default), 4 GB heap: acknowledges from the page cache"
     durable_settings = "flushDiskType=SYNC_FLUSH, 4 GB heap: fsync before each acknowledgement"
-    # Produce workloads run for a fixed time, so only the consume workload needs a record count.
-    records = {"consume": (200_000, 100_000)}
+    records = {"produce-1k": (400_000, 400_000), "consume": (250_000, 250_000), "produce-100b": (1_500_000, 1_500_000)}
 
     def __init__(self, config, durable=False):
         super().__init__(config, durable)
         self.jars = config.work / f"rocketmq-{RELEASE}"
-        self.classes = config.work / "rocketmq-client"
+        self.classes = config.work / f"rocketmq-client-{packages.digest(CLIENT)}"
         self.network = f"compare-{config.port}"
 
     def set_up(self):
@@ -90,10 +93,8 @@ class RocketMq(Peer):
             probes.rocketmq_send(BROKER_PORT, "first")
 
     def warm_ups(self):
-        self.prepare_workload("warm-up")
-        load = self.produce("warm-up", KIB)
-        load.seconds = WARM_UP_SECONDS
-        yield load
+        """Returns nothing, because every load has its own warm-up."""
+        return []
 
     def prepare_workload(self, workload):
         if workload != "consume":
@@ -101,40 +102,31 @@ class RocketMq(Peer):
                 probes.rocketmq_create_topic(BROKER_PORT, workload, PARTITIONS)
             time.sleep(1)
 
-    def message_count(self, workload):
-        with probes.network_namespace(self.network):
-            return probes.rocketmq_message_count(BROKER_PORT, workload, PARTITIONS)
-
-    def load(self, command, parse_output, size, **options):
-        environment = {"ROCKETMQ_HOME": str(self.directory)}
-        return Load(self.java(["-Xmx1g"], *command), parse_output, size, environment=environment, **options)
+    def load(self, mode, workload, records, size, argument):
+        topic = "produce-1k" if mode == "consume" else workload
+        # Rebalance every 500 ms instead of every 20 s, so that a new consumer is assigned its queues promptly.
+        options = ["-Xmx1g", f"-D{REBALANCE_INTERVAL}=500"]
+        if mode == "latency":
+            # The client's optimizing compiler would compete with the broker for the CPU during the measurement.
+            options.append("-XX:TieredStopAtLevel=1")
+        warm_up = self.scaled(WARM_UP_RECORDS[workload])
+        arguments = [mode, topic, records, size, argument, warm_up]
+        return Load(
+            self.java(options, "RocketLoad", f"127.0.0.1:{NAME_SERVER_PORT}", *arguments),
+            lambda text: parse.bundled_client(text, size, mode == "latency"),
+            size,
+            environment={"ROCKETMQ_HOME": str(self.directory)},
+            warm_up_records=warm_up,
+        )
 
     def produce(self, workload, size):
-        # BatchProducer is RocketMQ's fastest producer. It runs until it is terminated.
-        sender = "org.apache.rocketmq.example.benchmark.BatchProducer"
-        target = ["-n", f"127.0.0.1:{NAME_SERVER_PORT}", "-t", workload, "-s", size]
-        batches = ["-b", BATCH_BYTES // size, "-w", SENDERS, "-ri", 1000]
-        return self.load(
-            [sender, *target, *batches],
-            lambda text: parse.rocketmq(text, size),
-            size,
-            seconds=PRODUCE_SECONDS,
-            count_records=lambda: self.message_count(workload),
-        )
-
-    def run_client(self, mode, topic, records, argument):
-        command = ["RocketLoad", f"127.0.0.1:{NAME_SERVER_PORT}", mode, topic, records, KIB, argument]
-        # Rebalance every 500 ms instead of every 20 s, so that a new consumer is assigned its queues promptly.
-        command = [f"-D{REBALANCE_INTERVAL}=500", *command]
-        return self.load(command, lambda text: parse.bundled_client(text, KIB, mode == "latency"), KIB)
+        return self.load("produce", workload, self.record_count(workload), size, BATCH_BYTES // size)
 
     def consume(self):
-        return self.run_client(
-            "consume", "produce-1k", min(self.record_count("consume"), self.message_count("produce-1k")), 32
-        )
+        return self.load("consume", "consume", self.record_count("consume"), KIB, CONSUME_BATCH)
 
     def end_to_end(self):
-        return self.run_client("latency", "end-to-end", END_TO_END_RATE * END_TO_END_SECONDS, END_TO_END_RATE)
+        return self.load("latency", "end-to-end", self.end_to_end_records(), KIB, END_TO_END_RATE)
 
     def wipe(self):
         super().wipe()

@@ -1,7 +1,7 @@
 """Schedules the runs of `compare --peers`.
 
-In each round, Corelane runs first, followed by every peer with its recommended and then its durable settings. Each
-run starts the broker with an empty data directory, executes the workloads, and deletes the data.
+Each round runs Corelane, and every peer with its recommended and its durable settings. Every second round reverses the
+order. Each run starts the broker with an empty data directory, warms it up, executes the workloads, and deletes the data.
 """
 
 import dataclasses
@@ -13,13 +13,16 @@ from .kafka import Corelane, Kafka
 from .measurement import execute, measure, memory_mb
 from .nats import Nats
 from .peer import END_TO_END_RATE, KIB, Load, Peer, PeerConfig, PeerError
-from .rabbitmq import RabbitMq
+from .rabbitmq import CorelaneAmqp, RabbitMq
 from .redis import Redis
 from .rocketmq import RocketMq
 
 PEERS = {peer.name: peer for peer in (Kafka, Redis, Nats, RabbitMq, RocketMq)}
+DEFAULT_PEERS = "kafka,nats,rocketmq,rabbitmq"
 SETTLE_SECONDS = 2
-LOGGED_METRICS = "s start_mb rec_s MB_s cpu_s_per_gb cpu_s_per_million p50_ms p99_ms peak_mb device_flushes".split()
+WRITEBACK_SECONDS = 1
+HIGH_RATE, HIGH_RATE_SECONDS = 5000, 4
+LOGGED_METRICS = "s start_mb rec_s MB_s cpu_s_per_million p50_ms p99_ms peak_mb jit_percent stolen_percent".split()
 
 
 @dataclasses.dataclass
@@ -28,6 +31,9 @@ class Workload:
     title: str
     # None for workloads that are measured during startup.
     create_load: Callable[[Peer], Load] | None = None
+    # The workloads that must have run before this one.
+    needs: tuple = ()
+    kafka_only: bool = False
 
 
 WORKLOADS = [
@@ -37,10 +43,40 @@ WORKLOADS = [
     Workload(
         "end-to-end", f"End-to-end latency at {END_TO_END_RATE:,} records/s, 1 KiB", lambda peer: peer.end_to_end()
     ),
+    Workload(
+        "end-to-end-5000",
+        f"End-to-end latency at {HIGH_RATE:,} records/s, 1 KiB",
+        lambda peer: peer.fixed_rate("end-to-end-5000", HIGH_RATE, peer.scaled(HIGH_RATE * HIGH_RATE_SECONDS)),
+        kafka_only=True,
+    ),
     Workload("produce-1k", "Produce throughput, 1 KiB records", lambda peer: peer.produce("produce-1k", KIB)),
-    Workload("consume", "Consume the 1 KiB records that were just produced", lambda peer: peer.consume()),
+    Workload("consume", "Consume the 1 KiB records that were just produced", lambda peer: peer.consume(), ("produce-1k",)),
+    Workload(
+        "consume-again",
+        "Consume the 1 KiB records a second time",
+        lambda peer: peer.consume(),
+        ("produce-1k", "consume"),
+        kafka_only=True,
+    ),
     Workload("produce-100b", "Produce throughput, 100 B records", lambda peer: peer.produce("produce-100b", 100)),
 ]
+
+
+def missing_workloads(report, workloads, peer, round_number):
+    """Returns the workloads that apply to a peer and have no sample for this round yet."""
+    applicable = (workload for workload in workloads if peer.speaks_kafka or not workload.kafka_only)
+    return [each for each in applicable if not report.sample_path(each.name, peer.variant, round_number).exists()]
+
+
+def run_rounds(report, workloads, peers, round_count, run_peer):
+    """Calls `run_peer(peer, workloads, round number)` for what the report lacks. Returns how many samples still do."""
+    missing_count = 0
+    for round_number in range(1, round_count + 1):
+        for peer in script.alternating(peers, round_number - 1):
+            if missing := missing_workloads(report, workloads, peer, round_number):
+                run_peer(peer, missing, round_number)
+                missing_count += len(missing_workloads(report, workloads, peer, round_number))
+    return missing_count
 
 
 class PeerRun:
@@ -74,13 +110,11 @@ class PeerRun:
             if "memory" in requested:
                 time.sleep(SETTLE_SECONDS)
                 self.record_sample("memory", {"start_mb": memory_mb(self.peer.pids())})
-            with_load = [workload for workload in workloads if workload.create_load]
+            needed = requested.union(*(workload.needs for workload in workloads))
+            with_load = [workload for workload in WORKLOADS if workload.create_load and workload.name in needed]
             if with_load:
                 for load in self.peer.warm_ups():
                     execute(load)
-            # The consume workload reads the records of produce-1k.
-            if "consume" in requested and "produce-1k" not in requested:
-                with_load.insert(0, next(workload for workload in WORKLOADS if workload.name == "produce-1k"))
             for workload in with_load:
                 self.run_workload(workload, record=workload.name in requested)
         except (PeerError, OSError) as error:
@@ -96,7 +130,8 @@ class PeerRun:
         try:
             self.peer.prepare_workload(workload.name)
             load = workload.create_load(self.peer)
-            metrics = measure(self.peer, load, self.device)
+            settle_seconds = WRITEBACK_SECONDS if workload.name.startswith("produce") else 0
+            metrics = measure(self.peer, load, self.device, settle_seconds)
             if record:
                 self.record_sample(workload.name, metrics, load)
         except (PeerError, OSError) as error:
@@ -119,11 +154,13 @@ class Comparison:
             return PeerConfig(work, args.port + 10 * index, args.scale)
 
         self.corelane = Corelane(config(0))
-        # Maps each peer's name to (instance with recommended settings, instance with durable settings).
+        # The variants to run, by the name of their peer.
         self.peers = {
-            name: (PEERS[name](config(2 * index + 1)), PEERS[name](config(2 * index + 2), durable=True))
+            name: [PEERS[name](config(2 * index + 2)), PEERS[name](config(2 * index + 3), durable=True)]
             for index, name in enumerate(args.peers)
         }
+        if RabbitMq.name in self.peers:
+            self.peers[RabbitMq.name].insert(0, CorelaneAmqp(config(1)))
         # The reason why a peer could not be set up, by its name.
         self.unavailable = {}
 
@@ -132,22 +169,16 @@ class Comparison:
             self.corelane.set_up()
         except PeerError as error:
             raise RuntimeError(str(error)) from error
-        for name, (peer, _) in self.peers.items():
+        for name, variants in self.peers.items():
             self.log(f"{name}: setting up")
             try:
-                peer.set_up()
-                self.log(f"{name}: {peer.version()}")
+                for peer in variants:
+                    peer.set_up()
+                self.log(f"{name}: {variants[-1].version()}")
             except PeerError as error:
                 self.unavailable[name] = f"Skipped because set-up failed: {error}."
                 self.log(f"{name}: {self.unavailable[name]}")
 
-    def run(self, workloads, round_count):
-        """Yields (round number, PeerRun) as each run finishes."""
-        peers = [peer for name, pair in self.peers.items() if name not in self.unavailable for peer in pair]
-        for round_number in range(1, round_count + 1):
-            for peer in (self.corelane, *peers):
-                yield round_number, PeerRun(peer, self.device, self.log).run(workloads)
-
-    def tear_down(self):
-        for peer in (self.corelane, *(peer for pair in self.peers.values() for peer in pair)):
-            peer.wipe()
+    def variants(self):
+        available = (variants for name, variants in self.peers.items() if name not in self.unavailable)
+        return [self.corelane, *(peer for variants in available for peer in variants)]
