@@ -39,11 +39,11 @@ pub const COMMIT_LATENCY_PERIOD: Duration = Duration::from_secs(10);
 /// Maximum bytes that may be staged but not yet submitted when a heavy append is admitted: two commits. With
 /// a single commit, two producers sending 64 MB requests reached only two thirds of the throughput.
 pub const HEAVY_BACKLOG_BYTES: Knob = Knob::new("HEAVY_AHEAD_BYTES", 2 << 20, 0..100_000);
-/// Default for the bytes of large batches that one log must have staged in order to bypass the commit log. With
+/// Default for the unflushed bytes of one log at which its large batches bypass the commit log. With
 /// less, the sync of its segment costs more than the second write.
 pub const BYPASS_BYTES_MIN: u64 = 512 << 10;
-/// Fraction of that threshold with which another log joins a group that is written anyway.
-pub const BYPASS_JOIN_DIVISOR: u64 = 4;
+/// Fraction of that threshold that a log must contribute to a group. A batch of nearly 128 KiB suffices.
+pub const BYPASS_JOIN_DIVISOR: u64 = 5;
 /// Fraction of that threshold from which a batch counts as large.
 pub const BYPASS_BATCH_DIVISOR: u64 = 16;
 /// Multiple of [`HEAVY_BACKLOG_BYTES`] up to which large batches are staged while a bypass group is written

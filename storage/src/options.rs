@@ -62,7 +62,7 @@ pub struct StoreOptions {
     pub ring_first_file_bytes: u64,
     /// The size of each additional ring file.
     pub ring_file_bytes: u64,
-    /// The bytes of large batches that one log must have staged for them to be written straight to its segment,
+    /// The unflushed bytes of one log at which its large batches are written straight to its segment,
     /// instead of through the commit log. `None` disables that, as does [`DirectIo::Off`].
     pub bypass_bytes_min: Option<u64>,
     /// The dirty budget: appends wait while more than this many bytes await writeback.

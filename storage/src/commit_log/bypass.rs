@@ -44,6 +44,8 @@ pub(crate) struct BypassLog {
     /// The block boundary up to which groups have synced the log. It may be beyond the flushed position.
     pub(crate) synced_to: Cell<Option<LogPosition>>,
     used_at: Cell<Instant>,
+    /// How many more bytes may start a group although the log is below the threshold.
+    credit_bytes: Cell<u64>,
 }
 
 /// The share of one log in a group.
@@ -56,11 +58,14 @@ pub(crate) struct Run {
 }
 
 /// A large batch, or a fragment of one, whose commit has been neither submitted nor held.
+#[derive(Clone, Copy)]
 struct Candidate {
     sequence: u64,
     log: LogId,
     end: LogPosition,
     bytes: u64,
+    /// Whether enough of the log was waiting for the disk to justify a group.
+    is_backlogged: bool,
 }
 
 /// The bypass state of a commit log.
@@ -95,20 +100,21 @@ impl Bypass {
     /// Returns the runs of the commits up to `last` if they are worth a group, given the total size of those
     /// commits. Also requests the preparation of segments.
     fn plan(&self, last: u64, total_bytes: usize, bytes_min: u64) -> Option<Vec<Run>> {
-        let mut sums: BTreeMap<(LogId, SegmentId), (LogPosition, u64)> = BTreeMap::new();
-        for candidate in self.candidates.borrow().iter().take_while(|candidate| candidate.sequence <= last) {
-            let sum = sums.entry((candidate.log, candidate.end.segment)).or_insert((candidate.end, 0));
-            *sum = (candidate.end, sum.1 + candidate.bytes);
+        let mut sums: BTreeMap<(LogId, SegmentId), Candidate> = BTreeMap::new();
+        for next in self.candidates.borrow().iter().take_while(|candidate| candidate.sequence <= last) {
+            let sum = sums.entry((next.log, next.end.segment)).or_insert(Candidate { bytes: 0, ..*next });
+            sum.end = next.end;
+            sum.bytes += next.bytes;
+            sum.is_backlogged |= next.is_backlogged;
         }
-        sums.retain(|_, (_, bytes)| *bytes >= bytes_min / BYPASS_JOIN_DIVISOR);
-        let bytes: u64 = sums.values().map(|(_, bytes)| bytes).sum();
-        let largest = sums.values().map(|(_, bytes)| *bytes).max()?;
-        if largest < bytes_min || bytes < total_bytes as u64 / 2 {
+        sums.retain(|_, sum| sum.bytes >= bytes_min / BYPASS_JOIN_DIVISOR);
+        let bytes: u64 = sums.values().filter(|sum| sum.is_backlogged).map(|sum| sum.bytes).sum();
+        if bytes < total_bytes as u64 / 2 {
             return None;
         }
         let (logs, mut unprepared) = (self.logs.borrow(), self.unprepared.borrow_mut());
         let mut runs = Vec::new();
-        for ((id, segment), (end, bytes)) in sums {
+        for ((id, segment), Candidate { end, bytes, .. }) in sums {
             if let Some(log) = logs.get(&id).filter(|log| log.prepared.get() == Some(segment)) {
                 log.used_at.set(reactor::now());
                 runs.push(Run { log: Rc::clone(log), end, bytes });
@@ -145,15 +151,21 @@ impl SealedCommit {
 
 impl Inner {
     /// Records that the commit `sequence` has `bytes` of a log that end at `end`.
-    pub(super) fn add_bypass_candidate(&self, sequence: u64, log: LogId, end: LogPosition, bytes: usize) {
-        if self.limits.may_bypass(bytes) {
-            self.bypass.candidates.borrow_mut().push_back(Candidate {
-                sequence,
-                log,
-                end,
-                bytes: bytes as u64,
-            });
+    pub(super) fn add_bypass_candidate(&self, sequence: u64, cell: &LogCell, end: LogPosition, bytes: usize) {
+        let Some(bytes_min) = self.limits.bypass_bytes_min.filter(|_| self.limits.may_bypass(bytes)) else {
+            return;
+        };
+        let bytes = bytes as u64;
+        let mut is_backlogged = cell.core.borrow().unflushed_bytes() >= bytes_min;
+        // The backlog of a producer vanishes for a moment whenever a group is acknowledged.
+        if let Some(log) = self.bypass.logs.borrow().get(&cell.id) {
+            let credit =
+                if is_backlogged { Some(bytes_min) } else { log.credit_bytes.get().checked_sub(bytes) };
+            log.credit_bytes.set(credit.unwrap_or(0));
+            is_backlogged = credit.is_some();
         }
+        let candidate = Candidate { sequence, log: cell.id, end, bytes, is_backlogged };
+        self.bypass.candidates.borrow_mut().push_back(candidate);
     }
 
     /// Returns the staged bytes that are not being written yet.
@@ -170,8 +182,9 @@ impl Inner {
         HEAVY_BACKLOG_BYTES.count() * if is_long { BYPASS_BACKLOG_FACTOR } else { 1 }
     }
 
-    /// Starts a group with the oldest sealed commit if that is worthwhile. Returns whether it did.
-    pub(super) fn start_group(&self, state: &mut State) -> bool {
+    /// Starts a group with the oldest sealed commit if that is worthwhile. Returns whether that commit has to
+    /// wait, for this group or for one that starts after the commits in flight.
+    pub(super) fn hold_for_group(&self, state: &mut State) -> bool {
         let bypass = &self.bypass;
         let (Some(bytes_min), Some(first)) = (self.limits.bypass_bytes_min, state.sealed.front()) else {
             return false;
@@ -193,6 +206,11 @@ impl Inner {
         };
         let open_bytes = if state.next_sequence <= last { state.buffer.len() } else { 0 };
         let Some(runs) = bypass.plan(last, sealed_bytes(state) + open_bytes, bytes_min) else { return false };
+        // Let a small group grow while the device is busy anyway.
+        let is_small = runs.iter().map(|run| run.bytes).sum::<u64>() < bytes_min * runs.len() as u64;
+        if is_small && !state.in_flight.is_empty() {
+            return true;
+        }
         if open_bytes > 0 {
             self.seal(state);
         }
@@ -265,6 +283,7 @@ impl CommitLog {
                     prepared: Cell::new(None),
                     synced_to: Cell::new(None),
                     used_at: Cell::new(reactor::now()),
+                    credit_bytes: Cell::new(0),
                 })
             });
         }

@@ -134,8 +134,8 @@ impl Inner {
             if !state.may_start(ring_bytes, light_active) {
                 return started;
             }
-            if self.start_group(state) {
-                return true;
+            if self.hold_for_group(state) {
+                return started || self.bypass.is_holding();
             }
             let Some((file, at)) = state.ring.allocate(ring_bytes as u64, sequence) else {
                 self.pressure.notify_one();

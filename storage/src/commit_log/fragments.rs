@@ -287,7 +287,7 @@ impl Inner {
         }
         let start = LogPosition { segment: slot.at.segment, position: entry.position.0 };
         let end = LogPosition { position: start.position + length as u64, ..start };
-        self.add_bypass_candidate(state.next_sequence, cell.id, end, length);
+        self.add_bypass_candidate(state.next_sequence, cell, end, length);
         let (base_offset, next_offset) = (slot.base_offset, slot.next_offset);
         let chunk = StagedChunk { at: start, range, base_offset, next_offset, edges };
         let flushes_to = entry.is_last_fragment().then_some((next_offset, end));

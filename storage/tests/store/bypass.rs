@@ -75,6 +75,29 @@ fn large_batches_are_written_once_and_small_ones_use_the_commit_log() {
 }
 
 #[test]
+fn batches_below_the_threshold_bypass_only_when_they_queue_up() {
+    let simulation = Simulation::new(Options::new(1));
+    run_on(&simulation, simulation.machine(u64::MAX, None), || async {
+        let options = StoreOptions { bypass_bytes_min: Some(4 * LARGE_BYTES as u64), ..options("/data") };
+        let (store, _) = open(options, &[spec(1)]).await;
+        let (log, bytes) = (store.create_log(spec(1)).unwrap(), batch(&value(0, LARGE_BYTES)));
+        for _ in 0..20 {
+            append(&store, &log, &bytes).await;
+        }
+        assert_eq!(store.stats().bypass_syncs, 0);
+        let mut in_flight = std::collections::VecDeque::new();
+        for _ in 0..300 {
+            in_flight.push_back(crate::support::stage_admitted(&store, &log, &bytes).await.ticket);
+            if in_flight.len() == 6 {
+                log.wait_durable(in_flight.pop_front().unwrap()).await.unwrap();
+            }
+        }
+        let bypassed = store.stats().bypassed_bytes / LARGE_BYTES as u64;
+        assert!(bypassed > 200, "only {bypassed} batches bypassed the commit log");
+    });
+}
+
+#[test]
 fn follower_bypasses_again_after_a_truncation() {
     let dir = temp_dir();
     let (first, second) = (options(&dir), options(&dir));
