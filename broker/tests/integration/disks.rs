@@ -251,7 +251,7 @@ fn cluster_node_gains_a_disk_loses_it_and_refills_its_replacement() {
     corelane(&format!("disks rebalance --data {}", join(&dirs))).unwrap();
     nodes[0].set(&format!("log.dirs={}", join(&dirs)));
     nodes[0].restart();
-    await_first_node_leads(&nodes[0]);
+    await_first_node_leads(&nodes[1]);
     assert_eq!(placement(&nodes[0], TOPIC), [[0, 1, 2], [3, 4, 5]]);
 
     unmount(&dirs[1]);
@@ -269,7 +269,7 @@ fn cluster_node_gains_a_disk_loses_it_and_refills_its_replacement() {
     replace(&dirs, 1, "").unwrap();
     nodes[0].stop();
     nodes[0].restart();
-    await_first_node_leads(&nodes[0]);
+    await_first_node_leads(&nodes[1]);
     assert_topic_contains(nodes[0].bootstrap(), TOPIC, PARTITIONS, &records);
     eventually("the cluster is healthy", || status(&nodes[1]).is_ok());
 }
