@@ -233,7 +233,7 @@ fn cluster_node_gains_a_disk_loses_it_and_refills_its_replacement() {
     });
     nodes.iter().for_each(Broker::wait_ready);
     let create = |node: &Broker, name| {
-        Admin::new(node).try_create(&NewTopic::new(name, PARTITIONS, TopicReplication::Fixed(3))).unwrap()
+        Admin::new(node).try_create(&NewTopic::new(name, PARTITIONS, TopicReplication::Fixed(3))).unwrap();
     };
     let await_first_node_leads = |node: &Broker| {
         eventually("node 1 has caught up and leads again", || {

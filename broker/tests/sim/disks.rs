@@ -250,7 +250,9 @@ fn interrupted_rebalance_can_be_finished_or_undone() {
 
 fn fail_and_replace_a_disk(mut world: World) {
     let starts = [0, 1, 2].map(|node| world.start(node, "/a,/b"));
-    starts.iter().for_each(|start| world.wait(start));
+    for start in &starts {
+        world.wait(start);
+    }
     let (startup_events, machine) = (world.sim.events() / 2, world.nodes[0]);
     world.sim.run_for(Duration::from_secs(2));
     world.create_topic();

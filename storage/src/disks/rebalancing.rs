@@ -258,7 +258,7 @@ async fn copy_logs(disks: &mut DrainedDisks, moves: &[Move]) -> Result<(), Stora
         Ok::<(), StorageError>(())
     };
     stream::iter(moves)
-        .map(|log| copy(log))
+        .map(copy)
         .buffer_unordered(REBALANCE_CONCURRENCY)
         .try_collect::<()>()
         .await?;

@@ -273,12 +273,8 @@ impl<'a> ImageBuilder<'a> {
             Record::RemoveTopic { topic } => self.remove_topic(Uuid(*topic))?,
             Record::TopicConfig { topic, name, value } => {
                 let topic = self.touch(Uuid(*topic))?;
-                set_override(
-                    Arc::make_mut(&mut topic.overrides),
-                    topic_config::find(name),
-                    name,
-                    value.as_deref(),
-                );
+                let overrides = Arc::make_mut(&mut topic.overrides);
+                set_override(overrides, topic_config::find(name), name, value.as_deref());
             }
             Record::BrokerConfig { node, name, value } => {
                 let overrides = match node {
