@@ -245,7 +245,8 @@ fn long_poll_takes_one_mesh_call_unless_it_is_split_and_has_a_minimum_size() {
             assert!(response.responses[0].partitions.iter().all(|partition| partition.error_code == 0));
             (metrics::sum(&broker, MESH_CALLS) - before) as u32
         });
-        assert!(calls[0] <= 1 && calls[1..] == [1, 2], "{calls:?}");
+        // The last fetch skips its second call if the first one outlasts the wait.
+        assert!(calls[0] <= 1 && matches!(calls[1..], [1, 1 | 2]), "{calls:?}");
         seen.insert(calls[0]);
     }
     assert_eq!(seen, BTreeSet::from([0, 1]), "connections should reach both shards");
