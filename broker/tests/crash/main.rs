@@ -11,7 +11,7 @@
 //! A fourth test simulates power loss on a real ext4 file system, whose disk keeps flushed writes and a
 //! random subset of the others ([`volatile_disk`]). `POWER_CUTS` sets the number of power failures (default
 //! 3). This test needs root. If it cannot run, it prints a notice, or fails if `REQUIRE_LOOP` is set.
-//! A fifth does the same with a threshold at which most bytes bypass the commit log.
+//! A fifth does the same with a threshold at which its batches bypass the commit log.
 #![forbid(unsafe_code)]
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests should panic on unexpected errors")]
 #![allow(unreachable_pub, reason = "these modules are private to one test binary")]
