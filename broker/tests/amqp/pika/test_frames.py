@@ -480,6 +480,9 @@ class Cluster(RawTest):
     def test_slow_request_delays_only_its_channel(self):
         client = self.raw(self.broker.nodes[0]).open(channels=2)
         client.call(1, Confirm.Select(), Confirm.SelectOk)
+        # A confirm shows that the new node has obtained its routing lease.
+        client.send(publish(1, self.unique(), b"unroutable"))
+        client.expect(Basic.Ack)
         for node in self.broker.nodes[1:]:
             node.pause()
         client.send(method(2, Exchange.Declare(exchange=self.unique(), durable=True)), method(2, Basic.Qos()))
