@@ -8,12 +8,12 @@ use std::sync::Arc;
 
 use broker::start::simulated::{connectivity_states, leaks_transaction_memory, serves_uncommitted, shards};
 use broker_model::ids::NodeId;
-use broker_model::metadata::image::MetadataImage;
+use broker_model::metadata::image::{MetadataImage, Topic};
 use broker_model::metadata::partition::Partition;
 use broker_model::metadata::records::Record;
 use broker_shard::PartitionId;
 use broker_shard::partition::Role;
-use broker_shard::shard::Shard;
+use broker_shard::shard::{Shard, can_open_on_demand};
 use storage::types::{LeaderEpoch, LogId, Offset};
 
 use super::clients::TOPIC;
@@ -258,10 +258,12 @@ pub(super) fn has_converged(nodes: usize, may_lose_producers: &BTreeSet<Partitio
                 .collect::<Vec<_>>(),
         ));
     }
-    let replicas_match = |topic, partition: &Partition| {
-        let copies = logs.get(&PartitionId { topic, index: partition.index }).map_or(&[][..], Vec::as_slice);
+    let replicas_match = |topic: &Topic, partition: &Partition| {
+        let copies =
+            logs.get(&PartitionId { topic: topic.id, index: partition.index }).map_or(&[][..], Vec::as_slice);
+        let is_unopened = copies.is_empty() && can_open_on_demand(topic, partition);
         partition.leader == Some(partition.replicas[0].log)
-            && copies.len() == partition.replicas.len()
+            && (is_unopened || copies.len() == partition.replicas.len())
             && copies.iter().all(|copy| *copy == copies[0] && copy.0 == copy.1)
     };
     // After a node joins, the partitions of the internal topics gain replicas one at a time.
@@ -273,7 +275,7 @@ pub(super) fn has_converged(nodes: usize, may_lose_producers: &BTreeSet<Partitio
             .all(|(topic, partition)| !topic.internal || partition.replicas.len() >= min_replicas)
         && image
             .topics()
-            .all(|topic| topic.partitions.iter().all(|partition| replicas_match(topic.id, partition)))
+            .all(|topic| topic.partitions.iter().all(|partition| replicas_match(topic, partition)))
 }
 
 /// Describes the state of all shards and replicas, for failure messages.
