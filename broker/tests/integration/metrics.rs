@@ -263,11 +263,12 @@ fn idle_connections_do_not_block_admin_endpoint() {
         // Half of them send a request that is never completed.
         let _ = stream.write_all(b"GET /metrics HTTP/1.1\r\n");
     }
-    let started = Instant::now();
+    // A blocked request would wait ten seconds, until an idle connection times out.
     for _ in 0..200 {
+        let started = Instant::now();
         assert_eq!(get(&broker, "/health/live").0, 200);
+        assert!(started.elapsed() < Duration::from_secs(5), "{:?}", started.elapsed());
     }
-    assert!(started.elapsed() < Duration::from_secs(5), "{:?}", started.elapsed());
 }
 
 #[test]

@@ -257,11 +257,7 @@ async fn copy_logs(disks: &mut DrainedDisks, moves: &[Move]) -> Result<(), Stora
         tracing::info!(partition = %log.record.name, bytes = log.bytes, to = %options.data_dir.display(), "copied partition");
         Ok::<(), StorageError>(())
     };
-    stream::iter(moves)
-        .map(copy)
-        .buffer_unordered(REBALANCE_CONCURRENCY)
-        .try_collect::<()>()
-        .await?;
+    stream::iter(moves).map(copy).buffer_unordered(REBALANCE_CONCURRENCY).try_collect::<()>().await?;
     for (position, disk) in disks {
         let topics = disk.options.topics_dir();
         fs::sync_dir(&topics).await.map_err(StorageError::io("sync", &topics))?;

@@ -35,8 +35,12 @@ class SpringTemplateTest extends SpringFixture {
         var sender = new RabbitTemplate(confirming);
         sender.setMandatory(true);
         var correlation = new CorrelationData();
-        sender.convertAndSend(exchange, key, "body", correlation);
-        assertEquals(expectsAck, correlation.getFuture().get(Broker.TIMEOUT_MS, MILLISECONDS).ack());
+        // The channel is held until the confirm, or Spring could close it first and report that as the reason.
+        var confirm = sender.invoke(operations -> {
+            operations.convertAndSend(exchange, key, "body", correlation);
+            return correlation.getFuture().orTimeout(Broker.TIMEOUT_MS, MILLISECONDS).join();
+        });
+        assertEquals(expectsAck, confirm.ack());
         return correlation;
     }
 
