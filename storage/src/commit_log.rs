@@ -147,7 +147,7 @@ struct SealedCommit {
     /// Light if any of the commit's appends is light.
     weight: Weight,
     bytes: Bytes,
-    /// What is written instead of `bytes`, if some appends have bypassed the commit log.
+    /// The commit to write instead of `bytes`, if some appends have bypassed the commit log.
     abridged: Option<Vec<u8>>,
     entries: Vec<StagedEntry>,
 }

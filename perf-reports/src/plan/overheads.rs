@@ -12,7 +12,7 @@ use crate::number::significant;
 pub(crate) struct Overheads {
     /// CPU seconds per GB that a follower receives, on the leader and the follower together.
     pub(crate) follower_s_per_gb: Option<Range>,
-    /// What replication added to the p99 latency at a light load.
+    /// The p99 latency that replication added at a light load.
     pub(crate) replication_ms: Option<Range>,
     /// CPU seconds per GB that is sent or received over TLS.
     pub(crate) tls_s_per_gb: Option<Range>,

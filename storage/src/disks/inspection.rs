@@ -13,7 +13,7 @@ use crate::data_dir::label::{Label, LabelState};
 use crate::data_dir::{FormatFile, LOCK_FILE, read_format};
 use crate::error::StorageError;
 
-/// What a start would do with a directory.
+/// The action that startup would take for a directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DiskStatus {
     /// It is the expected directory, and is used.

@@ -33,7 +33,7 @@ use crate::shard_state::log_dir;
 use crate::sweep::parse_log_id;
 use crate::types::LogId;
 
-/// What a rebalance has copied.
+/// The amount of data that a rebalance has copied.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RebalanceReport {
     /// The number of logs.
