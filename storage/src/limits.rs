@@ -386,9 +386,6 @@ pub const LOGS_PER_STEP: u32 = 32;
 pub const IDLE_LOG_WRITES_MAX: Knob = Knob::new("QUIET_WRITTEN_MAX", 2048, 0..6);
 /// Maximum fraction of the ring that one checkpoint uses to carry the blocks of idle logs forward again.
 pub const RECARRY_DIVISOR: u64 = 16;
-/// How often the partial block after a segment's whole blocks is carried forward before its log counts as idle.
-/// Carrying it is much cheaper than writing it and reading it back after the next append.
-pub const CARRIES_UNTIL_IDLE: Knob = Knob::new("CARRIES_UNTIL_IDLE", 8, 1..3);
 /// Record bytes that compaction processes between yield checks, which takes a few tens of microseconds.
 pub const COMPACTION_STEP_BYTES: Knob = Knob::new("COMPACTION_STEP_BYTES", 16 << 10, 20..3_000);
 /// Size of one compaction read or write, in blocks.

@@ -152,8 +152,8 @@ pub(crate) struct LogCore {
     /// Whether the state has changed since the last checkpoint.
     pub(crate) changed: bool,
     pub(crate) dirty_list_state: DirtyListState,
-    /// How often the partial last block has been carried forward since the last append.
-    pub(crate) carries: u8,
+    /// Whether the partial last block has been carried forward with no append since.
+    pub(crate) carried: bool,
     /// Bytes staged since writeback last processed this log. They count against the dirty budget.
     pub(crate) dirty_bytes: u64,
     /// Segments that were removed from the log. Their files are unlinked after the next checkpoint.
@@ -288,7 +288,7 @@ impl LogCore {
             salvage: Salvage::Absent,
             changed: false,
             dirty_list_state: DirtyListState::Unlisted,
-            carries: 0,
+            carried: false,
             dirty_bytes: 0,
             pending_deletion: Vec::new(),
             checkpointed_deletions: 0,
@@ -489,7 +489,7 @@ impl LogCore {
         }
         self.end = next_offset;
         self.changed = true;
-        self.carries = 0;
+        self.carried = false;
         assert!(self.start <= self.flushed && self.flushed <= self.end);
         slot
     }
@@ -696,7 +696,7 @@ impl LogCore {
         self.checkpointed_below = self.checkpointed_below.min(changed);
         (self.end, self.flushed, self.flushed_position) = (next.offset(), next.offset(), self.end_position());
         self.changed = true;
-        self.carries = 0;
+        self.carried = false;
     }
 
     /// Returns the contiguous in-memory bytes of a segment that start at `from`, up to `to`.

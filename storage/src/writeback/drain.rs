@@ -1,8 +1,8 @@
 //! Drains logs so that a checkpoint can reclaim ring files, by writing data back or carrying it forward.
 //!
 //! A checkpoint reclaims the older half of the full ring files. The data in them is written back, except that
-//! a partial block is *carried forward*: it is restaged as a new commit log entry. After a few such
-//! carries with nothing added, the partition is idle, and the block is instead written with padding and
+//! a partial block is *carried forward* once: it is restaged as a new commit log entry. If it would be
+//! carried again with nothing added, the partition is idle, and the block is instead written with padding and
 //! dropped from memory. The cost of carrying is therefore proportional to the number of active partitions,
 //! not to the total.
 
@@ -20,8 +20,8 @@ use crate::commit_log::format::{ENTRY_BYTES, Entry, EntryKind};
 use crate::commit_log::ring;
 use crate::error::StorageError;
 use crate::limits::{
-    BLOCK, CARRIES_UNTIL_IDLE, COMMIT_BYTES_MAX, IDLE_LOG_WRITES_MAX, LARGE_LOG_DIVISOR, LOGS_PER_ROUND,
-    LOGS_PER_STEP, RECARRY_DIVISOR, WRITEBACK_TARGET_DIVISOR,
+    BLOCK, COMMIT_BYTES_MAX, IDLE_LOG_WRITES_MAX, LARGE_LOG_DIVISOR, LOGS_PER_ROUND, LOGS_PER_STEP,
+    RECARRY_DIVISOR, WRITEBACK_TARGET_DIVISOR,
 };
 use crate::log_state::tail::Chunk;
 use crate::log_state::{Health, LogCell, LogCore};
@@ -351,7 +351,7 @@ fn carry_or_write(
         if core.health != Health::Serving || needed.is_none_or(|needed| needed > reclaim_to) {
             return DrainStep::Done;
         }
-        is_ring_low || (core.carries > 0 && !budget.may_carry(&core))
+        is_ring_low || (core.carried && !budget.may_carry(carry_bytes(&core)))
     };
     if idle {
         return DrainStep::WriteIdle;
@@ -394,13 +394,11 @@ impl CarryBudget {
     }
 
     /// Returns whether an already carried block should be carried again instead of being written.
-    fn may_carry(&self, core: &LogCore) -> bool {
-        let is_idle =
-            core.unsynced_from().position == 0 || u64::from(core.carries) >= CARRIES_UNTIL_IDLE.get();
-        if is_idle && self.may_write(1) {
+    fn may_carry(&self, bytes: u64) -> bool {
+        if self.may_write(1) {
             return false;
         }
-        match self.bytes_left.get().checked_sub(carry_bytes(core)) {
+        match self.bytes_left.get().checked_sub(bytes) {
             Some(left) => {
                 self.bytes_left.set(left);
                 true
@@ -456,7 +454,7 @@ fn carry(inner: &Rc<StoreInner>, cell: &Rc<LogCell>, reclaim_to: u64) -> CarryOu
         epoch: LeaderEpoch::NONE,
         length: bytes.len() as u32,
     };
-    core.carries = core.carries.saturating_add(1);
+    core.carried = true;
     core.changed = true;
     // Staging may seal the open commit, which borrows this log to add its chunks.
     drop(core);

@@ -73,23 +73,6 @@ fn commit_log_wraps_without_direct_io() {
 }
 
 #[test]
-fn partial_block_of_paused_log_is_carried_several_times_before_it_is_written() {
-    let dir = temp_dir();
-    let options = StoreOptions { commit_log_bytes: 8 << 20, ..options(dir.path()) };
-    run(move || async move {
-        let (store, _) = open(options, &[spec(1), spec(2)]).await;
-        let (paused, busy) = (store.create_log(spec(1)).unwrap(), store.create_log(spec(2)).unwrap());
-        append(&store, &paused, &batch(&value(0, 5_000))).await;
-        let (segment, filler) = (paused.dir().join("00000000000000000000.log"), batch(&value(1, 100_000)));
-        while std::fs::metadata(&segment).map_or(0, |file| file.len()) < 5_000 {
-            append(&store, &busy, &filler).await;
-            assert!(store.stats().checkpoints < 500, "the block was never written");
-        }
-        assert!(store.stats().carried_blocks >= 3, "{:?}", store.stats());
-    });
-}
-
-#[test]
 fn idle_log_block_is_carried_then_written_and_survives_restart() {
     let dir = temp_dir();
     let (first, second) = (options(dir.path()), options(dir.path()));
