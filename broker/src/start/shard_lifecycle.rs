@@ -240,8 +240,8 @@ async fn recover(setup: &ShardSetup) -> Result<(Rc<Context>, ShardRecovery), Sta
     let shard =
         Rc::new(Shard::new(setup.index, store, Arc::clone(image), frame_bytes_max, config.memory_scale));
     let mesh = Mesh::new(&setup.mesh_end);
-    let replica_manager = setup.cluster.clone().map(|(cluster, inbound)| {
-        ReplicaManager::start(Rc::clone(&shard), config, setup.control.clone(), cluster, inbound)
+    let replica_manager = setup.cluster.as_ref().map(|(cluster, _)| {
+        ReplicaManager::start(Rc::clone(&shard), config, setup.control.clone(), cluster.clone())
     });
     let queues = Queues::default();
     let context = Rc::new(Context {
@@ -281,6 +281,9 @@ async fn recover(setup: &ShardSetup) -> Result<(Rc<Context>, ShardRecovery), Sta
         monitor: Monitor::default(),
     });
     replicas::apply_initial_image(&context, image).await;
+    if let (Some(replica_manager), Some((_, inbound))) = (&context.replica_manager, &setup.cluster) {
+        replica_manager.accept_peers(inbound.clone());
+    }
     Ok((context, recovery))
 }
 

@@ -11,8 +11,8 @@ use wire::kafka::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOf
 use wire::kafka::metadata::{ListingRequest, MetadataRequest, MetadataResponsePartition};
 
 use crate::start_cluster;
-use crate::support::Broker;
 use crate::support::client::Client;
+use crate::support::{Broker, metrics};
 
 /// The time allowed for each phase, even with an unoptimized build on a busy machine.
 const PHASE_TIMEOUT: Duration = Duration::from_secs(120);
@@ -92,7 +92,9 @@ fn many_topics_fail_over_evenly_and_recover_without_fencing_healthy_nodes() {
     let names: Vec<Str> = (0..count).map(|number| Str::from(format!("device-{number:08}"))).collect();
     // Include the last topics, because their elections finish last. The step is not a multiple of three.
     let sample: Vec<Str> = names.iter().rev().step_by(count / SAMPLE_TOPICS / 3 * 3 + 1).cloned().collect();
-    let mut nodes: [Broker; 3] = start_cluster(&["leader.imbalance.check.interval.seconds=2"]);
+    // All three nodes would pin their shard to the same CPU.
+    let settings = ["cores.pin=false", "leader.imbalance.check.interval.seconds=2"];
+    let mut nodes: [Broker; 3] = start_cluster(&settings);
     create_topics(&nodes[0], &names);
     wait_until_balanced(&nodes, &names);
     assert!(all_partitions(&nodes[0], |partition| partition.leader_epoch == 0), "a leader has changed");
@@ -110,7 +112,11 @@ fn many_topics_fail_over_evenly_and_recover_without_fencing_healthy_nodes() {
     // Let the ISRs start to shrink. Metadata responses do not show this, because they omit fenced nodes.
     std::thread::sleep(Duration::from_secs(4));
 
+    let reopenings = |node: &Broker| metrics::sum(node, "corelane_replication_reopenings_total") as usize;
+    let reopenings_before = reopenings(&nodes[0]);
     nodes[2].restart();
+    let rejected = reopenings(&nodes[0]).saturating_sub(reopenings_before);
+    assert!(rejected < count / 2, "the starting node has rejected {rejected} replication sessions");
     wait_until("the ISRs are full", || all_partitions(&nodes[0], |partition| partition.isr_nodes.len() == 3));
     wait_until("the preferred leaders have returned", || {
         all_partitions(&nodes[0], |partition| partition.leader_id == partition.replica_nodes[0])

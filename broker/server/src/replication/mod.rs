@@ -206,7 +206,6 @@ impl ReplicaManager {
         config: &BrokerConfig,
         control: ControlClient,
         cluster: cluster::ClusterClient,
-        inbound: Receiver<InboundConnection>,
     ) -> Rc<Self> {
         let manager = Rc::new(Self {
             first_new_log: shard.image().next_log(),
@@ -248,12 +247,6 @@ impl ReplicaManager {
         manager.recent_images.record(manager.shard.image().version());
         reactor::spawn(
             Priority::Latency,
-            "replication-accept",
-            follower_stream::accept(Rc::clone(&manager), inbound),
-        )
-        .detach();
-        reactor::spawn(
-            Priority::Latency,
             "replication-appends",
             leader_stream::watch_appends(Rc::clone(&manager)),
         )
@@ -281,6 +274,15 @@ impl ReplicaManager {
         manager.shard.store.set_config_lease((reactor::now(), Timestamp::NONE));
         reactor::spawn(Priority::Latency, "config-lease", Rc::clone(&manager).renew_config_lease()).detach();
         manager
+    }
+
+    /// Starts serving the connections from other nodes.
+    ///
+    /// Call this once the replicas of the initial image are open. Until then, the shard would reject the session
+    /// of every unopened replica, and the leaders' retries would take most of its time.
+    pub fn accept_peers(self: &Rc<Self>, inbound: Receiver<InboundConnection>) {
+        let accepting = follower_stream::accept(Rc::clone(self), inbound);
+        reactor::spawn(Priority::Latency, "replication-accept", accepting).detach();
     }
 
     /// Renews the lease under which retention and compaction may delete records, and the routing lease.
