@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_channel::{Receiver, Sender, bounded};
-use broker_controller::cluster::{self, messages::ClusterRequest};
+use broker_controller::cluster;
 use broker_controller::{ControlClient, ControlError, ControlOptions, ControlPlane};
 use broker_kafka::handlers::brokers::Brokers;
 use broker_model::config::BrokerConfig;
@@ -138,7 +138,9 @@ pub(super) async fn bring_up(
         spawner.check_free(&addresses)?;
     }
     channels.open_listeners().await?;
-    joined.inspect(|joined| joined.cluster.request(ClusterRequest::Listening));
+    if let Some(joined) = joined {
+        joined.cluster.hand_over_listener().await;
+    }
     Ok(Started { recovered, control: client, stops, disks })
 }
 

@@ -197,9 +197,10 @@ impl QuorumDriver {
         let now = reactor::now();
         match request {
             ClusterRequest::Start(_) => unreachable!("the quorum is started only once"),
-            ClusterRequest::Listening => {
+            ClusterRequest::Listening(reply) => {
                 self.listener.close();
                 self.emit(ClusterEvent::ShardsStarted);
+                let _ = reply.send(());
             }
             ClusterRequest::AdmitPeer { stream, has_magic } => {
                 self.links.admit(Transport::attach(stream), has_magic);

@@ -22,8 +22,8 @@ use rkyv::{Archive, Deserialize, Serialize};
 pub enum ClusterRequest {
     /// Starts the quorum once the cluster bootstrap is durable. This is always the first request.
     Start(Box<QuorumInit>),
-    /// The shards have started listening.
-    Listening,
+    /// See [`ClusterClient::hand_over_listener`](super::ClusterClient::hand_over_listener).
+    Listening(oneshot::Sender<()>),
     /// See [`ClusterClient::admit_peer`](super::ClusterClient::admit_peer).
     AdmitPeer { stream: DetachedTransport, has_magic: bool },
     /// See [`ClusterClient::dial`](super::ClusterClient::dial).

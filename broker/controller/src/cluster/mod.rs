@@ -164,6 +164,15 @@ impl ClusterClient {
         let _ = self.0.try_send(request);
     }
 
+    /// Reports that the shards are listening, and waits until the cluster reactor has closed its own listener.
+    /// Until then, the kernel may assign a client's connection to that listener, which accepts only peers.
+    pub async fn hand_over_listener(&self) {
+        let (reply, response) = oneshot::channel();
+        self.request(ClusterRequest::Listening(reply));
+        // This fails only if the reactor has stopped.
+        let _ = response.await;
+    }
+
     /// Hands an accepted connection to the cluster reactor for the peer handshake.
     ///
     /// If `has_magic` is set, [`MAGIC`] and nothing else has been read. Otherwise nothing has been read, and
