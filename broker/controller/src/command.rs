@@ -27,12 +27,15 @@ pub trait Command: Send + 'static {
     /// `false` for a node's internal command, whose sender learns the outcome from the image.
     const IS_CLIENT_REQUEST: bool = true;
 
-    /// Identifies the resource that the command affects, for duplicate detection.
-    fn key(&self) -> impl Hash + Eq;
+    /// Identifies the resource that the command affects, for duplicate detection. A command that implements
+    /// [`Self::duplicate_error`] must implement this too.
+    fn key(&self) -> impl Hash + Eq {}
 
     /// Returns the error for a command whose key occurs more than once in a request, or `None` if duplicates
     /// are harmless.
-    fn duplicate_error(&self) -> Option<CommandError>;
+    fn duplicate_error(&self) -> Option<CommandError> {
+        None
+    }
 
     /// Estimates the cost in work units, where one unit is creating one partition. A client's cheaper
     /// requests run first.

@@ -3,7 +3,6 @@
 //! The client is authorized once for the whole request. Otherwise the request's first ACL could lock the
 //! client out of the remaining ones.
 
-use std::hash::Hash;
 use std::sync::Arc;
 
 use broker_model::config::authorizer::USER_PREFIX;
@@ -33,12 +32,6 @@ pub struct DeleteAcls(pub DeleteAclsFilter);
 
 impl Command for CreateAcl {
     type Response = ();
-
-    fn key(&self) -> impl Hash + Eq {}
-
-    fn duplicate_error(&self) -> Option<CommandError> {
-        None
-    }
 
     fn decide(&self, context: &mut CommandContext<'_>) -> DecisionResult<()> {
         let acl =
@@ -79,12 +72,6 @@ impl Command for CreateAcl {
 
 impl Command for DeleteAcls {
     type Response = Vec<Arc<Acl>>;
-
-    fn key(&self) -> impl Hash + Eq {}
-
-    fn duplicate_error(&self) -> Option<CommandError> {
-        None
-    }
 
     fn decide(&self, context: &mut CommandContext<'_>) -> DecisionResult<Self::Response> {
         let filter = AclFilter::new(&self.0)

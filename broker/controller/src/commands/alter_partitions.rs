@@ -3,15 +3,13 @@
 //! There is no response. A leader repeats its request until its image reflects it, and only requests that can
 //! never become valid again are rejected.
 
-use std::hash::Hash;
-
 use broker_model::isr::in_sync::IsrChangeRequest;
 use broker_model::metadata::partition::{Partition, Replica};
 use broker_model::metadata::reassignment::PartitionChanges;
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use storage::types::{LeaderEpoch, LogId};
 
-use crate::command::{Command, CommandContext, CommandError, Decision, DecisionResult};
+use crate::command::{Command, CommandContext, Decision, DecisionResult};
 use crate::limits::REBUILD_SOURCE_REPLICAS_MIN;
 
 /// Requests from leaders, at most one per leader log id. They form one batch of records, so each topic is
@@ -40,12 +38,6 @@ impl Command for AlterPartitions {
     type Response = ();
 
     const IS_CLIENT_REQUEST: bool = false;
-
-    fn key(&self) -> impl Hash + Eq {}
-
-    fn duplicate_error(&self) -> Option<CommandError> {
-        None
-    }
 
     fn decide(&self, context: &mut CommandContext<'_>) -> DecisionResult<()> {
         let mut changes = PartitionChanges::new(context.image);

@@ -1,8 +1,6 @@
 //! Raises the cluster version (`UpdateFeatures`) or sets whether a node should vote (`AddRaftVoter`,
 //! `RemoveRaftVoter`). The controller then adjusts the voter set one step at a time.
 
-use std::hash::Hash;
-
 use broker_model::ids::NodeId;
 use broker_model::metadata::image::{MetadataImage, Node};
 use broker_model::metadata::records::Record;
@@ -24,12 +22,6 @@ pub enum ChangeCluster {
 
 impl Command for ChangeCluster {
     type Response = ();
-
-    fn key(&self) -> impl Hash + Eq {}
-
-    fn duplicate_error(&self) -> Option<CommandError> {
-        None
-    }
 
     fn estimated_work(&self, _: &MetadataImage, _: Mode) -> u64 {
         1

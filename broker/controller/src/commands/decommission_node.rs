@@ -1,8 +1,6 @@
 //! Decommissions a node or declares its disk lost (`UnregisterBroker`). The controller's reconciliation
 //! carries out the consequences.
 
-use std::hash::Hash;
-
 use broker_model::ids::NodeId;
 use broker_model::metadata::image::{MetadataImage, Topic};
 use broker_model::metadata::partition::Partition;
@@ -35,12 +33,6 @@ pub enum DecommissionAction {
 
 impl Command for DecommissionNode {
     type Response = ();
-
-    fn key(&self) -> impl Hash + Eq {}
-
-    fn duplicate_error(&self) -> Option<CommandError> {
-        None
-    }
 
     fn estimated_work(&self, image: &MetadataImage, _: Mode) -> u64 {
         image.partition_count() as u64

@@ -1,6 +1,5 @@
 //! Creates a topic automatically on first use, including the internal topics.
 
-use std::hash::Hash;
 use std::sync::Arc;
 
 use broker_model::config::BrokerConfig;
@@ -10,7 +9,7 @@ use broker_model::metadata::view::{Operation, TopicRef};
 use wire::kafka::Str;
 
 use super::create_topic::{CreateTopic, CreatedTopic, create};
-use crate::command::{Command, CommandContext, CommandError, Decision, DecisionResult};
+use crate::command::{Command, CommandContext, Decision, DecisionResult};
 
 /// Creates the topic with this name unless it exists.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -18,14 +17,6 @@ pub struct EnsureTopic(pub Str);
 
 impl Command for EnsureTopic {
     type Response = CreatedTopic;
-
-    fn key(&self) -> impl Hash + Eq {
-        &self.0
-    }
-
-    fn duplicate_error(&self) -> Option<CommandError> {
-        None
-    }
 
     fn decide(&self, context: &mut CommandContext<'_>) -> DecisionResult<CreatedTopic> {
         if let Ok(topic) = context.view().find(TopicRef::Name(&self.0), Operation::Describe) {

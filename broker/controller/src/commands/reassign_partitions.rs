@@ -2,7 +2,6 @@
 //! [`PartitionChanges`] carries out the steps.
 
 use std::collections::BTreeSet;
-use std::hash::Hash;
 
 use broker_model::metadata::image::MetadataImage;
 use broker_model::metadata::partition::Partition;
@@ -35,12 +34,6 @@ pub enum PartitionAction {
 
 impl Command for ReassignPartitions {
     type Response = Outcomes<()>;
-
-    fn key(&self) -> impl Hash + Eq {}
-
-    fn duplicate_error(&self) -> Option<CommandError> {
-        None
-    }
 
     fn estimated_work(&self, _: &MetadataImage, _: Mode) -> u64 {
         self.0.len() as u64

@@ -8,8 +8,6 @@ pub(super) mod topics;
 pub(super) mod users;
 mod vhosts;
 
-use std::hash::Hash;
-
 use broker_model::metadata::image::MetadataImage;
 use broker_model::metadata::messaging::arguments::check_name;
 use broker_model::metadata::messaging::bindings::Binding;
@@ -100,12 +98,6 @@ type Planned = Result<(Vec<Record>, Effect), Rejection>;
 
 impl Command for ChangeDefinitions {
     type Response = Result<Effect, Exception>;
-
-    fn key(&self) -> impl Hash + Eq {}
-
-    fn duplicate_error(&self) -> Option<CommandError> {
-        None
-    }
 
     fn decide(&self, context: &mut CommandContext<'_>) -> DecisionResult<Self::Response> {
         let adopted_version = context.require_versions([("AMQP", WITH_MESSAGING)].into_iter())?;
