@@ -122,12 +122,12 @@ fn full_disk_rejects_only_its_own_writes_and_recovers() {
 fn hung_disk_does_not_stall_the_others() {
     let machine = Machine::new();
     let (mut broker, mut records) = machine.start();
-    Admin::new(&broker).create_named("doomed", 4);
+    Admin::new(&broker).create_named("to-delete", 4);
     let frozen = machine.hang();
     records.extend(produce(&broker, TOPIC, 0..3));
-    assert_victim_rejects_writes(&broker, "doomed");
+    assert_victim_rejects_writes(&broker, "to-delete");
     broker.await_log("has not completed within log.dir.io.timeout.ms");
-    Admin::new(&broker).delete("doomed").unwrap();
+    Admin::new(&broker).delete("to-delete").unwrap();
     records.extend(assert_only_victim_is_offline(&broker));
     drop(frozen);
     broker.stop();
