@@ -55,8 +55,11 @@ impl Machine {
         self.check_cpus(&config)?;
         let configured = config.server.memory_bytes;
         let memory_bytes = configured.into_iter().chain(self.memory_bytes).min();
-        config.server.cores =
-            config.server.cores.or_else(|| Some(self.default_shards(&config, memory_bytes)));
+        if config.server.cores.is_none() {
+            config.server.cores = Some(self.default_shards(&config, memory_bytes));
+            // Only a value that the operator has set gets a warning about rounding.
+            config.server.cores = Some(shard_count(&config));
+        }
         let shards = shard_count(&config);
         if config.settings.explicit("commit.log.bytes").is_none() {
             config.commit_log_target_bytes = commit_log_target_bytes(&config, shards);
@@ -140,8 +143,11 @@ impl Machine {
         if let Some(list) = &config.server.cpus {
             return list.0.len() as u32;
         }
-        let by_cpus =
-            if self.cpus.is_empty() { self.parallelism } else { placement::preferred_shards(&self.cpus) };
+        let by_cpus = if self.cpus.is_empty() {
+            self.parallelism
+        } else {
+            placement::preferred_shards(&self.cpus, config.disk_count())
+        };
         let fits =
             |shards: &u32| memory_bytes.is_none_or(|bytes| budgets::fit(config, bytes, *shards).is_some());
         let preferred = (1..=by_cpus).rev().find(fits).unwrap_or(1);

@@ -99,8 +99,11 @@ impl Budgets {
     /// Returns the budgets at a part of their full size.
     pub fn scaled(scale: MemoryScale) -> Self {
         let scaled = |knob: Knob| scale.of(knob.get());
+        let [write_small, write_medium, write_large] = WRITE_BYTES_MAX;
         Self {
-            write_bytes: WRITE_BYTES_MAX.map(scaled),
+            // Ordinary batches occupy the medium tier while they arrive. In a smaller one, a few slow producers
+            // would block all others at their address.
+            write_bytes: [scaled(write_small), write_medium.get(), scaled(write_large)],
             read_bytes: READ_BYTES_MAX.map(scaled),
             describe_bytes: DESCRIBE_BYTES_MAX.map(scaled),
             controller_bytes: CONTROLLER_BYTES_MAX.map(scaled),

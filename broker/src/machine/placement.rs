@@ -6,9 +6,14 @@ use super::topology::Cpu;
 use crate::limits::{CORES_PER_SPARE_CORE, SHARDS_ON_SMT_SIBLINGS_MAX};
 
 /// Returns the number of shards that suits `cpus`: one per physical core, except for the spare cores.
-pub(super) fn preferred_shards(cpus: &[Cpu]) -> u32 {
+///
+/// It uses spare cores if they complete a multiple of `disks`, because rounding down would idle many more.
+pub(super) fn preferred_shards(cpus: &[Cpu], disks: u32) -> u32 {
     let cores = smt_levels(cpus).first().map_or(1, Vec::len);
-    (cores - cores / CORES_PER_SPARE_CORE).max(cpus.len().min(SHARDS_ON_SMT_SIBLINGS_MAX)) as u32
+    let without_spares = cores - cores / CORES_PER_SPARE_CORE;
+    let rounded_up = without_spares.next_multiple_of(disks as usize);
+    let shards = if rounded_up <= cores { rounded_up } else { without_spares };
+    shards.max(cpus.len().min(SHARDS_ON_SMT_SIBLINGS_MAX)) as u32
 }
 
 /// Returns the default number of shards for a data directory that is laid out for `existing` shards.

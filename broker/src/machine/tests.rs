@@ -75,12 +75,18 @@ fn adapt(machine: &Machine, settings: &[&str]) -> Result<LoadedConfig, String> {
 
 #[test]
 fn default_is_one_shard_per_physical_core_with_spares() {
-    let counts = [epyc(), xeon(), power7(), hybrid(), two_sockets()].map(|cpus| preferred_shards(&cpus));
+    let counts = [epyc(), xeon(), power7(), hybrid(), two_sockets()].map(|cpus| preferred_shards(&cpus, 1));
     assert_eq!(counts, [45, 30, 15, 15, 60]);
-    let small = |count| preferred_shards(&through_sysfs(count, |cpu| (cpu / 2, 0, None)));
+    let small = |count| preferred_shards(&through_sysfs(count, |cpu| (cpu / 2, 0, None)), 1);
     assert_eq!([1, 2, 4, 8, 16].map(small), [1, 2, 4, 4, 8]);
     let without_sysfs = topology::read_cpus(Path::new("/proc/absent"), &(0..8).collect());
-    assert_eq!(preferred_shards(&without_sysfs), 8);
+    assert_eq!(preferred_shards(&without_sysfs, 1), 8);
+}
+
+#[test]
+fn spare_cores_are_used_if_they_give_each_disk_another_shard() {
+    assert_eq!(preferred_shards(&power7(), 8), 16);
+    assert_eq!([4, 8, 12].map(|disks| preferred_shards(&two_sockets(), disks)), [60, 64, 60]);
 }
 
 #[test]
@@ -181,7 +187,7 @@ fn existing_directory_keeps_its_shards_unless_the_machine_has_changed() {
 #[test]
 fn small_container_starts_but_an_impossible_limit_is_rejected() {
     let LoadedConfig { config, warnings } = adapt(&machine(hybrid(), 1024), &[]).unwrap();
-    assert_eq!((shard_count(&config), warnings.len()), (3, 0));
+    assert_eq!((shard_count(&config), warnings.len()), (2, 0));
     for settings in
         [&[][..], &["cores=8"], &["dirty.bytes=9223372036854775807"], &["memory.bytes=8000000000"]]
     {
@@ -194,6 +200,17 @@ fn small_container_starts_but_an_impossible_limit_is_rejected() {
     let required = budgets::required_mib(&BrokerConfig::defaults().unwrap(), 8);
     assert!(with_mib(required - 1).unwrap_err().contains(&format!("need at least {required} MiB")));
     assert!(with_mib(required).unwrap().warnings.is_empty());
+}
+
+#[test]
+fn little_memory_keeps_room_for_durable_state_and_slow_producers() {
+    let limits = |config: BrokerConfig| {
+        let [_, medium_writes, _] = broker_shard::limits::Budgets::scaled(config.memory_scale).write_bytes;
+        let BrokerConfig { store, group, transaction, queue, .. } = config;
+        [store.producer_state_bytes, group.bytes_max, transaction.bytes_max, queue.bytes_max, medium_writes]
+    };
+    let small = adapt(&machine(hybrid(), 256), &[]).unwrap().config;
+    assert_eq!(limits(small), limits(BrokerConfig::defaults().unwrap()));
 }
 
 #[test]

@@ -113,7 +113,7 @@ fn low_memory_limit_shrinks_the_pools_but_admits_large_batches() {
     let limits = |broker: &Broker| metrics::samples(broker, "corelane_memory_limit_bytes");
     let before = limits(&broker);
     broker.stop();
-    broker.set(&format!("memory.bytes={}", 610 << 20));
+    broker.set(&format!("memory.bytes={}", 1000 << 20));
     broker.restart();
     let after = limits(&broker);
     for kind in ["write", "responses", "groups", "producers", "indexes", "amqp_temporary", "amqp_unconfirmed"]

@@ -3,9 +3,10 @@
 //! Buffers and pools have a full size, beyond which more memory is better left to the page cache. If they do not
 //! fit, all shrink by the same [`MemoryScale`].
 //!
-//! The limits on the state of producers, groups, transactions and queues also grow with memory. That state is
+//! The limits on the state of producers, groups, transactions and queues only grow with memory. That state is
 //! proportional to the number of clients and cannot be evicted, so a limit that suits a small container would
-//! reject an ordinary fleet on a large machine.
+//! reject an ordinary fleet on a large machine. It is also durable, so a lower scale after a restart must not
+//! leave existing clients above their limit.
 
 use std::sync::Arc;
 
@@ -59,15 +60,15 @@ impl BrokerConfig {
         };
         let part = |divisor: u64| (memory_bytes / u64::from(shards) / divisor).min(DERIVED_BYTES_MAX);
         for (name, at_least, limit) in [
-            ("dirty.bytes", 0, &mut self.store.dirty_bytes),
-            ("tail.bytes", 0, &mut self.store.tail_bytes),
             ("producer.state.bytes", part(16), &mut self.store.producer_state_bytes),
             ("groups.bytes", part(32), &mut self.group.bytes_max),
             ("transactions.bytes", part(64), &mut self.transaction.bytes_max),
             ("queues.bytes", part(16), &mut self.queue.bytes_max),
         ] {
-            *limit = derive(name, *limit, &|default| scale.of(default).max(at_least));
+            *limit = derive(name, *limit, &|default| default.max(at_least));
         }
+        self.store.dirty_bytes = derive("dirty.bytes", self.store.dirty_bytes, &|default| scale.of(default));
+        self.store.tail_bytes = derive("tail.bytes", self.store.tail_bytes, &|default| scale.of(default));
         let cleaner = &mut self.log.cleaner_buffer_bytes;
         *cleaner =
             derive("log.cleaner.dedupe.buffer.size", *cleaner as u64, &|default| scale.of(default)) as i64;
