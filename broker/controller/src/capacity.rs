@@ -113,9 +113,9 @@ mod tests {
 
     #[test]
     fn default_partition_limit_follows_memory() {
-        assert_eq!([1, 8, 64].map(|gib| partitions(cluster(1, OLD, gib))), [262_144, 2_097_152, 4_000_000]);
+        assert_eq!([1, 8, 64].map(|gib| partitions(cluster(1, OLD, gib))), [131_072, 1_048_576, 4_000_000]);
         assert_eq!([1, 8, 64].map(|gib| partitions(cluster(3, NEW, gib))), [65_536, 524_288, 1_000_000]);
-        assert_eq!([6, 30].map(|nodes| partitions(cluster(nodes, NEW, 1))), [131_072, 262_144]);
+        assert_eq!([5, 30].map(|nodes| partitions(cluster(nodes, NEW, 1))), [109_226, 131_072]);
     }
 
     #[test]

@@ -47,9 +47,9 @@ pub const CLUSTER_PARTITIONS_MAX: u64 = 1_000_000;
 pub const STANDALONE_PARTITIONS_MAX: u64 = 4_000_000;
 /// The default of `shard.partitions.max` on older nodes, and on a node without a memory limit.
 pub const SHARD_PARTITIONS_FALLBACK: u64 = 131_072;
-/// The part of the node's memory limit that each partition requires by default. An unused one takes less than a
-/// quarter of this, which is the share that the shards' budgets leave free.
-pub const MEMORY_BYTES_PER_PARTITION: u64 = 4 << 10;
+/// The part of the node's memory limit that each partition requires by default. An unused one takes less than 1 KB,
+/// but clients may write to all of them, and each then takes about 5 KB.
+pub const MEMORY_BYTES_PER_PARTITION: u64 = 8 << 10;
 /// Like [`MEMORY_BYTES_PER_PARTITION`], for each replica of a replicated partition.
 pub const MEMORY_BYTES_PER_REPLICA: u64 = 16 << 10;
 /// The replication factor that the default partition limit of a cluster assumes.

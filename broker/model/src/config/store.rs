@@ -71,7 +71,7 @@ settings! {
             scope: Scope::ClusterWide;
         /// The maximum number of partitions per shard. Creating more fails with POLICY_VIOLATION. Memory use,
         /// startup time and checkpoint time grow with the number of non-empty partitions. If not set, a
-        /// standalone node accepts one partition per 4 KiB of its memory limit, and a cluster of three nodes one
+        /// standalone node accepts one partition per 8 KiB of its memory limit, and a cluster of three nodes one
         /// per 16 KiB.
         "shard.partitions.max" => shard_partitions_max: Option<u64> = None, check: Check::AtLeast(1);
         /// Whether writes bypass the page cache with O_DIRECT. Set to false only for evaluation on file
