@@ -13,6 +13,7 @@ use crate::units::{GBIT, format_size};
 /// The core counts and network speeds to choose from, unless the user specifies them.
 const CORE_COUNTS: [f64; 5] = [2.0, 4.0, 8.0, 16.0, 32.0];
 const NETWORK_BYTES_PER_S: [f64; 4] = [GBIT, 10.0 * GBIT, 25.0 * GBIT, 100.0 * GBIT];
+const SECONDS_PER_DAY: f64 = 86_400.0;
 const NUMBER_WORDS: [&str; 10] =
     ["No", "One", "Two", "Three", "Four", "Five", "Six", "Seven", "Eight", "Nine"];
 
@@ -112,6 +113,7 @@ pub(super) fn conditions(
     profile: &Profile,
     requirements: &Requirements,
     nodes: u32,
+    node: &Node,
     node_load: &NodeLoad,
 ) -> Vec<String> {
     let mut conditions = Vec::new();
@@ -123,6 +125,11 @@ pub(super) fn conditions(
             "Each disk must sustain {speed}/s. If yours cannot, pass its throughput with --disk-speed."
         ));
     }
+    let drive_writes = node_load.disk_written * SECONDS_PER_DAY / (node_load.disks * node.disk_bytes);
+    conditions.push(format!(
+        "Each disk must be rated for at least {} drive writes per day (DWPD).",
+        compact(drive_writes)
+    ));
     if let Some(sync) = profile.limits.sync_p50_ms {
         conditions.push(format!(
             "The profiled disk syncs in {} ms. Many disks are slower, which raises p99; run loadgen \
@@ -134,6 +141,14 @@ pub(super) fn conditions(
         conditions.push(format!(
             "List one directory on each of the {} disks in log.dirs; see docs/operations/disks.md.",
             node_load.disks
+        ));
+    }
+    let idle_cores = node.cores % node_load.disks;
+    if idle_cores > 0.0 {
+        conditions.push(format!(
+            "Every disk gets the same number of shards, so the broker and this plan use {} of the {} cores.",
+            node.cores - idle_cores,
+            node.cores
         ));
     }
     if requirements.replication == 1 {
@@ -199,6 +214,13 @@ mod tests {
             let summary = compute_plan(&profile, &input).unwrap().summary;
             assert!(summary.starts_with(prefix), "{summary} does not start with {prefix}");
         }
+    }
+
+    #[test]
+    fn conditions_state_endurance_and_usable_cores() {
+        let input = Requirements { disk_bytes: Some(4e12), ..sample_requirements() };
+        let text = compute_plan(&truth().profile(), &input).unwrap().conditions.join(" ");
+        assert!(text.contains("1.44 drive writes") && text.contains("3 of the 4 cores"), "{text}");
     }
 
     #[test]

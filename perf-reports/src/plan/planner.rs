@@ -154,7 +154,7 @@ pub(crate) fn compute_plan(profile: &Profile, requirements: &Requirements) -> Re
         overheads: demand.overheads.describe(),
         summary: machines::summary(node_range, node, node_load.disks, bottleneck),
         assumptions: requirements.assumptions(),
-        conditions: machines::conditions(profile, requirements, nodes, &node_load),
+        conditions: machines::conditions(profile, requirements, nodes, node, &node_load),
         resource_usage: machines::resource_usage(node, &node_load),
         planned: node_load.p99_ms.map(|p99| (node_load.utilization * 100.0, p99)),
         target_p99_ms: requirements.p99_ms,
