@@ -45,7 +45,7 @@ export function nodes() {
     { tools: [internalTopicsNote()] },
   );
   const diskState = { key: "state", show: (row) => h("span", { class: DISK_CLASSES[row.state] }, row.state) };
-  const diskList = table("Disks", ["broker", "directory", diskState, "replicas", "records_bytes", "free_bytes"]);
+  const diskList = table("Disks", ["broker", "directory", diskState, "replicas", "stored_bytes", "free_bytes"]);
   const legend = Object.entries(STATES).map(([state, label]) =>
     h("small", {}, h("span", { class: `replica ${state}` }), ` ${label}`),
   );
@@ -59,7 +59,8 @@ export function nodes() {
     const [{ nodes, disks, partitions, partitions_omitted, controller }] = await read(["cluster", "status"]);
     list.show(nodes);
     omitted.hidden = !partitions_omitted;
-    omitted.textContent = `The map omits ${count(partitions_omitted)} partitions that look like one that it shows.`;
+    const shown = `${count(partitions.length)} of ${count(partitions.length + partitions_omitted)}`;
+    omitted.textContent = `The map shows ${shown} partitions, including one of every replication state.`;
     diskList.show(disks);
     const ids = nodes.map((row) => row.node);
     if (map.dataset.nodes !== ids.join()) {
@@ -84,5 +85,5 @@ export function nodes() {
       ),
     );
   }
-  return { title: "Nodes", tools: [balance], parts: [list, omitted, map, diskList], refresh, readsHealth: true };
+  return { title: "Nodes", tools: [balance], parts: [list, diskList, omitted, map], refresh, readsHealth: true };
 }

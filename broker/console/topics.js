@@ -44,7 +44,7 @@ export function topics(name, tab, tabState) {
     dispatchEvent(new Event("changed"));
   };
   const loadMore = h("button", { hidden: true, onclick: () => reload(filter, TOPICS_MAX) }, "Load more topics");
-  const truncated = h("small", { hidden: true }, `Showing the first ${count(TOPICS_MAX)}. Filter to find others.`);
+  const truncated = h("small", { hidden: true });
   const columns = [
     { key: "topic", show: (row) => h("span", {}, link("topics", row.topic), viewNote(row), queueNote(row)) },
     "partitions",
@@ -91,7 +91,8 @@ export function topics(name, tab, tabState) {
   async function refresh(read) {
     const [rows] = await read(command("topic list", [filter], option("--count", limit + 1)));
     loadMore.hidden = limit === TOPICS_MAX || rows.length <= limit;
-    truncated.hidden = rows.length <= TOPICS_MAX;
+    truncated.hidden = rows.length <= limit;
+    truncated.textContent = `Only the first ${count(limit)} names are listed and sorted. Filter to find others.`;
     list.show(rows.slice(0, limit));
   }
   return { title: "Topics", tools: [create, createView], parts: [list], refresh };

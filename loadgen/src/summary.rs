@@ -122,6 +122,15 @@ fn fill(report: &Report, prefix: &str, phrases: &[&str], covered: &mut Vec<Strin
 }
 
 fn label(name: &str) -> String {
+    let name = match (name, name.split_once('_')) {
+        ("partitions_each", _) => "partitions per topic",
+        ("creating_seconds", _) => "seconds to create",
+        ("deleting_seconds", _) => "seconds to delete",
+        ("until_leaders_seconds", _) => "seconds until all had leaders",
+        (_, Some(("alongside", finding))) => return format!("{} (while producing)", label(finding)),
+        (_, Some(("afterwards", finding))) => return format!("{} (second pass)", label(finding)),
+        _ => name,
+    };
     let (first, rest) = name.split_at(1);
     first.to_uppercase() + &rest.replace('_', " ")
 }

@@ -19,7 +19,7 @@ pub(super) fn list() -> Result<(), CliError> {
     {
         note(&format!("broker {} did not respond, so its disks are not listed", broker.id));
     }
-    let columns = ["broker", "directory", "state", "replicas", "records_bytes", "free_bytes", "disk_bytes"];
+    let columns = ["broker", "directory", "state", "replicas", "stored_bytes", "free_bytes", "total_bytes"];
     output::list(rows(&survey), &columns)
 }
 
@@ -41,9 +41,9 @@ pub(super) fn rows(survey: &Survey) -> Vec<Value> {
                 "directory": &*dir.log_dir,
                 "state": state,
                 "replicas": is_online.then_some(replicas),
-                "records_bytes": is_online.then(|| records_bytes(dir)),
+                "stored_bytes": is_online.then(|| records_bytes(dir)),
                 "free_bytes": u64::try_from(dir.usable_bytes).ok(),
-                "disk_bytes": u64::try_from(dir.total_bytes).ok(),
+                "total_bytes": u64::try_from(dir.total_bytes).ok(),
             }));
         }
     }
