@@ -1,6 +1,5 @@
 //! Records the state of this node's disks in the metadata, at startup and when one fails (decision 0061).
 
-use std::hash::Hash;
 use std::sync::Arc;
 
 use broker_model::config::BrokerConfig;
@@ -10,10 +9,10 @@ use broker_model::metadata::image::{LocalContext, MetadataImage};
 use broker_model::metadata::records::Record;
 use broker_model::metadata::version::WITH_DISKS;
 
-use crate::command::{Command, CommandContext, CommandError, Decision, DecisionResult};
+use crate::command::{Command, CommandContext, Decision, DecisionResult};
 use crate::membership::{self, Membership};
 use crate::metadata_log::LogContents;
-use crate::{ControlError, open_log};
+use crate::{ControlError, open_log, placement};
 
 /// Takes the local disk at this position offline. The sender repeats it until its image reflects it.
 #[derive(Debug, Clone, Copy)]
@@ -23,12 +22,6 @@ impl Command for FailDisk {
     type Response = ();
 
     const IS_CLIENT_REQUEST: bool = false;
-
-    fn key(&self) -> impl Hash + Eq {}
-
-    fn duplicate_error(&self) -> Option<CommandError> {
-        None
-    }
 
     fn decide(&self, context: &mut CommandContext<'_>) -> DecisionResult<()> {
         let (image, node) = (context.image, context.image.local_node());
@@ -58,7 +51,8 @@ pub(crate) fn startup_record(config: &BrokerConfig, image: &MetadataImage) -> Op
 }
 
 /// Returns every image that may be the current one of a stopped node, oldest first. A cluster node has several if it
-/// does not know whether its last entries are committed. The caller must hold the lock on the data directory.
+/// does not know whether its last entries are committed. The image of a standalone node has the slots that it will have
+/// after starting with the configured disks. The caller must hold the lock on the data directory.
 ///
 /// # Errors
 /// Fails if the metadata log cannot be read, or if the node has never started.
@@ -75,7 +69,9 @@ pub fn stored_images(config: &BrokerConfig) -> Result<Vec<MetadataImage>, Contro
         let node = replay(membership::placeholder_context())?.nodes().next().map(|node| node.id);
         let node =
             node.ok_or_else(|| ControlError::Cluster(format!("{} holds no metadata", dir.display())))?;
-        return Ok(vec![replay(local(node))?]);
+        let image = replay(local(node))?;
+        let moves = placement::rebalance_records(&image, config.disk_count());
+        return Ok(vec![image.replay(&[moves]).map_err(ControlError::Inconsistent)?]);
     }
     let mut member = Membership::open(&dir, 1)?;
     let node = member.identity()?.member.node;

@@ -479,6 +479,7 @@ fn initial_image(
             startup_records.push(Record::Shards { node: node.0, count: wanted });
         }
     }
+    startup_records.extend(placement::rebalance_records(&image, options.config.disk_count()));
     if let Some(record) = disks::startup_record(&options.config, &image) {
         startup_records.extend(
             (image.cluster_version() < WITH_DISKS).then_some(Record::Version { version: WITH_DISKS }),

@@ -36,6 +36,8 @@ pub struct Membership {
     pub origin: DataDirOrigin,
     /// See [`LocalRecord::Served`].
     pub has_served: bool,
+    /// The number of disks at the last start, if that was as a standalone node.
+    pub standalone_disks: Option<u32>,
     /// The metadata records of the snapshot, and its version.
     state: (Vec<MetadataBatch>, u64),
     writes: Vec<RaftWrite>,
@@ -105,8 +107,15 @@ impl Membership {
         let id = u64::from_le_bytes(reactor::blocking::random_bytes().map_err(ControlError::Io)?);
         let (is_member, disk, state) =
             (has_local_records(&contents), DiskInfo { id, shards }, (Vec::new(), contents.snapshot_version));
-        let mut membership =
-            Self { log, disk, origin: DataDirOrigin::Empty, has_served: false, state, writes: Vec::new() };
+        let mut membership = Self {
+            log,
+            disk,
+            origin: DataDirOrigin::Empty,
+            has_served: false,
+            standalone_disks: None,
+            state,
+            writes: Vec::new(),
+        };
         if !is_member {
             let image =
                 image_from_snapshot(placeholder_context(), &contents.snapshot, contents.snapshot_version);
@@ -114,6 +123,7 @@ impl Membership {
                 .and_then(|image| image.replay(&contents.batches))
                 .map_err(ControlError::Inconsistent)?;
             if let Some(node) = image.nodes().next() {
+                membership.standalone_disks = Some(node.disks.count);
                 membership.origin =
                     DataDirOrigin::Standalone { cluster_id: image.cluster_id().to_string(), node: node.id };
                 (membership.state, membership.has_served) =

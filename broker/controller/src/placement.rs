@@ -4,12 +4,17 @@
 //! Slots are numbered consecutively per leader node, so they spread evenly over any number of cores. Numbers
 //! are skipped where that balances the current shards: first within the topic, then by total load, which
 //! deletions change.
+//!
+//! Unreplicated coordinator partitions stay on a node's first disk, which the node cannot run without anyway. Another
+//! disk would take groups, transactions and queues with it whose records are on healthy disks (decision 0061).
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use broker_model::ids::{NodeId, ShardId, ShardSlot};
 use broker_model::metadata::image::{MetadataImage, Topic};
 use broker_model::metadata::records::Record;
+use broker_model::metadata::topic_name::{OFFSETS_TOPIC, SHARE_TOPIC, TRANSACTIONS_TOPIC};
+use wire::kafka::Uuid;
 
 use crate::limits::IMBALANCE_TOLERANCE_DIVISOR;
 
@@ -17,6 +22,8 @@ use crate::limits::IMBALANCE_TOLERANCE_DIVISOR;
 pub struct Placer<'a> {
     image: &'a MetadataImage,
     topic: Option<&'a Topic>,
+    /// Whether only the shards of the first disk are candidates.
+    needs_first_disk: bool,
     by_leader: BTreeMap<NodeId, Vec<ShardLoad>>,
 }
 
@@ -29,8 +36,8 @@ struct ShardLoad {
 
 impl<'a> Placer<'a> {
     /// Creates a placer. `topic` is the existing topic if partitions are being added to one.
-    pub fn new(image: &'a MetadataImage, topic: Option<&'a Topic>) -> Self {
-        Self { image, topic, by_leader: BTreeMap::new() }
+    pub fn new(image: &'a MetadataImage, topic: Option<&'a Topic>, needs_first_disk: bool) -> Self {
+        Self { image, topic, needs_first_disk, by_leader: BTreeMap::new() }
     }
 
     /// Returns the slot for a new partition led by `leader`: on the `wanted` shard, or else on the least
@@ -39,10 +46,14 @@ impl<'a> Placer<'a> {
         let loads =
             self.by_leader.entry(leader).or_insert_with(|| shard_loads(self.image, self.topic, leader));
         let (shards, disks) = (loads.len(), self.image.disks_of(leader));
+        // Only the local node's loads are known, so the shards of another node take turns.
+        let is_remote = leader != self.image.local_node();
+        let rank = |load: &ShardLoad| (load.topic_partitions, load.total, is_remote.then_some(load.next));
         let least_loaded = || {
             (0..shards)
                 .filter(|&shard| disks.is_online(loads[shard].next))
-                .min_by_key(|&shard| (loads[shard].topic_partitions, loads[shard].total, shard))
+                .filter(|&shard| !self.needs_first_disk || disks.disk_of(loads[shard].next) == 0)
+                .min_by_key(|&shard| rank(&loads[shard]))
         };
         let shard = wanted.map(ShardId::index).or_else(least_loaded).unwrap_or(0);
         let load = &mut loads[shard];
@@ -72,7 +83,44 @@ fn shard_loads(image: &MetadataImage, topic: Option<&Topic>, node: NodeId) -> Ve
     {
         loads[replica.slot.shard(shards as u32).index()].topic_partitions += 1;
     }
+    // Coordinator partitions are small, so they must not keep other topics off the first disk.
+    if image.disks_of(node).count > 1 {
+        for (_, _, slot) in unreplicated_coordinators(image) {
+            let load = &mut loads[slot.shard(shards as u32).index()];
+            load.total = load.total.saturating_sub(1);
+        }
+    }
     loads
+}
+
+/// Returns the topic, index and slot of each coordinator partition whose only replica is on the local node.
+fn unreplicated_coordinators(image: &MetadataImage) -> impl Iterator<Item = (Uuid, i32, ShardSlot)> {
+    let topics =
+        [OFFSETS_TOPIC, TRANSACTIONS_TOPIC, SHARE_TOPIC].into_iter().filter_map(|name| image.topic(name));
+    topics.flat_map(move |topic| {
+        topic.partitions.iter().filter(|partition| partition.replicas.len() == 1).filter_map(
+            move |partition| {
+                Some((topic.id, partition.index, partition.replica_on(image.local_node())?.slot))
+            },
+        )
+    })
+}
+
+/// Returns the records that keep the coordinator partitions of a standalone node on its first disk when the number of
+/// disks changes to `disks`. A rebalance places the logs as if these records were applied, and the next start writes
+/// them together with the new number.
+pub(crate) fn rebalance_records(image: &MetadataImage, disks: u32) -> Vec<Record> {
+    let local = image.local_node();
+    if disks == 1 || disks == image.disks_of(local).count {
+        return Vec::new();
+    }
+    let to_first_disk = |(topic, index, _): (Uuid, i32, ShardSlot)| Record::Slot {
+        topic: topic.0,
+        index,
+        node: Some(local.0),
+        slot: index as u64 * u64::from(disks),
+    };
+    unreplicated_coordinators(image).map(to_first_disk).collect()
 }
 
 /// Returns the records that change the local node's shard count.
@@ -135,7 +183,7 @@ mod tests {
     }
 
     fn with_placed(image: &MetadataImage, number: u8, partitions: usize) -> MetadataImage {
-        let mut placer = Placer::new(image, None);
+        let mut placer = Placer::new(image, None, false);
         let slots: Vec<u64> = (0..partitions).map(|_| placer.next(NodeId(1), None).0).collect();
         with_topic(image, number, &slots)
     }

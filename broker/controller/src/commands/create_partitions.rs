@@ -87,7 +87,7 @@ impl Command for CreatePartitions {
         };
         context.partitions_left -= added;
         context.mutated_partitions = added;
-        let records = partition_records(image, topic.id, Some(topic), replicas).collect();
+        let records = partition_records(image, topic.id, &topic.name, Some(topic), replicas).collect();
         Ok(Decision { records, response: () })
     }
 }

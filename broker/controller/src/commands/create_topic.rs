@@ -128,7 +128,7 @@ pub(super) fn create(context: &mut CommandContext<'_>, topic: &CreateTopic) -> D
         context.mutated_partitions = replicas.len();
     }
     let mut records = vec![Record::Topic { topic: id.0, name: name.to_owned() }];
-    records.extend(partition_records(context.image, id, None, replicas));
+    records.extend(partition_records(context.image, id, name, None, replicas));
     records.extend(overrides.iter().map(|(name, value)| Record::TopicConfig {
         topic: id.0,
         name: name.clone(),
