@@ -16,7 +16,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use broker_cli::args::ServeArgs;
 use broker_model::config::listener::{Addresses, Listener, Service};
@@ -58,7 +58,7 @@ pub fn run(args: &ServeArgs) -> ExitCode {
             print_banner(&broker, &config, started);
             supervisor::notify(supervisor::READY);
             config.data_dirs().iter().for_each(|dir| log_read_ahead(dir, style));
-            let reason = wait_for_shutdown(&signals, &broker);
+            let reason = wait_for_shutdown(&signals, &broker, &config);
             supervisor::notify(supervisor::STOPPING);
             info!("shutting down: finishing in-flight requests and flushing segments");
             broker.stop();
@@ -85,13 +85,23 @@ enum ShutdownReason {
     Displaced,
 }
 
-/// Blocks until the broker should shut down.
-fn wait_for_shutdown(signals: &Signals, broker: &Broker) -> ShutdownReason {
+/// Blocks until the broker should shut down. Exits the process if a shard of a cluster node is blocked, because the node
+/// would otherwise keep its leaderships, and a shutdown would wait for that shard.
+fn wait_for_shutdown(signals: &Signals, broker: &Broker, config: &BrokerConfig) -> ShutdownReason {
+    let (timeout, mut was_blocked) = (Duration::from_millis(config.store.disk_timeout_ms), false);
     loop {
         match signals.first.recv_timeout(limits::DIRECTORY_CHECK_INTERVAL) {
             Err(RecvTimeoutError::Timeout) => {}
             Ok(()) | Err(RecvTimeoutError::Disconnected) => return ShutdownReason::Signal,
         }
+        let blocked = broker.blocked_dir(limits::DIRECTORY_CHECK_INTERVAL, timeout);
+        if let Some(dir) = blocked.filter(|_| !was_blocked) {
+            error!(dir = %dir.display(), "a shard is blocked, probably by a hung disk");
+            if config.cluster.is_some() {
+                std::process::exit(1);
+            }
+        }
+        was_blocked = blocked.is_some();
         if let Some(dir) = broker.displaced_dir() {
             let dir = dir.display();
             error!(%dir, "storage directory was moved or mounted over; shutting down using the original directory");

@@ -25,6 +25,7 @@ pub mod simulated;
 
 use std::net::SocketAddr;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use broker_controller::admin::{AdminPort, Console, Phase};
@@ -36,11 +37,13 @@ use broker_model::config::listener::{Addresses, Listener, ListenerId, Service, f
 use broker_model::config::server::ListenMode;
 use broker_security::auth::listener_security::ListenerSecurity;
 use broker_server::net::listener;
-use reactor::{Builder, JoinHandle};
+use reactor::{Builder, JoinHandle, Priority};
+use storage::Disk;
 
 use crate::limits;
 use crate::machine::{Machine, ShardAffinity, available_cores, shard_count};
 use bring_up::{Spawner, Started, bring_up, load_security};
+use disk_watchdog::Heartbeat;
 use error::StartError;
 pub use shard_lifecycle::ShardRecovery;
 use shard_lifecycle::ShardSetup;
@@ -88,8 +91,15 @@ impl Broker {
         let admin_address = admin.as_ref().map(AdminPort::address);
         let spin = Duration::from_micros(config.server.idle_spin_us);
         let cpus = Machine::detect().affinities(&config);
-        let mut threads =
-            SystemThreads { cpus, spin, shards: Vec::new(), admin, control: None, backups: Vec::new() };
+        let mut threads = SystemThreads {
+            cpus,
+            spin,
+            shards: Vec::new(),
+            admin,
+            control: None,
+            backups: Vec::new(),
+            heartbeats: Vec::new(),
+        };
         let result = Builder::new("start").run(move || async move {
             if config.disk_count() > 1 {
                 for warning in check::check_disks(&config).await? {
@@ -173,6 +183,14 @@ impl Broker {
         self.started.displaced_dir()
     }
 
+    /// On a node with several disks, returns the data directory of a shard that has not run for `timeout`. Time is
+    /// counted in calls, one per `interval`, so that a paused process does not blame its disks.
+    pub fn blocked_dir(&self, interval: Duration, timeout: Duration) -> Option<&Path> {
+        let blocked =
+            self.threads.heartbeats.iter().find(|(heartbeat, _)| interval * heartbeat.check() > timeout);
+        blocked.map(|(_, disk)| disk.path.as_path())
+    }
+
     /// Finishes in-flight requests, completes writeback and a checkpoint, and waits for all threads to exit.
     pub fn stop(self) {
         self.threads.set_phase(Phase::Stopping);
@@ -236,6 +254,8 @@ struct SystemThreads {
     control: Option<ControlThread>,
     /// The channel for backup requests to each shard.
     backups: Vec<async_channel::Sender<backups::BackupBarrier>>,
+    /// The heartbeat and the disk of each shard, if the node has several disks.
+    heartbeats: Vec<(Heartbeat, Arc<Disk>)>,
 }
 
 impl SystemThreads {
@@ -274,7 +294,14 @@ impl Spawner for SystemThreads {
             self.cpus.iter().cycle().nth(index as usize).cloned().unwrap_or_default();
         let builder =
             Builder::new(format!("shard-{index}")).spin(self.spin).cpu(cpu).worker_cpus(worker_cpus);
-        self.shards.push(builder.spawn(move || shard_lifecycle::run(setup)).map_err(StartError::Reactor)?);
+        let heartbeat = (setup.config.disk_count() > 1).then(Heartbeat::default);
+        self.heartbeats.extend(heartbeat.clone().map(|heartbeat| (heartbeat, Arc::clone(&setup.disk))));
+        let run = move || async move {
+            let _heartbeat =
+                heartbeat.map(|heartbeat| reactor::spawn(Priority::Latency, "heartbeat", heartbeat.run()));
+            Box::pin(shard_lifecycle::run(setup)).await;
+        };
+        self.shards.push(builder.spawn(run).map_err(StartError::Reactor)?);
         Ok(())
     }
 }

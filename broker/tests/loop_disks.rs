@@ -11,10 +11,12 @@ use std::process::Command;
 
 use support::Broker;
 use support::admin::{Admin, eventually};
+use support::client::Client;
 use support::disks::{SMALL_COMMIT_LOG, await_states, join, partitions_where, produce, replace};
 use support::mounts::{make_ext4, mount, run, unmount};
 use support::records::{Record, assert_topic_contains, send};
 use tempfile::TempDir;
+use wire::kafka::fetch::{FetchPartition, FetchRequest, FetchTopic};
 
 const TOPIC: &str = "orders";
 /// The disk that has the fault. It holds the partition with the same number.
@@ -133,6 +135,28 @@ fn hung_disk_does_not_stall_the_others() {
     broker.stop();
     broker.restart();
     assert_topic_contains(broker.bootstrap(), TOPIC, 4, &records);
+}
+
+#[test]
+fn fetch_stops_waiting_for_a_hung_disk() {
+    let machine = Machine::new();
+    let ((mut broker, _), dir) = (machine.start(), &machine.dirs[VICTIM]);
+    broker.stop();
+    // Remounting empties the page cache.
+    unmount(dir).and_then(|()| mount(&machine.image(VICTIM), dir)).unwrap();
+    broker.restart();
+    let _frozen = machine.hang();
+    // Reads hang once they queue behind a probe write.
+    std::thread::sleep(std::time::Duration::from_secs(3));
+    let from_start =
+        |partition| FetchPartition { partition, partition_max_bytes: 1 << 20, ..Default::default() };
+    let topic =
+        FetchTopic { topic: TOPIC.into(), partitions: [0, 3].map(from_start).into(), ..Default::default() };
+    let request = FetchRequest { max_bytes: 1 << 20, topics: vec![topic], ..Default::default() };
+    let response = Client::connect(broker.bootstrap()).call(4, &request);
+    assert!(
+        response.responses[0].partitions.iter().map(|partition| partition.error_code == 0).eq([true, false])
+    );
 }
 
 #[test]

@@ -15,14 +15,20 @@ use std::task::{Poll, Waker};
 use crate::limits::DISKS_MAX;
 
 thread_local! {
-    /// The disk whose helper threads this thread uses.
-    static CURRENT_DISK: Cell<usize> = const { Cell::new(0) };
+    /// The disk whose helper threads this thread uses, if the process has several.
+    static CURRENT_DISK: Cell<Option<usize>> = const { Cell::new(None) };
 }
 
 /// Makes the calling thread use the helper threads of disk `index` for blocking file operations. The default is 0.
+/// Its reads of that disk then start on kernel workers, which costs a context switch but lets it outlive a hang.
 pub fn use_disk_threads(index: usize) {
     assert!(index < DISKS_MAX);
-    CURRENT_DISK.set(index);
+    CURRENT_DISK.set(Some(index));
+}
+
+/// Returns the disk that the calling thread has passed to [`use_disk_threads`].
+pub(crate) fn current_disk() -> Option<usize> {
+    CURRENT_DISK.get()
 }
 
 /// One [`BlockingThread`] per disk, so that a hung disk does not delay the calls for other disks.
@@ -30,7 +36,7 @@ pub(crate) type DiskThreads = [BlockingThread; DISKS_MAX];
 
 /// Returns the thread for the caller's [disk](use_disk_threads).
 pub(crate) fn for_current_disk(threads: &DiskThreads) -> &BlockingThread {
-    &threads[CURRENT_DISK.get()]
+    &threads[CURRENT_DISK.get().unwrap_or(0)]
 }
 
 /// A lazily started thread that runs blocking calls one at a time.

@@ -77,6 +77,10 @@ pub(crate) struct StoreInner {
     pub(crate) watch_sweep: WatchSweep,
     /// Limits the reads that validate segment data.
     pub(crate) cold_reads: Rc<FairSemaphore>,
+    /// Whether the disk was taken offline, after which reads do not wait for it.
+    pub(crate) is_disk_offline: Cell<bool>,
+    /// Notified when `is_disk_offline` is set.
+    pub(crate) disk_went_offline: Notify,
     /// Limits the timestamp searches that have done little work so far.
     pub(crate) short_searches: Rc<FairSemaphore>,
     /// Allows one long timestamp search at a time.

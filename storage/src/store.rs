@@ -168,6 +168,8 @@ impl Store {
             scrubber: Scrubber::default(),
             watch_sweep: WatchSweep::default(),
             cold_reads: FairSemaphore::new(COLD_READS_MAX),
+            is_disk_offline: Cell::new(false),
+            disk_went_offline: Notify::new(),
             short_searches: FairSemaphore::new(TIME_SEARCHES_SHORT_MAX.count()),
             long_searches: FairSemaphore::new(1),
             large_decompression: FairSemaphore::new(1),
@@ -358,9 +360,12 @@ impl Store {
         self.inner().commit.poisoned().is_some()
     }
 
-    /// Poisons the commit log because its disk has failed. Appends that wait for the disk get an error.
+    /// Poisons the commit log because its disk has failed. Appends and reads that wait for the disk get an error.
     pub fn poison(&self, cause: &str) {
-        self.inner().commit.poison(cause);
+        let inner = self.inner();
+        inner.commit.poison(cause);
+        inner.is_disk_offline.set(true);
+        inner.disk_went_offline.notify_all();
     }
 
     /// Returns whether a commit is waiting for the disk.

@@ -23,6 +23,7 @@ use storage::{
 };
 use tracing::{info, warn};
 
+use super::disk_watchdog::unless_hung;
 use super::error::StartError;
 use crate::{limits, machine};
 
@@ -80,7 +81,8 @@ async fn begin_resharding(
     for (disk, dir) in disks.online() {
         let options = store_options(config, dir.path(), ShardId(0));
         let shard_for = |log: LogId| shard_of_log(image, log) / count;
-        match storage::begin_reshard(dir, &options, catalog, image.shards() / count, shard_for).await {
+        let begin = storage::begin_reshard(dir, &options, catalog, image.shards() / count, shard_for);
+        match unless_hung(config, disk, Box::pin(begin)).await {
             // These leave the disk usable with its previous shard count.
             Err(error) if error.is_no_space() || matches!(error, StorageError::Offline(_)) => {
                 return Err(error);
@@ -137,7 +139,7 @@ pub(super) async fn redistribute_logs(
             moved += storage::reshard(dir, &options, catalog, shards / count, shard_for).await?;
             dir.pin_dirs(shards / count).await
         };
-        lay_out.await.or_else(|error| disk.fail_at_startup(error))?;
+        unless_hung(config, disk, Box::pin(lay_out)).await.or_else(|error| disk.fail_at_startup(error))?;
     }
     if moved > 0 {
         info!(logs = moved, shards, "redistributed partitions for the new number of shards");

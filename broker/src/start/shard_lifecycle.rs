@@ -205,7 +205,9 @@ fn bind_all(addresses: &[(ListenerId, SocketAddr)]) -> Result<Listeners, StartEr
 /// Recovers the shard's store. A shard whose disk is offline gets one without logs, and still serves connections.
 async fn open_store(setup: &ShardSetup) -> Result<(Store, RecoveryReport), StartError> {
     let (disk, catalog) = (&setup.disk, setup.catalog.take().ok_or(StartError::ShardExited)?);
-    reactor::use_disk_threads(disk.index as usize);
+    if setup.config.disk_count() > 1 {
+        reactor::use_disk_threads(disk.index as usize);
+    }
     if disk.failure().is_none() {
         let options = StoreOptions {
             commit_activity: Arc::clone(&disk.commit_activity),
@@ -213,7 +215,7 @@ async fn open_store(setup: &ShardSetup) -> Result<(Store, RecoveryReport), Start
             dir_listing: Some(setup.dir_listing.clone()),
             ..layout::store_options(&setup.config, &disk.path, setup.index)
         };
-        match Store::open(options, &catalog).await {
+        match disk_watchdog::unless_hung(&setup.config, disk, Store::open(options, &catalog)).await {
             Ok(opened) => return Ok(opened),
             Err(error) => disk.fail_at_startup(error)?,
         }

@@ -13,7 +13,7 @@ use super::Driver;
 use super::fixed::{self, Chunk};
 use super::ops::{Op, OpResources};
 use super::parts::Parts;
-use crate::blocking_thread::{BlockingThread, DiskThreads, for_current_disk};
+use crate::blocking_thread::{BlockingThread, DiskThreads, current_disk, for_current_disk};
 use crate::executor;
 use crate::file::AllocateMode;
 use crate::limits::{
@@ -30,6 +30,8 @@ const FS_NOCOW_FL: libc::c_int = 0x0080_0000;
 pub(crate) struct OpenFile {
     descriptor: Option<OwnedFd>,
     pub(crate) direct: bool,
+    /// The disk of the thread that opened the file, if the process has several.
+    disk: Option<usize>,
     /// The end position of the last page cache miss, and its monotonic time in nanoseconds.
     last_miss: [AtomicU64; 2],
     /// The handle, if the file is on a simulated disk.
@@ -48,6 +50,7 @@ impl OpenFile {
         Self {
             descriptor: None,
             direct,
+            disk: current_disk(),
             last_miss: [const { AtomicU64::new(0) }; 2],
             #[cfg(feature = "simulator")]
             simulated: None,
@@ -125,7 +128,7 @@ impl Driver {
         let (ptr, count) = (spare.as_mut_ptr().cast(), count.min(FILE_OP_BYTES_MAX) as u32);
         let entry = opcode::Read::new(file.target(), ptr, count).offset(position).build();
         // SAFETY: Moving the buffer into the slot does not move its heap memory.
-        unsafe { self.start(entry, OpResources::Read(file.clone(), buffer)) }
+        unsafe { self.start(entry.flags(read_flags(file)), OpResources::Read(file.clone(), buffer)) }
     }
 
     /// Reads into a registered buffer after its first `range.filled` bytes.
@@ -139,7 +142,7 @@ impl Driver {
             opcode::Read::new(file.target(), ptr, count).offset(range.position).build()
         };
         // SAFETY: The chunk is mapped memory that does not move.
-        unsafe { self.start(entry, OpResources::ReadFixed(file.clone(), chunk)) }
+        unsafe { self.start(entry.flags(read_flags(file)), OpResources::ReadFixed(file.clone(), chunk)) }
     }
 
     pub(crate) fn write(&self, file: &Arc<OpenFile>, data: Bytes, position: u64, flags: i32) -> Op {
@@ -207,6 +210,19 @@ impl Driver {
         let entry = opcode::Fallocate::new(file.target(), length).offset(position).mode(mode.mode()).build();
         // SAFETY: The entry has no pointers, and the slot keeps the file open.
         unsafe { self.start(entry, OpResources::File(file.clone())) }
+    }
+}
+
+/// Returns flags that offload a read to a kernel worker if this thread must outlive a hung disk. Even for a
+/// non-blocking read, ext4 loads an uncached extent block synchronously.
+///
+/// A file of another disk is read inline. Its owner has just read the same range, and this thread's workers may all
+/// be waiting for its own disk.
+fn read_flags(file: &OpenFile) -> squeue::Flags {
+    if file.disk.is_some() && file.disk == current_disk() {
+        squeue::Flags::ASYNC
+    } else {
+        squeue::Flags::empty()
     }
 }
 

@@ -17,9 +17,10 @@
 
 use std::cell::Cell;
 use std::ops::{ControlFlow, Range};
+use std::pin::pin;
 use std::rc::Rc;
 
-use futures_util::future::LocalBoxFuture;
+use futures_util::future::{Either, LocalBoxFuture, select};
 use reactor::File;
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::resource::FairPermit;
@@ -125,7 +126,7 @@ pub(crate) async fn read(
             Plan::Segment(request) => request,
         };
         let swaps = log.cell.core.borrow().swaps();
-        let read = read_segment(log, request).await;
+        let read = while_disk_online(log, read_segment(log, request)).await;
         let core = log.cell.core.borrow();
         if from < core.start && core.health != Health::Gone {
             return Err(ReadError::OffsetOutOfRange { start: core.start, end: core.end });
@@ -140,6 +141,22 @@ pub(crate) async fn read(
             return Err(ReadError::Gone);
         }
     }
+}
+
+/// Abandons `read` once the disk is offline. A read of a hung disk would hold up the other partitions of its fetch.
+fn while_disk_online<'a, T: 'a>(
+    log: &'a Log,
+    read: LocalBoxFuture<'a, Result<T, StorageError>>,
+) -> LocalBoxFuture<'a, Result<T, StorageError>> {
+    Box::pin(async move {
+        if !log.store.is_disk_offline.get()
+            && let Either::Left((result, _)) =
+                select(read, pin!(log.store.disk_went_offline.notified())).await
+        {
+            return result;
+        }
+        Err(StorageError::Poisoned("the disk is offline".into()))
+    })
 }
 
 /// Reads from one segment. Returns `Continue` with the next offset if the read starts at an empty batch that
@@ -255,7 +272,7 @@ pub(crate) async fn reread(
     let range = at.locate(skipped, max_bytes);
     let end = LogPosition { segment: at.segment, position: range.end };
     let (position, len) = (range.start, (range.end - range.start) as usize);
-    let read = read_range(log, at, range).await;
+    let read = while_disk_online(log, read_range(log, at, range)).await;
     if log.cell.core.borrow().contains_position(end) {
         return Ok(read?);
     }

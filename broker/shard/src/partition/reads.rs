@@ -289,6 +289,8 @@ impl Partition {
         match error {
             ReadError::Gone => ErrorCode::NotLeaderOrFollower,
             ReadError::OffsetOutOfRange { .. } => ErrorCode::OffsetOutOfRange,
+            // The disk is offline, and its records may be intact.
+            ReadError::Storage(cause @ StorageError::Poisoned(_)) => storage_error_code(cause),
             // A resource shortage does not indicate corruption.
             ReadError::Storage(cause) if cause.is_resource_exhausted() => storage_error_code(cause),
             ReadError::Storage(cause) => {
