@@ -173,7 +173,7 @@ impl Cluster {
         missing: IfMissing,
     ) -> Result<MetadataResponseTopic, CliError> {
         let start = Instant::now();
-        let mut has_validated = false;
+        let (mut has_validated, mut has_reported) = (false, false);
         loop {
             interrupt::check()?;
             let topic = self.metadata(Some(&[name]), missing)?.topics.into_iter().next();
@@ -198,6 +198,15 @@ impl Cluster {
             {
                 self.check_creatable(name)?;
                 note(&format!("topic {name} does not exist; waiting for the broker to create it"));
+            }
+            let offline = topic.partitions.iter().find(|partition| {
+                partition.leader_id < 0 && partition.offline_replicas.len() == partition.replica_nodes.len()
+            });
+            if let Some(partition) = offline
+                && !std::mem::replace(&mut has_reported, true)
+            {
+                let (index, seconds) = (partition.partition_index, LEADER_WAIT.as_secs());
+                note(&format!("all replicas of {name}-{index} are offline; waiting for up to {seconds} s"));
             }
             thread::sleep(LEADER_POLL_INTERVAL);
         }

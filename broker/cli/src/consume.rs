@@ -18,7 +18,6 @@ use super::cluster::{Cluster, IfMissing};
 use super::error::CliError;
 use super::fetch::{self, Fetch, PARTITION_BYTES};
 use super::format::Format;
-use super::offsets::{LATEST, offsets};
 use super::position::{Position, partitions};
 use super::retry::{RETRY_TIMEOUT, RetryState};
 use super::{corruption, group_member, interrupt, json_record, note, output, record_filter, share_member};
@@ -74,8 +73,11 @@ pub(super) fn run(args: &ConsumeArgs) -> Result<(), CliError> {
             note(&warning);
         }
         let ends = exit
-            .then(|| fetcher.retry_lookup(|cluster, topic| offsets(cluster, topic, LATEST)))
-            .transpose()?;
+            .then(|| {
+                fetcher.retry_lookup(|cluster, topic| Position::End.resolve(cluster, topic, &partitions))
+            })
+            .transpose()?
+            .map(Vec::from_iter);
         fetchers.push((fetcher, ends, RetryState::new(retry_limit)));
     }
     loop {

@@ -1,7 +1,7 @@
 //! Parses and resolves partition positions: the arguments of `consume --from`, `group reset --to` and `topic
 //! trim --before`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use jiff::civil::DateTime;
@@ -59,6 +59,10 @@ impl Position {
         topic: &MetadataResponseTopic,
         partitions: &[i32],
     ) -> Result<BTreeMap<i32, i64>, CliError> {
+        // Other partitions may have no leader.
+        let (mut selected, wanted) = (topic.clone(), partitions.iter().collect::<BTreeSet<_>>());
+        selected.partitions.retain(|partition| wanted.contains(&partition.partition_index));
+        let topic = &selected;
         let earliest: BTreeMap<_, _> = offsets(cluster, topic, EARLIEST)?.into_iter().collect();
         let latest: BTreeMap<_, _> = offsets(cluster, topic, LATEST)?.into_iter().collect();
         let at_time: BTreeMap<_, _> = match self {

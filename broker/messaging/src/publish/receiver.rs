@@ -37,8 +37,9 @@ struct Charge<'a> {
 
 /// Returns why publishing is blocked on this node, such as a full disk, for `connection.blocked`.
 pub fn blocked_reason(messaging: &Messaging) -> Option<Str> {
-    let is_full =
-        messaging.context.shard.store.is_full() || !messaging.publishing.full_hosts.borrow().is_empty();
+    // With several disks, the disk of a connection's shard is unrelated to the queues that it publishes to.
+    let is_full = (messaging.context.config.disk_count() == 1 && is_disk_full(messaging))
+        || !messaging.publishing.full_hosts.borrow().is_empty();
     is_full.then(|| Str::from_static("low on disk"))
 }
 
@@ -47,7 +48,7 @@ pub(crate) async fn serve(messaging: Rc<Messaging>, request: Request) -> Respons
         Request::Append { part, batch, client } => {
             append(&messaging, part, batch, ClientKey::from_bits(client)).await
         }
-        Request::CheckDisk if messaging.context.shard.store.is_full() => Err(StoreError::DiskFull),
+        Request::CheckDisk if is_disk_full(&messaging) => Err(StoreError::DiskFull),
         Request::CheckDisk => Ok(()),
     })
 }
@@ -97,6 +98,11 @@ async fn watch_disk(messaging: Rc<Messaging>, part: QueuePart, host: ShardAddres
         }
     }
     messaging.publishing.full_hosts.borrow_mut().remove(&host);
+}
+
+/// Returns whether this shard's disk is full. An offline disk does not count, because it would never unblock publishers.
+fn is_disk_full(messaging: &Messaging) -> bool {
+    messaging.context.shard.store.is_full() && !messaging.context.is_disk_offline()
 }
 
 fn result_of(response: Option<calls::Response>) -> Result<(), StoreError> {

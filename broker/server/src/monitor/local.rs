@@ -69,15 +69,17 @@ fn read_shard(context: &Context) -> (ShardCounters, StorageFaults) {
         produce_latency: produce.map(|(_, latency)| latency.buckets).unwrap_or_default(),
         fsync_latency: store.commits.latency_us_log2,
     };
-    let rejection =
-        store.poisoned.then_some("its disk has failed").or(store.no_space.then_some("its disk is full"));
+    let rejection = store.poisoned.then_some("has failed").or(store.no_space.then_some("is full"));
     // An offline disk is reported through the metadata, because the node's other disks still accept writes.
     let image = context.shard.image();
     if !image.disks_of(image.local_node()).is_shard_online(context.shard.index) {
         return (counters, StorageFaults::default());
     }
     let faults = StorageFaults {
-        rejects_writes: rejection.map(str::to_owned),
+        rejects_writes: rejection.map(|state| match context.config.disk_count() {
+            1 => format!("its disk {state}"),
+            _ => format!("its disk {} {state}", context.config.disk_of(context.shard.index)),
+        }),
         is_low_on_inodes: store.low_inodes,
         corrupt: context.monitor.partition_scan().corrupt.clone(),
     };

@@ -210,6 +210,10 @@ impl Filter {
                 });
             }
         };
+        // The coordinator of an unreplicated partition outlives its disk, but no other request reaches it.
+        if owner.is_disk_offline() {
+            return Ok(Vec::new());
+        }
         for runtime in owner.transactions.all() {
             runtime.list(&mut visit).await.map_err(|_| ErrorCode::CoordinatorLoadInProgress)?;
         }
