@@ -355,7 +355,7 @@ pub(crate) async fn drain_shard(options: StoreOptions, catalog: &Catalog) -> Res
     let (shard, dir) = (options.shard, options.shard_dir());
     let options = StoreOptions { keep_slot_space: true, ..options };
     let (store, report) = Store::open(options.clone(), catalog).await?;
-    tracing::info!(shard, commits = report.commits, logs = report.logs, "draining shard for resharding");
+    tracing::debug!(shard, commits = report.commits, logs = report.logs, "draining shard for resharding");
     store.drain().await?;
     let snapshot = load(&dir).await?;
     let snapshot = snapshot

@@ -78,6 +78,7 @@ use crate::args::disks::DisksCommand;
 use crate::args::{Args, Command};
 pub use error::CliError;
 pub use output::OutputFormat;
+pub use status::format_size;
 
 /// Runs a client command, prints any error, and returns the exit code.
 pub fn run(command: &Command, format: OutputFormat) -> ExitCode {

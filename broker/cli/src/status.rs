@@ -200,7 +200,7 @@ fn describe(dir: &DescribeLogDirsResult, settings: &BrokerSettings) -> String {
 }
 
 /// Formats a byte count in the binary unit that leaves one to four integer digits.
-pub(super) fn format_size(bytes: i64) -> String {
+pub fn format_size(bytes: i64) -> String {
     let units = ["bytes", "KiB", "MiB", "GiB", "TiB"];
     let mut scaled = bytes.max(0) as f64;
     let mut unit = 0;

@@ -33,20 +33,34 @@ fn execute(command: LocalDisksCommand) -> Result<String, StartupFailure> {
     let _ = reactor::process::raise_descriptor_limit();
     let work = move || async move {
         Ok::<_, StartError>(match command {
-            LocalDisksCommand::Rebalance { remove, .. } => {
+            LocalDisksCommand::Rebalance { remove, allow_shared_file_system, .. } => {
                 disk_commands::check_access(&config, &config.data_dirs())?;
+                if !allow_shared_file_system {
+                    disk_commands::check_mounted(&config, &config.data_dirs())?;
+                }
                 let report = disk_commands::rebalance(&config, &remove).await?;
                 let dirs = config.server.data_dirs.join(",");
                 format!(
-                    "partitions moved: {} ({} bytes); start the node with log.dirs={dirs}",
-                    report.logs, report.bytes
+                    "partitions moved: {} ({}); start the node with log.dirs={dirs}",
+                    report.logs,
+                    broker_cli::format_size(report.bytes as i64)
                 )
             }
-            LocalDisksCommand::Replace { dir, allow_data_loss, .. } => {
+            LocalDisksCommand::Replace { dir, allow_data_loss, allow_shared_file_system, .. } => {
                 disk_commands::check_access(&config, std::slice::from_ref(&dir))?;
+                if !allow_shared_file_system {
+                    disk_commands::check_mounted(&config, std::slice::from_ref(&dir))?;
+                }
                 disk_commands::replace(&config, &dir, allow_data_loss).await?;
-                let condition =
-                    if allow_data_loss { "" } else { ", if other nodes have all of their records" };
+                // The command line of the node may have `--cluster`, so the configuration is only a hint.
+                let condition = match (allow_data_loss, &config.cluster) {
+                    (true, _) => "",
+                    (false, Some(_)) => ", if other nodes have all of their records",
+                    (false, None) => {
+                        ", if other nodes have all of their records. A standalone node has the only copy, so \
+                         repeat this command with --allow-data-loss there"
+                    }
+                };
                 format!(
                     "prepared {}; at the node's next start, its replicas start empty{condition}",
                     dir.display()

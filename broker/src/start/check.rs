@@ -4,7 +4,6 @@
 //! Startup begins with [`check_directories`] and [`warnings`]. `corelane serve --check` runs all checks,
 //! without disturbing a broker that is using the same directories and addresses.
 
-use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt as _;
@@ -52,7 +51,7 @@ pub(super) async fn check_disks(config: &BrokerConfig) -> Result<Vec<String>, St
     let (paths, mut warnings) = (config.data_dirs(), Vec::new());
     let statuses =
         storage::inspect_disks(&paths, Duration::from_millis(config.store.disk_timeout_ms)).await?;
-    let mut devices = BTreeMap::new();
+    let mut online = Vec::new();
     for (path, status) in paths.iter().zip(statuses) {
         let dir = path.display();
         match status {
@@ -65,15 +64,26 @@ pub(super) async fn check_disks(config: &BrokerConfig) -> Result<Vec<String>, St
             DiskStatus::Ready if !config.store.volatile => storage::check_not_volatile(path)?,
             DiskStatus::Ready => {}
         }
-        let metadata = fs::nearest_existing_path(path).and_then(std::fs::metadata);
-        if let Some(other) = metadata.ok().and_then(|metadata| devices.insert(metadata.dev(), path)) {
-            warnings.push(format!(
-                "{} and {dir} are on the same file system; check that all disks are mounted",
-                other.display()
-            ));
-        }
+        warnings.extend(
+            shared_file_system(path, &online)
+                .filter(|_| paths.len() > 1)
+                .map(|shared| format!("{dir} is on {shared}; check that all disks are mounted")),
+        );
+        online.push(path);
     }
     Ok(warnings)
+}
+
+/// Describes the file system of `dir` if that is not a disk of its own, as for an empty mount point. `others` are the
+/// node's other directories.
+pub(super) fn shared_file_system(dir: &Path, others: &[&PathBuf]) -> Option<String> {
+    let device_of =
+        |path: &Path| Some(fs::nearest_existing_path(path).and_then(std::fs::metadata).ok()?.dev());
+    let device = device_of(dir)?;
+    if let Some(other) = others.iter().find(|other| device_of(other) == Some(device)) {
+        return Some(format!("the same file system as {}", other.display()));
+    }
+    (device_of(Path::new("/")) == Some(device)).then(|| "the root file system".to_owned())
 }
 
 /// Returns the reason why files cannot be created in a directory or, if it does not exist, in its nearest
@@ -129,14 +139,18 @@ fn unwritable_file(dir: &Path) -> Option<String> {
 /// Returns warnings about settings that exceed this machine's resources.
 pub(super) fn warnings(config: &BrokerConfig, shards: u32) -> Vec<String> {
     let mut warnings = Vec::new();
-    let cores = available_cores();
-    if shards > cores {
+    let (cores, disks) = (available_cores(), config.disk_count());
+    if shards > cores && shards == disks {
+        warnings.push(format!(
+            "each of the {disks} log.dirs needs a shard, but this process can use only {cores} CPUs; more shards \
+             than CPUs reduce performance"
+        ));
+    } else if shards > cores {
         warnings.push(format!(
             "cores={shards}, but this process can use only {cores}; more shards than cores reduce \
              performance and use more memory"
         ));
     }
-    let disks = config.disk_count();
     if let Some(wanted) = config.server.cores.filter(|wanted| wanted % disks != 0) {
         warnings
             .push(format!("cores={wanted} is not a multiple of the {disks} log.dirs; using {shards} shards"));

@@ -20,11 +20,29 @@ pub fn check_access(config: &BrokerConfig, dirs: &[PathBuf]) -> Result<(), Start
     let first = config.data_dir();
     let format = first.join("format").metadata();
     let owner =
-        format.map_err(|error| rejected(first, format!("cannot find the node's data: {error}")))?.uid();
+        format.map_err(|error| rejected(first, format!("cannot find the node's data: {error}. If the first disk is lost, use `corelane cluster replace` \
+                     or restore a backup; see docs/operations/disks.md")))?.uid();
     if broker_cli::backup::current_uid().is_ok_and(|user| user != owner) {
         return Err(rejected(first, format!("it belongs to uid {owner}; run this command as that user")));
     }
     dirs.iter().try_for_each(|dir| check::check_directory(config, "log.dirs", dir))
+}
+
+/// Checks that each of `dirs` that a command would format is a disk of its own.
+///
+/// # Errors
+/// Fails for a directory that looks like the mount point of an unmounted disk.
+pub fn check_mounted(config: &BrokerConfig, dirs: &[PathBuf]) -> Result<(), StartError> {
+    let all = config.data_dirs();
+    for dir in dirs.iter().filter(|dir| !dir.join("format").exists()) {
+        let others: Vec<&PathBuf> =
+            all.iter().filter(|other| absolute_path(other) != absolute_path(dir)).collect();
+        if let Some(shared) = check::shared_file_system(dir, &others) {
+            let reason = format!("it is on {shared}; mount its disk, or pass --allow-shared-file-system");
+            return Err(rejected(dir, reason));
+        }
+    }
+    Ok(())
 }
 
 /// Moves the partitions of a stopped node to their directories in `log.dirs`, and out of those in `removed`. Can run

@@ -1,12 +1,19 @@
 //! Tests nodes with several `log.dirs`. Directories stand in for disks, and renaming one unmounts it.
 
 use std::fs;
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use rdkafka::admin::{NewTopic, TopicReplication};
 use tempfile::TempDir;
+use wire::amqp::frame;
+use wire::amqp::method::{
+    BasicPublish, ChannelOpen, ConnectionClose, ConnectionCloseOk, ConnectionOpen, ConnectionStartOk,
+    ConnectionTuneOk,
+};
 
-use crate::support::Broker;
 use crate::support::admin::{Admin, eventually};
 use crate::support::disks::{
     SMALL_COMMIT_LOG, await_states, corelane, join, partitions_where, placement, produce, replace,
@@ -14,9 +21,11 @@ use crate::support::disks::{
 use crate::support::faults::Faults;
 use crate::support::metrics::get;
 use crate::support::records::{Record, assert_topic_contains};
+use crate::support::{Broker, free_port};
 
 const TOPIC: &str = "orders";
 const PARTITIONS: i32 = 6;
+const REBALANCE: &str = "disks rebalance --allow-shared-file-system";
 
 fn new_dirs<const COUNT: usize>() -> (TempDir, [PathBuf; COUNT]) {
     let root = tempfile::tempdir().unwrap();
@@ -97,7 +106,7 @@ fn wrong_directories_are_rejected_by_name_and_never_formatted() {
     }
     for (dirs, reason) in [(vec![&a, &b, &c, &foreign], "another node"), (vec![&a, &b, &empty], "is missing")]
     {
-        assert_has(&corelane(&format!("disks rebalance --data {}", join(&dirs))).unwrap_err(), reason);
+        assert_has(&corelane(&format!("{REBALANCE} --data {}", join(&dirs))).unwrap_err(), reason);
     }
     assert_has(&replace(&[a, b, c], 1, "").unwrap_err(), "a new disk must be empty");
     broker.unset("log.dirs");
@@ -117,6 +126,10 @@ fn failed_disk_takes_only_its_own_partitions_offline() {
     records.extend(produce(&broker, TOPIC, [0, 2, 4]));
     Admin::new(&broker).create_named("new", 2);
     assert_eq!(placement(&broker, "new"), [vec![0, 1], vec![]]);
+    let consume = format!("consume {TOPIC} --partition 2 --exit --format %o -s {}", broker.bootstrap());
+    let output = corelane(&consume).unwrap();
+    assert_has(&output, "4");
+    assert_has(&output, "all replicas of orders-1 are offline");
 
     assert_has(&status(&broker).unwrap_err(), &format!("disk {} of node 1 is offline", dirs[1].display()));
     assert_eq!(get(&broker, "/health/ready").0, 200);
@@ -189,14 +202,11 @@ fn standalone_replacement_needs_consent_and_retires_the_old_disk() {
 fn rebalance_adds_and_removes_disks() {
     let (_root, dirs) = new_dirs::<3>();
     let (mut broker, mut records) = start(&dirs[..1], &[]);
-    assert_has(
-        &corelane(&format!("disks rebalance --data {}", join(&dirs))).unwrap_err(),
-        "cannot be locked",
-    );
+    assert_has(&corelane(&format!("{REBALANCE} --data {}", join(&dirs))).unwrap_err(), "cannot be locked");
     for count in [3, 2, 1] {
         broker.kill();
         let remove = dirs.get(count).map(|dir| format!("--remove {}", dir.display())).unwrap_or_default();
-        corelane(&format!("disks rebalance --data {} {remove}", join(&dirs[..count]))).unwrap();
+        corelane(&format!("{REBALANCE} --data {} {remove}", join(&dirs[..count]))).unwrap();
         let stored = dirs.iter().map(|dir| fs::read_dir(dir.join("topics")).unwrap().count());
         assert!(stored.eq((0..3).map(|disk| if disk < count { 6 / count } else { 0 })));
         broker.set(&format!("log.dirs={}", join(&dirs[..count])));
@@ -204,6 +214,99 @@ fn rebalance_adds_and_removes_disks() {
         records.extend(produce(&broker, TOPIC, 0..PARTITIONS));
         assert_topic_contains(broker.bootstrap(), TOPIC, PARTITIONS, &records);
     }
+}
+
+#[test]
+fn commands_do_not_format_an_empty_mount_point() {
+    let (_root, dirs) = new_dirs::<3>();
+    start(&dirs[..2], &[]).0.stop();
+    fs::create_dir(&dirs[2]).unwrap();
+    assert_has(&corelane(&format!("disks rebalance --data {}", join(&dirs))).unwrap_err(), "mount its disk");
+    unmount(&dirs[1]);
+    let replace = format!("disks replace {} --data {}", dirs[1].display(), join(&dirs[..2]));
+    assert_has(&corelane(&replace).unwrap_err(), "mount its disk");
+    assert!(is_empty(&dirs[1]) && is_empty(&dirs[2]));
+}
+
+#[test]
+fn standalone_coordinators_stay_on_the_first_disk() {
+    let (_root, dirs) = new_dirs::<3>();
+    let (mut broker, _) = start(&dirs[..2], &[]);
+    let consume = |broker: &Broker| {
+        let server = broker.bootstrap();
+        let output = corelane(&format!("consume {TOPIC} --group g --exit --format @ -s {server}")).unwrap();
+        assert!(placement(broker, "__consumer_offsets")[1..].iter().all(Vec::is_empty));
+        output.matches('@').count()
+    };
+    assert_eq!(consume(&broker), 18);
+    Admin::new(&broker).create_named("single", 1);
+    assert_eq!(placement(&broker, "single")[0], [0], "coordinators must not displace other topics");
+
+    broker.kill();
+    corelane(&format!("{REBALANCE} --data {}", join(&dirs))).unwrap();
+    broker.set(&format!("log.dirs={}", join(&dirs)));
+    broker.set(&format!("cluster={},127.0.0.1:{}", broker.bootstrap(), free_port()));
+    assert_has(&broker.try_restart().unwrap_err(), "once without --cluster");
+    broker.unset("cluster");
+    for cores in [6, 3] {
+        broker.restart_with_cores(cores);
+        produce(&broker, TOPIC, [0]);
+        assert_eq!(consume(&broker), 3);
+        broker.kill();
+    }
+}
+
+#[test]
+fn full_disk_does_not_block_a_publisher_that_stores_nothing_on_it() {
+    let ((_root, dirs), port) = (new_dirs::<2>(), free_port());
+    let (mut broker, _) = start(&dirs, &[]);
+    broker.stop();
+    broker.set(&format!("listeners=PLAINTEXT://{},AMQP://127.0.0.1:{port}", broker.bootstrap()));
+    broker.set(&format!("free.bytes.min={}", 1_u64 << 50));
+    broker.restart();
+    await_states(&broker, &["read-only"; 2]);
+
+    let (mut request, mut response, mut expected) = (frame::PROTOCOL_HEADER.to_vec(), Vec::new(), Vec::new());
+    let login = ConnectionStartOk {
+        mechanism: "PLAIN".into(),
+        response: "\0guest\0guest".into(),
+        ..Default::default()
+    };
+    frame::put_method(&mut request, 0, &login.into());
+    frame::put_method(
+        &mut request,
+        0,
+        &ConnectionTuneOk { channel_max: 1, frame_max: 8192, heartbeat: 0 }.into(),
+    );
+    frame::put_method(
+        &mut request,
+        0,
+        &ConnectionOpen { virtual_host: "/".into(), ..Default::default() }.into(),
+    );
+    frame::put_method(&mut request, 1, &ChannelOpen::default().into());
+    frame::put_method(&mut request, 1, &BasicPublish::default().into());
+    frame::put_content(&mut request, 1, &[0, 0], b"unroutable", 8192);
+    frame::put_method(&mut request, 0, &ConnectionClose::default().into());
+    let mut stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
+    stream.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
+    stream.write_all(&request).unwrap();
+    stream.read_to_end(&mut response).unwrap();
+    frame::put_method(&mut expected, 0, &ConnectionCloseOk {}.into());
+    assert!(response.ends_with(&expected), "{}", response.escape_ascii());
+}
+
+#[test]
+fn cluster_node_exits_if_a_disk_blocks_a_shard() {
+    let ((_root, dirs), faults) = (new_dirs::<2>(), Faults::none());
+    let ports = [free_port(), free_port()];
+    let cluster = format!("cluster=127.0.0.1:{},127.0.0.1:{}", ports[0], ports[1]);
+    let settings = [SMALL_COMMIT_LOG, &cluster, "log.dir.io.timeout.ms=6000"];
+    let mut broker = Broker::launch(ports[0], Some(Path::new(&join(&dirs))), &faults.env(), &settings);
+    let _other = Broker::launch(ports[1], None, &[], &settings);
+    broker.wait_ready();
+    faults.set(&["write */disk1/probe BUSY=60000"]);
+    broker.await_log("a shard is blocked");
+    broker.await_failure_exit();
 }
 
 #[test]
@@ -223,6 +326,24 @@ fn backup_covers_all_disks() {
     run("restore", &dirs[2..]).unwrap();
     let restored = Broker::spawn_in(Some(Path::new(&join(&dirs[2..]))), &[], &[SMALL_COMMIT_LOG]);
     assert_topic_contains(restored.bootstrap(), "saved", 4, &records);
+}
+
+#[test]
+fn small_topics_of_a_cluster_are_spread_over_all_disks() {
+    let (_root, dirs) = new_dirs::<6>();
+    let nodes: [Broker; 3] = Broker::launch_cluster(|node| {
+        vec![SMALL_COMMIT_LOG.to_owned(), format!("log.dirs={}", join(&dirs[2 * node..][..2]))]
+    });
+    nodes.iter().for_each(Broker::wait_ready);
+    let (admin, topics) = (Admin::new(&nodes[0]), ["a", "b"]);
+    for topic in topics {
+        admin.try_create(&NewTopic::new(topic, 3, TopicReplication::Fixed(1))).unwrap();
+    }
+    for node in &nodes {
+        eventually("each disk has one replica", || {
+            topics.iter().enumerate().all(|(disk, topic)| placement(node, topic)[disk].len() == 1)
+        });
+    }
 }
 
 #[test]
@@ -248,7 +369,7 @@ fn cluster_node_gains_a_disk_loses_it_and_refills_its_replacement() {
     let mut records = produce(&nodes[0], TOPIC, 0..PARTITIONS);
     let dirs = [nodes[0].data_dir(), added];
     nodes[0].kill();
-    corelane(&format!("disks rebalance --data {}", join(&dirs))).unwrap();
+    corelane(&format!("{REBALANCE} --data {}", join(&dirs))).unwrap();
     nodes[0].set(&format!("log.dirs={}", join(&dirs)));
     nodes[0].restart();
     await_first_node_leads(&nodes[1]);

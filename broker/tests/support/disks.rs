@@ -30,7 +30,11 @@ pub fn corelane(line: &str) -> Result<String, String> {
 
 /// Runs `corelane disks replace` for one of `dirs`.
 pub fn replace(dirs: &[PathBuf], index: usize, flags: &str) -> Result<String, String> {
-    corelane(&format!("disks replace {} --data {} {flags}", dirs[index].display(), join(dirs)))
+    corelane(&format!(
+        "disks replace {} --data {} --allow-shared-file-system {flags}",
+        dirs[index].display(),
+        join(dirs)
+    ))
 }
 
 /// Waits until `corelane disks list` shows these states.

@@ -241,8 +241,10 @@ fn check_space(paths: &[PathBuf], moves: &[Move], options: &StoreOptions) -> Res
             path.join("topics").ancestors().chain([Path::new(".")]).find_map(|dir| fs::free_space(dir).ok());
         let available = free.unwrap_or(0).saturating_sub(options.free_bytes_min);
         if needed > available {
-            let reason =
-                format!("it would receive {needed} bytes, but has only {available} above free.bytes.min");
+            let reason = format!(
+                "it would receive {needed} bytes, but has only {available} above free.bytes.min; free \
+                 some space, or grow to a multiple of the number of disks, which needs none on the old ones"
+            );
             return Err(StorageError::foreign_dir(path, reason));
         }
     }

@@ -27,6 +27,9 @@ pub enum LocalDisksCommand {
         /// A directory that is no longer in log.dirs, whose partitions move to the others (repeatable)
         #[arg(long, value_name = "DIR")]
         remove: Vec<PathBuf>,
+        /// Accept a new directory on the root file system, or on that of another directory
+        #[arg(long)]
+        allow_shared_file_system: bool,
         /// The node's configuration.
         #[command(flatten)]
         node: NodeArgs,
@@ -39,6 +42,9 @@ pub enum LocalDisksCommand {
         /// Replace the disk even if it had the only copy of some records, as it does on a standalone node
         #[arg(long)]
         allow_data_loss: bool,
+        /// Accept a new directory on the root file system, or on that of another directory
+        #[arg(long)]
+        allow_shared_file_system: bool,
         /// The node's configuration.
         #[command(flatten)]
         node: NodeArgs,
