@@ -224,11 +224,24 @@ async fn open_store(setup: &ShardSetup) -> Result<(Store, RecoveryReport), Start
     Ok((store, RecoveryReport::default()))
 }
 
+/// Returns the configuration with the limits of this shard. The shards of a standalone node's first disk run all
+/// coordinators, so they also get the coordinator memory of the other disks' shards.
+fn shard_config(setup: &ShardSetup) -> Arc<BrokerConfig> {
+    let (mut config, disks) = (Arc::clone(&setup.config), setup.config.disk_count());
+    if disks > 1 && setup.disk.index == 0 && config.cluster.is_none() {
+        let BrokerConfig { group, transaction, queue, .. } = Arc::make_mut(&mut config);
+        for limit in [&mut group.bytes_max, &mut transaction.bytes_max, &mut queue.bytes_max] {
+            *limit = limit.saturating_mul(disks.into()).min(i64::MAX as u64);
+        }
+    }
+    config
+}
+
 /// Opens the store, which replays the commit log, and opens the partitions that the image assigns to this
 /// shard.
 async fn recover(setup: &ShardSetup) -> Result<(Rc<Context>, ShardRecovery), StartError> {
     let image = &setup.image;
-    let config = &setup.config;
+    let config = &shard_config(setup);
     if setup.index.index() == 0 && image.acls().bytes() > 0 && !image.acls().are_enforced() {
         tracing::warn!(
             bytes = image.acls().bytes(),

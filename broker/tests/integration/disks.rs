@@ -19,7 +19,7 @@ use crate::support::disks::{
     SMALL_COMMIT_LOG, await_states, corelane, join, partitions_where, placement, produce, replace,
 };
 use crate::support::faults::Faults;
-use crate::support::metrics::get;
+use crate::support::metrics::{get, samples};
 use crate::support::records::{Record, assert_topic_contains};
 use crate::support::{Broker, free_port};
 
@@ -60,6 +60,17 @@ fn status(broker: &Broker) -> Result<String, String> {
 #[track_caller]
 fn assert_has(text: &str, expected: &str) {
     assert!(text.contains(expected), "expected {expected:?} in: {text}");
+}
+
+#[test]
+fn first_disk_of_a_standalone_node_has_the_group_memory_of_all_disks() {
+    let (_root, dirs) = new_dirs::<3>();
+    let settings = [SMALL_COMMIT_LOG, "groups.bytes=2000000"];
+    let broker = Broker::spawn_in(Some(Path::new(&join(&dirs))), &[], &settings);
+    let limits = samples(&broker, "corelane_memory_limit_bytes");
+    let is_wanted = |labels: &str| labels.contains("kind=\"groups\"") && labels.contains("shard=\"0\"");
+    let limit = limits.iter().find(|(labels, _)| is_wanted(labels)).map(|(_, bytes)| *bytes as u64);
+    assert_eq!(limit, Some(6_000_000));
 }
 
 #[test]
