@@ -284,6 +284,18 @@ impl World {
         (self.nodes[index].stop, self.nodes[index].is_paused) = (None, false);
     }
 
+    /// Starts a clean shutdown. The closed channel marks it as in progress until the node has exited.
+    fn shut_down(&self, index: usize) {
+        if let Some(stop) = &self.nodes[index].stop {
+            let _ = stop.try_send(());
+            stop.close();
+        }
+    }
+
+    pub(super) fn has_stopping_node(&self) -> bool {
+        self.nodes.iter().any(|node| node.stop.as_ref().is_some_and(Sender::is_closed))
+    }
+
     /// Injects or heals one random fault, and then runs the simulation for a random time.
     pub(super) fn inject_next_fault(&mut self) {
         let (random, count) = (&self.random, self.nodes.len() as u64);
@@ -298,7 +310,7 @@ impl World {
         match fault {
             0..2 => self.terminate(index, Simulation::kill),
             2..4 => self.terminate(index, Simulation::power_cut),
-            4 => drop(self.nodes[index].stop.as_ref().map(|stop| stop.try_send(()))),
+            4 => self.shut_down(index),
             5 => {
                 self.sim.pause(machine);
                 self.nodes[index].is_paused = true;

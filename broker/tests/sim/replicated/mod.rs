@@ -65,6 +65,8 @@ pub(crate) fn run(seed: u64, injected: Option<InjectedBug>) -> (u64, Counts) {
     }
     world.heal();
     world.ledger.borrow_mut().is_draining = true;
+    // A shutdown without a quorum can use its whole grace period, and the node restarts only after that.
+    world.run_until(CONVERGENCE_TIMEOUT, "all shutdowns to end", |world| !world.has_stopping_node());
     world.run_until(AVAILABILITY_TIMEOUT, "all clients to be served", |world| {
         world.ledger.borrow().clients == 0
     });
