@@ -194,11 +194,21 @@ fn infeasible_plan_prints_one_line_and_exits_with_one() {
 }
 
 const REPORTS_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/reports");
+/// A recorded profile with a noisy p99, from before profiles measured replication, TLS and queues.
+const PLAINTEXT_PROFILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/plaintext_profile.json");
+
+#[test]
+fn bundled_profile_supports_replication_tls_and_queues() {
+    let line = "plan --profile profile/profile.json --ingress 1MB/s --retention 1d --p99 10s --disk 8TB \
+                --replicas 3 --tls --queue-groups 1";
+    let output = perf_reports(Path::new(REPORTS_DIR), line);
+    assert!(output.status.success(), "{}", output_text(&output));
+}
 
 #[test]
 fn plan_requires_disk_size_and_prints_summary() {
     let dir = dir_with(&[]);
-    fs::copy(format!("{REPORTS_DIR}/2026-11-22-profile/profile.json"), dir.path().join("p.json")).unwrap();
+    fs::copy(PLAINTEXT_PROFILE, dir.path().join("p.json")).unwrap();
     let line = "plan --profile p.json --ingress 200MB/s --retention 3d --p99 20ms";
     let without_disk = perf_reports(dir.path(), line);
     assert_eq!(without_disk.status.code(), Some(2));
@@ -223,10 +233,11 @@ fn plan_requires_disk_size_and_prints_summary() {
 
 #[test]
 fn noisy_profile_leaves_a_latency_target_unconfirmed_instead_of_rejecting_it() {
+    let dir = dir_with(&[]);
+    fs::copy(PLAINTEXT_PROFILE, dir.path().join("profile.json")).unwrap();
     let plan = |p99: &str| {
         let line = "plan --profile profile.json --ingress 1MB/s --retention 1d --disk 8TB --replicas 3 --p99";
-        let output =
-            perf_reports(&Path::new(REPORTS_DIR).join("2026-11-22-profile"), &format!("{line} {p99}"));
+        let output = perf_reports(dir.path(), &format!("{line} {p99}"));
         assert!(output.status.success(), "{}", output_text(&output));
         output_text(&output)
     };
@@ -257,19 +268,15 @@ fn json_flag_prints_only_json_and_overwrites_no_run_file() {
 }
 
 #[test]
-fn committed_reports_match_their_runs() {
-    for (name, pages) in
-        [("2026-11-22-full", &["README.md"][..]), ("2026-11-21-peers", &["README.md", "chart.svg"])]
-    {
-        let (committed, dir) = (Path::new(REPORTS_DIR).join(name), dir_with(&[]));
-        for source in ["report.json", "runs", "notes.md"] {
-            std::os::unix::fs::symlink(committed.join(source), dir.path().join(source)).unwrap();
-        }
-        let output = perf_reports(dir.path(), "report .");
-        assert!(output.status.success(), "{}", output_text(&output));
-        for page in pages {
-            let is_same = fs::read(dir.path().join(page)).unwrap() == fs::read(committed.join(page)).unwrap();
-            assert!(is_same, "{page} differs: run `perf-reports report {}`", committed.display());
-        }
+fn committed_report_matches_its_runs() {
+    let (committed, dir) = (Path::new(REPORTS_DIR).join("current"), dir_with(&[]));
+    for source in ["report.json", "runs", "notes.md"] {
+        std::os::unix::fs::symlink(committed.join(source), dir.path().join(source)).unwrap();
+    }
+    let output = perf_reports(dir.path(), "report .");
+    assert!(output.status.success(), "{}", output_text(&output));
+    for page in ["README.md", "chart.svg"] {
+        let is_same = fs::read(dir.path().join(page)).unwrap() == fs::read(committed.join(page)).unwrap();
+        assert!(is_same, "{page} differs: run `perf-reports report {}`", committed.display());
     }
 }

@@ -195,7 +195,7 @@ class Report(unittest.TestCase):
         sample = {"MB_s": 5.0, "p999_ms": 2, "p50_ms": None, "latency_from": "sending"}
         sample.update(command="XADD " + "x" * 1024, started=1.5)
         self.open_report().add_sample("consume", "nats", 1, sample)
-        run, published = self.read("runs/consume.nats.1.json"), HERE.parent.parent / "reports/2026-11-21-peers"
+        run, published = self.read("runs/consume.nats.1.json"), HERE.parent.parent / "reports/current"
         self.assertEqual(run["parts"][0]["results"], {"value_mb_per_s": 5.0, "latency_p99.9_ms": 2})
         self.assertEqual(run["notes"], {"row": "consume", "broker": "nats", "round": "1", "latency_from": "sending"})
         self.assertEqual((run["command_line"], run["started_at"]), (["XADD", "<1024B>"], "1970-01-01T00:00:01.500Z"))
