@@ -200,7 +200,8 @@ class Report(unittest.TestCase):
         self.assertEqual(run["notes"], {"row": "consume", "broker": "nats", "round": "1", "latency_from": "sending"})
         self.assertEqual((run["command_line"], run["started_at"]), (["XADD", "<1024B>"], "1970-01-01T00:00:01.500Z"))
         self.assertEqual(run.keys(), self.read(next(published.glob("runs/*"))).keys())
-        self.assertEqual(self.read("report.json").keys(), self.read(published / "report.json").keys())
+        # The script adds "absent" once it has set up the peers.
+        self.assertEqual(self.read("report.json").keys() | {"absent"}, self.read(published / "report.json").keys())
 
     def test_reopening_keeps_variants_and_rejects_a_different_setup(self):
         self.open_report().add_sample("consume", "nats", 1, {})
