@@ -20,7 +20,8 @@ thread_local! {
 }
 
 /// Makes the calling thread use the helper threads of disk `index` for blocking file operations. The default is 0.
-/// Its reads of that disk then start on kernel workers, which costs a context switch but lets it outlive a hang.
+/// Reads of that disk then run on kernel workers, at the cost of a context switch, so that a hung disk cannot
+/// block the calling thread.
 pub fn use_disk_threads(index: usize) {
     assert!(index < DISKS_MAX);
     CURRENT_DISK.set(Some(index));
