@@ -1,0 +1,10 @@
+//! Black-box tests of tiered storage, links, cluster backups and namespaces.
+//!
+//! Each test starts its own brokers, and uses a temporary directory as its bucket. Slow tests are marked
+//! `#[ignore]`, and `.ci/long` runs them.
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests should panic on unexpected errors")]
+
+#[path = "../support/mod.rs"]
+mod support;
+
+mod harness;
