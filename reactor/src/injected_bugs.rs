@@ -365,6 +365,20 @@ pub enum InjectedBug {
     LostDeliveriesFreePrefetch,
     /// `tx.commit` succeeds although a failover has lost one of its acknowledgements.
     CommitIgnoresLostAcks,
+    /// Local records are deleted once their remote pointer is committed, without waiting for its claim.
+    TrimsBeforeClaim,
+    /// An upload to the bucket that has failed is treated as stored.
+    FailedUploadCounts,
+    /// A claim that another copy of the cluster has created is taken for this cluster's own.
+    ForeignClaimAccepted,
+    /// Garbage collection deletes unreferenced objects whose sequence is above that of the claimed pointer.
+    CollectsUploadInFlight,
+    /// A read that the bucket has failed is reported as an offset out of range.
+    RemoteErrorIsOutOfRange,
+    /// Transaction coordinators keep deciding commits while a backup takes its cut.
+    CommitsDuringBackupCut,
+    /// A link mirrors the batches of aborted transactions as ordinary records.
+    MirrorsAbortedBatches,
 }
 
 impl InjectedBug {
