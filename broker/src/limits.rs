@@ -73,6 +73,9 @@ pub const COMMIT_LOG_TARGET_BYTES_MIN: u64 = 56 << 20;
 /// equal counts would.
 pub const REPLICATION_STREAMS_WARNING: u32 = 256;
 
+/// The shards for which one thread runs the calls to object storage.
+pub const SHARDS_PER_BUCKET_THREAD: u32 = 4;
+
 /// How often each shard of a node with several disks checks whether its disk has failed.
 pub const DISK_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 

@@ -15,6 +15,7 @@ mod disk_watchdog;
 pub mod error;
 mod joining;
 mod layout;
+mod object_storage;
 mod observe;
 mod producer_expiry;
 mod replicas;
@@ -123,6 +124,7 @@ impl Broker {
     pub fn check(config: &BrokerConfig) -> Result<Vec<String>, StartError> {
         let addresses = all_addresses(config, shard_count(config))?;
         check::check_directories(config)?;
+        object_storage::open(config, 1)?;
         let security = ListenerSecurity::for_all_listeners(config).map_err(StartError::Security)?;
         let mut warnings = Self::warnings(config);
         let owned_config = config.clone();

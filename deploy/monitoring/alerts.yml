@@ -81,6 +81,46 @@ groups:
           summary: 'The scrubber found corrupt data on {{ $labels.instance }}'
           description: 'Check the disk. A cluster rebuilds the replica if it can, and `corelane status` lists the partitions that are still corrupt. See docs/operations/scrubbing.md.'
 
+      - alert: CorelaneTieringStalled
+        expr: corelane_tiering_bucket_unavailable + corelane_tiering_stalled_partitions > 0
+        for: 10m
+        labels: { severity: critical }
+        annotations:
+          summary: '{{ $labels.instance }} cannot upload to the bucket'
+          description: 'Tiered topics are filling the local disks. Run corelane remote status for the reason. See docs/guides/tiered-storage.md#when-uploads-stop.'
+
+      - alert: CorelaneTieringFenced
+        expr: corelane_tiering_fenced > 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: '{{ $labels.instance }} is fenced from the bucket'
+          description: 'Another copy of the cluster may own the bucket. If this is the copy to keep, run corelane remote adopt. See docs/guides/tiered-storage.md#adopt-the-bucket.'
+
+      - alert: CorelaneTieringDiverged
+        expr: corelane_tiering_divergences_total > 0 unless corelane_tiering_divergences_total == corelane_tiering_divergences_total offset 1h
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: 'A log on {{ $labels.instance }} had other records than the bucket'
+          description: 'One version was removed from the partition. The log of the node has the offsets. See docs/guides/tiered-storage.md#unclean-elections.'
+
+      - alert: CorelaneTieredReadsFail
+        expr: sum by (job, instance) (increase(corelane_remote_read_errors_total[2m])) > 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: '{{ $labels.instance }} cannot read tiered records'
+          description: 'Consumers of old records are stalled. The log of the node has the cause. See docs/reference/object-storage.md#read-errors.'
+
+      - alert: CorelaneTieredObjectCorrupt
+        expr: sum by (job, instance) (increase(corelane_remote_corrupt_reads_total[1h])) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: '{{ $labels.instance }} found a missing or corrupt object in the bucket'
+          description: 'Restore an earlier version of the object that the log of the node names. See docs/reference/object-storage.md#read-errors.'
+
       - alert: CorelanePartitionsLeaderless
         expr: min by (job) (corelane_partitions_leaderless) > 0
         for: 30s
@@ -341,3 +381,71 @@ groups:
         annotations:
           summary: '{{ $value }} dead letters of queue {{ $labels.queue }} in virtual host {{ $labels.vhost }} cannot be stored'
           description: 'The messages are kept. A queue behind the dead-letter exchange is full or unavailable.'
+
+      - alert: CorelaneNamespaceNearQuota
+        expr: >-
+          max by (job, tenant) (corelane_namespace_storage_bytes / corelane_namespace_storage_quota_bytes) >= 0.9
+          or max by (job, tenant) (corelane_namespace_partitions / corelane_namespace_partitions_quota) >= 0.9
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: 'Namespace {{ $labels.tenant }} uses {{ $value | humanizePercentage }} of its storage or partition quota'
+          description: 'Run corelane namespace describe, and then delete data or raise the quota.'
+
+      - alert: CorelaneNamespaceFull
+        expr: max by (job, tenant) (corelane_namespace_storage_bytes / corelane_namespace_storage_quota_bytes) > 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: 'Namespace {{ $labels.tenant }} exceeds its storage quota'
+          description: 'Its Kafka producers fail and its AMQP publishers are blocked. Delete records, or raise the quota with corelane namespace alter.'
+
+      - alert: CorelaneBackupFailed
+        expr: max by (job) (corelane_backup_consecutive_failures) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: 'The last {{ $value }} cluster backups have failed'
+          description: 'Run corelane backup status for the reason.'
+
+      - alert: CorelaneBackupOverdue
+        expr: >-
+          time() - max by (job) (corelane_backup_last_success_timestamp_seconds)
+          > 2 * (max by (job) (corelane_backup_interval_seconds) > 0)
+        for: 1h
+        labels: { severity: critical }
+        annotations:
+          summary: 'There is no cluster backup from the last two backup intervals'
+          description: 'Run corelane backup status. Backups are failing, or take too long for backup.interval.ms.'
+
+      - alert: CorelaneLinkFailing
+        expr: max by (job) (corelane_links_failing) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: '{{ $value }} links cannot copy from their source'
+          description: 'Run corelane link list and corelane link status for the reason.'
+
+      - alert: CorelaneLinkBehind
+        expr: max by (job) (corelane_link_lag_records) > 1000 and max by (job) (deriv(corelane_link_lag_records[10m])) >= 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: 'Mirrors are {{ $value }} offsets behind and are not catching up'
+          description: 'A failover would lose these records. Run corelane link status.'
+
+      - alert: CorelaneMirrorStopped
+        expr: max by (job) (corelane_link_stopped_partitions) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: '{{ $value }} mirror partitions have stopped'
+          description: 'They do not continue by themselves. Run corelane link status for the reason.'
+
+      - alert: CorelaneLinkSourceWritten
+        expr: max by (job) (corelane_link_written_source_topics) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: 'The sources of {{ $value }} promoted topics have received records'
+          description: 'A producer still uses the old cluster, and its records are not copied. Run corelane link status.'

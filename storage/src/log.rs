@@ -86,6 +86,11 @@ impl Log {
         crate::shard_state::watch_sweep::on_watcher_added(&self.store);
     }
 
+    /// Marks all watches, because records that are stored outside this log have become readable.
+    pub fn wake_watchers(&self) {
+        self.store.commit.notify([&self.cell]);
+    }
+
     /// Incrementally removes dropped watches. An idle log otherwise keeps as many as it ever had at one time.
     pub async fn prune_watches(&self) {
         crate::log_state::notifier::prune_watchers(&self.cell).await;
@@ -333,6 +338,18 @@ impl Log {
     /// Returns the total size of the log's segments.
     pub fn size_bytes(&self) -> u64 {
         self.cell.core.borrow().bytes.get()
+    }
+
+    /// Estimates the size of the records from `offset` on, assuming that those of one segment are equally large.
+    pub fn estimated_bytes_from(&self, offset: Offset) -> u64 {
+        let core = self.cell.core.borrow();
+        let earlier =
+            core.segments.iter().take_while(|segment| segment.id.base.0 < offset.0).map(|segment| {
+                let (base, end) = (segment.id.base.0, segment.next_offset.0);
+                let share = (offset.0.min(end) - base) as f64 / (end - base).max(1) as f64;
+                (segment.bytes as f64 * share) as u64
+            });
+        core.bytes.get().saturating_sub(earlier.sum())
     }
 
     /// Returns the number of segments, including the active one.

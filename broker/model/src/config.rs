@@ -13,6 +13,7 @@
 
 pub mod amqp;
 pub mod authorizer;
+pub mod backup;
 pub mod bootstrap_user;
 pub mod broker_ids;
 pub mod cluster;
@@ -35,12 +36,14 @@ pub mod operation;
 pub mod properties;
 mod providers;
 pub mod queue;
+pub mod remote_storage;
 pub mod resource;
 pub mod running;
 pub mod security;
 pub mod server;
 pub mod share_config;
 pub mod store;
+pub mod tiering;
 pub mod topic_config;
 mod topology;
 pub mod transaction;
@@ -69,7 +72,7 @@ use transaction::TransactionSettings;
 pub use load::{LoadedConfig, Sources};
 
 /// Returns the broker setting tables with their titles, in documentation order.
-pub fn sections() -> [(&'static str, &'static [Definition]); 11] {
+pub fn sections() -> [(&'static str, &'static [Definition]); 14] {
     [
         ("Node", server::SERVER),
         ("Connections, requests and fetches", network::NETWORK),
@@ -80,7 +83,10 @@ pub fn sections() -> [(&'static str, &'static [Definition]); 11] {
         ("Queues and share groups", queue::QUEUE),
         ("AMQP", amqp::AMQP),
         ("Transactions", transaction::TRANSACTION),
+        ("Tiered storage", tiering::TIERING),
         ("Storage", store::STORE),
+        ("Object storage", remote_storage::REMOTE_STORAGE),
+        ("Cluster backups", backup::BACKUP),
         ("Monitoring, console and logging", operation::OPERATION),
     ]
 }
@@ -162,6 +168,8 @@ pub struct Settings {
     /// Per-listener overrides, keyed by the prefix (the part between `listener.name.` and the setting name)
     /// and the setting name.
     listener_overrides: BTreeMap<(String, &'static str), (String, Option<Source>)>,
+    /// The `rsm.config.*` settings, without that prefix and with underscores for dots.
+    remote_properties: BTreeMap<String, String>,
 }
 
 /// Prints only the keys, because some values are secrets.
@@ -208,6 +216,9 @@ impl Settings {
         } else if let Some((prefix, definition)) = security::parse_listener_override(name) {
             definition.check(text)?;
             self.listener_overrides.insert((prefix, definition.name), (text.trim().to_owned(), source));
+        } else if let Some(property) = name.strip_prefix(remote_storage::PROPERTY_PREFIX) {
+            // The name of an environment variable does not distinguish dots from underscores.
+            self.remote_properties.insert(property.replace('.', "_"), text.trim().to_owned());
         }
         Ok(())
     }
@@ -262,8 +273,12 @@ pub struct BrokerConfig {
     pub queue: QueueSettings,
     /// Transaction settings.
     pub transaction: TransactionSettings,
+    /// Tiered storage settings.
+    pub tiering: tiering::TieringSettings,
     /// Storage engine settings.
     pub store: StoreSettings,
+    /// Object storage settings.
+    pub remote_storage: remote_storage::RemoteStorageSettings,
     /// Admin port, console and logging settings.
     pub operation: OperationSettings,
     /// Address of the admin port that serves metrics and health checks, or `None` if it is disabled.
@@ -305,6 +320,7 @@ impl BrokerConfig {
         let network = NetworkSettings::read(lookup).map_err(to_error)?;
         let log = LogSettings::read(lookup).map_err(to_error)?;
         let transaction = TransactionSettings::read(lookup).map_err(to_error)?;
+        let tiering = tiering::TieringSettings::read(lookup).map_err(to_error)?;
         let group = GroupSettings::read(lookup).map_err(to_error)?;
         let queue = QueueSettings::read(lookup).map_err(to_error)?;
         let store = StoreSettings::read(lookup).map_err(to_error)?;
@@ -361,6 +377,7 @@ impl BrokerConfig {
             cluster,
             bootstrap_user,
             administrators: Administrators::from_settings(&settings, &listeners).map_err(to_error)?,
+            remote_storage: remote_storage::RemoteStorageSettings::from_settings(&settings)?,
             has_served: true,
             memory_scale: memory::MemoryScale::FULL,
             commit_log_target_bytes: u64::MAX,
@@ -371,6 +388,7 @@ impl BrokerConfig {
             group,
             queue,
             transaction,
+            tiering,
             store,
             operation,
             admin_address,

@@ -278,18 +278,71 @@ reactor::metrics! {
         duplicate_records: Counter => Timers Summed "corelane_dedup_duplicate_records_total"
             "records that were acknowledged but not delivered, because they repeat a message ID"
             "a large part of all records: a producer may be using one ID for different records";
+        link_fetched_bytes: Counter => Links Summed "corelane_link_fetched_bytes_total"
+            "record bytes that links have fetched from their sources" "";
+        link_lag: Gauge => Links Summed "corelane_link_lag_records"
+            "offsets that the mirrors of all links lacked at the last contact with their sources"
+            "keeps growing: see [A link is behind](../operations/troubleshooting.md#a-link-is-behind-or-failing)";
+        links_failing: Gauge => Links Summed "corelane_links_failing"
+            "links that cannot reach their source, or cannot copy some topic, group or ACL"
+            "above 0 for minutes: run `corelane link status`";
+        link_stopped_partitions: Gauge => Links Summed "corelane_link_stopped_partitions"
+            "mirror partitions that have stopped and need an operator"
+            "above 0: see [A mirror has stopped](../operations/troubleshooting.md#a-mirror-has-stopped)";
+        link_written_topics: Gauge => Links Summed "corelane_link_written_source_topics"
+            "promoted topics whose source has received records since the promotion"
+            "above 0: a producer still uses the old cluster";
         message_ids: Gauge => Timers ByShard "corelane_dedup_message_ids"
             "message IDs that a `shard` holds in memory for deduplication"
             "near 4194304: windows are about to be [shortened](../guides/deduplication.md#limits)";
         dedup_windows_shortened: Counter => Timers Summed "corelane_dedup_windows_shortened_total"
             "times that a partition forgot message IDs early, because there were too many to hold or to load"
             "any increase: duplicates may be delivered. Lower `dedup.window.ms`, or spread the topic over more shards";
+        tiered_bytes: Gauge => Storage Summed "corelane_tiering_remote_bytes"
+            "size of the objects of the tiered partitions that this node leads" "";
+        tiering_backlog_bytes: Gauge => Storage Summed "corelane_tiering_backlog_bytes"
+            "approximate size of the records that this node has yet to upload"
+            "keeps growing: the bucket is too slow, or a transaction stays open";
+        tiering_uploaded_bytes: Counter => Storage Summed "corelane_tiering_uploaded_bytes_total"
+            "size of the objects that were uploaded for tiered partitions" "";
+        tiering_deleted_objects: Counter => Storage Summed "corelane_tiering_deleted_objects_total"
+            "unreferenced objects and manifests that were deleted from the bucket" "";
+        tiering_stalled: Gauge => Storage Summed "corelane_tiering_stalled_partitions"
+            "tiered partitions that this node leads and whose last upload or other step failed"
+            "above 0 for ten minutes: `corelane remote status` shows the reason";
+        tiering_unavailable: Gauge => Storage Summed "corelane_tiering_bucket_unavailable"
+            "1 if this node cannot verify the claim of its cluster in the bucket"
+            "1 for ten minutes: tiered topics fill the local disks. `corelane remote status` shows the reason";
+        tiering_fenced: Gauge => Storage Summed "corelane_tiering_fenced"
+            "1 if this node may not write to the bucket, because another copy of the cluster may own it"
+            "1 for five minutes: [adopt the bucket](../guides/tiered-storage.md#adopt-the-bucket), unless this is a trial copy";
+        tiering_divergences: Counter => Storage Summed "corelane_tiering_divergences_total"
+            "times that a leader and the bucket had different records at the same offsets"
+            "any increase: see [unclean elections](../guides/tiered-storage.md#unclean-elections)";
         filter_scanned_bytes: Counter => Timers Summed "corelane_filtered_read_scanned_bytes_total"
             "stored bytes that were read through memory in order to apply a filter or to remove hidden records"
             "far above the returned bytes on a busy node: give the records that consumers select their own topic";
         filter_returned_bytes: Counter => Timers Summed "corelane_filtered_read_returned_bytes_total"
             "bytes that remained of those reads"
             "";
+        remote_read_bytes: Counter => Node Summed "corelane_remote_read_bytes_total"
+            "bytes of tiered records that were read for consumers and queues"
+            "";
+        remote_downloads: Counter => Node Summed "corelane_remote_downloads_total"
+            "requests that downloaded tiered records into the cache"
+            "";
+        remote_downloaded_bytes: Counter => Node Summed "corelane_remote_downloaded_bytes_total"
+            "bytes of tiered records that were downloaded into the cache"
+            "far above the bytes that were read: raise `remote.log.cache.bytes`";
+        remote_cache_bytes: Gauge => Node Summed "corelane_remote_cache_bytes"
+            "memory that cached tiered records use"
+            "";
+        remote_read_errors: Counter => Node Summed "corelane_remote_read_errors_total"
+            "failed reads from object storage"
+            "grows for five minutes: consumers of old records are stalled. The log has the cause";
+        remote_corrupt_reads: Counter => Node Summed "corelane_remote_corrupt_reads_total"
+            "reads that found a missing or corrupt object"
+            "any increase: run `corelane remote check`, and restore an earlier version of the object";
         /// The bytes returned to fetches from memory.
         read_memory_bytes: Counter;
         /// The bytes returned to fetches from segment files.
@@ -453,6 +506,8 @@ pub struct ShardSnapshot {
     pub amqp: amqp::AmqpSnapshot,
     /// The timers of the partitions that the shard leads, as measured a few seconds ago.
     pub timers: std::sync::Arc<timers::TimersByTopic>,
+    /// The bytes that each namespace stores in the cluster, by prefix.
+    pub namespace_storage: std::sync::Arc<std::collections::BTreeMap<String, u64>>,
     /// The sizes and traffic of the shard's partitions, as scanned a few seconds ago.
     pub partition_scan: std::sync::Arc<PartitionScan>,
     /// The node's view of the cluster. Only one shard has it.

@@ -370,6 +370,8 @@ impl Shard {
                     partition.watch(&watch, token);
                     if partition.high_watermark() != high_watermark
                         || partition.check_epoch(spec.current_leader_epoch).is_err()
+                        // A download may have ended since the read.
+                        || partition.is_remote(spec.fetch_offset)
                     {
                         watch.mark(token);
                     }

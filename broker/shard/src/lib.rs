@@ -13,6 +13,7 @@ pub mod mesh;
 pub mod partition;
 pub mod queues;
 pub mod rejected_batches;
+mod remote;
 pub mod shard;
 pub mod share_state;
 pub mod traffic;

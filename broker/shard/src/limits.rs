@@ -281,6 +281,27 @@ pub const FILTERED_READ_BYTES_MAX: usize = 1 << 20;
 pub const FILTERED_FETCH_TIME_MAX: Duration = Duration::from_millis(500);
 /// The size of the copied records that a fetch or share fetch gets even if the `responses` pool is full.
 pub const COPIES_UNCHARGED_BYTES: usize = 128 << 10;
+
+/// The loads of tiered records that exist on a shard. A read that finds no room returns nothing, and is repeated.
+pub const REMOTE_LOADS_MAX: usize = 512;
+/// The loads that call the bucket at the same time on a shard.
+pub const REMOTE_LOADS_RUNNING_MAX: u64 = 24;
+/// The number of blocks ahead of a sequential reader at which no further load starts.
+pub const REMOTE_READ_AHEAD_BLOCKS: usize = 16;
+/// Manifests and footers get the size of the remote cache divided by this number.
+pub const REMOTE_INDEX_DIVISOR: usize = 8;
+/// The estimated memory of an object's key and description.
+pub const REMOTE_ENTRY_BYTES: usize = 256;
+/// How long a downloaded block is safe from eviction if it is not read.
+pub const REMOTE_UNREAD_PROTECTION: Duration = Duration::from_secs(2);
+/// How often a load that waits for memory checks whether a protection has ended.
+pub const REMOTE_MEMORY_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How long a queue, a query or a search by timestamp waits for a download before it reports a retriable error.
+pub const REMOTE_WAIT_MAX: Duration = Duration::from_secs(5);
+/// How long a task that also serves other partitions or consumers waits for a download before it moves on.
+pub const REMOTE_BRIEF_WAIT_MAX: Duration = Duration::from_millis(20);
+/// How long after a failed load the same offset is loaded again.
+pub const REMOTE_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The overhead of one part in a vectored send, expressed as the bytes that the kernel could copy in the same
 /// time.
 pub const SEND_PART_BYTES: usize = 256;

@@ -8,11 +8,15 @@
 mod corruption;
 mod filtering;
 mod invisible_ranges;
+mod mirror;
 mod offsets;
 mod reads;
+mod remote_reads;
+mod remote_time_search;
+mod tiering;
 mod verification;
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::pin::{Pin, pin};
 use std::rc::Rc;
@@ -38,6 +42,7 @@ use super::transactions::TxnProducer;
 use super::validate::PreparedBatch;
 use super::{Acks, PartitionId};
 use crate::limits;
+pub use mirror::{AbortedBatches, MirrorError, MirrorWriter};
 pub use offsets::{LogBoundary, OffsetQuery, TimestampAndOffset};
 pub use reads::{Isolation, RackReplica, ReadOutcome, ReadSpec};
 pub use verification::{IdDigest, PendingVerification};
@@ -65,6 +70,8 @@ pub struct Partition {
     error_logged_at: Cell<Option<reactor::Instant>>,
     corruption: corruption::CorruptionState,
     invisible: invisible_ranges::InvisibleRanges,
+    tier: tiering::TierState,
+    remote_reader: OnceCell<Rc<crate::remote::RemoteReader>>,
 }
 
 /// A shard's role for a partition.
@@ -166,6 +173,8 @@ impl Partition {
             error_logged_at: Cell::new(None),
             corruption: corruption::CorruptionState::default(),
             invisible: invisible_ranges::InvisibleRanges::default(),
+            tier: tiering::TierState::default(),
+            remote_reader: OnceCell::new(),
         }
     }
 
@@ -272,9 +281,9 @@ impl Partition {
         Bounds { log_start, last_stable: log.last_stable_offset(), high_watermark, flushed, end }
     }
 
-    /// Returns the log start offset.
+    /// Returns the log start offset that clients see, which includes tiered records.
     pub fn log_start_offset(&self) -> i64 {
-        self.log.start_offset().0
+        self.log_start().0
     }
 
     /// Returns the high watermark, the first offset that consumers cannot see. With a single replica, it
@@ -355,8 +364,19 @@ impl Partition {
     }
 
     /// Appends a batch as the leader, provided that `precondition` holds at the moment when it is staged.
-    async fn append_if(
+    fn append_if(
         &self,
+        batch: &PreparedBatch,
+        options: AppendOptions,
+        precondition: impl Fn() -> bool,
+    ) -> impl Future<Output = Result<AppendHandle, AppendError>> {
+        self.append_as(false, batch, options, precondition)
+    }
+
+    /// Implements [`Self::append_if`]. A mirror accepts the batch only from its [`MirrorWriter`].
+    async fn append_as(
+        &self,
+        is_mirror_writer: bool,
         batch: &PreparedBatch,
         options: AppendOptions,
         precondition: impl Fn() -> bool,
@@ -369,6 +389,12 @@ impl Partition {
         else {
             return Err(AppendError::NotLeader);
         };
+        if self.is_behind_bucket() {
+            return Err(AppendError::NotLeader);
+        }
+        if self.is_mirror() && !is_mirror_writer {
+            return Err(AppendError::Mirror);
+        }
         let AppendOptions { client_key, weight, acks, purpose } = options;
         if acks == Acks::All || self.status_is(|status| status.is_isolated.get()) {
             self.check_followers(false)?;
@@ -604,6 +630,7 @@ impl Partition {
         match epoch {
             older if older != -1 && older < current.epoch.0 => Err(ErrorCode::FencedLeaderEpoch),
             newer if newer > current.epoch.0 => Err(ErrorCode::UnknownLeaderEpoch),
+            _ if self.is_behind_bucket() => Err(ErrorCode::NotLeaderOrFollower),
             _ if current.role != Role::Leader || self.status_is(|status| status.is_hidden.get()) => {
                 Err(ErrorCode::NotLeaderOrFollower)
             }
@@ -630,24 +657,16 @@ impl Partition {
         self.check_epoch(-1)?;
         // As in Kafka, reject this on a compact-only topic, where it would delete the latest value of some
         // keys. A coordinator's topic is only nominally compacted, so it is not affected.
-        if self.log.config().compaction.is_some() && !self.config().has_delete_policy() {
+        let is_compact_only = self.log.config().compaction.is_some() && !self.config().has_delete_policy();
+        if is_compact_only || self.is_mirror() {
             return Err(ErrorCode::PolicyViolation);
         }
-        // A newer leader may have a higher high watermark.
-        if !(0..=self.high_watermark()).contains(&offset)
-            && !is_injected(InjectedBug::DeleteWithoutLeadershipCheck)
-            && !self.confirm_leadership(self.leadership().epoch).await
-        {
-            return Err(ErrorCode::NotLeaderOrFollower);
-        }
-        let high_watermark = self.high_watermark();
-        let before = if offset == -1 { high_watermark } else { offset };
-        if offset == -1 || before > high_watermark {
-            self.check_established().map_err(|_| ErrorCode::LeaderNotAvailable)?;
-        }
-        if before < 0 || before > high_watermark {
-            return Err(ErrorCode::OffsetOutOfRange);
-        }
+        self.advance_log_start(offset).await
+    }
+
+    /// Like [`Self::delete_records`], regardless of the topic's settings.
+    async fn advance_log_start(&self, offset: i64) -> Result<i64, ErrorCode> {
+        let before = self.resolve_deletion(offset).await?;
         let leadership = self.leadership();
         match self.log.delete_records(Offset(before)).await {
             Ok(start) => {

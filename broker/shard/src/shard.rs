@@ -3,10 +3,11 @@
 mod log_sizes;
 mod on_demand;
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use broker_bucket::Bucket;
 use broker_filter::Filter;
 use broker_model::config::memory::MemoryScale;
 use broker_model::config::running::DynamicSettings;
@@ -37,6 +38,7 @@ use super::budgets::validation_limiter::ValidationLimiter;
 use super::partition::{Leadership, Partition, Role};
 use super::rejected_batches::RejectedBatches;
 use crate::limits::{self, Budgets};
+use crate::remote::RemoteReader;
 pub use log_sizes::{LogSelection, LogSize, OTHER_LOGS};
 pub use on_demand::{OpenReplica, can_open_on_demand};
 
@@ -76,6 +78,7 @@ pub struct Shard {
     image_changed: Notify,
     partitions: RefCell<IndexMap<PartitionId, Rc<Partition>>>,
     on_demand: on_demand::OnDemand,
+    remote_reader: OnceCell<Rc<RemoteReader>>,
 }
 
 /// A partition that this node leads, as resolved from the metadata image.
@@ -127,8 +130,21 @@ impl Shard {
             image_changed: Notify::new(),
             partitions: RefCell::default(),
             on_demand: on_demand::OnDemand::default(),
+            remote_reader: OnceCell::new(),
             store,
         }
+    }
+
+    /// Connects the shard to the node's object storage, with a cache of `cache_bytes` bytes for tiered records.
+    pub fn set_bucket(self: &Rc<Self>, bucket: Bucket, cache_bytes: usize) {
+        assert_eq!(self.partition_count(), 0, "the bucket must be set before any partition is opened");
+        self.remote_reader
+            .get_or_init(|| Rc::new(RemoteReader::new(Rc::downgrade(self), bucket, cache_bytes)));
+    }
+
+    /// Returns the node's object storage, or `None` if `remote.log.storage.url` is not set.
+    pub fn bucket(&self) -> Option<Bucket> {
+        self.remote_reader.get().map(|reader| reader.bucket.clone())
     }
 
     /// Allocates a buffer for a frame. A pooled buffer also has space for the data that follows the frame.
@@ -153,6 +169,11 @@ impl Shard {
     /// reference count that all shards share.
     pub fn with_view<T>(&self, session: &Session, f: impl FnOnce(View<'_>) -> T) -> T {
         f(self.image.borrow().view_for(session))
+    }
+
+    /// Like [`Self::with_view`], for the whole image.
+    pub fn with_image<T>(&self, f: impl FnOnce(&MetadataImage) -> T) -> T {
+        f(&self.image.borrow())
     }
 
     /// Returns the edition of the current image's ACLs, which can be compared to detect changes.
@@ -271,6 +292,9 @@ impl Shard {
 
     /// Adds a partition to the shard.
     pub fn insert(&self, partition: Rc<Partition>) {
+        if let Some(reader) = self.remote_reader.get() {
+            partition.set_remote_reader(reader);
+        }
         let previous = self.partitions.borrow_mut().insert(partition.id, partition);
         assert!(previous.is_none(), "a shard has at most one replica of a partition");
     }

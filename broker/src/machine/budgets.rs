@@ -63,6 +63,8 @@ pub(super) fn shard_bytes(config: &BrokerConfig, shards: u32) -> u64 {
         config.group.bytes_max,
         config.transaction.bytes_max,
         config.queue.bytes_max,
+        config.remote_storage.url().map_or(0, |_| config.remote_storage.cache_bytes / u64::from(shards)),
+        if config.remote_storage.enable { scale.of(broker_server::limits::UPLOAD_BYTES_MAX) } else { 0 },
         if has_amqp { amqp as u64 } else { 0 },
     ];
     budgets.into_iter().fold(0, u64::saturating_add)

@@ -179,6 +179,7 @@ fn shard_setups(
     let brokers: Vec<Brokers> =
         listeners.map(|(listener, bound)| Brokers::new(ids, listener, bound)).collect();
     let dir_listings: Vec<_> = disks.all().iter().map(|_| SharedDirListing::default()).collect();
+    let bucket = super::object_storage::open(config, count)?;
     let client_key_hasher = ClientKeyHasher::new(reactor::random_u64());
     let mesh_ends = mesh::<MeshCall>(count, limits::MESH_CALLS_MAX.count());
     let produce_mesh_ends = mesh::<ProduceCall>(count, limits::MESH_CALLS_MAX.count());
@@ -193,6 +194,7 @@ fn shard_setups(
             disk: Arc::clone(&disks.all()[disk]),
             control: control.client(),
             cluster: None,
+            bucket: bucket.clone(),
             backups: None,
             image: Arc::clone(control.image()),
             updates: control.subscribe(ShardId(index)).ok_or(StartError::ShardExited)?,

@@ -67,6 +67,9 @@ pub enum StartError {
         #[source]
         error: io::Error,
     },
+    /// `remote.log.storage.url` or an `rsm.config.*` setting is unusable.
+    #[error("remote.log.storage.url: {0}")]
+    ObjectStorage(#[from] broker_bucket::BucketError),
     /// A certificate, key or SASL setting is unusable.
     #[error("{0}")]
     Security(broker_model::config::ConfigError),
@@ -85,7 +88,7 @@ pub enum StartError {
     /// The directory contains Kafka's data.
     #[error(
         "{0} is a Kafka data directory, which Corelane cannot use; choose another directory with --data or \
-         log.dirs, and migrate topics with MirrorMaker"
+         log.dirs, and migrate topics with `corelane link create`"
     )]
     KafkaDataDir(PathBuf),
     /// The partitions could not be redistributed for a different number of shards.
@@ -116,6 +119,7 @@ impl StartError {
             | StartError::Directory { .. }
             | StartError::KafkaDataDir(_)
             | StartError::Security(_)
+            | StartError::ObjectStorage(_)
             | StartError::AddressConflict { .. }
             | StartError::Control(ControlError::OtherNode { .. } | ControlError::Cluster(_)) => true,
             StartError::Listen { error, .. }

@@ -64,6 +64,7 @@ pub(super) struct ShardSetup {
     pub(super) index: ShardId,
     pub(super) config: Arc<BrokerConfig>,
     pub(super) disk: Arc<Disk>,
+    pub(super) bucket: Option<broker_bucket::Bucket>,
     pub(super) control: ControlClient,
     pub(super) cluster: Option<(cluster::ClusterClient, Receiver<InboundConnection>)>,
     pub(super) image: Arc<MetadataImage>,
@@ -132,6 +133,7 @@ pub(super) async fn run(setup: ShardSetup) {
         return;
     }
     monitor::spawn(&context);
+    broker_server::namespaces::start(&context);
     let listeners = match bind_all(&setup.addresses) {
         Ok(listeners) => listeners,
         Err(error) => {
@@ -146,6 +148,9 @@ pub(super) async fn run(setup: ShardSetup) {
     let _ = listening.send(Ok(())).await;
     let rate = context.config.network.max_connection_creation_rate;
     let rate_limiter = Rc::new(AcceptRateLimiter::for_shard(rate, context.mesh.shards()));
+    broker_server::tiering::start(&context);
+    broker_link::start(&context);
+    broker_backup::start(&context);
     let management = Management::new(&messaging);
     let kafka = Rc::new(KafkaProtocol::new(&context, setup.brokers.clone(), management.kafka_handler()));
     let mut amqp = None;
@@ -255,6 +260,9 @@ async fn recover(setup: &ShardSetup) -> Result<(Rc<Context>, ShardRecovery), Sta
     let shard =
         Rc::new(Shard::new(setup.index, store, Arc::clone(image), frame_bytes_max, config.memory_scale));
     let mesh = Mesh::new(&setup.mesh_end);
+    if let Some(bucket) = setup.bucket.clone() {
+        shard.set_bucket(bucket, config.remote_storage.cache_bytes as usize / mesh.shards() as usize);
+    }
     let replica_manager = setup.cluster.as_ref().map(|(cluster, _)| {
         ReplicaManager::start(Rc::clone(&shard), config, setup.control.clone(), cluster.clone())
     });
@@ -270,7 +278,10 @@ async fn recover(setup: &ShardSetup) -> Result<(Rc<Context>, ShardRecovery), Sta
         timers: Timers::default(),
         deduplication: Deduplication::default(),
         key_indexes: KeyIndexes::default(),
+        tiering: broker_server::tiering::Tiering::default(),
         messaging: ServiceSlot::default(),
+        operations: broker_server::operations::Operations::default(),
+        namespace_storage: broker_server::namespaces::StorageUsage::default(),
         transactions: TransactionRuntimes::new(Rc::clone(&shard), &config.transaction),
         groups: GroupRuntimes::new(runtimes::Shared::new(
             GroupPolicy::from(&config.group),

@@ -75,7 +75,8 @@ class Monitoring(BrokerTestCase):
         self.assertTrue(targets)
         for target in targets:
             text = target["expr"].replace("$job", job).replace("$instance", ".*").replace("$__rate_interval", "5m")
-            self.assertTrue(self.query(text), target)
+            # A cluster without backups has no such age.
+            self.assertTrue(self.query(text) or "backup_last_success" in text, target)
 
     def provoke_queue_alerts(self, node):
         """Causes one problem in each of several queues, and checks that every alert names the right ones."""
@@ -128,6 +129,11 @@ class Monitoring(BrokerTestCase):
             eventually(lambda: firing() == expected)
         self.assertEqual(firing(), expected)
 
+    def provoke_namespace_alerts(self, node):
+        cli_json_lines(node, "namespace create acme --partitions 10 --storage 1kB")
+        cli_json_lines(node, "produce acme.orders", "x" * 2000)
+        self.await_alerts("NamespaceNearQuota", "NamespaceFull")
+
     def prepare_timer_alerts(self, node, standalone):
         """Leaves a half message undecided, and pins 6% of the standalone node's disk."""
         for name in ("punctual", "undecided"):
@@ -173,6 +179,7 @@ class Monitoring(BrokerTestCase):
         self.await_alerts("GroupFallsBehind", "TransactionsTimeOut", "CertificateExpires", "DiskSlow")
         # Any earlier, these writes would push the one slow commit out of the 99th percentile.
         self.prepare_timer_alerts(nodes[0], standalone)
+        self.provoke_namespace_alerts(nodes[0])
         eventually(lambda: self.query('corelane_group_lag_records{group="g",topic="wide"} == 2000'))
         self.assertIn(
             "not supported on cluster nodes", run_cli("backup", "create", "none", "--data", nodes[0].broker.data)[1]
@@ -212,7 +219,7 @@ class Monitoring(BrokerTestCase):
             time.sleep(1.5)
         run("fallocate", "-l", str(shutil.disk_usage(disk).free - (20 << 20)), disk / "filler")
         (WORK / "second-disk").rename(WORK / "detached-disk")
-        self.await_alerts(*re.findall(r"alert: Corelane(?!Amqp)(\w+)", RULES))
+        self.await_alerts(*re.findall(r"alert: Corelane(?!Backup|Link|Mirror|TieredReadsFail|TieredObjectCorrupt|Amqp)(\w+)", RULES))
         timer_alerts = self.query('max_over_time(ALERTS{alertname=~"Corelane(Timers|Half).*"}[1h])')
         self.assertEqual(
             {(item["metric"]["alertname"].removeprefix("Corelane"), item["metric"]["topic"]) for item in timer_alerts},
@@ -221,6 +228,23 @@ class Monitoring(BrokerTestCase):
         eventually(
             lambda: self.query(f'ALERTS{{alertname="CorelaneDiskFilling",instance="{admin_address(standalone)}"}}')
         )
+
+    def test_every_link_alert_fires(self):
+        source, target = (self.start_node({"cores": 1, "link.sync.interval.ms": 200}) for _ in range(2))
+        self.start_prometheus([target])
+        for topic in ("paused", "deleted", "promoted"):
+            cli_json_lines(source, f"produce {topic}", "x")
+        cli_json_lines(target, f"link create old --from {source.address('PLAINTEXT')} --prefix old.")
+        cli_json_lines(target, "link promote old --topics promoted")
+        cli_json_lines(target, "link pause old --topics paused")
+        self.assertFalse(self.fired() & {"LinkBehind", "MirrorStopped", "LinkSourceWritten"})
+        cli_json_lines(source, "produce paused", "x\n" * 2000)
+        cli_json_lines(source, "produce promoted", "x")
+        cli_json_lines(source, "topic delete deleted")
+        self.await_alerts("LinkBehind", "MirrorStopped", "LinkSourceWritten")
+        eventually(lambda: self.query("corelane_links_failing == 0"))
+        source.broker.stop()
+        eventually(lambda: self.query('ALERTS{alertname="CorelaneLinkFailing"}'))
 
     def test_every_amqp_alert_fires_and_every_amqp_panel_has_data(self):
         disk, port = small_disk(self), free_port()
@@ -270,6 +294,36 @@ class Monitoring(BrokerTestCase):
             eventually(lambda: firing() == expected)
         self.assertEqual(firing(), expected)
         self.assert_panels_have_data("corelane-standalone", amqp=True)
+
+    def test_alerts_fire_when_scheduled_backups_fail(self):
+        bucket = WORK / "backup-bucket"
+        bucket.mkdir()
+        node = self.start_node({"remote.log.storage.url": f"file://{bucket}"})
+        cli_json_lines(node, "produce saved", "x")
+        cli_json_lines(node, "backup create --cluster")
+        self.start_prometheus([node])
+        self.assertTrue(self.query("corelane_backup_last_success_timestamp_seconds > 0"))
+        alerts = {"BackupFailed", "BackupOverdue"}
+        self.assertFalse(self.fired() & alerts)
+        bucket.rename(WORK / "unmounted-bucket")
+        cli_json_lines(node, "config set backup.interval.ms=1000")
+        self.await_alerts(*alerts)
+
+    def test_alerts_fire_for_a_corrupt_tiered_object(self):
+        bucket = WORK / "corrupt-bucket"
+        bucket.mkdir()
+        settings = {"remote.log.storage.system.enable": "true", "remote.log.storage.url": f"file://{bucket}"}
+        node = self.start_node(settings | {"remote.log.claim.interval.ms": 100, "log.retention.check.interval.ms": 200})
+        self.start_prometheus([node])
+        cli_json_lines(node, "topic create cold -p 1 -c remote.storage.enable=true -c local.retention.ms=1")
+        cli_json_lines(node, "produce cold", "needle")
+        eventually(lambda: list(bucket.rglob("*.manifest")))
+        alerts = {"TieredReadsFail", "TieredObjectCorrupt"}
+        self.assertFalse(self.fired() & alerts)
+        for path in next(bucket.rglob("*.manifest")).parent.iterdir():
+            path.write_bytes(path.read_bytes().replace(b"needle", b"noodle"))
+        eventually(lambda: "needle" not in run_cli("query", "cold", "--from", "0", "-s", node.address("PLAINTEXT"))[1])
+        self.await_alerts(*alerts)
 
     def test_lag_metrics_keep_the_largest_series_and_pass_promtool_for_any_group_name(self):
         node = self.start_node({"metrics.lag.series.max": 2})

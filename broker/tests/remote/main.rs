@@ -7,4 +7,15 @@
 #[path = "../support/mod.rs"]
 mod support;
 
+mod bucket;
+mod backup;
+mod backup_faults;
+mod backup_transactions;
 mod harness;
+mod link_faults;
+mod links;
+mod namespaces;
+mod remote_reads;
+mod tiering;
+mod tiering_copies;
+mod tiering_failover;

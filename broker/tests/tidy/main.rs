@@ -113,9 +113,10 @@ fn unsafe_code_lives_in_the_reactor() {
 }
 
 #[test]
-fn tokio_stays_on_the_control_thread() {
+fn tokio_stays_on_the_control_and_bucket_threads() {
     for (path, text) in crate_sources() {
-        if path.starts_with("broker/controller/src/") || !is_source(&path) {
+        let may_use_tokio = ["broker/controller/", "broker/bucket/"].iter().any(|dir| path.starts_with(dir));
+        if may_use_tokio || !is_source(&path) {
             continue;
         }
         for line in code_lines(&text) {
@@ -168,7 +169,7 @@ const STORAGE_LAYERS: [&[&str]; 13] = [
     &["checkpointer", "incremental_free", "deletion", "sweep", "lost_segments"],
     &["maintenance", "freeze", "recovery", "dir_check"],
     &["append", "truncate", "log_start", "retention", "log", "skip_corrupt"],
-    &["compaction", "verify", "scrub", "flagged"],
+    &["compaction", "verify", "scrub", "flagged", "tiered"],
     &["store"],
     &["resharding", "disks"],
 ];
@@ -343,7 +344,7 @@ fn warn_and_error_logs_have_fields_and_are_documented() {
 }
 
 /// Data plane log messages that need no rate limiter, grouped by what bounds their rate.
-const RATE_LIMIT_EXEMPT_MESSAGES: [&str; 28] = [
+const RATE_LIMIT_EXEMPT_MESSAGES: [&str; 33] = [
     // The rate limiter's own summary, at most once per second.
     "suppressed client-triggered log messages",
     // Logged once, or with their own backoff.
@@ -376,6 +377,12 @@ const RATE_LIMIT_EXEMPT_MESSAGES: [&str; 28] = [
     "the state of a queue was lost; it restarts at the log start offset",
     // Logged once per topic and shard.
     "a record has a delay header but is delivered at once, because delay.enable is false",
+    // Logged once per outage, claim or leader epoch of tiered storage.
+    "this node cannot write to the bucket",
+    "this node can write to the bucket again",
+    "adopted the bucket at a client's request",
+    "replacing records in the bucket by those of an uncleanly elected leader",
+    "saved local records whose offsets have other records in the bucket",
     // Logged only if there is a bug.
     "failed to encode group records",
 ];

@@ -221,6 +221,8 @@ impl Dispatcher<'_> {
         let turn = self.host.state.borrow_mut().schedule.start_turn(holder, ready);
         let Some((messages_max, bytes_max)) = turn else { return };
         let Ok(messages) = self.take_turn(holder, messages_max, bytes_max.min(TAKE_BYTES_MAX)).await else {
+            // The other consumers of a stream may be at offsets that can be read.
+            self.host.state.borrow_mut().schedule.end_turn(holder, 0, 0);
             self.empty_reads = EMPTY_READS_MAX;
             return;
         };

@@ -127,8 +127,8 @@ async fn report_growth(store: Weak<StreamStore>, watch: Watch) {
 impl StreamStore {
     /// Returns the offsets that consumers can read.
     fn readable(&self) -> Range<i64> {
-        let bounds = self.partition.bounds();
-        bounds.log_start.0..bounds.last_stable.0.max(bounds.log_start.0)
+        let start = self.partition.log_start_offset();
+        start..self.partition.bounds().last_stable.0.max(start)
     }
 
     fn check_open(&self) -> Result<(), StoreError> {
@@ -168,7 +168,7 @@ impl StreamStore {
         reader.filter.clone_from(&self.filter);
         let (mut batches, mut bytes, readable) = (VecDeque::new(), 0, self.readable());
         let offset = offset.max(readable.start);
-        if offset >= readable.end {
+        if offset >= readable.end || !self.partition.wait_briefly_for_download(offset).await? {
             return Ok(batches);
         }
         let mut next = match reader.batch_at(offset, STREAM_READ_BYTES).await {

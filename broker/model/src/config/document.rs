@@ -30,7 +30,7 @@ Settings are validated at startup:
 - An unknown key causes a warning. It stops the broker if it looks like a security, replication or retention setting,
   such as `min.in.sync.replicas` or the topic-level name `retention.ms`.
 - Kafka settings that do not apply to Corelane, such as `num.io.threads`, are accepted and listed in a single warning.
-- Unimplemented features are rejected: Java plugins, delegation tokens, tiered storage, and the modes
+- Unimplemented features are rejected: Java plugins, delegation tokens, and the modes
   `durability=replicated` and `durability=memory`,
   which would acknowledge records before they are synced to disk. Replication itself is supported; see
   [the cluster guide](../operations/cluster.md).

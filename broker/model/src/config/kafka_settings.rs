@@ -50,7 +50,6 @@ static IGNORED: &[&str] = &[
     "log.flush.scheduler.interval.ms",
     "log.flush.start.offset.checkpoint.interval.ms",
     "log.initial.task.delay.ms",
-    "log.local.retention.*",
     "log.message.format.version",
     "log.message.timestamp.difference.max.ms",
     "log.roll.jitter.hours",
@@ -105,18 +104,16 @@ static REJECTED: &[(&str, &str)] = &[
     ("client.quota.callback.class", "custom Java classes are not supported; use `corelane quota` instead"),
     ("client.users", "users are not created from this variable; set bootstrap.user.name instead"),
     ("confluent.log.placement.constraints", "placement constraints are not implemented; use broker.rack"),
-    ("confluent.tier.enable", NO_TIERED_STORAGE),
+    ("confluent.tier.enable", "use remote.log.storage.system.enable and remote.log.storage.url instead"),
     ("delegation.token.master.key", NO_DELEGATION_TOKENS),
     ("delegation.token.secret.key", NO_DELEGATION_TOKENS),
-    ("remote.log.storage.system.enable", NO_TIERED_STORAGE),
     ("security.providers", "Java security providers are not supported"),
     ("transaction.two.phase.commit.enable", "two-phase commit (KIP-939) is not implemented"),
-    ("zookeeper.metadata.migration.enable", "metadata cannot be migrated from ZooKeeper; use MirrorMaker"),
+    ("zookeeper.metadata.migration.enable", "metadata cannot be migrated from ZooKeeper; use a link"),
 ];
 const NO_POLICIES: &str = "Java policy classes are not supported, and ignoring this one would \
                            allow what it forbids; use ACLs instead";
 const NO_DELEGATION_TOKENS: &str = "delegation tokens are not implemented";
-const NO_TIERED_STORAGE: &str = "tiered storage is not implemented";
 
 /// Parts of a name that mark an unknown key as a misspelled security setting.
 const SECURITY_WORDS: [&str; 5] =

@@ -184,7 +184,8 @@ impl SettingsCollector {
 
     fn put(&mut self, entry: &Entry, providers: &Providers<'_>) -> Result<(), ConfigError> {
         let key = entry.key.as_str();
-        if find(key).is_some() || security::parse_listener_override(key).is_some() {
+        let is_remote_property = key.starts_with(super::remote_storage::PROPERTY_PREFIX);
+        if find(key).is_some() || is_remote_property || security::parse_listener_override(key).is_some() {
             return self.set(key, &providers.resolve(entry)?);
         }
         if INPUTS.contains(&key) || ALIASES.iter().any(|(alias, _)| *alias == key) {

@@ -15,6 +15,8 @@ use super::BrokerConfig;
 /// The most that a derived limit allows per shard. Checkpoints and coordinator loads take time in proportion to
 /// this state.
 const DERIVED_BYTES_MAX: u64 = 256 << 20;
+/// The least that each shard gets of the default `remote.log.cache.bytes`, at full scale.
+const REMOTE_CACHE_BYTES_PER_SHARD: u64 = 32 << 20;
 /// The default number of fetch sessions per shard.
 const FETCH_SESSIONS_PER_SHARD: u64 = 500;
 
@@ -72,6 +74,12 @@ impl BrokerConfig {
         let cleaner = &mut self.log.cleaner_buffer_bytes;
         *cleaner =
             derive("log.cleaner.dedupe.buffer.size", *cleaner as u64, &|default| scale.of(default)) as i64;
+        if self.remote_storage.url.is_some() {
+            let scaled =
+                |default: u64| scale.of(default.max(REMOTE_CACHE_BYTES_PER_SHARD * u64::from(shards)));
+            let cache = &mut self.remote_storage.cache_bytes;
+            *cache = derive("remote.log.cache.bytes", *cache, &scaled);
+        }
         let slots = &mut self.network.fetch_session_slots;
         let for_shards = |default: u64| default.max(FETCH_SESSIONS_PER_SHARD * u64::from(shards));
         *slots = derive("max.incremental.fetch.session.cache.slots", *slots as u64, &for_shards) as i32;

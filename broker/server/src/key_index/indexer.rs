@@ -68,7 +68,7 @@ impl KeyIndex {
             let state = {
                 let contents = self.contents.borrow();
                 let snapshots = contents.log_bytes / limits::KEY_INDEX_SNAPSHOT_AFTER_BYTES.get();
-                (contents.runs.last().copied(), self.partition.log_start_offset(), snapshots)
+                (contents.runs.last().copied(), self.partition.log.start_offset().0, snapshots)
             };
             if maintained.replace(state) != Some(state) {
                 self.needs_maintenance.notify_one();

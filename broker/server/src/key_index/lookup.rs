@@ -64,12 +64,19 @@ pub async fn find(context: &Context, partition: &Partition, lookup: &Lookup<'_>)
             break;
         }
         let Range { start, end } = search.remaining();
+        // The index covers only the local log, so tiered records are scanned.
+        let local_start = partition.log.start_offset().0;
+        index = index.filter(|_| end > local_start);
         let indexed_end = index.as_ref().map_or(0, |index| index.indexed_offset());
         let step = if let Some(usable) = index.as_ref().filter(|_| end <= indexed_end) {
-            let Some(candidates) = usable.candidates(lookup.key, start..end).await else {
+            let Some(candidates) = usable.candidates(lookup.key, start.max(local_start)..end).await else {
                 index = None;
                 continue;
             };
+            if partition.is_remote(local_start) {
+                // The index may have dropped the entries of records that have just left the local log.
+                continue;
+            }
             search.verify(&candidates).await
         } else {
             let scanned = search.scan(&mut reader, start.max(indexed_end)..end).await;

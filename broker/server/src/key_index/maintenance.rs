@@ -87,7 +87,7 @@ impl Maintenance<'_> {
     /// Does at most one merge and one snapshot, and returns when the next step is due.
     async fn step(&mut self) -> Instant {
         let (index, permits) = (self.index, &self.context.key_indexes.maintaining);
-        index.contents.borrow_mut().drop_runs_below(index.partition.log_start_offset());
+        index.contents.borrow_mut().drop_runs_below(index.partition.log.start_offset().0);
         if self.merge_due().is_some_and(|due| due <= reactor::now()) {
             let _permit = permits.acquire(1).await;
             self.merge().await;
@@ -102,7 +102,7 @@ impl Maintenance<'_> {
 
     fn merge_due(&self) -> Option<Instant> {
         let contents = self.index.contents.borrow();
-        contents.next_merge(self.index.partition.log_start_offset()).map(|_| self.next_merge)
+        contents.next_merge(self.index.partition.log.start_offset().0).map(|_| self.next_merge)
     }
 
     fn snapshot_due(&self) -> Instant {

@@ -40,7 +40,7 @@ impl KeyIndex {
     ) -> Result<OffsetsById<'a>, ErrorCode> {
         let mut found = OffsetsById::new();
         let end = self.scan_for_originals(ids, end, &mut found).await?;
-        if found.len() == ids.len() || end <= self.partition.log_start_offset() {
+        if found.len() == ids.len() || end <= self.partition.log.start_offset().0 {
             return Ok(found);
         }
         let indexed = async {
@@ -74,7 +74,7 @@ impl KeyIndex {
         let (partition, mut reader, mut bytes) = (&self.partition, ReverseReader::new(&self.partition), 0);
         let mut budget = YieldBudget::every(RECORDS_PER_YIELD);
         loop {
-            let start = self.indexed_offset().max(partition.log_start_offset());
+            let start = self.indexed_offset().max(partition.log.start_offset().0);
             if end <= start || bytes > SCAN_BYTES_MAX || found.len() == ids.len() {
                 return Ok(end);
             }
@@ -97,7 +97,7 @@ impl KeyIndex {
 
     async fn newest_candidate(&self, id: &[u8], mut end: i64) -> Result<Option<i64>, ErrorCode> {
         loop {
-            let offsets = self.partition.log_start_offset()..end;
+            let offsets = self.partition.log.start_offset().0..end;
             if offsets.is_empty() {
                 return Ok(None);
             }

@@ -143,6 +143,10 @@ impl<'a> StateReader<'a> {
         {
             return Ok(state);
         }
+        if self.partition.is_remote(*offset) {
+            let is_aborted = self.partition.is_remote_record_aborted(header.producer_id, *offset).await?;
+            return Ok(if is_aborted { RecordState::Aborted } else { RecordState::Visible });
+        }
         let (_, aborted) = log.read_committed(Offset(*offset), 1).await.map_err(|error| match error {
             ReadError::Gone => ErrorCode::NotLeaderOrFollower,
             // The retry starts at the new log start offset.

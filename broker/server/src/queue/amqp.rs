@@ -49,7 +49,7 @@ impl SharePartition {
         }
         check_memory(context)?;
         let log = &owner.partition.log;
-        let start = if skips_backlog { log.last_stable_offset() } else { log.start_offset() };
+        let start = if skips_backlog { log.last_stable_offset() } else { owner.partition.log_start() };
         let machine = broker_queue::Queue::new(Stamp::default(), start.0, Policy::default());
         let queue = owner.insert(context, &group, machine);
         if skips_backlog {

@@ -222,6 +222,9 @@ impl Queue {
                     return Ok(());
                 }
                 let records = self.machine.borrow().records_to_read(acquisition, step);
+                if !self.partition.wait_briefly_for_download(offset).await? {
+                    return Ok(());
+                }
                 let wanted = (records as usize).saturating_mul(self.record_bytes.get());
                 let room = if batches.is_empty() { usize::MAX } else { limits.bytes_max - reader.bytes_read };
                 match reader.batch_at(offset, wanted.min(room).min(READ_BYTES_MAX)).await {

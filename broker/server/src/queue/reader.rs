@@ -93,6 +93,7 @@ impl<'a> Reader<'a> {
         if let Some(cached) = self.cached(offset) {
             return Ok(Some(cached));
         }
+        self.partition.wait_for_download(offset).await?;
         let spec = ReadSpec {
             id: self.partition.id,
             fetch_offset: offset,

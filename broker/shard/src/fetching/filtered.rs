@@ -1,5 +1,5 @@
-//! Bounds the memory and time of the reads that filter records: those of views, and those of logs with hidden
-//! records.
+//! Bounds the memory and time of the reads that filter records: those of views, of logs with hidden records,
+//! and of tiered records.
 //!
 //! Unlike other reads, they copy records. A shard runs only a few at a time, each in steps of limited size, which
 //! bounds their scratch memory. Their results cannot be read again from a log position, so they are charged to the

@@ -37,7 +37,10 @@ impl Shard {
             rack_replica: RackReplica::None,
             isolation: Isolation::Uncommitted,
         };
-        if !partition.must_filter(&spec, filter.as_ref()) {
+        // Monitoring the lag of an idle group must not keep downloading the records of an ordinary topic.
+        let is_plain_download =
+            filter.is_none() && partition.is_remote(spec.fetch_offset) && !partition.config().hides_records();
+        if is_plain_download || !partition.must_filter(&spec, filter.as_ref()) {
             return None;
         }
         while reactor::now() < deadline && partition.must_filter(&spec, filter.as_ref()) {

@@ -62,9 +62,12 @@ impl Partition {
                 && is_injected(InjectedBug::FollowerShowsHidden))
     }
 
-    /// Returns whether a read has records to examine, which it may have to leave out.
+    /// Returns whether a read has records to examine, which it may have to leave out. For tiered records,
+    /// that is not known before they are downloaded.
     pub(crate) fn must_filter(&self, spec: &ReadSpec, filter: Option<&Filter>) -> bool {
-        (filter.is_some() || self.has_flagged_batches_from(spec.fetch_offset))
+        (filter.is_some()
+            || self.has_flagged_batches_from(spec.fetch_offset)
+            || self.is_remote(spec.fetch_offset))
             && spec.fetch_offset < self.visible_end(spec.isolation).0
     }
 
@@ -75,6 +78,9 @@ impl Partition {
         bytes_max: usize,
         filter: Option<&Filter>,
     ) -> ReadOutcome {
+        if filter.is_none() && self.cached_block(spec.fetch_offset).is_some_and(|block| !block.is_flagged) {
+            return self.read_stored(spec, spec.fetch_offset, bytes_max).await;
+        }
         let (fingerprint, leadership) = (filter.map(Filter::fingerprint), self.leadership());
         let visible_end = self.visible_end(spec.isolation).0;
         let mut offset = self.invisible.end_from(fingerprint, spec.fetch_offset);
@@ -238,7 +244,7 @@ impl Partition {
 }
 
 /// Builds the filler that ends at `offset`.
-fn filler_batch(offset: i64, leader_epoch: i32) -> Result<Bytes, BatchError> {
+pub(super) fn filler_batch(offset: i64, leader_epoch: i32) -> Result<Bytes, BatchError> {
     let marker = TransactionResult::Commit.to_marker(NO_PRODUCER_ID, -1, -1, NO_TIMESTAMP)?;
     // The CRC covers neither of these fields.
     let header = BatchHeader {

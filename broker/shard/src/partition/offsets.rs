@@ -1,5 +1,6 @@
 //! Offset lookups for `ListOffsets`.
 
+use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::resource::ClientKey;
 use storage::types::{Offset, Timestamp};
 use wire::kafka::ErrorCode;
@@ -24,8 +25,12 @@ pub enum LogBoundary {
     Latest,
     /// The log start offset.
     Earliest,
-    /// An offset that exists only with tiered storage, which is not supported.
-    Tiered,
+    /// The first offset on the local disk (KIP-405).
+    EarliestLocal,
+    /// The last offset in object storage (KIP-1005).
+    LatestTiered,
+    /// The offset after the last one in object storage (KIP-1023).
+    EarliestPendingUpload,
 }
 
 /// The result of an offset lookup. Fields that do not apply are -1.
@@ -51,12 +56,25 @@ impl Partition {
         boundary: LogBoundary,
         isolation: Isolation,
     ) -> Result<TimestampAndOffset, ErrorCode> {
+        let tiered = || self.remote_pointer().filter(|pointer| !pointer.is_empty());
         match boundary {
             LogBoundary::Latest => {
                 self.check_established().map(|()| self.result_at(self.visible_end(isolation).0))
             }
             LogBoundary::Earliest => Ok(self.result_at(self.log_start_offset())),
-            LogBoundary::Tiered => Ok(TimestampAndOffset::NONE),
+            LogBoundary::EarliestLocal => {
+                Ok(self.result_at(self.log.start_offset().0.max(self.log_start_offset())))
+            }
+            LogBoundary::LatestTiered => {
+                Ok(tiered().map_or(TimestampAndOffset::NONE, |pointer| TimestampAndOffset {
+                    timestamp: -1,
+                    offset: pointer.end - 1,
+                    leader_epoch: pointer.last_epoch,
+                }))
+            }
+            LogBoundary::EarliestPendingUpload => {
+                Ok(tiered().map_or(TimestampAndOffset::NONE, |pointer| self.result_at(pointer.end)))
+            }
         }
     }
 
@@ -77,7 +95,7 @@ impl Partition {
                 self.log.on_behalf_of(reader).offset_for_timestamp(Timestamp(time), bound).await
             }
         };
-        match result {
+        let local = match result {
             Ok(Some(found)) => Ok(TimestampAndOffset {
                 timestamp: found.timestamp.0,
                 offset: found.offset.0,
@@ -88,13 +106,49 @@ impl Partition {
                 if matches!(&error, storage::ReadError::Storage(cause) if cause.is_corruption()) {
                     self.record_corruption();
                 }
-                Err(self.handle_read_error(&error, self.log_start_offset()))
+                Err(self.handle_read_error(&error, self.log.start_offset().0))
             }
+        }?;
+        // The local part is searched first, so records that leave it in the meantime are found in the bucket.
+        if self.is_remote(self.log_start_offset()) {
+            return Box::pin(self.search_remote(query, local)).await;
         }
+        // A deletion reaches the pointer shortly before the local log.
+        let is_deleted =
+            self.remote_pointer().is_some_and(|pointer| (0..pointer.start).contains(&local.offset));
+        if is_deleted { Err(ErrorCode::OffsetNotAvailable) } else { Ok(local) }
     }
 
-    /// Returns the leader epoch of the record at `offset`, or the current leader epoch at the log end.
+    /// Validates the offset of a `DeleteRecords` request, and replaces -1 by the high watermark.
+    pub async fn resolve_deletion(&self, offset: i64) -> Result<i64, ErrorCode> {
+        // A newer leader may have a higher high watermark.
+        if !(0..=self.high_watermark()).contains(&offset)
+            && !is_injected(InjectedBug::DeleteWithoutLeadershipCheck)
+            && !self.confirm_leadership(self.leadership().epoch).await
+        {
+            return Err(ErrorCode::NotLeaderOrFollower);
+        }
+        let high_watermark = self.high_watermark();
+        let before = if offset == -1 { high_watermark } else { offset };
+        if offset == -1 || before > high_watermark {
+            self.check_established().map_err(|_| ErrorCode::LeaderNotAvailable)?;
+        }
+        if before < 0 || before > high_watermark {
+            return Err(ErrorCode::OffsetOutOfRange);
+        }
+        // A backup may have committed offsets from before these records were consumed. The caller tries again later.
+        if before > 0 && self.log.is_held() {
+            return Err(ErrorCode::RequestTimedOut);
+        }
+        Ok(before)
+    }
+
+    /// Returns the leader epoch of the record at `offset`, or the current leader epoch at the log end. The epoch
+    /// of a tiered record is -1 unless the record is cached.
     pub(super) fn epoch_at(&self, offset: i64) -> i32 {
+        if self.is_remote(offset) {
+            return self.remote_epoch_at(offset).unwrap_or(-1);
+        }
         self.log.epoch_at(Offset(offset)).map_or(self.leadership().epoch.0, |epoch| epoch.0)
     }
 

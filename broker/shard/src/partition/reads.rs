@@ -164,7 +164,7 @@ impl Partition {
             Err(code) => return ReadOutcome::failed(code),
             Ok(()) => {}
         }
-        let Bounds { log_start, end, .. } = self.bounds();
+        let (log_start, Bounds { end, .. }) = (self.log_start(), self.bounds());
         let (diverging, is_out_of_range) =
             (self.diverging(spec), !(log_start..=end).contains(&Offset(spec.fetch_offset)));
         let may_be_stale = self.status_is(|status| status.is_isolated.get())
@@ -178,6 +178,10 @@ impl Partition {
             return ReadOutcome { diverging, ..self.empty_outcome() };
         }
         if is_out_of_range {
+            // A follower can learn its local log start before the first pointer.
+            if is_follower_read && self.config().remote_storage && self.remote_pointer().is_none() {
+                return ReadOutcome::failed(ErrorCode::NotLeaderOrFollower);
+            }
             // Boxed to keep the future of every connection small.
             let is_confirmed = spec.fetch_offset <= end.0 || Box::pin(self.confirm_leadership(epoch)).await;
             return ReadOutcome::failed(if is_confirmed {
@@ -204,6 +208,9 @@ impl Partition {
     /// Reads the stored batches from `offset` on, without copying them. They were all visible at the isolation
     /// level of `spec` when this was first polled.
     pub(super) async fn read_stored(&self, spec: &ReadSpec, offset: i64, bytes_max: usize) -> ReadOutcome {
+        if self.is_remote(offset) {
+            return self.read_remote(spec.isolation, offset, bytes_max).unwrap_or_else(ReadOutcome::failed);
+        }
         let (log, empty) = (self.log.on_behalf_of(spec.reader), self.empty_outcome());
         let read = if spec.isolation == Isolation::Committed && log.has_had_transactions() {
             Box::pin(log.read_committed(Offset(offset), bytes_max)).await
@@ -233,6 +240,8 @@ impl Partition {
             }
             // File descriptors become available again once other responses are sent.
             Err(ReadError::Storage(cause)) if cause.is_resource_exhausted() => empty,
+            // The local copy was deleted during the read.
+            Err(_) if self.is_remote(offset) => self.omitted_outcome(),
             Err(error) => ReadOutcome::failed(self.handle_read_error(&error, offset)),
         }
     }
@@ -247,6 +256,9 @@ impl Partition {
     /// Fails with `OFFSET_OUT_OF_RANGE` if the offset is not in the log, and otherwise like a fetch.
     pub async fn read_raw(&self, offset: i64, bytes_max: usize) -> Result<Vec<Batch>, ErrorCode> {
         let read = self.log.read(Offset(offset), bytes_max.max(1), self.log.high_watermark()).await;
+        if read.is_err() && self.is_remote(offset) {
+            return Box::pin(self.read_remote_raw(offset, bytes_max)).await;
+        }
         let read = read.map_err(|error| self.handle_read_error(&error, offset))?;
         let bytes = read.into_bytes().await.map_err(|_| ErrorCode::KafkaStorageError)?;
         Batches::new(bytes).collect::<Result<_, _>>().map_err(|_| ErrorCode::CorruptMessage)

@@ -247,9 +247,11 @@ fn query(timestamp: i64, version: i16) -> Result<OffsetQuery, ErrorCode> {
         LATEST => Ok(OffsetQuery::Boundary(LogBoundary::Latest)),
         EARLIEST => Ok(OffsetQuery::Boundary(LogBoundary::Earliest)),
         MAX_TIMESTAMP if version >= 7 => Ok(OffsetQuery::MaxTimestamp),
-        EARLIEST_LOCAL if version >= 8 => Ok(OffsetQuery::Boundary(LogBoundary::Earliest)),
-        LATEST_TIERED if version >= 9 => Ok(OffsetQuery::Boundary(LogBoundary::Tiered)),
-        EARLIEST_PENDING_UPLOAD if version >= 11 => Ok(OffsetQuery::Boundary(LogBoundary::Tiered)),
+        EARLIEST_LOCAL if version >= 8 => Ok(OffsetQuery::Boundary(LogBoundary::EarliestLocal)),
+        LATEST_TIERED if version >= 9 => Ok(OffsetQuery::Boundary(LogBoundary::LatestTiered)),
+        EARLIEST_PENDING_UPLOAD if version >= 11 => {
+            Ok(OffsetQuery::Boundary(LogBoundary::EarliestPendingUpload))
+        }
         time if time >= 0 => Ok(OffsetQuery::AtOrAfter(time)),
         _ => Err(ErrorCode::UnsupportedVersion),
     }
