@@ -26,6 +26,8 @@ use super::records::{OffsetKey, Record};
 use crate::limits;
 use crate::limits::PARTITIONS_PER_YIELD;
 
+/// The leader epoch that marks an offset as copied by a link. Clients see it as -1.
+pub const MIRRORED_LEADER_EPOCH: i32 = i32::MIN;
 /// The first `OffsetCommit` version that returns `GROUP_ID_NOT_FOUND` for an unknown group (KIP-848).
 const COMMIT_NOT_FOUND_MIN_VERSION: i16 = 9;
 /// The first `OffsetFetch` version that supports multiple groups (KIP-709).
@@ -217,6 +219,11 @@ impl<T> GroupCoordinator<T> {
         topic_offsets(self.visible_offsets(group_id), topic)
     }
 
+    /// Returns a group's durable offset in one partition, as it is stored.
+    pub fn committed_offset(&self, group_id: &str, topic: &Str, partition: i32) -> Option<OffsetCommitValue> {
+        self.visible_offsets(group_id)?.get(topic, partition).cloned()
+    }
+
     /// Returns the partitions in which a group has durable offsets.
     pub fn committed_partitions(&self, group_id: &str) -> Vec<OffsetFetchRequestTopics> {
         let topics = self.visible_offsets(group_id).into_iter().flat_map(GroupOffsets::topics);
@@ -298,7 +305,10 @@ fn partition_response(
     OffsetFetchResponsePartitions {
         partition_index,
         committed_offset: value.map_or(-1, |value| value.offset),
-        committed_leader_epoch: value.map_or(-1, |value| value.leader_epoch),
+        committed_leader_epoch: value
+            .map(|value| value.leader_epoch)
+            .filter(|epoch| *epoch != MIRRORED_LEADER_EPOCH)
+            .unwrap_or(-1),
         metadata: Some(value.map(|value| value.metadata.clone()).unwrap_or_default()),
         error_code: ErrorCode::None.code(),
     }

@@ -1,4 +1,4 @@
-"""Tests delayed records and views with every client, in one shared scenario.
+"""Tests delayed records, views and mirrors with every client.
 
 Each client has a *driver* in drivers/, which takes one of two commands:
 
@@ -390,6 +390,49 @@ def produce_delayed_records():
     assert all(waited_ms >= expected[key] for key, waited_ms in received), received
 
 
+def read_a_mirror():
+    """Each client reads a mirror that starts and ends with aborted transactions, and then grows."""
+    topic, mirror = f"source-{RUN_ID}", f"copy.source-{RUN_ID}"
+    corelane("topic", "create", topic, "-p", "1", "-r", str(REPLICAS))
+    corelane("link", "create", topic, "--from", CONNECT["bootstrap.servers"], "--topics", topic, "--prefix", "copy.")
+    producer, expected = Producer(CONNECT | {"transactional.id": topic}), []
+    producer.init_transactions()
+
+    def write(*outcomes):
+        for commits in outcomes:
+            sent = []
+            producer.begin_transaction()
+            producer.produce(topic, "value", "key", on_delivery=lambda _, message: sent.append(message.offset()))
+            producer.flush()
+            (producer.commit_transaction if commits else producer.abort_transaction)()
+            expected.extend([f"{mirror} {sent[0]} key"] * commits)
+
+    def has_caught_up():
+        assert corelane("link", "status", topic)["lag"] == 0
+
+    def have_read_everything():
+        for client, driver in drivers:
+            lines = [line for line in driver.lines if client.knows_transactions or line.endswith(" key")]
+            assert lines == expected, (client.name, lines, expected)
+
+    write(False, True, False, False, True, True, False)
+    for isolation in "read_committed", "read_uncommitted":
+        eventually(has_caught_up)
+        clients = [client for client in CLIENTS if not client.is_share_consumer]
+        drivers = [(each, Driver(each, f"{each.name}-{isolation}", ["consume", mirror], isolation)) for each in clients]
+        try:
+            eventually(have_read_everything)
+            write(False)
+            eventually(has_caught_up)
+            write(True, False)
+            eventually(have_read_everything)
+        finally:
+            for _, driver in drivers:
+                driver.process.kill()
+    corelane("link", "failover", topic)
+    corelane("link", "delete", topic)
+
+
 def main():
     checks = Checks()
     checks.run("producers delay records and report a rejected header", produce_delayed_records)
@@ -401,6 +444,7 @@ def main():
         for step in steps + [scenario.do_not_busy_poll, scenario.reach_zero_lag]:
             consumers = f"{isolation} consumers{' with a rack' * from_follower}"
             checks.run(f"{consumers} {step.__name__.replace('_', ' ')}", step)
+    checks.run("consumers read a mirror with holes and markers", read_a_mirror)
     checks.close()
 
 

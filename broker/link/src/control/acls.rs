@@ -1,0 +1,136 @@
+//! Copies ACLs on topics, groups and transactional IDs. ACLs on the cluster are never copied.
+//!
+//! The link remembers which ACLs it has created, and deletes those, and no others, when the source does.
+
+use std::collections::BTreeSet;
+
+use broker_controller::command::Command as _;
+use broker_controller::commands::alter_acls::CreateAcl;
+use broker_model::metadata::acls::Acls;
+use broker_model::metadata::links::Link;
+use broker_model::metadata::records::Record;
+use broker_model::metadata::records::acl::{Access, Acl, Pattern, Permission, Resource, WILDCARD};
+use broker_model::metadata::records::link::LinkChange;
+use broker_server::context::Context;
+use wire::kafka::create_acls::AclCreation;
+use wire::kafka::describe_acls::DescribeAclsRequest;
+
+use crate::changes::{Change, commit_all};
+use crate::error::{LinkError, check};
+use crate::selector::Selector;
+use crate::source::{Source, Topics};
+
+/// The filter value that matches every resource type, pattern type, operation or permission.
+const ANY: i8 = 1;
+
+/// Returns all ACLs of the source.
+pub(crate) async fn read(source: &mut Source) -> Result<Vec<Acl>, LinkError> {
+    let request = DescribeAclsRequest {
+        resource_type_filter: ANY,
+        resource_name_filter: None,
+        pattern_type_filter: ANY,
+        principal_filter: None,
+        host_filter: None,
+        operation: ANY,
+        permission_type: ANY,
+    };
+    let response = source.call(&request, 1, 3).await?;
+    check(response.error_code, || "read the ACLs".to_owned())?;
+    let acls = response.resources.iter().flat_map(|resource| {
+        resource.acls.iter().filter_map(move |entry| {
+            Some(Acl {
+                principal: entry.principal.to_string(),
+                resource: Resource::of_code(resource.resource_type)?,
+                name: resource.resource_name.to_string(),
+                pattern: Pattern::of_code(resource.pattern_type)?,
+                host: entry.host.to_string(),
+                access: Access::of_code(entry.operation)?,
+                permission: Permission::of_code(entry.permission_type)?,
+            })
+        })
+    });
+    Ok(acls.collect())
+}
+
+/// Copies the ACLs that apply to the link's topics and groups, and deletes the copies whose original is gone.
+pub(super) async fn synchronize(
+    context: &Context,
+    source: &mut Source,
+    link: &Link,
+    topics: &Topics,
+) -> Result<(), LinkError> {
+    let (names, groups) =
+        (Selector::new(Some(&link.definition.topics))?, Selector::new(Some(&link.definition.groups))?);
+    let (originals, image) = (read(source).await?, context.shard.image());
+    let (mut present, mut restrictions, mut grants) = (BTreeSet::new(), Vec::new(), Vec::new());
+    for original in originals {
+        let (name, is_prefix) = (original.name.as_str(), original.pattern == Pattern::Prefixed);
+        let is_selected = match original.resource {
+            Resource::Topic if is_prefix => {
+                names.matches(name) || topics.keys().any(|topic| topic.starts_with(name))
+            }
+            Resource::Topic => name == WILDCARD || names.matches(name),
+            Resource::Group => is_prefix || name == WILDCARD || groups.matches(name),
+            Resource::TransactionalId => true,
+            Resource::Cluster | Resource::DelegationToken | Resource::User => false,
+        };
+        let acl = with_prefix(original, &link.definition.prefix);
+        if is_selected && !contains(image.acls(), &acl) {
+            let changes = if acl.permission == Permission::Deny { &mut restrictions } else { &mut grants };
+            changes.push(copy(link, &acl));
+        }
+        present.insert(acl);
+        reactor::yield_if_needed().await;
+    }
+    for acl in link.acls.iter().filter(|acl| !present.contains(*acl)) {
+        let changes = if acl.permission == Permission::Allow { &mut restrictions } else { &mut grants };
+        changes.push(revoke(link, acl.clone()));
+    }
+    // Nothing is granted unless all restrictions are in place.
+    for changes in [restrictions, grants] {
+        commit_all(context, changes).await?.into_iter().try_for_each(|outcome| outcome.map(drop))?;
+    }
+    Ok(())
+}
+
+/// Makes an ACL on source topics apply to their mirrors.
+fn with_prefix(acl: Acl, prefix: &str) -> Acl {
+    if acl.resource != Resource::Topic || prefix.is_empty() {
+        acl
+    } else if acl.name == WILDCARD && acl.pattern == Pattern::Literal {
+        Acl { name: prefix.to_owned(), pattern: Pattern::Prefixed, ..acl }
+    } else {
+        Acl { name: format!("{prefix}{}", acl.name), ..acl }
+    }
+}
+
+fn contains(acls: &Acls, acl: &Acl) -> bool {
+    acls.siblings(acl).any(|existing| existing == acl)
+}
+
+fn copy(link: &Link, acl: &Acl) -> Change {
+    let command = CreateAcl(AclCreation {
+        resource_type: acl.resource as i8,
+        resource_name: acl.name.as_str().into(),
+        resource_pattern_type: acl.pattern as i8,
+        principal: acl.principal.as_str().into(),
+        host: acl.host.as_str().into(),
+        operation: acl.access as i8,
+        permission_type: acl.permission as i8,
+    });
+    let acl = acl.clone();
+    Change::of_link(&link.name, move |context, link| {
+        let mut records = command.decide(context)?.records;
+        if !records.is_empty() {
+            records.push(LinkChange::CopiedAcl(acl.clone()).into_record(&link.name));
+        }
+        Ok(records)
+    })
+}
+
+fn revoke(link: &Link, acl: Acl) -> Change {
+    Change::of_link(&link.name, move |context, link| {
+        let removal = contains(context.image.acls(), &acl).then(|| Record::RemoveAcl(Box::new(acl.clone())));
+        Ok(removal.into_iter().chain([LinkChange::RevokedAcl(acl.clone()).into_record(&link.name)]).collect())
+    })
+}

@@ -1,0 +1,227 @@
+//! Reads the committed offsets of the source's groups, and commits them in this cluster.
+//!
+//! A copied offset is stored with [`MIRRORED_LEADER_EPOCH`]. A group that has members here, or any other offset on the
+//! mirrors, is *used locally*, and the link leaves it alone.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use broker_controller::command::{CommandError, Mode};
+use broker_controller::commands::ensure_topic::EnsureTopic;
+use broker_coordinator::{Caller, MIRRORED_LEADER_EPOCH, Reply, partition_for};
+use broker_model::metadata::topic_name::OFFSETS_TOPIC;
+use broker_server::context::Context;
+use broker_server::operations::{self, Request, invalid};
+use futures_util::future::join_all;
+use reactor::resource::ClientKey;
+use serde_json::json;
+use wire::kafka::describe_groups::DescribeGroupsRequest;
+use wire::kafka::list_groups::ListGroupsRequest;
+use wire::kafka::offset_commit::{
+    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
+use wire::kafka::offset_fetch::OffsetFetchRequest;
+use wire::kafka::{ErrorCode, Str, Uuid};
+
+use crate::changes::find;
+use crate::error::{LinkError, check};
+use crate::limits::{
+    GROUPS_IN_FLIGHT, ITEMS_PER_REQUEST, OFFSET_METADATA_BYTES_MAX, OFFSET_REFRESH_MS, OFFSETS_MAX,
+    RESPONSE_TIMEOUT,
+};
+use crate::selector::Selector;
+use crate::source::{Source, no_leader};
+
+/// The groups of the source, by ID.
+pub(super) type Groups = BTreeMap<Str, Group>;
+
+/// A group of the source.
+#[derive(Clone, Default)]
+pub(super) struct Group {
+    pub(super) has_members: bool,
+    /// The partition index, offset and metadata of each committed offset, by source topic.
+    pub(super) offsets: BTreeMap<Str, Vec<(i32, i64, String)>>,
+}
+
+/// The result of copying a group's offsets.
+#[derive(Clone, PartialEq, Eq)]
+pub(super) enum Outcome {
+    Synced,
+    UsedLocally,
+    Failed(String),
+}
+
+/// Reads the offsets of the link's groups. With `require_stable`, a group whose offsets are part of an open
+/// transaction counts as having members.
+pub(super) async fn read(source: &mut Source, require_stable: bool) -> Result<Groups, LinkError> {
+    let (selected, topics) =
+        (Selector::new(Some(&source.link.groups))?, Selector::new(Some(&source.link.topics))?);
+    // No broker would list the groups of a partition without a leader.
+    let internal = source.metadata(Some(vec![OFFSETS_TOPIC.into()])).await?;
+    if let Some(offline) =
+        internal.values().flat_map(|topic| &topic.partitions).find(|partition| partition.leader_id < 0)
+    {
+        return Err(no_leader(&(OFFSETS_TOPIC.into(), offline.partition_index)));
+    }
+    let (mut groups, mut count, mut metadata_bytes) = (Groups::new(), 0, 0);
+    for address in source.brokers.clone().values() {
+        let mut connection = source.acquire(address).await?;
+        let mut listed = connection.call(&ListGroupsRequest::default(), 0, 5).await?;
+        check(listed.error_code, || "list the groups".to_owned())?;
+        listed.groups.retain(|group| group.protocol_type != "share" && selected.matches(&group.group_id));
+        // Before Kafka 2.6, the list has no states.
+        for group in listed.groups.iter_mut().filter(|group| group.group_state.is_empty()) {
+            let request =
+                DescribeGroupsRequest { groups: vec![group.group_id.clone()], ..Default::default() };
+            group.group_state =
+                connection.call(&request, 0, 5).await?.groups.pop().unwrap_or_default().group_state;
+        }
+        let version = connection.version::<OffsetFetchRequest>(2, 7)?;
+        for chunk in listed.groups.chunks(GROUPS_IN_FLIGHT) {
+            for entry in chunk {
+                let (group_id, require_stable) = (entry.group_id.clone(), require_stable && version >= 7);
+                let request =
+                    OffsetFetchRequest { group_id, topics: None, require_stable, ..Default::default() };
+                connection.send(&request, version).await?;
+            }
+            for entry in chunk {
+                let response = connection.receive::<OffsetFetchRequest>(version).await?;
+                let action = || format!("read the offsets of group '{}'", entry.group_id);
+                check(response.error_code, action)?;
+                let has_members = !matches!(entry.group_state.as_str(), "Empty" | "Dead");
+                let mut group = Group { has_members, offsets: BTreeMap::new() };
+                for topic in response.topics.iter().filter(|topic| topics.matches(&topic.name)) {
+                    let offsets = group.offsets.entry(topic.name.detached()).or_default();
+                    for partition in &topic.partitions {
+                        if partition.error_code == ErrorCode::UnstableOffsetCommit.code() {
+                            group.has_members = true;
+                            continue;
+                        }
+                        check(partition.error_code, action)?;
+                        let metadata = partition.metadata.as_deref().unwrap_or_default().to_owned();
+                        (count, metadata_bytes) = (count + 1, metadata_bytes + metadata.len());
+                        offsets.push((partition.partition_index, partition.committed_offset, metadata));
+                    }
+                }
+                if count > OFFSETS_MAX || metadata_bytes > OFFSET_METADATA_BYTES_MAX {
+                    return Err(LinkError::TooManyOffsets);
+                }
+                groups.insert(entry.group_id.detached(), group);
+            }
+        }
+        source.release(address, connection);
+    }
+    Ok(groups)
+}
+
+/// Keeps only the offsets in some topics, and only the groups that have such offsets.
+pub(super) fn retain_topics(groups: &mut Groups, is_kept: impl Fn(&str) -> bool) {
+    groups.retain(|_, group| {
+        group.offsets.retain(|topic, _| is_kept(topic));
+        !group.offsets.is_empty()
+    });
+}
+
+/// Sends the offsets of each group to its coordinator in this cluster.
+pub(super) async fn commit(context: &Rc<Context>, link: &str, groups: &Groups) -> BTreeMap<Str, Outcome> {
+    if !groups.is_empty() && context.shard.image().offsets_topic().is_none() {
+        // If this fails, every group reports that it has no coordinator.
+        let _ = context.control.propose(vec![EnsureTopic(OFFSETS_TOPIC.into())], Mode::Apply).await;
+    }
+    let mut outcomes = BTreeMap::new();
+    for chunk in groups.iter().collect::<Vec<_>>().chunks(GROUPS_IN_FLIGHT) {
+        let sending = chunk.iter().map(|&(id, group)| async move {
+            let outcome = match send(context, link, id, group).await {
+                Ok(()) => Outcome::Synced,
+                Err(error) if error.code == ErrorCode::UnknownMemberId => Outcome::UsedLocally,
+                Err(error) => Outcome::Failed(error.message),
+            };
+            (id.clone(), outcome)
+        });
+        outcomes.extend(join_all(sending).await);
+    }
+    outcomes
+}
+
+async fn send(context: &Rc<Context>, link: &str, id: &str, group: &Group) -> Result<(), CommandError> {
+    let image = context.shard.image();
+    let unavailable = || failed(ErrorCode::CoordinatorNotAvailable);
+    let topic = image.offsets_topic().ok_or_else(unavailable)?;
+    let index = partition_for(id, topic.partitions.len() as u32) as i32;
+    let leader =
+        topic.partition(index).and_then(|partition| image.live_leader(partition)).ok_or_else(unavailable)?;
+    let offsets: Vec<_> = group.offsets.iter().map(|(topic, offsets)| (topic.as_str(), offsets)).collect();
+    let body = json!({ "name": link, "group": id, "partition": index, "offsets": offsets });
+    let call = operations::call(context, (leader.node, image.shard_of(leader)), "link/commit", &body);
+    reactor::timeout(RESPONSE_TIMEOUT, call).await.map_err(|_| unavailable())?.map(drop)
+}
+
+/// Commits copied offsets on the group's coordinator. Fails with `UNKNOWN_MEMBER_ID` if the group is used locally.
+pub(crate) async fn serve_commit(request: &Request) -> Result<(), CommandError> {
+    type Offsets = Vec<(String, Vec<(i32, i64, String)>)>;
+    let (context, group) = (&request.context, request.text("group")?);
+    let offsets: Offsets = serde_json::from_value(request.body["offsets"].clone())
+        .map_err(|error| invalid(error.to_string()))?;
+    let runtime = request.body["partition"].as_i64().and_then(|index| context.groups.get(index as i32));
+    let runtime = runtime.ok_or_else(|| failed(ErrorCode::NotCoordinator))?;
+    runtime.confirm_leadership(reactor::now()).await.map_err(failed)?;
+    let (image, mut changed) = (context.shard.image(), Vec::new());
+    let link = find(&image, request.text("name")?)?;
+    for (source, partitions) in offsets {
+        let topic = link.mirrors.get(&source).and_then(|mirror| image.topic_by_id(&Uuid(mirror.topic)));
+        let Some(topic) = topic.filter(|topic| topic.config.is_mirror()) else { continue };
+        for (partition_index, committed_offset, metadata) in partitions {
+            let current = runtime
+                .with_coordinator(|groups, _| groups.committed_offset(group, &topic.name, partition_index));
+            match current.map_err(failed)?.filter(|current| current.topic_id == topic.id) {
+                Some(current) if current.leader_epoch != MIRRORED_LEADER_EPOCH => {
+                    return Err(failed(ErrorCode::UnknownMemberId));
+                }
+                Some(current)
+                    if (current.offset, current.metadata.as_str())
+                        == (committed_offset, metadata.as_str())
+                        && reactor::wall_clock_ms() - current.commit_timestamp < OFFSET_REFRESH_MS => {}
+                _ if committed_offset < 0 || topic.partition(partition_index).is_none() => {}
+                _ => changed.push(OffsetCommitRequestTopic {
+                    name: topic.name.clone(),
+                    topic_id: topic.id,
+                    partitions: vec![OffsetCommitRequestPartition {
+                        partition_index,
+                        committed_offset,
+                        committed_leader_epoch: MIRRORED_LEADER_EPOCH,
+                        committed_metadata: Some(metadata.into()),
+                    }],
+                }),
+            }
+        }
+    }
+    let caller = Caller {
+        api_version: 9,
+        client_id: Str::default(),
+        client_host: Str::default(),
+        client_key: ClientKey::UNKNOWN,
+    };
+    for chunk in changed.chunks(ITEMS_PER_REQUEST) {
+        let mut commit =
+            OffsetCommitRequest { group_id: group.into(), topics: chunk.to_vec(), ..Default::default() };
+        // A failover may have happened while the previous chunk was being written.
+        let image = context.shard.image();
+        commit
+            .topics
+            .retain(|entry| image.topic_by_id(&entry.topic_id).is_some_and(|topic| topic.config.is_mirror()));
+        let reply = runtime.call(|groups, token, now| groups.commit(&caller, &commit, token, now)).await;
+        let Reply::OffsetCommit(response) = reply.map_err(failed)? else {
+            return Err(failed(ErrorCode::UnknownServerError));
+        };
+        let mut codes =
+            response.topics.iter().flat_map(|topic| &topic.partitions).map(|partition| partition.error_code);
+        if let Some(code) = codes.find(|code| *code != 0) {
+            return Err(failed(ErrorCode::from_code(code).unwrap_or(ErrorCode::UnknownServerError)));
+        }
+    }
+    Ok(())
+}
+
+fn failed(code: ErrorCode) -> CommandError {
+    CommandError::new(code, format!("committing its offsets failed with {code}"))
+}

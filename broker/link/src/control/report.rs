@@ -1,0 +1,190 @@
+//! What the control loop last learned about a link, and the status that follows from it. This module does no I/O.
+
+use std::collections::BTreeMap;
+
+use broker_model::metadata::image::{MetadataImage, Topic};
+use broker_model::metadata::links::Link;
+use broker_model::metadata::records::link::{LinkState, Mirror};
+use reactor::Instant;
+use serde_json::{Value, json};
+use wire::kafka::Str;
+
+use super::groups::Outcome;
+use crate::changes::{mirrors, read_only};
+use crate::copy::CONNECTING;
+use crate::source::PartitionKey;
+
+/// The latest observations of a link. They are not durable, and are rebuilt by the next synchronization.
+#[derive(Default)]
+pub(super) struct Report {
+    /// When the last finished synchronization began.
+    pub(super) attempted_at: Option<Instant>,
+    /// Why that synchronization failed.
+    pub(super) error: Option<String>,
+    /// When `source_ends` was read.
+    pub(super) contacted_at: Option<Instant>,
+    /// The source's high watermarks, each with the time when it was first seen.
+    pub(super) source_ends: BTreeMap<PartitionKey, (i64, Instant)>,
+    /// The high watermark of each mirror partition whose leader responded, and its problem if it has one.
+    pub(super) progress: BTreeMap<PartitionKey, (i64, Option<String>)>,
+    /// The source topics that could not be created or updated here, with the reasons.
+    pub(super) topic_problems: BTreeMap<Str, String>,
+    /// The source's groups, each with the result of its last commit, or `None` before the first.
+    pub(super) groups: BTreeMap<Str, Option<Outcome>>,
+    /// When the offsets that were last committed had been read from the source.
+    pub(super) offsets_read_at: Option<Instant>,
+}
+
+/// The figures that a link contributes to the metrics.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Totals {
+    pub(super) lag: u64,
+    pub(super) stopped_partitions: u64,
+    pub(super) is_failing: bool,
+    pub(super) written_after_promotion: u64,
+}
+
+impl Report {
+    /// Returns the source's partitions of a topic, with their high watermarks and since when they have had them.
+    pub(super) fn ends_of(
+        &self,
+        topic: &str,
+    ) -> impl Iterator<Item = (&PartitionKey, &(i64, Instant))> + use<'_> {
+        let topic = Str::from(topic);
+        self.source_ends.range((topic.clone(), 0)..=(topic, i32::MAX))
+    }
+
+    /// Returns the sum of the source's high watermarks of a topic.
+    pub(super) fn total_end(&self, topic: &str) -> i64 {
+        self.ends_of(topic).fold(0, |sum, (_, (end, _))| sum.saturating_add(*end))
+    }
+
+    /// Returns whether a mirror partition has committed everything below `end`.
+    pub(super) fn has_reached(&self, key: &PartitionKey, end: i64) -> bool {
+        self.progress.get(key).map_or(0, |(reached, _)| *reached) >= end
+    }
+
+    /// Returns the number of offsets that a mirror lacks, unless one side is unknown.
+    pub(super) fn lag(&self, topic: &str) -> Option<i64> {
+        self.ends_of(topic).next()?;
+        self.ends_of(topic).try_fold(0_i64, |sum, (key, (end, _))| {
+            Some(sum.saturating_add((end - self.progress.get(key)?.0).max(0)))
+        })
+    }
+
+    /// Returns why a read-only mirror is not following its source, other than by being paused.
+    pub(super) fn problem(&self, source: &str, mirror: &Mirror, topic: &Topic) -> Option<String> {
+        match mirror.stopped.first() {
+            Some((Mirror::ALL_PARTITIONS, reason)) => return Some(reason.clone()),
+            Some((index, reason)) => return Some(format!("partition {index}: {reason}")),
+            None if mirror.state != LinkState::Active => return None,
+            None => {}
+        }
+        let name = Str::from(source);
+        let of_partition = |index| match self.progress.get(&(name.clone(), index)) {
+            Some((_, problem)) => problem.clone(),
+            None => Some(CONNECTING.to_owned()),
+        };
+        let mut indexes = 0..topic.partitions.len() as i32;
+        self.topic_problems.get(source).cloned().or_else(|| indexes.find_map(of_partition))
+    }
+
+    pub(super) fn totals(&self, image: &MetadataImage, link: &Link) -> Totals {
+        let has_failed_group =
+            self.groups.values().any(|outcome| matches!(outcome, Some(Outcome::Failed(_))));
+        let has_error = self.error.is_some() || !self.topic_problems.is_empty() || has_failed_group;
+        let mut totals = Totals {
+            is_failing: has_error && link.definition.state == LinkState::Active,
+            ..Totals::default()
+        };
+        for (source, mirror, topic) in mirrors(image, link) {
+            totals.written_after_promotion += u64::from(self.growth(source, mirror) > 0);
+            if mirror.state.is_read_only() {
+                let stopped =
+                    topic.partitions.iter().filter(|partition| mirror.is_stopped(partition.index)).count();
+                // The cap keeps the sum over all links in range, whatever offsets a source reports.
+                totals.lag += self.lag(source).unwrap_or(0).min(1 << 44) as u64;
+                totals.stopped_partitions += stopped as u64;
+                totals.is_failing |= stopped == 0 && self.problem(source, mirror, topic).is_some();
+            }
+        }
+        totals
+    }
+
+    /// Returns the link's row in `corelane link list`.
+    pub(super) fn summary(&self, image: &MetadataImage, link: &Link) -> Value {
+        let age_ms = |time: Option<Instant>| time.map(|time| time.elapsed().as_millis() as u64);
+        let lag = read_only(image, link)
+            .try_fold(0_i64, |sum, (source, ..)| Some(sum.saturating_add(self.lag(source)?)));
+        let (definition, is_copying) = (&link.definition, link.definition.state.is_read_only());
+        json!({
+            "link": link.name,
+            "source": definition.bootstrap,
+            "state": definition.state.name(),
+            "config": definition.config,
+            "topic_pattern": definition.topics,
+            "group_pattern": definition.groups,
+            "prefix": definition.prefix,
+            "limit_byte_rate": definition.byte_rate,
+            "acls": definition.copies_acls,
+            "mirrors": read_only(image, link).count(),
+            "stopped": read_only(image, link).filter(|(_, mirror, _)| !mirror.stopped.is_empty()).count(),
+            "lag": lag.filter(|_| self.contacted_at.is_some() && is_copying),
+            "last_contact_ms": age_ms(self.contacted_at),
+            "offsets_age_ms": age_ms(self.offsets_read_at.filter(|_| is_copying)),
+            "error": self.error,
+        })
+    }
+
+    /// Returns the summary together with the link's groups and the selected topics.
+    pub(super) fn status(
+        &self,
+        image: &MetadataImage,
+        link: &Link,
+        is_selected: impl Fn(&str) -> bool,
+    ) -> Value {
+        let mirrored =
+            mirrors(image, link).filter(|entry| is_selected(entry.0)).map(|(source, mirror, topic)| {
+                let growth = self.growth(source, mirror);
+                let written = (growth > 0).then(|| {
+                    format!("the source's end offsets have advanced by {growth} since the promotion")
+                });
+                json!({
+                    "topic": topic.name.as_str(),
+                    "source_topic": source,
+                    "state": if mirror.stopped.is_empty() { mirror.state.name() } else { "stopped" },
+                    "partitions": topic.partitions.len(),
+                    "lag": self.lag(source).filter(|_| mirror.state.is_read_only()),
+                    "reason": written.or_else(|| self.problem(source, mirror, topic)),
+                })
+            });
+        let skipped = self
+            .topic_problems
+            .iter()
+            .filter(|(source, _)| is_selected(source) && !link.mirrors.contains_key(source.as_str()));
+        let skipped = skipped.map(|(source, reason)| {
+            let topic = format!("{}{source}", link.definition.prefix);
+            json!({ "topic": topic, "source_topic": source.as_str(), "state": "skipped", "reason": reason })
+        });
+        let groups = self.groups.iter().map(|(id, outcome)| {
+            let (state, reason) = match outcome {
+                None => ("waiting", Some("no offsets are copied until all mirrors have caught up")),
+                Some(Outcome::Synced) => ("synced", None),
+                Some(Outcome::UsedLocally) => {
+                    ("local", Some("the group is used in this cluster, and keeps its own offsets"))
+                }
+                Some(Outcome::Failed(reason)) => ("failed", Some(reason.as_str())),
+            };
+            json!({ "group": id.as_str(), "state": state, "reason": reason })
+        });
+        let mut status = self.summary(image, link);
+        status["topics"] = mirrored.chain(skipped).collect();
+        status["groups"] = groups.collect();
+        status
+    }
+
+    /// Returns the number of offsets that were written to a source topic after its promotion.
+    fn growth(&self, source: &str, mirror: &Mirror) -> i64 {
+        if mirror.state == LinkState::Promoted { self.total_end(source) - mirror.promoted_end } else { 0 }
+    }
+}

@@ -1,0 +1,309 @@
+//! The periodic synchronization of one link, and its promotion.
+//!
+//! A round reads the groups' offsets first, and then the high watermarks of all topics. Together they form a *cut*.
+//! Whatever an application wrote before it committed those offsets is below those high watermarks. The offsets are
+//! committed here only once all mirrors have reached the cut, so after a failover no input counts as processed whose
+//! output is missing.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
+use broker_model::metadata::links::Link;
+use broker_model::metadata::records::link::LinkState;
+use broker_server::context::Context;
+use broker_server::operations::{Reply, gather_shards, invalid};
+use reactor::Instant;
+use serde_json::json;
+use wire::kafka::Str;
+
+use super::groups::{self, Groups, Outcome};
+use super::report::Report;
+use super::{acls, topics};
+use crate::changes::{Change, commit_all, find, has_source, mirrors, read_only};
+use crate::error::LinkError;
+use crate::limits::{QUIET_PERIOD, tombstone_window_ms};
+use crate::selector::Selector;
+use crate::source::{Boundary, PartitionKey, Source, Topics};
+
+/// The state that a link keeps between rounds.
+pub(super) struct Synchronizer {
+    context: Rc<Context>,
+    name: String,
+    source: Source,
+    report: Rc<RefCell<Report>>,
+    /// The oldest cut that the mirrors have not reached. Newer ones do not replace it, or a mirror that is always
+    /// slightly behind would never get offsets.
+    pending: Option<Cut>,
+    /// For each local topic, the time in milliseconds and the high watermarks that prove it caught up once reached.
+    targets: BTreeMap<([u8; 16], u32), Target>,
+}
+
+type Target = (i64, Vec<(PartitionKey, i64)>);
+
+struct Cut {
+    read_at: Instant,
+    groups: Groups,
+    ends: BTreeMap<PartitionKey, i64>,
+    /// The source's topic IDs.
+    topics: Topics,
+}
+
+impl Synchronizer {
+    pub(super) fn new(context: &Rc<Context>, link: &Link, report: Rc<RefCell<Report>>) -> Self {
+        let source = Source::new(context, &link.definition);
+        Self {
+            context: Rc::clone(context),
+            name: link.name.clone(),
+            source,
+            report,
+            pending: None,
+            targets: BTreeMap::new(),
+        }
+    }
+
+    /// Runs one round and updates the report.
+    pub(super) async fn run_round(&mut self) {
+        let started_at = reactor::now();
+        // This comes first because it must also happen if the source has become unresponsive.
+        if self.pending.is_some() {
+            self.read_progress().await;
+            self.commit_if_reached().await;
+        }
+        let surveyed = Box::pin(self.survey(false)).await;
+        self.read_progress().await;
+        let error = match surveyed {
+            Ok((cut, error)) => {
+                if self.pending.is_none() || self.has_reached(&cut) {
+                    self.pending = Some(cut);
+                }
+                self.commit_if_reached().await;
+                error
+            }
+            Err(error) => Some(error),
+        };
+        let has_current_ends = self.report.borrow().contacted_at >= Some(started_at);
+        let error = if has_current_ends { error.or(self.note_caught_up().await.err()) } else { error };
+        let mut report = self.report.borrow_mut();
+        (report.attempted_at, report.error) = (Some(started_at), error.map(|error| error.to_string()));
+    }
+
+    /// Promotes the selected mirrors if that loses nothing. Otherwise the reply lists the `blockers`.
+    pub(super) async fn promote(&mut self, selector: Selector) -> Reply {
+        let blockers =
+            Box::pin(self.prepare_promotion(&selector)).await.unwrap_or_else(|error| vec![error.to_string()]);
+        if !blockers.is_empty() {
+            return Ok(json!({ "blockers": blockers }));
+        }
+        let (context, image) = (&self.context, self.context.shard.image());
+        let ends: BTreeMap<_, _> = {
+            let report = self.report.borrow();
+            let checked =
+                read_only(&image, find(&image, &self.name)?).filter(|entry| report.lag(entry.0) == Some(0));
+            checked.map(|(source, mirror, _)| (mirror.topic, report.total_end(source))).collect()
+        };
+        let change = Change::transition(&self.name, selector, LinkState::Promoted, move |source, mirror| {
+            let changed =
+                || invalid(format!("The mirror of '{source}' changed during the promotion. Try again."));
+            mirror.promoted_end =
+                *ends.get(&mirror.topic).filter(|_| mirror.stopped.is_empty()).ok_or_else(changed)?;
+            Ok(())
+        });
+        let promoted: BTreeSet<_> = change.commit(context).await?.into_iter().collect();
+        // Each shard responds once it has applied the change, and therefore accepts writes.
+        self.read_progress().await;
+        let image = context.shard.image();
+        Ok(self.report.borrow().status(&image, find(&image, &self.name)?, |source| promoted.contains(source)))
+    }
+
+    /// Checks the conditions for a promotion, and commits the final offsets if they hold. Returns those that do not.
+    async fn prepare_promotion(&mut self, selector: &Selector) -> Result<Vec<String>, LinkError> {
+        if !find(&self.context.shard.image(), &self.name)?.definition.state.is_read_only() {
+            return Ok(Vec::new());
+        }
+        let (mut cut, error) = self.survey(true).await?;
+        error.map_or(Ok(()), Err)?;
+        let stable = self.source.offsets(&cut.topics, Boundary::LastStable).await?;
+        self.read_progress().await;
+        groups::retain_topics(&mut cut.groups, |topic| selector.matches(topic));
+        let mut blockers = self.topic_blockers(selector, &stable)?;
+        let active = cut.groups.iter().filter(|(_, group)| group.has_members);
+        blockers.extend(active.map(|(id, _)| format!("group '{id}' has members in the source")));
+        if blockers.is_empty() {
+            self.pending = None;
+            for (id, outcome) in groups::commit(&self.context, &self.name, &cut.groups).await {
+                if let Outcome::Failed(reason) = &outcome {
+                    blockers.push(format!("group '{id}': {reason}"));
+                }
+                self.report.borrow_mut().groups.insert(id, Some(outcome));
+            }
+        }
+        Ok(blockers)
+    }
+
+    /// Returns the reason for each selected topic that cannot be promoted, given the source's last stable offsets.
+    fn topic_blockers(
+        &self,
+        selector: &Selector,
+        stable: &BTreeMap<PartitionKey, i64>,
+    ) -> Result<Vec<String>, LinkError> {
+        let (image, report) = (self.context.shard.image(), self.report.borrow());
+        let link = find(&image, &self.name)?;
+        if link.definition.state == LinkState::Paused && selector.is_whole_link() {
+            return Ok(vec!["the link is paused".to_owned()]);
+        }
+        let of_partition = |(key, &(end, since)): (&PartitionKey, &(i64, Instant))| {
+            let (index, reached) = (key.1, report.progress.get(key).map_or(0, |entry| entry.0));
+            let stable = stable.get(key).copied().unwrap_or(0);
+            if stable < end {
+                Some(format!("partition {index} has an open transaction in the source"))
+            } else if stable > end || since.elapsed() < QUIET_PERIOD {
+                Some(format!("the source has not been idle for {} s", QUIET_PERIOD.as_secs()))
+            } else {
+                (reached != end)
+                    .then(|| format!("partition {index} is at offset {reached}, and its source at {end}"))
+            }
+        };
+        let mut reasons = report.topic_problems.clone();
+        for (source, mirror, topic) in read_only(&image, link) {
+            let reason = report
+                .problem(source, mirror, topic)
+                .or_else(|| (mirror.state == LinkState::Paused).then(|| "the mirror is paused".to_owned()))
+                .or_else(|| report.lag(source).is_none().then(|| "the lag is unknown".to_owned()))
+                .or_else(|| report.ends_of(source).find_map(of_partition));
+            reasons.extend(reason.map(|reason| (Str::from(source), reason)));
+        }
+        let selected = reasons.iter().filter(|(source, _)| selector.matches(source));
+        Ok(selected.map(|(source, reason)| format!("topic '{source}': {reason}")).collect())
+    }
+
+    /// Reads a cut, and synchronizes ACLs and topics on the way. A failure to copy ACLs is returned with the cut.
+    async fn survey(&mut self, require_stable: bool) -> Result<(Cut, Option<LinkError>), LinkError> {
+        let (context, read_at) = (&self.context, reactor::now());
+        let link = find(&context.shard.image(), &self.name)?.clone();
+        let state = link.definition.state;
+        if state == LinkState::FailedOver {
+            self.source.disconnect();
+            return Ok((
+                Cut { read_at, groups: Groups::new(), ends: BTreeMap::new(), topics: Topics::new() },
+                None,
+            ));
+        }
+        // Topics are synchronized even if the groups cannot be read.
+        let groups = if state.is_read_only() {
+            Box::pin(groups::read(&mut self.source, require_stable)).await
+        } else {
+            Ok(Groups::new())
+        };
+        let (mut topics, selector) =
+            (self.source.metadata(None).await?, Selector::new(Some(&link.definition.topics))?);
+        topics.retain(|name, topic| topics::is_eligible(name, topic) && selector.matches(name));
+        let acl_error = if link.definition.copies_acls && state == LinkState::Active {
+            Box::pin(acls::synchronize(context, &mut self.source, &link, &topics)).await.err()
+        } else {
+            None
+        };
+        let problems = Box::pin(topics::synchronize(context, &mut self.source, &self.name, &topics)).await?;
+        self.report.borrow_mut().topic_problems = problems;
+        let image = context.shard.image();
+        let current: BTreeMap<_, _> =
+            mirrors(&image, find(&image, &self.name)?).map(|entry| (entry.0, entry.1)).collect();
+        topics.retain(|name, topic| {
+            current.get(name.as_str()).is_some_and(|mirror| {
+                mirror.state != LinkState::FailedOver && has_source(mirror, topic.topic_id)
+            })
+        });
+        let ends = self.source.offsets(&topics, Boundary::HighWatermark).await?;
+        let (mut report, now) = (self.report.borrow_mut(), reactor::now());
+        let seen =
+            |key: &PartitionKey, end: i64| report.source_ends.get(key).copied().filter(|seen| seen.0 == end);
+        let source_ends =
+            ends.iter().map(|(key, &end)| (key.clone(), seen(key, end).unwrap_or((end, now)))).collect();
+        (report.source_ends, report.contacted_at) = (source_ends, Some(now));
+        let mut groups = groups?;
+        groups::retain_topics(&mut groups, |topic| {
+            topics.contains_key(topic) && current.get(topic).is_some_and(|mirror| mirror.state.is_read_only())
+        });
+        report.groups =
+            groups.keys().map(|id| (id.clone(), report.groups.get(id).cloned().flatten())).collect();
+        Ok((Cut { read_at, groups, ends, topics }, acl_error))
+    }
+
+    /// Asks every shard how far its mirror partitions have come.
+    async fn read_progress(&self) {
+        type Row = (String, i32, i64, Option<String>);
+        let replies = gather_shards(&self.context, "link/progress", &json!({ "name": self.name })).await;
+        let rows =
+            replies.into_iter().filter_map(|(_, reply)| serde_json::from_value::<Vec<Row>>(reply.ok()?).ok());
+        let progress =
+            rows.flatten().map(|(topic, index, end, problem)| ((Str::from(topic), index), (end, problem)));
+        self.report.borrow_mut().progress = progress.collect();
+    }
+
+    /// Returns whether every read-only mirror has committed its part of a cut.
+    fn has_reached(&self, cut: &Cut) -> bool {
+        let (image, report) = (self.context.shard.image(), self.report.borrow());
+        let Some(link) = image.links().get(&self.name) else { return false };
+        cut.ends.iter().all(|(key, end)| {
+            let is_writable =
+                link.mirrors.get(key.0.as_str()).is_some_and(|mirror| !mirror.state.is_read_only());
+            is_writable || report.has_reached(key, *end)
+        })
+    }
+
+    async fn commit_if_reached(&mut self) {
+        let Some(mut cut) = self.pending.take() else { return };
+        if !self.has_reached(&cut) {
+            // A cut can never be reached if the source has since lost some of its records.
+            let report = self.report.borrow();
+            let is_reachable = cut
+                .ends
+                .iter()
+                .all(|(key, end)| report.source_ends.get(key).is_some_and(|now| now.0 >= *end));
+            self.pending = is_reachable.then_some(cut);
+            return;
+        }
+        let image = self.context.shard.image();
+        // The offsets of a stopped mirror may refer to other records than it has.
+        groups::retain_topics(&mut cut.groups, |name| {
+            let mirror = image.links().get(&self.name).and_then(|link| link.mirrors.get(name));
+            mirror.zip(cut.topics.get(name)).is_some_and(|(mirror, topic)| {
+                mirror.state == LinkState::Active
+                    && mirror.stopped.is_empty()
+                    && has_source(mirror, topic.topic_id)
+            })
+        });
+        let outcomes = groups::commit(&self.context, &self.name, &cut.groups).await;
+        let mut report = self.report.borrow_mut();
+        report.groups.extend(outcomes.into_iter().map(|(id, outcome)| (id, Some(outcome))));
+        report.offsets_read_at = Some(cut.read_at);
+    }
+
+    /// Records that mirrors have caught up. This ends `--skip-gap`, and renews the time from which a compacted mirror
+    /// could miss tombstones.
+    async fn note_caught_up(&mut self) -> Result<(), LinkError> {
+        let (image, now_ms) = (self.context.shard.image(), reactor::wall_clock_ms());
+        let (mut previous, mut changes) = (std::mem::take(&mut self.targets), Vec::new());
+        for (source, mirror, topic) in read_only(&image, find(&image, &self.name)?) {
+            let report = self.report.borrow();
+            let is_due = topic.config.is_compacted()
+                && now_ms - mirror.caught_up_ms > tombstone_window_ms(&self.context, &topic.config) / 4;
+            if !is_due && !mirror.skips_gaps {
+                continue;
+            }
+            let id = (mirror.topic, mirror.generation);
+            let current =
+                || (now_ms, report.ends_of(source).map(|(key, (end, _))| (key.clone(), *end)).collect());
+            let (read_ms, ends): Target = previous.remove(&id).unwrap_or_else(current);
+            if !ends.iter().all(|(key, end)| report.has_reached(key, *end)) {
+                self.targets.insert(id, (read_ms, ends));
+            } else if !ends.is_empty() {
+                changes.push(Change::of_mirror(&self.name, source, mirror, move |mirror| {
+                    (mirror.caught_up_ms, mirror.skips_gaps) = (read_ms, false);
+                }));
+            }
+        }
+        commit_all(&self.context, changes).await?;
+        Ok(())
+    }
+}

@@ -1,0 +1,234 @@
+//! Creates mirrors, and keeps their partition counts and settings equal to those in the source.
+
+use std::collections::BTreeMap;
+
+use broker_controller::command::Command as _;
+use broker_controller::commands::alter_configs::{
+    AlterConfigs, ConfigChange, ConfigOperation, RESOURCE_TOPIC,
+};
+use broker_controller::commands::create_partitions::CreatePartitions;
+use broker_controller::commands::create_topic::CreateTopic;
+use broker_model::config::topic_config::{self, MIRROR_SOURCE, Overrides};
+use broker_model::metadata::image::Topic;
+use broker_model::metadata::links::Link;
+use broker_model::metadata::records::Record;
+use broker_model::metadata::records::link::{LinkChange, LinkState, Mirror};
+use broker_server::context::Context;
+use broker_server::operations::invalid;
+use wire::kafka::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResult};
+use wire::kafka::metadata::MetadataResponseTopic;
+use wire::kafka::{Str, Uuid};
+
+use crate::changes::{Change, commit_all, find, has_source};
+use crate::error::{LinkError, check};
+use crate::limits::{ITEMS_PER_REQUEST, MIRRORS_MAX};
+use crate::source::{Source, Topics};
+
+/// The settings that decide which records a topic keeps. Their effective values always become overrides, so that no
+/// default of this cluster, present or future, deletes what the source would keep.
+const PINNED_SETTINGS: [&str; 6] = [
+    "cleanup.policy",
+    "retention.ms",
+    "retention.bytes",
+    "delete.retention.ms",
+    "min.compaction.lag.ms",
+    "max.message.bytes",
+];
+/// The settings that are copied if they differ from the value here, and if this broker accepts their value.
+const OTHER_SETTINGS: [&str; 18] = [
+    "max.compaction.lag.ms",
+    "min.cleanable.dirty.ratio",
+    "segment.bytes",
+    "segment.ms",
+    "compression.type",
+    "message.timestamp.type",
+    "message.timestamp.before.max.ms",
+    "message.timestamp.after.max.ms",
+    "message.ttl.ms",
+    "retention.consumed",
+    "errors.deadletterqueue.group.enable",
+    "delay.enable",
+    "delay.ms.max",
+    "half.check.after.ms",
+    "half.check.interval.ms",
+    "half.check.max",
+    "dedup.window.ms",
+    "index.keys",
+];
+
+/// Returns whether a source topic stores the records of an application, unlike an internal topic or a view.
+pub(super) fn is_eligible(name: &str, topic: &MetadataResponseTopic) -> bool {
+    !(topic.is_internal || topic.is_view || name.starts_with("__"))
+}
+
+/// Brings the mirrors of `topics` up to date. Returns the reason for each topic for which that failed.
+pub(super) async fn synchronize(
+    context: &Context,
+    source: &mut Source,
+    name: &str,
+    topics: &Topics,
+) -> Result<BTreeMap<Str, String>, LinkError> {
+    forget_deleted(context, name).await?;
+    let image = context.shard.image();
+    let (link, mut problems) = (find(&image, name)?, BTreeMap::new());
+    let is_wanted = |(name, topic): &(&Str, &MetadataResponseTopic)| match link.mirrors.get(name.as_str()) {
+        Some(mirror) => mirror.state == LinkState::Active && has_source(mirror, topic.topic_id),
+        None => link.definition.state == LinkState::Active,
+    };
+    let wanted: Vec<_> = topics.iter().filter(is_wanted).map(|(name, _)| name).collect();
+    for chunk in wanted.chunks(ITEMS_PER_REQUEST) {
+        let (mut names, mut changes) = (Vec::new(), Vec::new());
+        for described in describe(source, chunk).await? {
+            let Some((name, topic)) = topics.get_key_value(&described.resource_name) else { continue };
+            if let Err(error) = check(described.error_code, || "read the topic's settings".to_owned()) {
+                problems.insert(name.clone(), error.to_string());
+                continue;
+            }
+            let local =
+                link.mirrors.get(name.as_str()).and_then(|mirror| image.topic_by_id(&Uuid(mirror.topic)));
+            let settings = changed_settings(context, local.map(|local| &*local.overrides), &described);
+            // Two links in opposite directions would otherwise copy each other's mirrors without end.
+            let is_mirror =
+                described.configs.iter().any(|entry| entry.name == MIRROR_SOURCE && entry.value.is_some());
+            let change = match local {
+                Some(local) => update(link, local, topic.partitions.len(), settings),
+                None if is_mirror && !link.definition.topics.split('|').any(|part| part == name.as_str()) => {
+                    None
+                }
+                None => Some(create(link, name, topic, settings)),
+            };
+            if let Some(change) = change {
+                names.push(name.clone());
+                changes.push(change);
+            }
+            reactor::yield_if_needed().await;
+        }
+        let outcomes = names.into_iter().zip(commit_all(context, changes).await?);
+        problems.extend(outcomes.filter_map(|(name, outcome)| Some((name, outcome.err()?.message))));
+    }
+    Ok(problems)
+}
+
+/// Removes the read-only mirrors whose topic an operator has deleted, so that they are copied again.
+async fn forget_deleted(context: &Context, name: &str) -> Result<(), LinkError> {
+    let records = |image: &broker_model::metadata::image::MetadataImage, link: &Link| -> Vec<Record> {
+        let is_deleted =
+            |mirror: &Mirror| mirror.state.is_read_only() && !image.has_topic_id(&Uuid(mirror.topic));
+        let deleted = link.mirrors.iter().filter(|(_, mirror)| is_deleted(mirror));
+        deleted.map(|(topic, _)| LinkChange::Mirror(topic.clone(), None).into_record(&link.name)).collect()
+    };
+    let image = context.shard.image();
+    if !records(&image, find(&image, name)?).is_empty() {
+        Change::of_link(name, move |context, link| Ok(records(context.image, link))).commit(context).await?;
+    }
+    Ok(())
+}
+
+async fn describe(source: &mut Source, names: &[&Str]) -> Result<Vec<DescribeConfigsResult>, LinkError> {
+    let keys: Vec<_> =
+        PINNED_SETTINGS.into_iter().chain(OTHER_SETTINGS).chain([MIRROR_SOURCE]).map(Str::from).collect();
+    let resources = names.iter().map(|name| DescribeConfigsResource {
+        resource_type: RESOURCE_TOPIC,
+        resource_name: (*name).clone(),
+        configuration_keys: Some(keys.clone()),
+    });
+    let request = DescribeConfigsRequest { resources: resources.collect(), ..Default::default() };
+    Ok(source.call(&request, 1, 4).await?.results)
+}
+
+/// Returns the overrides to set on a mirror that has the overrides `current`.
+fn changed_settings(
+    context: &Context,
+    current: Option<&Overrides>,
+    described: &DescribeConfigsResult,
+) -> Vec<(Str, Option<Str>)> {
+    let (image, none) = (context.shard.image(), Overrides::new());
+    let current = current.unwrap_or(&none);
+    let changed = described.configs.iter().filter_map(|entry| {
+        let (definition, value) = (topic_config::find(&entry.name)?, entry.value.as_deref()?);
+        // Kafka treats every negative limit as unlimited.
+        let is_unlimited = definition.name.starts_with("retention.") && value.starts_with('-');
+        let value = definition.canonical(if is_unlimited { "-1" } else { value });
+        let is_needed = if PINNED_SETTINGS.contains(&definition.name) {
+            current.get(definition.name) != Some(&value)
+        } else {
+            let effective =
+                image.with_layers(current, |layers| layers.candidates(definition)).into_iter().next()?;
+            OTHER_SETTINGS.contains(&definition.name)
+                && definition.check(&value).is_ok()
+                && effective.scaled().as_deref() != Some(value.as_str())
+        };
+        is_needed.then(|| (Str::from(definition.name), Some(Str::from(value))))
+    });
+    changed.collect()
+}
+
+/// Returns the change that creates a topic and makes it a mirror in one step.
+fn create(
+    link: &Link,
+    source: &str,
+    topic: &MetadataResponseTopic,
+    configs: Vec<(Str, Option<Str>)>,
+) -> Change {
+    let command = CreateTopic {
+        name: format!("{}{source}", link.definition.prefix).into(),
+        partitions: topic.partitions.len() as i32,
+        replication_factor: -1,
+        assignments: Vec::new(),
+        configs,
+    };
+    let (source, source_id, now_ms) = (source.to_owned(), topic.topic_id.0, reactor::wall_clock_ms());
+    let definition = link.definition.clone();
+    Change::of_link(&link.name, move |context, link| {
+        if link.definition != definition || link.mirrors.contains_key(&source) {
+            return Ok(Vec::new());
+        }
+        if link.mirrors.size() >= MIRRORS_MAX {
+            return Err(invalid(format!("A link can have at most {MIRRORS_MAX} topics.")));
+        }
+        let mut created = command.decide(context)?;
+        let topic = created.response.id.0;
+        let mirror = Mirror {
+            topic,
+            source_id,
+            state: LinkState::Active,
+            generation: 0,
+            stopped: Vec::new(),
+            skips_gaps: false,
+            caught_up_ms: now_ms,
+            promoted_end: 0,
+        };
+        let value = Some(format!("link/{}/{source}", link.name));
+        created.records.push(Record::TopicConfig { topic, name: MIRROR_SOURCE.to_owned(), value });
+        created.records.push(LinkChange::Mirror(source.clone(), Some(mirror)).into_record(&link.name));
+        Ok(created.records)
+    })
+}
+
+/// Returns the change that gives a mirror `partitions` partitions and new settings, if it needs one.
+fn update(
+    link: &Link,
+    local: &Topic,
+    partitions: usize,
+    settings: Vec<(Str, Option<Str>)>,
+) -> Option<Change> {
+    if settings.is_empty() && partitions <= local.partitions.len() {
+        return None;
+    }
+    let operations = settings.into_iter().map(|(name, value)| ConfigOperation { name, operation: 0, value });
+    let change = ConfigChange::Incremental(operations.collect());
+    let alter = AlterConfigs { resource_type: RESOURCE_TOPIC, resource_name: local.name.clone(), change };
+    let grow = CreatePartitions { topic: local.name.clone(), count: partitions as i32, assignments: None };
+    let id = local.id;
+    Some(Change::of_link(&link.name, move |context, _| {
+        let image = context.image;
+        let Some(topic) = image.topic_by_id(&id).filter(|topic| topic.config.is_mirror()) else {
+            return Ok(Vec::new());
+        };
+        let mut records = alter.decide(context)?.records;
+        if partitions > topic.partitions.len() {
+            records.extend(grow.decide(context)?.records);
+        }
+        Ok(records)
+    }))
+}

@@ -1,0 +1,29 @@
+//! The errors after which a link tries again. Their messages reach logs and clients, so they hold no credential.
+
+use broker_controller::command::CommandError;
+use wire::kafka::ErrorCode;
+
+/// The reason why a step of a link failed.
+#[derive(Debug, Clone, thiserror::Error)]
+pub(crate) enum LinkError {
+    #[error("cannot use '{name}' in link.config.dir: {reason}")]
+    Properties { name: String, reason: String },
+    #[error("the connection to {address} failed: {reason}")]
+    Connection { address: String, reason: String },
+    #[error("cannot {action}: the source returned {code}")]
+    Rejected { action: String, code: ErrorCode },
+    #[error("the source's cluster ID has changed from {expected:.40} to {found:.40}")]
+    OtherCluster { expected: String, found: String },
+    #[error("the source has too many committed offsets; select fewer groups with --groups")]
+    TooManyOffsets,
+    #[error(transparent)]
+    Local(#[from] CommandError),
+}
+
+/// Converts the error code of a response. `action` completes the phrase "cannot ...".
+pub(crate) fn check(code: i16, action: impl FnOnce() -> String) -> Result<(), LinkError> {
+    match ErrorCode::from_code(code).unwrap_or(ErrorCode::UnknownServerError) {
+        ErrorCode::None => Ok(()),
+        code => Err(LinkError::Rejected { action: action(), code }),
+    }
+}

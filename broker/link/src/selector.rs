@@ -1,0 +1,29 @@
+//! The regular expressions that select topics and groups.
+
+use broker_controller::command::CommandError;
+use broker_model::metadata::messaging::pattern::Pattern;
+use broker_server::operations::invalid;
+
+/// A regular expression that must match a whole name, as in Kafka.
+#[derive(Clone)]
+pub(crate) struct Selector(Option<Pattern>);
+
+impl Selector {
+    /// Compiles an expression. `None` selects the link as a whole.
+    pub(crate) fn new(expression: Option<&str>) -> Result<Self, CommandError> {
+        let compile = |text: &str| {
+            Pattern::new(text)
+                .and_then(|_| Pattern::new(&format!("^(?:{text})$")))
+                .map_err(|reason| invalid(format!("'{text:.100}' is not a regular expression: {reason}.")))
+        };
+        expression.map(compile).transpose().map(Self)
+    }
+
+    pub(crate) fn is_whole_link(&self) -> bool {
+        self.0.is_none()
+    }
+
+    pub(crate) fn matches(&self, name: &str) -> bool {
+        self.0.as_ref().is_none_or(|pattern| pattern.matches(name))
+    }
+}
