@@ -8,21 +8,25 @@
 // `readsHealth`, and otherwise from the node, which does not name topics or settings.
 
 import { amqp } from "./amqp.js";
+import { backups } from "./backups.js";
 import { fetchJson, logIn, logOut, runCommand, session } from "./call.js";
 import { connections, quotas, users } from "./clients.js";
+import { links } from "./links.js";
 import { groups, transactions } from "./groups.js";
 import { healthPanel } from "./health.js";
+import { namespaces } from "./namespaces.js";
 import { nodes } from "./nodes.js";
 import { overview } from "./overview.js";
 import { where } from "./query.js";
 import { queues } from "./queues.js";
 import { settings } from "./settings.js";
+import { tiering } from "./tiering.js";
 import { topics } from "./topics.js";
 import { route, field, h, formValues } from "./view.js";
 
 const REFRESH_MS = 2000;
-const PAGES = { overview, topics, groups, queues, amqp, where, transactions, connections, users, quotas, nodes, settings };
-const PAGE_TITLES = { amqp: "AMQP", users: "Users and ACLs" };
+const PAGES = { overview, topics, groups, queues, amqp, where, transactions, connections, users, quotas, namespaces, links, tiering, backups, nodes, settings };
+const PAGE_TITLES = { amqp: "AMQP", tiering: "Tiered storage", users: "Users and ACLs" };
 const [main, nav, pause, theme, logout, about] = ["main", "nav", "#pause", "#theme", "#logout", "#about"].map((item) =>
   document.querySelector(item),
 );

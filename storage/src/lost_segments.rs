@@ -70,7 +70,7 @@ async fn first_lost(options: &StoreOptions, cell: &LogCell) -> Option<StorageErr
     // In a log without time or size retention, only the active segment counts, and readers skip other lost
     // segments. Clients never trim such a log, so it would otherwise stay unwritable.
     let (active, retention) = (cell.core.borrow().active().id, cell.core.borrow().config.retention);
-    first_lost_among(options, cell, |segment| segment == active || retention == Retention::Delete).await
+    first_lost_among(options, cell, |segment| segment == active || retention != Retention::Keep).await
 }
 
 /// Like [`first_lost`], but checks the segments for which `include` returns `true`.

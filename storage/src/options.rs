@@ -247,6 +247,9 @@ pub enum Retention {
     Delete,
     /// Delete only through `DeleteRecords`. A lost rolled segment is tolerated.
     Keep,
+    /// Leave the time and size limits to the caller, which uploads records before it deletes them. Any lost segment
+    /// takes the log offline.
+    Tiered,
 }
 
 impl Default for LogConfig {

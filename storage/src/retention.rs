@@ -137,6 +137,7 @@ pub(crate) async fn load_segment_mtimes(log: &Log) {
 /// nothing to delete.
 fn retention_start(core: &LogCore, now: Timestamp) -> Option<(Offset, RetentionLimit)> {
     retention_start_below(core, now, core.retention_limit())
+        .filter(|_| core.config.retention == Retention::Delete)
 }
 
 /// See [`Log::pinned_bytes`].
@@ -147,7 +148,11 @@ pub(crate) fn pinned_bytes(core: &LogCore, now: Timestamp) -> u64 {
 }
 
 /// Like [`retention_start`], but deletes no record from `limit` on.
-fn retention_start_below(core: &LogCore, now: Timestamp, limit: Offset) -> Option<(Offset, RetentionLimit)> {
+pub(crate) fn retention_start_below(
+    core: &LogCore,
+    now: Timestamp,
+    limit: Offset,
+) -> Option<(Offset, RetentionLimit)> {
     let limit = limit.min(core.committed());
     if core.config.retention == Retention::Keep {
         return None;

@@ -2,14 +2,18 @@
 
 pub mod acl;
 pub mod amqp;
+pub mod backup;
 pub mod compat;
 pub mod disks;
 pub mod groups;
 pub mod half;
 pub mod host;
+pub mod link;
+pub mod namespaces;
 pub mod queries;
 pub mod queues;
 pub mod records;
+pub mod remote;
 pub mod security;
 pub mod settings;
 
@@ -95,6 +99,12 @@ pub enum Command {
     Config(CommandGroup<settings::ConfigCommand>),
     /// Manage quotas for users and clients
     Quota(CommandGroup<settings::QuotaCommand>),
+    /// Manage the namespaces of tenants, with their roles and quotas
+    Namespace(CommandGroup<namespaces::NamespaceCommand>),
+    /// Show, check and adopt the bucket of tiered storage
+    Remote(CommandGroup<remote::RemoteCommand>),
+    /// Mirror topics from another Corelane or Kafka cluster
+    Link(CommandGroup<link::LinkCommand>),
     /// List client connections
     Connection(CommandGroup<ConnectionCommand>),
     /// Show health, traffic, brokers and disk usage; exits with 1 if degraded and with 4 if unavailable
@@ -113,9 +123,8 @@ pub enum Command {
     /// Save connection settings as named contexts and switch between them
     #[command(subcommand)]
     Context(host::ContextCommand),
-    /// Create, verify and restore online backups of a standalone broker
-    #[command(subcommand)]
-    Backup(host::BackupCommand),
+    /// Back up and restore a cluster or a standalone broker; export and import definitions
+    Backup(CommandGroup<backup::BackupCommand>),
     /// Collect logs, metrics, settings and host information into a support bundle, without secrets or records
     Debug(host::DebugArgs),
     /// Print the version
@@ -158,7 +167,6 @@ impl Command {
             Self::Serve(_)
             | Self::Health(_)
             | Self::Context(_)
-            | Self::Backup(_)
             | Self::Disks(disks::DisksCommand::Local(_))
             | Self::Version
             | Self::Completions { .. }
@@ -166,6 +174,7 @@ impl Command {
             | Self::ConfigDocs
             | Self::ConsoleCall
             | Self::Cluster(CommandGroup { verb: ClusterCommand::Recover { .. }, .. }) => None,
+            Self::Backup(args) => args.verb.directory().is_none().then_some(&args.server),
             Self::Produce(ProduceArgs { server, .. })
             | Self::Consume(ConsumeArgs { server, .. })
             | Self::Search(SearchArgs { server, .. })
@@ -184,6 +193,9 @@ impl Command {
             | Self::Transactions(CommandGroup { server, .. })
             | Self::Config(CommandGroup { server, .. })
             | Self::Quota(CommandGroup { server, .. })
+            | Self::Link(CommandGroup { server, .. })
+            | Self::Namespace(CommandGroup { server, .. })
+            | Self::Remote(CommandGroup { server, .. })
             | Self::Connection(CommandGroup { server, .. })
             | Self::Cluster(CommandGroup { server, .. })
             | Self::User(CommandGroup { server, .. })

@@ -75,6 +75,9 @@ fn is_allowed_in_console(command: &Command) -> bool {
         | C::Transactions(_)
         | C::Config(_)
         | C::Quota(_)
+        | C::Link(_)
+        | C::Namespace(_)
+        | C::Remote(_)
         | C::Connection(_)
         | C::Acl(_)
         | C::Search(_)
@@ -86,6 +89,7 @@ fn is_allowed_in_console(command: &Command) -> bool {
             noun.verb,
             ClusterCommand::Status | ClusterCommand::MayStop { .. } | ClusterCommand::Balance { .. }
         ),
+        C::Backup(args) => !args.verb.uses_files(),
         C::Disks(verb) => matches!(verb, DisksCommand::List(_)),
         C::Amqp(args) => !super::amqp::names_file(&args.verb),
         C::Produce(args) => args.files.is_empty(),
@@ -99,7 +103,6 @@ fn is_allowed_in_console(command: &Command) -> bool {
         C::Serve(_)
         | C::Health(_)
         | C::Context(_)
-        | C::Backup(_)
         | C::Debug(_)
         | C::Completions { .. }
         | C::Man { .. }

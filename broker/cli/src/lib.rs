@@ -19,6 +19,7 @@ mod client_properties;
 mod client_settings;
 mod clients;
 mod cluster;
+mod cluster_backup;
 mod cluster_state;
 mod config;
 mod connection;
@@ -30,6 +31,7 @@ mod dead_letter;
 mod debug;
 mod decision;
 mod decommission;
+mod definitions_file;
 mod disks;
 mod error;
 mod fetch;
@@ -41,8 +43,11 @@ mod health;
 mod input;
 mod interrupt;
 mod json_record;
+mod link;
+mod namespace;
 mod nodes;
 mod offsets;
+mod operation;
 mod output;
 mod partition_figures;
 mod partition_reader;
@@ -56,6 +61,7 @@ mod quota;
 mod record_filter;
 mod record_id;
 mod redrive;
+mod remote;
 mod retry;
 mod router;
 mod search;
@@ -114,7 +120,10 @@ fn execute(command: &Command) -> Result<(), CliError> {
         Command::Half(args) => half::run(&args.verb),
         Command::Transactions(args) => transactions::run(&args.verb),
         Command::Config(args) => config::run(&args.verb),
+        Command::Link(args) => link::run(&args.verb),
         Command::Quota(args) => quota::run(&args.verb),
+        Command::Namespace(args) => namespace::run(&args.verb),
+        Command::Remote(args) => remote::run(&args.verb),
         Command::Connection(_) => clients::list(),
         Command::User(args) => user::run(&args.verb),
         Command::Acl(args) => acl::run(&args.verb),
@@ -129,7 +138,7 @@ fn execute(command: &Command) -> Result<(), CliError> {
         Command::Status(_) => status::run(),
         Command::Health(args) => health::run(args),
         Command::Context(subcommand) => context::run(subcommand),
-        Command::Backup(subcommand) => backup::run(subcommand),
+        Command::Backup(args) => backup::run(&args.verb),
         Command::Debug(args) => debug::run(args),
         Command::ConsoleCall => console_call::run(),
         Command::Completions { shell } => {

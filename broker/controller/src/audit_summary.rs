@@ -26,6 +26,8 @@ fn describe_record(image: &MetadataImage, record: &Record) -> Option<String> {
         Record::RemoveAcl(acl) => format!("deleted ACL: {acl}"),
         Record::User(user) => format!("{} a password of user {}", verb(user.credential.is_some()), user.name),
         Record::Messaging(record) => format!("{record:?}"),
+        Record::Backup(state) => state.describe_request()?,
+        Record::Link(link) => link.describe()?,
         Record::Topic { name, .. } => format!("created topic {name}"),
         Record::RemoveTopic { topic } => format!("deleted topic {}", topic_name(topic)?),
         Record::Partition { topic, .. } | Record::Reassignment { topic, .. } => {
@@ -76,6 +78,7 @@ fn describe_record(image: &MetadataImage, record: &Record) -> Option<String> {
         | Record::Liveness { .. }
         | Record::LogStart { .. }
         | Record::Disks { .. }
+        | Record::Remote(_)
         | Record::Local(_) => return None,
     })
 }

@@ -81,8 +81,12 @@ pub const CLIENT_ID_BYTES_MAX: usize = 1 << 10;
 pub const QUOTA_ENTITIES_MAX: usize = 10_000;
 /// The maximum number of SCRAM users, which together take at most 32 MiB.
 pub const USERS_MAX: usize = 10_000;
+/// The maximum number of tiered partitions. Every claim in the bucket lists all of them.
+pub const TIERED_PARTITIONS_MAX: usize = 100_000;
 /// The maximum number of virtual hosts. Exchanges, queues and bindings are limited by [`METADATA_BYTES_MAX`].
 pub const VHOSTS_MAX: usize = 10_000;
+/// The maximum number of users with a role in one namespace.
+pub const NAMESPACE_USERS_MAX: usize = 500;
 /// The maximum number of policies in a virtual host. Each new queue is matched against all of them.
 pub const POLICIES_PER_VHOST_MAX: usize = 1_000;
 /// The maximum size of the attributes of a virtual host or a user, in bytes.

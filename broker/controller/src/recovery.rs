@@ -11,6 +11,7 @@ use broker_model::ids::NodeId;
 use broker_model::metadata::image::{InconsistentMetadata, MetadataImage};
 use broker_model::metadata::partition::Partition;
 use broker_model::metadata::records::Record;
+use broker_model::metadata::records::remote::RemoteRecord;
 use broker_model::quorum::LogPosition;
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use storage::types::LeaderEpoch;
@@ -166,5 +167,9 @@ fn recovered_image(image: &MetadataImage, lost: &[NodeId]) -> Result<MetadataIma
     }
     records.extend(image.nodes().map(|node| Record::Liveness { node: node.id.0, is_live: false }));
     records.extend(lost.iter().map(|node| Record::LostDisk { node: node.0 }));
+    // The bucket may have newer pointers, and the lost nodes may still be writing to it.
+    if !image.remote().owners.is_empty() {
+        records.push(RemoteRecord::Fence("the metadata was recovered from a single node".to_owned()).into());
+    }
     image.clone().at_version(version).replay(&[records])
 }

@@ -32,9 +32,11 @@ use crate::dedup::Deduplication;
 use crate::key_index::KeyIndexes;
 use crate::limits;
 use crate::monitor::Monitor;
+use crate::namespaces::StorageUsage;
 use crate::net::bulk::BulkLimiter;
 use crate::net::connections::Connections;
 use crate::net::unread::UnreadResponses;
+use crate::operations::Operations;
 use crate::peer::Peer;
 use crate::queue::{Queues, lifecycle, share_coordinator};
 use crate::replication::ReplicaManager;
@@ -68,8 +70,14 @@ pub struct Context {
     pub deduplication: Deduplication,
     /// The key indexes of this shard's replicas.
     pub key_indexes: KeyIndexes,
+    /// The uploads of this shard's tiered partitions.
+    pub tiering: crate::tiering::Tiering,
     /// The state of the messaging layer, which serves AMQP queues.
     pub messaging: ServiceSlot,
+    /// The handlers of the administrative operations for which Kafka has no API.
+    pub operations: Operations,
+    /// The storage that each namespace uses.
+    pub namespace_storage: StorageUsage,
     /// The shutdown signal. Once it is set, requests no longer wait for timeouts.
     pub stopping: ShutdownSignal,
     /// The static configuration, as read at startup.

@@ -262,3 +262,40 @@ pub const TOKEN_FRAME_BYTES_MAX: usize = 16 << 10;
 /// How long after its SASL session expires a request may still be arriving or long-polling.
 pub const SESSION_EXPIRY_GRACE_PERIOD: Duration = Duration::from_secs(10);
 const _: () = assert!(IDLE_SWEEP_MIN.as_nanos() <= IDLE_SWEEP_MAX.as_nanos());
+
+/// The largest request for an administrative operation that requires the permission to alter the cluster.
+pub(crate) const OPERATION_BYTES_MAX: usize = 4 << 20;
+/// The largest request for any other administrative operation.
+pub(crate) const UNPRIVILEGED_OPERATION_BYTES_MAX: usize = 64 << 10;
+/// How long an administrative operation waits for the replies of all shards.
+pub(crate) const GATHER_TIMEOUT: Duration = Duration::from_secs(10);
+/// The largest request or reply that the shards exchange for an administrative operation.
+pub(crate) const OPERATION_CALL_BYTES_MAX: usize = 60 << 20;
+
+/// The usual pause between two measurements of the storage of namespaces.
+pub(crate) const NAMESPACE_USAGE_INTERVAL: Duration = Duration::from_secs(1);
+/// The pause is at least this many times as long as the scan of the node's partitions took.
+pub(crate) const NAMESPACE_SCAN_IDLE_FACTOR: u32 = 200;
+/// The longest pause between two measurements.
+pub(crate) const NAMESPACE_USAGE_INTERVAL_MAX: Duration = Duration::from_secs(10);
+/// The number of turns into which one second of a namespace's rate is divided.
+pub(crate) const NAMESPACE_TURNS_PER_SECOND: u64 = 4;
+/// The largest batch with a commit, rollback or cancel command that a full namespace accepts.
+pub(crate) const NAMESPACE_COMMAND_BYTES_MAX: usize = 1 << 10;
+
+/// The memory for the objects that one shard is uploading, at the full memory scale.
+pub const UPLOAD_BYTES_MAX: u64 = 32 << 20;
+/// The size of one read of a log that is being uploaded.
+pub const TIERING_READ_BYTES: usize = 512 << 10;
+/// The maximum number of partitions or objects on which one task of tiered storage works at a time.
+pub const TIERING_STEPS_MAX: usize = 8;
+/// The pause before a claim or a reconciliation with the bucket is tried again.
+pub const TIERING_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The number of claims that stay in the bucket, so that a node with slightly old metadata finds its latest one.
+pub const CLAIMS_KEPT: usize = 8;
+/// How often `corelane remote adopt` tries to make the next claim.
+pub const ADOPTION_ATTEMPTS_MAX: usize = 5;
+/// The maximum number of partitions in one response to `corelane remote status`.
+pub const REMOTE_STATUS_ROWS_MAX: usize = 1_000;
+/// The time after which one request of `corelane remote check` starts on no further object.
+pub const REMOTE_CHECK_DURATION: Duration = Duration::from_secs(2);

@@ -228,8 +228,10 @@ pub(super) fn scrubber_config(
 /// Builds the storage configuration of a partition's log from its topic's settings.
 pub(super) fn log_config(topic: &Topic, partition: &Partition) -> LogConfig {
     let config = &topic.config;
-    // Time and size retention apply only with the `delete` policy. -1 means unlimited.
-    let bound = |limit: i64| u64::try_from(limit).ok().filter(|_| config.has_delete_policy());
+    // Time and size retention apply only with the `delete` policy. -1 means unlimited. A mirror follows the log
+    // start offset of its source instead.
+    let has_retention = config.has_delete_policy() && !config.is_mirror();
+    let bound = |limit: i64| u64::try_from(limit).ok().filter(|_| has_retention);
     // In its own topic, a coordinator deletes what a snapshot supersedes. Retention must not apply,
     // because the committed offsets of an idle group are old but still valid.
     let has_coordinator = topic_name::has_coordinator(&topic.name);
@@ -240,7 +242,7 @@ pub(super) fn log_config(topic: &Topic, partition: &Partition) -> LogConfig {
         let bounds = (limits::INDEX_INTERVAL_BYTES_MIN, limits::INDEX_INTERVAL_BYTES_MAX);
         ((config.index_interval_bytes as u32).clamp(bounds.0, bounds.1), i32::MAX)
     };
-    LogConfig {
+    let untiered = LogConfig {
         segment_bytes: config.segment_bytes as u64,
         segment_ms: config.segment_ms as u64,
         index_interval_bytes: index_interval,
@@ -248,14 +250,26 @@ pub(super) fn log_config(topic: &Topic, partition: &Partition) -> LogConfig {
         retention_ms: bound(config.retention_ms),
         retention_bytes: bound(config.retention_bytes),
         retention: if has_coordinator { Retention::Keep } else { Retention::Delete },
-        compaction: (config.is_compacted() && !has_coordinator).then(|| Compaction {
-            dirty_millionths: (config.min_cleanable_dirty_ratio * 1e6).round() as u32,
-            lag_ms_min: config.min_compaction_lag_ms as u64,
-            lag_ms_max: config.max_compaction_lag_ms as u64,
-            delete_retention_ms: config.delete_retention_ms as u64,
+        compaction: (config.is_compacted() && !has_coordinator && !config.is_restoring()).then(|| {
+            Compaction {
+                dirty_millionths: (config.min_cleanable_dirty_ratio * 1e6).round() as u32,
+                lag_ms_min: config.min_compaction_lag_ms as u64,
+                lag_ms_max: config.max_compaction_lag_ms as u64,
+                delete_retention_ms: config.delete_retention_ms as u64,
+            }
         }),
-        replicas: if partition.is_unreplicated() { Replicas::One } else { Replicas::Several },
+        // A restore appends like a follower.
+        replicas: if partition.is_unreplicated() && !config.is_restoring() {
+            Replicas::One
+        } else {
+            Replicas::Several
+        },
+    };
+    if !config.remote_storage {
+        return untiered;
     }
+    let (retention_ms, retention_bytes) = config.local_retention();
+    LogConfig { retention_ms, retention_bytes, retention: Retention::Tiered, compaction: None, ..untiered }
 }
 
 #[cfg(test)]

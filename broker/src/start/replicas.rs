@@ -16,7 +16,7 @@ use broker_model::metadata::partition::{self as described, Replica};
 use broker_model::metadata::topic_name::{OFFSETS_TOPIC, SHARE_TOPIC, TRANSACTIONS_TOPIC, has_coordinator};
 use broker_server::context::Context;
 use broker_server::replication::ReplicaManager;
-use broker_server::{key_index, timers};
+use broker_server::{key_index, tiering, timers};
 use broker_shard::PartitionId;
 use broker_shard::partition::{Leadership, Partition, Role};
 use broker_shard::shard::{Shard, can_open_on_demand};
@@ -83,6 +83,7 @@ pub(super) async fn apply_initial_image(context: &Rc<Context>, image: &Arc<Metad
         reconcile_replicas(parts, image, None, topic).await;
         timers::start_for_topic(context, topic).await;
         key_index::update_for_topic(context, topic).await;
+        tiering::start_for_topic(context, topic).await;
     }
     key_index::remove_disabled(context, image);
     parts.replica_manager.inspect(|replica_manager| replica_manager.send_election_reports());
@@ -102,8 +103,10 @@ pub(super) async fn apply_image_updates(context: Rc<Context>, updates: Receiver<
             if let TopicChange::Created(topic) | TopicChange::Changed { after: topic, .. } = change {
                 timers::start_for_topic(&context, topic).await;
                 key_index::update_for_topic(&context, topic).await;
+                tiering::start_for_topic(&context, topic).await;
             }
         }
+        tiering::update_pointers(&context, &update.image).await;
         context.shard.set_image(update.image.clone());
         configure_store(&context);
         context.replica_manager.as_ref().inspect(|replica_manager| replica_manager.on_new_image());
@@ -185,6 +188,9 @@ async fn reconcile_replicas(
             let epoch = storage::types::LeaderEpoch(leadership.epoch.0 - i32::from(forgets_epoch_bump));
             open_replica(shard, topic, partition, replica, Leadership { epoch, ..leadership });
         }
+        if topic.config.remote_storage {
+            shard.partition_if_open(id).inspect(|existing| existing.update_remote_pointer(image));
+        }
         if let Some(replica_manager) = parts.replica_manager
             && let Some(existing) = shard.partition_if_open(id)
         {
@@ -214,6 +220,8 @@ fn open_replica(
 ) {
     let id = PartitionId { topic: topic.id, index: partition.index };
     match shard.store.create_log(layout::log_spec(topic, partition, replica.log)) {
+        // Nothing else may use the log before the restore has filled it.
+        Ok(_) if topic.config.is_restoring() => {}
         Ok(log) => shard.insert(Rc::new(Partition::new(
             id,
             shard.store.clone(),

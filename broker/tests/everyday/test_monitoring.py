@@ -219,7 +219,7 @@ class Monitoring(BrokerTestCase):
             time.sleep(1.5)
         run("fallocate", "-l", str(shutil.disk_usage(disk).free - (20 << 20)), disk / "filler")
         (WORK / "second-disk").rename(WORK / "detached-disk")
-        self.await_alerts(*re.findall(r"alert: Corelane(?!Backup|Link|Mirror|TieredReadsFail|TieredObjectCorrupt|Amqp)(\w+)", RULES))
+        self.await_alerts(*re.findall(r"alert: Corelane(?!Backup|Link|Mirror|Tier|Amqp)(\w+)", RULES))
         timer_alerts = self.query('max_over_time(ALERTS{alertname=~"Corelane(Timers|Half).*"}[1h])')
         self.assertEqual(
             {(item["metric"]["alertname"].removeprefix("Corelane"), item["metric"]["topic"]) for item in timer_alerts},
@@ -308,6 +308,29 @@ class Monitoring(BrokerTestCase):
         bucket.rename(WORK / "unmounted-bucket")
         cli_json_lines(node, "config set backup.interval.ms=1000")
         self.await_alerts(*alerts)
+
+    def test_every_tiering_alert_fires(self):
+        bucket, copy = WORK / "tiering-bucket", WORK / "tiering-copy"
+        bucket.mkdir()
+        settings = {"remote.log.storage.system.enable": "true", "remote.log.storage.url": f"file://{bucket}"}
+        node = self.start_node(settings | {"remote.log.claim.interval.ms": 100})
+        cli_json_lines(node, "topic create t -p 1 -c remote.storage.enable=true -c local.retention.ms=1")
+        node.broker.stop()
+        shutil.copytree(node.broker.data, copy, ignore=shutil.ignore_patterns("*.sock"))
+        node.broker.start()
+        cli_json_lines(node, "produce t", "x\n" * 10)
+        eventually(lambda: '"claimed_end":10' in node.cli("remote", "status", "--json"))
+        self.start_prometheus([node])
+        self.assertFalse(self.fired() & {"TieringFenced", "TieringDiverged", "TieringStalled"})
+        node.broker.stop()
+        shutil.rmtree(node.broker.data)
+        copy.rename(node.broker.data)
+        node.broker.start()
+        self.await_alerts("TieringFenced")
+        cli_json_lines(node, "produce t", "y")
+        cli_json_lines(node, "remote adopt --yes --keep bucket")
+        bucket.rename(WORK / "unmounted-tiering-bucket")
+        self.await_alerts("TieringDiverged", "TieringStalled")
 
     def test_alerts_fire_for_a_corrupt_tiered_object(self):
         bucket = WORK / "corrupt-bucket"

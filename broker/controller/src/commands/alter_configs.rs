@@ -102,19 +102,27 @@ impl Command for AlterConfigs {
         for (name, value) in &updated {
             if current.get(name) != Some(value) {
                 resource.check(name, value)?;
+                check_backup_schedule(context, name, value)?;
             }
         }
         if let Resource::Topic(topic) = resource {
+            check_mirror_source(&current, &updated)?;
             views::check_change(context, topic, &updated)?;
+            super::tiering::check_settings(context, &topic.name, Some(&topic.config), &updated)?;
             queue_topics::check_change(context.image, topic, &updated)?;
         }
-        if matches!(resource, Resource::Group(_)) {
+        if let Resource::Group(group) = resource {
+            let namespaces = context.image.namespaces();
             let checked = context.config.group.check_timings(|name| updated.get(name)?.trim().parse().ok());
-            let checked = checked.and_then(|()| share_config::check(&updated, &context.config.queue));
+            let checked = checked
+                .and_then(|()| share_config::check(&updated, namespaces.owner(group), &context.config.queue));
             let dead_letter_topic = updated.get(DEAD_LETTER_TOPIC).filter(|name| !name.is_empty());
             let checked =
                 checked.and_then(|()| match dead_letter_topic.map(|name| topic_name::check(name)) {
                     Some(Err(reason)) => Err((DEAD_LETTER_TOPIC, format!("is invalid: {reason}"))),
+                    _ if dead_letter_topic.is_some_and(|name| !namespaces.have_same_owner(group, name)) => {
+                        Err((DEAD_LETTER_TOPIC, "belongs to another namespace".to_owned()))
+                    }
                     _ => Ok(()),
                 });
             checked.map_err(|(name, why)| {
@@ -213,6 +221,26 @@ fn find_resource<'a>(
         }
         None => invalid(format!("Unknown resource type {}", alter.resource_type)),
     }
+}
+
+/// Rejects a backup schedule that could not take effect.
+fn check_backup_schedule(context: &CommandContext<'_>, name: &str, value: &str) -> Result<(), CommandError> {
+    if config::backup::enables_schedule(name, value) && context.config.remote_storage.url().is_none() {
+        let text = format!("{name} requires an object store. Set remote.log.storage.url on all nodes first.");
+        return Err(CommandError::new(ErrorCode::InvalidConfig, text));
+    }
+    Ok(())
+}
+
+/// Rejects a change that would turn a topic into a mirror, or a mirror into an ordinary topic.
+fn check_mirror_source(current: &Overrides, updated: &Overrides) -> Result<(), CommandError> {
+    let name = topic_config::MIRROR_SOURCE;
+    if current.get(name) == updated.get(name) {
+        return Ok(());
+    }
+    let text =
+        format!("Only a link can change {name}. To make a mirror writable, run `corelane link promote`.");
+    Err(CommandError::new(ErrorCode::InvalidConfig, text))
 }
 
 /// Checks that the group may have configuration overrides.

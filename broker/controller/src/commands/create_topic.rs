@@ -78,9 +78,10 @@ impl Command for CreateTopic {
     fn decide(&self, context: &mut CommandContext<'_>) -> DecisionResult<CreatedTopic> {
         context.charge_values(self.configs.iter().map(|(_, value)| value));
         context.view().authorize_topic(&self.name, Operation::Create)?;
+        let topic = super::namespaces::prepare_topic(context.image, self)?;
         // Charge for the partitions even on failure: they may have been assigned before the topic was
         // rejected.
-        create(context, self).inspect_err(|_| context.work += partition_work(self))
+        create(context, &topic).inspect_err(|_| context.work += partition_work(self))
     }
 }
 
@@ -109,6 +110,7 @@ pub(super) fn create(context: &mut CommandContext<'_>, topic: &CreateTopic) -> D
     )
     .map_err(|text| CommandError::new(ErrorCode::PolicyViolation, text))?;
     let overrides = new_overrides(context, topic)?;
+    super::tiering::check_settings(context, name, None, &overrides)?;
     let (partitions, factor) = if is_view {
         views::check_new(context, topic, &overrides)?
     } else {
@@ -276,10 +278,13 @@ fn new_overrides(context: &CommandContext<'_>, topic: &CreateTopic) -> Result<Ov
 }
 
 /// Validates a topic override and returns its canonical form.
-fn checked_override(name: &str, value: &str) -> Result<String, CommandError> {
+pub(super) fn checked_override(name: &str, value: &str) -> Result<String, CommandError> {
     let invalid = |text| CommandError::new(ErrorCode::InvalidConfig, text);
     let definition =
         topic_config::find(name).ok_or_else(|| invalid(format!("Unknown topic config name: {name}")))?;
+    if name == topic_config::MIRROR_SOURCE {
+        return Err(invalid(format!("Only a link can set {name}. See `corelane link create`.")));
+    }
     check_size(definition, value)?;
     definition.check(value).map_err(|error| invalid(error.to_string()))?;
     Ok(definition.canonical(value))

@@ -13,6 +13,8 @@ pub mod decommission_node;
 pub mod delete_topic;
 pub mod ensure_topic;
 pub mod messaging;
+pub mod namespaces;
 pub mod new_partitions;
 pub mod reassign_partitions;
+pub mod tiering;
 mod views;

@@ -80,6 +80,12 @@ settings! {
         /// The size to which retention limits each partition; -1 means no size limit.
         "log.retention.bytes" => retention_bytes: i64 = Some("-1"), check: Check::AtLeast(-1),
             scope: Scope::ClusterWide;
+        /// How long tiered topics keep uploaded records on local disks; -2 means as long as they retain them.
+        "log.local.retention.ms" => local_retention_ms: i64 = Some("-2"), check: Check::AtLeast(-2),
+            scope: Scope::ClusterWide;
+        /// The size to which tiered topics limit each partition on local disks; -2 means their retention size.
+        "log.local.retention.bytes" => local_retention_bytes: i64 = Some("-2"), check: Check::AtLeast(-2),
+            scope: Scope::ClusterWide;
         /// How often logs are checked for segments that are eligible for deletion.
         "log.retention.check.interval.ms" => retention_check_interval_ms: i64 = Some("300000"),
             check: Check::AtLeast(1);

@@ -25,7 +25,7 @@ use broker_filter::Filter;
 
 use crate::config::Settings;
 use crate::config::definition::{
-    Check, Definition, IgnoredList, InvalidValue, Scope, Synonym, Unsupported, elements, settings,
+    Check, Definition, IgnoredList, InvalidValue, Scope, Synonym, elements, settings,
 };
 use crate::config::log::{
     CLEANUP_POLICIES, CompressionType, Durability, TimestampType, UNSUPPORTED_DURABILITY,
@@ -34,7 +34,9 @@ use crate::config::log::{
 /// Validated setting values, keyed by setting name.
 pub type Overrides = BTreeMap<String, String>;
 
-const TIERED: &[Unsupported] = &[Unsupported { value: "true", reason: "tiered storage is not implemented" }];
+/// The setting that makes a topic a read-only mirror.
+pub const MIRROR_SOURCE: &str = "mirror.source";
+
 const HOUR_MS: i64 = 3_600_000;
 
 settings! {
@@ -152,16 +154,21 @@ settings! {
         /// replication.
         "follower.replication.throttled.replicas" => follower_throttled_replicas: IgnoredList = Some(""),
             scope: Scope::Topic;
-        /// Whether tiered storage is enabled for the topic. Not implemented: only false is accepted.
-        "remote.storage.enable" => remote_storage: bool = Some("false"), scope: Scope::Topic, unsupported: TIERED;
-        /// How long segments are retained locally with tiered storage. Not implemented.
-        "local.retention.ms" => local_retention_ms: i64 = Some("-2"), scope: Scope::Topic, check: Check::AtLeast(-2);
-        /// How many bytes are retained locally with tiered storage. Not implemented.
+        /// Whether the topic's records are uploaded to the bucket, from which consumers read those that are no longer
+        /// on local disks. retention.ms and retention.bytes then cover both. It cannot be combined with compaction.
+        "remote.storage.enable" => remote_storage: bool = Some("false"), scope: Scope::Topic;
+        /// How long a tiered topic keeps uploaded segments on local disks; -1 means no time limit, and -2 means
+        /// retention.ms.
+        "local.retention.ms" => local_retention_ms: i64 = Some("-2"), scope: Scope::Topic, check: Check::AtLeast(-2),
+            synonyms: &[Synonym::same("log.local.retention.ms")];
+        /// The size to which a tiered topic limits each partition on local disks, by deleting uploaded segments; -1
+        /// means no size limit, and -2 means retention.bytes.
         "local.retention.bytes" => local_retention_bytes: i64 = Some("-2"), scope: Scope::Topic,
-            check: Check::AtLeast(-2);
-        /// Whether copying new segments to tiered storage is disabled. Not implemented.
+            check: Check::AtLeast(-2), synonyms: &[Synonym::same("log.local.retention.bytes")];
+        /// Whether a tiered topic stops uploading. The records in the bucket stay readable until they expire. Both
+        /// local retention limits must be -2 or equal the total ones.
         "remote.log.copy.disable" => remote_copy_disable: bool = Some("false"), scope: Scope::Topic;
-        /// Whether remote data is deleted when tiered storage is disabled. Not implemented.
+        /// Whether remote.storage.enable may be turned off, which deletes the topic's records in the bucket.
         "remote.log.delete.on.disable" => remote_delete_on_disable: bool = Some("false"), scope: Scope::Topic;
         /// How long a record stays deliverable to share groups, measured from its timestamp; -1 means no limit.
         /// If this is set, a record's x-expiration header can shorten the time. An expired record goes to the
@@ -200,6 +207,9 @@ settings! {
         /// The filter that selects the records of a view, such as tag = 'paid' AND amount > 10. A change applies to
         /// all later fetches, also of old records.
         "view.filter" => view_filter: Option<Filter> = None, scope: Scope::Topic, check: Check::Filter;
+        /// The link and the source topic that this topic copies. While it is set, the topic is a read-only mirror,
+        /// and its own retention limits do not apply. Only the broker can set or remove it.
+        "mirror.source" => mirror_source: Option<String> = None, scope: Scope::Topic, check: Check::NotEmpty;
         /// The durability guaranteed by an acknowledgement. The only supported value is fsync: the record has
         /// been synced to disk. This is independent of the replication factor.
         "durability" => durability: Durability = Some("fsync"), scope: Scope::Topic,
@@ -222,6 +232,55 @@ impl TopicConfig {
     /// Returns whether the broker acts on the headers of produced records, and may hide some of those records.
     pub fn hides_records(&self) -> bool {
         self.delay_enable || self.dedup_window_ms > 0
+    }
+
+    /// Returns whether the topic is a read-only mirror, which a link fills.
+    pub fn is_mirror(&self) -> bool {
+        self.mirror_source.is_some()
+    }
+
+    /// Returns whether a restore is filling the topic. Its replicas then have logs, but serve no requests.
+    pub fn is_restoring(&self) -> bool {
+        self.mirror_source.as_ref().is_some_and(|source| source.starts_with("backup/"))
+    }
+
+    /// Returns the limits on the age in milliseconds and on the size of a tiered partition, including the bucket.
+    pub fn total_retention(&self) -> (Option<u64>, Option<u64>) {
+        let limit =
+            |value| u64::try_from(value).ok().filter(|_| self.has_delete_policy() && !self.is_mirror());
+        (limit(self.retention_ms), limit(self.retention_bytes))
+    }
+
+    /// Like [`Self::total_retention`], for the local part. Without uploads, the two are the same.
+    pub fn local_retention(&self) -> (Option<u64>, Option<u64>) {
+        let limit = |local, total: Option<u64>| {
+            u64::try_from(local).ok().filter(|_| !self.remote_copy_disable).into_iter().chain(total).min()
+        };
+        let (total_ms, total_bytes) = self.total_retention();
+        (limit(self.local_retention_ms, total_ms), limit(self.local_retention_bytes, total_bytes))
+    }
+
+    /// Validates the settings of a tiered topic (KIP-405, KIP-950).
+    fn check_tiering(&self) -> Result<(), String> {
+        if self.is_compacted() {
+            return Err("remote.storage.enable=true cannot be combined with compaction; set cleanup.policy=delete on the topic".to_owned());
+        }
+        for (unit, local, total) in [
+            ("ms", self.local_retention_ms, self.retention_ms),
+            ("bytes", self.local_retention_bytes, self.retention_bytes),
+        ] {
+            if total >= 0 && (local == -1 || local > total) {
+                return Err(format!(
+                    "local.retention.{unit} ({local}) must not exceed retention.{unit} ({total})"
+                ));
+            }
+            if self.remote_copy_disable && local != -2 && local != total {
+                return Err(format!(
+                    "remote.log.copy.disable=true keeps new records local, so it requires local.retention.{unit}=-2"
+                ));
+            }
+        }
+        Ok(())
     }
 
     /// Returns whether `cleanup.policy` includes `delete`.
@@ -268,6 +327,7 @@ fn check_consistency(overrides: &Overrides) -> Result<(), String> {
 /// Validates the constraints between a topic's overrides, and within the configuration that they resolve to.
 pub(crate) fn check_resolved(overrides: &Overrides, config: Option<&TopicConfig>) -> Result<(), String> {
     check_consistency(overrides)?;
+    config.filter(|config| config.remote_storage).map_or(Ok(()), TopicConfig::check_tiering)?;
     let Some(config) = config.filter(|config| config.hides_records() && config.is_compacted()) else {
         return Ok(());
     };
@@ -443,9 +503,7 @@ mod tests {
             text("retention.ms", "x"),
             "Invalid value x for configuration retention.ms: Not a number of type LONG"
         );
-        assert!(text("remote.storage.enable", "true").contains("true is not supported yet"));
         assert!(text("durability", "replicated").contains("replicas always sync to disk"));
-        assert!(text("remote.storage.enable", "TRUE").contains("tiered storage"));
         check([("cleanup.policy", "delete"), ("retention.ms", "-1")]).unwrap();
     }
 }

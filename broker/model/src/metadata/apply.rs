@@ -272,6 +272,7 @@ impl<'a> ImageBuilder<'a> {
             }
             Record::RemoveTopic { topic } => self.remove_topic(Uuid(*topic))?,
             Record::TopicConfig { topic, name, value } => {
+                self.image.remote.on_topic_config(*topic, name, value.as_deref());
                 let topic = self.touch(Uuid(*topic))?;
                 let overrides = Arc::make_mut(&mut topic.overrides);
                 set_override(overrides, topic_config::find(name), name, value.as_deref());
@@ -319,6 +320,7 @@ impl<'a> ImageBuilder<'a> {
             Record::Version { version } => self.set_cluster_version(*version)?,
             Record::InitialVersion { version } => self.image.initial_version = Some(*version),
             Record::Roles { node, roles } => self.set_roles(NodeId(*node), *roles)?,
+            Record::Link(link) => self.image.links.apply(link),
             Record::User(user) => {
                 self.image
                     .users
@@ -327,7 +329,9 @@ impl<'a> ImageBuilder<'a> {
             }
             Record::Acl(acl) => self.image.acls.add(acl).map_err(inconsistent)?,
             Record::RemoveAcl(acl) => self.image.acls.remove(acl).map_err(inconsistent)?,
-            Record::Messaging(record) => self.image.messaging.apply(record).map_err(InconsistentMetadata)?,
+            Record::Messaging(record) => self.image.apply_messaging(record).map_err(InconsistentMetadata)?,
+            Record::Remote(record) => self.image.remote.apply(record),
+            Record::Backup(state) => self.image.backups = Arc::new((**state).clone()),
             Record::Local(_) => {
                 return Err(inconsistent("a node-local record appears among the cluster's records"));
             }
@@ -351,9 +355,11 @@ impl<'a> ImageBuilder<'a> {
 
     fn apply_group_config(&mut self, group: &str, name: &str, value: Option<&str>) {
         let mut overrides = self.image.group_overrides(group).cloned().unwrap_or_default();
-        self.image.accounted_bytes -= accounting::group_bytes(group, &overrides);
+        let before = accounting::group_bytes(group, &overrides);
         set_override(&mut overrides, group_config::find(name), name, value);
-        self.image.accounted_bytes += accounting::group_bytes(group, &overrides);
+        let after = accounting::group_bytes(group, &overrides);
+        self.image.accounted_bytes = self.image.accounted_bytes - before + after;
+        self.image.messaging.namespaces.count(group, (0, before), (0, after));
         if overrides.is_empty() {
             self.image.group_overrides.remove_mut(group);
         } else {
@@ -501,6 +507,8 @@ impl<'a> ImageBuilder<'a> {
             self.image.unregister_partition(partition);
         }
         self.image.views.remove(&topic);
+        self.image.messaging.namespaces.count_topic(Some(&topic), None);
+        self.image.remote.retire(id.0);
         self.image.accounted_bytes -= accounting::topic_bytes(&topic);
         self.note_change(TopicChange::Removed(topic));
         Ok(())
@@ -548,6 +556,7 @@ impl<'a> ImageBuilder<'a> {
         self.image.accounted_bytes -= before.as_deref().map_or(0, accounting::topic_bytes);
         self.image.accounted_bytes += accounting::topic_bytes(&after);
         self.image.views.insert(&after);
+        self.image.messaging.namespaces.count_topic(before.as_deref(), Some(&after));
         self.note_change(match before {
             Some(before) => TopicChange::Changed { before, after },
             None => TopicChange::Created(after),

@@ -23,12 +23,14 @@ use crate::ids::{NodeId, ShardId, ShardSlot};
 use crate::metadata::accounting::OVERRIDES_OVERHEAD_BYTES;
 use crate::metadata::acls::Acls;
 use crate::metadata::client_quotas::ClientQuotas;
+use crate::metadata::links::Links;
 use crate::metadata::messaging::vhost::Definitions;
 use crate::metadata::min_isr::REPLICATED_MIN_ISR;
 use crate::metadata::override_sets::OverrideSets;
 use crate::metadata::partition::{Partition, Replica};
 use crate::metadata::persistent_map::PersistentMap;
 use crate::metadata::records::EndpointRecord;
+use crate::metadata::records::backup::BackupState;
 use crate::metadata::records::registration::{NodeRegistration, Registrations};
 use crate::metadata::topic_name;
 use crate::metadata::topic_table::TopicTable;
@@ -170,8 +172,11 @@ pub struct MetadataImage {
     pub(super) group_overrides: RedBlackTreeMapSync<Str, Overrides>,
     pub(super) client_quotas: Arc<ClientQuotas>,
     pub(super) users: Users,
+    pub(super) links: Links,
     pub(super) acls: Acls,
+    pub(super) backups: Arc<BackupState>,
     pub(super) messaging: Definitions,
+    pub(super) remote: super::remote::RemoteState,
     /// The configuration of topics without overrides.
     pub(super) default_config: Arc<TopicConfig>,
     /// Like `default_config`, for topics whose replication factor raises their default `min.insync.replicas`.
@@ -230,8 +235,11 @@ impl MetadataImage {
             group_overrides: RedBlackTreeMapSync::new_sync(),
             client_quotas: Arc::default(),
             users: Users::default(),
+            links: Links::default(),
             acls: Acls::new(authorizer),
+            backups: Arc::default(),
             messaging: Definitions::default(),
+            remote: super::remote::RemoteState::default(),
             replicated_config: default_config.with_min_isr(REPLICATED_MIN_ISR),
             default_config: Arc::new(default_config),
             stale_from: None,
@@ -548,6 +556,11 @@ impl MetadataImage {
         self.group_overrides.iter()
     }
 
+    /// Returns the links to other clusters.
+    pub fn links(&self) -> &Links {
+        &self.links
+    }
+
     /// Returns the SCRAM users.
     pub fn users(&self) -> &Users {
         &self.users
@@ -561,6 +574,11 @@ impl MetadataImage {
     /// Returns the virtual hosts with their exchanges, queues and bindings.
     pub fn messaging(&self) -> &Definitions {
         &self.messaging
+    }
+
+    /// Returns the state of cluster backups.
+    pub fn backups(&self) -> &BackupState {
+        &self.backups
     }
 
     /// Returns the client quotas.

@@ -10,9 +10,12 @@
 #![allow(missing_docs)]
 
 pub mod acl;
+pub mod backup;
+pub mod link;
 pub mod local;
 pub mod messaging;
 pub mod registration;
+pub mod remote;
 pub mod user;
 mod v1;
 
@@ -223,6 +226,12 @@ pub enum Record {
         /// sets this only before its shards start.
         lost: u64,
     },
+    /// Changes the state of tiered storage.
+    Remote(Box<remote::RemoteRecord>),
+    /// Replaces the state of cluster backups.
+    Backup(Box<backup::BackupState>),
+    /// Changes a link or one of its mirrors.
+    Link(Box<link::LinkRecord>),
 }
 
 impl Record {
@@ -263,6 +272,9 @@ impl Record {
             | Self::Roles { .. }
             | Self::ProducerIds { .. } => 0,
             Self::Messaging(record) => record.bytes(),
+            Self::Remote(record) => record.text_bytes(),
+            Self::Backup(state) => state.bytes(),
+            Self::Link(link) => link.bytes(),
             Self::User(user) => user.bytes(),
             Self::Acl(acl) | Self::RemoveAcl(acl) => acl.text_bytes(),
             Self::Registration(registration) => registration.address.len(),

@@ -55,12 +55,17 @@ impl MetadataImage {
                 value: Some(value.clone()),
             }));
         }
+        if self.backups.running.is_some() || !self.backups.finished.is_empty() {
+            records.push(Record::Backup(Box::new(self.backups().clone())));
+        }
         records.extend(self.users.snapshot_records());
+        records.extend(self.links.snapshot_records());
         records.extend(self.acls.list(None).map(|acl| Record::Acl(Box::new(acl.as_ref().clone()))));
         records
             .into_iter()
             .chain(self.topics().flat_map(|topic| topic_records(topic)))
             .chain(self.messaging.snapshot_records().map(Record::from))
+            .chain(self.remote.snapshot_records().map(Record::from))
             .chain([
                 Record::NextLogId { next: self.next_log.0 },
                 Record::ProducerIds { next: self.next_producer_id },

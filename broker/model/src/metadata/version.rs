@@ -15,6 +15,7 @@
 //! | 9 | hidden records, views, filters, the key index and their settings; a standalone node adopts it with its first such setting |
 //! | 10 | namespaces, AMQP definitions and messaging calls; a standalone node adopts it with its first definition |
 //! | 11 | higher limits on topics, and the state of the disks of a node; a standalone node adopts it with its second disk |
+//! | 12 | tiered storage, links, cluster backups and tenants; a standalone node adopts it when it first uses one |
 
 use super::client_quotas::Quota;
 use super::image::{MetadataImage, Node};
@@ -63,6 +64,8 @@ pub const WITH_COMPACT_TOPICS: u8 = 11;
 pub const WITH_MESSAGING: u8 = 10;
 /// The first version that records the state of each of a node's disks.
 pub const WITH_DISKS: u8 = 11;
+/// The first version with tiered storage, links, cluster backups and tenants.
+pub const WITH_REMOTE: u8 = 12;
 
 /// Returns the lowest cluster version that supports a topic setting or a group setting. An older node would store
 /// the setting, but neither apply nor describe it.
@@ -77,6 +80,7 @@ pub fn min_version_of_setting(name: &str) -> u8 {
         "delay.enable" | "delay.ms.max" | "dedup.window.ms" => WITH_HIDDEN_RECORDS,
         _ if name.starts_with("half.check.") => WITH_HIDDEN_RECORDS,
         "view.source" | "view.filter" | "share.filter" | "index.keys" => WITH_FILTERS,
+        _ if name.starts_with("backup.") => WITH_REMOTE,
         _ if name.starts_with("errors.deadletterqueue.") => WITH_SHARE_GROUPS,
         _ => OLDEST,
     }
@@ -105,6 +109,7 @@ impl Record {
             Self::InitialVersion { .. } => WITH_MIN_ISR_DEFAULT,
             Self::Messaging(_) => WITH_MESSAGING,
             Self::Disks { .. } => WITH_DISKS,
+            Self::Remote(_) | Self::Backup(_) | Self::Link(_) => WITH_REMOTE,
             _ => OLDEST,
         }
     }
@@ -129,6 +134,12 @@ impl MetadataImage {
     /// Returns whether AMQP queues and exchanges are supported. They always are on a standalone node.
     pub fn supports_messaging(&self) -> bool {
         self.supports(WITH_MESSAGING)
+    }
+
+    /// Returns whether tiered storage, links, cluster backups and tenants are supported. They always are on a
+    /// standalone node.
+    pub fn supports_remote(&self) -> bool {
+        self.supports(WITH_REMOTE)
     }
 
     fn supports(&self, version: u8) -> bool {

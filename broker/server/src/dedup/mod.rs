@@ -239,7 +239,7 @@ impl Window {
         let end = self.partition.bounds().end.0;
         let mut budget = YieldBudget::every(RECORDS_PER_YIELD);
         loop {
-            offset = offset.max(self.partition.log_start_offset());
+            offset = offset.max(self.partition.log.start_offset().0);
             if !self.is_current() || context.stopping.has_begun() {
                 return;
             }

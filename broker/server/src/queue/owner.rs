@@ -338,7 +338,7 @@ impl Owner {
                     && let Some(offset) = owner.consumed_end(&context)
                 {
                     // Storage errors are logged, and the next run tries again.
-                    let _ = owner.partition.delete_records(offset).await;
+                    let _ = crate::tiering::delete_records(&context, &owner.partition, offset).await;
                 }
                 owner.next_deletion_ms.set(now_ms() + MAINTENANCE_INTERVAL_MS * 9 / 10);
             });

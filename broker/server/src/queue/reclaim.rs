@@ -67,7 +67,7 @@ impl Owner {
         let config = self.partition.config();
         // Pending timers and the message IDs of the deduplication window exist only in the log.
         let may_remove = config.retention_consumed && config.has_delete_policy() && !config.hides_records();
-        if !may_remove || self.partition.log.segment_count() < 2 {
+        if !may_remove || config.remote_storage || self.partition.log.segment_count() < 2 {
             return None;
         }
         let [queue] = <[_; 1]>::try_from(self.queues()).ok()?;

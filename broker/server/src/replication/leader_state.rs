@@ -220,6 +220,10 @@ async fn write_epoch_marker(
     epoch: LeaderEpoch,
     min_start_offset: Offset,
 ) -> Result<Offset, StorageError> {
+    // The epoch must start after the records in the bucket. Tiered storage moves the log there.
+    while replica.partition.is_behind_bucket() && replica.has_role(Role::Leader, epoch) {
+        reactor::sleep(crate::limits::ISR_CHECK_INTERVAL).await;
+    }
     let (_guard, log) = (replica.lock.acquire(1).await, &replica.partition.log);
     if replica.has_role(Role::Leader, epoch) && log.start_offset() < min_start_offset {
         log.delete_records(min_start_offset.min(log.flushed_offset())).await?;

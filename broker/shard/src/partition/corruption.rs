@@ -44,7 +44,7 @@ impl Partition {
     pub fn record_corruption(&self) {
         let inject_low_bound = is_injected(InjectedBug::CorruptionAssumedAtStart);
         self.record_corruption_below(if inject_low_bound {
-            Offset(self.log_start_offset() + 1)
+            Offset(self.log.start_offset().0 + 1)
         } else {
             self.log.end_offset()
         });
@@ -103,7 +103,7 @@ impl Partition {
         let unreadable = self.corruption.unreadable.borrow();
         let recent = unreadable.as_ref().filter(|failed| {
             // The failure is resolved once the missing files are back or the affected records are deleted.
-            let repaired = failed.offline && !offline || failed.offset < self.log_start_offset();
+            let repaired = failed.offline && !offline || failed.offset < self.log.start_offset().0;
             !repaired && failed.at.elapsed() < READ_FAILURE_REPORT_TTL
         });
         let file = recent.map(|failed| failed.file.clone()).or_else(|| self.log.corrupt_file());

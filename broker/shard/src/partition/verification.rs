@@ -119,7 +119,7 @@ impl Partition {
         let write = async {
             if self.transaction_state(producer).first_offset.is_none() {
                 if !self.log.is_replicated()
-                    || self.log_start_offset() == 0
+                    || self.log.start_offset().0 == 0
                     || is_injected(InjectedBug::MarkerOnlyForKnownTransaction)
                 {
                     revoke();

@@ -32,8 +32,10 @@ pub fn can_open_on_demand(topic: &Topic, partition: &described::Partition) -> bo
     partition.is_unreplicated()
         && partition.leader.is_some()
         && !topic.internal
+        && !topic.config.is_restoring()
         && !topic.config.hides_records()
         && !topic.config.index_keys
+        && !topic.config.remote_storage
 }
 
 impl Shard {

@@ -16,7 +16,7 @@ use wire::kafka::delete_records::{
 use wire::kafka::error_code::ErrorCode;
 
 use super::fan_out;
-use super::partitions::on_partition;
+use crate::handlers::brokers::AsBroker as _;
 use crate::handlers::response::{Response, respond_yielding};
 use crate::handlers::{Context, IncomingRequest, RequestError, yielding};
 
@@ -67,10 +67,12 @@ async fn delete(
 ) -> Result<i64, ErrorCode> {
     let (offset, index) = (requested.offset, requested.partition_index);
     let target = PartitionAccess { topic: TopicRef::Name(topic), index, operation: Operation::DeleteRecords };
-    let result = on_partition(context, &request.session, target, move |partition| async move {
-        partition.delete_records(offset).await
+    let target = context.resolve(&request.session, target).map_err(|error| error.code)?;
+    let result = context.on_shard(target.shard, move |owner| async move {
+        let partition = owner.shard.partition(target.id).ok_or(ErrorCode::NotLeaderOrFollower)?;
+        broker_server::tiering::delete_records(&owner, &partition, offset).await
     });
-    let log_start = result.await?;
+    let log_start = result.await.unwrap_or(Err(ErrorCode::NotLeaderOrFollower))?;
     context
         .shard
         .with_view(&request.session, |view| view.audit_deletion("deleted records", Resource::Topic, topic));

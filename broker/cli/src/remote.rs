@@ -1,0 +1,138 @@
+//! `corelane remote`: shows, verifies and adopts the bucket of tiered storage.
+
+use std::time::{Duration, Instant};
+
+use serde_json::{Value, json};
+
+use crate::args::ConfirmArgs;
+use crate::args::remote::RemoteCommand;
+use crate::connection::Connection;
+use crate::error::CliError;
+use crate::{client_settings, operation, output};
+
+/// How long `adopt` waits for the leaders to compare their logs with the bucket.
+const ADOPTION_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+pub(super) fn run(command: &RemoteCommand) -> Result<(), CliError> {
+    let connection = &mut Connection::open(client_settings::server())?;
+    match command {
+        RemoteCommand::Status { topic } => {
+            output::print(&status(connection, topic.as_deref())?, render_status)
+        }
+        RemoteCommand::Check { topic, full } => check(connection, topic.as_deref(), *full),
+        RemoteCommand::Adopt { keep, yes } => {
+            let question = "Take over the bucket, and fence every other copy of this cluster?";
+            output::should_apply(ConfirmArgs { yes: *yes, dry_run: false }, question)?;
+            adopt(connection, keep.as_deref())
+        }
+    }
+}
+
+fn status(connection: &mut Connection, topic: Option<&str>) -> Result<Value, CliError> {
+    let (mut from, mut partitions) = (Value::Null, Vec::new());
+    loop {
+        let body = json!({ "topic": topic, "from": from });
+        let mut page = operation::call_on(connection, "remote/status", &body, "describe tiered storage")?;
+        partitions.extend_from_slice(items(&page["partitions"]));
+        from = page.as_object_mut().and_then(|page| page.remove("next")).unwrap_or_default();
+        if from.is_null() {
+            partitions.sort_by(|one, other| one["topic"].as_str().cmp(&other["topic"].as_str()));
+            page["partitions"] = partitions.into();
+            return Ok(page);
+        }
+    }
+}
+
+fn render_status(status: &Value) -> String {
+    let nodes = items(&status["nodes"]).iter().map(|node| {
+        let state = output::sanitize(node["problem"].as_str().unwrap_or("ok"));
+        ["node ", &node["node"].to_string(), ": ", &state, "\n"].concat()
+    });
+    let columns =
+        ["topic", "partition", "start", "local_start", "remote_end", "end", "remote_bytes", "local_bytes"];
+    let problems = items(&status["partitions"]).iter().filter_map(|row| problem_line(row, &row["problem"]));
+    output::sections([
+        output::fields(status, &["url", "claim"]),
+        nodes.collect(),
+        output::table(&status["partitions"], &columns),
+        problems.collect(),
+    ])
+}
+
+fn check(connection: &mut Connection, topic: Option<&str>, full: bool) -> Result<(), CliError> {
+    let (mut rows, mut lines) = (Vec::new(), Vec::new());
+    for row in items(&status(connection, topic)?["partitions"]) {
+        let mut body =
+            json!({ "topic": row["topic"], "partition": row["partition"], "full": full, "from": 0 });
+        let (mut objects, mut bytes, mut problems) = (0, 0, Vec::new());
+        while !body["from"].is_null() {
+            let step = operation::call_on(connection, "remote/check", &body, "check the bucket")?;
+            objects += step["objects"].as_u64().unwrap_or(0);
+            bytes += step["bytes"].as_u64().unwrap_or(0);
+            problems.extend_from_slice(items(&step["problems"]));
+            body["from"] = step["next"].clone();
+        }
+        lines.extend(problems.iter().filter_map(|problem| problem_line(row, problem)));
+        rows.push(json!({
+            "topic": row["topic"], "partition": row["partition"], "objects": objects, "size_bytes": bytes,
+            "intact": problems.is_empty(), "problems": problems,
+        }));
+    }
+    let unknown = match topic {
+        None => operation::call_on(connection, "remote/unknown", &json!({}), "list the bucket")?,
+        Some(_) => json!([]),
+    };
+    output::print(&json!({ "partitions": rows, "unknown_prefixes": unknown }), |result| {
+        let table =
+            output::table(&result["partitions"], &["topic", "partition", "objects", "size_bytes", "intact"]);
+        let unknown = items(&unknown).iter().filter_map(Value::as_str);
+        let unknown =
+            unknown.map(|prefix| output::sanitize(prefix) + " belongs to no topic, and is never deleted\n");
+        output::sections([table, lines.concat(), unknown.collect()])
+    })?;
+    if lines.is_empty() {
+        Ok(())
+    } else {
+        Err(CliError::Failed("the bucket has missing or corrupt objects".to_owned()))
+    }
+}
+
+fn adopt(connection: &mut Connection, keep: Option<&str>) -> Result<(), CliError> {
+    let adopted =
+        operation::call_on(connection, "remote/adopt", &json!({ "keep": keep }), "adopt the bucket")?;
+    if adopted["unknown_partitions"] != 0 {
+        let count = &adopted["unknown_partitions"];
+        crate::note(&format!(
+            "partitions in the bucket that this cluster has deleted or does not know: {count}"
+        ));
+    }
+    let started = Instant::now();
+    let mut state = status(connection, None)?;
+    while state["adopting"] != 0 && started.elapsed() < ADOPTION_TIMEOUT {
+        std::thread::sleep(POLL_INTERVAL);
+        state = status(connection, None)?;
+    }
+    let problem = if state["adopting"] != 0 {
+        "some leaders are still comparing their logs with it; see `corelane remote status`"
+    } else if state["conflicts"] == 0 {
+        return output::print_message(&format!("adopted the bucket with claim {}", adopted["claim"]));
+    } else if keep.is_some() {
+        "some conflicting logs have reached its end, and can only be kept; run this again with --keep local"
+    } else {
+        "some logs have records that it lacks. Both versions are intact; see `corelane remote status`, \
+         and run this again with --keep local or --keep bucket"
+    };
+    Err(CliError::Failed(format!("adopted the bucket, but {problem}")))
+}
+
+fn problem_line(row: &Value, problem: &Value) -> Option<String> {
+    Some(
+        output::sanitize(&format!("{}-{}: {}", row["topic"].as_str()?, row["partition"], problem.as_str()?))
+            + "\n",
+    )
+}
+
+fn items(list: &Value) -> &[Value] {
+    list.as_array().map_or(&[], Vec::as_slice)
+}
