@@ -128,7 +128,9 @@ pub const RESERVE_BYTES: u64 = 1 << 20;
 pub const RESERVE_BYTES_PER_PARTITION: u64 = 4 << 10;
 /// The maximum number of connections to the admin port.
 pub const ADMIN_CONNECTIONS_MAX: usize = 64;
-/// How long an admin connection may take for its first request.
+/// How long a request to the admin port may take, from its first byte to the start of the response.
+pub const ADMIN_REQUEST_TIMEOUT: Duration = Duration::from_secs(CONSOLE_CALL_TIMEOUT.as_secs() + 2);
+/// How long an admin connection may take to start its first request.
 pub const ADMIN_FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum lifetime of an admin connection.
 pub const ADMIN_CONNECTION_AGE_MAX: Duration = Duration::from_secs(60);
@@ -136,9 +138,11 @@ pub const ADMIN_CONNECTION_AGE_MAX: Duration = Duration::from_secs(60);
 pub const ADMIN_SHARD_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum number of console commands that run concurrently.
 pub const CONSOLE_CALLS_MAX: usize = 4;
-/// The time limit for a console command, including its wait for a permit. It is shorter than
-/// [`ADMIN_FIRST_REQUEST_TIMEOUT`].
-pub const CONSOLE_CALL_TIMEOUT: Duration = Duration::from_secs(8);
+/// The time limit for a console command, including its wait for a permit. A scan of two million topics
+/// needs three seconds of CPU time, and takes several times as long on a busy shard.
+pub const CONSOLE_CALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a console command waits for a permit before it is rejected.
+pub const CONSOLE_PERMIT_TIMEOUT: Duration = Duration::from_secs(4);
 /// The maximum number of console login sessions.
 pub const CONSOLE_SESSIONS_MAX: usize = 256;
 /// A console login session ends when it has not been used for this long.

@@ -47,6 +47,7 @@ use super::observer::cluster_report;
 use super::sessions::Sessions;
 use crate::limits::{
     CONSOLE_CALL_TIMEOUT, CONSOLE_CALLS_MAX, CONSOLE_INPUT_BYTES_MAX, CONSOLE_OUTPUT_BYTES_MAX,
+    CONSOLE_PERMIT_TIMEOUT,
 };
 
 macro_rules! files {
@@ -262,8 +263,7 @@ fn host_ip(headers: &HeaderMap) -> Option<IpAddr> {
 
 async fn call(State(console): State<Arc<Console>>, body: Bytes) -> Response {
     let deadline = Instant::now() + CONSOLE_CALL_TIMEOUT;
-    let Ok(Ok(permit)) =
-        timeout(CONSOLE_CALL_TIMEOUT / 2, Arc::clone(&console.permits).acquire_owned()).await
+    let Ok(Ok(permit)) = timeout(CONSOLE_PERMIT_TIMEOUT, Arc::clone(&console.permits).acquire_owned()).await
     else {
         return (StatusCode::SERVICE_UNAVAILABLE, "The console is busy; the command was not run.\n")
             .into_response();

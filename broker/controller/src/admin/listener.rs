@@ -27,7 +27,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, Sleep, sleep};
 
 use super::stream::Stream;
-use crate::limits::{ADMIN_CONNECTION_AGE_MAX, ADMIN_FIRST_REQUEST_TIMEOUT};
+use crate::limits::{ADMIN_CONNECTION_AGE_MAX, ADMIN_FIRST_REQUEST_TIMEOUT, ADMIN_REQUEST_TIMEOUT};
 
 /// The pause after `accept` fails.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
@@ -267,7 +267,7 @@ impl AsyncRead for Connection {
                     into.set_filled(before);
                     return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
                 }
-                let deadline = self.deadline.deadline().max(Instant::now() + ADMIN_FIRST_REQUEST_TIMEOUT);
+                let deadline = self.deadline.deadline().max(Instant::now() + ADMIN_REQUEST_TIMEOUT);
                 self.deadline.as_mut().reset(deadline);
             }
             self.table.record_activity(self.id, None);
