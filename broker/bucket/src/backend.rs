@@ -223,7 +223,7 @@ fn secrets(properties: &[(String, String)]) -> Vec<String> {
 /// Creates a client from the provider's environment variables and the properties, which take precedence.
 fn cloud_store(scheme: &str, bucket: &str, options: &BucketOptions) -> Result<Box<dyn ObjectStore>, String> {
     // This fails only if a provider is installed already.
-    #[allow(deprecated, reason = "the broker uses only this provider")]
+    #[expect(deprecated, reason = "ring has no post-quantum key exchange: decision 0026")]
     let _ = rustls::crypto::ring::default_provider().install_default();
     let mut client = ClientOptions::new().with_timeout(options.timeout);
     let mut properties = Vec::new();

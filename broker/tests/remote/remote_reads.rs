@@ -169,7 +169,7 @@ fn aborted_transactions_stay_invisible_across_objects() {
             .unwrap();
     }
     fixture.move_to_bucket();
-    records::assert_topic_contains(bootstrap, topic, 1, &committed);
+    assert_eq!(records::poll(&records::reader(bootstrap, topic, 1), 6), committed);
     assert_eq!(fixture.poll_queue(), [4, 5, 6, 12, 13, 14]);
     // A consumer that starts after the marker would otherwise drop the producer's next transaction.
     let aborted = fixture.fetch(&[(topic, 4)]).remove(0).aborted_transactions;
