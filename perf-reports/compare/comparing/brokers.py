@@ -45,6 +45,11 @@ POM = """<project xmlns="http://maven.apache.org/POM/4.0.0"><modelVersion>4.0.0<
 """
 
 
+def setting_options(settings):
+    """Converts a dictionary of Corelane settings to command-line arguments."""
+    return [argument for name, value in settings.items() for argument in ("--set", f"{name}={value}")]
+
+
 def wait_until_port_is_free(port):
     """Waits up to 30 s for a port. The kernel may need a moment to close the sockets of a killed process."""
     for attempt in range(300):

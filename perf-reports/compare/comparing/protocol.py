@@ -1,6 +1,6 @@
 """A minimal blocking Kafka client for managing topics, producing single records and reading batch headers.
 
-It uses only old API versions, which have no tagged fields.
+Wherever possible, it uses old API versions, which have no tagged fields.
 """
 
 import socket
@@ -12,6 +12,8 @@ TOPIC_ALREADY_EXISTS, UNKNOWN_TOPIC = 36, 3
 PRODUCE, FETCH, LIST_OFFSETS, METADATA = 0, 1, 2, 3
 CREATE_TOPICS, DELETE_TOPICS, DESCRIBE_CONFIGS, INCREMENTAL_ALTER_CONFIGS = 19, 20, 32, 44
 BATCH_HEADER_BYTES = 61
+# The special timestamps of ListOffsets.
+LATEST, EARLIEST, EARLIEST_LOCAL, LATEST_TIERED = -1, -2, -4, -5
 
 
 class ProtocolError(Exception):
@@ -207,6 +209,20 @@ class Client:
         if code:
             raise ProtocolError(f"list the offsets of {topic}", code)
         return offset
+
+    def offsets(self, topic, partitions, timestamp):
+        """Returns the offset at `timestamp` in each of a few partitions. The tiered timestamps need version 9."""
+        entries = b"".join(struct.pack(">iiqx", partition, -1, timestamp) for partition in partitions)
+        name = bytes([len(topic) + 1]) + topic.encode()
+        body = struct.pack(">xibb", -1, 0, 2) + name + bytes([len(partitions) + 1]) + entries + bytes(2)
+        response, found = self.call(LIST_OFFSETS, 9, body), {}
+        response.take(f"xib{len(name)}xb")
+        for _ in partitions:
+            partition, code, _, offset, _ = response.take("ihqqix")
+            if code:
+                raise ProtocolError(f"list the offsets of {topic}-{partition}", code)
+            found[partition] = offset
+        return [found[partition] for partition in partitions]
 
     def produce_batch(self, topic, batch):
         """Produces an encoded batch to partition 0 with acks=all and returns its base offset."""

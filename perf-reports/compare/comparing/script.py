@@ -68,6 +68,19 @@ def alternating(items, round_index):
     return list(items)[:: -1 if round_index % 2 else 1]
 
 
+def wait_until(what, condition, seconds=120):
+    """Polls `condition` until it returns a true value, and returns that. Errors from a broker count as false."""
+    deadline, last_error = time.monotonic() + seconds, None
+    while time.monotonic() < deadline:
+        try:
+            if result := condition():
+                return result
+        except (OSError, ProtocolError) as error:
+            last_error = error
+        time.sleep(0.1)
+    raise RuntimeError(f"timed out waiting until {what}" + (f": {last_error}" if last_error else ""))
+
+
 def log(message):
     print(f"{time.strftime('%H:%M:%S')} {message}", file=sys.stderr, flush=True)
 
