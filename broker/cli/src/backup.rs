@@ -36,7 +36,7 @@ use serde_json::Value;
 use super::error::CliError;
 use super::status::format_size;
 use super::{output, progress};
-use crate::args::host::BackupCommand;
+use crate::args::backup::{BackupCommand, RestoreArgs};
 
 const FILES: &str = "files";
 const MANIFEST: &str = "manifest";
@@ -112,18 +112,23 @@ struct Copier {
 }
 
 pub(super) fn run(command: &BackupCommand) -> Result<(), CliError> {
+    let Some(backup) = command.directory() else { return crate::cluster_backup::run(command) };
+    if command.has_cluster_argument() {
+        return Err(CliError::Usage(format!(
+            "for a cluster backup, pass --cluster in place of {}",
+            backup.display()
+        )));
+    }
     let (entries, summary) = match command {
-        BackupCommand::Create { backup, data } => (
+        BackupCommand::Create { data, .. } => (
             create(&data[0], backup)?.entries,
             format!("created backup {} of {}", backup.display(), data[0].display()),
         ),
-        BackupCommand::Check { backup } => {
-            (restore(backup, &[])?, format!("verified backup {}", backup.display()))
-        }
-        BackupCommand::Restore { backup, data } => {
+        BackupCommand::Restore(RestoreArgs { data, .. }) => {
             let dirs: Vec<_> = data.iter().map(|dir| dir.to_string_lossy()).collect();
             (restore(backup, data)?, format!("restored backup to {}", dirs.join(",")))
         }
+        _ => (restore(backup, &[])?, format!("verified backup {}", backup.display())),
     };
     output::print_message(&format!(
         "{summary}: {} files, {}",

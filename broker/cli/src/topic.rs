@@ -414,7 +414,13 @@ fn trim(
             .connection_to(leader)?
             .call(&DeleteRecordsRequest { topics, timeout_ms: TIMEOUT.as_millis() as i32 })?;
         for result in CliError::single_result(response.topics)?.partitions {
-            let hint = (result.error_code == ErrorCode::PolicyViolation.code()).then_some(NOT_TRIMMABLE);
+            let hint = match ErrorCode::from_code(result.error_code) {
+                Some(ErrorCode::PolicyViolation) => Some(NOT_TRIMMABLE),
+                Some(ErrorCode::RequestTimedOut) => {
+                    Some("a backup is copying it, or the request timed out; try again later")
+                }
+                _ => None,
+            };
             CliError::check(
                 || format!("cannot trim partition {}", result.partition_index),
                 result.error_code,

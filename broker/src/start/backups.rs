@@ -52,8 +52,10 @@ pub(super) fn listen(dirs: Vec<PathBuf>, reserve_bytes: u64, shards: Option<Vec<
                     _ if !is_authorized => {
                         Err("only the broker's user or root may create a backup".to_owned())
                     }
-                    None => Err("backups are not supported on cluster nodes; see docs/operations/backup.md"
-                        .to_owned()),
+                    None => {
+                        Err("backups to a directory are not supported on cluster nodes; use --cluster"
+                            .to_owned())
+                    }
                     Some(shards) => {
                         serve(&client, &dirs, reserve_bytes, shards).map_err(|error| error.to_string())
                     }

@@ -24,6 +24,8 @@ pub(crate) struct Cleaner {
     pub(crate) wake: Notify,
     /// See [`Store::set_config_lease`](crate::Store::set_config_lease).
     pub(crate) config_lease: Cell<Option<(Instant, Timestamp)>>,
+    /// While a backup [holds](crate::hold) the store, the logs that it has already copied.
+    pub(crate) hold: RefCell<Option<BTreeSet<LogId>>>,
     /// The replaced segments that are still open, oldest first.
     replaced: RefCell<VecDeque<ReplacedSegment>>,
 }
@@ -39,8 +41,12 @@ pub(crate) struct ReplacedSegment {
 }
 
 impl Cleaner {
-    /// Returns whether the configuration lease is valid, so that retention and compaction may remove records.
+    /// Returns whether the configuration lease is valid and no backup holds the store, so that retention and
+    /// compaction may remove records.
     pub(crate) fn has_config_lease(&self) -> bool {
+        if self.hold.borrow().is_some() {
+            return false;
+        }
         self.config_lease.get().is_none_or(|(monotonic, wall)| {
             reactor::now() < monotonic
                 && (reactor::wall_clock_ms() < wall.0 || is_injected(InjectedBug::LeaseOutlivesJump))

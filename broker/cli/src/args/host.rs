@@ -1,4 +1,4 @@
-//! Arguments of the commands that work with local files: `context`, `backup` and `debug`.
+//! Arguments of the commands that work with local files: `context` and `debug`.
 
 use std::path::PathBuf;
 
@@ -36,39 +36,6 @@ pub enum ContextCommand {
     Delete {
         /// Context name
         name: String,
-    },
-}
-
-/// Subcommands of `corelane backup`.
-#[derive(Debug, Subcommand)]
-pub enum BackupCommand {
-    /// Create a point-in-time backup of a running standalone broker; run it on the broker's host, as the
-    /// broker's user or root
-    Create {
-        /// Backup directory; must be new or empty
-        #[arg(value_name = "DIR")]
-        backup: PathBuf,
-        /// The broker's data directory; if it has several, the first is enough
-        #[arg(long, value_name = "DIR", env = "CORELANE_LOG_DIRS", default_value = "./data")]
-        #[arg(value_delimiter = ',')]
-        data: Vec<PathBuf>,
-    },
-    /// Verify the checksums of a backup
-    Check {
-        /// Backup directory
-        #[arg(value_name = "DIR")]
-        backup: PathBuf,
-    },
-    /// Restore a backup into a data directory
-    Restore {
-        /// Backup directory
-        #[arg(value_name = "DIR")]
-        backup: PathBuf,
-        /// Data directory to restore into, or a comma-separated list of as many as the broker had; each must be
-        /// new or empty
-        #[arg(long, value_name = "DIR", env = "CORELANE_LOG_DIRS", default_value = "./data")]
-        #[arg(value_delimiter = ',')]
-        data: Vec<PathBuf>,
     },
 }
 

@@ -13,11 +13,13 @@
 //! * `/health/ready`: 200 if clients are being served; otherwise 503 with one line per reason.
 
 mod amqp_families;
+mod backup_families;
 mod cluster_families;
 mod console;
 mod families;
 mod joining;
 mod listener;
+mod namespace_families;
 mod observer;
 mod open_metrics;
 mod process;

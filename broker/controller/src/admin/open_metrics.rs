@@ -14,8 +14,10 @@ use reactor::metrics::{Aggregation, Metric, ShardMetric};
 use storage::StoreStats;
 
 use super::amqp_families::AMQP_FAMILIES;
+use super::backup_families::BACKUP_FAMILIES;
 use super::cluster_families::CLUSTER_FAMILIES;
 use super::families::{FAMILIES, Family, Reader, Scrape, Series, by_shard, sum, unlabeled};
+use super::namespace_families::NAMESPACE_FAMILIES;
 use super::queue_families::QUEUE_FAMILIES;
 use super::timer_families::TIMER_FAMILIES;
 
@@ -75,7 +77,17 @@ impl Collector for Scrape {
 }
 
 fn families() -> impl Iterator<Item = &'static Family> {
-    [FAMILIES, CLUSTER_FAMILIES, QUEUE_FAMILIES, AMQP_FAMILIES, TIMER_FAMILIES].into_iter().flatten()
+    [
+        FAMILIES,
+        CLUSTER_FAMILIES,
+        BACKUP_FAMILIES,
+        NAMESPACE_FAMILIES,
+        QUEUE_FAMILIES,
+        AMQP_FAMILIES,
+        TIMER_FAMILIES,
+    ]
+    .into_iter()
+    .flatten()
 }
 
 /// Returns a metric's name without the suffixes that the encoder appends, and its unit.
@@ -188,6 +200,7 @@ mod tests {
             Section::Queues => "Queues",
             Section::Amqp => "AMQP",
             Section::Timers => "Delays, half messages, filters and deduplication",
+            Section::Links => "Links",
             Section::Node => "The node",
             Section::Requests => "Requests",
             Section::Connections => "Connections and memory for clients",

@@ -107,7 +107,7 @@ impl SaltedPassword {
 }
 
 /// Checks that a user may have this name.
-pub(super) fn check_user_name(name: &str) -> Result<(), CommandError> {
+pub fn check_user_name(name: &str) -> Result<(), CommandError> {
     if name.is_empty() {
         return Err(unacceptable("Username must not be empty"));
     }

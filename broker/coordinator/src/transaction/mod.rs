@@ -14,6 +14,7 @@
 //!
 //! A coordinator that loads a prepared transaction sends all its markers again.
 
+pub mod deferral;
 pub mod limits;
 mod maintenance;
 mod records;

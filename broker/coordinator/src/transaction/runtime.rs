@@ -95,7 +95,8 @@ impl TransactionRuntime {
                 return Err(code);
             }
             let _parked = self.shared.parked.try_acquire_many(client_key, 1).ok_or(code)?;
-            let _ = reactor::timeout(deadline.since(reactor::now()), self.wait_until_ready(id)).await;
+            let _ =
+                reactor::timeout(deadline.since(reactor::now()), self.wait_until_ready(id, request)).await;
         };
         self.log.check_serving()?;
         let current =
@@ -204,6 +205,9 @@ impl TransactionRuntime {
         client_key: ClientKey,
     ) -> Result<bool, ErrorCode> {
         self.log.check_serving()?;
+        if self.shared.deferral.deadline_for(request).is_some() {
+            return Err(ErrorCode::ConcurrentTransactions);
+        }
         let fresh_id = self
             .spare_producer_id
             .get()
@@ -268,8 +272,10 @@ impl TransactionRuntime {
         }
     }
 
-    /// Waits until the log is loaded and no markers are pending for this transactional ID.
-    async fn wait_until_ready(&self, id: &str) {
+    /// Waits until the request is not deferred, the log is loaded and no markers are pending for this
+    /// transactional ID.
+    async fn wait_until_ready(&self, id: &str, request: &TxnRequest) {
+        self.shared.deferral.wait(request).await;
         let is_ending = || {
             self.entries
                 .borrow()

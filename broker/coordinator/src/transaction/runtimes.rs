@@ -12,6 +12,7 @@ use reactor::resource::ClientUsage;
 use reactor::resource::FairSemaphore;
 use wire::kafka::Str;
 
+use super::deferral::CommitDeferral;
 use super::limits::{PARKED_REQUESTS_MAX, VERIFICATIONS_MAX};
 use super::runtime::TransactionRuntime;
 
@@ -25,6 +26,7 @@ pub(super) struct Shared {
     pub(super) memory: ClientUsage,
     pub(super) parked: Rc<FairSemaphore>,
     pub(super) prepared: Sender<PreparedTransaction>,
+    pub(super) deferral: CommitDeferral,
 }
 
 /// The transaction runtimes of one shard, by partition index.
@@ -48,6 +50,7 @@ impl TransactionRuntimes {
             memory,
             parked: FairSemaphore::new(PARKED_REQUESTS_MAX),
             prepared: sender,
+            deferral: CommitDeferral::default(),
         });
         Self {
             shared,
@@ -67,6 +70,11 @@ impl TransactionRuntimes {
     /// Returns the runtime of a partition, if this shard leads it.
     pub fn get(&self, index: i32) -> Option<Rc<TransactionRuntime>> {
         self.runtimes.borrow().get(&index).cloned()
+    }
+
+    /// Returns the switch with which a backup defers the commits of all runtimes.
+    pub fn deferral(&self) -> &CommitDeferral {
+        &self.shared.deferral
     }
 
     /// Returns all runtimes.

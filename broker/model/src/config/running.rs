@@ -8,6 +8,7 @@
 
 use std::borrow::Cow;
 
+use super::backup::BackupSettings;
 use super::definition::InvalidValue;
 use super::group::GroupSettings;
 use super::log::LogSettings;
@@ -26,6 +27,8 @@ pub struct DynamicSettings {
     pub group: GroupSettings,
     /// Storage engine settings.
     pub store: StoreSettings,
+    /// The schedule and retention of cluster backups.
+    pub backup: BackupSettings,
 }
 
 impl DynamicSettings {
@@ -43,6 +46,7 @@ impl DynamicSettings {
             log: LogSettings::read(lookup)?,
             group: GroupSettings::read(lookup)?,
             store: StoreSettings::read(lookup)?,
+            backup: BackupSettings::read(lookup)?,
         })
     }
 }

@@ -72,7 +72,7 @@ impl Definitions {
     }
 
     /// Returns the records that rebuild the definitions. There are none unless something was defined.
-    pub(in crate::metadata) fn snapshot_records(&self) -> impl Iterator<Item = MessagingRecord> {
+    pub fn snapshot_records(&self) -> impl Iterator<Item = MessagingRecord> {
         let removed_default = self.vhost(DEFAULT_VHOST).is_none();
         let removal =
             removed_default.then(|| MessagingRecord::RemoveNamespace { name: DEFAULT_VHOST.to_owned() });
@@ -310,7 +310,7 @@ impl Vhost {
 
     /// Returns the records of the virtual host and its contents. Policies come first, so that the settings of each
     /// queue are resolved once.
-    fn records(&self) -> impl Iterator<Item = MessagingRecord> {
+    pub(in crate::metadata) fn records(&self) -> impl Iterator<Item = MessagingRecord> {
         let (name, exchanges) = (self.name.as_str(), self.exchanges.values());
         self.own_record()
             .into_iter()

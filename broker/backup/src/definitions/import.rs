@@ -1,0 +1,435 @@
+//! Adds definitions to a cluster. Whatever already exists is left as it is, so an import can be repeated.
+//!
+//! Where a command exists for creating something, the import uses it, so that the same rules and limits apply.
+
+use base64::prelude::{BASE64_STANDARD as BASE64, Engine as _};
+use broker_controller::command::{Command, CommandContext, Decision, Mode};
+use broker_controller::commands::alter_acls::CreateAcl;
+use broker_controller::commands::alter_client_quotas::{AlterClientQuotas, CLIENT_ID, USER};
+use broker_controller::commands::alter_configs::{AlterConfigs, ConfigChange, ConfigOperation};
+use broker_controller::commands::alter_user::check_user_name;
+use broker_controller::commands::create_topic::CreateTopic;
+use broker_controller::commands::messaging::{ChangeDefinitions, VhostChange};
+use broker_controller::limits::{ATTRIBUTES_BYTES_MAX, TOPIC_PARTITIONS_MAX, USERS_MAX, VHOSTS_MAX};
+use broker_model::config::resource::ResourceType;
+use broker_model::config::topic_config::Overrides;
+use broker_model::metadata::client_quotas::{EntityPart, Quota, QuotaEntity};
+use broker_model::metadata::image::MetadataImage;
+use broker_model::metadata::messaging::arguments::check_name;
+use broker_model::metadata::messaging::bindings::{Binding, Destination};
+use broker_model::metadata::messaging::declaration::{ExchangeDeclaration, QueueDeclaration};
+use broker_model::metadata::messaging::policy::Policy;
+use broker_model::metadata::messaging::vhost::{DEFAULT_VHOST, Vhost};
+use broker_model::metadata::records::Record;
+use broker_model::metadata::records::acl::{Access, Pattern, Permission, Resource};
+use broker_model::metadata::records::messaging::{ExchangeRecord, MessagingRecord, QueueRecord};
+use broker_model::metadata::topic_name;
+use broker_model::metadata::version::WITH_REMOTE;
+use broker_server::operations::Request;
+use reactor::resource::ClientKey;
+use serde_json::{Value, json};
+use wire::amqp::Table;
+use wire::kafka::create_acls::AclCreation;
+use wire::kafka::{Str, Uuid};
+use wire::scram::{Credential, Hash, ITERATIONS_MAX, ITERATIONS_MIN, SALT_BYTES_MAX};
+
+use super::{
+    AclDefinition, Definition, ExchangeDefinition, QueueDefinition, StoredQueue, TopicDefinition,
+    UserDefinition,
+};
+use crate::error::{Result, failed};
+use crate::state::Decide;
+
+/// Where definitions come from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Origin {
+    /// Queues are created empty.
+    File,
+    /// Queues get their restored topics. Whatever depends on a topic that was not restored is left out.
+    Backup,
+}
+
+/// What has become of a definition.
+#[derive(PartialEq, Eq)]
+pub(crate) enum Outcome {
+    Created,
+    Existed,
+    Rejected(String),
+}
+
+/// Imports the definitions in a client's request, or only parses them if it says `parse_only`.
+pub(crate) async fn serve(request: Request) -> Result<Value> {
+    let definitions: Vec<Definition> = serde::Deserialize::deserialize(&request.body["definitions"])
+        .map_err(|error| failed(format!("A definition is malformed: {error}.")))?;
+    if definitions.is_empty() || request.body["parse_only"] == true {
+        return Ok(Value::Null);
+    }
+    let control = request
+        .context
+        .control
+        .on_behalf_of(request.client_key.unwrap_or(ClientKey::UNKNOWN), &request.session);
+    let commands = definitions.into_iter().map(|definition| command(definition, Origin::File)).collect();
+    let (mut created, mut existing, mut rejected) = (0, 0, Vec::new());
+    for outcome in control.propose(commands, Mode::Apply).await? {
+        match outcome? {
+            Outcome::Created => created += 1,
+            Outcome::Existed => existing += 1,
+            Outcome::Rejected(reason) => rejected.push(reason),
+        }
+    }
+    Ok(json!({ "created": created, "existing": existing, "rejected": rejected }))
+}
+
+/// Returns the command that adds a definition.
+pub(crate) fn command(definition: Definition, origin: Origin) -> Decide<Outcome> {
+    Decide::new(move |context| {
+        let version = context.require_versions([("Importing definitions", WITH_REMOTE)].into_iter())?;
+        let planned = plan(context, &definition, origin).and_then(|mut records| {
+            records.retain(|record| !matches!(record, Record::Version { .. }));
+            if !records.is_empty() {
+                records.splice(..0, version);
+                context.image.apply(&records).map_err(|inconsistency| failed(inconsistency.0))?;
+            }
+            Ok(records)
+        });
+        Ok(match planned {
+            Ok(records) if records.is_empty() => Decision { records, response: Outcome::Existed },
+            Ok(records) => Decision { records, response: Outcome::Created },
+            Err(error) => Decision {
+                records: Vec::new(),
+                response: Outcome::Rejected(format!("{}: {error}", definition.subject())),
+            },
+        })
+    })
+}
+
+/// Creates a topic with exactly the given settings, and with no more replicas than there are nodes. Returns its id.
+pub(crate) fn create_topic(
+    context: &mut CommandContext<'_>,
+    topic: &TopicDefinition,
+) -> Result<Decision<Uuid>> {
+    let nodes = i16::try_from(context.image.assignable_nodes().count()).unwrap_or(i16::MAX);
+    let command = CreateTopic {
+        name: text(&topic.name),
+        partitions: topic.partitions,
+        replication_factor: topic.replication_factor.min(nodes),
+        assignments: Vec::new(),
+        configs: topic.configs.iter().map(|(name, value)| (text(name), Some(text(value)))).collect(),
+    };
+    context.partitions_left = TOPIC_PARTITIONS_MAX;
+    let Decision { mut records, response } = command.decide(context)?;
+    // The defaults of a namespace could shorten the topic's retention.
+    records.retain(
+        |record| !matches!(record, Record::TopicConfig { name, .. } if !topic.configs.contains_key(name)),
+    );
+    Ok(Decision { records, response: response.id })
+}
+
+/// Returns the records that add a definition. There are none if it exists or is left out.
+fn plan(context: &mut CommandContext<'_>, definition: &Definition, origin: Origin) -> Result<Vec<Record>> {
+    let image = context.image;
+    if exists(image, definition) {
+        return Ok(Vec::new());
+    }
+    match definition {
+        Definition::BrokerConfig { name, value } => {
+            set_configs(context, ResourceType::Broker, "", &[(name.clone(), value.clone())].into())
+        }
+        Definition::GroupConfig { name, configs } => set_configs(context, ResourceType::Group, name, configs),
+        Definition::Topic(topic) => Ok(create_topic(context, topic)?.records),
+        Definition::View { name, configs } => {
+            if origin == Origin::Backup
+                && !configs.get("view.source").is_some_and(|source| image.has_topic(source))
+            {
+                return Ok(Vec::new());
+            }
+            let (name, configs) = (name.clone(), configs.clone());
+            let view =
+                TopicDefinition { name, partitions: -1, replication_factor: -1, configs, stored: None };
+            Ok(create_topic(context, &view)?.records)
+        }
+        Definition::Quota { entity, name, value } => {
+            let entity = entity.iter().map(|(kind, name)| (text(kind), name.as_deref().map(text))).collect();
+            Ok(AlterClientQuotas { entity, operations: vec![(text(name), Some(*value))] }
+                .decide(context)?
+                .records)
+        }
+        Definition::User(user) => add_user(image, user),
+        Definition::ClusterName { name } => change(context, &ChangeDefinitions::SetClusterName(text(name))),
+        Definition::Namespace { name, prefix, settings } => add_namespace(image, name, prefix, settings),
+        Definition::Policy { vhost, name, pattern, apply_to, priority, definition } => {
+            let (name, pattern, apply_to) = (text(name), pattern.clone(), apply_to.clone());
+            let policy =
+                Policy { name, pattern, apply_to, priority: *priority, definition: table(definition)? };
+            change_vhost(context, vhost, VhostChange::PutPolicy(policy))
+        }
+        Definition::Permissions { vhost, user, configure, write, read } => {
+            // The user may be known only to a JAAS file or an identity provider.
+            check_user_name(user)?;
+            let patterns = [configure, write, read].map(String::clone);
+            Ok(vec![
+                MessagingRecord::Permissions { vhost: vhost.clone(), user: user.clone(), patterns }.into(),
+            ])
+        }
+        Definition::Exchange(exchange) => add_exchange(context, exchange.clone(), origin),
+        Definition::Queue(queue) => add_queue(context, queue.clone(), origin),
+        Definition::Binding { vhost, source, destination, to_queue, routing_key, arguments } => {
+            let destination = if *to_queue {
+                Destination::Queue(text(destination))
+            } else {
+                Destination::Exchange(text(destination))
+            };
+            let binding = Binding {
+                source: text(source),
+                destination,
+                routing_key: text(routing_key),
+                arguments: table(arguments)?,
+            };
+            let lacks_end =
+                image.messaging().vhost(vhost).is_some_and(|vhost| vhost.check_ends(&binding).is_err());
+            if origin == Origin::Backup && lacks_end {
+                Ok(Vec::new())
+            } else {
+                change_vhost(context, vhost, VhostChange::Bind(binding))
+            }
+        }
+        Definition::Acl(acl) => add_acl(context, acl),
+    }
+}
+
+/// Returns whether the cluster has something of this name that the definition would otherwise replace.
+fn exists(image: &MetadataImage, definition: &Definition) -> bool {
+    let messaging = image.messaging();
+    match definition {
+        Definition::BrokerConfig { name, .. } => {
+            image.broker_overrides(None).is_some_and(|set| set.contains_key(name))
+        }
+        Definition::Topic(TopicDefinition { name, .. }) | Definition::View { name, .. } => {
+            image.has_topic(name)
+        }
+        Definition::GroupConfig { name, .. } => image.group_overrides(name).is_some(),
+        Definition::Quota { entity, name, .. } => {
+            let part = |kind: &str| {
+                entity.get(kind).map_or(EntityPart::Absent, |name| EntityPart::from_name(name.as_deref()))
+            };
+            let quotas =
+                image.client_quotas().entity(QuotaEntity { user: part(USER), client_id: part(CLIENT_ID) });
+            quotas.zip(Quota::from_name(name)).is_some_and(|(quotas, quota)| quotas.contains_key(&quota))
+        }
+        Definition::ClusterName { .. } => messaging.cluster_name().is_some(),
+        Definition::Namespace { name, .. } => messaging.vhost(name).is_some_and(|vhost| {
+            let initial = Vhost::new(DEFAULT_VHOST, "");
+            vhost.to_record(&vhost.attributes) != initial.to_record(&initial.attributes)
+        }),
+        Definition::Policy { vhost, name, .. } => {
+            messaging.vhost(vhost).is_some_and(|vhost| vhost.policies.contains_key(name.as_str()))
+        }
+        Definition::Permissions { vhost, user, .. } => {
+            messaging.vhost(vhost).is_some_and(|vhost| vhost.permissions.contains_key(user.as_str()))
+        }
+        Definition::User(_)
+        | Definition::Exchange(_)
+        | Definition::Queue(_)
+        | Definition::Binding { .. }
+        | Definition::Acl(_) => false,
+    }
+}
+
+fn set_configs(
+    context: &mut CommandContext<'_>,
+    kind: ResourceType,
+    name: &str,
+    configs: &Overrides,
+) -> Result<Vec<Record>> {
+    let operations = configs.iter().map(|(name, value)| ConfigOperation {
+        name: text(name),
+        operation: 0,
+        value: Some(text(value)),
+    });
+    let change = ConfigChange::Incremental(operations.collect());
+    Ok(AlterConfigs { resource_type: kind as i8, resource_name: text(name), change }.decide(context)?.records)
+}
+
+/// Adds a user. One that has a password gets no other, because the earlier one may have been revoked.
+fn add_user(image: &MetadataImage, user: &UserDefinition) -> Result<Vec<Record>> {
+    check_user_name(&user.name)?;
+    let (users, attributes, mut records) = (image.users(), image.messaging().user(&user.name), Vec::new());
+    let has_password = users.credentials(&user.name).next().is_some()
+        || attributes.is_some_and(|existing| existing.password_hash.is_some());
+    let secret = reactor::blocking::random_bytes().map_err(failed)?;
+    for scram in user.scram.iter().filter(|_| !has_password) {
+        let (hash, iterations) = (
+            Hash::from_name(&scram.mechanism).ok_or_else(|| failed("unknown SCRAM mechanism"))?,
+            scram.iterations,
+        );
+        let (salt, stored_key, server_key) =
+            (binary(&scram.salt)?, binary(&scram.stored_key)?, binary(&scram.server_key)?);
+        if !(ITERATIONS_MIN..=ITERATIONS_MAX).contains(&iterations)
+            || salt.len() > SALT_BYTES_MAX
+            || [stored_key.len(), server_key.len()] != [hash.output_len(); 2]
+        {
+            return Err(failed("invalid SCRAM credential"));
+        }
+        records.push(users.record(
+            &user.name,
+            hash,
+            Some(Credential { hash, salt, iterations, stored_key, server_key }),
+            secret,
+        ));
+    }
+    if let Some(tags) = user.tags.clone().filter(|_| attributes.is_none()) {
+        let hash = user.password_hash.clone().filter(|_| !has_password);
+        let password_hash =
+            hash.map(|(algorithm, hash)| binary(&hash).map(|hash| (algorithm, hash))).transpose()?;
+        records.push(bounded(MessagingRecord::User { name: user.name.clone(), tags, password_hash })?);
+    }
+    if !records.is_empty() && users.count().max(image.messaging().users().len()) >= USERS_MAX {
+        return Err(failed(format!("the limit of {USERS_MAX} users is reached")));
+    }
+    Ok(records)
+}
+
+fn add_namespace(
+    image: &MetadataImage,
+    name: &str,
+    prefix: &str,
+    settings: &Overrides,
+) -> Result<Vec<Record>> {
+    check_name("the name", name).map_err(failed)?;
+    let is_prefix = prefix.strip_suffix('.').is_some_and(|stem| topic_name::check(stem).is_ok());
+    if name.is_empty() || !(if name == DEFAULT_VHOST { prefix.is_empty() } else { is_prefix }) {
+        return Err(failed("invalid name or prefix"));
+    }
+    if image.messaging().vhosts().len() >= VHOSTS_MAX {
+        return Err(failed(format!("the limit of {VHOSTS_MAX} namespaces is reached")));
+    }
+    let settings = settings.clone().into_iter().collect();
+    Ok(vec![MessagingRecord::Namespace { name: name.to_owned(), prefix: prefix.to_owned(), settings }.into()])
+}
+
+fn add_exchange(
+    context: &mut CommandContext<'_>,
+    exchange: ExchangeDefinition,
+    origin: Origin,
+) -> Result<Vec<Record>> {
+    let ExchangeDefinition {
+        vhost,
+        name,
+        kind,
+        durable: is_durable,
+        auto_delete: is_auto_delete,
+        internal: is_internal,
+        arguments,
+        stored,
+    } = exchange;
+    let Some(stored) = stored.filter(|_| origin == Origin::Backup) else {
+        let (name, type_name, arguments) = (name.into(), kind.into(), table(&arguments)?);
+        let declaration =
+            ExchangeDeclaration { name, type_name, is_durable, is_auto_delete, is_internal, arguments };
+        return change_vhost(context, &vhost, VhostChange::DeclareExchange(declaration));
+    };
+    let (arguments, delay_queue) = (binary(&arguments)?, Some((stored.id, stored.topic)));
+    let record =
+        ExchangeRecord { vhost, name, kind, is_durable, is_auto_delete, is_internal, arguments, delay_queue };
+    Ok(attach(context.image, stored, MessagingRecord::Exchange(record)))
+}
+
+fn add_queue(
+    context: &mut CommandContext<'_>,
+    queue: QueueDefinition,
+    origin: Origin,
+) -> Result<Vec<Record>> {
+    let QueueDefinition {
+        vhost,
+        name,
+        kind,
+        durable: is_durable,
+        auto_delete: is_auto_delete,
+        arguments,
+        stored,
+    } = queue;
+    let Some(stored @ StoredQueue { id, topic, owns_topic }) = stored.filter(|_| origin == Origin::Backup)
+    else {
+        let (is_server_named, name, arguments) =
+            (name.starts_with("amq.gen-"), name.into(), table(&arguments)?);
+        let declaration = QueueDeclaration {
+            name,
+            is_server_named,
+            is_durable,
+            is_exclusive: false,
+            is_auto_delete,
+            arguments,
+        };
+        return change_vhost(context, &vhost, VhostChange::DeclareQueue(declaration));
+    };
+    let record = QueueRecord {
+        id,
+        vhost,
+        name,
+        kind,
+        is_durable,
+        is_auto_delete,
+        arguments: binary(&arguments)?,
+        topic,
+        owns_topic,
+    };
+    Ok(attach(context.image, stored, MessagingRecord::Queue(record)))
+}
+
+/// Returns the record of a queue, if its topic is being restored and an earlier attempt has not added it.
+fn attach(image: &MetadataImage, queue: StoredQueue, record: MessagingRecord) -> Vec<Record> {
+    let is_restoring = image.topic_by_id(&Uuid(queue.topic)).is_some_and(|topic| topic.config.is_restoring());
+    if is_restoring && image.messaging().queue_by_id(&Uuid(queue.id)).is_none() {
+        vec![record.into()]
+    } else {
+        Vec::new()
+    }
+}
+
+fn add_acl(context: &mut CommandContext<'_>, acl: &AclDefinition) -> Result<Vec<Record>> {
+    fn find<T: Copy + std::fmt::Debug>(all: &[T], name: &str) -> Result<T> {
+        let found = all.iter().find(|each| format!("{each:?}").eq_ignore_ascii_case(name));
+        found.copied().ok_or_else(|| failed(format!("'{name:.100}' is not one of {all:?}")))
+    }
+    if !context.image.acls().are_enforced() {
+        return Err(failed("no authorizer is configured; set authorizer.class.name"));
+    }
+    let creation = AclCreation {
+        resource_type: find(Resource::EACH, &acl.resource)? as i8,
+        resource_name: text(&acl.name),
+        resource_pattern_type: find(Pattern::EACH, &acl.pattern)? as i8,
+        principal: text(&acl.principal),
+        host: text(&acl.host),
+        operation: find(Access::EACH, &acl.operation)? as i8,
+        permission_type: find(Permission::EACH, &acl.permission)? as i8,
+    };
+    Ok(CreateAcl(creation).decide(context)?.records)
+}
+
+fn change_vhost(context: &mut CommandContext<'_>, vhost: &str, inner: VhostChange) -> Result<Vec<Record>> {
+    change(context, &ChangeDefinitions::InVhost(text(vhost), inner))
+}
+
+fn change(context: &mut CommandContext<'_>, command: &ChangeDefinitions) -> Result<Vec<Record>> {
+    let Decision { records, response } = command.decide(context)?;
+    response.map(|_| records).map_err(failed)
+}
+
+fn bounded(record: MessagingRecord) -> Result<Record> {
+    if record.bytes() > ATTRIBUTES_BYTES_MAX {
+        return Err(failed(format!("the attributes are larger than {ATTRIBUTES_BYTES_MAX} bytes")));
+    }
+    Ok(record.into())
+}
+
+fn text(value: &str) -> Str {
+    value.into()
+}
+
+fn binary(base64: &str) -> Result<Vec<u8>> {
+    BASE64.decode(base64).map_err(|_| failed("a value is not valid base64"))
+}
+
+fn table(base64: &str) -> Result<Table> {
+    Table::decode(&binary(base64)?).map_err(failed)
+}

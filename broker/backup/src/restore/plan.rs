@@ -1,0 +1,193 @@
+//! Decides what a restore includes, and how its topics are created.
+
+use broker_bucket::Bucket;
+use broker_controller::command::{CommandContext, Decision, Mode};
+use broker_model::config::topic_config::{self, MIRROR_SOURCE};
+use broker_model::metadata::image::MetadataImage;
+use broker_model::metadata::records::Record;
+use broker_model::metadata::topic_name;
+use broker_model::session::Session;
+use broker_server::context::Context;
+use regex::Regex;
+use wire::kafka::Uuid;
+
+use crate::admin::Arguments;
+use crate::definitions::import::{self, Outcome};
+use crate::definitions::{Definition, TopicDefinition, export};
+use crate::error::{Result, failed};
+use crate::format::Index;
+
+/// A backup, with the arguments of its restore.
+pub(super) struct Plan {
+    pub(super) index: Index,
+    arguments: Arguments,
+    pattern: Option<Regex>,
+}
+
+/// Checks a request for a restore before anything is changed, and decides whether it restores only topics.
+pub(crate) async fn validate(context: &Context, source: &Bucket, arguments: &mut Arguments) -> Result {
+    let (image, backup) = (&context.shard.image(), arguments.backup());
+    let in_use = image.topics().find(|topic| !topic.internal);
+    arguments.topics_only = in_use.is_some() || backup.cluster == image.cluster_id().as_str();
+    if arguments.topics_only && arguments.topics.is_none() {
+        let reason = in_use.map_or_else(
+            || "has the id of the backup's cluster".to_owned(),
+            |topic| format!("has the topic '{}'", topic.name),
+        );
+        return Err(failed(format!(
+            "A full restore needs a new cluster without topics, but this one {reason}. To add only the records and \
+             settings of some topics, pass --topics."
+        )));
+    }
+    if let Some(node) = image.assignable_nodes().find(|node| node.is_fenced) {
+        return Err(failed(format!("Node {} is down. A restore needs all nodes.", node.id)));
+    }
+    let nodes = image.assignable_nodes().count();
+    if arguments.replication_factor.is_some_and(|factor| factor < 1 || factor as usize > nodes) {
+        return Err(failed(format!(
+            "The replication factor must be between 1 and {nodes}, the number of nodes."
+        )));
+    }
+    topic_config::check(arguments.configs.iter().map(|(name, value)| (name.as_str(), value.as_str())))
+        .map_err(failed)?;
+    if let Some(name) =
+        arguments.configs.keys().find(|name| !name.contains("retention.") || *name == "retention.consumed")
+    {
+        return Err(failed(format!("A restore can change only retention limits. Change {name} afterwards.")));
+    }
+    let plan = Plan::new(arguments.clone(), Index::read(source, &backup.root_key()).await?)?;
+    if plan.index.enforces_acls && !arguments.topics_only && !image.acls().are_enforced() {
+        return Err(failed(
+            "The backup's cluster enforced ACLs, but this one would not. Set authorizer.class.name first.",
+        ));
+    }
+    let mut is_empty = true;
+    for key in &plan.index.definitions {
+        for definition in Definition::read_page(source, key).await?.iter().filter(|each| plan.includes(each))
+        {
+            if let Definition::Topic(topic) = definition
+                && !topic_name::is_internal(&topic.name)
+            {
+                // A dry run reports the settings that this cluster does not support, such as tiered storage.
+                plan.create_topic(
+                    &mut CommandContext::new(image, &context.config, &Session::INTERNAL, Mode::Apply),
+                    topic,
+                )?;
+                reactor::yield_if_needed().await;
+                is_empty = false;
+            }
+        }
+    }
+    match &arguments.topics {
+        Some(pattern) if is_empty => {
+            Err(failed(format!("No topic in backup {} matches '{pattern}'.", backup.id)))
+        }
+        _ => Ok(()),
+    }
+}
+
+impl Plan {
+    pub(super) fn new(arguments: Arguments, index: Index) -> Result<Self> {
+        let pattern =
+            arguments.topics.as_ref().map(|pattern| Regex::new(&format!("^(?:{pattern})$"))).transpose();
+        let pattern =
+            pattern.map_err(|error| failed(format!("The pattern for topics is invalid: {error}")))?;
+        Ok(Self { index, arguments, pattern })
+    }
+
+    pub(super) fn includes(&self, definition: &Definition) -> bool {
+        match definition {
+            Definition::Topic(TopicDefinition { name, .. }) | Definition::View { name, .. }
+                if !topic_name::is_internal(name) =>
+            {
+                self.pattern.as_ref().is_none_or(|pattern| pattern.is_match(name))
+            }
+            Definition::Acl(_) if !self.index.enforces_acls => false,
+            _ => !self.arguments.topics_only,
+        }
+    }
+
+    /// Creates a topic for the restore to fill, unless an earlier attempt has done so.
+    pub(super) fn create_topic(
+        &self,
+        context: &mut CommandContext<'_>,
+        topic: &TopicDefinition,
+    ) -> Result<Decision<Outcome>> {
+        let existing = context.image.topic(&topic.name);
+        if existing.is_some_and(|existing| existing.config.is_restoring()) {
+            return Ok(Decision { records: Vec::new(), response: Outcome::Existed });
+        }
+        // Any client may have caused an internal topic to be created. Without other topics, it has nothing of value.
+        let replaced = existing.filter(|existing| existing.internal);
+        let mut records =
+            Vec::from_iter(replaced.map(|existing| Record::RemoveTopic { topic: existing.id.0 }));
+        let image = context.image.apply(&records).map_err(failed)?.image;
+        self.check_unused(&image, topic)?;
+        let mut inner = CommandContext::new(&image, context.config, context.session, context.mode);
+        let created = import::create_topic(&mut inner, &self.adapt(&image, topic));
+        let created =
+            created.map_err(|error| failed(format!("Cannot create topic '{}': {error}", topic.name)))?;
+        context.work += inner.work;
+        let id = self
+            .original_id(topic)
+            .filter(|id| !context.image.has_topic_id(id))
+            .unwrap_or(created.response)
+            .0;
+        let leader_epoch = topic.stored.map_or(0, |stored| stored.leader_epoch.saturating_add(1));
+        records.extend(created.records.into_iter().map(|record| match record {
+            Record::Topic { name, .. } => Record::Topic { topic: id, name },
+            Record::TopicConfig { name, value, .. } => Record::TopicConfig { topic: id, name, value },
+            Record::Partition { index, mut state, .. } => {
+                state.leader_epoch = leader_epoch;
+                Record::Partition { topic: id, index, state }
+            }
+            other => other,
+        }));
+        let backup = self.arguments.backup();
+        let source = format!("backup/{}/{}", backup.cluster, backup.id);
+        records.push(Record::TopicConfig { topic: id, name: MIRROR_SOURCE.to_owned(), value: Some(source) });
+        Ok(Decision { records, response: Outcome::Created })
+    }
+
+    /// Returns the id that a topic must keep, because restored offsets and queues refer to it.
+    fn original_id(&self, topic: &TopicDefinition) -> Option<Uuid> {
+        let is_referenced = !self.arguments.topics_only && !topic_name::has_coordinator(&topic.name);
+        topic.stored.filter(|_| is_referenced).map(|stored| Uuid(stored.id))
+    }
+
+    fn check_unused(&self, image: &MetadataImage, topic: &TopicDefinition) -> Result {
+        let name = &topic.name;
+        let has_pointers =
+            |id: Uuid| image.remote().current.range((id.0, 0)..=(id.0, i32::MAX)).next().is_some();
+        if image.has_topic(name) {
+            Err(failed(format!(
+                "Topic '{name}' already exists. Stop its clients and delete it, or leave it out with --topics."
+            )))
+        } else if self.original_id(topic).is_some_and(has_pointers) {
+            Err(failed(format!(
+                "The tiered objects of an earlier topic '{name}' are still being deleted. Use a new cluster."
+            )))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Returns a topic's definition for this cluster, whose defaults must not change what the topic retains.
+    fn adapt(&self, image: &MetadataImage, topic: &TopicDefinition) -> TopicDefinition {
+        let mut topic = topic.clone();
+        if topic_name::is_internal(&topic.name) {
+            return TopicDefinition { replication_factor: -1, ..topic };
+        }
+        let defaults = export::topic_defaults(image);
+        for (name, value) in
+            self.index.topic_defaults.iter().filter(|(name, value)| defaults.get(*name) != Some(value))
+        {
+            topic.configs.entry(name.clone()).or_insert_with(|| value.clone());
+        }
+        if !topic.stored.is_some_and(|stored| stored.is_queue) {
+            topic.configs.extend(self.arguments.configs.clone());
+        }
+        topic.replication_factor = self.arguments.replication_factor.unwrap_or(topic.replication_factor);
+        topic
+    }
+}
