@@ -173,6 +173,12 @@ pub(crate) struct PlanArgs {
     /// Retention time, such as 7d, 12h, 30m or 90s.
     #[arg(long, value_name = "TIME", value_parser = units::seconds, required_unless_present = "validate")]
     pub(crate) retention: Option<f64>,
+    /// Plan with tiered storage, and keep records on the disks for this long, such as 6h.
+    #[arg(long, value_name = "TIME", value_parser = units::seconds)]
+    pub(crate) local_retention: Option<f64>,
+    /// Percentage of reads that are served from tiered storage [default: 0].
+    #[arg(long, value_name = "%", value_parser = percent, requires = "local_retention")]
+    pub(crate) remote_reads: Option<f64>,
     /// Target p99 produce latency, from a record's intended send time to its acknowledgement, such as 20ms.
     #[arg(long, value_name = "TIME", value_parser = units::milliseconds, required_unless_present = "validate")]
     pub(crate) p99: Option<f64>,

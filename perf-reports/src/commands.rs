@@ -146,6 +146,10 @@ fn requirements(args: &PlanArgs) -> Option<Requirements> {
         batch_bytes: args.batch,
         partitions: args.partitions,
         retention_s: args.retention?,
+        tiering: args.local_retention.map(|local_retention_s| plan::Tiering {
+            local_retention_s,
+            read_share: args.remote_reads.unwrap_or(0.0) / 100.0,
+        }),
         replication: args.replication,
         p99_ms: args.p99?,
         growth: args.growth / 100.0,

@@ -31,11 +31,13 @@ mod range;
 mod requirements;
 mod show;
 mod sizing;
+mod tiering;
 mod validate;
 
 pub(crate) use planner::{PlanError, compute_plan};
 pub(crate) use profile::Profile;
 pub(crate) use requirements::Requirements;
+pub(crate) use tiering::Tiering;
 pub(crate) use validate::fit_and_validate;
 
 #[cfg(test)]

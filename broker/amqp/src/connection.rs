@@ -176,7 +176,7 @@ impl<P: Protocol> Reader<'_, P> {
                 self.channels.detach_content(std::mem::replace(&mut channel, frame.channel));
             }
             if !may_publish && frame.method_id() == PUBLISH {
-                if publish::blocked_reason(&session.messaging).is_some() {
+                if publish::blocked_reason_in(&session.messaging, &session.client.vhost).is_some() {
                     Box::pin(self.wait_until_unblocked()).await?;
                 }
                 may_publish = true;
@@ -244,10 +244,13 @@ impl<P: Protocol> Reader<'_, P> {
         Err(Stop::Closed)
     }
 
-    /// Stops reading for as long as the node does not accept messages.
+    /// Stops reading for as long as the node or the namespace does not accept messages.
     async fn wait_until_unblocked(&self) -> Result<(), Stop> {
         let session = self.session;
-        let blocked_reason = || publish::blocked_reason(&session.messaging).filter(|_| !session.is_ending());
+        let blocked_reason = || {
+            publish::blocked_reason_in(&session.messaging, &session.client.vhost)
+                .filter(|_| !session.is_ending())
+        };
         let Some(reason) = blocked_reason() else { return Ok(()) };
         let notifies = session.has_capability("connection.blocked");
         if notifies {

@@ -7,6 +7,7 @@ use broker_messaging::Messaging;
 use broker_messaging::auth::Client;
 use broker_messaging::stats::ConnectionInfo;
 use broker_model::metadata::client_quotas::Quota;
+use broker_server::namespaces::{self, Charges, Subject};
 use broker_server::peer::Caller;
 use broker_server::throttle;
 use reactor::Priority;
@@ -141,13 +142,15 @@ impl Session {
         self.uncharged_bytes.update(|total| total + bytes);
     }
 
-    /// Charges the recent deliveries to the client's quota, if it has one, and withholds capacity for the throttle
-    /// time.
+    /// Charges the recent deliveries to the quotas of the client and its namespaces, and withholds capacity for the
+    /// throttle time.
     pub(crate) fn charge_deliveries(self: &Rc<Self>) {
         if self.uncharged_bytes.get() == 0 || self.is_throttled.get() {
             return;
         }
-        if throttle::client_quota(&self.messaging.context, Quota::ConsumerByteRate, &self.caller()).is_none()
+        let (context, quota) = (&self.messaging.context, Quota::ConsumerByteRate);
+        if throttle::client_quota(context, quota, &self.caller()).is_none()
+            && namespaces::turn_bytes(context, quota, Subject::Vhost(&self.client.vhost)).is_none()
         {
             return self.uncharged_bytes.set(0);
         }
@@ -159,6 +162,9 @@ impl Session {
         while let bytes @ 1.. = self.uncharged_bytes.take() {
             let (context, caller) = (&self.messaging.context, self.caller());
             let pause = throttle::charge(context, Quota::ConsumerByteRate, &caller, bytes).await;
+            let charges =
+                Charges::of(context, Quota::ConsumerByteRate, Subject::Vhost(&self.client.vhost), bytes);
+            let pause = pause.max(charges.apply(context).await);
             if !pause.is_zero() {
                 let _ = reactor::timeout(pause, self.wait_until(|| self.is_ending())).await;
             }

@@ -5,10 +5,11 @@ use std::rc::Rc;
 use broker_messaging::auth::User;
 use broker_model::metadata::view::Access;
 use broker_model::session::Session;
+use broker_server::operations;
 use futures_util::future::LocalBoxFuture;
 use reactor::resource::ClientKey;
 use wire::kafka::ErrorCode;
-use wire::kafka::management::{ManagementRequest, ManagementResponse};
+use wire::kafka::management::{ManagementRequest, ManagementResponse, OPERATION_METHOD};
 
 use crate::{Management, Request};
 
@@ -31,6 +32,16 @@ impl Management {
         key: ClientKey,
         request: ManagementRequest,
     ) -> ManagementResponse {
+        if &*request.method == OPERATION_METHOD {
+            let context = &self.messaging.context;
+            let (error, body) =
+                match operations::serve_client(context, session, key, &request.path, &request.body).await {
+                    Ok(body) => (ErrorCode::None, body),
+                    Err(error) => (error.code, serde_json::json!({ "reason": error.message })),
+                };
+            let body = body.to_string().into();
+            return ManagementResponse { throttle_time_ms: 0, error_code: error.code(), status: 0, body };
+        }
         let shard = &self.messaging.context.shard;
         // A denial is not a failure here, so it stays out of the audit log.
         let is_superuser =

@@ -45,3 +45,5 @@ pub(crate) const PUBLISH_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) const IMPORT_CONCURRENCY: usize = 128;
 /// The number of unsupported definitions that the error of an import names.
 pub(crate) const IMPORT_NAMES_MAX: usize = 20;
+/// The longest that a request for messages waits for the consume rate of its namespace.
+pub(crate) const GET_THROTTLE_MAX: Duration = Duration::from_secs(1);

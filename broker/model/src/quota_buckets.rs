@@ -33,6 +33,8 @@ pub struct QuotaBuckets {
     last_eviction: Cell<Option<Instant>>,
 }
 
+/// The start of the account names of namespaces.
+const NAMESPACE_TAG: &str = "#";
 /// The minimum interval between eviction scans of a full table.
 const EVICTION_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -45,6 +47,11 @@ impl QuotaBuckets {
             (Some(user), None) => ["u", user].concat(),
             (None, client_id) => ["c", client_id.unwrap_or_default()].concat(),
         }
+    }
+
+    /// Returns the name of the account of the namespace with this prefix. No client's account has such a name.
+    pub fn namespace_account(prefix: &str) -> String {
+        [NAMESPACE_TAG, prefix].concat()
     }
 
     /// Returns the shard that tracks `account`.
@@ -65,7 +72,9 @@ impl QuotaBuckets {
             buckets.retain(|_, bucket| !bucket.is_full(now));
         }
         let key = (quota, self.hasher.hash_one(account));
-        if buckets.len() >= limits::QUOTA_CLIENTS_MAX && !buckets.contains_key(&key) {
+        // The number of namespaces has a limit of its own.
+        let is_namespace = account.starts_with(NAMESPACE_TAG);
+        if buckets.len() >= limits::QUOTA_CLIENTS_MAX && !buckets.contains_key(&key) && !is_namespace {
             // The table was filled by a client that uses a new ID for each request. Do not throttle other
             // clients for that.
             return Duration::ZERO;

@@ -22,7 +22,7 @@ use broker_model::activity::Traffic;
 use broker_model::config::store::RecordValidation;
 use broker_model::ids::ShardId;
 use broker_model::metadata::client_quotas::Quota;
-use broker_model::metadata::view::{Operation, PartitionAccess, TopicRef};
+use broker_model::metadata::view::{AccessError, Operation, PartitionAccess, TopicRef};
 use broker_shard::budgets::permit::RequestPermit;
 use broker_shard::budgets::producer_rate::ProducerRate;
 use broker_shard::budgets::validation_limiter::{Overloaded, ValidationBudget, WorkSize};
@@ -37,9 +37,11 @@ use reactor::resource::{ClientKey, CpuMeter, FairPermit};
 use reactor::{Instant, Priority, YieldBudget};
 use storage::Weight;
 use wire::kafka::error_code::ErrorCode;
+use wire::kafka::reserved_headers::ReservedHeaders;
 use wire::kafka::{Str, Uuid};
 
 use crate::context::Context;
+use crate::namespaces::{self, Charges, Subject};
 use crate::peer::Caller;
 use crate::route::{self, Reach, RoutingError};
 use crate::transactions::verification::TxnVerification;
@@ -83,6 +85,11 @@ pub struct AppendRequest {
 /// The value of [`AppendRequest::version`] that allows every feature of record batches.
 pub const LATEST_PRODUCE_VERSION: i16 = 13;
 
+const NAMESPACE_FULL: AccessError = AccessError {
+    code: ErrorCode::PolicyViolation,
+    message: "The topic's namespace exceeds its storage quota. Delete records, or raise the quota.",
+};
+
 /// The batches to send to one other shard, with the local growth budget that the recompressed ones hold.
 #[derive(Default)]
 struct RemoteBatches {
@@ -123,11 +130,15 @@ pub async fn append<B: ExactSizeIterator<Item = (i32, Option<Bytes>)>>(
     let is_large = request.frame_bytes > limits::PARKED_UNCHARGED_BYTES;
     let mut retained_bytes = topics.len() * size_of::<TopicSlots>();
     let mut yield_budget = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
+    let mut charges = Charges::new(Quota::ProducerByteRate);
     for (mut topic, batches) in topics {
         let mut slots = Vec::with_capacity(batches.len());
         for (index, records) in batches {
             let requested = PartitionAccess { topic: topic.to_ref(), index, operation: Operation::Write };
             let target = route::resolve(context, caller.session, requested, request.reach);
+            if let (Ok(_), Some(records)) = (&target, &records) {
+                charges.add(context, Subject::Topic(requested.topic), records.len());
+            }
             let slot = staging.stage(requested, target, records, request.version).await;
             retained_bytes += size_of::<(i32, Slot)>() + slot.retained_bytes();
             slots.push((index, slot));
@@ -145,6 +156,7 @@ pub async fn append<B: ExactSizeIterator<Item = (i32, Option<Bytes>)>>(
     }
     staging.send_remote().await;
     let throttle = throttle::charge(context, Quota::ProducerByteRate, caller, request.quota_bytes).await;
+    let throttle = throttle.max(charges.apply(context).await);
     let throttle = throttle.max(throttle::charge_cpu_time(context, caller).await);
     Pending {
         acks: request.acks,
@@ -327,6 +339,11 @@ impl<'a> Staging<'a> {
             Ok(prepared) => prepared,
             Err(rejection) => return self.rejected(target, rejection).await,
         };
+        if namespaces::is_full(self.context, Subject::Topic(TopicRef::Id(target.id.topic)))
+            && !is_single_command(&prepared)
+        {
+            return Slot::Done(Err(NAMESPACE_FULL.into()));
+        }
         if let Err(code) = self.verified.check(&prepared.header, target.shard) {
             return Slot::failed(code.into());
         }
@@ -444,6 +461,13 @@ impl<'a> Staging<'a> {
             self.calls.push(RemoteCall::new(result_rx, durable_rx));
         }
     }
+}
+
+/// Returns whether a batch only commits, rolls back or cancels a hidden record, which may be blocking retention.
+fn is_single_command(batch: &PreparedBatch) -> bool {
+    batch.reserved_headers.intersects(ReservedHeaders::COMMAND)
+        && batch.header.record_count == 1
+        && batch.bytes.len() <= limits::NAMESPACE_COMMAND_BYTES_MAX
 }
 
 /// Holds the growth budget until the returned sender is dropped, which can happen on any shard.

@@ -32,6 +32,7 @@ use reactor::YieldBudget;
 use wire::kafka::ErrorCode;
 
 use crate::context::Context;
+use crate::namespaces::{self, Charges, Subject};
 use crate::net::outgoing::RecordSource;
 use crate::peer::{Caller, ClientLiveness, Peer};
 use crate::route::{self, Leader, Reach, RoutingError};
@@ -101,11 +102,17 @@ pub async fn read<'a>(
 ) -> ReadResult {
     let (mut items, acl_edition) = (Vec::with_capacity(partitions.len()), context.shard.acl_edition());
     let mut yield_budget = YieldBudget::every(32);
+    let mut bytes_max = request.bytes_max.min(context.config.network.fetch_max_bytes as usize);
+    let mut has_namespace_rate = false;
     for partition in partitions {
         items.push(resolve(context, caller, &partition, request));
+        if let Some(turn) =
+            namespaces::turn_bytes(context, Quota::ConsumerByteRate, Subject::Topic(partition.topic))
+        {
+            (bytes_max, has_namespace_rate) = (bytes_max.min(turn), true);
+        }
         yield_budget.step().await;
     }
-    let mut bytes_max = request.bytes_max.min(context.config.network.fetch_max_bytes as usize);
     if let Some(quota) = throttle::client_quota(context, Quota::ConsumerByteRate, caller) {
         // Limit the response to one second of quota, unless a single batch is larger.
         bytes_max = bytes_max.min(quota.rate as usize);
@@ -132,7 +139,10 @@ pub async fn read<'a>(
         Box::pin(reauthorize(context, caller.session, &items, &mut outcomes)).await;
     }
     let bytes = outcomes.iter().map(|outcome| outcome.bytes).sum();
-    let throttle = throttle::charge(context, Quota::ConsumerByteRate, caller, bytes).await;
+    let mut throttle = throttle::charge(context, Quota::ConsumerByteRate, caller, bytes).await;
+    if has_namespace_rate {
+        throttle = throttle.max(Box::pin(charge_namespaces(context, &items, &outcomes)).await);
+    }
     let throttle =
         if park_failed && bytes == 0 { throttle.max(limits::PARK_FAILED_THROTTLE) } else { throttle };
     ReadResult { items, outcomes, throttle }
@@ -193,6 +203,18 @@ fn resolve(
         (shard, read)
     });
     ReadItem { target }
+}
+
+/// Charges the records to the namespaces of their topics, and returns the throttle time.
+async fn charge_namespaces(context: &Rc<Context>, items: &[ReadItem], outcomes: &[ReadOutcome]) -> Duration {
+    let mut charges = Charges::new(Quota::ConsumerByteRate);
+    yielding::for_each(items.iter().zip(outcomes), |(item, outcome)| {
+        if let (Ok((_, spec)), 1..) = (&item.target, outcome.bytes) {
+            charges.add(context, Subject::Topic(TopicRef::Id(spec.id.topic)), outcome.bytes);
+        }
+    })
+    .await;
+    charges.apply(context).await
 }
 
 /// Reauthorizes the results after ACLs changed during the wait, so that a client gets no records that arrived

@@ -33,7 +33,17 @@ pub async fn charge_to(
     limit: &EffectiveQuota<'_>,
     amount: usize,
 ) -> Duration {
-    let (account, rate) = (QuotaBuckets::account(limit), limit.rate);
+    charge_account(context, quota, QuotaBuckets::account(limit), limit.rate, amount).await
+}
+
+/// Charges `amount` to an account whose quota is `rate`, and returns the throttle time.
+pub(crate) async fn charge_account(
+    context: &Rc<Context>,
+    quota: Quota,
+    account: String,
+    rate: f64,
+    amount: usize,
+) -> Duration {
     let shard = QuotaBuckets::shard_of(&account, context.mesh.shards());
     let charge = move |owner: Rc<Context>| async move {
         owner.quota_buckets.charge(quota, &account, rate, amount, reactor::now())

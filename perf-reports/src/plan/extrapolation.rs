@@ -34,6 +34,13 @@ pub(super) fn extrapolation_reasons(
                 .to_owned(),
         );
     }
+    if demand.tiering.is_some() {
+        reasons.push(
+            "tiered storage was not measured: each upload and download is assumed to cost the CPU time of one \
+             consumer, and the memory excludes its cache and buffers"
+                .to_owned(),
+        );
+    }
     if demand.queue_groups > 0.0 {
         reasons.push(
             "queues were measured on one node, with a backlog of 1 KiB records and no retries".to_owned(),

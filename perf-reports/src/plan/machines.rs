@@ -151,6 +151,12 @@ pub(super) fn conditions(
             node.cores
         ));
     }
+    if let Some(tiering) = requirements.tiering {
+        let egress = requirements.ingress() * (requirements.fan_out + requirements.queue_groups);
+        let free_bytes = node.disk_bytes * node_load.disks - node_load.disk_space;
+        conditions.push(tiering.describe_bucket(requirements.ingress(), egress, requirements.retention_s));
+        conditions.push(tiering.describe_outage(free_bytes, node_load.appended));
+    }
     if requirements.replication == 1 {
         conditions
             .push("With one replica, losing a disk loses its records; consider --replicas 3.".to_owned());

@@ -97,6 +97,7 @@ pub(crate) enum PlanError {
 
 /// Computes the plan that meets `requirements` according to `profile`.
 pub(crate) fn compute_plan(profile: &Profile, requirements: &Requirements) -> Result<Plan, PlanError> {
+    requirements.check_tiering().map_err(PlanError::MissingInput)?;
     let disk_bytes = requirements.disk_bytes().map_err(PlanError::MissingInput)?;
     let (model, validation) = validate::fit_and_validate(profile).map_err(PlanError::Profile)?;
     let demand = demand(profile, requirements, &model, &validation).map_err(PlanError::Profile)?;
@@ -239,6 +240,7 @@ fn demand(
         partitions: requirements.partitions(),
         replication: f64::from(requirements.replication),
         retention_s: requirements.retention_s,
+        tiering: requirements.tiering,
         p99_ms: requirements.p99_ms,
         round_trip_ms: requirements.round_trip_ms,
         queue_groups: requirements.queue_groups,
@@ -360,6 +362,9 @@ fn estimates(
     put("network_in_mb_per_s", node_load.network_in / 1e6, "MB/s", Source::Calculated);
     put("network_out_mb_per_s", node_load.network_out / 1e6, "MB/s", Source::Calculated);
     put("partitions_per_node", node_load.partitions, "", Source::Calculated);
+    if demand.tiering.is_some() {
+        put("bucket_gb", demand.ingress * demand.retention_s / 1e9, "GB", Source::Calculated);
+    }
     let bytes_per_s = node_load.network_in + node_load.network_out;
     if let Some(memory) = sizing.model.memory_bytes(node_load.partitions, bytes_per_s) {
         // Each core has its own buffers.

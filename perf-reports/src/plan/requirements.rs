@@ -1,5 +1,6 @@
 //! The user's capacity requirements, with defaults for omitted values.
 
+use super::tiering::Tiering;
 use crate::number::compact;
 use crate::units::{format_duration, format_size};
 
@@ -27,6 +28,7 @@ pub(crate) struct Requirements {
     pub(crate) batch_bytes: Option<f64>,
     pub(crate) partitions: Option<f64>,
     pub(crate) retention_s: f64,
+    pub(crate) tiering: Option<Tiering>,
     /// The replication factor.
     pub(crate) replication: u32,
     /// The target for the p99 produce latency.
@@ -74,11 +76,25 @@ impl Requirements {
     /// Returns the disk size, or an error that asks for it. It has no default, because the profiled machine's
     /// disk says nothing about the planned machines.
     pub(super) fn disk_bytes(&self) -> Result<f64, String> {
-        let total = format_size(self.ingress() * self.retention_s * f64::from(self.replication));
+        let retention_s = self.tiering.map_or(self.retention_s, |tiering| tiering.local_retention_s);
+        let total = format_size(self.ingress() * retention_s * f64::from(self.replication));
         self.disk_bytes.ok_or(format!(
             "the workload stores {total} in total; specify the disk size per machine, for example \
              --disk 8TB"
         ))
+    }
+
+    /// Checks that the options for tiered storage agree with the others.
+    pub(super) fn check_tiering(&self) -> Result<(), String> {
+        match self.tiering {
+            Some(tiering) if tiering.local_retention_s > self.retention_s => {
+                Err("specify a --local-retention that is not longer than --retention".to_owned())
+            }
+            Some(tiering) if tiering.read_share + self.cold_share > 1.0 + f64::EPSILON => {
+                Err("specify --cold and --remote-reads that add up to at most 100".to_owned())
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Describes each default that was used, with the option that overrides it.
@@ -99,6 +115,10 @@ impl Requirements {
             parts.push(format!("grown from {from}/s by {growth} % per year until year {}", self.years));
         }
         parts.push(format!("retention {}", format_duration(self.retention_s)));
+        parts.extend(
+            self.tiering
+                .map(|tiering| format!("local retention {}", format_duration(tiering.local_retention_s))),
+        );
         parts.push(format!("p99 {} ms", compact(self.p99_ms)));
         parts.push(format!("fan-out {}", compact(self.fan_out)));
         parts.push(format!("{} replica{}", self.replication, if self.replication == 1 { "" } else { "s" }));

@@ -102,6 +102,7 @@ pub(crate) fn sample_requirements() -> Requirements {
         batch_bytes: Some(131_072.0),
         partitions: Some(100.0),
         retention_s: 86_400.0,
+        tiering: None,
         replication: 1,
         p99_ms: 50.0,
         growth: 0.0,

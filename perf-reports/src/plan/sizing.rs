@@ -7,6 +7,7 @@ use super::model::{Model, Traffic, Work};
 use super::overheads::Overheads;
 use super::profile::{Limits, Percentiles};
 use super::range::{Range, Scenario};
+use super::tiering::Tiering;
 
 /// The maximum number of nodes in a Corelane cluster.
 pub(crate) const NODES_MAX: u32 = 64;
@@ -35,6 +36,7 @@ pub(crate) struct Demand {
     /// The replication factor.
     pub(crate) replication: f64,
     pub(crate) retention_s: f64,
+    pub(crate) tiering: Option<Tiering>,
     /// The target for the p99 produce latency.
     pub(crate) p99_ms: f64,
     /// The round-trip time between nodes.
@@ -54,6 +56,16 @@ impl Demand {
     /// Returns how often each byte is sent to a consumer or a follower.
     fn sends(&self) -> f64 {
         self.fan_out + self.queue_groups + self.replication - 1.0
+    }
+
+    /// Returns how often each byte is sent to the bucket. Only leaders upload.
+    fn uploads(&self) -> f64 {
+        self.tiering.map_or(0.0, |_| 1.0)
+    }
+
+    /// Returns how often each byte is read from the bucket, if the cache never has it.
+    fn downloads(&self) -> f64 {
+        self.tiering.map_or(0.0, |tiering| (self.fan_out + self.queue_groups) * tiering.read_share)
     }
 
     /// Returns the total number of partition replicas.
@@ -79,13 +91,15 @@ impl Demand {
         let share = self.busiest_share(nodes);
         // Without a measured cost, each follower counts as one more consumer and one more producer.
         let modeled_followers = if self.overheads.follower_s_per_gb.is_some() { 0.0 } else { followers };
+        // A transfer to or from the bucket counts as one more consumer.
+        let transfers = self.uploads() + self.downloads();
         let cost = |range: Option<Range>| range.map_or(0.0, |range| range.at(self.scenario));
         let extra_s_per_gb = cost(self.overheads.follower_s_per_gb) * followers
             + cost(self.overheads.queue_s_per_gb) * self.queue_groups
-            + cost(self.overheads.tls_s_per_gb) * (self.replication + self.sends());
+            + cost(self.overheads.tls_s_per_gb) * (self.replication + self.sends() + transfers);
         let written = self.ingress * (1.0 + modeled_followers) * share;
         let batches = written / self.batch_bytes;
-        let read = self.ingress * (self.fan_out + modeled_followers) * share;
+        let read = self.ingress * (self.fan_out + modeled_followers + transfers) * share;
         Work {
             written: Traffic {
                 bytes: written,
@@ -167,6 +181,8 @@ pub(crate) struct NodeLoad {
     pub(crate) utilization: f64,
     /// The number of partition replicas on the node.
     pub(crate) partitions: f64,
+    /// The rate at which the replicas on the node grow.
+    pub(crate) appended: f64,
     pub(crate) network_in: f64,
     pub(crate) network_out: f64,
     pub(crate) disk_written: f64,
@@ -198,15 +214,19 @@ impl Sizing<'_> {
         let amplification =
             demand.overheads.write_amplification.map_or(1.0, |range| range.at(demand.scenario));
         let disk_written = ingress * demand.replication * amplification;
-        let disk_read = ingress * (demand.fan_out + demand.queue_groups) * demand.cold_share;
-        let disk_space = ingress * demand.replication * demand.retention_s;
+        let disk_read =
+            ingress * ((demand.fan_out + demand.queue_groups) * demand.cold_share + demand.uploads());
+        let replicas = (demand.replicas() / nodes).ceil();
+        let appended = ingress * demand.replication;
+        let disk_space = demand.tiering.map_or(appended * demand.retention_s, |tiering| {
+            tiering.local_bytes(appended, replicas, demand.retention_s)
+        });
         let disks_for_bandwidth = (disk_written
             / self.node.disk_bytes_per_s.unwrap_or(self.model.disk_bytes_per_s)
             + disk_read / self.node.disk_bytes_per_s.unwrap_or(self.limits.read_bytes_per_s))
             / self.node.load_max;
         let disks_for_space = disk_space / (self.node.disk_bytes * DISK_FILL_MAX);
         // A replica is on one disk, so the result is infinite if a single replica needs more than that.
-        let replicas = (demand.replicas() / nodes).ceil();
         let replicas_per_disk = (replicas / disks_for_bandwidth.max(disks_for_space)).floor();
         let disks = (replicas / replicas_per_disk).ceil().max(1.0);
         // Every disk has the same number of shards.
@@ -224,8 +244,9 @@ impl Sizing<'_> {
             cpu_cores: self.model.cpu_s(&work) * cpu_error,
             utilization,
             partitions: work.partitions,
-            network_in: ingress * demand.replication,
-            network_out: ingress * demand.sends(),
+            appended,
+            network_in: appended + ingress * demand.downloads(),
+            network_out: ingress * (demand.sends() + demand.uploads()),
             disk_written,
             disk_read,
             disk_space,
@@ -350,6 +371,7 @@ mod tests {
             partitions: 600.0,
             replication: 1.0,
             retention_s: 0.0,
+            tiering: None,
             p99_ms: 1000.0,
             round_trip_ms: 0.5,
             queue_groups: 0.0,

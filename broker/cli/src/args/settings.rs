@@ -97,7 +97,7 @@ pub struct QuotaEntityArgs {
 }
 
 /// Parses a rate with an optional unit into whole bytes per second.
-fn parse_rate(text: &str) -> Result<f64, &'static str> {
+pub(super) fn parse_rate(text: &str) -> Result<f64, &'static str> {
     const INVALID_RATE: &str = "expected a rate such as 500000, 10MB/s or 1GiB/s";
     let text = text.strip_suffix("/s").unwrap_or(text);
     let (number, unit) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));

@@ -23,7 +23,9 @@ impl Command for EnsureTopic {
             return Ok(Decision { records: Vec::new(), response: existing(context.image, topic) });
         }
         context.view().authorize_topic(&self.0, Operation::AutoCreate)?;
-        create(context, &auto_create_spec(context.config, &self.0))
+        let topic = auto_create_spec(context.config, &self.0);
+        let topic = super::namespaces::prepare_topic(context.image, &topic)?;
+        create(context, &topic)
     }
 }
 

@@ -30,6 +30,9 @@ pub(super) fn check_new(
         return Err(CommandError::new(ErrorCode::InvalidTopicException, text));
     }
     let source = find_source(context, overrides)?;
+    if !context.image.namespaces().allows_view(&view.name, &source.name) {
+        return Err(invalid(format!("A view of '{}' must be in the same namespace.", source.name)));
+    }
     // The view would prevent the deletion of the queue.
     queue_topics::check_unowned(context.image, source, ErrorCode::InvalidConfig, "It cannot have views.")?;
     let partitions = source.partitions.len();

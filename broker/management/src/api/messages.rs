@@ -10,8 +10,10 @@ use broker_messaging::consume::{ConsumerId, Delivery, DeliverySink, Inbox, Settl
 use broker_messaging::publish::{ConfirmSink, Publisher};
 use broker_messaging::stats::{ChannelInfo, Event};
 use broker_messaging::{Message, declare, host};
+use broker_model::metadata::client_quotas::Quota;
 use broker_model::metadata::messaging::vhost::Permission;
 use broker_model::metadata::view::Operation;
+use broker_server::namespaces::{self, Charges, Subject};
 use bytes::Bytes;
 use serde_json::{Map, Value, json};
 use wire::amqp::method::QueueDeclare;
@@ -129,6 +131,11 @@ pub(super) async fn aliveness_test(call: &Call<'_>, vhost: &str) -> Result {
 
 /// Publishes a message and waits until it is stored. Returns `false` if it is unroutable.
 async fn send(call: &Call<'_>, client: &Rc<Client>, mut message: Message) -> Result<bool> {
+    if namespaces::is_full(&call.messaging.context, Subject::Vhost(&client.vhost)) {
+        return Err(Failure::bad_request(
+            "Unable to publish message. The namespace exceeds its storage quota.",
+        ));
+    }
     let confirmation = Rc::new(Confirmation::default());
     let publisher = Publisher::new(call.messaging, client, confirmation.clone());
     let sending = async {
@@ -159,6 +166,17 @@ async fn take(
     count: u64,
     settlement: Settlement,
 ) -> Result<Vec<(Delivery, u32)>> {
+    let context = &call.messaging.context;
+    let charge = |bytes| {
+        Charges::of(context, Quota::ConsumerByteRate, Subject::Vhost(&client.vhost), bytes).apply(context)
+    };
+    // The request waits before it takes messages, because a client that gives up afterwards would lose them.
+    let throttle = charge(0).await;
+    if throttle > limits::GET_THROTTLE_MAX {
+        return Err(Failure::unavailable("the namespace exceeds its consume rate; try again later"));
+    } else if !throttle.is_zero() {
+        reactor::sleep(throttle).await;
+    }
     let inbox = Inbox::new(call.messaging, client, 0, Rc::new(NoConsumers));
     let (mut taken, mut bytes) = (Vec::new(), 0);
     while (taken.len() as u64) < count.min(limits::MESSAGES_MAX) && bytes < limits::MESSAGES_BYTES_MAX {
@@ -176,6 +194,7 @@ async fn take(
         inbox.settle(receipt, settlement);
     }
     inbox.close().await;
+    charge(bytes).await;
     Ok(taken)
 }
 

@@ -6,6 +6,7 @@
 //! | `routing` | follows bindings from an exchange to queues |
 //! | `sender` | copies a message to its destinations, and applies backpressure |
 //! | `batch`, `outbox` | gather the messages of all channels for one queue, and send them exactly once |
+//! | `namespace_rate` | applies the produce rate of a namespace |
 //! | `confirms` | turns the results of batches into confirms in channel order |
 //! | `receiver` | appends batches on the host, and reports full disks |
 //! | `forwarder`, `delayed` | publish dead letters and delayed messages, which have no client |
@@ -14,6 +15,7 @@ mod batch;
 mod confirms;
 mod delayed;
 pub(crate) mod forwarder;
+mod namespace_rate;
 mod outbox;
 mod receiver;
 pub(crate) mod routing;
@@ -35,9 +37,10 @@ use wire::amqp::{Exception, ReplyCode};
 pub use self::confirms::ConfirmSink;
 use self::confirms::{Confirms, Origin};
 pub(crate) use self::delayed::forward_delayed;
+use self::namespace_rate::NamespaceRate;
 use self::outbox::Outboxes;
-pub use self::receiver::blocked_reason;
 pub(crate) use self::receiver::{Request, Response, serve};
+pub use self::receiver::{blocked_reason, blocked_reason_in};
 use self::routing::Router;
 pub use self::sender::Routes;
 use self::sender::{Destinations, Sender};
@@ -94,6 +97,7 @@ pub struct Publisher {
     has_quota: Cell<bool>,
     uncharged_bytes: Cell<usize>,
     throttled_until: Cell<Option<Instant>>,
+    namespace_rate: NamespaceRate,
 }
 
 /// The latest routes that depended on nothing but the exchange, the routing key and the topology.
@@ -116,6 +120,7 @@ impl Publisher {
             has_quota: Cell::new(false),
             uncharged_bytes: Cell::new(0),
             throttled_until: Cell::new(None),
+            namespace_rate: NamespaceRate::new(&messaging.context, &client.vhost),
         }
     }
 
@@ -132,6 +137,7 @@ impl Publisher {
             return Ok(last.routes.clone());
         }
         self.has_quota.set(self.quota().is_some());
+        self.namespace_rate.refresh();
         let (routes, depends_on_headers) = self.find_routes(&topology, message)?;
         if !has_extra_keys && !depends_on_headers {
             last.topology = Rc::downgrade(&topology);
@@ -148,6 +154,9 @@ impl Publisher {
         if self.has_quota.get() {
             self.uncharged_bytes.update(|bytes| bytes + message.bytes());
         }
+        if self.namespace_rate.is_limited() {
+            self.namespace_rate.count(message.bytes());
+        }
         self.sender.send(routes, message);
     }
 
@@ -156,6 +165,7 @@ impl Publisher {
         self.sender.is_ready()
             && self.uncharged_bytes.get() < QUOTA_STEP_BYTES
             && self.throttled_until.get().is_none()
+            && self.namespace_rate.is_ready()
     }
 
     /// Returns whether the caller may route a message, which requires current metadata. If not, it must first wait
@@ -180,11 +190,13 @@ impl Publisher {
             reactor::sleep_until(deadline).await;
             self.throttled_until.set(None);
         }
+        self.namespace_rate.ready().await;
         self.sender.ready().await;
     }
 
     /// Waits until every message sent so far has a result.
     pub async fn flush(&self) {
+        self.namespace_rate.finish_turn();
         self.sender.confirms.flush().await;
     }
 

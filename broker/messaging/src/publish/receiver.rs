@@ -4,6 +4,7 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
+use broker_server::namespaces::{self, Subject};
 use bytes::Bytes;
 use reactor::Priority;
 use reactor::resource::ClientKey;
@@ -41,6 +42,13 @@ pub fn blocked_reason(messaging: &Messaging) -> Option<Str> {
     let is_full = (messaging.context.config.disk_count() == 1 && is_disk_full(messaging))
         || !messaging.publishing.full_hosts.borrow().is_empty();
     is_full.then(|| Str::from_static("low on disk"))
+}
+
+/// Like [`blocked_reason`], for the clients of one virtual host. A full namespace blocks its publishers instead of
+/// rejecting their messages, because a publisher without confirms would not notice a rejection.
+pub fn blocked_reason_in(messaging: &Messaging, vhost: &str) -> Option<Str> {
+    let is_full = namespaces::is_full(&messaging.context, Subject::Vhost(vhost));
+    blocked_reason(messaging).or(is_full.then(|| Str::from_static("the namespace exceeds its storage quota")))
 }
 
 pub(crate) async fn serve(messaging: Rc<Messaging>, request: Request) -> Response {

@@ -110,8 +110,12 @@ pub(crate) fn preset_delivery_limit(overrides: &Overrides) -> Option<i32> {
 }
 
 /// Checks the constraints between a group's settings, and between them and the broker's. The error holds the
-/// name of the invalid setting and the reason.
-pub fn check(overrides: &Overrides, broker: &QueueSettings) -> Result<(), (&'static str, String)> {
+/// name of the invalid setting and the reason. `namespace` is the prefix of the group's namespace, or is empty.
+pub fn check(
+    overrides: &Overrides,
+    namespace: &str,
+    broker: &QueueSettings,
+) -> Result<(), (&'static str, String)> {
     broker.check_bounds(|name| overrides.get(name)?.parse().ok())?;
     let config = ShareConfig::resolve(Some(overrides), broker);
     if config.orders_by_key && config.priority == SharePriority::Header {
@@ -120,19 +124,21 @@ pub fn check(overrides: &Overrides, broker: &QueueSettings) -> Result<(), (&'sta
     }
     let topic = config.dead_letter_topic.as_deref();
     topic.map_or(Ok(()), |topic| {
-        check_dead_letter_topic(topic, broker).map_err(|why| (DEAD_LETTER_TOPIC, why))
+        check_dead_letter_topic(topic, namespace, broker).map_err(|why| (DEAD_LETTER_TOPIC, why))
     })
 }
 
 /// Checks that a topic's name allows it to receive dead letters. The error completes a sentence about the name.
-pub fn check_dead_letter_topic(name: &str, broker: &QueueSettings) -> Result<(), String> {
-    let prefix = &broker.dead_letter_prefix;
+pub fn check_dead_letter_topic(name: &str, namespace: &str, broker: &QueueSettings) -> Result<(), String> {
+    let prefix = &format!("{namespace}{}", broker.dead_letter_prefix);
     if name.starts_with("__") {
         Err("must not start with __".to_owned())
     } else if name.starts_with(prefix) {
         Ok(())
-    } else {
+    } else if namespace.is_empty() {
         Err(format!("must start with '{prefix}' (the broker's errors.deadletterqueue.topic.name.prefix)"))
+    } else {
+        Err(format!("must start with '{prefix}', because the group is in a namespace"))
     }
 }
 
@@ -215,11 +221,11 @@ mod tests {
 
     #[test]
     fn contradictory_or_unusable_settings_are_rejected() {
-        let rejected = |settings| check(&overrides(settings), &broker()).unwrap_err().0;
+        let rejected = |settings| check(&overrides(settings), "", &broker()).unwrap_err().0;
         assert_eq!(rejected(&[("share.ordering", "key"), ("share.priority", "header")]), "share.priority");
         assert_eq!(rejected(&[(DEAD_LETTER_TOPIC, "orders")]), DEAD_LETTER_TOPIC);
         assert_eq!(rejected(&[("share.record.lock.duration.ms", "5")]), "share.record.lock.duration.ms");
-        check(&overrides(&[(DEAD_LETTER_TOPIC, "dlq.orders")]), &broker()).unwrap();
+        check(&overrides(&[(DEAD_LETTER_TOPIC, "dlq.orders")]), "", &broker()).unwrap();
         assert_eq!((parse_backoff("5,-1"), parse_backoff("1s")), (None, None));
     }
 }

@@ -150,8 +150,12 @@ async fn begin(
 /// Returns the partition that receives the queue's dead letters, and creates its topic if that is enabled.
 async fn find_target(context: &Context, queue: &Queue, name: &str) -> Result<PartitionId, TransferError> {
     let settings = &context.config.queue;
-    check_dead_letter_topic(name, settings)
-        .map_err(|reason| TransferError::InvalidName(name.to_owned(), reason))?;
+    let checked = context.shard.with_image(|image| {
+        check_dead_letter_topic(name, image.namespaces().owner(&queue.group), settings)?;
+        let is_foreign = !image.namespaces().have_same_owner(&queue.group, name);
+        if is_foreign { Err("belongs to another namespace".to_owned()) } else { Ok(()) }
+    });
+    checked.map_err(|reason| TransferError::InvalidName(name.to_owned(), reason))?;
     if settings.creates_dead_letter_topics && !context.shard.image().has_topic(name) {
         let configs = vec![(ENABLE_SETTING.into(), Some("true".into()))];
         let command = CreateTopic {

@@ -134,6 +134,11 @@ impl ChangeDefinitions {
 impl VhostChange {
     fn plan(&self, context: &mut CommandContext<'_>, vhost: &Vhost) -> Planned {
         match self {
+            Self::Delete if context.image.namespace(&vhost.name).is_some() => {
+                let reason =
+                    format!("vhost '{}' is a namespace; use `corelane namespace delete`", vhost.name);
+                Err(ReplyCode::PreconditionFailed.because(reason).into())
+            }
             Self::Delete => Ok(vhosts::delete(vhost)),
             Self::DeclareExchange(exchange) => routing::declare_exchange(context, vhost, exchange),
             Self::DeleteExchange { name, if_unused } => routing::delete_exchange(vhost, name, *if_unused),

@@ -86,7 +86,7 @@ pub(super) fn declare_queue(
     }
     let ((kind, settings), id) = (queue.validate(vhost)?, new_queue_id()?);
     let (mut records, topic) = if let Some(source) = queue.source() {
-        (Vec::new(), topics::find_source(context, Subject::queue(&vhost.name, &queue.name), source)?)
+        (Vec::new(), topics::find_source(context, vhost, &queue.name, source)?)
     } else {
         let created = topics::create_for_queue(context, vhost, id, &queue.name, kind, settings.retention)?;
         (created.records, created.response.id)

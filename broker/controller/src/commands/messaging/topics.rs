@@ -121,9 +121,16 @@ pub(super) fn create_for_delays(
 /// Returns the ID of the topic that `x-source` names.
 pub(super) fn find_source(
     context: &CommandContext<'_>,
-    queue: Subject<'_>,
+    vhost: &Vhost,
+    queue: &str,
     name: &str,
 ) -> Result<Uuid, Exception> {
+    let queue = Subject::queue(&vhost.name, queue);
+    // This comes first, so that the error does not reveal whether the topic exists.
+    if !context.image.namespaces().have_same_owner(&vhost.prefix, name) {
+        let reason = format!("topic '{name}' and {queue} are not in the same namespace");
+        return Err(ReplyCode::AccessRefused.because(reason));
+    }
     let topic = context.view().find(TopicRef::Name(name), Operation::Read).map_err(|error| {
         if error == AccessError::TOPIC {
             let user = context.session.principal.user().unwrap_or_default();

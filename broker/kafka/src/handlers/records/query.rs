@@ -7,6 +7,7 @@ use std::rc::Rc;
 
 use broker_model::metadata::client_quotas::Quota;
 use broker_model::metadata::view::{Access, AccessError, Operation, PartitionAccess, TopicRef, View};
+use broker_server::namespaces::{Charges, Subject};
 use broker_server::query::{self, Query};
 use broker_server::throttle;
 use broker_shard::PartitionId;
@@ -73,7 +74,13 @@ pub async fn search(
         })
     };
     let partitions = join_all(body.partitions.iter().map(search)).await;
-    respond_with_records(context, request, QueryRecordsResponse { partitions, ..Default::default() }).await
+    respond_with_records(
+        context,
+        request,
+        &body.topic,
+        QueryRecordsResponse { partitions, ..Default::default() },
+    )
+    .await
 }
 
 /// Handles a `DescribeRecord` request.
@@ -112,7 +119,7 @@ pub async fn describe(
     described
         .share_groups
         .retain(|group| permitted.authorize_group(&group.group_id, Access::Describe).is_ok());
-    respond_with_records(context, request, described).await
+    respond_with_records(context, request, &body.topic, described).await
 }
 
 fn parse(body: &QueryRecordsRequest) -> Result<Query, AccessError> {
@@ -175,15 +182,22 @@ where
     }
 }
 
-/// Encodes a response, and charges its size to the client's `consumer_byte_rate`.
+/// Encodes a response, and charges its size to the consume rates of the client and of the topic's namespaces.
 async fn respond_with_records<M: Message>(
     context: &Rc<Context>,
     request: &IncomingRequest,
+    topic: &str,
     body: M,
 ) -> Result<Response, RequestError> {
     let mut response = respond_yielding(request, body).await?;
     let throttle =
         throttle::charge(context, Quota::ConsumerByteRate, &request.caller(context), response.bytes()).await;
-    response.raise_throttle(throttle);
+    let charges = Charges::of(
+        context,
+        Quota::ConsumerByteRate,
+        Subject::Topic(TopicRef::Name(topic)),
+        response.bytes(),
+    );
+    response.raise_throttle(throttle.max(charges.apply(context).await));
     Ok(response)
 }

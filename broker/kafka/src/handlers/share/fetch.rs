@@ -11,6 +11,8 @@ use std::time::Duration;
 
 use broker_model::config::share_config::SharePriority;
 use broker_model::metadata::client_quotas::Quota;
+use broker_model::metadata::view::TopicRef;
+use broker_server::namespaces::{self, Charges, Subject};
 use broker_server::net::outgoing::{self, Part};
 use broker_server::queue::fetch::{FetchRequest, Fetched, fetch};
 use broker_server::queue::sessions::{self, SessionUpdate, SessionView};
@@ -62,7 +64,7 @@ pub async fn handle(
         limits: AcquireLimits {
             records_max: if is_closed || is_throttled { 0 } else { body.max_records.max(0) as u64 },
             completes_batches: body.share_acquire_mode != RECORD_LIMIT_MODE,
-            bytes_max: body.max_bytes.max(0) as usize,
+            bytes_max: limit_to_turn(context, &session, body.max_bytes.max(0) as usize),
             client: caller.key,
         },
         prefers_higher_partitions: config.priority == SharePriority::Partition,
@@ -77,6 +79,13 @@ pub async fn handle(
 
     let bytes = fetched.iter().filter_map(|(_, result)| result.as_ref().ok()).map(Delivery::bytes).sum();
     let mut throttle = throttle::charge(context, Quota::ConsumerByteRate, &caller, bytes).await;
+    let mut charges = Charges::new(Quota::ConsumerByteRate);
+    for (id, result) in &fetched {
+        if let Ok(delivery) = result {
+            charges.add(context, Subject::Topic(TopicRef::Id(id.topic)), delivery.bytes());
+        }
+    }
+    throttle = throttle.max(charges.apply(context).await);
     if !is_parked && bytes == 0 {
         throttle = throttle.max(limits::PARK_FAILED_THROTTLE);
     }
@@ -89,6 +98,17 @@ pub async fn handle(
     let mut response = Response::encode_yielding(request.key, &request.header, body, &mut records).await;
     response.throttle = throttle;
     Ok(response)
+}
+
+/// Limits the size of a response to one turn of the consume rates of the session's namespaces.
+fn limit_to_turn(context: &Context, session: &SessionView, bytes_max: usize) -> usize {
+    if !namespaces::exist(context) {
+        return bytes_max;
+    }
+    let topics = session.partitions.chunk_by(|a, b| a.topic == b.topic).map(|run| TopicRef::Id(run[0].topic));
+    topics
+        .filter_map(|topic| namespaces::turn_bytes(context, Quota::ConsumerByteRate, Subject::Topic(topic)))
+        .fold(bytes_max, usize::min)
 }
 
 /// Validates the request, and opens, advances or closes its session. Takes the strings and lists out of `body`.

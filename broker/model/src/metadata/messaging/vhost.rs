@@ -14,6 +14,7 @@ use super::policy::Policy;
 use super::queue::{QueueDefinition, QueueStorage, QueueType};
 use crate::config::topic_config::Overrides;
 use crate::limits::NAMESPACE_STEM_BYTES_MAX;
+use crate::metadata::namespaces::Namespaces;
 use crate::metadata::topic_name;
 
 /// The name of the virtual host that exists without being created.
@@ -36,6 +37,8 @@ pub struct Definitions {
     pub(super) topic_queues: RedBlackTreeSetSync<(Uuid, Uuid)>,
     pub(super) users: RedBlackTreeMapSync<Str, Arc<UserAttributes>>,
     pub(super) cluster_name: Option<Str>,
+    /// The virtual hosts that are namespaces.
+    pub(in crate::metadata) namespaces: Namespaces,
     /// The estimated memory of all definitions.
     pub(in crate::metadata) bytes: u64,
 }
@@ -50,6 +53,7 @@ impl Default for Definitions {
             topic_queues: RedBlackTreeSetSync::new_sync(),
             users: RedBlackTreeMapSync::new_sync(),
             cluster_name: None,
+            namespaces: Namespaces::default(),
             bytes: 0,
         }
     }

@@ -1,0 +1,242 @@
+//! Administrative operations for which Kafka has no API, such as creating a link or a namespace (decision 0070).
+//!
+//! An operation is named `feature/action`, and takes and returns a JSON document. Each feature registers one
+//! [`Feature`] on every shard. Clients reach it on any node through the `Management` API. The feature can in turn
+//! reach its instances on other shards and nodes with [`call`], [`gather_nodes`] and [`gather_shards`]. Those calls
+//! have a handler of their own, which no client can invoke.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use broker_controller::command::{Command, CommandError, Mode};
+use broker_model::ids::{NodeId, ShardId};
+use broker_model::metadata::version::WITH_REMOTE;
+use broker_model::metadata::view::Access;
+use broker_model::session::Session;
+use broker_shard::transactions::{ShardRequest, ShardResponse};
+use bytes::Bytes;
+use futures_util::future::{LocalBoxFuture, join_all};
+use reactor::resource::ClientKey;
+use serde_json::{Value, json};
+use wire::kafka::ErrorCode;
+
+use crate::context::Context;
+use crate::limits::{
+    GATHER_TIMEOUT, OPERATION_BYTES_MAX, OPERATION_CALL_BYTES_MAX, UNPRIVILEGED_OPERATION_BYTES_MAX,
+};
+use crate::transactions::calls;
+
+/// The result of an operation.
+pub type Reply = Result<Value, CommandError>;
+
+/// The operations of one feature on one shard. The [`Context`] owns it, so it must not own the context.
+pub trait Feature {
+    /// Returns the cluster permission that a client needs for `action`, or `None` if [`Self::serve`] authorizes it.
+    fn required_access(&self, action: &str) -> Option<Access> {
+        Some(if matches!(action, "list" | "status" | "describe") { Access::Describe } else { Access::Alter })
+    }
+
+    /// Serves a client's request. The future may be dropped if the client disconnects.
+    fn serve(self: Rc<Self>, request: Request) -> LocalBoxFuture<'static, Reply>;
+
+    /// Serves a [`call`] from a shard of this cluster.
+    fn serve_peer(self: Rc<Self>, request: Request) -> LocalBoxFuture<'static, Reply> {
+        Box::pin(async move { Err(request.unknown_action()) })
+    }
+}
+
+/// One invocation of an operation.
+pub struct Request {
+    /// The shard that serves the request.
+    pub context: Rc<Context>,
+    /// The client's session, or the broker's own for a [`call`].
+    pub session: Session,
+    /// The key to which the client's work is charged, or `None` for a [`call`].
+    pub client_key: Option<ClientKey>,
+    /// The part of the operation's name that follows the feature.
+    pub action: String,
+    /// The arguments.
+    pub body: Value,
+}
+
+impl Request {
+    /// Returns a required string argument.
+    pub fn text(&self, name: &str) -> Result<&str, CommandError> {
+        self.body[name].as_str().ok_or_else(|| invalid(format!("The argument '{name}' must be a string.")))
+    }
+
+    /// Returns the error for an action that the feature does not have.
+    pub fn unknown_action(&self) -> CommandError {
+        unknown(&self.action)
+    }
+
+    /// Commits a metadata change on behalf of the client. This works on every node.
+    pub async fn propose<C: Command>(&self, command: C) -> Result<C::Response, CommandError> {
+        let control = &self.context.control;
+        let control =
+            self.client_key.map_or_else(|| control.clone(), |key| control.on_behalf_of(key, &self.session));
+        let outcome = control.propose(vec![command], Mode::Apply).await?.pop();
+        outcome.unwrap_or_else(|| {
+            Err(CommandError::new(ErrorCode::UnknownServerError, "The command has no outcome."))
+        })
+    }
+}
+
+/// The features of one shard, by name.
+#[derive(Default)]
+pub struct Operations(RefCell<BTreeMap<&'static str, Rc<dyn Feature>>>);
+
+impl Operations {
+    /// Routes the operations `name/*` to `feature`.
+    pub fn register(&self, name: &'static str, feature: Rc<dyn Feature>) {
+        assert!(self.0.borrow_mut().insert(name, feature).is_none(), "a shard registers a feature once");
+    }
+
+    fn find(&self, operation: &str) -> Result<(Rc<dyn Feature>, String), CommandError> {
+        let (name, action) = operation.split_once('/').ok_or_else(|| unknown(operation))?;
+        let feature = self.0.borrow().get(name).cloned().ok_or_else(|| unknown(operation))?;
+        Ok((feature, action.to_owned()))
+    }
+}
+
+/// Returns an `INVALID_REQUEST` error.
+pub fn invalid(message: impl Into<String>) -> CommandError {
+    CommandError::new(ErrorCode::InvalidRequest, message)
+}
+
+/// Authorizes and serves a client's request.
+pub async fn serve_client(
+    context: &Rc<Context>,
+    session: Session,
+    client_key: ClientKey,
+    operation: &str,
+    body: &[u8],
+) -> Reply {
+    let (feature, action) = context.operations.find(operation)?;
+    let access = feature.required_access(&action);
+    if let Some(access) = access {
+        context.shard.with_view(&session, |view| view.authorize_cluster(access))?;
+    }
+    let limit =
+        if access == Some(Access::Alter) { OPERATION_BYTES_MAX } else { UNPRIVILEGED_OPERATION_BYTES_MAX };
+    if body.len() > limit {
+        return Err(invalid(format!("The request has {} bytes, but the limit is {limit}.", body.len())));
+    }
+    let body = serde_json::from_slice(body)
+        .map_err(|error| invalid(format!("The request is not JSON: {error}.")))?;
+    feature
+        .serve(Request { context: Rc::clone(context), session, client_key: Some(client_key), action, body })
+        .await
+}
+
+/// Invokes [`Feature::serve_peer`] on a shard of any node, once that shard has this shard's metadata.
+///
+/// # Errors
+/// Fails with `BROKER_NOT_AVAILABLE` if there is no response. The call may have been served nevertheless.
+pub async fn call(context: &Rc<Context>, to: (NodeId, ShardId), operation: &str, body: &Value) -> Reply {
+    let is_remote = to.0 != context.shard.image().local_node();
+    if is_remote && context.shard.image().cluster_version() < WITH_REMOTE {
+        let message = format!(
+            "This requires cluster version {WITH_REMOTE}. Upgrade all nodes and run `corelane cluster upgrade` first."
+        );
+        return Err(CommandError::new(ErrorCode::UnsupportedVersion, message));
+    }
+    let request = ShardRequest::Operation(Box::new(encode(&json!([operation, body]))?));
+    let ShardResponse::Operation(response) = calls::call(context, to, request).await else {
+        return Err(no_response(to.0));
+    };
+    let (code, body): (i16, Value) = serde_json::from_slice(&response).map_err(|_| no_response(to.0))?;
+    if code == 0 {
+        return Ok(body);
+    }
+    let code = ErrorCode::from_code(code).unwrap_or(ErrorCode::UnknownServerError);
+    Err(CommandError::new(code, body.as_str().unwrap_or_default()))
+}
+
+/// Makes a [`call`] to the first shard of every live node, and waits a limited time for the replies.
+pub async fn gather_nodes(
+    context: &Rc<Context>,
+    operation: &str,
+    body: &Value,
+) -> Vec<((NodeId, ShardId), Reply)> {
+    gather(context, 1, operation, body).await
+}
+
+/// Makes a [`call`] to every shard of every live node, and waits a limited time for the replies.
+pub async fn gather_shards(
+    context: &Rc<Context>,
+    operation: &str,
+    body: &Value,
+) -> Vec<((NodeId, ShardId), Reply)> {
+    gather(context, u32::MAX, operation, body).await
+}
+
+/// Returns the shard that runs cluster-wide background work: the first shard of the live node with the lowest ID.
+///
+/// Two nodes can disagree for a while, so the work must be fenced by the metadata changes that it proposes.
+pub fn coordinator(context: &Context) -> (NodeId, ShardId) {
+    let image = context.shard.image();
+    let live = image.nodes().filter(|node| !node.is_fenced).map(|node| node.id);
+    (live.min().unwrap_or(image.local_node()), ShardId(0))
+}
+
+/// Returns whether this shard is the [`coordinator`] and is in contact with the cluster.
+pub fn is_coordinator(context: &Context) -> bool {
+    coordinator(context) == (context.shard.image().local_node(), context.mesh.local_shard())
+        && !context.is_isolated()
+}
+
+pub(crate) async fn serve_peer(context: &Rc<Context>, request: &[u8]) -> ShardResponse {
+    let Ok((operation, body)) = serde_json::from_slice::<(String, Value)>(request) else {
+        return ShardResponse::Retry;
+    };
+    // A shard that is still starting has not registered its features.
+    let Ok((feature, action)) = context.operations.find(&operation) else { return ShardResponse::Retry };
+    let request =
+        Request { context: Rc::clone(context), session: Session::INTERNAL, client_key: None, action, body };
+    let reply =
+        feature.serve_peer(request).await.and_then(|body| encode(&Value::Array(vec![0.into(), body])));
+    let reply = reply.unwrap_or_else(|error| json!([error.code.code(), error.message]).to_string().into());
+    ShardResponse::Operation(Box::new(reply))
+}
+
+async fn gather(
+    context: &Rc<Context>,
+    shards_max: u32,
+    operation: &str,
+    body: &Value,
+) -> Vec<((NodeId, ShardId), Reply)> {
+    let image = context.shard.image();
+    let others = image.nodes().filter(|node| !node.is_fenced && node.id != image.local_node());
+    let mut nodes: Vec<_> = others.map(|node| (node.id, node.shards)).collect();
+    nodes.push((image.local_node(), context.mesh.shards()));
+    nodes.sort_unstable();
+    drop(image);
+    let targets = nodes
+        .into_iter()
+        .flat_map(|(node, shards)| (0..shards.min(shards_max)).map(move |shard| (node, ShardId(shard))));
+    join_all(targets.map(|to| async move {
+        let reply = reactor::timeout(GATHER_TIMEOUT, call(context, to, operation, body)).await;
+        (to, reply.unwrap_or_else(|_| Err(no_response(to.0))))
+    }))
+    .await
+}
+
+/// Encodes a message to another shard.
+fn encode(message: &Value) -> Result<Bytes, CommandError> {
+    let (text, limit) = (message.to_string(), OPERATION_CALL_BYTES_MAX);
+    if text.len() > limit {
+        let message = format!("A message between nodes has {} bytes, but the limit is {limit}.", text.len());
+        return Err(CommandError::new(ErrorCode::MessageTooLarge, message));
+    }
+    Ok(text.into())
+}
+
+fn no_response(node: NodeId) -> CommandError {
+    CommandError::new(ErrorCode::BrokerNotAvailable, format!("Node {} did not respond.", node.0))
+}
+
+fn unknown(operation: &str) -> CommandError {
+    invalid(format!("This broker does not have the operation '{operation:.100}'."))
+}
