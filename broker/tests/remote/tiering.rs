@@ -225,3 +225,21 @@ fn commands_need_a_bucket_and_permissions() {
         admin.ok(line);
     }
 }
+
+#[test]
+#[ignore = "restarts a cluster"]
+fn tiering_waits_for_cluster_version_12() {
+    let bucket = Bucket::new();
+    let mut cluster = Cluster::with_bucket(3, &bucket, &[&FAST[..], &["cluster.version.max=11"]].concat());
+    let cli = cluster.cli();
+    assert!(cli.fails(&format!("topic create t {TIERED}")).contains("cluster version 12"));
+    for node in &mut cluster.nodes {
+        node.stop();
+        node.unset("cluster.version.max");
+        node.restart();
+    }
+    wait_until("the cluster is upgraded", || cli.attempt("cluster upgrade").is_ok());
+    cli.ok(&format!("topic create t {TIERED}"));
+    produce(&cli, "t", 0..10);
+    wait_for(&cli, "t", "local_start", 10);
+}

@@ -49,6 +49,8 @@ pub struct Deduplication {
 struct Window {
     partition: Rc<Partition>,
     leadership: Leadership,
+    /// Whether the topic was a mirror. A link does not record IDs, so they are loaded again after a promotion.
+    is_mirror: bool,
     ids: RefCell<MessageIds>,
     /// The size of `ids` when it was last counted, which is at least once a second.
     counted_ids: Cell<usize>,
@@ -171,6 +173,7 @@ impl Window {
         let window = Rc::new(Self {
             partition: Rc::clone(partition),
             leadership: partition.leadership(),
+            is_mirror: partition.is_mirror(),
             ids: RefCell::default(),
             counted_ids: Cell::new(0),
             load_from: Cell::new(Some(0)),
@@ -186,6 +189,7 @@ impl Window {
     fn is_current(&self) -> bool {
         self.leadership.role == Role::Leader
             && self.partition.leadership() == self.leadership
+            && self.partition.is_mirror() == self.is_mirror
             && self.partition.config().dedup_window_ms > 0
     }
 

@@ -120,6 +120,7 @@ impl Partition {
             if self.transaction_state(producer).first_offset.is_none() {
                 if !self.log.is_replicated()
                     || self.log.start_offset().0 == 0
+                    || self.is_mirror()
                     || is_injected(InjectedBug::MarkerOnlyForKnownTransaction)
                 {
                     revoke();
