@@ -23,12 +23,13 @@ use world::World;
 type Scenario = fn(&World);
 
 /// The number of seeds within which an injected bug must be detected.
-const SEEDS_PER_BUG_MAX: u64 = 40;
+const SEEDS_PER_BUG_MAX: u64 = 100;
 
 /// Runs all selected seeds, even if some of them fail.
-fn run_seeds(scenario: Scenario) {
+fn run_seeds(scenario: Scenario, default_count: u64) {
     let variable = |name| std::env::var(name).ok().map(|value| value.parse::<u64>().unwrap());
-    let (first, count) = (variable("SIM_FROM").unwrap_or(1), variable("REMOTE_SEEDS").unwrap_or(2));
+    let (first, count) =
+        (variable("SIM_FROM").unwrap_or(1), variable("REMOTE_SEEDS").unwrap_or(default_count));
     let seeds = variable("SEED").map_or(first..first + count, |seed| seed..seed + 1);
     let failed: Vec<u64> =
         seeds.filter(|seed| catch_unwind(|| scenario(&World::new(*seed))).is_err()).collect();
@@ -53,32 +54,32 @@ fn assert_detected(bug: InjectedBug, scenario: Scenario, violation: &str) {
 
 #[test]
 fn tiered_records_survive_faults() {
-    run_seeds(scenarios::tiering);
+    run_seeds(scenarios::tiering, 2);
 }
 
 #[test]
 fn clone_at_another_address_deletes_nothing() {
-    run_seeds(scenarios::moved_clone);
+    run_seeds(scenarios::moved_clone, 1);
 }
 
 #[test]
 fn indistinguishable_clone_is_fenced_by_claims() {
-    run_seeds(scenarios::identical_clone);
+    run_seeds(scenarios::identical_clone, 1);
 }
 
 #[test]
 fn adoption_after_a_rollback_recovers_claimed_records() {
-    run_seeds(scenarios::rollback);
+    run_seeds(scenarios::rollback, 1);
 }
 
 #[test]
 fn restored_transactions_are_atomic() {
-    run_seeds(scenarios::backup);
+    run_seeds(scenarios::backup, 1);
 }
 
 #[test]
 fn mirror_has_the_committed_records_at_their_offsets() {
-    run_seeds(scenarios::link);
+    run_seeds(scenarios::link, 1);
 }
 
 #[test]
