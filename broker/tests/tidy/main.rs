@@ -171,7 +171,7 @@ const STORAGE_LAYERS: [&[&str]; 13] = [
     &["append", "truncate", "log_start", "retention", "log", "skip_corrupt"],
     &["compaction", "verify", "scrub", "flagged", "tiered"],
     &["store"],
-    &["resharding", "disks"],
+    &["resharding", "disks", "hold"],
 ];
 
 fn check_layers(crate_name: &str, layers: &[&[&str]], all: &[(String, String)]) {
@@ -344,7 +344,7 @@ fn warn_and_error_logs_have_fields_and_are_documented() {
 }
 
 /// Data plane log messages that need no rate limiter, grouped by what bounds their rate.
-const RATE_LIMIT_EXEMPT_MESSAGES: [&str; 33] = [
+const RATE_LIMIT_EXEMPT_MESSAGES: [&str; 34] = [
     // The rate limiter's own summary, at most once per second.
     "suppressed client-triggered log messages",
     // Logged once, or with their own backoff.
@@ -353,6 +353,7 @@ const RATE_LIMIT_EXEMPT_MESSAGES: [&str; 33] = [
     "accept failed",
     "client reached its group memory limit; consider raising groups.bytes",
     "failed to read records",
+    "failed to read tiered records",
     "failed to delete records",
     // Logged once per load or snapshot of a coordinator partition.
     "failed to load groups; their consumers are blocked until a retry succeeds",
