@@ -55,7 +55,7 @@ impl Backend {
             "file" if bucket.is_empty() && !prefix.is_root() => {
                 let path = format!("/{prefix}").into();
                 let directory = Some(Directory::new(path, options.state_file.clone(), may_initialize));
-                let store = Box::new(LocalFileSystem::new().with_fsync(true).with_automatic_cleanup(true));
+                let store = Box::new(LocalFileSystem::new().with_fsync(true));
                 Ok(Self { store, prefix, buffers: BlockBuffers::new(), directory, secrets: Vec::new() })
             }
             "s3" | "gs" | "az" if !bucket.is_empty() && bucket.chars().all(is_bucket_name) => {
@@ -70,13 +70,21 @@ impl Backend {
 
     pub(crate) async fn execute(&self, key: &str, request: Request) -> Result<Response, BucketError> {
         if let Some(directory) = &self.directory {
-            directory.check().await?;
+            match request {
+                Request::Put(_) | Request::PutObject(_) | Request::Create(_) | Request::CopyFrom(_) => {
+                    directory.prepare_write(key).await?;
+                }
+                _ => directory.check().await?,
+            }
         }
+        let is_delete = matches!(request, Request::Delete);
         let blocks = if let Request::GetBlocks(blocks) = &request { Some(blocks.clone()) } else { None };
         let result = self.send(key, request).await;
         // The result means nothing if the file system was unmounted in the meantime.
-        if let Some(directory) = &self.directory {
-            directory.check().await?;
+        match &self.directory {
+            Some(directory) if is_delete && result.is_ok() => directory.remove_empty_parents(key).await?,
+            Some(directory) => directory.check().await?,
+            None => {}
         }
         let response = result.map_err(|error| self.classify(key, &error))?;
         blocks.map_or(Ok(()), |blocks| verify_blocks(key, &blocks, &response.data))?;
@@ -89,7 +97,7 @@ impl Backend {
             Request::Put(contents) => drop(store.put(path, contents.into()).await?),
             Request::PutObject(parts) => drop(store.put(path, parts.into_iter().collect()).await?),
             Request::Create(contents) => {
-                drop(store.put_opts(path, contents.into(), PutMode::Create.into()).await?)
+                drop(store.put_opts(path, contents.into(), PutMode::Create.into()).await?);
             }
             Request::Get(range) => {
                 let found = store.get_opts(path, GetOptions::new().with_range(range)).await?;
@@ -101,6 +109,11 @@ impl Backend {
             Request::GetBlocks(blocks) => response.data = self.get_blocks(path, blocks).await?,
             Request::Size => response.size = store.head(path).await?.size,
             Request::Delete => store.delete(path).await?,
+            // The library would make a hard link, which shares any later damage with the original.
+            Request::CopyFrom(from) if self.directory.is_some() => {
+                let contents = store.get(&self.path(&from)?).await?.bytes().await?;
+                store.put(path, contents.into()).await?;
+            }
             Request::CopyFrom(from) => store.copy(&self.path(&from)?, path).await?,
             Request::List { after } => response.listed = self.list(path, after).await?,
             Request::ListDirectories => {

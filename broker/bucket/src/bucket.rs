@@ -130,7 +130,7 @@ impl Bucket {
         }
     }
 
-    /// Copies an object without downloading it.
+    /// Copies an object. A cloud store does so without a download.
     pub async fn copy(&self, from: &str, to: &str) -> Result<(), BucketError> {
         match self.call(to, Request::CopyFrom(from.to_owned())).await {
             Err(BucketError::NotFound(_)) => Err(BucketError::NotFound(from.to_owned())),

@@ -1,11 +1,12 @@
-//! Detects that the directory of a `file://` URL is missing or not mounted.
+//! Keeps the objects of a `file://` URL private, and detects that its directory is missing or not mounted.
 //!
 //! An empty mount point looks like an empty bucket, and objects that are written to it disappear when the file
 //! system is mounted. Every call therefore requires a marker file. A node creates the marker only if it has never
 //! seen one in that directory, and never creates the directory.
 
-use std::fs::{self, File};
+use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -31,14 +32,44 @@ impl Directory {
         Self(Arc::new(Mutex::new(State { path, state_file, may_initialize })))
     }
 
-    /// Fails unless the directory has its marker. If the file system hangs, only one check occupies a thread.
+    /// Fails unless the directory has its marker.
     pub(crate) async fn check(&self) -> Result<(), BucketError> {
+        self.run(|_| Ok(())).await
+    }
+
+    /// Like [`Self::check`], and creates the top-level directory of `key` so that other users cannot enter it.
+    pub(crate) async fn prepare_write(&self, key: &str) -> Result<(), BucketError> {
+        let Some(top) = key.split_once('/').map(|(top, _)| top.to_owned()) else { return self.check().await };
+        self.run(move |root| match DirBuilder::new().mode(0o700).create(root.join(top)) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+            created => created.and_then(|()| File::open(root)?.sync_all()),
+        })
+        .await
+    }
+
+    /// Removes the empty parents of a deleted key. The top-level directory stays, so it keeps its permissions.
+    pub(crate) async fn remove_empty_parents(&self, key: &str) -> Result<(), BucketError> {
+        let key = PathBuf::from(key);
+        self.run(move |root| {
+            let mut parents = key.ancestors().skip(1).take_while(|dir| dir.components().count() > 1);
+            let _ = parents.try_for_each(|dir| fs::remove_dir(root.join(dir)));
+            Ok(())
+        })
+        .await
+    }
+
+    /// Checks the marker, and then calls `work`. If the file system hangs, only one call occupies a thread.
+    async fn run(
+        &self,
+        work: impl FnOnce(&Path) -> io::Result<()> + Send + 'static,
+    ) -> Result<(), BucketError> {
         let mut state = Arc::clone(&self.0).lock_owned().await;
         let checked = tokio::task::spawn_blocking(move || {
             state.check().map_err(|error| {
                 let marker = state.path.join(MARKER);
                 format!("{}: {error}; check that the directory exists and is mounted", marker.display())
-            })
+            })?;
+            work(&state.path).map_err(|error| format!("{}: {error}", state.path.display()))
         });
         checked.await.unwrap_or_else(|error| Err(error.to_string())).map_err(BucketError::Unavailable)
     }

@@ -3,6 +3,7 @@
 use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::TcpListener;
+use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -98,6 +99,26 @@ fn unmounted_directory_is_unavailable_and_stays_empty() {
     assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
     fs::rename(elsewhere, directory.path()).unwrap();
     assert_eq!(wait(restarted.get("a/b")).unwrap(), "contents");
+}
+
+#[test]
+fn other_users_cannot_reach_objects_in_a_directory() {
+    let (directory, bucket) = open();
+    for _ in 0..2 {
+        wait(bucket.put("a/b/c/d", "secret".into())).unwrap();
+        assert_eq!(fs::metadata(directory.path().join("a")).unwrap().permissions().mode() & 0o077, 0);
+        wait(bucket.delete("a/b/c/d")).unwrap();
+        assert!(wait(bucket.list_directories("a")).unwrap().is_empty());
+    }
+}
+
+#[test]
+fn copy_survives_damage_to_its_original() {
+    let (directory, bucket) = open();
+    wait(bucket.put("a/original", "intact".into())).unwrap();
+    wait(bucket.copy("a/original", "b/copy")).unwrap();
+    fs::write(directory.path().join("a/original"), "damaged").unwrap();
+    assert_eq!(wait(bucket.get("b/copy")).unwrap(), "intact");
 }
 
 #[test]
