@@ -27,6 +27,9 @@ pub trait Command: Send + 'static {
     /// `false` for a node's internal command, whose sender learns the outcome from the image.
     const IS_CLIENT_REQUEST: bool = true;
 
+    /// `false` for a command that restores earlier metadata, which may have exceeded its quotas even then.
+    const HAS_NAMESPACE_QUOTAS: bool = true;
+
     /// Identifies the resource that the command affects, for duplicate detection. A command that implements
     /// [`Self::duplicate_error`] must implement this too.
     fn key(&self) -> impl Hash + Eq {}

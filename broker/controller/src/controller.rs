@@ -32,6 +32,7 @@ use wire::kafka::ErrorCode;
 
 use crate::admin::PublishedState;
 use crate::command::{Command, CommandContext, CommandError, Decision, Mode, Outcomes};
+use crate::commands::namespaces;
 use crate::jobs::{Job, Jobs, find_duplicates};
 use crate::limits::{
     ELEMENTS_ESTIMATED_MAX, JOBS_MAX, PARTITIONS_PER_REQUEST_MAX, REPLACED_IMAGES_MAX, ROUND_BYTES_MAX,
@@ -94,7 +95,7 @@ impl Proposal {
             } else {
                 Vec::new()
             };
-            let response = round.accept(decision, mode)?;
+            let response = round.accept(decision, mode, C::HAS_NAMESPACE_QUOTAS)?;
             if let Some(quota) = quota {
                 quota.record(&round.mutation_buckets, mutated);
             }
@@ -443,7 +444,7 @@ impl Round {
     }
 
     /// Applies a decision to the round's image, or only checks it for a validate-only request.
-    fn accept<T>(&mut self, decision: Decision<T>, mode: Mode) -> Result<T, CommandError> {
+    fn accept<T>(&mut self, decision: Decision<T>, mode: Mode, has_quotas: bool) -> Result<T, CommandError> {
         let Decision { records, response } = decision;
         if records.is_empty() {
             return Ok(response);
@@ -453,7 +454,7 @@ impl Round {
         if mode == Mode::Apply && self.capacity < Capacity::needed_by(&records) && !is_internal_topic {
             return Err(CommandError::new(ErrorCode::KafkaStorageError, DISK_FULL_MESSAGE));
         }
-        match (self.apply(&records, is_internal_topic), mode) {
+        match (self.apply(&records, is_internal_topic, has_quotas), mode) {
             (Ok(changes), Mode::Apply) => {
                 self.needs_topic_refresh =
                     records.iter().any(|record| matches!(record, Record::BrokerConfig { .. }));
@@ -474,13 +475,19 @@ impl Round {
         &mut self,
         records: &[Record],
         is_internal_topic: bool,
+        has_quotas: bool,
     ) -> Result<Vec<TopicChange>, CommandError> {
         let bytes_before = capacity::metadata_bytes(&self.image, &self.config);
+        let namespaces_before = self.image.namespaces().clone();
         let changes = self.image.apply_in_place(records).map_err(|fault| {
             error!(%fault, "a command produced records that are inconsistent with the metadata image");
             CommandError::new(ErrorCode::UnknownServerError, fault.to_string())
         })?;
         self.work += work_of(&changes);
+        namespaces::check_isolation(&self.image, &namespaces_before, records)?;
+        if has_quotas {
+            namespaces::check_quotas(&self.image, &namespaces_before, records, &changes)?;
+        }
         let limit = capacity::metadata_bytes_limit(&self.image, &self.config);
         if capacity::metadata_bytes(&self.image, &self.config) > limit.max(bytes_before) && !is_internal_topic
         {

@@ -72,6 +72,8 @@ pub(crate) const PUBLISH_BACKOFF_MIN: Duration = Duration::from_millis(5);
 pub(crate) const PUBLISH_BACKOFF_MAX: Duration = Duration::from_millis(500);
 /// The bytes that a publisher sends between two charges to its `producer_byte_rate` quota.
 pub(crate) const QUOTA_STEP_BYTES: usize = 16 << 10;
+/// The most that a publisher sends before it is charged to the produce rate of its namespace.
+pub(crate) const NAMESPACE_TURN_BYTES_MAX: usize = 1 << 20;
 /// The bytes that a publisher sends to one partition of an `x-source` before it moves to the next.
 pub(crate) const STICKY_PARTITION_BYTES: u64 = 16 << 10;
 /// How often a gateway checks whether the disk of a host is still full.

@@ -103,16 +103,18 @@ pub async fn read<'a>(
     let (mut items, acl_edition) = (Vec::with_capacity(partitions.len()), context.shard.acl_edition());
     let mut yield_budget = YieldBudget::every(32);
     let mut bytes_max = request.bytes_max.min(context.config.network.fetch_max_bytes as usize);
-    let mut has_namespace_rate = false;
-    for partition in partitions {
+    let (mut has_namespace_rate, mut largest_turn) = (false, None);
+    for mut partition in partitions {
+        let turn = namespaces::turn_bytes(context, Quota::ConsumerByteRate, Subject::Topic(partition.topic));
+        has_namespace_rate |= turn.is_some();
+        let turn = turn.unwrap_or(usize::MAX);
+        partition.bytes_max = partition.bytes_max.min(turn);
+        largest_turn = largest_turn.max(Some(turn));
         items.push(resolve(context, caller, &partition, request));
-        if let Some(turn) =
-            namespaces::turn_bytes(context, Quota::ConsumerByteRate, Subject::Topic(partition.topic))
-        {
-            (bytes_max, has_namespace_rate) = (bytes_max.min(turn), true);
-        }
         yield_budget.step().await;
     }
+    // A slow namespace must not limit what the other topics of the request return.
+    bytes_max = bytes_max.min(largest_turn.unwrap_or(usize::MAX));
     if let Some(quota) = throttle::client_quota(context, Quota::ConsumerByteRate, caller) {
         // Limit the response to one second of quota, unless a single batch is larger.
         bytes_max = bytes_max.min(quota.rate as usize);

@@ -107,6 +107,8 @@ pub enum ShardRequest {
     Queue(Box<QueueRequest>),
     /// An encoded request to the messaging layer. Requires cluster version 10.
     Messaging(Box<Bytes>),
+    /// An encoded administrative operation. Requires cluster version 12.
+    Operation(Box<Bytes>),
 }
 
 /// The response to a [`ShardRequest`].
@@ -125,6 +127,7 @@ pub enum ShardResponse {
     NodeReport(Box<NodeReport>),
     Queue(Box<QueueResponse>),
     Messaging(Box<Bytes>),
+    Operation(Box<Bytes>),
 }
 
 impl ShardRequest {
@@ -135,7 +138,7 @@ impl ShardRequest {
                 QueueRequest::Append(_, batch) => batch.len(),
                 _ => 0,
             },
-            Self::Messaging(request) => request.len(),
+            Self::Messaging(request) | Self::Operation(request) => request.len(),
             _ => 0,
         }
     }

@@ -86,6 +86,7 @@ fn snapshot(messaging: &Messaging, lags: Arc<ConsumerLags>) -> ShardSnapshot {
         queues: context.queues.series(),
         amqp: amqp_metrics::snapshot(messaging),
         timers: context.timers.gauges(),
+        namespace_storage: context.namespace_storage.totals(),
         partition_scan: context.monitor.partition_scan(),
         cluster: context.monitor.cluster_report(),
     }

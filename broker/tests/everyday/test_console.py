@@ -281,6 +281,7 @@ class Console(ConsoleTestCase):
             ("transactions", "Abort", {}, "transactions list --open", 0),
             ("quotas", "Set", {"client": "*", "produce": "10MB/s"}, "quota list", 1),
             ("quotas", "Delete", {}, "quota list", 0),
+            ("namespaces", "Create", {"namespace": "acme", "storage": "1GB"}, "namespace list", 1),
             ("users", "Create", {"user": "bob", "outcome": "not be shown again"}, "user list", 2),
             ("users", "Reset password for bob", {"outcome": "not be shown again"}, "user list", 2),
             ("users", "Delete user bob", {}, "user list", 1),

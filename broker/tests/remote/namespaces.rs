@@ -268,3 +268,16 @@ fn full_namespace_still_commits_half_messages_and_stores_dead_letters() {
     cli.ok("consume acme.a --share-group acme.workers --ack reject -n 1");
     assert_eq!(cli.ok("consume acme.dlq.a --from beginning -n 1"), "paid\n");
 }
+
+#[test]
+fn unrelated_vhost_never_lies_inside_a_namespace() {
+    let cluster = Cluster::start(1, &[]);
+    let cli = cluster.cli();
+    cli.ok("amqp vhost create acme.earlier");
+    rejects(&cli, "namespace create acme --adopt", "vhost 'acme.earlier'");
+    cli.ok("namespace create acme.earlier --adopt");
+    cli.ok("namespace create acme --adopt");
+    cli.ok("amqp vhost create acme.later");
+    cli.ok("amqp queue declare jobs --vhost acme.later");
+    assert!(cli.ok("topic list").contains("acme-later.jobs"));
+}

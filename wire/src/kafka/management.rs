@@ -8,6 +8,10 @@ use bytes::Bytes;
 
 use super::types::Str;
 
+/// The method that selects one of Corelane's administrative operations instead (decision 0070). The path is the
+/// operation's name. The response has the status 0, and reports a failure by its error code and a `reason`.
+pub const OPERATION_METHOD: &str = "CALL";
+
 messages! {
     api Management: ManagementRequest -> ManagementResponse, versions 0-0;
     flexible 0+;

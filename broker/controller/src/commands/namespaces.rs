@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use broker_model::config::authorizer::USER_PREFIX;
 use broker_model::limits::NAMESPACE_STEM_BYTES_MAX;
 use broker_model::metadata::image::{MetadataImage, TopicChange};
-use broker_model::metadata::messaging::vhost::{DEFAULT_VHOST, Vhost};
+use broker_model::metadata::messaging::vhost::{DEFAULT_VHOST, Permission, Vhost};
 use broker_model::metadata::namespaces::role::{Role, is_grant};
 use broker_model::metadata::namespaces::{
     DEPTH_MAX, Namespace, NamespaceQuota, NamespaceSettings, Namespaces, charged_vhost,
@@ -93,7 +93,7 @@ impl Command for ChangeNamespace {
                 records.extend(delete(image, namespace, vhost)?);
             }
             NamespaceChange::SetRole(user, role) => {
-                records.extend(set_role(image, existing()?.1, user, *role)?)
+                records.extend(set_role(image, existing()?.1, user, *role)?);
             }
         }
         Ok(Decision { records, response: () })
@@ -157,18 +157,34 @@ pub(crate) fn check_isolation(
     records: &[Record],
 ) -> Result<(), CommandError> {
     for record in records {
-        if let Record::Messaging(record) = record
-            && let MessagingRecord::Namespace { name, prefix, .. } = &**record
-            && image.namespace(name).is_some()
-            && before.owner(prefix) != prefix
-            && let Some(crossing) = image.find_crossing(prefix)
-        {
+        let Record::Messaging(record) = record else { continue };
+        let MessagingRecord::Namespace { prefix, .. } = &**record else { continue };
+        let owner = image.namespaces().containing(prefix).last();
+        let Some(Namespace { name, .. }) = owner.filter(|_| before.owner(prefix) != prefix) else { continue };
+        let mut inside = image.messaging().vhosts().filter(|vhost| vhost.prefix.starts_with(prefix));
+        if let Some(vhost) = inside.find(|vhost| image.namespace(&vhost.name).is_none()) {
+            return Err(violation(format!(
+                "Namespace '{name}' would contain the queues of vhost '{}'. If that is intended, first make that \
+                 vhost a namespace with --adopt.",
+                vhost.name
+            )));
+        }
+        if let Some(crossing) = image.find_crossing(prefix) {
             return Err(violation(format!(
                 "Namespace '{name}' would not be isolated, because {crossing}. Change or delete that first."
             )));
         }
     }
     Ok(())
+}
+
+/// Returns whether the client has the role `read` or `write` in `vhost`. Its server-named queues must then be
+/// temporary, because stored ones would outlive the role and use up the namespace's quotas.
+pub(super) fn allows_only_temporary_queues(context: &CommandContext<'_>, vhost: &Vhost) -> bool {
+    let permissions = context.session.principal.user().and_then(|user| vhost.permissions.get(user));
+    context.image.namespace(&vhost.name).is_some()
+        && permissions
+            .is_some_and(|found| found.pattern(Permission::Configure) == Role::Read.vhost_patterns()[0])
 }
 
 impl SettingChanges {

@@ -667,7 +667,7 @@ impl Round {
 
     /// Applies records that no client requested. Returns whether they were accepted.
     fn accept_internal(&mut self, records: Vec<Record>) -> bool {
-        self.accept(Decision { records, response: () }, Mode::Apply).is_ok()
+        self.accept(Decision { records, response: () }, Mode::Apply, false).is_ok()
     }
 }
 

@@ -62,7 +62,7 @@ impl Charges {
 pub fn turn_bytes(context: &Context, quota: Quota, subject: Subject<'_>) -> Option<usize> {
     let mut lowest: Option<u64> = None;
     for_each(context, subject, |namespace| {
-        lowest = lowest.into_iter().chain(rate_of(namespace, quota)).min()
+        lowest = lowest.into_iter().chain(rate_of(namespace, quota)).min();
     });
     lowest.map(|rate| rate.div_ceil(NAMESPACE_TURNS_PER_SECOND) as usize)
 }

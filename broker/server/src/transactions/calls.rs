@@ -62,6 +62,7 @@ async fn serve(context: Rc<Context>, version: u64, call: ShardRequest) -> ShardR
             let response = context.messaging.serve(*request).await;
             response.map_or(ShardResponse::Retry, |response| ShardResponse::Messaging(Box::new(response)))
         }
+        ShardRequest::Operation(request) => Box::pin(crate::operations::serve_peer(&context, &request)).await,
         ShardRequest::NodeReport => context
             .monitor
             .node_report()

@@ -135,6 +135,7 @@ class OneNode(Tenants):
         self.cli(f"namespace grant {acme} --user {guest} --role read")
         self.assert_refused(403, self.open(guest, acme, confirm=True).basic_publish, "", "jobs", b"denied")
         self.assertIn(b"authorization failed", self.kcat(guest, f"-P -t {self.topic}", b"denied").stderr)
+        self.assert_refused(403, self.open(guest, acme).queue_declare, "", durable=True)
         reader = self.open(guest, acme)
         reader.queue_bind(reader.queue_declare("", exclusive=True).method.queue, "amq.topic", "#")
         self.assertEqual(self.receive(reader, "jobs", 2), [b"amqp", b"kafka"])

@@ -84,6 +84,10 @@ pub(super) fn declare_queue(
     if vhost.queues.contains_key(&queue.name) {
         return Ok((Vec::new(), Effect::Done));
     }
+    if crate::commands::namespaces::allows_only_temporary_queues(context, vhost) {
+        let reason = "only the role admin can declare a stored queue; declare it as exclusive instead";
+        return Err(ReplyCode::AccessRefused.because(reason).into());
+    }
     let ((kind, settings), id) = (queue.validate(vhost)?, new_queue_id()?);
     let (mut records, topic) = if let Some(source) = queue.source() {
         (Vec::new(), topics::find_source(context, vhost, &queue.name, source)?)

@@ -24,7 +24,14 @@ pub(super) fn put(image: &MetadataImage, name: &str, attributes: &VhostAttribute
             let reason = format!("cannot create vhost '{name}': vhost limit of {VHOSTS_MAX} is reached");
             return Err(precondition_failed(reason).into());
         }
-        None => (None, Vhost::new(name, &definitions.new_prefix(name)).to_record(attributes)),
+        None => {
+            let mut prefix = definitions.new_prefix(name);
+            // The roles of the namespace `acme` must not cover the queues of an unrelated vhost `acme.staging`.
+            if !image.namespaces().owner(&prefix).is_empty() {
+                prefix = definitions.new_prefix(&name.replace('.', "-"));
+            }
+            (None, Vhost::new(name, &prefix).to_record(attributes))
+        }
     };
     check_attributes(&wanted)?;
     Ok(super::put(current.as_ref(), wanted))
