@@ -114,6 +114,31 @@ async fn verify(driver: &Driver, backup: &BackupId) -> Result {
     Ok(())
 }
 
+/// Fails unless the bucket has everything to which a new index refers. A node may have written to another place, and
+/// objects of earlier backups may have been lost.
+pub(crate) async fn check_complete(driver: &Driver, backup: &BackupId, index_key: &str) -> Result {
+    let (bucket, mut missing) = (&driver.bucket()?, LiveKeys::default());
+    missing.add_backup(bucket, index_key).await.map_err(|error| {
+        failed(format!("The backup cannot be read back. Check that remote.log.storage.url is the same place on every node: {error}"))
+    })?;
+    let mut page = bucket.list(&backup.data_dir(), None).await?;
+    while let Some(last) = page.last() {
+        for listed in &page {
+            missing.0.remove(&LiveKeys::hash(&listed.key));
+        }
+        page = bucket.list(&backup.data_dir(), Some(&last.key)).await?;
+    }
+    if missing.0.is_empty() {
+        return Ok(());
+    }
+    driver.update(|state| state.base = None).await?;
+    Err(failed(format!(
+        "The bucket has lost {} objects, so earlier backups are damaged. Remove any rule that expires objects. The \
+         next backup uploads everything again.",
+        missing.0.len()
+    )))
+}
+
 /// Deletes the backup that the operation names.
 pub(crate) async fn delete(driver: &Driver) -> Result {
     let id = driver.operation.backup_id;
@@ -126,7 +151,7 @@ pub(crate) async fn delete(driver: &Driver) -> Result {
             state.last_backup_id = state.last_backup_id.max(id);
         })
         .await?;
-    driver.bucket.delete(&driver.own_backup(id).root_key()).await?;
+    driver.bucket()?.delete(&driver.own_backup(id).root_key()).await?;
     collect_garbage(driver).await
 }
 
@@ -134,8 +159,9 @@ pub(crate) async fn delete(driver: &Driver) -> Result {
 pub(crate) async fn prune(driver: &Driver) -> Result {
     driver.confirm_ownership().await?;
     let keep = driver.context.shard.dynamic_settings().backup.keep as usize;
-    for backup in list(&driver.bucket, Some(&driver.own_backup(0).cluster)).await?.iter().rev().skip(keep) {
-        driver.bucket.delete(&backup.root_key()).await?;
+    for backup in list(&driver.bucket()?, Some(&driver.own_backup(0).cluster)).await?.iter().rev().skip(keep)
+    {
+        driver.bucket()?.delete(&backup.root_key()).await?;
     }
     collect_garbage(driver).await
 }
@@ -143,7 +169,7 @@ pub(crate) async fn prune(driver: &Driver) -> Result {
 /// Deletes the objects of deleted and failed backups. The caller has confirmed the cluster's ownership.
 pub(crate) async fn collect_garbage(driver: &Driver) -> Result {
     driver.current()?;
-    let (bucket, state) = (&driver.bucket, driver.context.shard.image().backups().clone());
+    let (bucket, state) = (&driver.bucket()?, driver.context.shard.image().backups().clone());
     let last = driver.own_backup(state.last_backup_id);
     let mut live = LiveKeys::default();
     for key in list(bucket, Some(&last.cluster)).await?.iter().map(BackupId::root_key).chain(state.base) {

@@ -32,8 +32,6 @@ pub(crate) type Target = (NodeId, ShardId);
 /// One node's attempt at an operation.
 pub(crate) struct Driver {
     pub(crate) context: Rc<Context>,
-    /// The cluster's own bucket.
-    pub(crate) bucket: Bucket,
     /// The operation as it was when this driver took it over.
     pub(crate) operation: Operation,
     pub(crate) arguments: Arguments,
@@ -51,7 +49,15 @@ pub(crate) async fn run(context: Rc<Context>) {
                 // The metadata could not be changed, or this driver was fenced.
                 reactor::sleep(POLL_INTERVAL).await;
             }
-            let _ = reactor::timeout(PROGRESS_INTERVAL, context.shard.wait_for_image(version + 1)).await;
+            let changed = context.shard.wait_for_image(version + 1);
+            if context
+                .shard
+                .with_image(|image| image.backups().running.is_some() || next_backup_ms(image).is_some())
+            {
+                let _ = reactor::timeout(PROGRESS_INTERVAL, changed).await;
+            } else {
+                changed.await;
+            }
         }
     };
     select(pin!(work), pin!(context.stopping.wait())).await;
@@ -94,7 +100,6 @@ impl Driver {
         let Operation { done_bytes, total_bytes, .. } = operation;
         Ok(Self {
             context: Rc::clone(context),
-            bucket: admin::open_bucket(context, None)?,
             arguments: serde_json::from_str(&operation.arguments).map_err(failed)?,
             operation,
             tier_copied: Cell::new(None),
@@ -158,7 +163,7 @@ impl Driver {
                 Err(error) => return error,
                 // The next round makes up for a failure.
                 Ok(current) if current.done_bytes < self.progress.get().done_bytes => {
-                    _ = self.update(|_| ()).await
+                    _ = self.update(|_| ()).await;
                 }
                 Ok(_) => {}
             }
@@ -171,6 +176,11 @@ impl Driver {
         running.filter(|running| running.token == self.operation.token).ok_or_else(state::superseded)
     }
 
+    /// Returns the cluster's own bucket. A node without one still drives operations, in order to report that.
+    pub(crate) fn bucket(&self) -> Result<Bucket> {
+        admin::open_bucket(&self.context, None)
+    }
+
     /// Returns the full id of one of this cluster's backups.
     pub(crate) fn own_backup(&self, id: u64) -> BackupId {
         BackupId { cluster: self.context.shard.image().cluster_id().to_string(), id }
@@ -178,6 +188,7 @@ impl Driver {
 
     /// Confirms that this cluster, and not a copy of it, may add and delete backups.
     pub(crate) async fn confirm_ownership(&self) -> Result {
+        self.bucket()?;
         broker_server::tiering::confirm_claim(&self.context).await.map_err(failed)
     }
 

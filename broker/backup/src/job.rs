@@ -80,7 +80,7 @@ impl std::ops::Add for Progress {
 }
 
 impl Job {
-    /// Replaces the shard's job. A backup's job holds the store for as long as it is valid.
+    /// Replaces the shard's job. A backup's job holds the store until it has copied the logs or is invalid.
     pub(crate) fn begin(context: &Rc<Context>, slot: &JobSlot, operation: Operation) -> Rc<Self> {
         let is_backup = operation.kind == OperationKind::Create;
         context.shard.store.set_held(is_backup);

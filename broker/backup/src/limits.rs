@@ -40,4 +40,4 @@ pub(crate) const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the driver waits for a shard to respond.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a job continues without a call from the driver.
-pub(crate) const JOB_LEASE: Duration = Duration::from_secs(60);
+pub(crate) const JOB_LEASE: Duration = Duration::from_mins(1);

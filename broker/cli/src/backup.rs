@@ -167,6 +167,12 @@ fn create(data: &Path, backup: &Path) -> Result<Copier, CliError> {
             })?;
         let mut copier = Copier::new(Some(FILES.into()), user);
         copy_all(data, &broker, &mut copier)?;
+        let metadata = Path::new(FILES).join("metadata");
+        if broker_controller::metadata_log::MetadataLog::has_tiered_records(&metadata).unwrap_or(false) {
+            crate::note(
+                "this backup lacks the records in tiered storage; `backup create --cluster` includes them",
+            );
+        }
         let lines = copier
             .entries
             .iter()

@@ -14,7 +14,7 @@ use crate::{client_settings, definitions_file, format_size, operation, output, p
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a command waits while no broker responds, or while a restore keeps failing.
-const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+const STALL_TIMEOUT: Duration = Duration::from_mins(1);
 
 pub(super) fn run(command: &BackupCommand) -> Result<(), CliError> {
     match command {

@@ -176,6 +176,19 @@ fn restore_keeps_the_log_start_and_the_effective_retention() {
 }
 
 #[test]
+fn restore_accepts_topics_that_conflict_with_later_defaults() {
+    let bucket = Bucket::new();
+    let (original, restored) = (Cluster::with_bucket(1, &bucket, &[]), Cluster::with_bucket(1, &bucket, &[]));
+    let cli = original.cli();
+    cli.ok("topic create tiered -p 1 -c remote.storage.enable=true -c local.retention.ms=2d");
+    cli.ok("topic create delayed -p 1 -c delay.enable=true");
+    cli.ok("config set log.retention.ms=1d log.cleanup.policy=compact");
+    cli.ok("backup create --cluster");
+    restored.cli().ok("backup restore --cluster");
+    assert_eq!(definitions(&restored.cli()), definitions(&cli));
+}
+
+#[test]
 fn tiered_topic_is_restored_without_the_original_objects() {
     let bucket = Bucket::new();
     let settings = [

@@ -150,6 +150,40 @@ fn unreachable_bucket_fails_a_backup_and_leaves_the_others() {
 }
 
 #[test]
+fn misconfigured_node_fails_a_backup_and_leaves_the_others() {
+    let (bucket, elsewhere) = (Bucket::new(), Bucket::new());
+    let mut cluster = Cluster::start(3, &[&bucket.settings()[1], "backup.keep=1"]);
+    let cli = Cli::new(cluster.nodes[1].bootstrap());
+    cli.ok("topic create events -p 3 --replicas 1");
+    for partition in 0..3 {
+        cli.ok_with_input(&format!("produce events -p {partition}"), "x");
+    }
+    cli.ok("backup create --cluster");
+    cluster.nodes[2].set(&elsewhere.settings()[1]);
+    cluster.nodes[2].stop();
+    cluster.nodes[2].restart();
+    cli.ok("cluster wait");
+    assert!(cli.fails("backup create --cluster").contains("the same place"));
+    cli.ok("backup check --cluster --id 1");
+    cluster.nodes[0].unset("remote.log.storage.url");
+    cluster.nodes[0].stop();
+    cluster.nodes[0].restart();
+    cli.ok("cluster wait");
+    assert!(cli.fails("backup create --cluster").contains("Node 1 has no object store"));
+}
+
+#[test]
+fn backup_notices_that_a_reused_object_is_gone() {
+    let bucket = Bucket::new();
+    let cluster = back_up_events(&bucket);
+    fs::remove_file(newest_object(&bucket)).unwrap();
+    assert!(cluster.cli().fails("backup create --cluster").contains("lost 1 objects"));
+    assert_eq!(ids(&cluster.cli()), [1, 2]);
+    cluster.cli().ok("backup create --cluster");
+    cluster.cli().ok("backup check --cluster");
+}
+
+#[test]
 fn cloned_and_restored_clusters_cannot_delete_the_backups_of_the_original() {
     let (bucket, copy) = (Bucket::new(), tempfile::tempdir().unwrap());
     let mut original = back_up_events(&bucket);

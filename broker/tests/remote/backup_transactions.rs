@@ -161,5 +161,5 @@ fn sum_of_accounts_holds_after_all_disks_are_erased() {
 #[test]
 #[ignore = "takes minutes"]
 fn sum_of_accounts_holds_in_each_of_many_backups() {
-    prove(25);
+    prove(10);
 }

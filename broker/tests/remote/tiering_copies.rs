@@ -94,7 +94,7 @@ fn adoption_fences_the_running_original_and_discards_no_local_records() {
     for (topic, numbers) in [("t", 100..130), ("ahead", 10..20), ("conflict", 100..105)] {
         produce(&cli, topic, numbers);
     }
-    assert!(cli.fails("remote adopt --yes").contains("Both versions are intact"));
+    assert!(cli.fails("remote adopt --yes").contains("Neither version was changed"));
     wait_for_nodes(&original, 1, "fenced: another copy");
     let_tiering_run();
     produce(&cli, "behind", 50..60);
@@ -169,4 +169,31 @@ fn adoption_keeps_a_log_that_starts_inside_an_object_or_that_the_other_copy_trim
     wait_for(&cli, "t", "local_start", 8005);
     assert_records(&cli, "t", (0..8000).chain(9000..9005));
     assert_records(&cli, "trimmed", 0..8000);
+}
+
+#[test]
+fn adoption_recovers_added_partitions_and_reports_deleted_topics() {
+    let bucket = Bucket::new();
+    let (mut cluster, cli) = start_tiered(1, &bucket);
+    cli.ok(&format!("topic create grown {TIERED}"));
+    let data = cluster.nodes[0].data_dir().display().to_string();
+    let backup = cli.run(&["backup", "create", &format!("{data}.backup"), "--data", &data], "");
+    assert!(String::from_utf8_lossy(&backup.stderr).contains("lacks the records in tiered storage"));
+    while_stopped(&mut cluster, copy);
+    cli.ok("topic delete t");
+    wait_until("the objects are deleted", || objects(&bucket, "manifest").is_empty());
+    cli.ok("topic add-partitions grown 1");
+    produce(&cli, "grown --partition 1", 0..10);
+    wait_until("the records are claimed", || {
+        cli.json("remote status grown")["partitions"][1]["claimed_end"] == 10
+    });
+    while_stopped(&mut cluster, move_back);
+    assert!(cli.fails("remote adopt --yes").contains("corelane topic add-partitions grown 1"));
+    assert_eq!(status(&cli, "t")["start"], 0);
+    cli.ok("remote adopt --yes --keep local");
+    assert_eq!(status(&cli, "t")["start"], 30);
+    cli.ok("topic add-partitions grown 1");
+    produce(&cli, "grown --partition 1", 10..20);
+    let_tiering_run();
+    assert_records(&cli, "grown", 0..20);
 }

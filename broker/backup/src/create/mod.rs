@@ -34,7 +34,7 @@ pub(crate) async fn run(driver: &Driver) -> Result {
 }
 
 async fn allocate_id(driver: &Driver) -> Result<BackupId> {
-    let existing = catalog::list(&driver.bucket, Some(&driver.own_backup(0).cluster)).await?;
+    let existing = catalog::list(&driver.bucket()?, Some(&driver.own_backup(0).cluster)).await?;
     let (newest, is_full) = (existing.last().map_or(0, |backup| backup.id), driver.arguments.full);
     driver.progress.take();
     driver
@@ -74,11 +74,12 @@ async fn write(driver: &Driver, backup: &BackupId) -> Result {
         definitions: write_definitions(driver, backup, &cut.image, &latest).await?,
         partitions,
     };
-    format::write(&driver.bucket, &index.key, &index).await?;
+    format::write(&driver.bucket()?, &index.key, &index).await?;
+    catalog::check_complete(driver, backup, &index.key).await?;
     driver.confirm_ownership().await?;
     let base = index.key.clone();
     driver.update(move |state| state.base = Some(base.clone())).await?;
-    format::write(&driver.bucket, &backup.root_key(), &index).await
+    format::write(&driver.bucket()?, &backup.root_key(), &index).await
 }
 
 async fn write_definitions(
@@ -90,7 +91,7 @@ async fn write_definitions(
     let (mut definitions, mut keys) = (export::all(image, Purpose::Backup { latest }).peekable(), Vec::new());
     while definitions.peek().is_some() {
         let page: Vec<_> = definitions.by_ref().take(PAGE_ITEMS).collect();
-        keys.push(backup.write_page(&driver.bucket, &page).await?);
+        keys.push(backup.write_page(&driver.bucket()?, &page).await?);
     }
     Ok(keys)
 }

@@ -46,12 +46,27 @@ pub(crate) async fn run(context: Rc<Context>, job: Rc<Job>) -> Result<Vec<String
             log.size_bytes() + pointer.as_ref().map_or(0, |pointer| pointer.bytes),
         ));
     }
-    let mut pages = Vec::new();
-    for partitions in cut.chunks(PAGE_ITEMS) {
-        let tasks =
-            partitions.iter().map(|(id, partition)| uploader.copy_unless_deleted(partition, base.get(id)));
-        let stored: Vec<_> = job::run_all(tasks).await?.into_iter().flatten().collect();
-        pages.push(uploader.backup.write_page(&uploader.bucket, &stored).await?);
+    let (uploader, base) = (&uploader, &base);
+    let logs = cut.iter().map(|(id, partition)| async move {
+        let stored = uploader.copy_local(partition, base.get(id)).await;
+        Ok(uploader.unless_deleted(partition, stored).await?.map(|stored| (id, partition, stored)))
+    });
+    let copied = job::run_all(logs).await?;
+    // The tier can take hours, and needs no local records. Its objects stay for as long as a backup is running.
+    uploader.job.check(&uploader.context)?;
+    uploader.context.shard.store.set_held(false);
+    let tiers = copied.into_iter().flatten().map(|(id, partition, stored)| async move {
+        let Some(pointer) = &partition.pointer else { return Ok(Some(stored)) };
+        let tier = uploader.copy_tier(pointer, base.get(id).and_then(|base| base.tier.as_ref())).await;
+        let stored = tier.map(|tier| StoredPartition { tier: Some(tier), ..stored }).map_err(|error| {
+            failed(format!("{error}. If `corelane remote check` confirms a loss, trim or delete the topic."))
+        });
+        uploader.unless_deleted(partition, stored).await
+    });
+    let (stored, mut pages): (Vec<_>, _) =
+        (job::run_all(tiers).await?.into_iter().flatten().collect(), Vec::new());
+    for page in stored.chunks(PAGE_ITEMS) {
+        pages.push(uploader.backup.write_page(&uploader.bucket, page).await?);
     }
     Ok(pages)
 }
@@ -73,12 +88,13 @@ impl Uploader {
         Ok(base)
     }
 
-    async fn copy_unless_deleted(
+    /// Returns the outcome of a copy, but ignores a failure if the topic has been deleted.
+    async fn unless_deleted(
         &self,
         cut: &CutPartition,
-        base: Option<&StoredPartition>,
+        outcome: Result<StoredPartition>,
     ) -> Result<Option<StoredPartition>> {
-        let error = match self.copy(cut, base).await {
+        let error = match outcome {
             Ok(stored) => return Ok(Some(stored)),
             Err(error) => error,
         };
@@ -95,13 +111,14 @@ impl Uploader {
         }
     }
 
-    async fn copy(&self, cut: &CutPartition, base: Option<&StoredPartition>) -> Result<StoredPartition> {
+    async fn copy_local(
+        &self,
+        cut: &CutPartition,
+        base: Option<&StoredPartition>,
+    ) -> Result<StoredPartition> {
         let mut stored = cut.stored.clone();
         if stored.start < stored.end {
             self.copy_log(cut, base, &mut stored).await?;
-        }
-        if let Some(pointer) = &cut.pointer {
-            stored.tier = Some(self.copy_tier(pointer, base.and_then(|base| base.tier.as_ref())).await?);
         }
         // A job that was replaced must not weaken the hold of its successor.
         self.job.check(&self.context)?;
@@ -148,6 +165,8 @@ impl Uploader {
         }
         let mut manifest = Manifest::load(&self.bucket, &base.manifest).await.ok()?;
         manifest.drop_while(&self.bucket, |oldest: &ObjectEntry, _| oldest.end <= start).await.ok()?;
+        // A page of the manifest that cannot be read would fail every later backup.
+        manifest.keys(&self.bucket).await.ok()?;
         // Otherwise, each backup would add a tiny object to a partition with little traffic.
         manifest.objects.pop_if(|last| base.end < end && last.bytes < READ_BYTES as u64);
         Some(manifest)

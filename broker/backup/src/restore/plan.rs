@@ -124,7 +124,7 @@ impl Plan {
         let image = context.image.apply(&records).map_err(failed)?.image;
         self.check_unused(&image, topic)?;
         let mut inner = CommandContext::new(&image, context.config, context.session, context.mode);
-        let created = import::create_topic(&mut inner, &self.adapt(&image, topic));
+        let created = create_as_it_was(&mut inner, self.adapt(&image, topic));
         let created =
             created.map_err(|error| failed(format!("Cannot create topic '{}': {error}", topic.name)))?;
         context.work += inner.work;
@@ -190,4 +190,25 @@ impl Plan {
         topic.replication_factor = self.arguments.replication_factor.unwrap_or(topic.replication_factor);
         topic
     }
+}
+
+/// Creates a topic without checking its settings against each other. They can conflict, because the defaults of its
+/// cluster may have changed after its creation.
+fn create_as_it_was(context: &mut CommandContext<'_>, mut topic: TopicDefinition) -> Result<Decision<Uuid>> {
+    let configs = std::mem::take(&mut topic.configs);
+    topic_config::check(configs.iter().map(|(name, value)| (name.as_str(), value.as_str())))
+        .map_err(failed)?;
+    let is_tiered =
+        configs.get("remote.storage.enable").is_some_and(|value| value.eq_ignore_ascii_case("true"));
+    if is_tiered && !context.config.remote_storage.enable {
+        return Err(failed("it is tiered, so set remote.log.storage.system.enable=true on all nodes"));
+    }
+    let mut created = import::create_topic(context, &topic)?;
+    let topic = created.response.0;
+    created.records.extend(configs.into_iter().map(|(name, value)| Record::TopicConfig {
+        topic,
+        name,
+        value: Some(value),
+    }));
+    Ok(created)
 }

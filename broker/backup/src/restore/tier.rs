@@ -27,7 +27,7 @@ struct Tiered {
 
 /// Copies the tiered objects of a backup to where this cluster keeps its own.
 pub(super) async fn copy_objects(driver: &Driver, source: &Bucket, index: &Index) -> Result {
-    let (target, partitions) = (&driver.bucket, find_partitions(driver, source, index).await?);
+    let (target, partitions) = (&driver.bucket()?, find_partitions(driver, source, index).await?);
     driver.progress.set(Progress::expected(partitions.iter().map(|tiered| tiered.stored.bytes).sum()));
     for tiered in &partitions {
         let objects = Manifest::load(source, &tiered.stored.manifest).await?.entries(source).await?;
@@ -87,7 +87,7 @@ impl Tiered {
         let manifest = if copy.is_empty() {
             String::new()
         } else {
-            copy.store(&driver.bucket, &self.dir, SEQUENCE, format::random()?).await?
+            copy.store(&driver.bucket()?, &self.dir, SEQUENCE, format::random()?).await?
         };
         let (partition, &StoredTier { start, end, needed_from, last_epoch, bytes, .. }) =
             (self.partition, &self.stored);

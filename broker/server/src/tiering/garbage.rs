@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use broker_bucket::{Manifest, sequence_of};
 use broker_controller::commands::tiering::ChangeOwnership;
+use broker_model::metadata::records::backup::OperationKind;
 use broker_model::metadata::records::remote::{PartitionKey, RemotePointer};
 use futures_util::future::try_join_all;
 use reactor::injected_bugs::{InjectedBug, is_injected};
@@ -93,7 +94,9 @@ impl Sweep<'_> {
 
     /// Waits for a running backup, and returns whether the current pointer still descends from the marked one.
     async fn may_delete(&self) -> bool {
-        while self.context.shard.store.is_held() {
+        let operation =
+            || self.context.shard.with_image(|image| Some(image.backups().running.as_ref()?.kind));
+        while operation() == Some(OperationKind::Create) {
             reactor::sleep(TIERING_RETRY_DELAY).await;
         }
         let image = self.context.shard.image();
