@@ -59,6 +59,7 @@ fn schedule_keeps_the_newest_backups_and_the_objects_that_they_share() {
 }
 
 #[test]
+#[ignore = "slow; .ci/long runs it"]
 fn compaction_and_deletions_wait_for_a_backup() {
     let bucket = Bucket::new();
     let cluster = Cluster::with_bucket(1, &bucket, &[SLOW_UPLOADS, "log.cleaner.backoff.ms=100"]);

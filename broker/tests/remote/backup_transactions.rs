@@ -154,6 +154,7 @@ fn prove(backups: usize) {
 }
 
 #[test]
+#[ignore = "slow; .ci/long runs it"]
 fn sum_of_accounts_holds_after_all_disks_are_erased() {
     prove(2);
 }
