@@ -85,7 +85,7 @@ function details(name) {
       const [status] = await read(command("link status", [name]));
       summary.show({
         State: status.state,
-        Source: status.source,
+        Mirrors: count(status.mirrors),
         Lag: count(status.lag),
         "Last contact": duration(status.last_contact_ms),
         "Age of offsets": duration(status.offsets_age_ms),

@@ -48,7 +48,12 @@ fn create(args: &CreateLinkArgs) -> Result<(), CliError> {
         "name": name, "from": from, "config": config, "topics": topics, "groups": groups, "prefix": prefix,
         "rate": rate.map(|rate| rate as u64), "acls": acls,
     });
-    operation::call("link/create", &body, &format!("create link '{name}'"))?;
+    let reply = operation::call("link/create", &body, &format!("create link '{name}'"))?;
+    if reply["matching"] == 0 {
+        note(
+            "no topic of the source matches yet; check --topics (a regular expression such as 'a|b') and the ACLs",
+        );
+    }
     output::print_message(&format!("created link {name}"))
 }
 
@@ -105,8 +110,13 @@ fn render(status: &Value) -> String {
     // The reasons follow the table, because it would truncate them.
     let reasons = |list: &str, key: &str| -> String {
         let rows = status[list].as_array().into_iter().flatten();
-        let lines =
-            rows.filter_map(|row| Some(format!("{key} {}: {}", row[key].as_str()?, row["reason"].as_str()?)));
+        let lines = rows.filter_map(|row| {
+            Some(format!(
+                "{key} {}: {}",
+                row[key].as_str()?,
+                row["reason"].as_str().or(row["note"].as_str())?
+            ))
+        });
         lines.map(|line| output::sanitize(&line) + "\n").collect()
     };
     output::sections([

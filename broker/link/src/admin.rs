@@ -12,11 +12,12 @@ use futures_util::future::LocalBoxFuture;
 use serde_json::{Value, json};
 
 use crate::changes::{Change, find};
+use crate::control::topics::is_eligible;
 use crate::control::{Controllers, acls, groups};
 use crate::copy::Copiers;
 use crate::error::LinkError;
 use crate::limits::{BOOTSTRAP_BYTES_MAX, NAME_BYTES_MAX, STATUS_WAIT};
-use crate::selector::Selector;
+use crate::selector::{Selection, Selector};
 use crate::source::Source;
 
 /// The links' state on one shard.
@@ -35,7 +36,7 @@ impl Feature for Links {
                 }
                 action @ ("list" | "status" | "promote") => return ask_coordinator(&request, action).await,
                 "failover" => return self.fail_over(&request).await,
-                "create" => create(&request).await?,
+                "create" => return create(&request).await,
                 "delete" => Change::delete(request.text("name")?, selector(&request)?),
                 "pause" => transition(&request, LinkState::Paused)?,
                 "resume" => transition(&request, LinkState::Active)?,
@@ -63,7 +64,7 @@ impl Feature for Links {
                 "promote" => self.controllers.promote(name, selector(&request)?).await,
                 "probe" => Box::pin(probe(&request)).await.map_err(|error| invalid(error.to_string())),
                 "progress" => Ok(self.copiers.progress(context, name).await),
-                "commit" => groups::serve_commit(&request).await.map(|()| Value::Null),
+                "commit" => groups::serve_commit(&request).await.map(Value::from),
                 "applied" => {
                     self.copiers.cancel_if_outdated(context, name).await;
                     Ok(Value::Null)
@@ -118,8 +119,8 @@ fn transition(request: &Request, state: LinkState) -> Result<Change, CommandErro
     }))
 }
 
-/// Validates a new link, and checks that every live node can connect to its source.
-async fn create(request: &Request) -> Result<Change, CommandError> {
+/// Creates a link, provided that every live node can connect to its source.
+async fn create(request: &Request) -> Reply {
     let (name, mut link, image) =
         (request.text("name")?, definition(request)?, request.context.shard.image());
     check_name("The name of a link", name)?;
@@ -128,6 +129,7 @@ async fn create(request: &Request) -> Result<Change, CommandError> {
             "--acls requires authorizer.class.name in this cluster, or the ACLs would have no effect.",
         ));
     }
+    let mut probed = Value::Null;
     for ((node, _), reply) in gather_nodes(&request.context, "link/probe", &request.body).await {
         let failed = |error: CommandError| {
             let hint = if error.code == wire::kafka::ErrorCode::BrokerNotAvailable {
@@ -137,25 +139,40 @@ async fn create(request: &Request) -> Result<Change, CommandError> {
             };
             CommandError::new(error.code, format!("On node {node}: {error}{hint}"))
         };
-        link.cluster_id =
-            reply.map_err(failed)?.as_str().unwrap_or_default().chars().take(BOOTSTRAP_BYTES_MAX).collect();
+        probed = reply.map_err(failed)?;
     }
+    link.cluster_id =
+        probed["cluster_id"].as_str().unwrap_or_default().chars().take(BOOTSTRAP_BYTES_MAX).collect();
     if link.cluster_id == image.cluster_id().as_str() && link.prefix.is_empty() {
         return Err(invalid(
             "--from names this cluster. Send the command to the cluster that is to receive the topics.",
         ));
     }
-    Ok(Change::create(name.to_owned(), link))
+    request.propose(Change::create(name.to_owned(), link)).await?;
+    wait_for_shards(request).await;
+    Ok(probed)
 }
 
-/// Connects to the source of a new link, and returns its cluster ID.
+/// Connects to the source of a new link, and returns its cluster ID and the number of matching topics.
 async fn probe(request: &Request) -> Result<Value, LinkError> {
     let mut source = Source::new(&request.context, &definition(request)?);
-    source.metadata(Some(Vec::new())).await?;
+    let (selection, mut topics) = (Selection::of(&source.link)?, source.metadata(None).await?);
+    topics.retain(|name, topic| is_eligible(name, topic) && selection.topics.matches(name));
     if source.link.copies_acls {
         acls::read(&mut source).await?;
+        let address = source.brokers.values().next().cloned().unwrap_or_default();
+        let links = source.acquire(&address).await?.links().await?;
+        let own_id = request.context.shard.image().cluster_id().to_string();
+        let is_copying = |link: &Value| {
+            link["acls"] == true && matches!(link["state"].as_str(), Some("active" | "paused"))
+        };
+        if links.iter().any(|link| link["source_cluster_id"] == own_id && is_copying(link)) {
+            let reason = "The source already copies the ACLs of this cluster. Use --acls in one direction only, \
+                          or each link would bring back the ACLs that were deleted.";
+            return Err(invalid(reason).into());
+        }
     }
-    Ok(source.link.cluster_id.into())
+    Ok(json!({ "cluster_id": source.link.cluster_id, "matching": topics.len() }))
 }
 
 fn definition(request: &Request) -> Result<LinkDefinition, CommandError> {
@@ -191,7 +208,7 @@ fn definition(request: &Request) -> Result<LinkDefinition, CommandError> {
     if link.prefix.starts_with('_') {
         return Err(invalid("--prefix must not start with an underscore."));
     }
-    Selector::new(Some(&link.topics)).and(Selector::new(Some(&link.groups)))?;
+    Selection::of(&link)?;
     Ok(link)
 }
 

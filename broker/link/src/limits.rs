@@ -53,6 +53,8 @@ pub(crate) const RECONCILE_DELAY: Duration = Duration::from_millis(100);
 pub(crate) const QUIET_PERIOD: Duration = Duration::from_secs(5);
 /// How long a status request waits for current figures before it reports older ones.
 pub(crate) const STATUS_WAIT: Duration = Duration::from_secs(2);
+/// The number of synchronization intervals after which offsets that wait for the mirrors count as stale.
+pub(crate) const STALE_OFFSETS_ROUNDS: u32 = 12;
 /// The age at which an unchanged offset is committed again, so that it does not expire soon after a promotion.
 pub(crate) const OFFSET_REFRESH_MS: i64 = 3_600_000;
 

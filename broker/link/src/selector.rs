@@ -2,11 +2,26 @@
 
 use broker_controller::command::CommandError;
 use broker_model::metadata::messaging::pattern::Pattern;
+use broker_model::metadata::records::link::LinkDefinition;
 use broker_server::operations::invalid;
 
 /// A regular expression that must match a whole name, as in Kafka.
 #[derive(Clone)]
 pub(crate) struct Selector(Option<Pattern>);
+
+/// The expressions of a link. Compiling them is slow, so the control loop does it only once.
+#[derive(Clone)]
+pub(crate) struct Selection {
+    pub(crate) topics: Selector,
+    pub(crate) groups: Selector,
+}
+
+impl Selection {
+    pub(crate) fn of(link: &LinkDefinition) -> Result<Self, CommandError> {
+        let compile = |text: &str| Selector::new(Some(text).filter(|text| *text != ".*"));
+        Ok(Self { topics: compile(&link.topics)?, groups: compile(&link.groups)? })
+    }
+}
 
 impl Selector {
     /// Compiles an expression. `None` selects the link as a whole.

@@ -55,6 +55,7 @@ class Kafka(ConfiguredKafka):
         settings = SHARED_SETTINGS | {
             "listeners": f"{listeners},CONTROLLER://127.0.0.1:{port + 1}",
             "advertised.listeners": listeners,
+            "listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,SASL_SSL:SASL_SSL,CONTROLLER:PLAINTEXT",
             "ssl.keystore.type": "PEM",
             "ssl.keystore.location": work / "kafka.pem",
             "sasl.enabled.mechanisms": "SCRAM-SHA-256",
@@ -144,9 +145,12 @@ Row = collections.namedtuple("Row", "partition offset timestamp headers key valu
 
 
 def dump(bootstrap, topic, isolation="read_committed"):
-    command = ["kcat", "-b", bootstrap, "-t", topic, "-CeqZ", "-f", "%p|%o|%T|%h|%k|%s\n", "-X", "check.crcs=true"]
+    # The changelog's values are binary, so a single character cannot separate the fields.
+    layout = "<|>".join(["%p", "%o", "%T", "%h", "%k", "%s<end>"])
+    command = ["kcat", "-b", bootstrap, "-t", topic, "-CeqZ", "-f", layout, "-X", "check.crcs=true"]
     output = subprocess.check_output([*command, "-X", f"isolation.level={isolation}"], timeout=TIMEOUT_SECONDS)
-    return sorted((Row(*line.split("|")) for line in output.decode().splitlines()), key=lambda row: row.partition)
+    rows = (Row(*line.split("<|>")) for line in output.decode("latin-1").split("<end>")[:-1])
+    return sorted(rows, key=lambda row: row.partition)
 
 
 class Migration:
@@ -237,7 +241,9 @@ class Migration:
         self.wait_for_counts(self.old, 1)
         wait_until("Kafka has compacted", lambda: len(rows := dump(self.old, "prices")) < int(rows[-1].offset))
         topics = "orders|counts|prices|counter-.*"
-        corelane(self.new, f"link create old --from {self.kafka.secure} --config kafka --acls --topics {topics}")
+        create = f"link create old --from {self.kafka.secure} --config kafka --acls --topics {topics}"
+        # On a busy machine, Kafka's first TLS handshakes can take longer than the command waits.
+        wait_until("the link is created", lambda: corelane(self.new, create))
         wait_until("the mirrors exist", lambda: corelane(self.new, "link status old")["mirrors"] == 4)
         self.kill_in_rounds(rounds, generator)
 

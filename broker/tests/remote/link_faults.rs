@@ -125,6 +125,7 @@ fn invalid_batches_stop_only_their_partitions() {
     let mut pair = Pair::start(&[&advertised, "commit.log.bytes=33554432", "message.max.bytes=8000000"], &[]);
     let upstream = pair.source.bootstrap();
     thread::spawn(move || proxy.incoming().try_for_each(|client| relay(client?, &upstream)));
+    pair.old.ok("topic create far -c index.keys=true");
     for name in ["crc", "magic", "far", "healthy"] {
         pair.old.ok_with_input(&format!("produce {name} --compression none"), &format!("<{name}>"));
     }
@@ -140,6 +141,11 @@ fn invalid_batches_stop_only_their_partitions() {
     pair.target.kill_all();
     pair.target.restart_all();
     assert_eq!(contents(&pair.new, "far"), "10000000000:<far>");
+    pair.new.ok("link failover old");
+    pair.new.ok_with_input("produce far --key k", "near");
+    assert!(pair.new.ok("query far --key k").contains("10000000001"));
+    pair.new.ok("queue create workers --topic far");
+    assert_eq!(pair.new.ok("consume far --share-group workers --count 2"), "<far>\nnear\n");
 }
 
 /// Forwards a connection, and damages each fetched batch whose only value names a fault.

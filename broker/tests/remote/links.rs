@@ -8,7 +8,10 @@ use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::producer::{BaseProducer, Producer as _};
 use rdkafka::{Offset, TopicPartitionList};
 use serde_json::Value;
+use wire::kafka::Records;
+use wire::kafka::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use wire::kafka::offset_fetch::OffsetFetchRequest;
+use wire::kafka::record_batch::BatchHeader;
 
 use crate::harness::{Cli, Cluster, PASSWORD, files_under, wait_until};
 use crate::support::client::Client;
@@ -150,6 +153,40 @@ fn mirror_keeps_offsets_through_codecs_transactions_and_restarts() {
 }
 
 #[test]
+fn mirror_advances_past_aborted_batches_at_the_last_stable_offset() {
+    let pair = Pair::start(&[], &[]);
+    pair.old.ok("topic create t");
+    let (aborted, open) = (begin(&pair.source, "t", "aborted"), begin(&pair.source, "t", "open"));
+    aborted.abort_transaction(TIMEOUT).unwrap();
+    pair.link("");
+    wait_until("the source has the marker", || {
+        pair.old.ok("transactions describe aborted").contains("CompleteAbort")
+    });
+    pair.await_status(|status| status["lag"] == 2);
+    open.abort_transaction(TIMEOUT).unwrap();
+    pair.catch_up();
+    pair.assert_identical("t", 0);
+}
+
+#[test]
+fn fetch_returns_a_marker_for_a_hole_at_the_high_watermark() {
+    let pair = Pair::start(&["commit.log.bytes=33554432", "message.max.bytes=8000000"], &[]);
+    pair.old.ok("topic create t");
+    let aborted = begin(&pair.source, "t", "aborted");
+    // The mirror stores the hole for the aborted batch, and then rejects this one.
+    records::send_all(&pair.source.bootstrap(), "t", &[], &mut [Record::new(0, vec![7; 2_900_000])]);
+    aborted.abort_transaction(TIMEOUT).unwrap();
+    pair.link("");
+    pair.await_status(|status| status["stopped"] == 1 && status["lag"] == 2);
+    let partitions = vec![FetchPartition { partition_max_bytes: 1_000, ..Default::default() }];
+    let topics = vec![FetchTopic { topic: "t".into(), partitions, ..Default::default() }];
+    let response =
+        Client::connect(&pair.target.bootstrap()).call(11, &FetchRequest { topics, ..Default::default() });
+    let Records::Bytes(parts) = &response.responses[0].partitions[0].records else { panic!("{response:?}") };
+    assert!(BatchHeader::parse(&parts[0]).unwrap().attributes.is_control());
+}
+
+#[test]
 fn mirror_rejects_every_kind_of_write() {
     let pair = Pair::start(&[], &[]);
     pair.old.ok("topic create t -c delay.enable=true -c dedup.window.ms=60000");
@@ -185,10 +222,30 @@ fn mirror_rejects_every_kind_of_write() {
     std::thread::sleep(Duration::from_millis(500));
     assert_eq!([contents(&pair.new, "t"), contents(&pair.new, "dlq.jobs")], ["0:visible", ""]);
 
+    pair.old.ok_with_input("produce t --msg-id late", "late");
+    pair.catch_up();
     pair.new.ok("link failover old");
+    pair.new.ok_with_input("produce t --msg-id late", "duplicate");
     pair.new.ok_with_input("produce t --delay 10ms --msg-id two", "later");
-    wait_until("the delayed record is delivered", || contents(&pair.new, "t") == "0:visible 4:later");
+    wait_until("the delayed record is delivered", || contents(&pair.new, "t") == "0:visible 3:late 6:later");
     wait_until("the dead letter is written", || contents(&pair.new, "dlq.jobs") == "0:dead");
+}
+
+#[test]
+fn transaction_that_tried_to_write_to_a_replicated_mirror_can_abort() {
+    let pair = Pair::of(Cluster::start(1, &QUICK), Cluster::start(3, &QUICK));
+    pair.old.ok_with_input("produce t", "a\nb\n");
+    pair.old.ok("topic trim t --before 1 --yes");
+    pair.link("");
+    pair.catch_up();
+    wait_until("the log start follows", || contents(&pair.new, "t") == "1:b");
+    begin(&pair.target, "t", "rejected").abort_transaction(TIMEOUT).unwrap();
+    wait_until("the abort completes", || {
+        pair.new.ok("transactions describe rejected").contains("CompleteAbort")
+    });
+    pair.old.ok_with_input("produce t", "c");
+    pair.catch_up();
+    assert_eq!(contents(&pair.new, "t"), "1:b 2:c");
 }
 
 #[test]
@@ -265,6 +322,8 @@ fn offsets_wait_for_all_mirrors_and_spare_local_groups() {
         pair.await_status(|status| status["lag"] == 1);
         assert_eq!(committed(&pair.target, "pipeline"), Some((1, -1)));
     }
+    pair.await_status(|status| status["groups"][1]["state"] == "stale");
+    assert!(pair.target.metric("corelane_links_failing") > 0.0);
     pair.target.kill_all();
     pair.target.restart_all();
     pair.new.ok("link resume old");
@@ -272,6 +331,12 @@ fn offsets_wait_for_all_mirrors_and_spare_local_groups() {
     pair.await_status(|status| status["groups"][0]["state"] == "local");
     assert_eq!(committed(&pair.target, "moved").unwrap().0, 0);
     assert_eq!(committed(&pair.target, "unselected"), None);
+    wait_until("the local group blocks a promotion", || {
+        pair.new.fails("link promote old --wait 0").contains("'moved' is used")
+    });
+    pair.new.ok("group delete moved");
+    pair.new.ok("link promote old");
+    assert_eq!(committed(&pair.target, "moved"), Some((1, -1)));
 }
 
 #[test]
@@ -292,6 +357,8 @@ fn links_in_both_directions_do_not_copy_mirrors() {
         (&1.into(), &1.into())
     );
     assert_eq!([contents(&pair.new, "west.t"), contents(&pair.old, "east.t")], ["0:west", "0:east"]);
+    pair.new.ok("link failover old");
+    assert_eq!(pair.old.json("link status back")["mirrors"], 1);
 }
 
 #[test]
@@ -363,6 +430,48 @@ fn secure_link_copies_acls_and_reveals_no_password() {
         output += &String::from_utf8_lossy(&fs::read(file).unwrap());
     }
     assert!(!output.contains(PASSWORD));
+}
+
+#[test]
+fn acls_are_copied_in_one_direction_and_only_for_mirrors() {
+    let pair = Pair::of(Cluster::secure(1, &QUICK), Cluster::secure(1, &QUICK));
+    pair.new.ok("topic create payroll");
+    for topic in ["payroll", "moved", "mirrored"] {
+        pair.old.ok(&format!("topic create {topic}"));
+        pair.old.ok(&format!("acl allow alice read --topic {topic} --topic absent"));
+    }
+    pair.link("--acls");
+    pair.catch_up();
+    let copied = || {
+        let acls = pair.new.ok("acl list alice");
+        ["payroll", "absent", "moved", "mirrored"].map(|topic| acls.contains(topic))
+    };
+    assert_eq!(copied(), [false, false, true, true]);
+    let back = format!("link create back --from {} --prefix east. --topics none", pair.target.bootstrap());
+    assert!(pair.old.fails(&format!("{back} --acls")).contains("one direction"));
+    pair.old.ok(&back);
+    wait_until("the empty link is refused", || {
+        pair.old.fails("link promote back --wait 0").contains("no mirrors")
+    });
+    pair.new.ok("link failover old --topics moved");
+    pair.old.ok("acl delete alice");
+    wait_until("the ACL of the mirror is revoked", || !copied()[3]);
+    pair.catch_up();
+    assert_eq!(copied(), [false, false, true, false]);
+}
+
+#[test]
+#[ignore = "waits for a throttle that exceeds the response timeout"]
+fn link_outwaits_a_long_throttle() {
+    let pair = Pair::start(&[], &[]);
+    pair.old.ok("namespace create acme --consume 20KiB/s");
+    pair.old.ok("topic create acme.t");
+    pair.link("");
+    for _ in 0..2 {
+        records::send_all(&pair.source.bootstrap(), "acme.t", &[], &mut [Record::new(0, vec![7; 900_000])]);
+        wait_until("the record is copied", || pair.new.json("link status old")["lag"] == 0);
+    }
+    assert_eq!(dump(&pair.target, "acme.t", "read_committed").len(), 2);
 }
 
 #[test]

@@ -10,15 +10,15 @@ use broker_model::metadata::acls::Acls;
 use broker_model::metadata::links::Link;
 use broker_model::metadata::records::Record;
 use broker_model::metadata::records::acl::{Access, Acl, Pattern, Permission, Resource, WILDCARD};
-use broker_model::metadata::records::link::LinkChange;
+use broker_model::metadata::records::link::{LinkChange, LinkState};
 use broker_server::context::Context;
 use wire::kafka::create_acls::AclCreation;
 use wire::kafka::describe_acls::DescribeAclsRequest;
 
-use crate::changes::{Change, commit_all};
+use crate::changes::{Change, commit_all, find};
 use crate::error::{LinkError, check};
-use crate::selector::Selector;
-use crate::source::{Source, Topics};
+use crate::selector::Selection;
+use crate::source::Source;
 
 /// The filter value that matches every resource type, pattern type, operation or permission.
 const ANY: i8 = 1;
@@ -57,20 +57,16 @@ pub(super) async fn synchronize(
     context: &Context,
     source: &mut Source,
     link: &Link,
-    topics: &Topics,
+    selection: &Selection,
 ) -> Result<(), LinkError> {
-    let (names, groups) =
-        (Selector::new(Some(&link.definition.topics))?, Selector::new(Some(&link.definition.groups))?);
     let (originals, image) = (read(source).await?, context.shard.image());
+    let link = find(&image, &link.name)?;
     let (mut present, mut restrictions, mut grants) = (BTreeSet::new(), Vec::new(), Vec::new());
     for original in originals {
         let (name, is_prefix) = (original.name.as_str(), original.pattern == Pattern::Prefixed);
         let is_selected = match original.resource {
-            Resource::Topic if is_prefix => {
-                names.matches(name) || topics.keys().any(|topic| topic.starts_with(name))
-            }
-            Resource::Topic => name == WILDCARD || names.matches(name),
-            Resource::Group => is_prefix || name == WILDCARD || groups.matches(name),
+            Resource::Topic => covered(link, name, original.pattern).any(LinkState::is_read_only),
+            Resource::Group => is_prefix || name == WILDCARD || selection.groups.matches(name),
             Resource::TransactionalId => true,
             Resource::Cluster | Resource::DelegationToken | Resource::User => false,
         };
@@ -82,7 +78,7 @@ pub(super) async fn synchronize(
         present.insert(acl);
         reactor::yield_if_needed().await;
     }
-    for acl in link.acls.iter().filter(|acl| !present.contains(*acl)) {
+    for acl in link.acls.iter().filter(|acl| !present.contains(*acl) && !is_handed_over(link, acl)) {
         let changes = if acl.permission == Permission::Allow { &mut restrictions } else { &mut grants };
         changes.push(revoke(link, acl.clone()));
     }
@@ -91,6 +87,23 @@ pub(super) async fn synchronize(
         commit_all(context, changes).await?.into_iter().try_for_each(|outcome| outcome.map(drop))?;
     }
     Ok(())
+}
+
+/// Returns the states of the mirrors whose source topics an ACL with this name and pattern applies to.
+fn covered<'a>(link: &'a Link, name: &'a str, pattern: Pattern) -> impl Iterator<Item = LinkState> {
+    let (name, is_prefix) = if name == WILDCARD { ("", true) } else { (name, pattern == Pattern::Prefixed) };
+    let applies = move |topic: &str| if is_prefix { topic.starts_with(name) } else { topic == name };
+    link.mirrors
+        .range(name.to_owned()..)
+        .take_while(move |(topic, _)| applies(topic))
+        .map(|(_, mirror)| mirror.state)
+}
+
+/// Returns whether all topics of a copied ACL have become writable, so that the source no longer governs it.
+fn is_handed_over(link: &Link, acl: &Acl) -> bool {
+    let name = acl.name.strip_prefix(link.definition.prefix.as_str()).unwrap_or(&acl.name);
+    let mut states = covered(link, name, acl.pattern).peekable();
+    acl.resource == Resource::Topic && states.peek().is_some() && !states.any(LinkState::is_read_only)
 }
 
 /// Makes an ACL on source topics apply to their mirrors.

@@ -29,7 +29,7 @@ use crate::limits::{
     GROUPS_IN_FLIGHT, ITEMS_PER_REQUEST, OFFSET_METADATA_BYTES_MAX, OFFSET_REFRESH_MS, OFFSETS_MAX,
     RESPONSE_TIMEOUT,
 };
-use crate::selector::Selector;
+use crate::selector::Selection;
 use crate::source::{Source, no_leader};
 
 /// The groups of the source, by ID.
@@ -47,15 +47,21 @@ pub(super) struct Group {
 #[derive(Clone, PartialEq, Eq)]
 pub(super) enum Outcome {
     Synced,
-    UsedLocally,
+    UsedLocally {
+        /// Whether some offset here is missing, or lower than in the source.
+        is_behind: bool,
+    },
     Failed(String),
 }
 
 /// Reads the offsets of the link's groups. With `require_stable`, a group whose offsets are part of an open
 /// transaction counts as having members.
-pub(super) async fn read(source: &mut Source, require_stable: bool) -> Result<Groups, LinkError> {
-    let (selected, topics) =
-        (Selector::new(Some(&source.link.groups))?, Selector::new(Some(&source.link.topics))?);
+pub(super) async fn read(
+    source: &mut Source,
+    selection: &Selection,
+    require_stable: bool,
+) -> Result<Groups, LinkError> {
+    let Selection { groups: selected, topics } = selection;
     // No broker would list the groups of a partition without a leader.
     let internal = source.metadata(Some(vec![OFFSETS_TOPIC.into()])).await?;
     if let Some(offline) =
@@ -132,8 +138,9 @@ pub(super) async fn commit(context: &Rc<Context>, link: &str, groups: &Groups) -
     for chunk in groups.iter().collect::<Vec<_>>().chunks(GROUPS_IN_FLIGHT) {
         let sending = chunk.iter().map(|&(id, group)| async move {
             let outcome = match send(context, link, id, group).await {
-                Ok(()) => Outcome::Synced,
-                Err(error) if error.code == ErrorCode::UnknownMemberId => Outcome::UsedLocally,
+                Ok(reply) => {
+                    reply.as_bool().map_or(Outcome::Synced, |is_behind| Outcome::UsedLocally { is_behind })
+                }
                 Err(error) => Outcome::Failed(error.message),
             };
             (id.clone(), outcome)
@@ -143,7 +150,7 @@ pub(super) async fn commit(context: &Rc<Context>, link: &str, groups: &Groups) -
     outcomes
 }
 
-async fn send(context: &Rc<Context>, link: &str, id: &str, group: &Group) -> Result<(), CommandError> {
+async fn send(context: &Rc<Context>, link: &str, id: &str, group: &Group) -> operations::Reply {
     let image = context.shard.image();
     let unavailable = || failed(ErrorCode::CoordinatorNotAvailable);
     let topic = image.offsets_topic().ok_or_else(unavailable)?;
@@ -153,11 +160,12 @@ async fn send(context: &Rc<Context>, link: &str, id: &str, group: &Group) -> Res
     let offsets: Vec<_> = group.offsets.iter().map(|(topic, offsets)| (topic.as_str(), offsets)).collect();
     let body = json!({ "name": link, "group": id, "partition": index, "offsets": offsets });
     let call = operations::call(context, (leader.node, image.shard_of(leader)), "link/commit", &body);
-    reactor::timeout(RESPONSE_TIMEOUT, call).await.map_err(|_| unavailable())?.map(drop)
+    reactor::timeout(RESPONSE_TIMEOUT, call).await.map_err(|_| unavailable())?
 }
 
-/// Commits copied offsets on the group's coordinator. Fails with `UNKNOWN_MEMBER_ID` if the group is used locally.
-pub(crate) async fn serve_commit(request: &Request) -> Result<(), CommandError> {
+/// Commits copied offsets on the group's coordinator. If the group is used locally, it commits nothing and
+/// returns whether the group is behind those offsets.
+pub(crate) async fn serve_commit(request: &Request) -> Result<Option<bool>, CommandError> {
     type Offsets = Vec<(String, Vec<(i32, i64, String)>)>;
     let (context, group) = (&request.context, request.text("group")?);
     let offsets: Offsets = serde_json::from_value(request.body["offsets"].clone())
@@ -167,16 +175,17 @@ pub(crate) async fn serve_commit(request: &Request) -> Result<(), CommandError> 
     runtime.confirm_leadership(reactor::now()).await.map_err(failed)?;
     let (image, mut changed) = (context.shard.image(), Vec::new());
     let link = find(&image, request.text("name")?)?;
+    let (mut is_local, mut is_behind) = (false, false);
     for (source, partitions) in offsets {
         let topic = link.mirrors.get(&source).and_then(|mirror| image.topic_by_id(&Uuid(mirror.topic)));
         let Some(topic) = topic.filter(|topic| topic.config.is_mirror()) else { continue };
         for (partition_index, committed_offset, metadata) in partitions {
             let current = runtime
                 .with_coordinator(|groups, _| groups.committed_offset(group, &topic.name, partition_index));
-            match current.map_err(failed)?.filter(|current| current.topic_id == topic.id) {
-                Some(current) if current.leader_epoch != MIRRORED_LEADER_EPOCH => {
-                    return Err(failed(ErrorCode::UnknownMemberId));
-                }
+            let current = current.map_err(failed)?.filter(|current| current.topic_id == topic.id);
+            is_behind |= current.as_ref().map_or(0, |current| current.offset) < committed_offset;
+            match current {
+                Some(current) if current.leader_epoch != MIRRORED_LEADER_EPOCH => is_local = true,
                 Some(current)
                     if (current.offset, current.metadata.as_str())
                         == (committed_offset, metadata.as_str())
@@ -194,6 +203,9 @@ pub(crate) async fn serve_commit(request: &Request) -> Result<(), CommandError> 
                 }),
             }
         }
+    }
+    if is_local {
+        return Ok(Some(is_behind));
     }
     let caller = Caller {
         api_version: 9,
@@ -215,11 +227,13 @@ pub(crate) async fn serve_commit(request: &Request) -> Result<(), CommandError> 
         };
         let mut codes =
             response.topics.iter().flat_map(|topic| &topic.partitions).map(|partition| partition.error_code);
-        if let Some(code) = codes.find(|code| *code != 0) {
-            return Err(failed(ErrorCode::from_code(code).unwrap_or(ErrorCode::UnknownServerError)));
+        match codes.find(|code| *code != 0).map(ErrorCode::from_code) {
+            Some(Some(ErrorCode::UnknownMemberId)) => return Ok(Some(is_behind)),
+            Some(code) => return Err(failed(code.unwrap_or(ErrorCode::UnknownServerError))),
+            None => {}
         }
     }
-    Ok(())
+    Ok(None)
 }
 
 fn failed(code: ErrorCode) -> CommandError {

@@ -5,7 +5,7 @@ pub(crate) mod acls;
 pub(crate) mod groups;
 mod report;
 mod synchronizer;
-mod topics;
+pub(crate) mod topics;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -63,7 +63,9 @@ impl Controllers {
                 .borrow_mut()
                 .insert(link.name.clone(), kept.unwrap_or_else(|| Controller::start(context, link)));
         }
-        previous.into_values().for_each(|(_, task)| task.cancel());
+        for (_, task) in previous.into_values() {
+            task.cancel();
+        }
     }
 
     pub(crate) fn stop(&self) {

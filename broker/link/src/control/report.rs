@@ -14,6 +14,9 @@ use crate::changes::{mirrors, read_only};
 use crate::copy::CONNECTING;
 use crate::source::PartitionKey;
 
+/// The note for a topic that has state which no consumer can see.
+const NOT_COPIED: &str = "pending delayed records, undecided half messages and queue state are not copied";
+
 /// The latest observations of a link. They are not durable, and are rebuilt by the next synchronization.
 #[derive(Default)]
 pub(super) struct Report {
@@ -33,6 +36,8 @@ pub(super) struct Report {
     pub(super) groups: BTreeMap<Str, Option<Outcome>>,
     /// When the offsets that were last committed had been read from the source.
     pub(super) offsets_read_at: Option<Instant>,
+    /// Whether newer offsets have been waiting for the mirrors for a long time.
+    pub(super) has_stale_offsets: bool,
 }
 
 /// The figures that a link contributes to the metrics.
@@ -92,7 +97,10 @@ impl Report {
     pub(super) fn totals(&self, image: &MetadataImage, link: &Link) -> Totals {
         let has_failed_group =
             self.groups.values().any(|outcome| matches!(outcome, Some(Outcome::Failed(_))));
-        let has_error = self.error.is_some() || !self.topic_problems.is_empty() || has_failed_group;
+        let has_error = self.error.is_some()
+            || !self.topic_problems.is_empty()
+            || has_failed_group
+            || self.has_stale_offsets;
         let mut totals = Totals {
             is_failing: has_error && link.definition.state == LinkState::Active,
             ..Totals::default()
@@ -120,6 +128,7 @@ impl Report {
         json!({
             "link": link.name,
             "source": definition.bootstrap,
+            "source_cluster_id": definition.cluster_id,
             "state": definition.state.name(),
             "config": definition.config,
             "topic_pattern": definition.topics,
@@ -154,6 +163,7 @@ impl Report {
                     "source_topic": source,
                     "state": if mirror.stopped.is_empty() { mirror.state.name() } else { "stopped" },
                     "partitions": topic.partitions.len(),
+                "note": (topic.config.delay_enable || topic.config.retention_consumed).then_some(NOT_COPIED),
                     "lag": self.lag(source).filter(|_| mirror.state.is_read_only()),
                     "reason": written.or_else(|| self.problem(source, mirror, topic)),
                 })
@@ -169,8 +179,11 @@ impl Report {
         let groups = self.groups.iter().map(|(id, outcome)| {
             let (state, reason) = match outcome {
                 None => ("waiting", Some("no offsets are copied until all mirrors have caught up")),
+                Some(Outcome::Synced) if self.has_stale_offsets => {
+                    ("stale", Some("newer offsets wait for a mirror that lags"))
+                }
                 Some(Outcome::Synced) => ("synced", None),
-                Some(Outcome::UsedLocally) => {
+                Some(Outcome::UsedLocally { .. }) => {
                     ("local", Some("the group is used in this cluster, and keeps its own offsets"))
                 }
                 Some(Outcome::Failed(reason)) => ("failed", Some(reason.as_str())),

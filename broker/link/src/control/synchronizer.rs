@@ -9,6 +9,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
+use broker_controller::command::CommandError;
 use broker_model::metadata::links::Link;
 use broker_model::metadata::records::link::LinkState;
 use broker_server::context::Context;
@@ -22,8 +23,8 @@ use super::report::Report;
 use super::{acls, topics};
 use crate::changes::{Change, commit_all, find, has_source, mirrors, read_only};
 use crate::error::LinkError;
-use crate::limits::{QUIET_PERIOD, tombstone_window_ms};
-use crate::selector::Selector;
+use crate::limits::{QUIET_PERIOD, STALE_OFFSETS_ROUNDS, sync_interval, tombstone_window_ms};
+use crate::selector::{Selection, Selector};
 use crate::source::{Boundary, PartitionKey, Source, Topics};
 
 /// The state that a link keeps between rounds.
@@ -31,6 +32,7 @@ pub(super) struct Synchronizer {
     context: Rc<Context>,
     name: String,
     source: Source,
+    selection: Result<Selection, CommandError>,
     report: Rc<RefCell<Report>>,
     /// The oldest cut that the mirrors have not reached. Newer ones do not replace it, or a mirror that is always
     /// slightly behind would never get offsets.
@@ -57,6 +59,7 @@ impl Synchronizer {
             name: link.name.clone(),
             source,
             report,
+            selection: Selection::of(&link.definition),
             pending: None,
             targets: BTreeMap::new(),
         }
@@ -74,7 +77,9 @@ impl Synchronizer {
         self.read_progress().await;
         let error = match surveyed {
             Ok((cut, error)) => {
-                if self.pending.is_none() || self.has_reached(&cut) {
+                if self.pending.as_ref().is_none_or(|pending| pending.groups.is_empty())
+                    || self.has_reached(&cut)
+                {
                     self.pending = Some(cut);
                 }
                 self.commit_if_reached().await;
@@ -85,6 +90,9 @@ impl Synchronizer {
         let has_current_ends = self.report.borrow().contacted_at >= Some(started_at);
         let error = if has_current_ends { error.or(self.note_caught_up().await.err()) } else { error };
         let mut report = self.report.borrow_mut();
+        let waited =
+            self.pending.as_ref().filter(|cut| !cut.groups.is_empty()).map(|cut| cut.read_at.elapsed());
+        report.has_stale_offsets = waited > Some(STALE_OFFSETS_ROUNDS * sync_interval(&self.context));
         (report.attempted_at, report.error) = (Some(started_at), error.map(|error| error.to_string()));
     }
 
@@ -132,8 +140,14 @@ impl Synchronizer {
         if blockers.is_empty() {
             self.pending = None;
             for (id, outcome) in groups::commit(&self.context, &self.name, &cut.groups).await {
-                if let Outcome::Failed(reason) = &outcome {
-                    blockers.push(format!("group '{id}': {reason}"));
+                match &outcome {
+                    Outcome::Failed(reason) => blockers.push(format!("group '{id}': {reason}")),
+                    // With a prefix, the two clusters are expected to have independent groups of the same name.
+                    Outcome::UsedLocally { is_behind: true } if self.source.link.prefix.is_empty() => blockers.push(format!(
+                        "group '{id}' is used in this cluster and is behind its offsets in the source; let it \
+                         catch up, or stop and delete it here"
+                    )),
+                    _ => {}
                 }
                 self.report.borrow_mut().groups.insert(id, Some(outcome));
             }
@@ -151,6 +165,11 @@ impl Synchronizer {
         let link = find(&image, &self.name)?;
         if link.definition.state == LinkState::Paused && selector.is_whole_link() {
             return Ok(vec!["the link is paused".to_owned()]);
+        }
+        if mirrors(&image, link).next().is_none() && report.topic_problems.is_empty() {
+            return Ok(vec![
+                "the link has no mirrors; check its --topics and its permissions in the source".to_owned(),
+            ]);
         }
         let of_partition = |(key, &(end, since)): (&PartitionKey, &(i64, Instant))| {
             let (index, reached) = (key.1, report.progress.get(key).map_or(0, |entry| entry.0));
@@ -181,7 +200,7 @@ impl Synchronizer {
     async fn survey(&mut self, require_stable: bool) -> Result<(Cut, Option<LinkError>), LinkError> {
         let (context, read_at) = (&self.context, reactor::now());
         let link = find(&context.shard.image(), &self.name)?.clone();
-        let state = link.definition.state;
+        let (state, selection) = (link.definition.state, self.selection.clone()?);
         if state == LinkState::FailedOver {
             self.source.disconnect();
             return Ok((
@@ -191,20 +210,24 @@ impl Synchronizer {
         }
         // Topics are synchronized even if the groups cannot be read.
         let groups = if state.is_read_only() {
-            Box::pin(groups::read(&mut self.source, require_stable)).await
+            Box::pin(groups::read(&mut self.source, &selection, require_stable)).await
         } else {
             Ok(Groups::new())
         };
-        let (mut topics, selector) =
-            (self.source.metadata(None).await?, Selector::new(Some(&link.definition.topics))?);
-        topics.retain(|name, topic| topics::is_eligible(name, topic) && selector.matches(name));
+        let mut topics = Topics::new();
+        for (name, topic) in self.source.metadata(None).await? {
+            if topics::is_eligible(&name, &topic) && selection.topics.matches(&name) {
+                topics.insert(name, topic);
+            }
+            reactor::yield_if_needed().await;
+        }
+        let problems = Box::pin(topics::synchronize(context, &mut self.source, &self.name, &topics)).await?;
+        self.report.borrow_mut().topic_problems = problems;
         let acl_error = if link.definition.copies_acls && state == LinkState::Active {
-            Box::pin(acls::synchronize(context, &mut self.source, &link, &topics)).await.err()
+            Box::pin(acls::synchronize(context, &mut self.source, &link, &selection)).await.err()
         } else {
             None
         };
-        let problems = Box::pin(topics::synchronize(context, &mut self.source, &self.name, &topics)).await?;
-        self.report.borrow_mut().topic_problems = problems;
         let image = context.shard.image();
         let current: BTreeMap<_, _> =
             mirrors(&image, find(&image, &self.name)?).map(|entry| (entry.0, entry.1)).collect();

@@ -57,7 +57,7 @@ const OTHER_SETTINGS: [&str; 18] = [
 ];
 
 /// Returns whether a source topic stores the records of an application, unlike an internal topic or a view.
-pub(super) fn is_eligible(name: &str, topic: &MetadataResponseTopic) -> bool {
+pub(crate) fn is_eligible(name: &str, topic: &MetadataResponseTopic) -> bool {
     !(topic.is_internal || topic.is_view || name.starts_with("__"))
 }
 
@@ -93,7 +93,8 @@ pub(super) async fn synchronize(
             let change = match local {
                 Some(local) => update(link, local, topic.partitions.len(), settings),
                 None if is_mirror && !link.definition.topics.split('|').any(|part| part == name.as_str()) => {
-                    None
+                    (!link.definition.prefix.is_empty() && link.mirrors.size() < MIRRORS_MAX)
+                        .then(|| exclude(link, name))
                 }
                 None => Some(create(link, name, topic, settings)),
             };
@@ -188,21 +189,36 @@ fn create(
         }
         let mut created = command.decide(context)?;
         let topic = created.response.id.0;
-        let mirror = Mirror {
-            topic,
-            source_id,
-            state: LinkState::Active,
-            generation: 0,
-            stopped: Vec::new(),
-            skips_gaps: false,
-            caught_up_ms: now_ms,
-            promoted_end: 0,
-        };
+        let mirror = Mirror { topic, source_id, caught_up_ms: now_ms, ..blank(LinkState::Active) };
         let value = Some(format!("link/{}/{source}", link.name));
         created.records.push(Record::TopicConfig { topic, name: MIRROR_SOURCE.to_owned(), value });
         created.records.push(LinkChange::Mirror(source.clone(), Some(mirror)).into_record(&link.name));
         Ok(created.records)
     })
+}
+
+/// Returns the change that keeps a mirror in the source from being copied even after it has become writable. Its
+/// records may have come from this cluster, whose consumers would receive them again.
+fn exclude(link: &Link, source: &str) -> Change {
+    let source = source.to_owned();
+    Change::of_link(&link.name, move |_, link| {
+        let record =
+            LinkChange::Mirror(source.clone(), Some(blank(LinkState::Detached))).into_record(&link.name);
+        Ok(if link.mirrors.contains_key(&source) { Vec::new() } else { vec![record] })
+    })
+}
+
+fn blank(state: LinkState) -> Mirror {
+    Mirror {
+        topic: [0; 16],
+        source_id: [0; 16],
+        state,
+        generation: 0,
+        stopped: Vec::new(),
+        skips_gaps: false,
+        caught_up_ms: 0,
+        promoted_end: 0,
+    }
 }
 
 /// Returns the change that gives a mirror `partitions` partitions and new settings, if it needs one.

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::time::Duration;
 
 use wire::kafka::fetch::{FetchRequest, FetchResponse, FetchTopic};
 use wire::kafka::{Str, Uuid};
@@ -57,18 +58,23 @@ impl Fetcher<'_> {
             let partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
             let record_bytes: usize = partitions.map(|partition| partition.records.len()).sum();
             context.shard.metrics.link_fetched_bytes.add(record_bytes as u64);
+            // A source that throttles the link does not read its next request for that long (KIP-219).
+            let mut pause = Duration::from_millis(response.throttle_time_ms.max(0) as u64);
+            if let Some(bucket) = throttle {
+                bucket.charge(record_bytes as f64, reactor::now());
+                pause = pause.max(bucket.time_to_repay(reactor::now()));
+            }
             let scanned = self.scan(response).await;
-            if let Some(bucket) =
-                throttle.as_ref().filter(|bucket| !bucket.charge(record_bytes as f64, reactor::now()))
-            {
-                self.store(scanned).await;
-                drop((permit, reservation));
-                reactor::sleep(bucket.time_to_repay(reactor::now())).await;
-                in_flight = self.send(&mut connection).await?;
-            } else {
+            if pause.is_zero() {
                 let sent = self.send(&mut connection).await;
                 self.store(scanned).await;
                 in_flight = sent?;
+            } else {
+                let due = reactor::now() + pause;
+                self.store(scanned).await;
+                drop((permit, reservation));
+                reactor::sleep_until(due).await;
+                in_flight = self.send(&mut connection).await?;
             }
         }
         Ok(())

@@ -14,7 +14,8 @@ use broker_security::transport::handshake::tls_handshake;
 use broker_server::context::Context;
 use bytes::Bytes;
 use reactor::{BlockingThread, Instant, PoolBuffer, TcpStream};
-use wire::kafka::api_versions::ApiVersionsRequest;
+use wire::kafka::api_versions::{ApiVersionsRequest, CORELANE_CLIENT_NAME};
+use wire::kafka::management::{ManagementRequest, OPERATION_METHOD};
 use wire::kafka::sasl_authenticate::SaslAuthenticateRequest;
 use wire::kafka::sasl_handshake::SaslHandshakeRequest;
 use wire::kafka::{Reader, Request, frame};
@@ -89,6 +90,27 @@ impl Connection {
     ) -> Result<R::Response, LinkError> {
         self.renew_session().await?;
         self.exchange(request, self.version::<R>(min, max)?).await
+    }
+
+    /// Returns the summaries of the source's own links. Kafka has none.
+    pub(crate) async fn links(&mut self) -> Result<Vec<serde_json::Value>, LinkError> {
+        // Corelane lists its own APIs only for a client that names itself.
+        let named = ApiVersionsRequest {
+            client_software_name: CORELANE_CLIENT_NAME.into(),
+            client_software_version: env!("CARGO_PKG_VERSION").into(),
+        };
+        let apis = self.call(&named, 0, 3).await?.api_keys;
+        if apis.iter().all(|api| api.api_key != ManagementRequest::API_KEY.key()) {
+            return Ok(Vec::new());
+        }
+        let request = ManagementRequest {
+            method: OPERATION_METHOD.into(),
+            path: "link/list".into(),
+            body: "{}".into(),
+        };
+        let response = self.exchange(&request, *ManagementRequest::VERSIONS.start()).await?;
+        check(response.error_code, || "list the source's links".to_owned())?;
+        Ok(serde_json::from_slice(&response.body).unwrap_or_default())
     }
 
     /// Authenticates again if that is due. No request may be in flight.

@@ -8,7 +8,7 @@ use storage::types::Offset;
 use storage::{Log, LogRead, ReadError, ReadPart, ReadPosition, StorageError};
 use wire::kafka::error_code::ErrorCode;
 use wire::kafka::fetch::AbortedTransaction;
-use wire::kafka::record_batch::{Batch, BatchError, Batches};
+use wire::kafka::record_batch::{Batch, BatchError, Batches, HEADER_LEN};
 
 use super::{Bounds, Leadership, Partition, Role};
 use crate::PartitionId;
@@ -202,7 +202,15 @@ impl Partition {
             // Boxed to keep the future of every connection small.
             return Box::pin(self.read_visible(spec, bytes_max, filter)).await;
         }
-        self.read_stored(spec, spec.fetch_offset, bytes_max).await
+        let (offset, is_local) = (spec.fetch_offset, !self.is_remote(spec.fetch_offset));
+        let end = self.visible_end(spec.isolation).0;
+        let outcome = self.read_stored(spec, offset, bytes_max).await;
+        // The log starts a read with an empty batch only if that reaches the end. A mirror can end like this until
+        // its next batch is committed, and kafka-go would start over at offset 1.
+        if outcome.first_batch_bytes == HEADER_LEN && is_local && offset >= self.log.cleaned_up_to().0 {
+            return self.filler(offset..end, false);
+        }
+        outcome
     }
 
     /// Reads the stored batches from `offset` on, without copying them. They were all visible at the isolation
