@@ -11,7 +11,7 @@ use crate::error::CliError;
 use crate::{client_settings, operation, output};
 
 /// How long `adopt` waits for the leaders to compare their logs with the bucket.
-const ADOPTION_TIMEOUT: Duration = Duration::from_secs(60);
+const ADOPTION_TIMEOUT: Duration = Duration::from_mins(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(super) fn run(command: &RemoteCommand) -> Result<(), CliError> {
@@ -56,7 +56,7 @@ fn render_status(status: &Value) -> String {
         output::fields(status, &["url", "claim"]),
         nodes.collect(),
         output::table(&status["partitions"], &columns),
-        problems.collect(),
+        problems.chain(missing_partitions(status)).collect(),
     ])
 }
 
@@ -113,6 +113,7 @@ fn adopt(connection: &mut Connection, keep: Option<&str>) -> Result<(), CliError
         std::thread::sleep(POLL_INTERVAL);
         state = status(connection, None)?;
     }
+    missing_partitions(&state).for_each(|line| crate::note(line.trim_end()));
     let problem = if state["adopting"] != 0 {
         "some leaders are still comparing their logs with it; see `corelane remote status`"
     } else if state["conflicts"] == 0 {
@@ -120,10 +121,17 @@ fn adopt(connection: &mut Connection, keep: Option<&str>) -> Result<(), CliError
     } else if keep.is_some() {
         "some conflicting logs have reached its end, and can only be kept; run this again with --keep local"
     } else {
-        "some logs have records that it lacks. Both versions are intact; see `corelane remote status`, \
+        "some partitions have records that it lacks. Neither version was changed; see `corelane remote status`, \
          and run this again with --keep local or --keep bucket"
     };
     Err(CliError::Failed(format!("adopted the bucket, but {problem}")))
+}
+
+fn missing_partitions(status: &Value) -> impl Iterator<Item = String> {
+    status["missing_partitions"].as_object().into_iter().flatten().map(|(topic, count)| {
+        let topic = output::sanitize(topic);
+        format!("the bucket has more partitions of {topic}; recover them with `corelane topic add-partitions {topic} {count}`\n")
+    })
 }
 
 fn problem_line(row: &Value, problem: &Value) -> Option<String> {

@@ -190,7 +190,8 @@ impl Command for Adopt {
         );
         let mut unknown = 0;
         for (key, pointer) in &self.pointers {
-            let topic = image.topic_by_id(&Uuid(key.0)).filter(|topic| topic.partition(key.1).is_some());
+            // The offer for a partition that was added later waits until it is added again.
+            let topic = image.topic_of_pointer(key);
             let current = remote.current.get(key);
             let Some(topic) = topic.filter(|topic| {
                 topic.config.remote_storage || (current.is_none() && !topic.config.is_compacted())
@@ -224,9 +225,15 @@ pub(super) fn check_settings(
     overrides: &Overrides,
 ) -> Result<(), CommandError> {
     let is_set = |name| overrides.get(name).is_some_and(|value| value.trim().eq_ignore_ascii_case("true"));
+    let may_delete = || {
+        context
+            .image
+            .with_layers(overrides, |layers| layers.resolve())
+            .is_ok_and(|config| config.remote_delete_on_disable)
+    };
     let invalid = |text: &str| Err(CommandError::new(ErrorCode::InvalidConfig, text));
     match (before.is_some_and(|before| before.remote_storage), is_set(ENABLE)) {
-        (true, false) if !is_set("remote.log.delete.on.disable") => invalid(
+        (true, false) if !may_delete() => invalid(
             "Disabling tiered storage deletes the topic's records in the bucket. Set \
              remote.log.delete.on.disable=true to confirm that, or remote.log.copy.disable=true to keep them readable.",
         ),

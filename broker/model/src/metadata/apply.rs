@@ -272,10 +272,7 @@ impl<'a> ImageBuilder<'a> {
             }
             Record::RemoveTopic { topic } => self.remove_topic(Uuid(*topic))?,
             Record::TopicConfig { topic, name, value } => {
-                self.image.remote.on_topic_config(*topic, name, value.as_deref());
-                let topic = self.touch(Uuid(*topic))?;
-                let overrides = Arc::make_mut(&mut topic.overrides);
-                set_override(overrides, topic_config::find(name), name, value.as_deref());
+                self.apply_topic_config(Uuid(*topic), name, value.as_deref())?;
             }
             Record::BrokerConfig { node, name, value } => {
                 let overrides = match node {
@@ -336,6 +333,19 @@ impl<'a> ImageBuilder<'a> {
                 return Err(inconsistent("a node-local record appears among the cluster's records"));
             }
         }
+        Ok(())
+    }
+
+    fn apply_topic_config(
+        &mut self,
+        id: Uuid,
+        name: &str,
+        value: Option<&str>,
+    ) -> Result<(), InconsistentMetadata> {
+        self.image.remote.on_topic_config(id.0, name, value);
+        let topic = self.touch(id)?;
+        let overrides = Arc::make_mut(&mut topic.overrides);
+        set_override(overrides, topic_config::find(name), name, value);
         Ok(())
     }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use rpds::RedBlackTreeMapSync;
 use wire::kafka::Uuid;
 
-use super::image::MetadataImage;
+use super::image::{MetadataImage, Topic};
 use super::records::TopicIdBytes;
 use super::records::remote::{
     ClaimId, NodeIdentity, Offer, PartitionKey, PointerStage, RemotePointer, RemoteRecord,
@@ -47,6 +47,11 @@ impl MetadataImage {
     /// Returns the state of tiered storage.
     pub fn remote(&self) -> &RemoteState {
         &self.remote
+    }
+
+    /// Returns the topic that a pointer belongs to, for operations on the whole bucket, which ignore topic ACLs.
+    pub fn topic_of_pointer(&self, partition: &PartitionKey) -> Option<&Arc<Topic>> {
+        self.topic_by_id(&Uuid(partition.0))
     }
 }
 
@@ -97,14 +102,14 @@ impl RemoteState {
                 }
             }
             RemoteRecord::Offer { partition, offer: Some(offer) } => {
-                self.offers.insert_mut(*partition, offer.clone())
+                self.offers.insert_mut(*partition, offer.clone());
             }
             RemoteRecord::Offer { partition, offer: None } => _ = self.offers.remove_mut(partition),
             RemoteRecord::BeginClaim(claim) => {
-                (self.latest_claim, self.pending) = (Some(*claim), self.current.clone())
+                (self.latest_claim, self.pending) = (Some(*claim), self.current.clone());
             }
             RemoteRecord::ConfirmClaim => {
-                (self.confirmed_claim, self.claimed) = (self.latest_claim, self.pending.clone())
+                (self.confirmed_claim, self.claimed) = (self.latest_claim, self.pending.clone());
             }
             RemoteRecord::Node { node, identity, is_owner } => {
                 self.remove_candidate(NodeId(*node));

@@ -113,11 +113,23 @@ async fn status(request: &Request) -> Result<Value> {
             }));
         }
     }
+    // The number of partitions to add to each topic before its remaining offers can be accepted.
+    let (mut missing, mut waiting) = (BTreeMap::new(), 0);
+    for key in remote.offers.keys() {
+        if let Some(topic) = image.topic_of_pointer(key).filter(|topic| topic.partition(key.1).is_none()) {
+            waiting += 1;
+            if view.find(TopicRef::Name(&topic.name), Operation::Describe).is_ok() {
+                missing.insert(topic.name.as_str(), key.1 + 1 - topic.partitions.len() as i32);
+            }
+        }
+        reactor::yield_if_needed().await;
+    }
     let conflicts = remote.offers.values().filter(|offer| offer.state == OfferState::Conflict).count();
     Ok(json!({
         "url": context.shard.bucket().map(|bucket| bucket.url().to_owned()),
         "claim": remote.confirmed_claim.map(|claim| claim.number),
-        "adopting": remote.offers.size() - conflicts,
+        "adopting": remote.offers.size() - conflicts - waiting,
+        "missing_partitions": missing,
         "conflicts": conflicts,
         "nodes": nodes,
         "partitions": partitions,
@@ -243,7 +255,11 @@ async fn foreign_pointers(context: &Context, number: u64) -> Result<Vec<(Partiti
     if is_own {
         return Ok(pointers);
     }
-    for (key, pointer) in claims::read_pointers(context, &bucket, number).await? {
+    // A claim lacks a deleted topic once its objects are gone.
+    let tombstone = RemotePointer { start: -1, end: -1, ..RemotePointer::default() };
+    let mut claimed: BTreeMap<_, _> = remote.current.keys().map(|key| (*key, tombstone.clone())).collect();
+    claimed.extend(claims::read_pointers(context, &bucket, number).await?);
+    for (key, pointer) in claimed {
         // The other copy has deleted the topic. This one keeps its objects if they are still there.
         if pointer.is_tombstone() {
             match Manifest::load(&bucket, remote.current.get(&key).map_or("", |own| &own.manifest)).await {

@@ -305,7 +305,8 @@ fn no_claim_yet() -> TieringError {
 
 fn missing(claim: ClaimId) -> TieringError {
     TieringError::Blocked(format!(
-        "the bucket lacks claim {}; check that remote.log.storage.url names the same place on every node",
+        "the bucket lacks claim {}; check that remote.log.storage.url names the same place on every node, \
+         or run `corelane remote adopt` if you have moved to a new bucket",
         claim.number
     ))
 }

@@ -72,6 +72,13 @@ impl Leader<'_> {
     async fn decide_offer(&self, offer: Offer) -> Result<()> {
         let (log, offered) = (&self.partition.log, &offer.pointer);
         let (start, end) = (log.start_offset().0, log.end_offset().0);
+        // The other copy has deleted the objects. Only an operator may give up their offsets.
+        if offered.is_tombstone()
+            && offer.state == OfferState::Compare
+            && self.partition.log_start().0 < start
+        {
+            return self.propose(PointerChange::Conflict(offer)).await;
+        }
         let accepted =
             RemotePointer { sequence: self.sequence, base_sequence: self.sequence, ..offered.clone() };
         let pointer = if offered.is_empty() && offered.end <= end {
