@@ -171,13 +171,12 @@ fn mirror_advances_past_aborted_batches_at_the_last_stable_offset() {
 #[test]
 fn fetch_returns_a_marker_for_a_hole_at_the_high_watermark() {
     let pair = Pair::start(&["commit.log.bytes=33554432", "message.max.bytes=8000000"], &[]);
-    pair.old.ok("topic create t");
-    let aborted = begin(&pair.source, "t", "aborted");
-    // The mirror stores the hole for the aborted batch, and then rejects this one.
-    records::send_all(&pair.source.bootstrap(), "t", &[], &mut [Record::new(0, vec![7; 2_900_000])]);
-    aborted.abort_transaction(TIMEOUT).unwrap();
+    pair.old.ok("topic create t -c delay.enable=true");
+    pair.old.ok_with_input("produce t --delay 1d", "hidden");
+    // The mirror stores the hole for the hidden record, and then rejects this batch.
+    records::send_all(&pair.source.bootstrap(), "t", &[], &mut [Record::new(0, vec![7; 5_000_000])]);
     pair.link("");
-    pair.await_status(|status| status["stopped"] == 1 && status["lag"] == 2);
+    pair.await_status(|status| status["stopped"] == 1 && status["lag"] == 1);
     let partitions = vec![FetchPartition { partition_max_bytes: 1_000, ..Default::default() }];
     let topics = vec![FetchTopic { topic: "t".into(), partitions, ..Default::default() }];
     let response =
