@@ -7,7 +7,7 @@ import { count, duration, h, link, statusLabel, table, tiles } from "./view.js";
 const TOPICS_FIELD = { name: "topics", label: "Topics", placeholder: "A regular expression; all topics if empty" };
 const STATE_COLUMN = {
   key: "state",
-  show: (row) => statusLabel(!row.reason && !row.error && !row.stopped, row.state),
+  show: (row) => statusLabel(!row.reason && !row.error && !row.stopped && !row.skipped, row.state),
 };
 
 export const links = (name) => (name ? details(name) : overview());
@@ -32,7 +32,7 @@ function overview() {
       ),
   });
   const name = { key: "link", show: (row) => link("links", row.link) };
-  const list = table("Links", [name, "source", STATE_COLUMN, "mirrors", "stopped", "lag", "error"], {
+  const list = table("Links", [name, "source", STATE_COLUMN, "mirrors", "stopped", "skipped", "lag", "error"], {
     empty: "No links. A link mirrors topics from another Corelane or Kafka cluster.",
   });
   return {

@@ -73,6 +73,7 @@ pub enum Section {
     Queues,
     Amqp,
     Timers,
+    Links,
     CommitLog,
     Storage,
     Cores,

@@ -19,7 +19,7 @@ pub(super) fn run(command: &LinkCommand) -> Result<(), CliError> {
         LinkCommand::Create(args) => create(args),
         LinkCommand::List => {
             let links = operation::call("link/list", &json!({}), "list links")?;
-            let columns = ["link", "source", "state", "mirrors", "stopped", "lag", "error"];
+            let columns = ["link", "source", "state", "mirrors", "stopped", "skipped", "lag", "error"];
             output::list(links.as_array().cloned().unwrap_or_default(), &columns)
         }
         LinkCommand::Status(mirrors) => output::print(&call("status", "describe", mirrors, false)?, render),

@@ -35,6 +35,8 @@ pub enum AppendError {
     TooManyReservedHeaders,
     /// The batch needs the partition's timers or message IDs, which are not up to date yet.
     Loading,
+    /// The topic is a read-only mirror.
+    Mirror,
     /// The log rejected the batch.
     Stage(StageError),
     /// The log accepted the batch but failed to make it durable.
@@ -54,6 +56,7 @@ impl AppendError {
                 ErrorCode::NotEnoughReplicas
             }
             AppendError::NotEnoughReplicas { is_appended: true } => ErrorCode::NotEnoughReplicasAfterAppend,
+            AppendError::Mirror => ErrorCode::PolicyViolation,
             AppendError::InvalidHeader(_) => ErrorCode::InvalidRecord,
             // The Java client splits the batch and resends it.
             AppendError::TooManyReservedHeaders => ErrorCode::MessageTooLarge,
@@ -114,6 +117,7 @@ impl AppendError {
             AppendError::LowInodes => Some(LOW_INODES.to_owned()),
             AppendError::InvalidHeader(message) => Some(message.to_string()),
             AppendError::TooManyReservedHeaders => Some(TOO_MANY_RESERVED_HEADERS.to_owned()),
+            AppendError::Mirror => Some(MIRROR.to_owned()),
             AppendError::Loading => Some(LOADING.to_owned()),
             AppendError::NotLeader
             | AppendError::UnconfirmedGap { .. }
@@ -128,6 +132,9 @@ impl AppendError {
 const PRODUCERS_FULL: &str = "This client has created more idempotent producers than its share of producer.state.bytes allows. \
  Existing producers are unaffected, and new ones are accepted once others have been idle for 15 \
  minutes. Reuse producers instead of creating new ones.";
+
+/// The error message for a write to a mirror.
+const MIRROR: &str = "the topic is a read-only mirror; write to its source, or run `corelane link promote`";
 
 /// The error message for a full disk or an exceeded file system quota.
 const NO_SPACE: &str =

@@ -345,6 +345,7 @@ fn links_in_both_directions_do_not_copy_mirrors() {
     pair.new.ok_with_input("produce t", "east");
     pair.link("");
     assert_eq!(pair.catch_up()["topics"][0]["state"], "skipped");
+    assert_eq!(pair.new.json("link list")[0]["skipped"], 1);
     assert!(pair.new.fails("link promote old --wait 0").contains("already exists"));
     pair.new.ok("link delete old");
     pair.link("--prefix west.");

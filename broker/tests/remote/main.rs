@@ -7,10 +7,10 @@
 #[path = "../support/mod.rs"]
 mod support;
 
-mod bucket;
 mod backup;
 mod backup_faults;
 mod backup_transactions;
+mod bucket;
 mod harness;
 mod link_faults;
 mod links;

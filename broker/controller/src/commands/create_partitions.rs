@@ -4,6 +4,7 @@ use std::hash::Hash;
 
 use broker_model::metadata::image::MetadataImage;
 use broker_model::metadata::view::{Operation, TopicRef};
+use broker_model::session::Principal;
 use wire::kafka::{ErrorCode, Str};
 
 use super::messaging::topics as queue_topics;
@@ -61,6 +62,10 @@ impl Command for CreatePartitions {
             ErrorCode::InvalidPartitions,
             "It must have one partition.",
         )?;
+        if topic.config.is_mirror() && context.session.principal != Principal::Broker {
+            let text = format!("The topic {name} is a mirror. Add the partitions to its source.");
+            return Err(CommandError::new(ErrorCode::PolicyViolation, text));
+        }
         let added = wanted - current;
         check_limits(context, name, current, added)?;
         views::check_limit(context, added * image.views_of(name).count())?;

@@ -137,6 +137,7 @@ impl Report {
             "limit_byte_rate": definition.byte_rate,
             "acls": definition.copies_acls,
             "mirrors": read_only(image, link).count(),
+            "skipped": self.topic_problems.keys().filter(|name| !link.mirrors.contains_key(name.as_str())).count(),
             "stopped": read_only(image, link).filter(|(_, mirror, _)| !mirror.stopped.is_empty()).count(),
             "lag": lag.filter(|_| self.contacted_at.is_some() && is_copying),
             "last_contact_ms": age_ms(self.contacted_at),

@@ -187,6 +187,11 @@ fn create(
         if link.mirrors.size() >= MIRRORS_MAX {
             return Err(invalid(format!("A link can have at most {MIRRORS_MAX} topics.")));
         }
+        if context.image.has_topic(&command.name) {
+            return Err(invalid(
+                "a topic of that name already exists here (delete it, or exclude it with --topics)",
+            ));
+        }
         let mut created = command.decide(context)?;
         let topic = created.response.id.0;
         let mirror = Mirror { topic, source_id, caught_up_ms: now_ms, ..blank(LinkState::Active) };

@@ -52,6 +52,11 @@ settings! {
         /// topics with the most bytes produced, fetched and stored are chosen. The same limit applies separately to
         /// the metrics of timers. These metrics expose topic names regardless of ACLs.
         "metrics.topic.series.max" => topic_series_max: u32 = Some("1000"), check: Check::Between(0, 10_000);
+        /// The directory with the Kafka client properties files that links name in --config. They hold the TLS and
+        /// SASL settings for other clusters, and must be present on every node.
+        "link.config.dir" => link_config_dir: Option<String> = None, check: Check::NotEmpty;
+        /// How often links copy new topics, settings, committed offsets and ACLs. Records are copied continuously.
+        "link.sync.interval.ms" => link_sync_interval_ms: u32 = Some("5000"), check: Check::Between(100, 600_000);
         /// The log format: text for human-readable lines, or json for one JSON object per line.
         "log.format" => log_format: LogFormat = Some("text"), check: Check::OneOf(LogFormat::WORDS);
         /// The log level: error, warn, info, debug or trace. Levels can be set per module, as in

@@ -50,7 +50,8 @@ impl RemoteStorageSettings {
             let reason = "requires remote.log.storage.url, such as s3://BUCKET/PREFIX";
             return Err(invalid_setting(settings, "remote.log.storage.system.enable", "true", reason));
         }
-        let (name, interval) = ("backup.interval.ms", settings.text("backup.interval.ms").unwrap_or_default());
+        let (name, interval) =
+            ("backup.interval.ms", settings.text("backup.interval.ms").unwrap_or_default());
         if super::backup::enables_schedule(name, interval) && remote.url.is_none() {
             return Err(invalid_setting(settings, name, interval, "requires remote.log.storage.url"));
         }
