@@ -48,7 +48,7 @@ export function backups() {
   const list = table("Backups", [...columns, { title: "Actions", show: backupActions }], {
     empty: "No backups. Cluster backups are stored at remote.log.storage.url.",
   });
-  const time = (text, fallback) => (text ? new Date(text).toLocaleString() : fallback);
+  const time = (text, fallback) => (text ? `${text.slice(0, 19).replace("T", " ")} UTC` : fallback);
   let listedAfter;
   return {
     title: "Backups",

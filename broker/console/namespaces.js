@@ -6,10 +6,10 @@ import { count, link, route, size, statusLabel, table, tiles } from "./view.js";
 
 const QUOTA_FIELDS = [
   { name: "partitions", label: "Partitions", placeholder: "500, or unlimited" },
-  { name: "storage", label: "Storage", placeholder: "1TB, or unlimited" },
+  { name: "storage", label: "Storage", placeholder: "500GiB, or unlimited" },
   { name: "metadata", label: "Metadata", placeholder: "16MiB, or unlimited" },
-  { name: "produce", label: "Produce rate per node", placeholder: "50MB/s, or unlimited" },
-  { name: "consume", label: "Consume rate per node", placeholder: "100MB/s, or unlimited" },
+  { name: "produce", label: "Produce rate per node", placeholder: "50MiB/s, or unlimited" },
+  { name: "consume", label: "Consume rate per node", placeholder: "100MiB/s, or unlimited" },
 ];
 const SETTING_FIELDS = [
   ...QUOTA_FIELDS,
