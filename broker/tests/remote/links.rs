@@ -440,8 +440,12 @@ fn acls_are_copied_in_one_direction_and_only_for_mirrors() {
         pair.old.ok(&format!("topic create {topic}"));
         pair.old.ok(&format!("acl allow alice read --topic {topic} --topic absent"));
     }
-    pair.link("--acls");
+    pair.old.ok("acl allow bob read --topic * --group *");
+    pair.old.ok("acl deny bob read --prefix --topic secret-");
+    pair.old.ok("acl deny bob read --group private");
+    pair.link("--acls --topics [a-z]+ --groups app");
     pair.catch_up();
+    assert_eq!(pair.new.ok("acl list bob"), pair.old.ok("acl list bob"));
     let copied = || {
         let acls = pair.new.ok("acl list alice");
         ["payroll", "absent", "moved", "mirrored"].map(|topic| acls.contains(topic))

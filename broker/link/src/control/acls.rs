@@ -62,15 +62,32 @@ pub(super) async fn synchronize(
     let (originals, image) = (read(source).await?, context.shard.image());
     let link = find(&image, &link.name)?;
     let (mut present, mut restrictions, mut grants) = (BTreeSet::new(), Vec::new(), Vec::new());
-    for original in originals {
+    let applies = |original: &Acl| {
         let (name, is_prefix) = (original.name.as_str(), original.pattern == Pattern::Prefixed);
-        let is_selected = match original.resource {
+        match original.resource {
             Resource::Topic => covered(link, name, original.pattern).any(LinkState::is_read_only),
             Resource::Group => is_prefix || name == WILDCARD || selection.groups.matches(name),
             Resource::TransactionalId => true,
             Resource::Cluster | Resource::DelegationToken | Resource::User => false,
-        };
-        let acl = with_prefix(original, &link.definition.prefix);
+        }
+    };
+    let is_broad = |acl: &Acl| acl.pattern == Pattern::Prefixed || acl.name == WILDCARD;
+    let broad_grants: Vec<_> = originals
+        .iter()
+        .filter(|acl| acl.permission == Permission::Allow && is_broad(acl) && applies(acl))
+        .collect();
+    // A grant must not arrive without its exceptions, nor a future mirror without its denials.
+    let restricts = |denial: &Acl| {
+        (denial.resource == Resource::Topic && selection.topics.matches(&denial.name))
+            || broad_grants.iter().any(|grant| {
+                grant.resource == denial.resource
+                    && (grant.name == WILDCARD || denial.name.starts_with(&grant.name))
+            })
+    };
+    for original in &originals {
+        let is_selected =
+            applies(original) || (original.permission == Permission::Deny && restricts(original));
+        let acl = with_prefix(original.clone(), &link.definition.prefix);
         if is_selected && !contains(image.acls(), &acl) {
             let changes = if acl.permission == Permission::Deny { &mut restrictions } else { &mut grants };
             changes.push(copy(link, &acl));

@@ -196,7 +196,8 @@ impl Synchronizer {
         Ok(selected.map(|(source, reason)| format!("topic '{source}': {reason}")).collect())
     }
 
-    /// Reads a cut, and synchronizes ACLs and topics on the way. A failure to copy ACLs is returned with the cut.
+    /// Reads a cut, and synchronizes ACLs and topics on the way. A failure to copy ACLs is returned with the cut,
+    /// unless it keeps a mirror from being created.
     async fn survey(&mut self, require_stable: bool) -> Result<(Cut, Option<LinkError>), LinkError> {
         let (context, read_at) = (&self.context, reactor::now());
         let link = find(&context.shard.image(), &self.name)?.clone();
@@ -221,9 +222,14 @@ impl Synchronizer {
             }
             reactor::yield_if_needed().await;
         }
+        let copies_acls = link.definition.copies_acls && state == LinkState::Active;
+        // Denials must be in place before a mirror exists, whereas grants are copied only for existing mirrors.
+        if copies_acls && topics.keys().any(|name| !link.mirrors.contains_key(name.as_str())) {
+            Box::pin(acls::synchronize(context, &mut self.source, &link, &selection)).await?;
+        }
         let problems = Box::pin(topics::synchronize(context, &mut self.source, &self.name, &topics)).await?;
         self.report.borrow_mut().topic_problems = problems;
-        let acl_error = if link.definition.copies_acls && state == LinkState::Active {
+        let acl_error = if copies_acls {
             Box::pin(acls::synchronize(context, &mut self.source, &link, &selection)).await.err()
         } else {
             None
