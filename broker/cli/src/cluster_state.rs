@@ -484,6 +484,7 @@ impl ClusterState {
             has_controller: self.has_controller(),
             nodes: self.nodes.iter().map(node_facts).collect(),
             partitions,
+            ..Facts::default()
         }
     }
 

@@ -7,13 +7,21 @@ use wire::kafka::describe_log_dirs::DescribeLogDirsResult;
 
 use super::consume::Fetcher;
 use super::error::CliError;
-use super::offsets::{LATEST, offsets};
+use super::offsets::{EARLIEST_LOCAL, LATEST, offsets};
 
 /// Describes the unreadable range of a partition that starts at `offset`. Returns `None` if the offset has
 /// become readable.
 pub(super) fn diagnose(fetcher: &mut Fetcher, index: i32, offset: i64) -> Result<Option<String>, CliError> {
     if fetcher.is_readable(index, offset)? {
         return Ok(None);
+    }
+    // A broker without tiered storage may reject this query.
+    let local_starts = offsets(&mut fetcher.cluster, &fetcher.topic, EARLIEST_LOCAL).unwrap_or_default();
+    if local_starts.iter().any(|(partition, start)| *partition == index && offset < *start) {
+        return Ok(Some(format!(
+            "offset {offset} is in tiered storage and cannot be read; run `corelane remote status` to see whether \
+             the bucket is available, and then `corelane remote check` to find damaged objects"
+        )));
     }
     let ends = offsets(&mut fetcher.cluster, &fetcher.topic, LATEST)?;
     let end = ends.iter().find(|(partition, _)| *partition == index).map_or(offset, |(_, end)| *end);

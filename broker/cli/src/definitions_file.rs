@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use crate::connection::Connection;
 use crate::error::CliError;
+use crate::topic::pluralize;
 use crate::{client_settings, operation, output};
 
 /// The member that identifies the file, and holds the version of its format.
@@ -64,7 +65,9 @@ pub(super) fn import(path: &Path) -> Result<(), CliError> {
         }
     }
     output::print(&json!({ "created": created, "existing": existing, "rejected": rejected }), |_| {
-        format!("created {created} definitions; {existing} already existed and were not changed\n")
+        let (created, verb) =
+            (pluralize(created as usize, "definition"), if existing == 1 { "was" } else { "were" });
+        format!("created {created}; {existing} already existed and {verb} not changed\n")
     })?;
     if rejected.is_empty() {
         return Ok(());

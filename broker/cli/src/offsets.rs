@@ -14,6 +14,8 @@ use super::error::CliError;
 pub(super) const EARLIEST: i64 = -2;
 /// The `ListOffsets` timestamp that requests the end offset.
 pub(super) const LATEST: i64 = -1;
+/// The `ListOffsets` timestamp that requests the first offset on the leader's disk (KIP-405).
+pub(super) const EARLIEST_LOCAL: i64 = -4;
 /// Maximum number of topics in one request.
 pub(super) const TOPICS_PER_REQUEST: usize = 2_000;
 const READ_UNCOMMITTED: i8 = 0;

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use broker_model::health::{NodeState, StorageFaults, Verdict};
+use broker_model::health::{BUCKET_REASON, NodeState, RESTORE_REASON, StorageFaults, Verdict};
 use serde_json::Value;
 use wire::kafka::Str;
 use wire::kafka::describe_cluster::NodeStatus;
@@ -82,6 +82,12 @@ impl Survey {
                 // With `listen=direct`, several brokers report the same disk.
                 node.offline_disks.sort();
                 node.offline_disks.dedup();
+                for reason in
+                    status.iter().filter(|status| status.has_controller).flat_map(|status| &status.reasons)
+                {
+                    facts.has_bucket_fault |= &**reason == BUCKET_REASON;
+                    facts.is_restoring |= &**reason == RESTORE_REASON;
+                }
                 let shared = status.iter().flat_map(|status| &status.settings);
                 node.settings =
                     shared.map(|setting| (setting.name.to_string(), setting.value.to_string())).collect();

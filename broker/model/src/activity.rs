@@ -58,7 +58,7 @@ pub struct Activity {
 #[derive(Archive, Serialize, Deserialize, Debug, Clone, Default)]
 pub struct NodeReport {
     pub storage: StorageFaults,
-    /// The settings that must be the same on all nodes.
+    /// The settings that must be the same on all nodes, and a marker if the node cannot use the bucket.
     pub settings: Vec<(String, String)>,
     pub activity: Activity,
 }

@@ -11,6 +11,12 @@ use std::fmt;
 
 use rkyv::{Archive, Deserialize, Serialize};
 
+/// The text of [`ProblemKind::BucketUnavailable`]. The CLI recognizes it among a node's reasons, so it must not change.
+pub const BUCKET_REASON: &str = "the bucket with the tiered records is not configured, unavailable or fenced; run `corelane remote status`";
+/// The text of [`ProblemKind::Restoring`]. Like [`BUCKET_REASON`], it must not change.
+pub const RESTORE_REASON: &str =
+    "a restore is running, and its topics reject requests until it ends; run `corelane backup status`";
+
 const RECOVERY_GUIDE: &str = "docs/operations/disaster-recovery.md";
 /// The number of characters of a setting's value that a problem quotes.
 const QUOTED_CHARACTERS_MAX: usize = 200;
@@ -20,7 +26,7 @@ const QUOTED_CHARACTERS_MAX: usize = 200;
 pub enum Verdict {
     /// There are no known problems.
     Healthy = 0,
-    /// Every partition accepts requests, but something needs attention.
+    /// Every partition that is not being restored accepts requests, but something needs attention.
     Degraded = 1,
     /// Some or all partitions cannot be read or written.
     Unavailable = 2,
@@ -36,6 +42,8 @@ pub enum ProblemKind {
     DiskOffline,
     RejectingWrites,
     CorruptData,
+    BucketUnavailable,
+    Restoring,
     UnderReplicated,
     ConfigDrift,
 }
@@ -65,6 +73,10 @@ pub struct Facts {
     pub has_controller: bool,
     pub nodes: Vec<NodeFacts>,
     pub partitions: PartitionTallies,
+    /// Whether the cluster has tiered records, and some node cannot use the bucket.
+    pub has_bucket_fault: bool,
+    /// Whether a cluster backup is being restored.
+    pub is_restoring: bool,
 }
 
 /// The known state of one node.
@@ -157,7 +169,7 @@ impl Verdict {
 }
 
 impl ProblemKind {
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 11] = [
         Self::NoController,
         Self::Leaderless,
         Self::BelowMinIsr,
@@ -165,6 +177,8 @@ impl ProblemKind {
         Self::DiskOffline,
         Self::RejectingWrites,
         Self::CorruptData,
+        Self::BucketUnavailable,
+        Self::Restoring,
         Self::UnderReplicated,
         Self::ConfigDrift,
     ];
@@ -179,6 +193,8 @@ impl ProblemKind {
             Self::DiskOffline => "disk_offline",
             Self::RejectingWrites => "rejecting_writes",
             Self::CorruptData => "corrupt_data",
+            Self::BucketUnavailable => "bucket_unavailable",
+            Self::Restoring => "restoring",
             Self::UnderReplicated => "under_replicated",
             Self::ConfigDrift => "config_drift",
         }
@@ -201,6 +217,8 @@ impl Health {
                 ProblemKind::DiskOffline => "a disk is offline",
                 ProblemKind::RejectingWrites => "a node is rejecting writes",
                 ProblemKind::CorruptData => "a node has corrupt or missing data",
+                ProblemKind::BucketUnavailable => BUCKET_REASON,
+                ProblemKind::Restoring => RESTORE_REASON,
                 ProblemKind::UnderReplicated => "some partitions are under-replicated",
                 ProblemKind::ConfigDrift => "the configuration differs between nodes",
             };
@@ -231,6 +249,12 @@ impl Facts {
                 report(ProblemKind::NodeDown, Verdict::Degraded, text);
             }
             self.assess_storage(node, &mut report);
+        }
+        if self.has_bucket_fault {
+            report(ProblemKind::BucketUnavailable, Verdict::Degraded, BUCKET_REASON.to_owned());
+        }
+        if self.is_restoring {
+            report(ProblemKind::Restoring, Verdict::Degraded, RESTORE_REASON.to_owned());
         }
         for drift in self.drift() {
             report(ProblemKind::ConfigDrift, Verdict::Degraded, drift.to_string());
@@ -410,7 +434,12 @@ mod tests {
         };
         let mut partitions = PartitionTallies::default();
         partitions.add("orders", 0, partition);
-        Facts { has_controller: true, nodes: (1..).zip(states).map(node).collect(), partitions }
+        Facts {
+            has_controller: true,
+            nodes: (1..).zip(states).map(node).collect(),
+            partitions,
+            ..Facts::default()
+        }
     }
 
     fn all_up(partition: PartitionFacts) -> Facts {

@@ -33,6 +33,10 @@ use local::LocalReporter;
 /// The shard that publishes the reports.
 pub const MONITOR_SHARD: ShardId = ShardId(0);
 
+/// The entry in [`NodeReport::settings`] of a node that cannot use the bucket. A new field would break rolling
+/// upgrades. The value is always empty, so the entry never counts as configuration drift.
+const BUCKET_FAULT_MARKER: &str = "bucket.fault";
+
 /// The latest results of a shard's monitoring tasks.
 #[derive(Debug, Default)]
 pub struct Monitor {
@@ -195,7 +199,15 @@ impl ClusterWatcher {
             }
         };
         self.tallies = Some((inputs, partitions.clone()));
-        Facts { has_controller, nodes, partitions }
+        let has_bucket_fault =
+            nodes.iter().flat_map(|node| &node.settings).any(|(name, _)| name == BUCKET_FAULT_MARKER);
+        Facts {
+            has_controller,
+            nodes,
+            partitions,
+            has_bucket_fault,
+            is_restoring: image.backups().is_restoring(),
+        }
     }
 
     fn record_history(&mut self) {

@@ -1,4 +1,4 @@
-//! What a cluster backup and a definitions file contain.
+//! Tests the contents of cluster backups and definitions files.
 
 use std::ops::Range;
 
@@ -135,7 +135,7 @@ fn import_adds_only_what_is_missing_and_rejects_bad_files() {
     assert!(error_of(&file.replace("\"host\"", "\"hots\"")).contains("hots"));
     assert_eq!(cli.ok("topic list"), "");
     assert!(error_of(&file.replace("delay.enable", "delay.unable")).contains("Topic 'orders'"));
-    assert!(cli.ok_with_input("backup import -", &file).starts_with("created 1 "));
+    assert!(cli.ok_with_input("backup import -", &file).starts_with("created 1 definition;"));
     assert_eq!(definitions(&cli), definitions(&original.cli()));
     assert_definitions_take_effect(&copy);
     assert_eq!(take_mail(&cli, 9), "routed");
@@ -214,6 +214,7 @@ fn tiered_topic_is_restored_without_the_original_objects() {
     let restored = Cluster::with_bucket(1, &bucket, &settings);
     let cli = restored.cli();
     cli.ok("backup restore --cluster");
+    cli.ok("status");
     std::fs::remove_dir_all(bucket.path().join("backups")).unwrap();
     assert!(is_trimmed(&restored));
     produce(&restored, "events", 5_010..9_000);

@@ -64,18 +64,18 @@ fn compaction_and_deletions_wait_for_a_backup() {
     let bucket = Bucket::new();
     let cluster = Cluster::with_bucket(1, &bucket, &[SLOW_UPLOADS, "log.cleaner.backoff.ms=100"]);
     let cli = cluster.cli();
-    for topic in ["table", "doomed"] {
+    for topic in ["table", "unused"] {
         cli.ok(&format!(
             "topic create {topic} -p 1 -c segment.bytes=1048576 -c min.cleanable.dirty.ratio=0.01"
         ));
     }
     // The last object is read only after the first ones have been uploaded.
     produce(&cluster, "table", 0..18_000);
-    produce(&cluster, "doomed", 0..1);
+    produce(&cluster, "unused", 0..1);
     let expected = dump(&cli, "table");
     cli.ok("backup create --cluster --no-wait");
     wait_until("the cut is taken", || current(&cli)["state"] != "preparing");
-    cli.ok("topic delete doomed");
+    cli.ok("topic delete unused");
     assert!(cli.fails("topic trim table --before end -y").contains("backup"));
     cli.ok("topic alter table -c cleanup.policy=compact");
     produce(&cluster, "table", 18_000..21_000);
@@ -123,6 +123,8 @@ fn restore_waits_for_a_damaged_object_and_resumes_after_crashes() {
     };
     start();
     assert!(cli.fails("backup create --cluster").contains("is running"));
+    cli.wait_for_problem("a restore is running");
+    assert!(restored.metric("corelane_cluster_health") > 0.0);
     cli.ok("backup cancel");
     assert_eq!(cli.ok("topic list"), "");
     start();

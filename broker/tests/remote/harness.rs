@@ -254,6 +254,15 @@ pub struct Cli {
 }
 
 impl Cli {
+    /// Waits until `corelane status` reports a degraded cluster, with a problem that contains `text`.
+    #[track_caller]
+    pub fn wait_for_problem(&self, text: &str) {
+        wait_until(&format!("the status mentions '{text}'"), || {
+            self.attempt("status")
+                .is_err_and(|output| output.contains("health: degraded") && output.contains(text))
+        });
+    }
+
     pub fn new(bootstrap: &str) -> Self {
         Self { env: vec![("CORELANE_BOOTSTRAP", bootstrap.into())] }
     }

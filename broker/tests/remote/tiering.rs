@@ -164,6 +164,16 @@ fn nothing_is_trimmed_while_the_bucket_is_unavailable_or_another_one() {
     cli.ok("topic trim t --before 5 --yes");
     let_tiering_run();
     assert!(cluster.metric("corelane_tiering_bucket_unavailable") > 0.0);
+    cli.wait_for_problem("corelane remote status");
+    cluster.kill_all();
+    cluster.nodes[0].unset("remote.log.storage.system.enable");
+    cluster.nodes[0].unset("remote.log.storage.url");
+    cluster.restart_all();
+    cli.wait_for_problem("corelane remote status");
+    assert!(cluster.metric("corelane_cluster_health") > 0.0);
+    let error = cli.fails("consume t --exit");
+    assert!(error.contains("corelane remote status") && !error.contains("skip"), "{error}");
+    cluster.nodes[0].set(&bucket.settings()[0]);
     let mut restart_with = |bucket: &Bucket| {
         cluster.kill_all();
         cluster.nodes[0].unset("remote.log.storage.url");
@@ -178,6 +188,7 @@ fn nothing_is_trimmed_while_the_bucket_is_unavailable_or_another_one() {
     restart_with(&bucket);
     wait_for(&cli, "t", "local_start", 40);
     assert_records(&cli, "t", 5..40);
+    wait_until("the cluster is healthy", || cli.attempt("status").is_ok());
 }
 
 #[test]
@@ -203,6 +214,7 @@ fn cleanup_spares_uploads_in_flight_and_check_finds_damage() {
     bytes[100] ^= 1;
     std::fs::write(&data[0], bytes).unwrap();
     assert!(cli.fails("remote check --full").contains("t-0: offsets 0 to 9"));
+    assert!(cli.fails("backup create --cluster").contains(data[0].file_name().unwrap().to_str().unwrap()));
     std::fs::remove_file(&data[1]).unwrap();
     assert!(cli.fails("remote check t").contains("t-0: offsets 10 to 19"));
 }

@@ -31,6 +31,7 @@ fn move_back(data: &Path, aside: &Path) {
 fn assert_cannot_change(cli: &Cli, nodes: usize, bucket: &Bucket) {
     let before = objects(bucket, "data");
     wait_for_nodes(cli, nodes, "fenced");
+    cli.wait_for_problem("corelane remote status");
     produce(cli, "t", 100..110);
     assert_records(cli, "t", (0..30).chain(100..110));
     cli.ok("topic delete t");

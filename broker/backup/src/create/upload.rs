@@ -198,7 +198,7 @@ impl Uploader {
         Ok((bytes, last.ok_or_else(|| failed(format!("there is no valid batch at offset {from}")))?))
     }
 
-    /// Copies tiered objects within the bucket, except for those that the previous backup has.
+    /// Copies tiered objects within the bucket and verifies them, except for those that the previous backup has.
     async fn copy_tier(&self, pointer: &RemotePointer, base: Option<&StoredTier>) -> Result<StoredTier> {
         let bucket = &self.bucket;
         let copied = async { Manifest::load(bucket, &base?.manifest).await.ok()?.entries(bucket).await.ok() };
@@ -212,10 +212,14 @@ impl Uploader {
                 self.job.advance(Progress::done(copy.bytes));
                 copy
             } else {
-                let key = self.backup.new_key("records")?;
-                bucket.copy(&object.key, &key).await?;
-                self.job.advance(Progress::added(object.bytes));
-                ObjectEntry { key, ..object }
+                let copy = ObjectEntry { key: self.backup.new_key("records")?, ..object.clone() };
+                bucket.copy(&object.key, &copy.key).await?;
+                let _memory = job::reserve_transfer(&self.context);
+                bucket.verify_object(&copy).await.map_err(|error| {
+                    failed(format!("the copy of {} failed verification: {error}", object.key))
+                })?;
+                self.job.advance(Progress::added(copy.bytes));
+                copy
             };
             manifest.push(copy, &[]);
             reactor::yield_if_needed().await;

@@ -79,9 +79,10 @@ pub(crate) async fn validate(context: &Context, source: &Bucket, arguments: &mut
         }
     }
     match &arguments.topics {
-        Some(pattern) if is_empty => {
-            Err(failed(format!("No topic in backup {} matches '{pattern}'.", backup.id)))
-        }
+        Some(pattern) if is_empty => Err(failed(format!(
+            "No topic in backup {} matches '{pattern}'. Pass --id to restore an earlier backup.",
+            backup.id
+        ))),
         _ => Ok(()),
     }
 }

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use clap::{Args, Subcommand};
+use clap::{ArgGroup, Args, Subcommand};
 
 /// Subcommands of `corelane backup`.
 #[derive(Debug, Subcommand)]
@@ -12,10 +12,10 @@ pub enum BackupCommand {
   corelane backup create --cluster
   corelane backup create /backup/monday --data /var/lib/corelane/data
 Run the second form on the broker's host, as the broker's user or root.")]
+    #[command(group = ArgGroup::new("target").required(true).args(["backup", "cluster"]))]
     Create {
         /// Backup directory; must be new or empty
-        #[arg(value_name = "DIR", required_unless_present = "cluster")]
-        #[arg(conflicts_with_all = ["cluster", "full", "no_wait"])]
+        #[arg(value_name = "DIR", conflicts_with_all = ["full", "no_wait"])]
         backup: Option<PathBuf>,
         /// With DIR: the broker's data directory; if it has several, the first is enough
         #[arg(long, value_name = "DIR", env = "CORELANE_LOG_DIRS", default_value = "./data")]

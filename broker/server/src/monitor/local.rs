@@ -52,7 +52,11 @@ impl LocalReporter {
         self.settings.take_if(|(version, _)| *version != image.version());
         let (_, settings) =
             self.settings.get_or_insert_with(|| (image.version(), shared_settings(&context.config, &image)));
-        Some(NodeReport { storage, settings: settings.clone(), activity: self.activity.clone() })
+        let mut settings = settings.clone();
+        if crate::tiering::has_bucket_fault(context) {
+            settings.push((super::BUCKET_FAULT_MARKER.to_owned(), String::new()));
+        }
+        Some(NodeReport { storage, settings, activity: self.activity.clone() })
     }
 }
 

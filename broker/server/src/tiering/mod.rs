@@ -171,6 +171,16 @@ pub fn partition_dir(image: &MetadataImage, partition: &PartitionKey) -> String 
     format!("{}/{}/{}", image.cluster_id(), Uuid(partition.0), partition.1)
 }
 
+/// Returns whether the cluster has tiered records, and this node has no bucket, is fenced or failed its last check.
+pub(crate) fn has_bucket_fault(context: &Context) -> bool {
+    let image = context.shard.image();
+    let is_unusable = context.shard.bucket().is_none()
+        || image.remote().fence.is_some()
+        || matches!(*context.tiering.access.borrow(), Some(Err(_)));
+    let has_replicas = image.node(image.local_node()).is_some_and(|node| !node.roles.is_voter_only);
+    is_unusable && has_replicas && image.remote().current.values().any(|pointer| !pointer.is_empty())
+}
+
 fn bucket(context: &Context) -> Result<Bucket> {
     context.shard.bucket().ok_or_else(|| {
         let text = "this node has no bucket; set remote.log.storage.system.enable and remote.log.storage.url";

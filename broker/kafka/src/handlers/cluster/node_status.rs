@@ -3,7 +3,7 @@
 
 use std::rc::Rc;
 
-use broker_model::health::Verdict;
+use broker_model::health::{Health, ProblemKind, Verdict};
 use broker_model::metadata::shared_settings::shared_settings;
 use broker_model::metadata::view::Access;
 use broker_server::monitor::MONITOR_SHARD;
@@ -20,12 +20,17 @@ pub(super) async fn describe(context: &Rc<Context>, request: &IncomingRequest) -
     let (node, cluster) = context.on_shard_uncounted(MONITOR_SHARD, read).await.unwrap_or_default();
     let image = context.shard.image();
     let may = |access| image.view_for(&request.session).unaudited().authorize_cluster(access).is_ok();
+    let mut health = cluster.map(|cluster| cluster.health.clone());
+    // A script may ask as soon as its restore has ended, before the next health check.
+    if let Some(health) = health.as_mut().filter(|_| !image.backups().is_restoring()) {
+        health.problems.retain(|problem| problem.kind != ProblemKind::Restoring);
+    }
     let mut status = NodeStatus {
         node_id: image.local_node().0,
         has_controller: !context.is_isolated()
             && context.replica_manager.as_ref().is_none_or(|manager| manager.controller().is_some()),
-        verdict: cluster.as_ref().map_or(Verdict::Unavailable, |cluster| cluster.health.verdict()) as i8,
-        reasons: cluster.iter().flat_map(|cluster| cluster.health.public_reasons()).map(Str::from).collect(),
+        verdict: health.as_ref().map_or(Verdict::Unavailable, Health::verdict) as i8,
+        reasons: health.iter().flat_map(Health::public_reasons).map(Str::from).collect(),
         ..Default::default()
     };
     if let Some(activity) = node.filter(|_| may(Access::Describe)).map(|node| node.activity) {

@@ -2,7 +2,7 @@
 
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// What a cluster knows about its backups. The backups themselves are listed only in the object store.
+/// The backup state of a cluster. The backups themselves are listed only in the object store.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct BackupState {
     /// The operation in progress. A cluster runs one at a time.
@@ -43,7 +43,7 @@ pub struct Operation {
     pub error: Option<String>,
 }
 
-/// What an [`Operation`] does.
+/// The type of an [`Operation`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum OperationKind {
     #[default]
@@ -66,6 +66,11 @@ pub enum Phase {
 }
 
 impl BackupState {
+    /// Returns whether the operation in progress is a restore.
+    pub fn is_restoring(&self) -> bool {
+        self.running.as_ref().is_some_and(|operation| operation.kind == OperationKind::Restore)
+    }
+
     /// Returns the size of the record's variable-length content in bytes.
     pub fn bytes(&self) -> usize {
         let text = |text: &Option<String>| text.as_ref().map_or(0, String::len);
