@@ -29,6 +29,8 @@ use crate::operations::is_coordinator;
 const FORMAT: u8 = 1;
 /// The time without a successful check after which a failure is logged. A new node first waits for its admission.
 const WARNING_DELAY: Duration = Duration::from_secs(15);
+/// How long [`confirm_claim`] retries. A new node has to be admitted first, and another node's claim can interfere.
+const CONFIRM_RETRY_TIME: Duration = Duration::from_secs(5);
 
 /// The second part of a claim.
 #[derive(Archive, Serialize, Deserialize)]
@@ -81,7 +83,7 @@ pub(super) async fn run(context: Rc<Context>) {
 /// # Errors
 /// Returns the reason if this node is fenced or cannot use the bucket.
 pub async fn confirm_claim(context: &Rc<Context>) -> Result<(), String> {
-    let confirm = async {
+    let confirm = || async {
         let bucket = bucket(context)?;
         check_owner(context).await?;
         check_latest(context, &bucket).await?;
@@ -92,7 +94,13 @@ pub async fn confirm_claim(context: &Rc<Context>) -> Result<(), String> {
         }
         claim(context, &bucket).await
     };
-    Box::pin(confirm).await.map_err(|error| error.to_string())
+    let started = reactor::now();
+    loop {
+        match Box::pin(confirm()).await {
+            Err(_) if started.elapsed() < CONFIRM_RETRY_TIME => reactor::sleep(TIERING_RETRY_DELAY).await,
+            outcome => return outcome.map_err(|error| error.to_string()),
+        }
+    }
 }
 
 /// Fails unless the bucket has the cluster's latest claim, so that an upload to any other place is never committed.
