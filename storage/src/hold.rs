@@ -1,7 +1,7 @@
 //! Keeps records in place while a cluster backup copies them (decision 0069).
 //!
 //! While a store is *held*, retention and compaction remove nothing. Explicit deletions still work, because a follower
-//! must obey its leader, so whoever decides on one checks [`Log::is_held`] first. A hold is not durable.
+//! must obey its leader, so the caller checks [`Log::is_held`] first. A hold is not durable.
 
 use std::collections::BTreeSet;
 

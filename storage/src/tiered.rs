@@ -1,4 +1,4 @@
-//! What a broker needs to know about a [tiered](crate::Retention::Tiered) log to upload and trim it.
+//! Queries that a broker uses to upload and trim a [tiered](crate::Retention::Tiered) log.
 
 use crate::retention::{load_segment_mtimes, retention_start_below};
 use crate::shard_state::handle::Log;

@@ -71,7 +71,7 @@ pub(crate) struct StoredPartition {
     pub(crate) tier: Option<StoredTier>,
 }
 
-/// What distinguishes a batch from any other that a log could have at its offset.
+/// The fields that distinguish a batch from any other that a log could have at its offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct BatchId {
     pub(crate) base_offset: i64,

@@ -1,4 +1,4 @@
-//! Reuses the buffers of full blocks. The allocator would map each one anew, at a page fault for every 4 KiB.
+//! Reuses the buffers of full blocks. The allocator would map each one again, at a page fault for every 4 KiB.
 
 use async_channel::{Receiver, Sender};
 use bytes::Bytes;

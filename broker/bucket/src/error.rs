@@ -16,7 +16,7 @@ pub enum BucketError {
     Corrupt {
         /// The object's key.
         key: String,
-        /// What is wrong with the object.
+        /// The reason why the object is invalid.
         reason: String,
     },
     /// The call failed or timed out. A write may have taken effect, or may still do so.

@@ -112,7 +112,7 @@ pub struct Object {
 pub struct InvalidBatch {
     /// The offset after the last valid batch.
     pub offset: i64,
-    /// What is wrong with the batch.
+    /// The reason why the batch is invalid.
     pub reason: String,
 }
 

@@ -36,7 +36,7 @@ pub enum Operation {
     List,
 }
 
-/// What happens to a simulated call.
+/// The outcome of a simulated call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fate {
     /// The call takes effect after the delay, and returns its result.

@@ -261,8 +261,8 @@ fn promotion_waits_for_an_idle_source_and_keeps_its_retention() {
     let open = begin(&pair.source, "t", "open");
     pair.link("");
     pair.await_status(|status| status["lag"] == 1);
-    let refusal = pair.new.fails("link promote old --wait 0");
-    assert!(refusal.contains("open transaction") && refusal.contains("'g' has members"), "{refusal}");
+    let message = pair.new.fails("link promote old --wait 0");
+    assert!(message.contains("open transaction") && message.contains("'g' has members"), "{message}");
     drop(member);
     open.commit_transaction(TIMEOUT).unwrap();
     pair.catch_up();

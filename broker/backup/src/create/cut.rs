@@ -28,7 +28,7 @@ use crate::format::StoredPartition;
 use crate::job::Job;
 use crate::limits::{CUT_ATTEMPTS, CUT_TIME_PER_PARTITION, CUT_TIMEOUT, PAGE_ITEMS, RETRY_DELAY};
 
-/// What the driver knows about a cut. The offsets stay on the shards.
+/// The driver's view of a cut. The offsets stay on the shards.
 pub(super) struct Cut {
     pub(super) image: Arc<MetadataImage>,
     pub(super) shards: Vec<Target>,

@@ -29,7 +29,7 @@ const PRESERVED_DEFAULTS: [&str; 8] = [
     "retention.ms",
 ];
 
-/// What the definitions are listed for.
+/// The purpose of an export.
 #[derive(Clone, Copy)]
 pub(crate) enum Purpose<'a> {
     /// A file has no ids, and no topics that the broker creates by itself.

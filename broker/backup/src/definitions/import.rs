@@ -49,7 +49,7 @@ pub(crate) enum Origin {
     Backup,
 }
 
-/// What has become of a definition.
+/// The result of importing a definition.
 #[derive(PartialEq, Eq)]
 pub(crate) enum Outcome {
     Created,

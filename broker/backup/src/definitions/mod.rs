@@ -88,7 +88,7 @@ pub(crate) struct TopicDefinition {
     pub(crate) stored: Option<StoredTopic>,
 }
 
-/// What only a backup records about a topic.
+/// The fields of a topic that only a backup records.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct StoredTopic {
     pub(crate) id: [u8; 16],
@@ -146,7 +146,7 @@ pub(crate) struct QueueDefinition {
     stored: Option<StoredQueue>,
 }
 
-/// What only a backup records about a queue: the ids that connect it to its messages and their state.
+/// The backup-only fields of a queue: the ids that connect it to its messages and their state.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 struct StoredQueue {
     id: [u8; 16],

@@ -30,7 +30,7 @@ use crate::limits::{ACLS_BYTES_MAX, ATTRIBUTES_BYTES_MAX, NAMESPACE_USERS_MAX, V
 pub struct ChangeNamespace {
     /// The name of the namespace.
     pub name: String,
-    /// What to change.
+    /// The change to apply.
     pub change: NamespaceChange,
 }
 

@@ -1,4 +1,4 @@
-//! What the control loop last learned about a link, and the status that follows from it. This module does no I/O.
+//! The latest observations of a link, and the status that follows from it. This module does no I/O.
 
 use std::collections::BTreeMap;
 

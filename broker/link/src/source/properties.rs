@@ -41,7 +41,7 @@ impl Security {
         {
             return Err(format!("unknown security setting {key}; use the names of Kafka's Java client"));
         }
-        // Otherwise whoever may create links could have the credentials sent to a server of their own.
+        // Otherwise a user who may create links could have the credentials sent to a server of their own.
         if let Some(allowed) = values.get("bootstrap.servers")
             && !bootstrap.split(',').all(|server| allowed.split(',').any(|entry| entry.trim() == server))
         {

@@ -15,7 +15,7 @@ pub struct Links(RedBlackTreeMapSync<String, Link>);
 pub struct Link {
     /// The link's name.
     pub name: String,
-    /// What the link copies.
+    /// The link's source and filters.
     pub definition: LinkDefinition,
     /// The mirrors, by the name of their source topic.
     pub mirrors: RedBlackTreeMapSync<String, Mirror>,

@@ -14,7 +14,7 @@ use broker_shard::shard::Shard;
 use crate::ledger::{PARTITIONS, TOPIC};
 use crate::world::Cluster;
 
-/// What the checks remember about a cluster across crashes.
+/// The state that the checks keep across crashes.
 #[derive(Default)]
 pub(crate) struct Observed {
     /// The newest metadata of any node.

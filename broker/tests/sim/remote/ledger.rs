@@ -1,4 +1,4 @@
-//! What the clients of a cluster were told, and the checks of what they read.
+//! Records the acknowledgements that clients received, and checks reads against them.
 //!
 //! Every record has a number. A transaction writes records with the same number to each partition.
 

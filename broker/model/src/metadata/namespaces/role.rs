@@ -9,7 +9,7 @@ use crate::session::Session;
 /// The permission pattern for the queues that the broker names, which subscribers declare for themselves.
 const SERVER_NAMED: &str = r"^amq\.gen-";
 
-/// What a user may do in a namespace. Each role includes the lower ones.
+/// The permissions of a user in a namespace. Each role includes the lower ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
     /// Consume.

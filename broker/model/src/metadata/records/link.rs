@@ -9,7 +9,7 @@ use super::acl::Acl;
 pub struct LinkRecord {
     /// The name of the link.
     pub name: String,
-    /// What changes.
+    /// The change to apply.
     pub change: LinkChange,
 }
 
@@ -28,7 +28,7 @@ pub enum LinkChange {
     RevokedAcl(Acl),
 }
 
-/// What a link copies, and from where.
+/// The source and filters of a link.
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct LinkDefinition {
     /// The source's bootstrap servers, as a comma-separated list of `host:port`.

@@ -92,7 +92,7 @@ pub struct Offer {
     pub state: OfferState,
 }
 
-/// What a leader does with an [`Offer`] whose records differ from those in its log.
+/// The policy for an [`Offer`] whose records differ from those in its log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum OfferState {
     /// The leader reports a conflict.
