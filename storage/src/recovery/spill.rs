@@ -7,7 +7,8 @@
 //! the data, sync the files or their file system, release the memory, and write the recovery checkpoint.
 //!
 //! Batches that bypassed the commit log are only in their segments, also beyond that position. The rest of the
-//! chain is therefore searched for references first, and the bytes that they cover are left alone.
+//! chain is therefore searched for references first, and the bytes that they cover are left alone. A reference also
+//! covers all earlier segments of its log, whose replayed bytes it discards.
 //!
 //! Spilling is best effort. A log whose file cannot be written stays in memory, and the next writeback
 //! reports the error. If the disk is full, all logs stay in memory.
@@ -24,10 +25,11 @@ use crate::commit_log::format::{Entry, EntryKind};
 use crate::commit_log::reference::Reference;
 use crate::error::StorageError;
 use crate::limits::{BLOCK, SEGMENT_WRITE_BYTES};
+use crate::log_state::tail::LogPosition;
 use crate::options::StoreOptions;
 use crate::shard_state::cold_segments::segment_path;
 use crate::shard_state::log_dir;
-use crate::types::{LogId, SegmentId};
+use crate::types::LogId;
 use crate::writeback::{checked_length, truncate_unsynced};
 
 /// Tracks the commit buffers that replay has held since the last spill.
@@ -40,8 +42,8 @@ pub(super) struct Spill<'a> {
     held_bytes: u64,
     /// The logs that hold slices of those buffers.
     logs: Vec<LogId>,
-    /// The length of each segment that is durable according to the references after the first spill.
-    referenced: BTreeMap<(LogId, SegmentId), u64>,
+    /// The position up to which each log is in its segments, according to the references after the first spill.
+    referenced: BTreeMap<LogId, LogPosition>,
     /// The latest commit whose buffer has been released.
     released_sequence: u64,
     /// A handle for syncing the whole file system, if that is supported. It is opened before the first write.
@@ -93,16 +95,16 @@ impl<'a> Spill<'a> {
     /// Takes note of an entry that has yet to be replayed. All of them must be passed, in order, before the first
     /// spill.
     pub(super) fn preview(&mut self, entry: &Entry, payload: Bytes) {
-        let key = (entry.log, entry.segment);
+        let at = LogPosition { segment: entry.segment, position: entry.position.0 };
         match entry.kind {
             EntryKind::Reference if !is_injected(InjectedBug::SpillTruncatesBypassed) => {
                 if let Some(reference) = Reference::decode(entry, payload) {
-                    self.referenced.insert(key, reference.synced_to.position);
+                    self.referenced.insert(entry.log, reference.synced_to);
                 }
             }
             // An append may take the place of a batch whose last fragment was lost in a crash.
             EntryKind::Append | EntryKind::Truncate => {
-                self.referenced.entry(key).and_modify(|bytes| *bytes = entry.position.0.min(*bytes));
+                self.referenced.entry(entry.log).and_modify(|to| *to = at.min(*to));
             }
             _ => {}
         }
@@ -150,8 +152,14 @@ impl<'a> Spill<'a> {
         let mut written = Vec::with_capacity(due.len());
         let mut last = None;
         for (log, mut unwritten) in due {
+            let referenced = self.referenced.get(&log);
+            if let Some(to) = referenced {
+                unwritten.runs.retain(|run| run.segment >= to.segment);
+                unwritten.has_files = true;
+            }
             for run in &mut unwritten.runs {
-                let referenced = self.referenced.get(&(log, run.segment)).copied().unwrap_or(0);
+                let referenced =
+                    referenced.filter(|to| to.segment == run.segment).map_or(0, |to| to.position);
                 run.synced = run.synced.max(run.from).max(referenced);
                 unwritten.has_files |= run.synced > 0;
             }

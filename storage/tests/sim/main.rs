@@ -31,7 +31,7 @@ use std::time::Instant;
 use run::{COVERAGE_EVENTS, Coverage, run};
 
 /// Seeds that found bugs in the past, each with a description of the bug.
-const REGRESSION_SEEDS: [u64; 23] = [
+const REGRESSION_SEEDS: [u64; 24] = [
     2,                   // A multi-piece append completed during writeback and was carried forward as a block.
     62,  // A checkpoint between staging and committing DeleteRecords lost the acknowledged log start.
     59,  // A truncation started inside a batch, below the log start.
@@ -55,6 +55,7 @@ const REGRESSION_SEEDS: [u64; 23] = [
     109_767_912_652_205, // The first commit got the previous incarnation's I/O error, and startup failed.
     109_120_965_719_346, // Records used the space that checkpoints needed, so they could not be deleted.
     111_244_360_354_243, // Like the previous seed, on one of two shards.
+    123_116_706_584_601, // A spill truncated a segment that a reference to the next segment covered.
 ];
 
 /// The number of new seeds per test run, unless `SIM_SEEDS` is set.

@@ -252,3 +252,26 @@ fn spilling_recovery_keeps_batches_that_are_only_in_the_segment() {
         assert!(read_all(&store.create_log(spec(1)).unwrap(), 1 << 20).await == expected);
     });
 }
+
+#[test]
+fn spilling_recovery_keeps_the_segments_before_a_bypassed_batch() {
+    let dir = temp_dir();
+    let first = options(&dir);
+    // The first spill happens in the middle of the first segment.
+    let second = StoreOptions { dirty_bytes: 512 << 10, tail_bytes: 512 << 10, ..options(&dir) };
+    let spec = || spec_with(1, LogConfig { segment_bytes: 1 << 20, ..LogConfig::default() });
+    let expected = run(move || async move {
+        let (store, _) = open(first, &[spec()]).await;
+        let log = store.create_log(spec()).unwrap();
+        while log.segment_count() < 2 {
+            append_next(&store, &log, 30_000).await;
+        }
+        warm_up(&store, &log).await;
+        read_all(&log, 1 << 20).await
+    });
+    run(move || async move {
+        let (store, report) = open(second, &[spec()]).await;
+        assert!(report.spills > 0 && report.references > 0, "{report:?}");
+        assert!(read_all(&store.create_log(spec()).unwrap(), 1 << 20).await == expected);
+    });
+}
