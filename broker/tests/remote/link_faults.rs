@@ -166,7 +166,7 @@ fn relay(mut client: TcpStream, upstream: &str) -> io::Result<()> {
                     Ok(_) if value.starts_with(b"<crc>") => batch[VALUE_AT] ^= 1,
                     Ok(_) if value.starts_with(b"<magic>") => batch[16] = 1,
                     Ok(_) if value.starts_with(b"<far>") => {
-                        batch[..8].copy_from_slice(&10_000_000_000_i64.to_be_bytes())
+                        batch[..8].copy_from_slice(&10_000_000_000_i64.to_be_bytes());
                     }
                     _ => {}
                 }

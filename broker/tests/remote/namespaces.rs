@@ -193,7 +193,7 @@ fn storage_quota_counts_one_copy_across_the_cluster() {
         cli.ok_with_input(&format!("produce acme.a --partition {partition}"), &kilobytes(100));
     }
     let is_full = |cluster: &Cluster, node: usize| {
-        let text = Cli::new(&cluster.nodes[node].bootstrap()).ok("namespace describe acme.inner");
+        let text = Cli::new(cluster.nodes[node].bootstrap()).ok("namespace describe acme.inner");
         text.contains("full")
     };
     wait_until("all nodes see the namespace as full", || (0..3).all(|node| is_full(&cluster, node)));
