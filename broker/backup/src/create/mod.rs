@@ -17,7 +17,7 @@ use crate::format::{self, BackupId, FORMAT, Index};
 use crate::job::Progress;
 use crate::limits::PAGE_ITEMS;
 
-/// Creates a backup, and deletes those that are no longer kept.
+/// Creates a backup, and deletes the backups that exceed `backup.keep`.
 pub(crate) async fn run(driver: &Driver) -> Result {
     if driver.operation.phase != Phase::Finishing {
         driver.confirm_ownership().await?;

@@ -198,7 +198,7 @@ impl Uploader {
         Ok((bytes, last.ok_or_else(|| failed(format!("there is no valid batch at offset {from}")))?))
     }
 
-    /// Copies tiered objects within the bucket and verifies them, except for those that the previous backup has.
+    /// Copies tiered objects within the bucket and verifies them, unless the previous backup has them.
     async fn copy_tier(&self, pointer: &RemotePointer, base: Option<&StoredTier>) -> Result<StoredTier> {
         let bucket = &self.bucket;
         let copied = async { Manifest::load(bucket, &base?.manifest).await.ok()?.entries(bucket).await.ok() };

@@ -38,7 +38,7 @@ pub(crate) enum Purpose<'a> {
     Backup { latest: &'a MetadataImage },
 }
 
-/// Returns all definitions, each after those that it depends on.
+/// Returns all definitions in dependency order.
 pub(crate) fn all<'a>(
     image: &'a MetadataImage,
     purpose: Purpose<'a>,

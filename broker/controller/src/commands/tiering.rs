@@ -170,7 +170,7 @@ pub struct Adopt {
     pub next_claim: u64,
     /// The pointers in that claim, if another copy of the cluster wrote it.
     pub pointers: Vec<(PartitionKey, RemotePointer)>,
-    /// How leaders treat conflicts, including those that an earlier adoption left.
+    /// How leaders treat conflicts, including unresolved ones from an earlier adoption.
     pub on_conflict: OfferState,
 }
 

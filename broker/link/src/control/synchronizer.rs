@@ -124,7 +124,7 @@ impl Synchronizer {
         Ok(self.report.borrow().status(&image, find(&image, &self.name)?, |source| promoted.contains(source)))
     }
 
-    /// Checks the conditions for a promotion, and commits the final offsets if they hold. Returns those that do not.
+    /// Checks the conditions for a promotion, and commits the final offsets if they hold. Returns the unmet ones.
     async fn prepare_promotion(&mut self, selector: &Selector) -> Result<Vec<String>, LinkError> {
         if !find(&self.context.shard.image(), &self.name)?.definition.state.is_read_only() {
             return Ok(Vec::new());

@@ -60,7 +60,7 @@ pub(super) struct Cursor {
     pub(super) leader_epoch: i32,
     /// Since when the source has been reporting that the topic does not exist.
     pub(super) missing_since: Option<Instant>,
-    /// When the partition last got records. Those that have waited longest come first in a fetch.
+    /// When the partition last got records. The least recently served partition comes first in a fetch.
     pub(super) served_at: Instant,
 }
 
@@ -142,7 +142,7 @@ impl Cursor {
         self.unverified.is_none()
     }
 
-    /// Advances past the batches of a response, and returns those that the mirror keeps.
+    /// Advances past the batches of a response, and returns the batches to append to the mirror.
     pub(super) async fn scan(
         &mut self,
         context: &Context,
