@@ -16,6 +16,7 @@
 //! | 10 | namespaces, AMQP definitions and messaging calls; a standalone node adopts it with its first definition |
 //! | 11 | higher limits on topics, and the state of the disks of a node; a standalone node adopts it with its second disk |
 //! | 12 | tiered storage, links, cluster backups and tenants; a standalone node adopts it when it first uses one |
+//! | 13 | MQTT and memory topics; a standalone node adopts it when it first stores metadata for one |
 
 use super::client_quotas::Quota;
 use super::image::{MetadataImage, Node};
@@ -66,6 +67,10 @@ pub const WITH_MESSAGING: u8 = 10;
 pub const WITH_DISKS: u8 = 11;
 /// The first version with tiered storage, links, cluster backups and tenants.
 pub const WITH_REMOTE: u8 = 12;
+/// The first version with MQTT sessions, subscriptions and retained messages.
+pub const WITH_MQTT: u8 = 13;
+/// The first version with memory topics. An older node cannot parse `durability=memory`.
+pub const WITH_MEMORY_TOPICS: u8 = 13;
 
 /// Returns the lowest cluster version that supports a topic setting or a group setting. An older node would store
 /// the setting, but neither apply nor describe it.
@@ -140,6 +145,16 @@ impl MetadataImage {
     /// standalone node.
     pub fn supports_remote(&self) -> bool {
         self.supports(WITH_REMOTE)
+    }
+
+    /// Returns whether MQTT is supported. It always is on a standalone node.
+    pub fn supports_mqtt(&self) -> bool {
+        self.supports(WITH_MQTT)
+    }
+
+    /// Returns whether memory topics are supported. They always are on a standalone node.
+    pub fn supports_memory_topics(&self) -> bool {
+        self.supports(WITH_MEMORY_TOPICS)
     }
 
     fn supports(&self, version: u8) -> bool {
