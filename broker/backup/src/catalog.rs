@@ -1,8 +1,8 @@
 //! Lists, checks and deletes the backups in a bucket.
 //!
 //! Deleting a backup removes its root, and then the objects to which no other backup refers. That is safe even for a
-//! driver that has been replaced: it spares the objects of later backup ids, and those of the *base*, which are the only
-//! earlier ones that a later backup may reuse. If any remaining backup cannot be read, no object is deleted.
+//! driver that has been replaced: it keeps the objects of later backup ids and of the *base*, the only earlier backup
+//! whose objects a new one may reuse. If any remaining backup cannot be read, no object is deleted.
 
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
@@ -147,7 +147,7 @@ pub(crate) async fn delete(driver: &Driver) -> Result {
     driver
         .update(move |state| {
             state.base.take_if(|base| sequence_of(base) == Some(id));
-            // After a rollback of the metadata, the bucket can have later backups than it knows of.
+            // After a rollback of the metadata, the bucket can have backups that the metadata does not list.
             state.last_backup_id = state.last_backup_id.max(id);
         })
         .await?;

@@ -80,7 +80,8 @@ impl std::ops::Add for Progress {
 }
 
 impl Job {
-    /// Replaces the shard's job. A backup's job holds the store until it has copied the logs or is invalid.
+    /// Replaces the shard's job. A backup's job suspends retention and compaction until it has copied the logs or
+    /// [`Self::check`] fails.
     pub(crate) fn begin(context: &Rc<Context>, slot: &JobSlot, operation: Operation) -> Rc<Self> {
         let is_backup = operation.kind == OperationKind::Create;
         context.shard.store.set_held(is_backup);
@@ -149,7 +150,7 @@ impl Job {
         self.progress.update(|progress| progress + step);
     }
 
-    /// A restore continues under a new driver, whereas a backup starts over.
+    /// Returns whether this job is part of `running`. A restore survives a change of driver, but a backup does not.
     fn belongs_to(&self, running: &Operation) -> bool {
         running.number == self.operation.number
             && !running.is_canceled
@@ -180,7 +181,7 @@ pub(crate) async fn run_all<T>(
     results.collect::<Vec<_>>().await.into_iter().collect()
 }
 
-/// Reserves memory for the records of one transfer, and returns how many bytes it may have.
+/// Reserves memory for the records of one transfer, and returns the maximum size of that transfer.
 pub(crate) fn reserve_transfer(context: &Context) -> (usize, Option<Reservation>) {
     context.shard.memory.reserve_copies(ClientKey::UNKNOWN, OBJECT_BYTES, READ_BYTES)
 }

@@ -40,7 +40,7 @@ pub(crate) struct Backend {
 }
 
 impl Backend {
-    /// Creates the client for `url`. `may_initialize` says whether a directory may get its marker.
+    /// Creates the client for `url`. `may_initialize` allows creating the marker file of a `file://` bucket.
     pub(crate) fn new(url: &str, options: &BucketOptions, may_initialize: bool) -> Result<Self, BucketError> {
         let invalid_url = || BucketError::Config(URL_FORMS.to_owned());
         let (scheme, rest) =

@@ -50,8 +50,8 @@ pub(super) fn rows(survey: &Survey) -> Vec<Value> {
     rows
 }
 
-/// Returns the number of replicas that an entry stands for. In a summary, the partition indexes of the topic without
-/// a name are the numbers of omitted replicas.
+/// Returns the number of replicas that an entry stands for. A summary reports omitted replicas under an empty topic
+/// name, with their count in place of the partition index.
 fn replica_count(topic: &DescribeLogDirsTopic) -> usize {
     if topic.name.is_empty() {
         topic.partitions.iter().map(|omitted| omitted.partition_index.max(0) as usize).sum()

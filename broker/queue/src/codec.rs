@@ -55,7 +55,7 @@ impl<'a> Decoder<'a> {
         T::try_from(self.unsigned::<u64>()? as i64).map_err(|_| DecodeError::Malformed)
     }
 
-    /// Reads an offset or a time, which is small enough that sums of a few cannot overflow.
+    /// Reads an offset or a time. It must be below 2^60, so that adding a few such values cannot overflow.
     pub(crate) fn bounded(&mut self) -> Result<i64, DecodeError> {
         self.unsigned()
             .and_then(|value: i64| (value < 1 << 60).then_some(value).ok_or(DecodeError::Malformed))

@@ -1,4 +1,4 @@
-//! Reads the layout of CPUs and disks from sysfs. Whatever is missing there counts as uniform.
+//! Reads the layout of CPUs and disks from sysfs. Without that information, all CPUs are treated as equivalent.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
@@ -42,7 +42,7 @@ pub(super) fn disk_node(sysfs: &Path, dir: &Path) -> Option<u32> {
     device_node(&sysfs.join(format!("dev/block/{major}:{minor}")))
 }
 
-/// Returns the NUMA node of a block device. One that is built from others has a node only if they all agree.
+/// Returns the NUMA node of a block device. A composite device has one only if all of its members are on that node.
 pub(super) fn device_node(device: &Path) -> Option<u32> {
     for dir in device.canonicalize().ok()?.ancestors() {
         // RAID and device mapper volumes list their members. An NVMe subsystem links to its controllers.

@@ -2,9 +2,9 @@
 //!
 //! The checks must not fail for behavior that at-least-once delivery allows:
 //!
-//! - An acknowledgement whose response was lost may have taken effect, so its record need not return.
+//! - An acknowledgement whose response was lost may have taken effect, so its record need not be redelivered.
 //! - A response can be overtaken by the confirmation of a later delivery of the same record. A delivery
-//!   therefore counts as a return only if it was requested after the confirmation, or has a higher delivery count
+//!   therefore counts as a violation only if it was requested after the confirmation, or has a higher delivery count
 //!   than the confirmed one.
 //! - A deposed leader delivers records until it learns of its successor. Such deliveries are recognized by their
 //!   leader epoch, and counted separately.
@@ -127,7 +127,7 @@ struct Entry {
     proof: Option<Proof>,
 }
 
-/// The furthest that any consumer has come with a record.
+/// The most advanced state of a record that any consumer has observed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 enum Progress {
     #[default]

@@ -1,9 +1,9 @@
-//! A file that keeps older versions from opening a commit log that may have references.
+//! A file that keeps older versions from opening a commit log with references to bypassed batches.
 //!
-//! They would take an abridged commit for a torn write. A new data format would also stop them, but would rule
+//! Those versions would mistake such a commit for a torn write. A new data format would also stop them, but would rule
 //! out the rollback of a rolling upgrade. The guard instead has the name of a ring file and a size that is
 //! invalid for one, which they reject before they modify any log. It is durable before the first reference is
-//! written, and is removed by a clean shutdown that leaves none to replay.
+//! written, and is removed by a clean shutdown that leaves no reference to replay.
 
 use std::io;
 use std::path::{Path, PathBuf};

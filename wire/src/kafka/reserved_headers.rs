@@ -25,7 +25,8 @@ pub const ORIGIN_OFFSET: &str = "x-origin-offset";
 /// The timestamp of the hidden original of a delivered record. The broker sets it.
 pub const SENT_AT: &str = "x-sent-at";
 
-/// The prefix of the headers that describe a check-back. A check-back has no such header of its half message.
+/// The prefix of the headers that describe a check-back. Headers of the half message that have this prefix are
+/// not copied to the check-back.
 pub const CHECK_PREFIX: &str = "x-half-";
 /// The topic of the half message that a check-back asks about.
 pub const CHECK_TOPIC: &str = "x-half-topic";

@@ -1,4 +1,4 @@
-//! Bindings. The default exchange appears to have one to every queue.
+//! The endpoints for bindings. They also list an implicit binding from the default exchange to every queue.
 
 use std::sync::Arc;
 
@@ -86,7 +86,7 @@ pub(super) fn parse(object: &Object, source: Str, destination: Destination) -> R
     Ok(Binding { source, destination, routing_key, arguments: object.table("arguments")? })
 }
 
-/// Returns a binding as definitions contain it.
+/// Returns a binding in the format of a definitions file.
 pub(super) fn definition(vhost: &Vhost, binding: &Binding) -> Value {
     let (kind, destination) = match &binding.destination {
         Destination::Queue(name) => ("queue", name),
@@ -157,7 +157,7 @@ fn properties_key(binding: &Binding) -> String {
     if hash.is_empty() && !key.is_empty() { key } else { format!("{key}~{hash}") }
 }
 
-/// Returns the FNV-1a hash of the arguments in name order, or no text if there are none.
+/// Returns the FNV-1a hash of the arguments in name order, or an empty string if there are none.
 fn arguments_hash(arguments: &Table) -> String {
     if arguments.0.is_empty() {
         return String::new();

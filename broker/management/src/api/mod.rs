@@ -10,6 +10,7 @@ mod messages;
 mod policies;
 mod queues;
 mod routes;
+mod topic_permissions;
 mod users;
 mod vhosts;
 
@@ -102,7 +103,7 @@ impl Call<'_> {
         self.vhosts(Some(name))?.pop().ok_or_else(Failure::not_found)
     }
 
-    /// Returns the virtual host that the path names, or else all whose objects the user may see.
+    /// Returns the virtual host that the path names, or else all virtual hosts whose objects the user may see.
     fn vhosts(&self, name: Option<&str>) -> Result<Vec<&Arc<Vhost>>> {
         self.vhosts_for(name, Role::Administrator)
     }

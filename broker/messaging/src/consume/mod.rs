@@ -153,7 +153,7 @@ impl Inbox {
         self.channel.get(&queue, no_ack).await
     }
 
-    /// Settles a delivery. Settlements are sent in batches. One for a host that has since been replaced is ignored.
+    /// Settles a delivery. Settlements are sent in batches. They are ignored if the host has since been replaced.
     pub fn settle(&self, receipt: Receipt, settlement: Settlement) {
         self.channel.settle(receipt, settlement);
     }

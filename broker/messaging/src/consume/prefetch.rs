@@ -1,7 +1,8 @@
 //! Turns the prefetch limits of a channel into credit for its subscriptions.
 //!
-//! Limits are enforced when messages arrive: what exceeds [`Prefetch::room`] returns to its queue. Credit only makes
-//! that rare. A subscription that has a limit to itself gets all the room as credit, and never has an excess.
+//! Limits are enforced when messages arrive: messages beyond the free capacity ([`Prefetch::room`]) are requeued.
+//! Credit only makes that rare. A subscription that does not share its limit gets all the room as credit, so none of
+//! its messages are requeued.
 //!
 //! Subscriptions that share a limit wait in line, and each *reserves* a share of the room in its turn. Its host
 //! either uses the credit or reports that it is idle, which ends the reservation. An idle subscription keeps the
@@ -55,7 +56,7 @@ struct Account {
     bytes: i64,
     reserved: u32,
     is_waiting: bool,
-    /// Whether messages were returned. Later ones must return too until the host has stopped, to keep the order.
+    /// Whether messages were requeued. To keep the order, later messages are requeued too until the host has paused.
     is_pausing: bool,
 }
 
@@ -283,7 +284,7 @@ impl Prefetch {
         }
     }
 
-    /// Offers the new room of a consumer to its subscriptions. A single one is topped up before it runs out.
+    /// Offers the new room of a consumer to its subscriptions. A sole subscription gets more credit before it runs out.
     fn on_room(&mut self, id: ConsumerId) {
         self.unpark(id);
         let only = self.consumers.get(&id).filter(|consumer| consumer.subscriptions.len() == 1);

@@ -27,7 +27,7 @@ pub(crate) struct Forwarder {
     results: Rc<Results>,
 }
 
-/// Whether each message is done.
+/// One flag per message, which is set if the message was stored or was unroutable.
 #[derive(Default)]
 struct Results(RefCell<Vec<bool>>);
 
@@ -56,7 +56,7 @@ impl Forwarder {
         self.sender.send(&routes.unwrap_or_default(), &message);
     }
 
-    /// Waits for the results, and returns for each message whether it is done. An unroutable message is.
+    /// Waits for the results, and returns for each message whether it was stored. Unroutable messages count as stored.
     pub(crate) async fn finish(self) -> Vec<bool> {
         self.sender.confirms.flush().await;
         self.results.0.take()

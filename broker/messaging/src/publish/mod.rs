@@ -17,6 +17,7 @@ mod delayed;
 pub(crate) mod forwarder;
 mod namespace_rate;
 mod outbox;
+mod pending_copy;
 mod receiver;
 pub(crate) mod routing;
 mod sender;
@@ -39,6 +40,7 @@ use self::confirms::{Confirms, Origin};
 pub(crate) use self::delayed::forward_delayed;
 use self::namespace_rate::NamespaceRate;
 use self::outbox::Outboxes;
+pub use self::pending_copy::PendingCopy;
 pub(crate) use self::receiver::{Request, Response, serve};
 pub use self::receiver::{blocked_reason, blocked_reason_in};
 use self::routing::Router;
@@ -81,6 +83,13 @@ impl Publishing {
         self.pending_bytes.get()
     }
 
+    /// Frees the memory of copies that have a result, and wakes the senders that wait at the limit `bytes_max`.
+    fn release(&self, bytes: usize, bytes_max: usize) {
+        if self.pending_bytes.replace(self.pending_bytes.get() - bytes) >= bytes_max {
+            self.drained.notify_all();
+        }
+    }
+
     /// Returns the size of the batches that this shard is sending or appending.
     pub(crate) fn used_bytes(&self) -> usize {
         self.pending_bytes.get() + self.incoming_bytes.get()
@@ -98,9 +107,10 @@ pub struct Publisher {
     uncharged_bytes: Cell<usize>,
     throttled_until: Cell<Option<Instant>>,
     namespace_rate: NamespaceRate,
+    reaches_mqtt: bool,
 }
 
-/// The latest routes that depended on nothing but the exchange, the routing key and the topology.
+/// A cache of the last routing result that depended only on the exchange, the routing key and the topology.
 #[derive(Default)]
 struct LastRoute {
     /// The reference is weak, so that an idle channel does not keep an old image alive.
@@ -121,7 +131,14 @@ impl Publisher {
             uncharged_bytes: Cell::new(0),
             throttled_until: Cell::new(None),
             namespace_rate: NamespaceRate::new(&messaging.context, &client.vhost),
+            reaches_mqtt: true,
         }
+    }
+
+    /// Leaves out MQTT subscribers, for a caller that sends them its messages in their original form.
+    #[must_use]
+    pub fn without_mqtt(self) -> Self {
+        Self { reaches_mqtt: false, ..self }
     }
 
     /// Authorizes, validates (`user_id`, `expiration`, `CC`, `BCC`) and routes a message, and removes its `BCC`.
@@ -220,7 +237,12 @@ impl Publisher {
             );
         }
 
-        let found = Router::new(topology, vhost, message).route(exchange);
+        let mut found = {
+            let router = Router::new(topology, vhost, message);
+            router.keys.iter().try_for_each(|key| client.authorize_routing_key(topology, &name, key))?;
+            router.route(exchange)
+        };
+        found.reaches_mqtt &= self.reaches_mqtt;
         for queue in found.queues.values() {
             client.authorize_source(messaging, queue, Operation::Write)?;
         }

@@ -101,8 +101,8 @@ pub(crate) enum Response {
     Acknowledged(table::Acknowledgement),
 }
 
-/// Creates a queue on this shard, and waits until every live node knows it. Returns the queue that has the name
-/// afterwards, which is another one if a concurrent declaration won.
+/// Creates a queue on this shard, and waits until every live node knows it. Returns the new queue, or the
+/// queue of a concurrent declaration that took the name first.
 pub(crate) async fn create(
     messaging: &Rc<Messaging>,
     queue: QueueDefinition,
@@ -156,7 +156,7 @@ pub async fn connection_closed(messaging: &Rc<Messaging>, connection: u64) {
     }
 }
 
-/// Waits until this node has the temporary queues of all live nodes. A connection must not be opened before.
+/// Waits until this node has the temporary queues of all live nodes. No connection may be opened until then.
 pub async fn synchronized(messaging: &Messaging) {
     let directory = &messaging.temporary;
     if !directory.status.get().is_synchronized {

@@ -45,7 +45,7 @@ pub(super) struct Owner {
     pub(super) journal: Rc<Journal>,
     leadership: Leadership,
     queues: RefCell<BTreeMap<Str, Rc<Queue>>>,
-    /// The recently deleted queues, each with whether a write has included it.
+    /// The recently deleted queues, each with a flag that is set once its tombstone has been written.
     tombstones: RefCell<BTreeMap<Str, (Tombstone, bool)>>,
     is_loaded: Cell<bool>,
     /// Notified when the load ends or the owner closes.
@@ -147,7 +147,7 @@ impl Owner {
     async fn store(&self, context: &Rc<Context>) -> Option<()> {
         let (mut writer, writes) =
             StateWriter::open(context, self.partition.id, self.leadership.epoch).await.ok()?;
-        // Until then, the high watermark can be below records that the previous owner has delivered.
+        // Until it is established, the high watermark can be below records that the previous owner has delivered.
         while self.partition.check_established().is_err() {
             reactor::sleep(ESTABLISHED_POLL_INTERVAL).await;
         }
@@ -360,7 +360,8 @@ impl Owner {
     }
 
     /// Returns whether every group of the topic has its queue on this partition. Their coordinators create the
-    /// queues of an added partition independently, so before its first deletion it is compared with partition 0.
+    /// queues of an added partition independently, so its groups are compared with the groups of partition 0 before
+    /// any of its records are deleted.
     async fn has_all_groups(&self, context: &Rc<Context>) -> bool {
         let first = PartitionId { index: 0, ..self.partition.id };
         if self.partition.id == first || self.partition.log_start_offset() > 0 {

@@ -31,7 +31,7 @@ pub(super) async fn run(messaging: &Rc<Messaging>, store: &LogStore) {
 /// Pauses after each batch with a failure.
 async fn send_all(messaging: &Rc<Messaging>, store: &LogStore) -> Result<(), StoreError> {
     let mut from = 0;
-    // Records that are given up meanwhile must not postpone the retries forever.
+    // Records that become dead letters meanwhile must not postpone the retries forever.
     let end = store.share.horizon().visible_end;
     loop {
         reactor::yield_if_needed().await;
@@ -44,7 +44,7 @@ async fn send_all(messaging: &Rc<Messaging>, store: &LogStore) -> Result<(), Sto
         let letters: Vec<_> =
             store.share.machine().dead_letters_within(from..end).take(RECORDS_PER_STEP).collect();
         if letters.is_empty() {
-            // After a failover, the last stable offset can be below records that the previous host has given up.
+            // After a failover, the last stable offset can be below records that the previous host marked as dead.
             return if from > 0 { Ok(()) } else { Err(StoreError::Unavailable) };
         }
         let hint = ReadHint::own(letters.len() as u64);
