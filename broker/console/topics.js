@@ -144,6 +144,10 @@ function topic(name, requestedTab, tabState) {
       : {
           Records: count(total("end") && total("end") - total("start")),
           Size: size(total("size_bytes")),
+          ...(total("remote_bytes") != null && { "In the bucket": size(total("remote_bytes")) }),
+          ...(topic.settings.some((row) => row.setting === "durability" && row.value === "memory") && {
+            Durability: "Memory only",
+          }),
           In: rate("in_byte_rate"),
           Out: rate("out_byte_rate"),
         };

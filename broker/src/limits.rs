@@ -123,3 +123,5 @@ mod tests {
         assert!(page.contains(&sum), "docs/reference/memory.md lacks {sum:?}");
     }
 }
+/// The minimum time between two requests of a shard for further offsets for its memory partitions.
+pub const OFFSET_RESERVATION_INTERVAL: Duration = Duration::from_secs(1);

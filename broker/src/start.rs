@@ -17,6 +17,7 @@ mod joining;
 mod layout;
 mod object_storage;
 mod observe;
+mod offset_reservations;
 mod producer_expiry;
 mod replicas;
 mod shard_counts;

@@ -98,6 +98,8 @@ enum WaitTarget {
     Commit(CommitTarget),
     /// The last offset of the original of a duplicate. The original may not be durable yet.
     Original(Offset),
+    /// The batch is in a memory log, and will never be written.
+    Memory,
 }
 
 impl From<DuplicateBatch> for StagedAppend {
@@ -211,6 +213,15 @@ impl Log {
             is_flagged: header.attributes.is_flagged(),
             allow_time_roll: self.store.rolled.can_roll(),
         };
+        if self.is_in_memory() {
+            let slot = self.append_in_memory(&append, &incoming)?;
+            return Ok(StagedAppend {
+                base_offset: slot.base_offset,
+                last_offset: Offset(slot.next_offset.0 - 1),
+                duplicate_timestamp: None,
+                ticket: DurabilityTicket(WaitTarget::Memory),
+            });
+        }
         self.stage(&append, &incoming)
     }
 
@@ -293,6 +304,7 @@ impl Log {
             WaitTarget::Commit(target) => {
                 self.store.commit.wait_durable(self.store.commit.wait_staged(target).await?).await
             }
+            WaitTarget::Memory => Ok(()),
             WaitTarget::Original(_) if is_injected(InjectedBug::EarlyDuplicate) => Ok(()),
             WaitTarget::Original(last_offset) => self.wait_flushed_above(last_offset).await,
         }

@@ -45,6 +45,9 @@ pub(crate) fn detach(inner: &Rc<StoreInner>, id: LogId) -> Option<DetachedLog> {
         if core.dirty_list_state == DirtyListState::Listed {
             inner.options.claims.remove_dirty_log();
         }
+        if core.is_in_memory {
+            inner.memory_logs.release(id, &core);
+        }
         core.tail.clear();
         core.producers.clear();
         // Recent commits keep the log alive for a while, and its indexes would no longer be thinned, so drop

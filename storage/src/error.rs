@@ -199,7 +199,7 @@ pub enum StageError {
     /// The partition was deleted or the store was closed (`NOT_LEADER_OR_FOLLOWER`).
     #[error("the partition was deleted or the store was closed")]
     Gone,
-    /// The batch is larger than the commit log can ever accept (`MESSAGE_TOO_LARGE`).
+    /// The batch is larger than the commit log, or a memory log, can ever accept (`MESSAGE_TOO_LARGE`).
     #[error("the batch is larger than {max} bytes")]
     TooLarge {
         /// The maximum batch size, in bytes.

@@ -106,6 +106,7 @@ mod log_start;
 mod log_state;
 mod lost_segments;
 mod maintenance;
+mod memory_logs;
 mod options;
 pub mod producer_state;
 mod read;

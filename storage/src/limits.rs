@@ -209,6 +209,16 @@ pub const PRODUCER_LOW_MEMORY_DIVISOR: usize = 4;
 pub const PRODUCER_LOW_USAGE_DIVISOR: usize = 64;
 /// Minimum interval between warnings about rejected or early-expired producers.
 pub const PRODUCER_WARNING_INTERVAL: Duration = Duration::from_secs(10);
+/// The number of offsets that each leader epoch reserves for a memory log. Changing it would reuse offsets.
+pub const MEMORY_OFFSETS_PER_EPOCH: i64 = 1 << 32;
+/// The memory that a batch in a memory log is charged for in addition to its size.
+pub const MEMORY_BATCH_OVERHEAD_BYTES: u64 = 256;
+/// The fraction (1/N) of a memory log's size at which its active segment is rolled.
+pub const MEMORY_SEGMENT_DIVISOR: u64 = 4;
+/// The lower bound on the size at which a memory log's segment is rolled.
+pub const MEMORY_SEGMENT_BYTES_MIN: u64 = 4 << 10;
+/// The upper bound on the size at which a memory log's segment is rolled. A read ends with its segment.
+pub const MEMORY_SEGMENT_BYTES_MAX: u64 = 1 << 20;
 /// Maximum number of in-memory parts, normally one per batch, in the result of a read. The first batch is
 /// always returned in full, however many parts it has.
 pub const READ_PARTS_MAX: Knob = Knob::new("READ_PARTS_MAX", 4096, 2..40);

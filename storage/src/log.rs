@@ -75,6 +75,8 @@ impl Log {
         self.cell.core.borrow_mut().forget_needed();
         if before > LeaderEpoch::NONE {
             self.store.commit.notify([&self.cell]);
+        } else if self.is_in_memory() {
+            self.start_in_memory(epoch);
         }
     }
 

@@ -16,7 +16,9 @@ impl Log {
         let moved = self.advance_log_start(|_| Some(before)).await?;
         let deleted = &self.store.counters.delete_records_deleted_bytes;
         deleted.add(moved.deleted_bytes);
-        crate::checkpointer::checkpoint_changes(&self.store).await?;
+        if !self.is_in_memory() {
+            crate::checkpointer::checkpoint_changes(&self.store).await?;
+        }
         Ok(moved.start)
     }
 
@@ -30,6 +32,9 @@ impl Log {
         &self,
         decide: impl FnOnce(&LogCore) -> Option<Offset>,
     ) -> Result<StartAdvanced, StorageError> {
+        if self.is_in_memory() {
+            return self.advance_start_in_memory(decide);
+        }
         self.store.commit.wait_large_append(&self.cell).await;
         self.wait_truncation_done().await;
         let use_commit_log = self.store.commit.has_space_for_internal()?;

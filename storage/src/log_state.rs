@@ -147,6 +147,8 @@ pub(crate) struct LogCore {
     /// The shard's memory budget for the indexes of unfinalized segments.
     index_memory: Rc<IndexBudget>,
     pub(crate) health: Health,
+    /// Whether this is a [memory log](crate::memory_logs). It never changes, and is false for a recovered log.
+    pub(crate) is_in_memory: bool,
     /// The state of the data that only the commit log held when the log's files failed.
     pub(crate) salvage: Salvage,
     /// Whether the state has changed since the last checkpoint.
@@ -285,6 +287,7 @@ impl LogCore {
             flagged: None,
             index_memory,
             health: Health::Serving,
+            is_in_memory: false,
             salvage: Salvage::Absent,
             changed: false,
             dirty_list_state: DirtyListState::Unlisted,

@@ -69,6 +69,8 @@ pub struct StoreOptions {
     pub dirty_bytes: u64,
     /// The size of the tail cache, which keeps the newest batches in memory for readers.
     pub tail_bytes: u64,
+    /// The limit on the batches of all memory logs. The largest log loses its oldest batches beyond it.
+    pub memory_logs_bytes: u64,
     /// The disk space reserve: appends are rejected when less than this many bytes are free.
     pub free_bytes_min: u64,
     /// Whether this shard must already exist. If so, and any log has been created, a missing checkpoint is an
@@ -117,6 +119,7 @@ impl StoreOptions {
             bypass_bytes_min: Some(BYPASS_BYTES_MIN),
             dirty_bytes: 64 << 20,
             tail_bytes: 64 << 20,
+            memory_logs_bytes: 64 << 20,
             free_bytes_min: 64 << 20,
             presence: ShardPresence::MayBeNew,
             is_clustered: false,
@@ -170,6 +173,9 @@ pub struct LogConfig {
     pub compaction: Option<Compaction>,
     /// Whether the log is replicated.
     pub replicas: Replicas,
+    /// Whether a new log keeps its batches only in memory. Such a log cannot be replicated, compacted or tiered. Its
+    /// first [fence](crate::Log::fence) determines its start offset. An existing log ignores this setting.
+    pub is_in_memory: bool,
 }
 
 /// The compaction settings of a log. They have the same meaning as in Kafka.
@@ -264,6 +270,7 @@ impl Default for LogConfig {
             retention: Retention::Delete,
             compaction: None,
             replicas: Replicas::One,
+            is_in_memory: false,
         }
     }
 }

@@ -142,7 +142,9 @@ impl ScrubTask {
             if log.id() != self.progress.log {
                 (self.progress.log, self.progress.offset) = (log.id(), Offset::ZERO);
             }
-            self.scrub_log(&log).await?;
+            if !log.is_in_memory() {
+                self.scrub_log(&log).await?;
+            }
             (self.progress.log, self.progress.offset) = (LogId(log.id().0 + 1), Offset::ZERO);
             reactor::yield_if_needed().await;
         }

@@ -8,6 +8,7 @@ pub(crate) mod checkpoint_progress;
 pub(crate) mod cleaner;
 pub(crate) mod cold_segments;
 pub(crate) mod handle;
+pub(crate) mod memory_logs;
 pub(crate) mod metrics;
 pub(crate) mod read_ahead;
 pub(crate) mod rolled_segments;
@@ -42,6 +43,7 @@ use crate::types::LogId;
 use checkpoint_progress::CheckpointProgress;
 use cleaner::Cleaner;
 use cold_segments::ColdSegments;
+use memory_logs::MemoryLogs;
 use metrics::Counters;
 use rolled_segments::RolledSegments;
 use scrubber::Scrubber;
@@ -58,6 +60,7 @@ pub(crate) struct StoreInner {
     /// The memory budget for producer state.
     pub(crate) budget: Rc<ProducerBudget>,
     pub(crate) index_memory: Rc<IndexBudget>,
+    pub(crate) memory_logs: MemoryLogs,
     /// The dirty list: the logs that have changed since the last checkpoint or have unsynced data.
     pub(crate) dirty_logs: RefCell<Vec<Rc<LogCell>>>,
     /// The logs that have a directory but were unknown to recovery.
@@ -157,9 +160,12 @@ impl StoreInner {
         Rc::clone(&last)
     }
 
-    /// Adds a log to the dirty list, so that the next checkpoint visits it.
+    /// Adds a log to the dirty list, so that the next checkpoint visits it. A memory log is never added.
     pub(crate) fn mark_dirty(&self, cell: &Rc<LogCell>) {
         let mut core = cell.core.borrow_mut();
+        if core.is_in_memory {
+            return;
+        }
         let before = std::mem::replace(&mut core.dirty_list_state, DirtyListState::Listed);
         if before == DirtyListState::Listed {
             return;

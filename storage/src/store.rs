@@ -32,6 +32,7 @@ use crate::shard_state::checkpoint_progress::CheckpointProgress;
 use crate::shard_state::cleaner::Cleaner;
 use crate::shard_state::cold_segments::ColdSegments;
 use crate::shard_state::handle::Log;
+use crate::shard_state::memory_logs::MemoryLogs;
 use crate::shard_state::metrics::{Counters, StoreStats};
 use crate::shard_state::rolled_segments::RolledSegments;
 use crate::shard_state::scrubber::Scrubber;
@@ -40,7 +41,7 @@ use crate::shard_state::unlinked::UnlinkedFiles;
 use crate::shard_state::watch_sweep::WatchSweep;
 use crate::shard_state::{StoreInner, SyncProbe};
 use crate::types::Weight;
-use crate::types::{LogId, Offset, Timestamp};
+use crate::types::{LeaderEpoch, LogId, Offset, Timestamp};
 use crate::writeback::bypass;
 use crate::writeback::scheduling::CheckpointGoal;
 
@@ -155,6 +156,7 @@ impl Store {
             logs: RefCell::new(recovered.logs),
             budget: recovered.budget,
             index_memory: recovered.index_memory,
+            memory_logs: MemoryLogs::default(),
             dirty_logs: RefCell::default(),
             orphans: recovered.orphans,
             last_config: RefCell::default(),
@@ -223,7 +225,10 @@ impl Store {
         let cell = logs.entry(spec.id).or_insert_with(|| {
             let (budget, index_memory) = (Rc::clone(&inner.budget), Rc::clone(&inner.index_memory));
             let mut core = LogCore::new(&spec.name, Rc::clone(&config), budget, index_memory);
-            core.bytes.attach(&inner.counters.stored_bytes);
+            core.is_in_memory = config.is_in_memory;
+            if !core.is_in_memory {
+                core.bytes.attach(&inner.counters.stored_bytes);
+            }
             core.dirty_list_state = DirtyListState::NeverListed;
             LogCell::new(spec.id, core)
         });
@@ -261,6 +266,16 @@ impl Store {
                 return (log, finding.below);
             }
         }
+    }
+
+    /// Waits until memory logs have used half of the offsets of their leader epoch, and returns them with that epoch.
+    /// Every further append reports a log again until its epoch is bumped. Only one task may call this.
+    pub async fn next_logs_low_on_offsets(&self) -> Vec<(LogId, LeaderEpoch)> {
+        let logs = &self.inner().memory_logs;
+        while logs.low_on_offsets.borrow().is_empty() {
+            logs.became_low_on_offsets.notified().await;
+        }
+        logs.low_on_offsets.take().into_iter().collect()
     }
 
     /// Sets a lease on the logs' configuration, for a node that may miss configuration changes. After

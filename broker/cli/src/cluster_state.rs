@@ -8,6 +8,7 @@ use std::thread;
 use std::time::Duration;
 
 use broker_model::config::broker_ids::IDS_PER_NODE;
+use broker_model::config::topic_config::{self, DURABILITY, Overrides};
 use broker_model::health::{Facts, NodeFacts, NodeState, PartitionFacts, PartitionTallies, StorageFaults};
 use broker_model::metadata::version;
 use serde_json::{Value, json};
@@ -29,6 +30,7 @@ use super::error::CliError;
 use super::permissions;
 use super::topic::{RESOURCE_TOPIC, pluralize};
 
+const MIN_ISR: &str = "min.insync.replicas";
 const TOPICS_PER_REQUEST: usize = 1_000;
 /// A node that does not respond within this time is considered down.
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -101,6 +103,8 @@ pub(super) struct PartitionState {
     pub(super) topic: String,
     pub(super) index: i32,
     pub(super) is_internal: bool,
+    /// Whether the topic is known to be a memory topic, whose records are not expected to outlive their node.
+    pub(super) is_in_memory: bool,
     /// The number of other partitions that are in the same state and are not listed.
     similar: usize,
     /// The leader's node, or -1 if there is no leader or its node is not up.
@@ -267,7 +271,7 @@ impl ClusterState {
     fn fetch_with(
         server: &str,
         summarize: bool,
-        needs_min_isr: fn(&Self, &MetadataResponseTopic) -> bool,
+        needs_settings: fn(&Self, &MetadataResponseTopic) -> bool,
     ) -> Result<Self, CliError> {
         let (mut seed, mut state) = (Cluster::connect(server)?, Self::default());
         let mut cluster =
@@ -292,10 +296,10 @@ impl ClusterState {
                 state.apply_brokers(&metadata.brokers);
             }
             for topics in metadata.topics.chunks(TOPICS_PER_REQUEST) {
-                let min_isr =
-                    fetch_min_isr(&mut cluster, topics.iter().filter(|topic| needs_min_isr(&state, topic)));
-                let min_isr = state.tolerate_denial(min_isr)?;
-                state.add_partitions(topics, &min_isr, &moving);
+                let settings =
+                    fetch_settings(&mut cluster, topics.iter().filter(|topic| needs_settings(&state, topic)));
+                let settings = state.tolerate_denial(settings)?;
+                state.add_partitions(topics, &settings, &moving);
             }
             listing.first_name = metadata.listing.next_name;
             if listing.first_name.is_empty() {
@@ -307,11 +311,13 @@ impl ClusterState {
     fn add_partitions(
         &mut self,
         topics: &[MetadataResponseTopic],
-        min_isr: &BTreeMap<String, usize>,
+        settings: &BTreeMap<String, Overrides>,
         moving: &BTreeMap<(&str, i32), &OngoingPartitionReassignment>,
     ) {
         for topic in topics {
             let name = topic.name.as_deref().unwrap_or_default();
+            let settings = settings.get(name);
+            let min_isr = settings.and_then(|settings| settings.get(MIN_ISR)?.parse::<usize>().ok());
             for partition in &topic.partitions {
                 let in_sync = partition
                     .isr_nodes
@@ -330,15 +336,14 @@ impl ClusterState {
                     topic: name.to_owned(),
                     index: partition.partition_index,
                     is_internal: topic.is_internal,
+                    is_in_memory: settings.is_some_and(topic_config::is_in_memory),
                     similar: partition.similar_count.max(0) as usize,
                     leader: leader_broker.map_or(-1, |id| self.node(id)),
                     leader_broker,
                     expected_isr: partition.replica_nodes.len() - usize::from(is_added),
                     replicas: partition.replica_nodes.iter().map(|id| self.node(*id)).collect(),
                     in_sync,
-                    min_isr: min_isr
-                        .get(name)
-                        .map_or(1, |min_isr| partition.replica_nodes.len().min(*min_isr)),
+                    min_isr: min_isr.map_or(1, |min_isr| partition.replica_nodes.len().min(min_isr)),
                 });
             }
         }
@@ -510,8 +515,10 @@ impl ClusterState {
                 pluralize(total, "voter")
             ));
         }
-        if let Some(partitions) = self
-            .describe_matching(|partition| partition.replicas.len() == 1 && partition.in_sync.contains(&id))
+        let is_affected =
+            |partition: &PartitionState| partition.in_sync.contains(&id) && !partition.is_in_memory;
+        if let Some(partitions) =
+            self.describe_matching(|partition| partition.replicas.len() == 1 && is_affected(partition))
         {
             return Some(format!(
                 "it has the only replica of {partitions}; add replicas with `corelane cluster balance \
@@ -521,7 +528,7 @@ impl ClusterState {
         let stays =
             |other: &&i32| **other != id && self.nodes.get(other).is_some_and(|node| !node.rejects_writes);
         let falls_below = |partition: &PartitionState, needed: usize| {
-            partition.in_sync.contains(&id) && partition.in_sync.iter().filter(stays).count() < needed
+            is_affected(partition) && partition.in_sync.iter().filter(stays).count() < needed
         };
         let leaderless =
             self.describe_matching(|partition| falls_below(partition, partition.replicas.len().div_ceil(2)));
@@ -636,21 +643,25 @@ fn describe_quorum(connection: &mut Connection) -> Result<Option<QuorumPartition
     Ok(topic.and_then(|mut topic| topic.partitions.pop()).filter(|quorum| quorum.error_code == 0))
 }
 
-/// Fetches `min.insync.replicas` by topic, omitting topics that have been deleted in the meantime.
-fn fetch_min_isr<'a>(
+/// Fetches `min.insync.replicas` and `durability` by topic. A topic that was deleted in the meantime has neither.
+fn fetch_settings<'a>(
     cluster: &mut Cluster,
     topics: impl Iterator<Item = &'a MetadataResponseTopic>,
-) -> Result<BTreeMap<String, usize>, CliError> {
+) -> Result<BTreeMap<String, Overrides>, CliError> {
     let resource = |topic: &MetadataResponseTopic| DescribeConfigsResource {
         resource_type: RESOURCE_TOPIC,
         resource_name: topic.name.clone().unwrap_or_default(),
-        configuration_keys: Some(vec![Str::from_static("min.insync.replicas")]),
+        configuration_keys: Some(vec![Str::from_static(MIN_ISR), Str::from_static(DURABILITY)]),
     };
     let request = DescribeConfigsRequest { resources: topics.map(resource).collect(), ..Default::default() };
     let results = cluster.bootstrap().call(&request)?.results;
     results.iter().try_for_each(|result| permissions::check(result.error_code))?;
-    let found = results.iter().filter_map(|result| {
-        Some((result.resource_name.to_string(), result.configs.first()?.value.as_deref()?.parse().ok()?))
+    let found = results.iter().map(|result| {
+        let values = result
+            .configs
+            .iter()
+            .filter_map(|entry| Some((entry.name.to_string(), entry.value.as_deref()?.to_owned())));
+        (result.resource_name.to_string(), values.collect())
     });
     Ok(found.collect())
 }
@@ -667,6 +678,7 @@ mod tests {
             topic: "t".to_owned(),
             index: 0,
             is_internal: false,
+            is_in_memory: false,
             similar: 0,
             leader: 4,
             leader_broker: Some(4),

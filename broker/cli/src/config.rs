@@ -1,6 +1,7 @@
 //! `corelane config`: shows and changes broker, topic and group settings (KIP-226, KIP-339).
 
 use broker_model::config::definition::{Check, Kind};
+use broker_model::config::units::bytes_per_unit;
 use broker_model::config::{group_config, topic_config};
 use serde_json::{Value, json};
 use wire::kafka::describe_configs::{
@@ -15,7 +16,7 @@ use super::connection::Connection;
 use super::error::CliError;
 use super::output;
 use super::topic::{RESOURCE_TOPIC, SOURCE_TOPIC};
-use crate::args::settings::{ConfigCommand, ConfigTarget, bytes_per_unit};
+use crate::args::settings::{ConfigCommand, ConfigTarget};
 
 pub(super) const RESOURCE_BROKER: i8 = 4;
 const RESOURCE_GROUP: i8 = 32;

@@ -1,5 +1,6 @@
 //! `corelane remote`: shows, verifies and adopts the bucket of tiered storage.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
@@ -27,6 +28,18 @@ pub(super) fn run(command: &RemoteCommand) -> Result<(), CliError> {
             adopt(connection, keep.as_deref())
         }
     }
+}
+
+/// Adds `remote_bytes`, the size in the bucket, to the row of each partition of a tiered topic.
+pub(super) fn add_sizes(connection: &mut Connection, topic: &str, rows: &mut Value) -> Result<(), CliError> {
+    let status = status(connection, Some(topic))?;
+    let tiered = items(&status["partitions"]).iter();
+    let sizes: BTreeMap<_, _> =
+        tiered.map(|row| (row["partition"].as_i64(), row["remote_bytes"].as_u64())).collect();
+    for row in rows.as_array_mut().into_iter().flatten() {
+        row["remote_bytes"] = sizes.get(&row["partition"].as_i64()).copied().flatten().unwrap_or(0).into();
+    }
+    Ok(())
 }
 
 fn status(connection: &mut Connection, topic: Option<&str>) -> Result<Value, CliError> {
@@ -119,9 +132,9 @@ fn adopt(connection: &mut Connection, keep: Option<&str>) -> Result<(), CliError
     } else if state["conflicts"] == 0 {
         return output::print_message(&format!("adopted the bucket with claim {}", adopted["claim"]));
     } else if keep.is_some() {
-        "some conflicting logs have reached its end, and can only be kept; run this again with --keep local"
+        "some conflicting logs have reached the bucket's end offset, and cannot be replaced; run this again with --keep local"
     } else {
-        "some partitions have records that it lacks. Neither version was changed; see `corelane remote status`, \
+        "some partitions have records that the bucket lacks. Neither version was changed; see `corelane remote status`, \
          and run this again with --keep local or --keep bucket"
     };
     Err(CliError::Failed(format!("adopted the bucket, but {problem}")))

@@ -246,19 +246,22 @@ fn explain_queue(description: &Value) -> String {
     )
 }
 
+/// The columns of `topic describe`. Only a tiered topic has `remote_bytes`.
+const PARTITION_COLUMNS: [&str; 11] = [
+    "partition",
+    "start",
+    "end",
+    "size_bytes",
+    "remote_bytes",
+    "leader",
+    "epoch",
+    "replicas",
+    "in_sync",
+    "in_byte_rate",
+    "out_byte_rate",
+];
+
 fn describe(name: &str) -> Result<(), CliError> {
-    const COLUMNS: [&str; 10] = [
-        "partition",
-        "start",
-        "end",
-        "size_bytes",
-        "leader",
-        "epoch",
-        "replicas",
-        "in_sync",
-        "in_byte_rate",
-        "out_byte_rate",
-    ];
     let mut cluster = Cluster::connect_default()?;
     let found =
         cluster.metadata(Some(&[name]), IfMissing::Fail)?.topics.pop().filter(|topic| topic.error_code == 0);
@@ -297,6 +300,12 @@ fn describe(name: &str) -> Result<(), CliError> {
     let views = fetch_views(&mut cluster, std::slice::from_ref(&topic))?;
     let mut description = add_view(description, &topic, &views);
     add_queue(&mut description, amqp::queues_by_topic(cluster.bootstrap()).get(name));
+    // Kafka also has tiered topics, but does not report their size.
+    let has_remote_sizes = is_enabled(&settings, "remote.storage.enable")
+        && !topic.is_view
+        && crate::remote::add_sizes(cluster.bootstrap(), name, &mut description["partitions"]).is_ok();
+    let mut columns = PARTITION_COLUMNS.to_vec();
+    columns.retain(|column| has_remote_sizes || *column != "remote_bytes");
     let kind =
         description["view_of"].as_str().map(|source| format!(", a view of {source}")).unwrap_or_default();
     let factor = topic.partitions.first().map_or(0, |first| first.replica_nodes.len());
@@ -312,7 +321,7 @@ fn describe(name: &str) -> Result<(), CliError> {
     output::print(&description, |description| {
         output::sections([
             summary + &explain_queue(description),
-            output::table(&description["partitions"], &COLUMNS),
+            output::table(&description["partitions"], &columns),
             output::table(&description["settings"], &["setting", "value"]),
         ])
     })

@@ -486,6 +486,10 @@ fn initial_image(
         );
         startup_records.push(record);
     }
+    if image.topics_unordered().any(|topic| topic.config.is_in_memory()) {
+        // As in the registration of a cluster node, this record gives the memory partitions new offsets.
+        startup_records.push(Record::Liveness { node: node.0, is_live: true });
+    }
     startup_records.extend(commands::messaging::transient_removals(&image));
     if !startup_records.is_empty() {
         image = image.apply(&startup_records).map_err(ControlError::Inconsistent)?.image;

@@ -2,6 +2,7 @@
 //!
 //! - advances reassignments;
 //! - moves replicas off nodes that are being decommissioned or have long been down;
+//! - recreates the partitions of memory topics as soon as their node is fenced;
 //! - grows and shrinks the replica sets of internal topics with the cluster;
 //! - starts unclean elections for topics that allow them;
 //! - raises the cluster version once all nodes have supported it for long enough.
@@ -19,6 +20,7 @@ use reactor::Instant;
 use tracing::{info, warn};
 use wire::kafka::Str;
 
+use super::commands::memory_topics;
 use super::commands::reassign_partitions::elect_unclean;
 use crate::cluster::messages::ControllerState;
 use crate::limits::{PARTITIONS_PER_CHANGE, RECONCILE_INTERVAL, UNCLEAN_ELECTION_DELAY};
@@ -36,7 +38,8 @@ pub(super) struct Reconciler {
     is_due: bool,
 }
 
-/// The topics that may need reconciliation. Usually these are only the internal ones, even during a failover.
+/// The topics that may need reconciliation. Usually these are only the internal topics and the memory topics,
+/// even during a failover.
 struct Worklist {
     /// The nodes that are long down, have lost their disk or accept no replicas. The list of topics is rebuilt
     /// when these change.
@@ -53,7 +56,7 @@ impl Worklist {
                 || partition.replicas.iter().any(|replica| self.unfit_nodes.contains(&replica.node))
                 || partition.replicas.iter().all(|replica| !replica.in_sync)
         };
-        if topic.internal || topic.partitions.iter().any(may_need_work) {
+        if topic.internal || topic.config.is_in_memory() || topic.partitions.iter().any(may_need_work) {
             self.topics.insert(topic.name.clone());
         } else {
             self.topics.remove(&topic.name);
@@ -146,8 +149,12 @@ impl Reconciler {
         for (topic, partition) in
             topics.flat_map(|topic| topic.partitions.iter().map(move |partition| (topic, partition)))
         {
-            let mut after = corrected_target(image, config, controller_state, topic, partition, &mut loads)
-                .map(|to| partition.reassigned_to(to));
+            let target = if topic.config.is_in_memory() {
+                memory_topics::replacement_node(image, partition, moved).map(|node| vec![node])
+            } else {
+                corrected_target(image, config, controller_state, topic, partition, &mut loads)
+            };
+            let mut after = target.map(|to| partition.reassigned_to(to));
             moved += usize::from(after.is_some());
             if partition.leader.is_none() && topic.config.unclean_leader_election {
                 let since = before.get(&partition.epoch_bump_version).copied().unwrap_or_else(reactor::now);

@@ -227,7 +227,11 @@ fn invalid_topics_get_kafka_error_codes_and_messages() {
         rejected(config("retention.ms", None)).message,
         "Null value not supported for topic configs: retention.ms"
     );
-    assert!(rejected(config("durability", Some("memory"))).message.contains("memory is not supported yet"));
+    assert!(
+        rejected(config("durability", Some("replicated")))
+            .message
+            .contains("replicated is not supported yet")
+    );
     let twice =
         wait(control.client().propose(vec![topic("d", 1, 1), topic("d", 1, 1)], Mode::Apply)).unwrap();
     assert!(twice.iter().all(|outcome| outcome.as_ref().unwrap_err().message == "Duplicate topic name."));

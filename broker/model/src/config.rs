@@ -47,6 +47,8 @@ pub mod tiering;
 pub mod topic_config;
 mod topology;
 pub mod transaction;
+pub mod units;
+pub mod websocket;
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -72,7 +74,7 @@ use transaction::TransactionSettings;
 pub use load::{LoadedConfig, Sources};
 
 /// Returns the broker setting tables with their titles, in documentation order.
-pub fn sections() -> [(&'static str, &'static [Definition]); 14] {
+pub fn sections() -> [(&'static str, &'static [Definition]); 15] {
     [
         ("Node", server::SERVER),
         ("Connections, requests and fetches", network::NETWORK),
@@ -82,6 +84,7 @@ pub fn sections() -> [(&'static str, &'static [Definition]); 14] {
         ("Consumer groups", group::GROUP),
         ("Queues and share groups", queue::QUEUE),
         ("AMQP", amqp::AMQP),
+        ("WebSocket", websocket::WEBSOCKET),
         ("Transactions", transaction::TRANSACTION),
         ("Tiered storage", tiering::TIERING),
         ("Storage", store::STORE),
@@ -211,6 +214,8 @@ impl Settings {
     /// Fails if the value is invalid for the setting.
     pub fn set(&mut self, name: &str, text: &str, source: Option<Source>) -> Result<(), InvalidValue> {
         if let Some(definition) = find(name) {
+            let size = units::expand_size(definition, text);
+            let text = size.as_deref().unwrap_or(text);
             definition.check(text)?;
             self.values.insert(definition.name, (text.trim().to_owned(), source));
         } else if let Some((prefix, definition)) = security::parse_listener_override(name) {
@@ -271,6 +276,8 @@ pub struct BrokerConfig {
     pub group: GroupSettings,
     /// Queue and share group settings.
     pub queue: QueueSettings,
+    /// WebSocket settings.
+    pub websocket: websocket::WebSocketSettings,
     /// Transaction settings.
     pub transaction: TransactionSettings,
     /// Tiered storage settings.
@@ -371,6 +378,8 @@ impl BrokerConfig {
             invalid_setting(&settings, name, settings.text(name).unwrap_or(""), &reason)
         };
         authorizer::Authorizer::from_settings(&settings).map_err(setting_error)?;
+        let websocket = websocket::WebSocketSettings::read(lookup).map_err(to_error)?;
+        websocket.check().map_err(setting_error)?;
         let bootstrap_user = BootstrapUser::from_settings(&settings).map_err(setting_error)?;
         let cluster = cluster::ClusterConfig::from_settings(&server, &listeners).map_err(setting_error)?;
         Ok(Self {
@@ -387,6 +396,7 @@ impl BrokerConfig {
             log,
             group,
             queue,
+            websocket,
             transaction,
             tiering,
             store,
@@ -563,6 +573,23 @@ mod tests {
         assert_eq!(describe_listeners(&taken), ["MANAGEMENT PLAINTEXT 127.0.0.1:1"]);
         assert!(config_with(&[taken[0], map, ("enable", "amqp")]).is_err());
         assert!(config_with(&[("enable", "smtp")]).is_err());
+    }
+
+    #[test]
+    fn mqtt_and_stomp_are_enabled_without_amqp() {
+        let enabled = |listeners| describe_listeners(&[("listeners", listeners), ("enable", "mqtt,stomp")]);
+        assert_eq!(enabled("PLAINTEXT://:1")[1..], ["MQTT MQTT [::]:1883", "STOMP STOMP [::]:61613"]);
+        assert_eq!(enabled("SSL://:1")[1..], ["MQTTS MQTTS [::]:8883", "STOMPS STOMPS [::]:61614"]);
+    }
+
+    #[test]
+    fn origins_that_cannot_match_are_rejected() {
+        let is_valid = |origins| config_with(&[("websocket.allowed.origins", origins)]).is_ok();
+        assert!(is_valid("https://a.example,http://[::1]:8080"));
+        assert_eq!(
+            ["*", "a.example", "https://a.example/", "https://a.example:443"].map(is_valid),
+            [false; 4]
+        );
     }
 
     #[test]

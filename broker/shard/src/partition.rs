@@ -8,6 +8,7 @@
 mod corruption;
 mod filtering;
 mod invisible_ranges;
+mod memory;
 mod mirror;
 mod offsets;
 mod reads;
@@ -71,6 +72,7 @@ pub struct Partition {
     corruption: corruption::CorruptionState,
     invisible: invisible_ranges::InvisibleRanges,
     tier: tiering::TierState,
+    memory: memory::MemoryState,
     remote_reader: OnceCell<Rc<crate::remote::RemoteReader>>,
 }
 
@@ -161,6 +163,7 @@ impl Partition {
         log.fence(leadership.epoch);
         Partition {
             id,
+            memory: memory::MemoryState::new(&log),
             log,
             traffic: TrafficMeter::default(),
             store,
@@ -389,7 +392,7 @@ impl Partition {
         else {
             return Err(AppendError::NotLeader);
         };
-        if self.is_behind_bucket() {
+        if self.is_behind_bucket() || self.memory.may_be_replaced.get() {
             return Err(AppendError::NotLeader);
         }
         if self.is_mirror() && !is_mirror_writer {
@@ -630,7 +633,9 @@ impl Partition {
         match epoch {
             older if older != -1 && older < current.epoch.0 => Err(ErrorCode::FencedLeaderEpoch),
             newer if newer > current.epoch.0 => Err(ErrorCode::UnknownLeaderEpoch),
-            _ if self.is_behind_bucket() => Err(ErrorCode::NotLeaderOrFollower),
+            _ if self.is_behind_bucket() || self.memory.may_be_replaced.get() => {
+                Err(ErrorCode::NotLeaderOrFollower)
+            }
             _ if current.role != Role::Leader || self.status_is(|status| status.is_hidden.get()) => {
                 Err(ErrorCode::NotLeaderOrFollower)
             }

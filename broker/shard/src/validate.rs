@@ -105,6 +105,8 @@ pub enum RejectionReason {
     OldFormat(i16),
     /// The batch uses zstd, which the request version does not support. Holds that version.
     TooOldForZstd(i16),
+    /// The batch is transactional, but the topic is a memory topic.
+    TransactionInMemory,
     /// The batch is malformed.
     Malformed(BatchError),
     /// The batch exceeds the topic's size limit.
@@ -161,6 +163,9 @@ impl fmt::Display for RejectionReason {
                 f,
                 "Produce requests with version {version} are not allowed to use ZStandard compression"
             ),
+            RejectionReason::TransactionInMemory => {
+                f.write_str("A topic with durability=memory does not support transactions")
+            }
             RejectionReason::Malformed(error) => error.fmt(f),
             RejectionReason::TooLarge { bytes, max } => write!(
                 f,
@@ -200,6 +205,9 @@ pub async fn check<'a>(
     }
     if batch.bytes.len() > config.max_message_bytes as usize {
         return Err(too_large(batch.bytes.len(), config));
+    }
+    if batch.header.attributes.is_transactional() && config.is_in_memory() {
+        return Err(Rejection::new(ErrorCode::InvalidRecord, RejectionReason::TransactionInMemory));
     }
     compute_crc(&batch.bytes).await.finish(&batch.header).map_err(|error| malformed(&error))?;
     // A single undecodable batch would block compaction of the partition, and delays are in the records.

@@ -1,6 +1,7 @@
 //! Fits the budgets of all shards into `memory.bytes`. See docs/reference/memory.md.
 
 use broker_model::config::BrokerConfig;
+use broker_model::config::listener::Service;
 use broker_model::config::memory::MemoryScale;
 use broker_server::limits::{MESSAGE_ID_BYTES, MESSAGE_IDS_PER_SHARD_MAX};
 use broker_shard::limits::{Budgets, PINNED_RECORDS_BYTES_MAX};
@@ -48,7 +49,8 @@ pub(super) fn shard_bytes(config: &BrokerConfig, shards: u32) -> u64 {
     let scale = config.memory_scale;
     let has_amqp = config.listeners.len() > config.kafka_listeners().len();
     let amqp = broker_messaging::budgets::Budgets::scaled(scale).total_bytes()
-        + broker_amqp::content_pool_bytes(scale);
+        + broker_gateway::limits::content_pool_bytes(scale);
+    let has_mqtt = config.listeners.iter().any(|listener| listener.protocol.service() == Service::Mqtt);
     let budgets = [
         SHARD_BUFFERS_BYTES,
         (COLD_INDEX_BYTES_MAX + broker_coordinator::limits::PENDING_BYTES_MAX) as u64,
@@ -63,9 +65,12 @@ pub(super) fn shard_bytes(config: &BrokerConfig, shards: u32) -> u64 {
         config.group.bytes_max,
         config.transaction.bytes_max,
         config.queue.bytes_max,
+        // The default comes out of the unbudgeted memory, so that it costs nothing without memory topics.
+        config.memory_topics_bytes().saturating_sub(config.default_memory_topics_bytes()) / u64::from(shards),
         config.remote_storage.url().map_or(0, |_| config.remote_storage.cache_bytes / u64::from(shards)),
         if config.remote_storage.enable { scale.of(broker_server::limits::UPLOAD_BYTES_MAX) } else { 0 },
         if has_amqp { amqp as u64 } else { 0 },
+        if has_mqtt { broker_mqtt_sessions::limits::shard_bytes(scale, shards) as u64 } else { 0 },
     ];
     budgets.into_iter().fold(0, u64::saturating_add)
 }

@@ -232,6 +232,17 @@ pub(super) fn log_config(topic: &Topic, partition: &Partition) -> LogConfig {
     // start offset of its source instead.
     let has_retention = config.has_delete_policy() && !config.is_mirror();
     let bound = |limit: i64| u64::try_from(limit).ok().filter(|_| has_retention);
+    if config.is_in_memory() {
+        return LogConfig {
+            is_in_memory: true,
+            segment_ms: config.segment_ms as u64,
+            // Only searches by timestamp use the indexes.
+            index_interval_bytes: limits::INDEX_INTERVAL_BYTES_MAX,
+            retention_ms: bound(config.retention_ms),
+            retention_bytes: bound(config.retention_bytes),
+            ..LogConfig::default()
+        };
+    }
     // In its own topic, a coordinator deletes what a snapshot supersedes. Retention must not apply,
     // because the committed offsets of an idle group are old but still valid.
     let has_coordinator = topic_name::has_coordinator(&topic.name);
@@ -243,6 +254,7 @@ pub(super) fn log_config(topic: &Topic, partition: &Partition) -> LogConfig {
         ((config.index_interval_bytes as u32).clamp(bounds.0, bounds.1), i32::MAX)
     };
     let untiered = LogConfig {
+        is_in_memory: false,
         segment_bytes: config.segment_bytes as u64,
         segment_ms: config.segment_ms as u64,
         index_interval_bytes: index_interval,

@@ -1,6 +1,6 @@
 //! The lifecycle of one shard: recover, listen, serve and shut down.
 
-use std::cell::Cell;
+use std::cell::{Cell, OnceCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -15,6 +15,7 @@ use broker_coordinator::runtimes::{self, GroupRuntimes};
 use broker_coordinator::share::runtimes::ShareRuntimes;
 use broker_coordinator::transaction::runtimes::TransactionRuntimes;
 use broker_coordinator::{GroupPolicy, Record, partition_for};
+use broker_gateway::Gateway;
 use broker_kafka::handlers::KafkaProtocol;
 use broker_kafka::handlers::brokers::Brokers;
 use broker_management::Management;
@@ -27,6 +28,8 @@ use broker_model::metadata::image::{MetadataImage, Owner};
 use broker_model::metadata::topic_name::OFFSETS_TOPIC;
 use broker_model::metrics::SnapshotRequest;
 use broker_model::quota_buckets::QuotaBuckets;
+use broker_mqtt::MqttProtocol;
+use broker_mqtt_sessions::Mqtt;
 use broker_security::auth::crypto_pool::CryptoPool;
 use broker_security::auth::listener_security::ListenerSecurity;
 use broker_server::append::call::ProduceCall;
@@ -47,6 +50,7 @@ use broker_shard::budgets::connection_counts::ConnectionCounts;
 use broker_shard::mesh::{Mesh, MeshEnd};
 use broker_shard::partition::Role;
 use broker_shard::shard::Shard;
+use broker_stomp::StompProtocol;
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::{Instant, Priority, TcpListener};
 use storage::{
@@ -122,6 +126,7 @@ pub(super) async fn run(setup: ShardSetup) {
     )
     .detach();
     let messaging = Messaging::start(&context);
+    let mqtt = Mqtt::start(&messaging);
     context::spawn_mesh_servers(&context);
     reactor::spawn(Priority::Latency, "group-relocation", relocate_misplaced_groups(context.clone()))
         .detach();
@@ -153,27 +158,34 @@ pub(super) async fn run(setup: ShardSetup) {
     broker_backup::start(&context);
     let management = Management::new(&messaging);
     let kafka = Rc::new(KafkaProtocol::new(&context, setup.brokers.clone(), management.kafka_handler()));
-    let mut amqp = None;
+    let started_gateway = OnceCell::new();
+    let gateway = || started_gateway.get_or_init(|| Gateway::start(&messaging));
     for (id, listener) in &listeners {
         let (id, listener, rate_limiter) = (*id, listener.clone(), rate_limiter.clone());
         match context.config.listeners[id.0].protocol.service() {
             Service::Kafka => kafka.spawn_acceptor(context.clone(), id, listener, rate_limiter),
             Service::Amqp => {
-                let amqp = amqp.get_or_insert_with(|| AmqpProtocol::start(&messaging));
-                amqp.spawn_acceptor(id, listener, rate_limiter);
+                gateway().spawn_acceptor(id, listener, rate_limiter, AmqpProtocol::new(gateway()));
+            }
+            Service::Mqtt => {
+                gateway().spawn_acceptor(id, listener, rate_limiter, MqttProtocol::new(gateway(), &mqtt));
+            }
+            Service::Stomp => {
+                gateway().spawn_acceptor(id, listener, rate_limiter, StompProtocol::new(gateway()));
             }
             Service::Management => management.spawn_acceptor(id, listener, rate_limiter),
         }
     }
     let _ = stop.recv().await;
-    // AMQP connections close first, because their confirms and acknowledgements need running queues.
-    if let Some(amqp) = amqp {
-        amqp.shut_down().await;
+    // These connections close first, because their confirms and acknowledgements need running queues.
+    if let Some(gateway) = started_gateway.get() {
+        gateway.shut_down().await;
+        mqtt.flush().await;
     }
     if let Some(replica_manager) = &context.replica_manager {
         replica_manager.hand_over().await;
     }
-    shut_down(&context, &listeners).await;
+    shut_down(&context, &mqtt, &listeners).await;
     audit::flush_period(reactor::yield_if_needed).await;
 }
 
@@ -186,6 +198,8 @@ fn spawn_background_tasks(context: &Rc<Context>, disk: &Arc<Disk>) {
     reactor::spawn(Priority::Background, "idle-sweep", sweeping).detach();
     reactor::spawn(Priority::Background, "retention", run_retention(context.clone())).detach();
     reactor::spawn(Priority::Background, "producer-expiry", producer_expiry::run(context.clone())).detach();
+    let reserving = super::offset_reservations::run(context.clone());
+    reactor::spawn(Priority::Background, "offset-reservations", reserving).detach();
     reactor::spawn(Priority::Background, "scrub-reports", record_scrub_findings(context.clone())).detach();
     if context.shard.image().acls().are_enforced() {
         reactor::spawn(
@@ -217,6 +231,7 @@ async fn open_store(setup: &ShardSetup) -> Result<(Store, RecoveryReport), Start
         let options = StoreOptions {
             commit_activity: Arc::clone(&disk.commit_activity),
             claims: Arc::clone(&disk.claims),
+            memory_logs_bytes: setup.config.memory_topics_bytes() / u64::from(setup.image.shards().max(1)),
             dir_listing: Some(setup.dir_listing.clone()),
             ..layout::store_options(&setup.config, &disk.path, setup.index)
         };
@@ -424,7 +439,7 @@ async fn wait_for_other_shards(context: &Rc<Context>, deadline: Instant) {
 }
 
 /// Stops accepting connections, finishes in-flight requests, and then completes writeback and a checkpoint.
-async fn shut_down(context: &Rc<Context>, listeners: &Listeners) {
+async fn shut_down(context: &Rc<Context>, mqtt: &Mqtt, listeners: &Listeners) {
     let connections = &context.connections;
     for (_, listener) in listeners {
         listener.close();
@@ -442,6 +457,8 @@ async fn shut_down(context: &Rc<Context>, listeners: &Listeners) {
     }
     connections.close_all();
     wait_for_other_shards(context, deadline).await;
+    // The session coordinators stop last, because they serve the connections of the other shards.
+    mqtt.stop();
     // Closing would wait for a disk that may be hung.
     if context.is_disk_offline() {
         return;

@@ -325,9 +325,9 @@ fn failures_print_one_message_and_set_exit_code() {
     broker.ok(&["topic", "create", "x.y"], "");
     let (code, message) = broker.fails(&["produce", "x_y"]);
     assert!(code == 1 && message.contains("cannot create topic x_y: Topic 'x_y' collides"), "{message}");
-    let (code, message) = broker.fails(&["topic", "create", "b", "--config", "durability=memory"]);
+    let (code, message) = broker.fails(&["topic", "create", "b", "--config", "durability=replicated"]);
     assert_eq!(code, 1);
-    assert!(message.contains("memory is not supported yet"), "{message}");
+    assert!(message.contains("replicated is not supported yet"), "{message}");
     let (code, message) = broker.fails(&["status", "--server", "127.0.0.1:1"]);
     assert_eq!(code, 3);
     assert!(message.starts_with("corelane: cannot reach a broker at 127.0.0.1:1"), "{message}");

@@ -239,6 +239,13 @@ fn commands_need_a_bucket_and_permissions() {
 }
 
 #[test]
+fn topic_describe_shows_the_size_in_the_bucket() {
+    let bucket = Bucket::new();
+    let (_cluster, cli) = start_tiered(1, &bucket);
+    assert!(cli.json("topic describe t")["partitions"][0]["remote_bytes"].as_u64().unwrap() > 6000);
+}
+
+#[test]
 #[ignore = "restarts a cluster"]
 fn tiering_waits_for_cluster_version_12() {
     let bucket = Bucket::new();

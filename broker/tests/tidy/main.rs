@@ -113,9 +113,9 @@ fn unsafe_code_lives_in_the_reactor() {
 }
 
 #[test]
-fn tokio_stays_on_the_control_and_bucket_threads() {
+fn tokio_stays_off_the_shards() {
     for (path, text) in crate_sources() {
-        let may_use_tokio = ["broker/controller/", "broker/bucket/"].iter().any(|dir| path.starts_with(dir));
+        let may_use_tokio = ["broker/controller/", "broker/bucket/", "broker/cli/src/http"].iter().any(|dir| path.starts_with(dir));
         if may_use_tokio || !is_source(&path) {
             continue;
         }
@@ -169,7 +169,7 @@ const STORAGE_LAYERS: [&[&str]; 13] = [
     &["checkpointer", "incremental_free", "deletion", "sweep", "lost_segments"],
     &["maintenance", "freeze", "recovery", "dir_check"],
     &["append", "truncate", "log_start", "retention", "log", "skip_corrupt"],
-    &["compaction", "verify", "scrub", "flagged", "tiered"],
+    &["compaction", "verify", "scrub", "flagged", "tiered", "memory_logs"],
     &["store"],
     &["resharding", "disks", "hold"],
 ];

@@ -238,7 +238,12 @@ impl Tail {
         self.chunks = VecDeque::new();
     }
 
-    fn shrink(&mut self) {
+    pub(crate) fn chunk_count(&self) -> usize {
+        self.chunks.len()
+    }
+
+    /// Frees unused capacity once there is much of it.
+    pub(crate) fn shrink(&mut self) {
         if self.chunks.is_empty() {
             self.chunks = VecDeque::new();
         } else if self.chunks.len() < self.chunks.capacity() / 4 {

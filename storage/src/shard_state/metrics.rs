@@ -58,6 +58,9 @@ reactor::metrics! {
             "bytes of segments deleted by DeleteRecords requests, or trimmed after a snapshot of \
              group state"
             "increasing unexpectedly: the record deletion messages in the log name the client";
+        memory_evicted_bytes: Counter => Storage ByShard "corelane_memory_topics_evicted_bytes_total"
+            "bytes evicted from memory topics to stay within `memory.topics.bytes`, whether or not they were read"
+            "increasing while consumers miss records: raise `memory.topics.bytes`";
         unlinked_bytes: Cell<u64> => Storage ByShard "corelane_unlinked_bytes"
             "bytes of unlinked segments whose space has not been freed yet; only on file systems \
              mounted with `discard`"
@@ -126,6 +129,9 @@ reactor::metrics! {
         tail_bytes: usize = store.commit.retained_bytes() => Storage ByShard "corelane_tail_bytes"
             "bytes of recent records held in memory, whether or not they are in segments yet"
             "persistently above `tail.bytes` + `dirty.bytes`: the disk is not keeping up with producers";
+        memory_logs_bytes: u64 = store.memory_logs.used_bytes.get() => Storage ByShard "corelane_memory_topics_bytes"
+            "memory that the records of memory topics use, out of the shard's part of `memory.topics.bytes`"
+            "";
         /// The memory used for producer state, in bytes.
         producer_bytes: u64 = store.budget.used_bytes() as u64;
         /// The memory limit for producer state, in bytes.

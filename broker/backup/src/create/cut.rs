@@ -116,10 +116,10 @@ async fn record(driver: &Driver, before: &MetadataImage, shards: &[Target]) -> R
     Ok(image)
 }
 
-/// Returns the partitions of each stage of step 2.
+/// Returns the partitions of each stage of step 2. A backup has only the definition of a memory topic.
 async fn group_by_leader(image: &MetadataImage) -> Result<[BTreeMap<Target, Vec<Wanted>>; 3]> {
     let mut stages: [BTreeMap<Target, Vec<Wanted>>; 3] = Default::default();
-    for (topic, partition) in image.partitions() {
+    for (topic, partition) in image.partitions().filter(|(topic, _)| !topic.config.is_in_memory()) {
         let leader = image.live_leader(partition);
         let leader = leader
             .ok_or_else(|| failed(format!("Partition {}-{} has no leader.", topic.name, partition.index)))?;

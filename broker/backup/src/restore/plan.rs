@@ -27,7 +27,10 @@ pub(super) struct Plan {
 /// Checks a request for a restore before anything is changed, and decides whether it restores only topics.
 pub(crate) async fn validate(context: &Context, source: &Bucket, arguments: &mut Arguments) -> Result {
     let (image, backup) = (&context.shard.image(), arguments.backup());
-    let in_use = image.topics().find(|topic| !topic.internal);
+    // A cluster that serves only MQTT has all of its data in internal topics, which a full restore would replace.
+    let in_use = image
+        .topics()
+        .find(|topic| !topic.internal || topic.name.as_str() == topic_name::MQTT_SESSIONS_TOPIC);
     arguments.topics_only = in_use.is_some() || backup.cluster == image.cluster_id().as_str();
     if arguments.topics_only && arguments.topics.is_none() {
         let reason = in_use.map_or_else(
@@ -93,6 +96,9 @@ impl Plan {
             arguments.topics.as_ref().map(|pattern| Regex::new(&format!("^(?:{pattern})$"))).transpose();
         let pattern =
             pattern.map_err(|error| failed(format!("The pattern for topics is invalid: {error}")))?;
+        if topic_config::is_in_memory(&arguments.configs) {
+            return Err(failed("Records cannot be restored into topics with durability=memory."));
+        }
         Ok(Self { index, arguments, pattern })
     }
 
@@ -185,6 +191,9 @@ impl Plan {
         {
             topic.configs.entry(name.clone()).or_insert_with(|| value.clone());
         }
+        if topic_config::is_in_memory(&topic.configs) {
+            return topic;
+        }
         if !topic.stored.is_some_and(|stored| stored.is_queue) {
             topic.configs.extend(self.arguments.configs.clone());
         }
@@ -196,7 +205,7 @@ impl Plan {
 /// Creates a topic without checking its settings against each other. They can conflict, because the defaults of its
 /// cluster may have changed after its creation.
 fn create_as_it_was(context: &mut CommandContext<'_>, mut topic: TopicDefinition) -> Result<Decision<Uuid>> {
-    let configs = std::mem::take(&mut topic.configs);
+    let mut configs = std::mem::take(&mut topic.configs);
     topic_config::check(configs.iter().map(|(name, value)| (name.as_str(), value.as_str())))
         .map_err(failed)?;
     let is_tiered =
@@ -204,6 +213,8 @@ fn create_as_it_was(context: &mut CommandContext<'_>, mut topic: TopicDefinition
     if is_tiered && !context.config.remote_storage.enable {
         return Err(failed("it is tiered, so set remote.log.storage.system.enable=true on all nodes"));
     }
+    // The command needs this setting to check the replicas and the cluster version.
+    topic.configs.extend(configs.remove_entry(topic_config::DURABILITY));
     let mut created = import::create_topic(context, &topic)?;
     let topic = created.response.0;
     created.records.extend(configs.into_iter().map(|(name, value)| Record::TopicConfig {

@@ -1,5 +1,6 @@
 //! Arguments of `corelane config` and `corelane quota`.
 
+use broker_model::config::units::bytes_per_unit;
 use clap::{Args, Subcommand};
 
 /// Subcommands of `corelane config`.
@@ -104,20 +105,4 @@ pub(super) fn parse_rate(text: &str) -> Result<f64, &'static str> {
     let unit = bytes_per_unit(unit).ok_or(INVALID_RATE)?;
     let rate = number.trim().parse().map(|number: f64| (number * unit as f64).round());
     rate.ok().filter(|rate| *rate >= 1.0).ok_or(INVALID_RATE)
-}
-
-/// Returns the size of a unit such as `MB` or `GiB` in bytes.
-pub fn bytes_per_unit(unit: &str) -> Option<u64> {
-    Some(match unit {
-        "" | "B" => 1,
-        "kB" | "KB" => 1_000,
-        "MB" => 1_000_000,
-        "GB" => 1_000_000_000,
-        "TB" => 1_000_000_000_000,
-        "KiB" => 1 << 10,
-        "MiB" => 1 << 20,
-        "GiB" => 1 << 30,
-        "TiB" => 1 << 40,
-        _ => return None,
-    })
 }

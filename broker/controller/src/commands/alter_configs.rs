@@ -108,6 +108,7 @@ impl Command for AlterConfigs {
         if let Resource::Topic(topic) = resource {
             check_mirror_source(&current, &updated)?;
             views::check_change(context, topic, &updated)?;
+            super::memory_topics::check_change(topic, &updated)?;
             super::tiering::check_settings(context, &topic.name, Some(&topic.config), &updated)?;
             queue_topics::check_change(context.image, topic, &updated)?;
         }

@@ -7,7 +7,9 @@ use std::sync::Arc;
 use broker_model::config::topic_config::{self, Overrides};
 use broker_model::metadata::image::MetadataImage;
 use broker_model::metadata::records::Record;
-use broker_model::metadata::version::{WITH_HIDDEN_RECORDS, WITH_SHARE_GROUPS, min_version_of_setting};
+use broker_model::metadata::version::{
+    WITH_HIDDEN_RECORDS, WITH_MEMORY_TOPICS, WITH_MQTT, WITH_SHARE_GROUPS, min_version_of_setting,
+};
 use broker_model::metadata::view::Operation;
 use broker_model::metadata::{internal_topic, topic_name};
 use wire::kafka::{ErrorCode, Str, Uuid};
@@ -17,7 +19,7 @@ use super::new_partitions::{
     Assignments, bounded_partition_work, check_limits, manual_assignment, partition_records,
     round_robin_assignment,
 };
-use super::views;
+use super::{memory_topics, views};
 use crate::command::{Command, CommandContext, CommandError, Decision, DecisionResult, Mode};
 use crate::random;
 
@@ -119,11 +121,14 @@ pub(super) fn create(context: &mut CommandContext<'_>, topic: &CreateTopic) -> D
     // An older node would treat these as ordinary topics: compact the state of queues, or let clients write.
     let internal_topic = match name {
         topic_name::SHARE_TOPIC => Some((name, WITH_SHARE_GROUPS)),
+        topic_name::MQTT_SESSIONS_TOPIC | topic_name::MQTT_RETAINED_TOPIC => Some((name, WITH_MQTT)),
         topic_name::HALF_CHECKS_TOPIC => Some((name, WITH_HIDDEN_RECORDS)),
         _ => None,
     };
     let settings = overrides.keys().map(|name| (name.as_str(), min_version_of_setting(name)));
-    let adopted_version = context.require_versions(settings.chain(internal_topic))?;
+    let in_memory =
+        topic_config::is_in_memory(&overrides).then_some(("durability=memory", WITH_MEMORY_TOPICS));
+    let adopted_version = context.require_versions(settings.chain(internal_topic).chain(in_memory))?;
     let id = fresh_id(context.image)?;
     context.partitions_left -= replicas.len();
     if !topic_name::is_internal(name) {
@@ -157,6 +162,10 @@ fn colliding<'a>(image: &'a MetadataImage, name: &str) -> Option<&'a str> {
 }
 
 fn assign_replicas(context: &CommandContext<'_>, topic: &CreateTopic) -> Result<Assignments, CommandError> {
+    let is_in_memory = memory_topics::is_requested(topic);
+    if is_in_memory {
+        memory_topics::check_new(topic)?;
+    }
     if !topic.assignments.is_empty() {
         check_limits(context, &topic.name, 0, topic.assignments.len())?;
         return manual_replicas(context.image, topic);
@@ -165,6 +174,7 @@ fn assign_replicas(context: &CommandContext<'_>, topic: &CreateTopic) -> Result<
     let defaults = internal_topic::configured_layout(&topic.name, context.config)
         .unwrap_or((log.num_partitions, log.default_replication_factor));
     let factor = match topic.replication_factor {
+        -1 if is_in_memory => 1,
         -1 => defaults.1,
         factor if factor <= 0 => {
             let text = "Replication factor must be larger than 0, or -1 to use the default value.";
@@ -254,13 +264,19 @@ fn new_overrides(context: &CommandContext<'_>, topic: &CreateTopic) -> Result<Ov
         }
         let min_isr = match topic.name.as_str() {
             topic_name::TRANSACTIONS_TOPIC => context.config.transaction.min_isr,
-            topic_name::SHARE_TOPIC => context.config.queue.state_min_isr,
+            topic_name::SHARE_TOPIC | topic_name::MQTT_SESSIONS_TOPIC | topic_name::MQTT_RETAINED_TOPIC => {
+                context.config.queue.state_min_isr
+            }
             _ => None,
         };
         overrides.extend(min_isr.map(|min_isr| ("min.insync.replicas".to_owned(), min_isr.to_string())));
         // Despite its name, `offsets.topic.segment.bytes` also applies to the other internal topics.
         let bytes = context.config.group.offsets_topic_segment_bytes;
         overrides.insert("segment.bytes".to_owned(), bytes.to_string());
+    }
+    if memory_topics::is_requested(topic) {
+        // The broker's default may be compaction, now or later.
+        overrides.insert("cleanup.policy".to_owned(), "delete".to_owned());
     }
     for (name, value) in &topic.configs {
         let Some(value) = value else {

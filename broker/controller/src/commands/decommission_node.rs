@@ -95,7 +95,9 @@ pub(crate) fn check_disk_loss(
 }
 
 fn dependent_partitions(image: &MetadataImage, node: NodeId) -> Option<String> {
-    list_partitions(image, |_, partition| partition.replica_on(node).is_some() && partition.depends_on(node))
+    list_partitions(image, |topic, partition| {
+        !topic.config.is_in_memory() && partition.replica_on(node).is_some() && partition.depends_on(node)
+    })
 }
 
 fn check_removal(image: &MetadataImage, node: NodeId) -> Result<(), String> {

@@ -4,6 +4,7 @@
 use std::borrow::Cow;
 
 use broker_model::config::authorizer::USER_PREFIX;
+use broker_model::config::topic_config::selects_memory;
 use broker_model::limits::NAMESPACE_STEM_BYTES_MAX;
 use broker_model::metadata::image::{MetadataImage, TopicChange};
 use broker_model::metadata::messaging::vhost::{DEFAULT_VHOST, Permission, Vhost};
@@ -202,7 +203,10 @@ impl SettingChanges {
             };
         }
         for (name, value) in &self.defaults {
-            if name.starts_with("view.") || name.starts_with("mirror.") {
+            if name.starts_with("view.")
+                || name.starts_with("mirror.")
+                || selects_memory(name, value.as_deref())
+            {
                 return Err(invalid_config(format!("{name} cannot have a default.")));
             }
             if let Some(value) = value {

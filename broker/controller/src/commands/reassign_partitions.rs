@@ -54,6 +54,9 @@ impl Command for ReassignPartitions {
                 return Err(CommandError::new(ErrorCode::InvalidRequest, "Duplicate partition."));
             }
             let after = apply_action(&changes, partition, action)?;
+            if found_topic.config.is_in_memory() {
+                super::memory_topics::check_reassignment(changes.image, &after)?;
+            }
             forced.extend(
                 (matches!(action, PartitionAction::ElectUnclean(_)) && after != *partition)
                     .then_some((&found_topic.name, *index)),

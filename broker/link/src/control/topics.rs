@@ -8,7 +8,7 @@ use broker_controller::commands::alter_configs::{
 };
 use broker_controller::commands::create_partitions::CreatePartitions;
 use broker_controller::commands::create_topic::CreateTopic;
-use broker_model::config::topic_config::{self, MIRROR_SOURCE, Overrides};
+use broker_model::config::topic_config::{self, DURABILITY, MIRROR_SOURCE, Overrides};
 use broker_model::metadata::image::Topic;
 use broker_model::metadata::links::Link;
 use broker_model::metadata::records::Record;
@@ -34,7 +34,7 @@ const PINNED_SETTINGS: [&str; 6] = [
     "min.compaction.lag.ms",
     "max.message.bytes",
 ];
-/// The settings that are copied if they differ from the value here, and if this broker accepts their value.
+/// The settings that are copied if they differ from the local value, and if this broker accepts their value.
 const OTHER_SETTINGS: [&str; 18] = [
     "max.compaction.lag.ms",
     "min.cleanable.dirty.ratio",
@@ -84,6 +84,17 @@ pub(super) async fn synchronize(
                 problems.insert(name.clone(), error.to_string());
                 continue;
             }
+            let is_named = link.definition.topics.split('|').any(|part| part == name.as_str());
+            if described
+                .configs
+                .iter()
+                .any(|entry| topic_config::selects_memory(&entry.name, entry.value.as_deref()))
+            {
+                // A problem blocks a promotion, so a pattern merely leaves the topic out, as it does a view.
+                problems
+                    .extend(is_named.then(|| (name.clone(), "a memory topic cannot be mirrored".to_owned())));
+                continue;
+            }
             let local =
                 link.mirrors.get(name.as_str()).and_then(|mirror| image.topic_by_id(&Uuid(mirror.topic)));
             let settings = changed_settings(context, local.map(|local| &*local.overrides), &described);
@@ -92,10 +103,9 @@ pub(super) async fn synchronize(
                 described.configs.iter().any(|entry| entry.name == MIRROR_SOURCE && entry.value.is_some());
             let change = match local {
                 Some(local) => update(link, local, topic.partitions.len(), settings),
-                None if is_mirror && !link.definition.topics.split('|').any(|part| part == name.as_str()) => {
-                    (!link.definition.prefix.is_empty() && link.mirrors.size() < MIRRORS_MAX)
-                        .then(|| exclude(link, name))
-                }
+                None if is_mirror && !is_named => (!link.definition.prefix.is_empty()
+                    && link.mirrors.size() < MIRRORS_MAX)
+                    .then(|| exclude(link, name)),
                 None => Some(create(link, name, topic, settings)),
             };
             if let Some(change) = change {
@@ -126,8 +136,12 @@ async fn forget_deleted(context: &Context, name: &str) -> Result<(), LinkError> 
 }
 
 async fn describe(source: &mut Source, names: &[&Str]) -> Result<Vec<DescribeConfigsResult>, LinkError> {
-    let keys: Vec<_> =
-        PINNED_SETTINGS.into_iter().chain(OTHER_SETTINGS).chain([MIRROR_SOURCE]).map(Str::from).collect();
+    let keys: Vec<_> = PINNED_SETTINGS
+        .into_iter()
+        .chain(OTHER_SETTINGS)
+        .chain([MIRROR_SOURCE, DURABILITY])
+        .map(Str::from)
+        .collect();
     let resources = names.iter().map(|name| DescribeConfigsResource {
         resource_type: RESOURCE_TOPIC,
         resource_name: (*name).clone(),
@@ -202,7 +216,7 @@ fn create(
     })
 }
 
-/// Returns the change that keeps a mirror in the source from being copied even after it has become writable. Its
+/// Returns the change that permanently excludes a source topic that is itself a mirror, even once it is promoted. Its
 /// records may have come from this cluster, whose consumers would receive them again.
 fn exclude(link: &Link, source: &str) -> Change {
     let source = source.to_owned();

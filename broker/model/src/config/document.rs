@@ -27,11 +27,12 @@ Settings use Kafka's property names. They are read from these sources, in increa
 Settings are validated at startup:
 
 - An invalid value stops the broker with an error that names the key, the value, its source and the allowed values.
+- A size in a startup setting can have a unit, as in `memory.bytes=1GiB` or `log.segment.bytes=500MB`.
 - An unknown key causes a warning. It stops the broker if it looks like a security, replication or retention setting,
   such as `min.in.sync.replicas` or the topic-level name `retention.ms`.
 - Kafka settings that do not apply to Corelane, such as `num.io.threads`, are accepted and listed in a single warning.
-- Unimplemented features are rejected: Java plugins, delegation tokens, and the modes
-  `durability=replicated` and `durability=memory`,
+- Unimplemented features are rejected: Java plugins, delegation tokens, and the mode
+  `durability=replicated`,
   which would acknowledge records before they are synced to disk. Replication itself is supported; see
   [the cluster guide](../operations/cluster.md).
 

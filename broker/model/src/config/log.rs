@@ -2,13 +2,15 @@
 
 use crate::config::definition::{Check, Scope, Unsupported, choice, settings};
 
-/// The weaker durability modes, which are recognized but not implemented.
-pub(crate) const UNSUPPORTED_DURABILITY: &[Unsupported] = &[
-    Unsupported {
-        value: "replicated",
-        reason: "replicas always sync to disk before acknowledging, use fsync",
-    },
-    Unsupported { value: "memory", reason: "records are always synced to disk, use fsync" },
+/// The durability mode that is recognized but not implemented.
+pub(crate) const UNSUPPORTED_DURABILITY: Unsupported = Unsupported {
+    value: "replicated",
+    reason: "replicas always sync to disk before acknowledging, use fsync",
+};
+/// The durability modes that cannot be the default of a broker.
+const UNSUPPORTED_DEFAULT_DURABILITY: &[Unsupported] = &[
+    UNSUPPORTED_DURABILITY,
+    Unsupported { value: "memory", reason: "it cannot be a default, set it on each topic at its creation" },
 ];
 
 pub(crate) const CLEANUP_POLICIES: &[&str] = &["compact", "delete"];
@@ -20,7 +22,7 @@ choice! {
         Fsync = "fsync",
         /// The record is in the memory of every in-sync replica. Not implemented.
         Replicated = "replicated",
-        /// The record is in memory only. Not implemented.
+        /// The record is in the memory of its only replica.
         Memory = "memory",
     }
 }
@@ -186,10 +188,10 @@ settings! {
         /// How long a shard waits before checking again when no partition is eligible for compaction.
         "log.cleaner.backoff.ms" => cleaner_backoff_ms: i64 = Some("15000"), check: Check::AtLeast(0),
             scope: Scope::ClusterWide;
-        /// The durability guaranteed by an acknowledgement. The only supported value is fsync: the record has
-        /// been synced to disk. This is independent of the replication factor.
+        /// The default durability of topics. The only supported value is fsync: an acknowledged record has been
+        /// synced to disk. Individual topics can be created with durability=memory.
         "durability" => durability: Durability = Some("fsync"), check: Check::OneOf(Durability::WORDS),
-            scope: Scope::ClusterWide, unsupported: UNSUPPORTED_DURABILITY;
+            scope: Scope::ClusterWide, unsupported: UNSUPPORTED_DEFAULT_DURABILITY;
         /// How long the state of an idle idempotent producer is retained.
         "producer.id.expiration.ms" => producer_id_expiration_ms: i32 = Some("86400000"), check: Check::AtLeast(1),
             scope: Scope::ClusterWide;

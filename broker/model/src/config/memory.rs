@@ -17,6 +17,10 @@ use super::BrokerConfig;
 const DERIVED_BYTES_MAX: u64 = 256 << 20;
 /// The least that each shard gets of the default `remote.log.cache.bytes`, at full scale.
 const REMOTE_CACHE_BYTES_PER_SHARD: u64 = 32 << 20;
+/// The fraction (1/N) of `memory.bytes` that memory topics may use by default.
+const MEMORY_TOPICS_DIVISOR: u64 = 16;
+/// The default `memory.topics.bytes` if the memory of the machine is unknown.
+const MEMORY_TOPICS_FALLBACK_BYTES: u64 = 256 << 20;
 /// The default number of fetch sessions per shard.
 const FETCH_SESSIONS_PER_SHARD: u64 = 500;
 
@@ -47,6 +51,16 @@ impl MemoryScale {
 }
 
 impl BrokerConfig {
+    /// Returns the effective value of `memory.topics.bytes`.
+    pub fn memory_topics_bytes(&self) -> u64 {
+        self.store.memory_topics_bytes.unwrap_or_else(|| self.default_memory_topics_bytes())
+    }
+
+    /// Returns the default of `memory.topics.bytes`, which depends on `memory.bytes`.
+    pub fn default_memory_topics_bytes(&self) -> u64 {
+        self.server.memory_bytes.map_or(MEMORY_TOPICS_FALLBACK_BYTES, |bytes| bytes / MEMORY_TOPICS_DIVISOR)
+    }
+
     /// Sets `memory.bytes`, and derives the limits that are not set explicitly from it, from `shards` and from
     /// [`Self::memory_scale`]. The derived values count as explicit afterwards.
     pub fn scale_to_memory(&mut self, memory_bytes: u64, shards: u32) {

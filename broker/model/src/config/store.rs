@@ -53,6 +53,9 @@ settings! {
         /// The memory per shard for caching the newest batches for consumers. The cache also uses any unused
         /// part of dirty.bytes. A low memory.bytes reduces the default.
         "tail.bytes" => tail_bytes: u64 = Some("8388608"), check: Check::AtLeast(1_048_576);
+        /// The memory per node for the records of memory topics, divided equally among the shards. Beyond it, a
+        /// shard evicts the oldest records of its largest partition. Defaults to 1/16 of memory.bytes.
+        "memory.topics.bytes" => memory_topics_bytes: Option<u64> = None, check: Check::AtLeast(1_048_576);
         /// The memory per shard for idempotent producer state, which deduplicates retries. Each producer
         /// takes about 120 bytes per partition that it writes to, until it has been idle for
         /// producer.id.expiration.ms. As this memory fills, idle producers expire early, but not before 15

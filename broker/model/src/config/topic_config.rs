@@ -37,6 +37,9 @@ pub type Overrides = BTreeMap<String, String>;
 /// The setting that makes a topic a read-only mirror.
 pub const MIRROR_SOURCE: &str = "mirror.source";
 
+/// The setting that makes a topic a memory topic.
+pub const DURABILITY: &str = "durability";
+
 const HOUR_MS: i64 = 3_600_000;
 
 settings! {
@@ -210,10 +213,11 @@ settings! {
         /// The link and the source topic that this topic copies. While it is set, the topic is a read-only mirror,
         /// and its own retention limits do not apply. Only the broker can set or remove it.
         "mirror.source" => mirror_source: Option<String> = None, scope: Scope::Topic, check: Check::NotEmpty;
-        /// The durability guaranteed by an acknowledgement. The only supported value is fsync: the record has
-        /// been synced to disk. This is independent of the replication factor.
+        /// The durability guaranteed by an acknowledgement, which is fixed when the topic is created. With fsync,
+        /// the record has been synced to disk. With memory, it is only in the memory of one broker, and is lost
+        /// when that broker stops or needs the memory for newer records. As a broker default, only fsync is allowed.
         "durability" => durability: Durability = Some("fsync"), scope: Scope::Topic,
-            check: Check::OneOf(Durability::WORDS), unsupported: UNSUPPORTED_DURABILITY,
+            check: Check::OneOf(Durability::WORDS), unsupported: &[UNSUPPORTED_DURABILITY],
             synonyms: &[Synonym::same("durability")];
     }
 }
@@ -237,6 +241,28 @@ impl TopicConfig {
     /// Returns whether the topic is a read-only mirror, which a link fills.
     pub fn is_mirror(&self) -> bool {
         self.mirror_source.is_some()
+    }
+
+    /// Returns whether the topic is a memory topic (`durability=memory`).
+    pub fn is_in_memory(&self) -> bool {
+        self.durability == Durability::Memory
+    }
+
+    /// Validates the settings of a memory topic, which has neither files nor followers.
+    fn check_in_memory(&self) -> Result<(), String> {
+        let conflicts = [
+            (self.is_compacted(), "compaction"),
+            (!self.has_delete_policy(), "an empty cleanup.policy"),
+            (self.remote_storage, "remote.storage.enable=true"),
+            (self.delay_enable, "delay.enable=true"),
+            (self.dedup_window_ms > 0, "dedup.window.ms"),
+            (self.index_keys, "index.keys=true"),
+            (self.accepts_dead_letters, "errors.deadletterqueue.group.enable=true"),
+        ];
+        let conflict = conflicts.into_iter().find(|(is_set, _)| *is_set);
+        conflict.map_or(Ok(()), |(_, setting)| {
+            Err(format!("durability=memory cannot be combined with {setting}"))
+        })
     }
 
     /// Returns whether a restore is filling the topic. Its replicas then have logs, but serve no requests.
@@ -316,6 +342,9 @@ fn check_consistency(overrides: &Overrides) -> Result<(), String> {
         return Err("retention.consumed=true requires delete in cleanup.policy".to_owned());
     }
     let number = |name: &str| overrides.get(name)?.parse::<i64>().ok();
+    if is_in_memory(overrides) && number("min.insync.replicas").is_some_and(|replicas| replicas > 1) {
+        return Err("durability=memory cannot be combined with min.insync.replicas above 1".to_owned());
+    }
     match number("min.compaction.lag.ms").zip(number("max.compaction.lag.ms")) {
         Some((min, max)) if min > max => Err(format!(
             "conflict topic config setting min.compaction.lag.ms ({min}) > max.compaction.lag.ms ({max})"
@@ -327,12 +356,23 @@ fn check_consistency(overrides: &Overrides) -> Result<(), String> {
 /// Validates the constraints between a topic's overrides, and within the configuration that they resolve to.
 pub(crate) fn check_resolved(overrides: &Overrides, config: Option<&TopicConfig>) -> Result<(), String> {
     check_consistency(overrides)?;
+    config.filter(|config| config.is_in_memory()).map_or(Ok(()), TopicConfig::check_in_memory)?;
     config.filter(|config| config.remote_storage).map_or(Ok(()), TopicConfig::check_tiering)?;
     let Some(config) = config.filter(|config| config.hides_records() && config.is_compacted()) else {
         return Ok(());
     };
     let setting = if config.delay_enable { "delay.enable=true" } else { "dedup.window.ms" };
     Err(format!("{setting} cannot be combined with compaction; set cleanup.policy=delete on the topic"))
+}
+
+/// Returns whether a topic's overrides make it a memory topic. No other layer can do so.
+pub fn is_in_memory(overrides: &Overrides) -> bool {
+    overrides.get(DURABILITY).is_some_and(|value| selects_memory(DURABILITY, Some(value.as_str())))
+}
+
+/// Returns whether a setting is `durability=memory`.
+pub fn selects_memory(name: &str, value: Option<&str>) -> bool {
+    name == DURABILITY && value.map(str::trim) == Some("memory")
 }
 
 /// Returns whether a topic's overrides enable `retention.consumed`.

@@ -84,10 +84,11 @@ impl MetadataImage {
         disk: u32,
     ) -> impl Iterator<Item = (&Topic, &Partition)> {
         let local = self.local_node();
-        self.partitions().map(|(topic, partition)| (&**topic, partition)).filter(move |(_, partition)| {
+        self.partitions().map(|(topic, partition)| (&**topic, partition)).filter(move |(topic, partition)| {
             let replica = partition.replica_on(local).filter(|replica| disks.disk_of(replica.slot) == disk);
             // An ISR member on another offline disk may never return.
             replica.is_some()
+                && !topic.config.is_in_memory()
                 && !partition.can_elect(|other| other.node != local && self.is_disk_online(other))
         })
     }

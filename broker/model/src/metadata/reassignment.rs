@@ -2,7 +2,7 @@
 //!
 //! A reassignment replaces one replica at a time. A new replica is added and catches up, the leader adds it
 //! to the ISR and removes an old one, and the old replica is then dropped. Only leaders change the ISR, so a
-//! reassignment loses no records.
+//! reassignment loses no records. The exception is a partition of a memory topic, which moves at once and empty.
 //!
 //! Every change to the replica set bumps the leader epoch, so the replica set is fixed for the duration of a
 //! leadership.
@@ -220,7 +220,11 @@ impl<'a> PartitionChanges<'a> {
     /// this at most once per partition.
     pub fn update(&mut self, topic: Uuid, before: &Partition, mut after: Partition) {
         if let Some(reassignment) = after.reassignment.clone() {
-            self.advance_reassignment(&mut after, &reassignment);
+            if self.image.topic_by_id(&topic).is_some_and(|topic| topic.config.is_in_memory()) {
+                self.move_without_records(&mut after, reassignment.to[0]);
+            } else {
+                self.advance_reassignment(&mut after, &reassignment);
+            }
         }
         let same_replicas = after.replicas.len() == before.replicas.len()
             && after.replicas.iter().all(|new| before.replicas.iter().any(|old| old.log == new.log));
@@ -236,6 +240,16 @@ impl<'a> PartitionChanges<'a> {
         }
         if after.min_start_offset != before.min_start_offset {
             self.records.push(Record::LogStart { topic: topic.0, index, start: after.min_start_offset.0 });
+        }
+    }
+
+    /// Completes the reassignment of a memory partition, by replacing its replica with an empty one on `node`.
+    fn move_without_records(&mut self, partition: &mut Partition, node: NodeId) {
+        partition.reassignment = None;
+        if partition.replica_on(node).is_none() {
+            let slot = self.image.disks_of(node).usable_slot(partition.replicas[0].slot);
+            let replica = Replica { node, slot, log: self.allocate_log(), in_sync: true, is_adding: false };
+            partition.replicas = Arc::new([replica]);
         }
     }
 

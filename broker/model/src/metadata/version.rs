@@ -112,6 +112,7 @@ impl Record {
             Self::User(_) => WITH_USERS,
             Self::Acl(_) | Self::RemoveAcl(_) => WITH_ACLS,
             Self::InitialVersion { .. } => WITH_MIN_ISR_DEFAULT,
+            Self::Messaging(record) if record.is_for_mqtt() => WITH_MQTT,
             Self::Messaging(_) => WITH_MESSAGING,
             Self::Disks { .. } => WITH_DISKS,
             Self::Remote(_) | Self::Backup(_) | Self::Link(_) => WITH_REMOTE,

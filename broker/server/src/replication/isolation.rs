@@ -48,6 +48,13 @@ impl ReplicaManager {
         }
         self.isolation.changed.notify_all();
         let (mut last, mut budget) = (Bound::Unbounded, YieldBudget::every(PARTITIONS_PER_YIELD));
+        // Go backwards, because removing a partition moves the last one into its place.
+        for index in (0..self.shard.partition_count()).rev() {
+            self.shard
+                .partition_at(index)
+                .inspect(|partition| partition.set_node_isolated(self.is_isolated()));
+            budget.step().await;
+        }
         loop {
             let next = self.replicas.borrow().range((last, Bound::Unbounded)).next().map(|(log, _)| *log);
             let Some(log) = next else { return };

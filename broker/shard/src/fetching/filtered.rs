@@ -34,8 +34,10 @@ impl Shard {
         earlier: &mut FilteredReads,
     ) -> ReadOutcome {
         // A consumer that has read all of a view may have committed an offset long before the end of its source.
-        // Reporting that offset as out of range would make it skip the matches that are still in the log.
-        let log_start = filter.map_or(0, |_| partition.log_start_offset());
+        // Reporting that offset as out of range would make it skip the matches that are still in the log. Likewise,
+        // a consumer must not skip the first records that a memory partition receives after a restart.
+        let resumes_at_start = filter.is_some() || partition.was_recreated_after(spec.fetch_offset);
+        let log_start = if resumes_at_start { partition.log_start_offset() } else { 0 };
         let clamped = (0..log_start).contains(&spec.fetch_offset).then_some(ReadSpec {
             fetch_offset: log_start,
             last_fetched_epoch: -1,

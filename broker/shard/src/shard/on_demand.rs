@@ -34,6 +34,7 @@ pub fn can_open_on_demand(topic: &Topic, partition: &described::Partition) -> bo
         && !topic.internal
         && !topic.config.is_restoring()
         && !topic.config.hides_records()
+        && !topic.config.is_in_memory()
         && !topic.config.index_keys
         && !topic.config.remote_storage
 }

@@ -88,6 +88,7 @@ impl Lister<'_> {
                     self.brokers.leader_id(image, partition),
                     self.brokers.replicas_and_isr(image, partition),
                     topic.config.min_insync_replicas,
+                    topic.config.is_in_memory(),
                     topic.internal,
                     partition.index == 0,
                     partition.reassignment.as_ref().map(|_| (topic.id, partition.index)),

@@ -1,14 +1,16 @@
 //! Applies records about nodes. A single such record can change any number of the node's partitions.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use wire::kafka::Uuid;
 
 use super::{ImageBuilder, inconsistent};
+use crate::config::topic_config;
 use crate::ids::{DiskSet, NodeId};
 use crate::metadata::disks::NodeDisks;
-use crate::metadata::image::{InconsistentMetadata, Node};
+use crate::metadata::image::{InconsistentMetadata, Node, Topic};
 use crate::metadata::partition::{Partition, Reassignment, Replica};
 use crate::metadata::version::{self, NodeRoles};
 
@@ -51,10 +53,31 @@ impl ImageBuilder<'_> {
             .get_mut(&node)
             .ok_or_else(|| inconsistent("liveness record for an unknown node"))?;
         entry.is_fenced = !is_live;
+        if is_live {
+            self.bump_memory_epochs(node)?;
+        }
         if is_live && is_injected(InjectedBug::SameEpochAfterRestart) {
             return Ok(());
         }
         self.bump_epochs(|partition| partition.leader_replica().is_some_and(|leader| leader.node == node));
+        Ok(())
+    }
+
+    /// Bumps the leader epoch of the memory partitions on `node`. If the node has restarted, they are empty, and
+    /// need a new range of offsets (decision 0078).
+    fn bump_memory_epochs(&mut self, node: NodeId) -> Result<(), InconsistentMetadata> {
+        // The configuration of a touched topic is not resolved yet.
+        let is_in_memory = |topic: &&Topic| topic_config::is_in_memory(&topic.overrides);
+        let topics = self.image.topics.unordered().map(Arc::as_ref).chain(self.touched.values());
+        let ids: BTreeSet<Uuid> = topics.filter(is_in_memory).map(|topic| topic.id).collect();
+        let version = self.image.version;
+        for id in ids {
+            for partition in &mut self.touch(id)?.partitions {
+                if partition.replica_on(node).is_some() {
+                    *partition = partition.in_next_epoch(version);
+                }
+            }
+        }
         Ok(())
     }
 

@@ -1,0 +1,168 @@
+"""Checks that real clients carry on when the partitions of a memory topic are recreated. See ./run."""
+
+import json
+import subprocess
+import sys
+import unittest
+
+import harness
+import pika
+from confluent_kafka import KafkaException, Producer
+from harness import eventually
+
+PARTITIONS = range(3)
+# With `latest`, a consumer whose offset was reset would skip the first records after a restart.
+SETTINGS = {"enable.idempotence": "true", "auto.offset.reset": "latest", "reconnect.backoff.max.ms": 500}
+
+
+def java_config(broker):
+    login = f'username="{broker.user}" password="{broker.password}"'
+    security = {
+        "ssl.truststore.type": "PEM",
+        "ssl.truststore.location": harness.authority(),
+        "sasl.jaas.config": f"org.apache.kafka.common.security.scram.ScramLoginModule required {login};",
+    }
+    return broker.kafka_config() | (security if broker.secure else {})
+
+
+class Workload:
+    """A running workload.py or Workload.java."""
+
+    def __init__(self, command, topic, settings):
+        self.topic, self.output = topic, harness.WORK / topic
+        arguments = [f"{name}={value}" for name, value in (settings | SETTINGS | {"group.id": topic}).items()]
+        with open(self.output, "w") as output:
+            self.process = subprocess.Popen([*command, topic, *arguments], stdout=output)
+
+    def events(self, kind, partition, start=0):
+        """Returns the offset and the number of each event from offset `start` on."""
+        assert self.process.poll() is None, f"the workload of {self.topic} has exited"
+        lines = [line.split() for line in self.output.read_text().split("\n")[:-1]]
+        assert not (errors := [" ".join(line) for line in lines if line[0] == "error"]), errors[0]
+        events = [(int(line[2]), int(line[3])) for line in lines if line[:2] == [kind, str(partition)]]
+        return [event for event in events if event[0] >= start]
+
+    def await_event(self, kind, partition, start):
+        what = f"'{kind}' at {self.topic}-{partition}@{start}"
+        return eventually(lambda: self.events(kind, partition, start), what, 3 * harness.TIMEOUT)
+
+    def check(self, partition, start):
+        """Checks that the group reads all of a recreated partition, and that no offset was used twice."""
+        self.await_event("acked", partition, start + 20)
+        acked = self.events("acked", partition, start)
+        self.await_event("read", partition, acked[-1][0])
+        read = sorted(set(self.events("read", partition, start)))
+        assert read[: len(acked)] == acked, f"{self.topic}-{partition}: acknowledged {acked}, but read {read}"
+        numbers = [number for _, number in read]
+        assert numbers == sorted(set(numbers)), f"duplicated or reordered records: {read}"
+        everything = {*self.events("acked", partition), *self.events("read", partition)}
+        assert len(dict(everything)) == len(everything), "an offset was reused"
+
+
+class MemoryTopics(unittest.TestCase):
+    def setUp(self):
+        self.broker = harness.shared_broker().start()
+        self.cli = self.broker.cli
+
+    def create(self, prefix, partitions=1):
+        topic = harness.unique(prefix)
+        self.cli("topic", "create", topic, "-p", partitions, "-c", "durability=memory")
+        return topic
+
+    def describe(self, topic, column):
+        return [row[column] for row in json.loads(self.cli("topic", "describe", topic, "--json"))["partitions"]]
+
+    def restart_all(self):
+        for node in self.broker.nodes:
+            node.kill()
+        self.broker.start()
+
+    def check_recreated(self, workloads, old_starts, count):
+        """Waits until at least `count` partitions of each workload have been recreated, and checks those."""
+        for workload, old in zip(workloads, old_starts):
+
+            def recreated():
+                starts = self.describe(workload.topic, "start")
+                found = {index: start for index, start in enumerate(starts) if start != old[index]}
+                return None not in starts and len(found) >= count and found
+
+            for partition, start in eventually(recreated, "recreated partitions").items():
+                workload.check(partition, start)
+                old[partition] = start
+
+    def test_idempotent_producers_and_groups_continue(self):
+        java, python = ["java", "-XX:TieredStopAtLevel=1", "Workload"], [sys.executable, "workload.py"]
+        workloads = []
+        for name, command, settings in [
+            ("java", java, java_config(self.broker)),
+            ("librdkafka", python, self.broker.kafka_config()),
+        ]:
+            for protocol in ("classic", "consumer"):
+                topic = self.create(f"{name}-{protocol}", len(PARTITIONS))
+                workloads.append(Workload(command, topic, settings | {"group.protocol": protocol}))
+                self.addCleanup(workloads[-1].process.kill)
+        for workload in workloads:
+            for partition in PARTITIONS:
+                workload.await_event("read", partition, 0)
+            eventually(lambda: self.has_committed(workload.topic), "committed offsets")
+        starts = [self.describe(workload.topic, "start") for workload in workloads]
+        if harness.NODES > 1:
+            self.broker.nodes[0].kill()
+            self.check_recreated(workloads, starts, 1)
+        self.restart_all()
+        self.check_recreated(workloads, starts, len(PARTITIONS))
+
+    def has_committed(self, group):
+        rows = json.loads(self.cli("group", "describe", group, "--json"))["partitions"]
+        return sum(row["position"] is not None for row in rows) == len(PARTITIONS)
+
+    def test_transaction_is_rejected_and_can_be_aborted(self):
+        topic, errors = self.create("transactional"), []
+        producer = Producer(self.broker.kafka_config() | {"transactional.id": topic, "log_level": 0})
+        producer.init_transactions(harness.TIMEOUT)
+        producer.begin_transaction()
+        producer.produce(topic, "rejected", on_delivery=lambda error, _: errors.append(error.name()))
+        self.assertRaises(KafkaException, producer.commit_transaction, harness.TIMEOUT)
+        producer.abort_transaction(harness.TIMEOUT)
+        self.assertEqual((errors, self.describe(topic, "end")), (["INVALID_RECORD"], [0]))
+        producer.begin_transaction()
+        producer.produce(harness.unique(), "durable")
+        producer.commit_transaction(harness.TIMEOUT)
+
+    def test_queues_and_views_continue(self):
+        topic, group, queue, view = self.create("source"), *(harness.unique() for _ in range(3))
+        self.cli("queue", "create", group, "--topic", topic)
+        self.cli("topic", "create", view, "-c", f"view.source={topic}", "-c", "view.filter=wanted")
+        for body in ("before", "after"):
+            if body == "after":
+                self.restart_all()
+            channel = pika.BlockingConnection(self.broker.parameters()).channel()
+            channel.queue_declare(queue, durable=True, arguments={"x-source": topic})
+            channel.confirm_delivery()
+            channel.basic_publish("", queue, body, pika.BasicProperties(headers={"x-tag": "wanted"}))
+            channel.basic_publish("", queue, "unread")
+            # The delivery is still unacknowledged when its record is lost.
+            self.assertEqual(eventually(lambda: channel.basic_get(queue)[2]), body.encode())
+            self.assertEqual(self.cli("consume", topic, "--share-group", group, "--count", 1), body + "\n")
+            self.assertEqual(self.cli("consume", view, "--exit"), body + "\n")
+
+    @unittest.skipIf(harness.NODES == 1, "needs a cluster")
+    def test_isolated_node_rejects_records(self):
+        topic = self.create("isolated")
+        leader = self.broker.nodes[self.describe(topic, "leader")[0] - 1]
+        settings = {"bootstrap.servers": leader.kafka_address, "message.timeout.ms": 3000, "log_level": 0}
+        producer = Producer(self.broker.kafka_config() | settings)
+
+        def is_accepted():
+            errors = []
+            producer.produce(topic, "record", on_delivery=lambda error, _: errors.append(error))
+            producer.flush()
+            return errors == [None]
+
+        eventually(is_accepted)
+        for node in self.broker.nodes:
+            if node is not leader:
+                node.pause()
+        eventually(lambda: not is_accepted(), "a rejection")
+        self.broker.start()
+        eventually(is_accepted)
