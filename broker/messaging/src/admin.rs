@@ -9,6 +9,7 @@ use std::rc::Rc;
 use broker_controller::commands::alter_user::SaltedPassword;
 use broker_controller::commands::messaging::{ChangeDefinitions, Effect, PasswordChange, VhostChange};
 use broker_model::metadata::messaging::policy::Policy;
+use broker_model::metadata::messaging::topic_permissions::TopicPermissions;
 use broker_model::metadata::messaging::vhost::VhostAttributes;
 use wire::amqp::{Exception, ReplyCode};
 use wire::scram::{Hash, ITERATIONS_MIN, SALT_BYTES, to_alphanumeric};
@@ -77,6 +78,16 @@ pub async fn put_permissions(
 /// Removes the access of a user to a virtual host.
 pub async fn delete_permissions(messaging: &Rc<Messaging>, vhost: &str, user: &str) -> Result {
     commit_in(messaging, vhost, VhostChange::DeletePermissions(user.into())).await.map(drop)
+}
+
+/// Sets the MQTT topic permissions of a user, or removes them. Returns whether the user had none before.
+pub async fn set_topic_permissions(
+    messaging: &Rc<Messaging>,
+    vhost: &str,
+    user: &str,
+    topics: Option<TopicPermissions>,
+) -> Result<bool> {
+    commit_in(messaging, vhost, VhostChange::SetTopicPermissions(user.into(), topics)).await
 }
 
 /// Creates or replaces a policy.

@@ -28,6 +28,10 @@ use crate::{Messaging, Topology, changes, host, temporary};
 
 type Result<T = ()> = std::result::Result<T, Exception>;
 
+/// A temporary queue with this Boolean argument is deleted when it runs out of memory, which cancels its consumers.
+/// Other queues reject further messages, so one stalled consumer makes all of their publishers fail.
+pub const DELETE_WHEN_FULL: &str = "x-delete-when-full";
+
 /// Serves `exchange.declare`.
 pub async fn declare_exchange(
     messaging: &Rc<Messaging>,
@@ -345,11 +349,13 @@ fn authorize_binding(messaging: &Messaging, client: &Client, binding: Binding) -
         Destination::Exchange(name) => {
             check_not_default(name)?;
             client.authorize(messaging, Permission::Write, Resource::Exchange, name)?;
+            client.authorize_routing_key(&messaging.topology(), name, "#")?;
             Destination::Exchange(name.detached())
         }
     };
     check_not_default(&binding.source)?;
     client.authorize(messaging, Permission::Read, Resource::Exchange, &binding.source)?;
+    client.authorize_binding_key(&messaging.topology(), &binding.source, &binding.routing_key)?;
     let (source, routing_key) = (binding.source.detached(), binding.routing_key.detached());
     Ok(Binding { source, destination, routing_key, ..binding })
 }
@@ -363,7 +369,8 @@ fn authorize_forwarding(
 ) -> Result {
     let Some(target) = argument.and_then(Value::as_str) else { return Ok(()) };
     client.authorize(messaging, Permission::Read, resource, name)?;
-    client.authorize(messaging, Permission::Write, Resource::Exchange, target)
+    client.authorize(messaging, Permission::Write, Resource::Exchange, target)?;
+    client.authorize_routing_key(&messaging.topology(), target, "#")
 }
 
 fn find_optional_queue(

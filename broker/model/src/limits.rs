@@ -57,3 +57,5 @@ pub const PATTERN_BYTES_MAX: usize = 4 << 10;
 pub const PATTERN_COMPILED_BYTES_MAX: usize = 1 << 20;
 /// The number of backtracking steps after which a permission or policy pattern counts as not matching.
 pub const PATTERN_BACKTRACKS_MAX: usize = 20_000;
+/// The number of filters in the MQTT topic permissions of one user.
+pub const TOPIC_PERMISSION_FILTERS_MAX: usize = 128;

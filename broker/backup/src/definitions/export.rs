@@ -159,6 +159,9 @@ fn messaging(record: MessagingRecord, purpose: Purpose<'_>) -> Option<Definition
                 definition: BASE64.encode(definition),
             }
         }
+        MessagingRecord::TopicPermissions { vhost, user, write, read } => {
+            Definition::TopicPermissions { vhost, user, write, read }
+        }
         MessagingRecord::Permissions { vhost, user, patterns: [configure, write, read] } => {
             Definition::Permissions { vhost, user, configure, write, read }
         }

@@ -19,12 +19,13 @@ use broker_model::metadata::messaging::arguments::check_name;
 use broker_model::metadata::messaging::bindings::{Binding, Destination};
 use broker_model::metadata::messaging::declaration::{ExchangeDeclaration, QueueDeclaration};
 use broker_model::metadata::messaging::policy::Policy;
+use broker_model::metadata::messaging::topic_permissions::TopicPermissions;
 use broker_model::metadata::messaging::vhost::{DEFAULT_VHOST, Vhost};
 use broker_model::metadata::records::Record;
 use broker_model::metadata::records::acl::{Access, Pattern, Permission, Resource};
 use broker_model::metadata::records::messaging::{ExchangeRecord, MessagingRecord, QueueRecord};
 use broker_model::metadata::topic_name;
-use broker_model::metadata::version::WITH_REMOTE;
+use broker_model::metadata::version::{WITH_MQTT, WITH_REMOTE};
 use broker_server::operations::Request;
 use reactor::resource::ClientKey;
 use serde_json::{Value, json};
@@ -83,7 +84,11 @@ pub(crate) async fn serve(request: Request) -> Result<Value> {
 /// Returns the command that adds a definition.
 pub(crate) fn command(definition: Definition, origin: Origin) -> Decide<Outcome> {
     Decide::new(move |context| {
-        let version = context.require_versions([("Importing definitions", WITH_REMOTE)].into_iter())?;
+        let required = match definition {
+            Definition::TopicPermissions { .. } => ("MQTT", WITH_MQTT),
+            _ => ("Importing definitions", WITH_REMOTE),
+        };
+        let version = context.require_versions([required].into_iter())?;
         let planned = plan(context, &definition, origin).and_then(|mut records| {
             records.retain(|record| !matches!(record, Record::Version { .. }));
             if !records.is_empty() {
@@ -163,6 +168,10 @@ fn plan(context: &mut CommandContext<'_>, definition: &Definition, origin: Origi
                 Policy { name, pattern, apply_to, priority: *priority, definition: table(definition)? };
             change_vhost(context, vhost, VhostChange::PutPolicy(policy))
         }
+        Definition::TopicPermissions { vhost, user, write, read } => {
+            let topics = TopicPermissions { write: write.clone(), read: read.clone() };
+            Ok(vec![topics.to_record(vhost, user).into()])
+        }
         Definition::Permissions { vhost, user, configure, write, read } => {
             // The user may be known only to a JAAS file or an identity provider.
             check_user_name(user)?;
@@ -223,6 +232,9 @@ fn exists(image: &MetadataImage, definition: &Definition) -> bool {
         }),
         Definition::Policy { vhost, name, .. } => {
             messaging.vhost(vhost).is_some_and(|vhost| vhost.policies.contains_key(name.as_str()))
+        }
+        Definition::TopicPermissions { vhost, user, .. } => {
+            messaging.vhost(vhost).is_some_and(|vhost| vhost.topic_permissions.contains_key(user.as_str()))
         }
         Definition::Permissions { vhost, user, .. } => {
             messaging.vhost(vhost).is_some_and(|vhost| vhost.permissions.contains_key(user.as_str()))

@@ -53,6 +53,12 @@ pub(crate) enum Definition {
         priority: i64,
         definition: String,
     },
+    TopicPermissions {
+        vhost: String,
+        user: String,
+        write: Vec<String>,
+        read: Vec<String>,
+    },
     Permissions {
         vhost: String,
         user: String,
@@ -183,6 +189,7 @@ impl Definition {
             Self::ClusterName { name } => ("Cluster name", name),
             Self::Namespace { name, .. } => ("Namespace", name),
             Self::Policy { name, .. } => ("Policy", name),
+            Self::TopicPermissions { user, .. } => ("Topic permissions of", user),
             Self::Permissions { user, .. } => ("Permissions of", user),
             Self::Exchange(exchange) => ("Exchange", &exchange.name),
             Self::Queue(queue) => ("Queue", &queue.name),

@@ -6,8 +6,8 @@ use broker_messaging::auth::Role;
 use futures_util::future::LocalBoxFuture;
 
 use super::{
-    Call, bindings, cluster, connections, definitions, exchanges, health, messages, policies, queues, users,
-    vhosts,
+    Call, bindings, cluster, connections, definitions, exchanges, health, messages, policies, queues,
+    topic_permissions, users, vhosts,
 };
 use crate::response::{Failure, Result};
 
@@ -68,6 +68,12 @@ pub(super) fn find<'a>(call: &'a Call<'a>, method: &str, path: &'a [&'a str]) ->
         "GET", ["permissions", vhost, user], Administrator, SMALL => users::get_permissions(call, vhost, user);
         "PUT", ["permissions", vhost, user], Administrator, SMALL => users::put_permissions(call, vhost, user);
         "DELETE", ["permissions", vhost, user], Administrator, SMALL => users::delete_permissions(call, vhost, user);
+
+        "GET", ["mqtt-permissions"] | ["mqtt-permissions", _], Administrator, LARGE
+            => topic_permissions::list(call, second);
+        "PUT", ["mqtt-permissions", vhost, user], Administrator, SMALL => topic_permissions::put(call, vhost, user);
+        "DELETE", ["mqtt-permissions", vhost, user], Administrator, SMALL
+            => topic_permissions::delete(call, vhost, user);
 
         "GET", ["policies"] | ["policies", _], Management, LARGE => policies::list(call, second);
         "GET", ["policies", vhost, name], Policymaker, SMALL => policies::get(call, vhost, name);

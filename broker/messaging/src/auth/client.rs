@@ -1,6 +1,6 @@
 //! The permissions of a user in a virtual host.
 
-use std::cell::RefCell;
+use std::cell::{OnceCell, RefCell};
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -37,6 +37,8 @@ pub struct Client {
     pub vhost: Str,
     /// The ID of the connection on this shard. `None` for a management request, which cannot own an exclusive queue.
     pub connection: Option<u64>,
+    /// The client ID of an MQTT connection, which topic permissions can refer to.
+    pub mqtt_client_id: OnceCell<String>,
     grants: RefCell<Grants>,
 }
 
@@ -65,7 +67,13 @@ impl Client {
         if topology.vhost(vhost).is_none() {
             return Err(ReplyCode::NotAllowed.because(format!("vhost {vhost} not found")));
         }
-        let client = Self { user, vhost: vhost.into(), connection, grants: RefCell::default() };
+        let client = Self {
+            user,
+            vhost: vhost.into(),
+            connection,
+            mqtt_client_id: OnceCell::new(),
+            grants: RefCell::default(),
+        };
         client.check_vhost_access(&topology, ReplyCode::NotAllowed)?;
         Ok(Rc::new(client))
     }
@@ -169,7 +177,7 @@ impl Client {
         Err(code.because(format!("access to vhost '{}' refused for user '{}'", self.vhost, self.user.name)))
     }
 
-    fn access_denied(&self, access: &str, kind: &str, name: &str) -> Exception {
+    pub(super) fn access_denied(&self, access: &str, kind: &str, name: &str) -> Exception {
         let (vhost, user) = (&self.vhost, &self.user.name);
         let reason =
             format!("{access} access to {kind} '{name}' in vhost '{vhost}' refused for user '{user}'");

@@ -5,6 +5,9 @@
 
 mod client;
 mod password;
+mod topics;
+
+use std::net::SocketAddr;
 
 use broker_model::config::listener::Service;
 use broker_model::metadata::image::MetadataImage;
@@ -113,6 +116,12 @@ impl User {
     pub fn of_kafka_client(session: Session, key: ClientKey, is_superuser: bool) -> Self {
         let name = session.principal.user().unwrap_or_default().into();
         Self { name, session, key, is_superuser, method: Method::Kafka }
+    }
+
+    /// Returns a user that has authenticated earlier from `address`, possibly on another node, for publishing its will.
+    pub fn of_absent_client(messaging: &Messaging, name: &str, address: SocketAddr, is_superuser: bool) -> Self {
+        let session = Session { principal: Principal::User(name.into()), address, ..Session::INTERNAL };
+        Self::of_kafka_client(session, messaging.context.client_keys.key_for(address, name), is_superuser)
     }
 
     /// Returns whether the user's tags currently grant a role.

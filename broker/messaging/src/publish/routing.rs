@@ -12,7 +12,7 @@ use wire::amqp::table::{self, ValueView};
 use wire::kafka::Uuid;
 
 use crate::temporary::reply::PSEUDO_QUEUE;
-use crate::{Message, Topology};
+use crate::{Message, Topology, mqtt};
 
 /// The header with further routing keys.
 pub(crate) const CC: &str = "CC";
@@ -26,7 +26,7 @@ pub(super) struct Router<'a, 'm> {
     message: &'m Message,
     headers: &'m [u8],
     /// The routing key, followed by the keys in `CC` and `BCC`.
-    keys: SmallVec<[&'m str; 2]>,
+    pub(super) keys: SmallVec<[&'m str; 2]>,
     /// Whether `x-delayed-message` exchanges act on `x-delay`.
     may_delay: bool,
 }
@@ -38,6 +38,8 @@ pub(super) struct Found<'a> {
     pub(super) queues: BTreeMap<Uuid, &'a Arc<QueueDefinition>>,
     /// Whether the message has reached the default exchange with a direct reply-to address as its routing key.
     pub(super) has_reply_address: bool,
+    /// Whether the message has passed the exchange to which MQTT clients subscribe.
+    pub(super) reaches_mqtt: bool,
     /// Whether the message has passed an exchange that looks at headers.
     pub(super) depends_on_headers: bool,
 }
@@ -85,6 +87,7 @@ impl<'a, 'm> Router<'a, 'm> {
             return;
         }
         found.depends_on_headers |= matches!(exchange.kind, ExchangeKind::Headers | ExchangeKind::JmsTopic);
+        found.reaches_mqtt |= exchange.name == mqtt::EXCHANGE;
         let uses_keys = matches!(exchange.kind, ExchangeKind::Direct | ExchangeKind::Topic);
         let mut has_match = false;
         for bindings in self.topology.bindings(self.vhost) {

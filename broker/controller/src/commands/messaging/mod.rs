@@ -13,10 +13,11 @@ use broker_model::metadata::messaging::arguments::check_name;
 use broker_model::metadata::messaging::bindings::Binding;
 use broker_model::metadata::messaging::declaration::{ExchangeDeclaration, QueueDeclaration};
 use broker_model::metadata::messaging::policy::Policy;
+use broker_model::metadata::messaging::topic_permissions::TopicPermissions;
 use broker_model::metadata::messaging::vhost::{Vhost, VhostAttributes};
 use broker_model::metadata::records::Record;
 use broker_model::metadata::records::messaging::MessagingRecord;
-use broker_model::metadata::version::WITH_MESSAGING;
+use broker_model::metadata::version::{WITH_MESSAGING, WITH_MQTT};
 use wire::amqp::{Exception, ReplyCode};
 use wire::kafka::{Str, Uuid};
 
@@ -69,6 +70,8 @@ pub enum VhostChange {
     PutPermissions(Str, [String; 3]),
     /// Removes the permissions of a user.
     DeletePermissions(Str),
+    /// Sets or removes the MQTT topic permissions of a user.
+    SetTopicPermissions(Str, Option<TopicPermissions>),
 }
 
 /// The effect of a successful change.
@@ -100,7 +103,11 @@ impl Command for ChangeDefinitions {
     type Response = Result<Effect, Exception>;
 
     fn decide(&self, context: &mut CommandContext<'_>) -> DecisionResult<Self::Response> {
-        let adopted_version = context.require_versions([("AMQP", WITH_MESSAGING)].into_iter())?;
+        let required = match self {
+            Self::InVhost(_, VhostChange::SetTopicPermissions(..)) => ("MQTT", WITH_MQTT),
+            _ => ("AMQP", WITH_MESSAGING),
+        };
+        let adopted_version = context.require_versions([required].into_iter())?;
         match self.plan(context) {
             Ok((mut records, effect)) => {
                 // The commands for topics and users may have adopted an older version.
@@ -162,6 +169,9 @@ impl VhostChange {
                 users::put_permissions(context.image, vhost, user, patterns)
             }
             Self::DeletePermissions(user) => users::delete_permissions(vhost, user),
+            Self::SetTopicPermissions(user, topics) => {
+                users::set_topic_permissions(context.image, vhost, user, topics.as_ref())
+            }
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use broker_model::metadata::image::MetadataImage;
 use broker_model::metadata::messaging::arguments::precondition_failed;
+use broker_model::metadata::messaging::topic_permissions::{OTHER_USERS, TopicPermissions};
 use broker_model::metadata::messaging::vhost::{Permissions, UserAttributes, Vhost};
 use broker_model::metadata::records::Record;
 use broker_model::metadata::records::messaging::MessagingRecord;
@@ -113,6 +114,28 @@ pub(super) fn delete_permissions(vhost: &Vhost, user: &str) -> Planned {
     }
     let removal = MessagingRecord::RemovePermissions { vhost: vhost.name.to_string(), user: user.to_owned() };
     Ok((vec![removal.into()], Effect::Done))
+}
+
+pub(super) fn set_topic_permissions(
+    image: &MetadataImage,
+    vhost: &Vhost,
+    user: &str,
+    wanted: Option<&TopicPermissions>,
+) -> Planned {
+    let current = vhost.topic_permissions.get(user).map(|current| current.to_record(&vhost.name, user));
+    let Some(wanted) = wanted else {
+        if current.is_none() {
+            let reason = format!("user '{user}' has no topic permissions in vhost '{}'", vhost.name);
+            return Err(ReplyCode::NotFound.because(reason).into());
+        }
+        let (vhost, user) = (vhost.name.to_string(), user.to_owned());
+        return Ok((vec![MessagingRecord::RemoveTopicPermissions { vhost, user }.into()], Effect::Done));
+    };
+    if user != OTHER_USERS && !exists(image, user) && !vhost.permissions.contains_key(user) {
+        return Err(not_found(user).into());
+    }
+    wanted.validate().map_err(precondition_failed)?;
+    Ok(super::put(current.as_ref(), wanted.to_record(&vhost.name, user)))
 }
 
 fn exists(image: &MetadataImage, name: &str) -> bool {

@@ -67,6 +67,9 @@ async fn apply(call: &Call<'_>, vhost: &str, change: Change) -> std::result::Res
         }
         Change::Vhost(attributes) => admin::put_vhost(messaging, vhost, attributes).await.map(drop),
         Change::Permissions(user, patterns) => users::grant(call, vhost, &user, patterns).await.map(drop),
+        Change::TopicPermissions(user, topics) => {
+            admin::set_topic_permissions(messaging, vhost, &user, Some(topics)).await.map(drop)
+        }
         Change::Policy(policy) => admin::put_policy(messaging, vhost, policy).await.map(drop),
         Change::Exchange(request) => declare::declare_exchange(messaging, &*client()?, request).await,
         Change::Queue(request) => declare::declare_queue(messaging, &*client()?, request).await.map(drop),

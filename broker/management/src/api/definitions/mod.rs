@@ -8,7 +8,8 @@ use serde_json::{Value, json};
 
 pub(super) use self::import::import;
 use super::{
-    CORELANE_VERSION, Call, RABBITMQ_VERSION, bindings, cluster, exchanges, policies, queues, users, vhosts,
+    CORELANE_VERSION, Call, RABBITMQ_VERSION, bindings, cluster, exchanges, policies, queues,
+    topic_permissions, users, vhosts,
 };
 use crate::document::{extend, open_object, write_member};
 use crate::response::{Response, Result};
@@ -41,6 +42,10 @@ pub(super) async fn export(call: &Call<'_>, only: Option<&str>) -> Result {
         let names = users::names(call).await.into_iter().filter(|name| is_exported(name));
         write_member(out, "users", names.map(|name| users::definition(call, name))).await;
         write_member(out, "vhosts", all().map(|vhost| vhosts::definition(vhost))).await;
+        if all().any(|vhost| !vhost.topic_permissions.is_empty()) {
+            let topics = all().flat_map(|vhost| topic_permissions::definitions(vhost));
+            write_member(out, "mqtt_permissions", topics).await;
+        }
         let permissions = all().flat_map(|vhost| users::permissions_in(vhost));
         write_member(
             out,

@@ -7,12 +7,13 @@ use broker_model::metadata::messaging::bindings::{Binding, Destination};
 use broker_model::metadata::messaging::declaration::{ExchangeDeclaration, QueueDeclaration};
 use broker_model::metadata::messaging::exchange::{ExchangeKind, is_reserved_name};
 use broker_model::metadata::messaging::policy::Policy;
+use broker_model::metadata::messaging::topic_permissions::TopicPermissions;
 use broker_model::metadata::messaging::vhost::{Permissions, Vhost, VhostAttributes};
 use serde_json::Value;
 use wire::amqp::method::{ExchangeDeclare, QueueDeclare};
 use wire::kafka::Str;
 
-use crate::api::{Call, bindings, exchanges, policies, queues, users, vhosts};
+use crate::api::{Call, bindings, exchanges, policies, queues, topic_permissions, users, vhosts};
 use crate::document::{self, Object};
 use crate::limits;
 use crate::response::{Failure, Result};
@@ -52,6 +53,7 @@ pub(super) enum Change {
     User(Str, Password, Vec<String>),
     Vhost(VhostAttributes),
     Permissions(Str, [String; 3]),
+    TopicPermissions(Str, TopicPermissions),
     Policy(Policy),
     Exchange(ExchangeDeclare),
     Queue(QueueDeclare),
@@ -77,10 +79,12 @@ struct Planner<'a> {
 /// # Errors
 /// Fails if any entry is invalid or unsupported, and names those entries.
 pub(super) async fn read<'a>(call: &'a Call<'a>, text: &str, only: Option<&str>) -> Result<Plan> {
-    let cluster_sections: [(&str, &str, Reader<'a>); 5] = [
+    let cluster_sections: [(&str, &str, Reader<'a>); 6] = [
         ("global_parameters", "global parameter", Planner::global_parameter),
         ("users", "user", Planner::user),
         ("vhosts", "virtual host", Planner::vhost),
+        // A restriction must be in place before the access that it restricts.
+        ("mqtt_permissions", "MQTT permissions of", Planner::mqtt_permissions),
         ("permissions", "permissions of", Planner::permissions),
         ("topic_permissions", "topic permissions of", |_, entry, _| topic_permissions(entry)),
     ];
@@ -181,6 +185,13 @@ impl Planner<'_> {
         }
         Permissions::new(&patterns).map_err(Failure::bad_request)?;
         Ok(Some(Change::Permissions(user, patterns)))
+    }
+
+    fn mqtt_permissions(&mut self, entry: &Object, vhost: &str) -> Result<Option<Change>> {
+        self.find_vhost(vhost)?;
+        let user = entry.name("user")?;
+        let topics = topic_permissions::parse(self.call, entry, &user)?;
+        Ok(Some(Change::TopicPermissions(user, topics)))
     }
 
     fn policy(&mut self, entry: &Object, vhost: &str) -> Result<Option<Change>> {

@@ -11,6 +11,7 @@ use super::exchange::{Exchange, ExchangeKind, is_reserved_name};
 use super::pattern::Pattern;
 use super::policy::Policy;
 use super::queue::{QueueDefinition, QueueSettings, QueueStorage, QueueType};
+use super::topic_permissions::{OTHER_USERS, TopicPermissions};
 use super::vhost::{DEFAULT_VHOST, Definitions, Permissions, UserAttributes, Vhost, VhostAttributes};
 use crate::metadata::accounting::definition_bytes;
 use crate::metadata::records::messaging::{BindingRecord, ExchangeRecord, MessagingRecord, QueueRecord};
@@ -53,6 +54,14 @@ impl Definitions {
                 self.set_permissions(vhost, user, Some(Permissions::new(patterns)?))?;
             }
             MessagingRecord::RemovePermissions { vhost, user } => self.set_permissions(vhost, user, None)?,
+            MessagingRecord::TopicPermissions { vhost, user, write, read } => {
+                let permissions = TopicPermissions { write: write.clone(), read: read.clone() };
+                permissions.validate()?;
+                self.set_topic_permissions(vhost, user, Some(permissions))?;
+            }
+            MessagingRecord::RemoveTopicPermissions { vhost, user } => {
+                self.set_topic_permissions(vhost, user, None)?;
+            }
             MessagingRecord::User { name, tags, password_hash } => {
                 self.set_user(
                     name,
@@ -62,8 +71,11 @@ impl Definitions {
             MessagingRecord::RemoveUser { name } => {
                 self.set_user(name, None);
                 let vhosts = self.vhosts.clone();
-                for vhost in vhosts.values().filter(|vhost| vhost.permissions.contains_key(name.as_str())) {
+                for vhost in vhosts.values().filter(|vhost| vhost.mentions_user(name)) {
                     self.set_permissions(&vhost.name, name, None)?;
+                    if name != OTHER_USERS {
+                        self.set_topic_permissions(&vhost.name, name, None)?;
+                    }
                 }
             }
             MessagingRecord::ClusterName { name } => self.cluster_name = Some(name.as_str().into()),
@@ -256,6 +268,18 @@ impl Definitions {
         Ok(())
     }
 
+    fn set_topic_permissions(
+        &mut self,
+        vhost: &str,
+        user: &str,
+        topics: Option<TopicPermissions>,
+    ) -> Applied {
+        if let Some(before) = replace(&mut self.vhost_mut(vhost)?.topic_permissions, user, topics) {
+            self.release(&before.to_record(vhost, user));
+        }
+        Ok(())
+    }
+
     fn set_user(&mut self, name: &str, user: Option<UserAttributes>) {
         if let Some(before) = replace(&mut self.users, name, user) {
             self.release(&before.to_record(name));
@@ -315,6 +339,7 @@ impl Vhost {
         self.own_record()
             .into_iter()
             .chain(self.policies.values().map(|policy| policy.to_record(name)))
+            .chain(self.topic_permissions.iter().map(|(user, topics)| topics.to_record(name, user)))
             .chain(self.permissions.iter().map(|(user, permissions)| permissions.to_record(name, user)))
             .chain(
                 exchanges.filter(|found| !is_reserved_name(&found.name)).map(|found| found.to_record(name)),

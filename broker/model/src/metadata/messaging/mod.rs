@@ -14,4 +14,5 @@ pub mod queue;
 mod settings;
 #[cfg(test)]
 mod tests;
+pub mod topic_permissions;
 pub mod vhost;

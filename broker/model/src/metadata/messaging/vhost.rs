@@ -12,6 +12,7 @@ use super::exchange::{Exchange, ExchangeKind, PREDECLARED};
 use super::pattern::Pattern;
 use super::policy::Policy;
 use super::queue::{QueueDefinition, QueueStorage, QueueType};
+use super::topic_permissions::TopicPermissions;
 use crate::config::topic_config::Overrides;
 use crate::limits::NAMESPACE_STEM_BYTES_MAX;
 use crate::metadata::namespaces::Namespaces;
@@ -99,7 +100,7 @@ impl Definitions {
 
     /// Returns whether a user has attributes, or permissions in any virtual host.
     pub fn mentions_user(&self, name: &str) -> bool {
-        self.users.contains_key(name) || self.vhosts().any(|vhost| vhost.permissions.contains_key(name))
+        self.users.contains_key(name) || self.vhosts().any(|vhost| vhost.mentions_user(name))
     }
 
     /// Returns the name that an administrator has given to the cluster.
@@ -155,6 +156,8 @@ pub struct Vhost {
     pub policies: RedBlackTreeMapSync<Str, Arc<Policy>>,
     /// The permissions by user name.
     pub permissions: RedBlackTreeMapSync<Str, Arc<Permissions>>,
+    /// The MQTT topic permissions by user name.
+    pub topic_permissions: RedBlackTreeMapSync<Str, Arc<TopicPermissions>>,
     /// All settings of the namespace, including the attributes.
     pub(super) settings: Arc<Overrides>,
     /// The compiled pattern of each policy.
@@ -187,6 +190,7 @@ impl Vhost {
             bindings: Bindings::default(),
             policies: RedBlackTreeMapSync::new_sync(),
             permissions: RedBlackTreeMapSync::new_sync(),
+            topic_permissions: RedBlackTreeMapSync::new_sync(),
             settings: Arc::default(),
             policy_patterns: RedBlackTreeMapSync::new_sync(),
         }
@@ -213,6 +217,10 @@ impl Vhost {
             Destination::Queue(name) if self.queues.contains_key(name) => Ok(kind),
             Destination::Queue(name) => Err(Subject::queue(&self.name, name).not_found()),
         }
+    }
+
+    pub(super) fn mentions_user(&self, name: &str) -> bool {
+        self.permissions.contains_key(name) || self.topic_permissions.contains_key(name)
     }
 
     /// Returns the alternate exchange from the arguments of an exchange, or else from its policy.

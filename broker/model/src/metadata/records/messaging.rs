@@ -50,6 +50,10 @@ pub enum MessagingRecord {
     RemoveUser { name: String },
     /// Sets the name that the management API reports for the cluster.
     ClusterName { name: String },
+    /// Restricts a user to the MQTT topics that match these filters.
+    TopicPermissions { vhost: String, user: String, write: Vec<String>, read: Vec<String> },
+    /// Removes the topic permissions of a user.
+    RemoveTopicPermissions { vhost: String, user: String },
 }
 
 /// The stored form of an [`Exchange`](crate::metadata::messaging::exchange::Exchange).
@@ -106,8 +110,14 @@ impl MessagingRecord {
                 | Self::RemoveBinding(_)
                 | Self::RemovePolicy { .. }
                 | Self::RemovePermissions { .. }
+                | Self::RemoveTopicPermissions { .. }
                 | Self::RemoveUser { .. }
         )
+    }
+
+    /// Returns whether the record sets or removes MQTT topic permissions.
+    pub fn is_for_mqtt(&self) -> bool {
+        matches!(self, Self::TopicPermissions { .. } | Self::RemoveTopicPermissions { .. })
     }
 
     /// Returns the size of the record's variable-length content in bytes.
@@ -129,6 +139,7 @@ impl MessagingRecord {
             Self::RemoveExchange { vhost, name }
             | Self::RemoveQueue { vhost, name }
             | Self::RemovePolicy { vhost, name }
+            | Self::RemoveTopicPermissions { vhost, user: name }
             | Self::RemovePermissions { vhost, user: name } => vhost.len() + name.len(),
             Self::Binding(binding) | Self::RemoveBinding(binding) => {
                 let BindingRecord { vhost, source, destination, routing_key, arguments, .. } = binding;
@@ -138,6 +149,9 @@ impl MessagingRecord {
                 vhost.len() + name.len() + pattern.len() + definition.len()
             }
             Self::Permissions { vhost, user, patterns } => vhost.len() + user.len() + total(patterns),
+            Self::TopicPermissions { vhost, user, write, read } => {
+                vhost.len() + user.len() + total(write) + total(read)
+            }
             Self::User { name, tags, password_hash } => {
                 let hash = password_hash.as_ref().map_or(0, |(algorithm, hash)| algorithm.len() + hash.len());
                 name.len() + total(tags) + hash
@@ -175,6 +189,9 @@ impl std::fmt::Debug for MessagingRecord {
             }
             Self::Permissions { vhost, user, .. } | Self::RemovePermissions { vhost, user } => {
                 write!(f, "{verb} the permissions of user {user:?} in vhost {vhost:?}")
+            }
+            Self::TopicPermissions { vhost, user, .. } | Self::RemoveTopicPermissions { vhost, user } => {
+                write!(f, "{verb} the topic permissions of user {user:?} in vhost {vhost:?}")
             }
             Self::User { name, .. } | Self::RemoveUser { name } => {
                 write!(f, "{verb} the attributes of user {name:?}")
