@@ -240,7 +240,7 @@ fn is_copied(name: &str) -> bool {
 }
 
 /// Returns the text if AMQP can send it as a name.
-fn short_string(bytes: &[u8]) -> Option<&str> {
+pub fn short_string(bytes: &[u8]) -> Option<&str> {
     std::str::from_utf8(bytes).ok().filter(|text| u8::try_from(text.len()).is_ok())
 }
 
@@ -270,7 +270,7 @@ fn properties_of_kafka_record(record: &RecordView<'_>) -> Bytes {
 }
 
 /// Appends an entry to an encoded table, unless the table would become too large. `name` must be a short string.
-fn put_header(table: &mut Vec<u8>, name: &str, value: Option<&[u8]>) {
+pub fn put_header(table: &mut Vec<u8>, name: &str, value: Option<&[u8]>) {
     const FRAMING_BYTES: usize = 6;
     if table.len() + FRAMING_BYTES + name.len() + value.map_or(0, <[u8]>::len) > CONVERTED_HEADERS_BYTES_MAX {
         return;

@@ -1,0 +1,79 @@
+//! Decides which topics a client may use. It needs the permission of its virtual host on the exchange `amq.topic`
+//! and, if it has topic permissions, a matching filter. Changes to either apply from the next message on.
+
+use std::cell::{Ref, RefCell};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use broker_messaging::Messaging;
+use broker_messaging::auth::{Client, Resource};
+use broker_model::metadata::messaging::topic_permissions::{MQTT_EXCHANGE, TopicPermissions};
+use broker_model::metadata::messaging::vhost::Permission;
+use wire_mqtt::topic;
+
+/// The permissions of one connection.
+pub(crate) struct Access {
+    pub(crate) client: Rc<Client>,
+    messaging: Rc<Messaging>,
+    grants: RefCell<Grants>,
+}
+
+/// The permissions in one version of the metadata.
+#[derive(Default)]
+struct Grants {
+    image_version: Option<u64>,
+    may_write: bool,
+    may_read: bool,
+    topics: Option<Arc<TopicPermissions>>,
+}
+
+impl Access {
+    pub(crate) fn new(messaging: &Rc<Messaging>, client: Rc<Client>) -> Self {
+        Self { client, messaging: Rc::clone(messaging), grants: RefCell::default() }
+    }
+
+    /// Returns whether the client may publish to a topic. Subscribers expect `$SYS` to come from the broker, so no
+    /// client may publish there.
+    pub(crate) fn may_publish(&self, name: &str) -> bool {
+        let grants = self.grants();
+        grants.may_write
+            && !name.starts_with("$SYS/")
+            && grants.topics.as_ref().is_none_or(|topics| topics.may_write(self.client.identity(), name))
+    }
+
+    /// Returns whether the client may receive the messages of a topic, or of every topic that matches a filter.
+    pub(crate) fn may_receive(&self, name: &str) -> bool {
+        let grants = self.grants();
+        grants.may_read
+            && grants.topics.as_ref().is_none_or(|topics| topics.may_read_all(self.client.identity(), name))
+    }
+
+    /// Returns whether the client may subscribe to a filter. A shared subscription must be readable as a whole,
+    /// because a message that is withheld from one member would be lost to the group.
+    pub(crate) fn may_subscribe(&self, filter: &str) -> bool {
+        if let Some((_, filter)) = topic::split_shared(filter) {
+            return self.may_receive(filter);
+        }
+        let grants = self.grants();
+        grants.may_read
+            && grants
+                .topics
+                .as_ref()
+                .is_none_or(|topics| topics.may_read_some(self.client.identity(), filter))
+    }
+
+    fn grants(&self) -> Ref<'_, Grants> {
+        let image_version = Some(self.messaging.context.shard.image_version());
+        if self.grants.borrow().image_version != image_version {
+            let (client, messaging) = (&self.client, &self.messaging);
+            let is_member = client.check_still_allowed(messaging).is_ok();
+            let [may_write, may_read] = [Permission::Write, Permission::Read].map(|permission| {
+                is_member
+                    && client.authorize(messaging, permission, Resource::Exchange, MQTT_EXCHANGE).is_ok()
+            });
+            let topics = client.topic_permissions(&messaging.topology()).cloned();
+            self.grants.replace(Grants { image_version, may_write, may_read, topics });
+        }
+        self.grants.borrow()
+    }
+}

@@ -1,0 +1,200 @@
+//! Turns the events of a session into packets, and requests the retained messages of new subscriptions.
+
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
+use std::rc::Rc;
+
+use broker_gateway::limits::STEPS_PER_YIELD;
+use broker_mqtt_sessions::{Delivery, Event};
+use reactor::{Priority, Task, YieldBudget};
+use wire_mqtt::{AckKind, Envelope, Failure, Message, Qos, ReasonCode, Subscription};
+
+use crate::connection::{MqttConnection, session_failure};
+use crate::limits::{RETAINED_REQUESTS_BYTES_MAX, UNSENT_BYTES_MAX};
+
+/// The subscriptions that wait for their retained messages. A task of their own serves them, because the reader must
+/// meanwhile handle the client's acknowledgements.
+#[derive(Default)]
+pub(crate) struct RetainedRequests {
+    waiting: RefCell<VecDeque<Subscription>>,
+    waiting_bytes: Cell<usize>,
+    task: RefCell<Option<Task<()>>>,
+}
+
+impl RetainedRequests {
+    /// Stops sending retained messages, because the connection is closing.
+    pub(crate) fn cancel(&self) {
+        if let Some(task) = self.task.take() {
+            task.cancel();
+        }
+    }
+
+    fn pop(&self) -> Option<Subscription> {
+        let subscription = self.waiting.borrow_mut().pop_front()?;
+        self.waiting_bytes.update(|bytes| bytes - memory_of(&subscription));
+        Some(subscription)
+    }
+}
+
+/// Writes the session's events until the session is closed.
+pub(crate) async fn run(connection: Rc<MqttConnection>) {
+    let (session, output) = (&connection.session, &connection.output);
+    let mut yield_budget = YieldBudget::every(STEPS_PER_YIELD);
+    loop {
+        if !connection.may_deliver() {
+            output.wait_until(|| connection.may_deliver()).await;
+        }
+        if let Some(event) = session.next_event() {
+            let rest = connection.write_event(&event);
+            if !rest.is_empty() {
+                Box::pin(connection.finish_payload(rest)).await;
+            }
+            yield_budget.step().await;
+        } else if session.close_reason().is_some() {
+            return;
+        } else {
+            session.readable().await;
+        }
+    }
+}
+
+impl MqttConnection {
+    /// Sends the retained messages of a subscription, after those of earlier subscriptions.
+    pub(crate) fn request_retained(self: &Rc<Self>, subscription: Subscription) -> Result<(), Failure> {
+        let requests = &self.retained_requests;
+        requests.waiting_bytes.update(|bytes| bytes + memory_of(&subscription));
+        requests.waiting.borrow_mut().push_back(subscription);
+        if requests.waiting_bytes.get() > RETAINED_REQUESTS_BYTES_MAX {
+            return Err(
+                ReasonCode::QuotaExceeded.because("too many subscriptions wait for retained messages")
+            );
+        }
+        let spawn = || reactor::spawn(Priority::Latency, "mqtt-retained", Rc::clone(self).send_retained());
+        requests.task.borrow_mut().get_or_insert_with(spawn);
+        Ok(())
+    }
+
+    /// Responds to a PUBLISH packet with a QoS above 0. MQTT 3 has no negative acknowledgement, so an error closes
+    /// such a connection instead.
+    pub(crate) fn answer_publish(
+        &self,
+        qos: Qos,
+        id: u16,
+        result: Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        let code = match result {
+            Ok(()) => ReasonCode::Success,
+            Err(failure) if self.terms.encoder.is_v5() => failure.code,
+            Err(failure) => return Err(failure),
+        };
+        self.put_ack(
+            if qos == Qos::ExactlyOnce { AckKind::Received } else { AckKind::Acknowledged },
+            id,
+            code,
+        );
+        Ok(())
+    }
+
+    async fn send_retained(self: Rc<Self>) {
+        let requests = &self.retained_requests;
+        while let Some(subscription) = requests.pop() {
+            if let Err(error) = self.session.send_retained(&subscription).await {
+                return self.fail(session_failure(error));
+            }
+            reactor::yield_if_needed().await;
+        }
+        drop((requests.waiting.take(), requests.task.take()));
+    }
+
+    /// Writes an event, and returns the part of its payload that is left for [`Self::finish_payload`].
+    fn write_event<'a>(&self, event: &'a Event) -> &'a [u8] {
+        match *event {
+            Event::Message(ref delivery) => return self.deliver(delivery),
+            Event::Release(id) => self.put_ack(AckKind::Released, id, ReasonCode::Success),
+            Event::Completed { packet_id, was_known } => {
+                let code = if was_known { ReasonCode::Success } else { ReasonCode::PacketIdentifierNotFound };
+                self.put_ack(AckKind::Completed, packet_id, code);
+            }
+            Event::Published { packet_id, qos, is_stored } => {
+                let result = is_stored.then_some(()).ok_or_else(|| {
+                    self.mqtt.traffic.rejected.add(1);
+                    ReasonCode::QuotaExceeded.because("a message could not be stored")
+                });
+                if let Err(failure) = self.answer_publish(qos, packet_id, result) {
+                    self.fail(failure);
+                }
+                self.unacknowledged.update(|count| count - 1);
+                if self.unacknowledged.get() == 0 {
+                    self.output.notify_progress();
+                }
+            }
+        }
+        &[]
+    }
+
+    /// Writes a PUBLISH packet. A message that the client may not read, or that exceeds its Maximum Packet Size, is
+    /// settled without being sent (section 3.1.2.11.4).
+    fn deliver<'a>(&self, delivery: &'a Delivery) -> &'a [u8] {
+        if self.output.is_sealed() {
+            return &[];
+        }
+        let (publication, id) = (delivery.publication(), delivery.packet_id);
+        let message = Message {
+            topic: &publication.topic,
+            payload: &publication.payload,
+            properties: publication.properties[..].into(),
+            qos: delivery.qos,
+            retain: delivery.retain,
+            expiry_s: publication.expires_at_ms.map(seconds_until),
+        };
+        let envelope = Envelope {
+            id,
+            is_duplicate: delivery.is_duplicate,
+            subscription_ids: &delivery.subscription_ids,
+        };
+        let (first, rest) = publication.payload.split_at(message.payload.len().min(UNSENT_BYTES_MAX));
+        let mut is_sent = false;
+        if self.access.may_receive(message.topic) {
+            self.output.put_delivery(|out| {
+                is_sent = self.terms.encoder.publish_head(out, &message, &envelope);
+                if is_sent {
+                    out.extend_from_slice(first);
+                }
+            });
+        }
+        if !is_sent {
+            self.mqtt.traffic.withheld.add(1);
+            self.session.acknowledge(id);
+            return &[];
+        }
+        self.mqtt.traffic.sent.add(1);
+        self.output.count_delivery(message.topic.len() + message.properties.len() + message.payload.len());
+        rest
+    }
+
+    /// Writes the rest of a long payload as fast as the client reads it. A quota does not pause this, because
+    /// PINGRESP could not be sent in the meantime.
+    async fn finish_payload(&self, rest: &[u8]) {
+        let output = &self.output;
+        self.deferred.replace(Some(Vec::new()));
+        for part in rest.chunks(UNSENT_BYTES_MAX) {
+            output.wait_until(|| output.unsent_bytes() <= UNSENT_BYTES_MAX || output.is_sealed()).await;
+            output.put_delivery(|out| out.extend_from_slice(part));
+        }
+        output.put_response(|out| out.extend(self.deferred.take().unwrap_or_default()));
+    }
+
+    fn put_ack(&self, kind: AckKind, id: u16, code: ReasonCode) {
+        self.respond(|out| self.terms.encoder.ack(out, kind, id, code));
+    }
+}
+
+/// Returns the time until a wall clock time, rounded up to at least one second.
+fn seconds_until(deadline_ms: i64) -> u32 {
+    let remaining_ms = (deadline_ms - reactor::wall_clock_ms()).max(1) as u64;
+    u32::try_from(remaining_ms.div_ceil(1_000)).unwrap_or(u32::MAX)
+}
+
+fn memory_of(subscription: &Subscription) -> usize {
+    size_of::<Subscription>() + subscription.filter.len()
+}

@@ -1,0 +1,243 @@
+//! Opens a connection: reads CONNECT, authenticates the client, attaches its session and writes CONNACK.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use broker_gateway::limits::CLOSE_TIMEOUT;
+use broker_gateway::{ByteStream, Input, InputError};
+use broker_messaging::auth::{self, Client};
+use broker_messaging::stats::ConnectionInfo;
+use broker_messaging::temporary;
+use broker_model::metadata::messaging::vhost::DEFAULT_VHOST;
+use broker_model::metrics::CloseReason;
+use broker_mqtt_sessions::{ConnectOptions, Session, SessionError, SessionKey, Will};
+use broker_server::limits::AUTH_TIMEOUT;
+use broker_server::net::connection::Connection;
+use broker_server::net::handshake::{TIMED_OUT, report_rejection};
+use bytes::BytesMut;
+use reactor::sync::Notify;
+use wire::amqp::Table;
+use wire_mqtt::properties::Property;
+use wire_mqtt::{Connect, Encoder, Failure, Header, ReasonCode, Version};
+
+use crate::access::Access;
+use crate::connection::{MqttConnection, Terms, session_failure};
+use crate::limits::{CLIENT_ID_BYTES_MAX, PACKET_BYTES_MAX, TOPIC_ALIASES_MAX};
+use crate::protocol::MqttProtocol;
+use crate::reader::to_publication;
+
+/// The WebSocket subprotocols of MQTT 3.1.1 and 5, and of MQTT 3.1.
+const SUBPROTOCOLS: [&str; 2] = ["mqtt", "mqttv3.1"];
+
+/// The handshake of one connection.
+struct Handshake<'a> {
+    protocol: &'a MqttProtocol,
+    stream: ByteStream,
+    input: Input,
+    /// The encoder for CONNACK, which uses MQTT 3.1.1 until the client's version is known.
+    encoder: Encoder,
+}
+
+/// The reason why a handshake ends without an open connection.
+enum Rejection {
+    /// The client has disconnected or timed out.
+    Disconnected,
+    /// Authentication has failed, which is already logged.
+    Login,
+    Failed(Failure),
+}
+
+impl From<Failure> for Rejection {
+    fn from(failure: Failure) -> Self {
+        Self::Failed(failure)
+    }
+}
+
+/// Runs the handshake, and leaves CONNACK in the output buffer. Returns `None` if the connection must be closed.
+pub(crate) async fn open(
+    protocol: &MqttProtocol,
+    connection: &Connection,
+) -> Option<(Rc<MqttConnection>, Input)> {
+    let (stream, input) =
+        before_deadline(connection, ByteStream::accept(connection, &SUBPROTOCOLS)).await.ok()??;
+    let encoder = Encoder { version: Version::V311, packet_bytes_max: usize::MAX };
+    let mut handshake = Handshake { protocol, stream, input, encoder };
+    let failure = match handshake.negotiate(connection).await {
+        Ok(open) => return Some((open, handshake.input)),
+        Err(Rejection::Disconnected) => return None,
+        Err(Rejection::Login) => {
+            ReasonCode::NotAuthorized.because("the login was refused; see the broker's log")
+        }
+        Err(Rejection::Failed(failure)) => {
+            let stage = if failure.code.is_violation() {
+                CloseReason::Malformed
+            } else {
+                CloseReason::Authentication
+            };
+            report_rejection(&connection.context, connection.peer(), stage, &failure.reason);
+            failure
+        }
+    };
+    let _ = reactor::timeout(CLOSE_TIMEOUT, handshake.refuse(&failure)).await;
+    None
+}
+
+impl Handshake<'_> {
+    async fn negotiate(&mut self, connection: &Connection) -> Result<Rc<MqttConnection>, Rejection> {
+        let packet = before_deadline(connection, self.read_connect()).await??;
+        let (connect, _) = Connect::decode(&packet)?;
+        self.encoder.packet_bytes_max = connect.packet_bytes_max;
+        let client_id = self.client_id(&connect)?;
+        let (client, mechanism) = before_deadline(connection, self.authenticate(&connect)).await??;
+        self.input.authenticated(&self.protocol.gateway, client.user.key);
+        client.mqtt_client_id.get_or_init(|| client_id.clone());
+
+        let mqtt = &self.protocol.mqtt;
+        let key = Arc::new(SessionKey { vhost: client.vhost.to_string(), client_id });
+        let access = Access::new(&mqtt.messaging, client);
+        let will_topic = connect.will.as_ref().map(|will| will.message.topic);
+        if let Some(topic) = will_topic.filter(|topic| !access.may_publish(topic)) {
+            let reason =
+                format!("user '{}' may not publish a will to '{topic:.100}'", access.client.user.name);
+            return Err(ReasonCode::NotAuthorized.because(reason).into());
+        }
+        if !connection.context.shard.image().supports_mqtt() {
+            let reason = "the cluster version is too old for MQTT: upgrade all nodes, then run `corelane cluster \
+                          upgrade`";
+            return Err(ReasonCode::ServerUnavailable.because(reason).into());
+        }
+        before_deadline(connection, temporary::synchronized(&mqtt.messaging)).await?;
+        let connecting = Session::connect(mqtt, &access.client, session_options(&connect, &key));
+        let (session, is_present) = connecting.await.map_err(|error| match error {
+            SessionError::QuotaExceeded => session_failure(error),
+            _ => ReasonCode::ServerUnavailable.because(error.to_string()),
+        })?;
+
+        let terms = Terms {
+            key,
+            encoder: self.encoder,
+            keep_alive_s: connect.keep_alive_s,
+            is_persistent: connect.session_expiry_s > 0,
+            is_bridge: connect.is_bridge,
+        };
+        let info = describe(connection, &access.client, mechanism, &terms);
+        let open = MqttConnection::new(mqtt, self.stream.clone(), session, access, terms, info);
+        let mut properties = vec![
+            Property::MaximumPacketSize(PACKET_BYTES_MAX as u32),
+            Property::TopicAliasMaximum(TOPIC_ALIASES_MAX),
+        ];
+        if connect.client_id.is_empty() {
+            properties.push(Property::AssignedClientIdentifier(&open.terms.key.client_id));
+        }
+        open.output.put_response(|out| self.encoder.accept(out, is_present, &properties));
+        Ok(open)
+    }
+
+    /// Removes the first packet from the input.
+    async fn read_connect(&mut self) -> Result<BytesMut, Rejection> {
+        loop {
+            let buffer = &mut self.input.buffer;
+            self.encoder.version = Version::of_connect(buffer).unwrap_or(Version::V311);
+            let packet_bytes = match Header::parse(buffer)? {
+                Some(header) if !header.is_connect() => {
+                    return Err(ReasonCode::ProtocolError
+                        .because("the first packet is not an MQTT CONNECT")
+                        .into());
+                }
+                Some(header) if header.packet_bytes <= buffer.len() => {
+                    return Ok(buffer.split_to(header.packet_bytes));
+                }
+                header => header.map_or(0, |header| header.packet_bytes),
+            };
+            self.input.receive(packet_bytes).await.map_err(|error| match error {
+                InputError::TooLarge => ReasonCode::PacketTooLarge.because(error.to_string()).into(),
+                _ => Rejection::Disconnected,
+            })?;
+        }
+    }
+
+    /// Returns the client's ID, or assigns one (section 3.1.3.1).
+    fn client_id(&self, connect: &Connect<'_>) -> Result<String, Failure> {
+        let invalid = ReasonCode::ClientIdentifierNotValid;
+        match connect.client_id.len() {
+            0 if connect.is_clean_start || self.encoder.is_v5() => {
+                Ok(format!("auto-{:016x}{:016x}", reactor::random_u64(), reactor::random_u64()))
+            }
+            0 => Err(invalid.because("a persistent session needs a client ID")),
+            1..=CLIENT_ID_BYTES_MAX => Ok(connect.client_id.to_owned()),
+            _ => Err(invalid.because(format!("the client ID is longer than {CLIENT_ID_BYTES_MAX} bytes"))),
+        }
+    }
+
+    /// Returns the client and its authentication mechanism.
+    ///
+    /// A user name of the form `VHOST:USER` selects a virtual host, if that exists. A client with a certificate and
+    /// no password is the user of that certificate.
+    async fn authenticate(&self, connect: &Connect<'_>) -> Result<(Rc<Client>, &'static str), Rejection> {
+        let (messaging, peer) = (&self.protocol.mqtt.messaging, self.stream.connection().peer());
+        let (login, password) = (connect.user_name.unwrap_or_default(), connect.password.unwrap_or_default());
+        let (vhost, name) = [login.split_once(':'), login.rsplit_once(':')]
+            .into_iter()
+            .flatten()
+            .find(|(vhost, _)| messaging.topology().vhost(vhost).is_some())
+            .unwrap_or((DEFAULT_VHOST, login));
+        let is_implicit =
+            password.is_empty() && (name.is_empty() || auth::certificate_user(messaging, peer).is_some());
+        let credentials = (!is_implicit).then_some((name, password));
+        let (user, mechanism) = self.stream.login(messaging, credentials).await.ok_or(Rejection::Login)?;
+        let client = Client::open(messaging, user, vhost, Some(peer.connection));
+        Ok((client.map_err(|exception| ReasonCode::NotAuthorized.because(exception.reason))?, mechanism))
+    }
+
+    async fn refuse(&mut self, failure: &Failure) {
+        let mut packet = Vec::new();
+        self.encoder.refuse(&mut packet, failure);
+        if !packet.is_empty() && self.stream.send(packet.into()).await.is_ok() {
+            self.stream.finish_sending().await;
+            self.input.discard_rest().await;
+        }
+    }
+}
+
+/// Runs a step of the handshake within the rest of the connection's [`AUTH_TIMEOUT`].
+async fn before_deadline<T>(connection: &Connection, step: impl Future<Output = T>) -> Result<T, Rejection> {
+    let peer = connection.peer();
+    reactor::timeout(AUTH_TIMEOUT.saturating_sub(peer.opened.elapsed()), step).await.map_err(|_| {
+        report_rejection(&connection.context, peer, CloseReason::Authentication, TIMED_OUT);
+        Rejection::Disconnected
+    })
+}
+
+fn session_options(connect: &Connect<'_>, key: &Arc<SessionKey>) -> ConnectOptions {
+    let will = connect.will.clone().map(|wire_mqtt::Will { mut message, delay_s }| {
+        let message_expiry_s = message.expiry_s.take().filter(|seconds| *seconds > 0);
+        Will { publication: to_publication(key, &message), delay_s, message_expiry_s }
+    });
+    ConnectOptions {
+        key: Arc::clone(key),
+        clean_start: connect.is_clean_start,
+        expiry_s: connect.session_expiry_s,
+        receive_maximum: connect.receive_maximum.unwrap_or(u16::MAX),
+        will,
+    }
+}
+
+/// Returns the connection's entry for the management API.
+fn describe(connection: &Connection, client: &Client, mechanism: &str, terms: &Terms) -> ConnectionInfo {
+    ConnectionInfo {
+        peer: Rc::clone(connection.peer()),
+        user: client.user.name.clone(),
+        vhost: client.vhost.clone(),
+        mechanism: mechanism.into(),
+        client_properties: Table::default()
+            .with("client_id", terms.key.client_id.as_str())
+            .with("protocol", terms.encoder.version.name()),
+        tuning: (0, PACKET_BYTES_MAX as u32, terms.keep_alive_s),
+        is_blocked: Cell::new(false),
+        bytes: Default::default(),
+        channels: RefCell::default(),
+        close_reason: RefCell::default(),
+        close_requested: Notify::new(),
+    }
+}

@@ -1,0 +1,15 @@
+//! The limits of MQTT connections.
+
+/// The size of the largest packet from an authenticated client, which CONNACK announces as Maximum Packet Size.
+pub(crate) const PACKET_BYTES_MAX: usize = broker_messaging::limits::BODY_BYTES_MAX;
+/// The length of the longest client ID.
+pub(crate) const CLIENT_ID_BYTES_MAX: usize = 1 << 10;
+/// The highest Topic Alias that a client may use.
+pub(crate) const TOPIC_ALIASES_MAX: u16 = 32;
+/// The total size of the topic names that the aliases of one connection stand for.
+pub(crate) const ALIASED_TOPICS_BYTES_MAX: usize = 64 << 10;
+/// The memory of one connection for subscriptions that are waiting for their retained messages.
+pub(crate) const RETAINED_REQUESTS_BYTES_MAX: usize = 4 << 20;
+/// Deliveries pause while a connection has this many unsent bytes, and longer payloads are written in parts of this
+/// size. It is small because each subscriber has its own copy of these bytes, whereas queued messages are shared.
+pub(crate) const UNSENT_BYTES_MAX: usize = 32 << 10;

@@ -1,0 +1,232 @@
+//! Reads the packets of an open connection and passes them to its session, in order.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use broker_gateway::limits::STEPS_PER_YIELD;
+use broker_gateway::{Input, InputError};
+use broker_messaging::publish::blocked_reason_in;
+use broker_mqtt_sessions::{Publication, SessionError, SessionKey};
+use bytes::{Buf as _, Bytes};
+use reactor::YieldBudget;
+use wire::amqp::ReplyCode;
+use wire_mqtt::{
+    AckKind, Encoder, Failure, Header, Message, Packet, Qos, ReasonCode, RetainHandling, Subscription, topic,
+};
+
+use crate::connection::{Ending, MqttConnection, session_failure};
+use crate::limits::{ALIASED_TOPICS_BYTES_MAX, PACKET_BYTES_MAX, TOPIC_ALIASES_MAX};
+
+/// The reading side of a connection.
+pub(crate) struct Reader<'a> {
+    connection: &'a Rc<MqttConnection>,
+    /// The topic names by Topic Alias.
+    aliases: BTreeMap<u16, String>,
+}
+
+impl<'a> Reader<'a> {
+    pub(crate) fn new(connection: &'a Rc<MqttConnection>) -> Self {
+        Self { connection, aliases: BTreeMap::new() }
+    }
+
+    /// Handles packets until the client disconnects or makes an error.
+    pub(crate) async fn run(mut self, input: &mut Input) -> Ending {
+        let connection = self.connection;
+        loop {
+            let incomplete_bytes = match self.handle_buffered(input).await {
+                Ok(bytes) => bytes,
+                Err(ending) => return ending,
+            };
+            connection.heard_at.set(reactor::now());
+            connection.is_reader_busy.set(false);
+            match input.receive(incomplete_bytes).await {
+                Ok(bytes) => connection.info.bytes.0.update(|total| total + bytes as u64),
+                Err(InputError::Closed) => return Ending::Lost,
+                Err(error) => return ReasonCode::ServerBusy.because(error.to_string()).into(),
+            }
+            connection.is_reader_busy.set(true);
+            reactor::yield_if_needed().await;
+        }
+    }
+
+    /// Handles all complete packets. Returns the size of the next one, or 0 if that is unknown.
+    async fn handle_buffered(&mut self, input: &mut Input) -> Result<usize, Ending> {
+        let (connection, version) = (self.connection, self.connection.terms.encoder.version);
+        let mut yield_budget = YieldBudget::every(STEPS_PER_YIELD);
+        while let Some(Header { packet_bytes, .. }) = Header::parse(&input.buffer)? {
+            if packet_bytes > PACKET_BYTES_MAX {
+                let reason =
+                    format!("a packet has {packet_bytes} bytes, and the limit is {PACKET_BYTES_MAX}");
+                return Err(ReasonCode::PacketTooLarge.because(reason).into());
+            }
+            if packet_bytes > input.buffer.len() {
+                return Ok(packet_bytes);
+            }
+            if connection.is_congested() {
+                connection.output.wait_until(|| !connection.is_congested()).await;
+            }
+            self.handle(Packet::decode(&input.buffer, version)?.0).await?;
+            input.buffer.advance(packet_bytes);
+            yield_budget.step().await;
+        }
+        Ok(0)
+    }
+
+    /// Handles one packet. The rare waits are boxed, so that they add nothing to the memory of an idle connection.
+    async fn handle(&mut self, packet: Packet<'_>) -> Result<(), Ending> {
+        let (connection, session) = (self.connection, &self.connection.session);
+        if matches!(packet, Packet::Publish { .. } | Packet::Ack { kind: AckKind::Released, .. })
+            && !session.is_ready()
+        {
+            Box::pin(session.ready()).await;
+        }
+        if let Some(error) = session.close_reason() {
+            return Err(session_failure(error).into());
+        }
+        match packet {
+            Packet::Publish { message, id, alias } => {
+                let mut publication = to_publication(&connection.terms.key, &message);
+                if let Some(alias) = alias {
+                    self.apply_alias(alias, &mut publication.topic)?;
+                }
+                if let Err(failure) = self.publish(publication, id) {
+                    Box::pin(self.reject(message.qos, id, failure)).await?;
+                }
+            }
+            Packet::Ack { kind: AckKind::Released, id, .. } => session.release(id),
+            Packet::Ack { kind: AckKind::Received, id, is_error: false } => session.received(id),
+            Packet::Ack { id, .. } => session.acknowledge(id),
+            Packet::Subscribe { id, subscriptions } => Box::pin(self.subscribe(id, subscriptions)).await?,
+            Packet::Unsubscribe { id, filters } => Box::pin(self.unsubscribe(id, filters)).await?,
+            Packet::PingRequest => connection.respond(Encoder::ping_response),
+            Packet::Disconnect { session_expiry_s: Some(1..), .. } if !connection.terms.is_persistent => {
+                let reason = "DISCONNECT cannot extend a session whose expiry interval is 0";
+                return Err(ReasonCode::ProtocolError.because(reason).into());
+            }
+            Packet::Disconnect { is_normal, session_expiry_s } => {
+                return Err(Ending::Requested { is_normal, session_expiry_s });
+            }
+        }
+        Ok(())
+    }
+
+    /// Fills in an empty topic name from its alias, or else defines the alias (section 3.3.2.3.4).
+    fn apply_alias(&mut self, alias: u16, name: &mut String) -> Result<(), Failure> {
+        if !(1..=TOPIC_ALIASES_MAX).contains(&alias) {
+            let reason = format!("topic alias {alias} is not between 1 and {TOPIC_ALIASES_MAX}");
+            return Err(ReasonCode::TopicAliasInvalid.because(reason));
+        }
+        if name.is_empty() {
+            let undefined =
+                || ReasonCode::ProtocolError.because(format!("topic alias {alias} is not defined"));
+            name.clone_from(self.aliases.get(&alias).ok_or_else(undefined)?);
+            return Ok(());
+        }
+        self.aliases.insert(alias, name.clone());
+        if self.aliases.values().map(String::len).sum::<usize>() > ALIASED_TOPICS_BYTES_MAX {
+            let reason = format!("the topic names with an alias exceed {ALIASED_TOPICS_BYTES_MAX} bytes");
+            return Err(ReasonCode::QuotaExceeded.because(reason));
+        }
+        Ok(())
+    }
+
+    /// Passes a message to the session. A full disk rejects it, because pausing the reader would also hold back the
+    /// acknowledgements that free space.
+    fn publish(&self, publication: Publication, id: u16) -> Result<(), Failure> {
+        let (connection, name) = (self.connection, &publication.topic);
+        connection.mqtt.traffic.received.add(1);
+        if !connection.access.may_publish(name) {
+            return Err(self.deny("publish", name));
+        }
+        if let Some(reason) = blocked_reason_in(&connection.mqtt.messaging, &connection.info.vhost) {
+            return Err(ReasonCode::QuotaExceeded.because(reason.as_str()));
+        }
+        let is_acknowledged = publication.qos != Qos::AtMostOnce;
+        connection.session.publish(publication, id).map_err(|exception| match exception.code {
+            ReplyCode::AccessRefused => ReasonCode::NotAuthorized.because(exception.reason),
+            _ => ReasonCode::ImplementationSpecificError.because(exception.reason),
+        })?;
+        connection.unacknowledged.update(|count| count + u32::from(is_acknowledged));
+        Ok(())
+    }
+
+    /// Counts an operation for which the client lacks permission, and returns its error.
+    fn deny(&self, operation: &str, topic: &str) -> Failure {
+        self.connection.mqtt.traffic.denied.add(1);
+        ReasonCode::NotAuthorized.because(format!("the user may not {operation} to '{topic:.100}'"))
+    }
+
+    /// Reports a message that was not published. Acknowledgements keep the order of their messages (section 4.6).
+    async fn reject(&self, qos: Qos, id: u16, failure: Failure) -> Result<(), Failure> {
+        let connection = self.connection;
+        connection.mqtt.traffic.rejected.add(1);
+        connection.log_rejection(&failure);
+        if qos == Qos::AtMostOnce {
+            return Ok(());
+        }
+        connection.output.wait_until(|| connection.unacknowledged.get() == 0).await;
+        connection.answer_publish(qos, id, Err(failure))
+    }
+
+    async fn subscribe(&self, id: u16, requests: Vec<(Subscription, RetainHandling)>) -> Result<(), Failure> {
+        let (connection, mut submitted) = (self.connection, Vec::new());
+        for (mut subscription, mut handling) in requests {
+            if topic::split_shared(&subscription.filter).is_some() {
+                handling = RetainHandling::Never;
+            } else if connection.terms.is_bridge {
+                (subscription.no_local, subscription.retain_as_published) = (true, true);
+            }
+            let is_allowed = connection.access.may_subscribe(&subscription.filter);
+            let stored = is_allowed.then(|| connection.session.subscribe(subscription.clone()));
+            submitted.push((subscription, handling, stored));
+            reactor::yield_if_needed().await;
+        }
+        let (mut results, mut with_retained) = (Vec::new(), Vec::new());
+        for (subscription, handling, stored) in submitted {
+            let Some(stored) = stored else {
+                connection.log_rejection(&self.deny("subscribe", &subscription.filter));
+                results.push(Err(ReasonCode::NotAuthorized));
+                continue;
+            };
+            match stored.await {
+                Ok(is_new) => {
+                    results.push(Ok(subscription.qos));
+                    if handling == RetainHandling::Always || (handling == RetainHandling::IfNew && is_new) {
+                        with_retained.push(subscription);
+                    }
+                }
+                Err(SessionError::QuotaExceeded) => results.push(Err(ReasonCode::QuotaExceeded)),
+                Err(error) => return Err(session_failure(error)),
+            }
+        }
+        connection.respond(|out| connection.terms.encoder.subscribed(out, id, &results));
+        with_retained.into_iter().try_for_each(|subscription| connection.request_retained(subscription))
+    }
+
+    async fn unsubscribe(&self, id: u16, filters: Vec<String>) -> Result<(), Failure> {
+        let (connection, mut codes) = (self.connection, Vec::new());
+        let submitted: Vec<_> =
+            filters.into_iter().map(|filter| connection.session.unsubscribe(filter)).collect();
+        for removal in submitted {
+            let existed = removal.await.map_err(session_failure)?;
+            codes.push(if existed { ReasonCode::Success } else { ReasonCode::NoSubscriptionExisted });
+        }
+        connection.respond(|out| connection.terms.encoder.unsubscribed(out, id, &codes));
+        Ok(())
+    }
+}
+
+/// Copies a message out of the input buffer, and starts its expiry interval. As in mosquitto, 0 means no expiry.
+pub(crate) fn to_publication(origin: &Arc<SessionKey>, message: &Message<'_>) -> Publication {
+    let expiry_s = message.expiry_s.filter(|seconds| *seconds > 0);
+    Publication {
+        origin: Arc::clone(origin),
+        topic: message.topic.to_owned(),
+        payload: Bytes::copy_from_slice(message.payload),
+        properties: Bytes::copy_from_slice(&message.properties),
+        qos: message.qos,
+        retain: message.retain,
+        expires_at_ms: expiry_s.map(|seconds| reactor::wall_clock_ms() + 1_000 * i64::from(seconds)),
+    }
+}
