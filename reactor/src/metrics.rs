@@ -72,6 +72,7 @@ pub enum Section {
     Topics,
     Queues,
     Amqp,
+    Mqtt,
     Timers,
     Links,
     CommitLog,

@@ -4,7 +4,7 @@
 //! connection. [`kinds`] has the columns of each kind of object, and [`show`] prints them.
 
 mod access;
-mod api;
+pub(super) mod api;
 mod definitions;
 mod entities;
 mod kinds;

@@ -6,6 +6,7 @@
 //! error code and per task name.
 
 pub mod amqp;
+pub mod mqtt;
 pub mod queues;
 pub mod timers;
 
@@ -504,6 +505,8 @@ pub struct ShardSnapshot {
     pub queues: Option<std::sync::Arc<queues::QueueSeries>>,
     /// The AMQP connections and queues.
     pub amqp: amqp::AmqpSnapshot,
+    /// The MQTT sessions and retained messages.
+    pub mqtt: mqtt::MqttSnapshot,
     /// The timers of the partitions that the shard leads, as measured a few seconds ago.
     pub timers: std::sync::Arc<timers::TimersByTopic>,
     /// The bytes that each namespace stores in the cluster, by prefix.

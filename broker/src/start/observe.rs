@@ -10,6 +10,7 @@ use broker_messaging::stats::metrics as amqp_metrics;
 use broker_model::metrics::{
     BudgetSnapshot, ConsumerLags, MemoryUse, Metrics, ShardSnapshot, SnapshotRequest,
 };
+use broker_mqtt_sessions::Mqtt;
 use broker_server::context::Context;
 use broker_server::transactions::lag;
 use broker_server::{queue, timers};
@@ -85,6 +86,7 @@ fn snapshot(messaging: &Messaging, lags: Arc<ConsumerLags>) -> ShardSnapshot {
         lags,
         queues: context.queues.series(),
         amqp: amqp_metrics::snapshot(messaging),
+        mqtt: Mqtt::of(messaging).map(|mqtt| mqtt.metrics()).unwrap_or_default(),
         timers: context.timers.gauges(),
         namespace_storage: context.namespace_storage.totals(),
         partition_scan: context.monitor.partition_scan(),

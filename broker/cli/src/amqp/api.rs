@@ -31,7 +31,7 @@ const ADVICE: [(&str, &str); 9] = [
 ];
 
 /// A connection, with the virtual host that the command line selects.
-pub(super) struct Api<'a> {
+pub(crate) struct Api<'a> {
     connection: &'a mut Connection,
     /// The value of `--vhost`.
     pub(super) selected_vhost: Option<&'a str>,
@@ -39,7 +39,7 @@ pub(super) struct Api<'a> {
 
 /// The resource that a request addresses. It is displayed as a phrase such as `queue 'orders'`.
 #[derive(Clone)]
-pub(super) struct Target {
+pub(crate) struct Target {
     path: String,
     query: String,
     description: String,
@@ -51,14 +51,14 @@ pub(super) struct Target {
 
 impl Target {
     /// Returns the resource with these path segments after `/api`.
-    pub(super) fn new(segments: &[&str], description: &str) -> Self {
+    pub(crate) fn new(segments: &[&str], description: &str) -> Self {
         let description = sanitize(description);
         Self { path: "/api".to_owned(), query: String::new(), description, noun: None, is_global: false }
             .join(segments)
     }
 
     /// Appends segments to the path.
-    pub(super) fn join(mut self, segments: &[&str]) -> Self {
+    pub(crate) fn join(mut self, segments: &[&str]) -> Self {
         for segment in segments {
             self.path.push('/');
             self.path.extend(utf8_percent_encode(segment, NON_ALPHANUMERIC));
@@ -67,7 +67,7 @@ impl Target {
     }
 
     /// Adds a query parameter.
-    pub(super) fn with(mut self, name: &str, value: &str) -> Self {
+    pub(crate) fn with(mut self, name: &str, value: &str) -> Self {
         self.query.extend([if self.query.is_empty() { "?" } else { "&" }, name, "="]);
         self.query.extend(utf8_percent_encode(value, NON_ALPHANUMERIC));
         self
@@ -87,7 +87,7 @@ impl fmt::Display for Target {
 
 impl<'a> Api<'a> {
     /// Fails if the broker lacks the API, as Kafka does.
-    pub(super) fn new(connection: &'a mut Connection, selected_vhost: Option<&'a str>) -> Result<Self> {
+    pub(crate) fn new(connection: &'a mut Connection, selected_vhost: Option<&'a str>) -> Result<Self> {
         if selected_vhost == Some("") {
             return Err(CliError::Usage(
                 "--vhost must not be empty; the default virtual host is /".to_owned(),
@@ -136,7 +136,7 @@ impl<'a> Api<'a> {
         }
     }
 
-    pub(super) fn get(&mut self, target: &Target) -> Result<Value> {
+    pub(crate) fn get(&mut self, target: &Target) -> Result<Value> {
         parse(&self.send("GET", "read", target, Bytes::new())?.body)
     }
 
@@ -147,7 +147,7 @@ impl<'a> Api<'a> {
     }
 
     /// Stores an object, and returns whether it is new.
-    pub(super) fn put(&mut self, action: &str, target: &Target, body: &Value) -> Result<bool> {
+    pub(crate) fn put(&mut self, action: &str, target: &Target, body: &Value) -> Result<bool> {
         Ok(self.send("PUT", action, target, body.to_string().into())?.status == 201)
     }
 
@@ -155,7 +155,7 @@ impl<'a> Api<'a> {
         parse(&self.send("POST", action, target, body.to_string().into())?.body)
     }
 
-    pub(super) fn delete(&mut self, action: &str, target: &Target) -> Result {
+    pub(crate) fn delete(&mut self, action: &str, target: &Target) -> Result {
         self.send("DELETE", action, target, Bytes::new()).map(drop)
     }
 

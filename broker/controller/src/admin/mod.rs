@@ -19,6 +19,7 @@ mod console;
 mod families;
 mod joining;
 mod listener;
+mod mqtt_families;
 mod namespace_families;
 mod observer;
 mod open_metrics;

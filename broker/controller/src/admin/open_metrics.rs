@@ -17,6 +17,7 @@ use super::amqp_families::AMQP_FAMILIES;
 use super::backup_families::BACKUP_FAMILIES;
 use super::cluster_families::CLUSTER_FAMILIES;
 use super::families::{FAMILIES, Family, Reader, Scrape, Series, by_shard, sum, unlabeled};
+use super::mqtt_families::MQTT_FAMILIES;
 use super::namespace_families::NAMESPACE_FAMILIES;
 use super::queue_families::QUEUE_FAMILIES;
 use super::timer_families::TIMER_FAMILIES;
@@ -84,6 +85,7 @@ fn families() -> impl Iterator<Item = &'static Family> {
         NAMESPACE_FAMILIES,
         QUEUE_FAMILIES,
         AMQP_FAMILIES,
+        MQTT_FAMILIES,
         TIMER_FAMILIES,
     ]
     .into_iter()
@@ -199,6 +201,7 @@ mod tests {
             Section::Topics => "Topics",
             Section::Queues => "Queues",
             Section::Amqp => "AMQP",
+            Section::Mqtt => "MQTT",
             Section::Timers => "Delays, half messages, filters and deduplication",
             Section::Links => "Links",
             Section::Node => "The node",

@@ -1,0 +1,143 @@
+//! Arguments of `corelane mqtt`.
+
+use clap::{ArgGroup, Args, Subcommand};
+
+use super::ServerArgs;
+
+/// Options of `corelane mqtt`.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+These commands connect to the Kafka listener, like all others. Users and virtual hosts are shared with AMQP;
+see `corelane amqp user` and `corelane amqp vhost`.
+
+Examples:
+  corelane mqtt session list
+  corelane mqtt retained list 'sensors/#'
+  corelane mqtt permission set sensor --write 'sensors/{client_id}/#'")]
+pub struct MqttArgs {
+    /// The subcommand to run.
+    #[command(subcommand)]
+    pub verb: MqttCommand,
+    /// Virtual host [default: /, but all virtual hosts when listing clients, sessions and permissions]
+    #[arg(long, global = true, value_name = "NAME")]
+    pub vhost: Option<String>,
+    /// Connection options.
+    #[command(flatten)]
+    pub server: ServerArgs,
+}
+
+/// Subcommands of `corelane mqtt`.
+#[derive(Debug, Subcommand)]
+pub enum MqttCommand {
+    /// List the connected clients
+    #[command(subcommand)]
+    Client(ClientCommand),
+    /// Inspect and delete sessions, connected or offline
+    #[command(subcommand)]
+    Session(SessionCommand),
+    /// List and clear retained messages
+    #[command(subcommand)]
+    Retained(RetainedCommand),
+    /// Restrict the topics that users may publish and subscribe to
+    #[command(subcommand)]
+    Permission(PermissionCommand),
+}
+
+/// Subcommands of `corelane mqtt client`.
+#[derive(Debug, Subcommand)]
+pub enum ClientCommand {
+    /// List the connected clients with their addresses and traffic
+    #[command(visible_alias = "ls")]
+    List(CountArgs),
+}
+
+/// Subcommands of `corelane mqtt session`.
+#[derive(Debug, Subcommand)]
+pub enum SessionCommand {
+    /// List sessions with their backlogs
+    #[command(visible_alias = "ls")]
+    List(CountArgs),
+    /// Show a session and its subscriptions
+    Describe {
+        /// Client ID
+        client_id: String,
+    },
+    /// Delete a session with its subscriptions and queued messages, and disconnect its client
+    #[command(visible_alias = "rm")]
+    Delete {
+        /// Client ID
+        client_id: String,
+        /// Do not ask for confirmation
+        #[arg(long, short)]
+        yes: bool,
+    },
+}
+
+/// Subcommands of `corelane mqtt retained`.
+#[derive(Debug, Subcommand)]
+pub enum RetainedCommand {
+    /// List retained messages with the first 256 bytes of their payloads
+    #[command(visible_alias = "ls")]
+    List {
+        /// Topic filter; a leading wildcard does not match topics that start with $
+        #[arg(default_value = "#")]
+        filter: String,
+        /// The number of rows.
+        #[command(flatten)]
+        limit: CountArgs,
+    },
+    /// Delete the retained messages that match a filter, without notifying subscribers
+    Clear {
+        /// Topic or topic filter, such as 'sensors/#'
+        filter: String,
+        /// Do not ask for confirmation
+        #[arg(long, short)]
+        yes: bool,
+    },
+}
+
+/// Subcommands of `corelane mqtt permission`.
+#[derive(Debug, Subcommand)]
+pub enum PermissionCommand {
+    /// List topic permissions
+    #[command(visible_alias = "ls")]
+    List,
+    /// Replace the topic permissions of a user; an omitted option allows nothing
+    #[command(group = ArgGroup::new("filters").required(true).multiple(true))]
+    #[command(after_help = "\
+A filter can contain {username} and {client_id}. The user also needs access to the exchange amq.topic; see
+`corelane amqp permission set`.
+
+Example:
+  corelane mqtt permission set '*' --write 'sensors/{username}/#' --read 'commands/{username}/#'")]
+    Set {
+        /// User name, or * for all users without topic permissions of their own
+        user: String,
+        /// Topics to which the user may publish; may be repeated
+        #[arg(long, value_name = "FILTER", group = "filters")]
+        write: Vec<String>,
+        /// Topics from which the user may receive; may be repeated
+        #[arg(long, value_name = "FILTER", group = "filters")]
+        read: Vec<String>,
+        /// Allow no topic at all
+        #[arg(long, group = "filters", conflicts_with_all = ["write", "read"])]
+        none: bool,
+    },
+    /// Remove the topic permissions of a user, who then has the permissions of *, or else all topics
+    #[command(visible_alias = "rm")]
+    Delete {
+        /// User name, or *
+        user: String,
+        /// Do not ask for confirmation
+        #[arg(long, short)]
+        yes: bool,
+    },
+}
+
+/// Limits the length of a listing.
+#[derive(Debug, Args)]
+pub struct CountArgs {
+    /// List at most N rows
+    #[arg(long, short = 'n', value_name = "N")]
+    pub count: Option<usize>,
+}

@@ -1,0 +1,130 @@
+// The MQTT section, at #/mqtt/TAB/VHOST/NAME. NAME is a client ID, or the topic filter for retained messages.
+
+import { action } from "./action.js";
+import { command, option, optionPerLine } from "./call.js";
+import { count, duration, field, formValues, h, route, size, statusLabel, table, tiles } from "./view.js";
+
+const TABS = ["Sessions", "Clients", "Retained", "Permissions"];
+const ROWS_MAX = 1000;
+const VHOST = { key: "vhost", title: "Virtual host" };
+const QOS = { key: "qos", title: "QoS" };
+const CLIENT_ID = {
+  key: "client_id",
+  title: "Client ID",
+  show: ({ vhost, client_id: id }) => h("a", { href: route("mqtt", "sessions", vhost, id), title: id }, id),
+};
+const yesOrNo = (flag) => (flag ? "yes" : "no");
+const flagColumn = (key, title) => ({ key, title, show: (row) => yesOrNo(row[key]) });
+const state = (row) => (row.state === "connected" ? statusLabel(true, row.state) : row.state);
+
+export function mqtt(requestedTab, vhost = "", name = "") {
+  const tab = TABS.map((title) => title.toLowerCase()).find((title) => title === requestedTab) ?? "sessions";
+  const page = { sessions: name ? session : sessions, clients, retained, permissions }[tab](vhost, name);
+  const links = TABS.map((title) => {
+    const isCurrent = title.toLowerCase() === tab;
+    return h("a", { href: route("mqtt", title.toLowerCase(), vhost), "aria-current": isCurrent && "page" }, title);
+  });
+  const tabs = h("div", { class: "bar tabs" }, h("nav", { "aria-label": "MQTT tabs" }, links));
+  return { title: "MQTT", ...page, parts: [tabs, ...page.parts] };
+}
+
+/** Returns a form that goes to another virtual host and, if `nameField` is given, to another name. */
+function selector(tab, vhost, nameField) {
+  function onsubmit(event) {
+    event.preventDefault();
+    const form = formValues(event.target);
+    location.hash = route("mqtt", tab, form.vhost || (form.selected ? "/" : ""), form.selected ?? "");
+  }
+  const vhostField = field({ name: "vhost", label: "Virtual host", value: vhost, placeholder: "All" });
+  const name = nameField && field({ name: "selected", ...nameField });
+  return h("form", { class: "bar", onsubmit }, vhostField, name, h("button", {}, "Show"));
+}
+
+/** Returns a page with the first rows that `corelane mqtt NOUN list` prints. */
+function listPage(form, list, noun, vhost, names = []) {
+  const note = h("small", { hidden: true }, `Only ${count(ROWS_MAX)} rows are shown. The command line lists more.`);
+  async function refresh(read) {
+    const [rows] = await read(command(`mqtt ${noun} list`, names, option("--vhost", vhost), ["--count", ROWS_MAX + 1]));
+    note.hidden = rows.length <= ROWS_MAX;
+    list.show(rows.slice(0, ROWS_MAX));
+  }
+  return { parts: [form, list, note], refresh };
+}
+
+function sessions(vhost) {
+  const backlog = ["subscriptions", "queued", "size_bytes", "expires_in_ms"];
+  const columns = [CLIENT_ID, VHOST, "user", { key: "state", show: state }, flagColumn("persistent"), ...backlog];
+  const empty = "No sessions. To accept MQTT clients, start the broker with --enable mqtt.";
+  const form = selector("sessions", vhost, { label: "Client ID" });
+  return listPage(form, table("Sessions", columns, { empty }), "session", vhost);
+}
+
+function session(vhost, clientId) {
+  const args = (verb) => command(`mqtt session ${verb}`, [clientId], option("--vhost", vhost));
+  const remove = action("Delete", `Delete session ${clientId}`, {
+    warning: "Its subscriptions and queued messages are deleted, and its client is disconnected.",
+    args: () => args("delete"),
+    redirect: route("mqtt", "sessions", vhost),
+  });
+  const options = [flagColumn("no_local"), flagColumn("retain_as_published"), "identifier"];
+  const [summary, subscriptions] = [tiles(), table("Subscriptions", ["filter", QOS, ...options])];
+  async function refresh(read) {
+    const [row] = await read(args("describe"));
+    summary.show({
+      State: state(row),
+      User: row.user,
+      Queued: count(row.queued),
+      "In flight": count(row.in_flight),
+      Size: size(row.size_bytes),
+      "Expires in": duration(row.expires_in_ms),
+      Will: yesOrNo(row.will),
+    });
+    subscriptions.show(row.filters);
+  }
+  return { title: `Session ${clientId}`, tools: [remove], parts: [summary, subscriptions], refresh };
+}
+
+function clients(vhost) {
+  const columns = [CLIENT_ID, VHOST, "user", "address", "protocol", flagColumn("tls", "TLS"), "in_bytes", "out_bytes"];
+  return listPage(selector("clients", vhost), table("Clients", columns), "client", vhost);
+}
+
+function retained(selectedVhost, selectedFilter) {
+  const [vhost, filter] = [selectedVhost || "/", selectedFilter || "#"];
+  const clear = (label, topics) =>
+    action(label, `Clear the retained messages of ${topics}`, {
+      warning: "New subscribers no longer receive them. Current subscribers are not notified.",
+      args: () => command("mqtt retained clear", [topics], option("--vhost", vhost)),
+    });
+  const actions = { title: "Actions", show: (row) => clear("Clear", row.topic) };
+  const list = table("Retained messages", ["topic", QOS, "size_bytes", "expires_in_ms", "preview", actions]);
+  const form = selector("retained", vhost, { label: "Topic filter", value: filter });
+  return { ...listPage(form, list, "retained", vhost, [filter]), tools: [clear("Clear all matches", filter)] };
+}
+
+function permissions(vhost) {
+  const set = action("Set", "Set topic permissions", {
+    fields: [
+      { name: "user", label: "User", placeholder: "A name, or * for all others", required: true },
+      { name: "vhost", label: "Virtual host", value: vhost || "/" },
+      { name: "write", label: "Write filters, one per line", lines: 3, placeholder: "sensors/{username}/#" },
+      { name: "read", label: "Read filters, one per line", lines: 3, placeholder: "commands/{username}/#" },
+    ],
+    args(form) {
+      const filters = [...optionPerLine("--write", form.write), ...optionPerLine("--read", form.read)];
+      const options = [option("--vhost", form.vhost), filters, option("--none", filters.length === 0)];
+      return command("mqtt permission set", [form.user], ...options);
+    },
+  });
+  const remove = (row) =>
+    action("Delete", `Delete the topic permissions of ${row.user} in ${row.vhost}`, {
+      warning: "The permissions of * then apply. Without them, all topics are allowed.",
+      args: () => command("mqtt permission delete", [row.user], option("--vhost", row.vhost)),
+    });
+  const filters = ["write", "read"].map((key) => ({ key, show: (row) => row[key].join(", ") || "Nothing" }));
+  const list = table("Topic permissions", ["user", VHOST, ...filters, { title: "Actions", show: remove }], {
+    empty: "No topic permissions. Users can use all topics of their virtual hosts.",
+  });
+  const refresh = async (read) => list.show(...(await read(command("mqtt permission list", [], option("--vhost", vhost)))));
+  return { tools: [set], parts: [selector("permissions", vhost), list], refresh };
+}

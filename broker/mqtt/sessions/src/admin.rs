@@ -1,0 +1,214 @@
+//! The operations behind `corelane mqtt`, and the metrics of a shard.
+//!
+//! Listing sessions requires `Describe` on the cluster. All other operations require `Alter`, including the listing
+//! of retained messages, because it reveals payloads regardless of topic permissions.
+
+use std::rc::{Rc, Weak};
+
+use broker_controller::command::CommandError;
+use broker_model::metadata::topic_name::MQTT_RETAINED_TOPIC;
+use broker_model::metadata::view::Access;
+use broker_model::metrics::mqtt::MqttSnapshot;
+use broker_server::operations::{Feature, Reply, Request, invalid};
+use futures_channel::oneshot;
+use futures_util::future::{LocalBoxFuture, join_all};
+use serde_json::{Value, json};
+use wire::kafka::ErrorCode;
+
+use crate::retained::{self, Page};
+use crate::{Mqtt, Publication, SessionError, SessionKey, SessionSummary, Subscription};
+
+/// The number of sessions in one response.
+const LISTED_SESSIONS_MAX: u64 = 20_000;
+/// The length to which a listing shortens payloads.
+const PREVIEW_BYTES_MAX: usize = 256;
+
+struct Admin(Weak<Mqtt>);
+
+/// Registers the operations `mqtt/*` on this shard.
+pub(crate) fn register(mqtt: &Rc<Mqtt>) {
+    mqtt.messaging.context.operations.register("mqtt", Rc::new(Admin(Rc::downgrade(mqtt))));
+}
+
+impl Mqtt {
+    /// Returns the metrics of this shard.
+    pub fn metrics(&self) -> MqttSnapshot {
+        let (usage, (retained_messages, retained_bytes)) = (self.usage(), self.retained.totals());
+        MqttSnapshot {
+            connections: self.traffic.connections.get(),
+            received: self.traffic.received.get(),
+            rejected: self.traffic.rejected.get(),
+            sent: self.traffic.sent.get(),
+            withheld: self.traffic.withheld.get(),
+            denied: self.traffic.denied.get(),
+            sessions: usage.sessions as u64,
+            subscriptions: usage.subscriptions as u64,
+            queued_messages: usage.queued_messages as u64,
+            session_bytes: usage.bytes as u64,
+            dropped_messages: self.counters.dropped_messages.get(),
+            expired_messages: self.counters.expired_messages.get(),
+            wills: self.counters.wills.get(),
+            retained_messages: retained_messages as u64,
+            retained_bytes: retained_bytes as u64,
+            retained_rejected: self.retained.rejected.get(),
+        }
+    }
+}
+
+impl Feature for Admin {
+    fn required_access(&self, action: &str) -> Option<Access> {
+        Some(if matches!(action, "list-sessions" | "describe-session") {
+            Access::Describe
+        } else {
+            Access::Alter
+        })
+    }
+
+    fn serve(self: Rc<Self>, request: Request) -> LocalBoxFuture<'static, Reply> {
+        Box::pin(async move {
+            let mqtt = self.0.upgrade().ok_or(SessionError::Unavailable)?;
+            if let Some(vhost) = request.body["vhost"].as_str()
+                && mqtt.messaging.topology().vhost(vhost).is_none()
+            {
+                return Err(not_found(format!("The virtual host '{vhost}' does not exist.")));
+            }
+            match request.action.as_str() {
+                "list-sessions" => list_sessions(&mqtt, &request).await,
+                "describe-session" => describe_session(&mqtt, &request).await,
+                "delete-session" => delete_session(&mqtt, &request).await,
+                "list-retained" => list_retained(&mqtt, &request).await,
+                "clear-retained" => clear_retained(&mqtt, &request).await,
+                _ => Err(request.unknown_action()),
+            }
+        })
+    }
+}
+
+impl From<SessionError> for CommandError {
+    fn from(error: SessionError) -> Self {
+        Self::new(ErrorCode::CoordinatorNotAvailable, error.to_string())
+    }
+}
+
+async fn list_sessions(mqtt: &Rc<Mqtt>, request: &Request) -> Reply {
+    let count = request.body["count"].as_u64().unwrap_or(u64::MAX).min(LISTED_SESSIONS_MAX) as usize;
+    let sessions = mqtt.list_sessions(request.body["vhost"].as_str(), None, count + 1).await?;
+    let (mut reply, mut rows) = (json!({ "has_more": sessions.len() > count }), Vec::new());
+    for session in sessions.into_iter().take(count) {
+        rows.push(session_row(&session));
+        reactor::yield_if_needed().await;
+    }
+    reply["rows"] = rows.into();
+    Ok(reply)
+}
+
+async fn describe_session(mqtt: &Rc<Mqtt>, request: &Request) -> Reply {
+    let (vhost, client_id) = (request.text("vhost")?, request.text("client_id")?);
+    let session = mqtt.list_sessions(Some(vhost), Some(client_id), 1).await?.pop();
+    let session = session.ok_or_else(|| no_session(vhost))?;
+    let mut row = session_row(&session);
+    row["filters"] = session.subscriptions.iter().map(subscription_row).collect();
+    Ok(row)
+}
+
+async fn delete_session(mqtt: &Rc<Mqtt>, request: &Request) -> Reply {
+    let (vhost, client_id) = (request.text("vhost")?, request.text("client_id")?);
+    let key = SessionKey { vhost: vhost.to_owned(), client_id: client_id.to_owned() };
+    if mqtt.delete_session(key).await? { Ok(Value::Null) } else { Err(no_session(vhost)) }
+}
+
+async fn list_retained(mqtt: &Rc<Mqtt>, request: &Request) -> Reply {
+    let page = read_page(mqtt, request).await?;
+    let mut reply = json!({ "next": page.next });
+    reply["rows"] = page.publications.iter().map(|publication| retained_row(publication)).collect();
+    Ok(reply)
+}
+
+/// Deletes one page of retained messages, without notifying subscribers.
+async fn clear_retained(mqtt: &Rc<Mqtt>, request: &Request) -> Reply {
+    let page = read_page(mqtt, request).await?;
+    let deletions = page.publications.iter().map(|publication| {
+        let (sender, receiver) = oneshot::channel();
+        retained::store(
+            mqtt,
+            retained::deletion_of(publication),
+            Box::new(|is_stored| _ = sender.send(is_stored)),
+        );
+        receiver
+    });
+    if join_all(deletions).await.iter().any(|result| *result != Ok(true)) {
+        return Err(retained_unavailable());
+    }
+    Ok(json!({ "cleared": page.publications.len(), "next": page.next }))
+}
+
+async fn read_page(mqtt: &Rc<Mqtt>, request: &Request) -> Result<Page, CommandError> {
+    let filter = request.text("filter")?;
+    if !wire_mqtt::topic::is_valid_filter(filter) {
+        return Err(invalid(
+            "The filter is invalid: + and # must be whole levels, and # must be the last one.",
+        ));
+    }
+    // The first MQTT connection creates the topic.
+    if request.context.shard.image().topic(MQTT_RETAINED_TOPIC).is_none() {
+        return Ok(Page::default());
+    }
+    let after = request.body["after"].as_str().map(str::to_owned);
+    retained::read(mqtt, request.text("vhost")?, filter, after).await.ok_or_else(retained_unavailable)
+}
+
+fn session_row(session: &SessionSummary) -> Value {
+    json!({
+        "vhost": session.key.vhost,
+        "client_id": session.key.client_id,
+        "user": session.user,
+        "state": if session.node.is_some() { "connected" } else { "offline" },
+        "node": session.node,
+        "persistent": session.expiry_s > 0,
+        "expires_in_ms": remaining_ms(session.expires_at_ms),
+        "subscriptions": session.subscriptions.len(),
+        "queued": session.queued_messages,
+        "size_bytes": session.queued_bytes,
+        "in_flight": session.in_flight_messages,
+        "will": session.has_will,
+    })
+}
+
+fn subscription_row(subscription: &Subscription) -> Value {
+    json!({
+        "filter": subscription.filter,
+        "qos": subscription.qos as u8,
+        "no_local": subscription.no_local,
+        "retain_as_published": subscription.retain_as_published,
+        "identifier": subscription.id,
+    })
+}
+
+fn retained_row(publication: &Publication) -> Value {
+    let payload = &publication.payload;
+    json!({
+        "topic": publication.topic,
+        "qos": publication.qos as u8,
+        "size_bytes": payload.len(),
+        "expires_in_ms": remaining_ms(publication.expires_at_ms),
+        "client_id": publication.origin.client_id,
+        "preview": String::from_utf8_lossy(&payload[..payload.len().min(PREVIEW_BYTES_MAX)]),
+    })
+}
+
+fn remaining_ms(deadline_ms: Option<i64>) -> Option<i64> {
+    deadline_ms.map(|deadline_ms| (deadline_ms - reactor::wall_clock_ms()).max(0))
+}
+
+fn no_session(vhost: &str) -> CommandError {
+    not_found(format!("The virtual host '{vhost}' has no such session; see `corelane mqtt session list`."))
+}
+
+fn not_found(message: String) -> CommandError {
+    CommandError::new(ErrorCode::ResourceNotFound, message)
+}
+
+fn retained_unavailable() -> CommandError {
+    let message = format!("The leader of {MQTT_RETAINED_TOPIC} is unavailable; see `corelane status`.");
+    CommandError::new(ErrorCode::CoordinatorNotAvailable, message)
+}
