@@ -10,11 +10,11 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
+use broker_gateway::ByteStream;
 use broker_messaging::{publish, temporary};
 use broker_model::metrics::CloseReason;
 use broker_server::net::connection::Connection;
 use broker_server::net::frame_reader::{FrameError, FrameReader};
-use broker_server::net::outgoing::OutgoingFrame;
 use broker_server::net::protocol::Protocol;
 use bytes::Bytes;
 use futures_util::future::select;
@@ -45,7 +45,7 @@ pub(crate) async fn serve<P: Protocol>(
     // must not be closed as idle.
     connection.activity.frame_read(false);
     session.messaging.stats.add_connection(Rc::clone(&session.info));
-    session.output.put_method(0, ConnectionOpenOk::default());
+    session.put_method(0, ConnectionOpenOk::default());
     let mut writer =
         reactor::spawn(Priority::Latency, "amqp-writer", write(Rc::clone(session), connection.clone()));
     let heartbeats = (session.info.tuning.2 > 0).then(|| {
@@ -57,7 +57,7 @@ pub(crate) async fn serve<P: Protocol>(
         Reader { session, connection, channels: &channels, frames }.run(run).await;
         has_input_ended.set(true);
         session.end(Ending::Lost);
-        session.notify_progress();
+        session.output.notify_progress();
         pending::<()>().await;
     };
     let closing = async {
@@ -66,7 +66,8 @@ pub(crate) async fn serve<P: Protocol>(
         if !matches!(ending, Ending::Lost) {
             // Closing a socket with unread input resets it, and the client might then lose the last frames.
             let _ =
-                reactor::timeout(limits::CLOSE_TIMEOUT, session.wait_until(|| has_input_ended.get())).await;
+                reactor::timeout(limits::CLOSE_TIMEOUT, session.output.wait_until(|| has_input_ended.get()))
+                    .await;
         }
     };
     select(pin!(reading), pin!(closing)).await;
@@ -99,7 +100,7 @@ async fn close(session: &Rc<Session>, channels: &Rc<Channels>, ending: &Ending) 
         Ending::Lost => released.detach(),
         Ending::Requested => {
             released.await;
-            session.output.put_last(ConnectionCloseOk {});
+            session.put_last(ConnectionCloseOk {});
         }
         Ending::Failed(failure) => {
             let shard = &session.messaging.context.shard;
@@ -113,7 +114,7 @@ async fn close(session: &Rc<Session>, channels: &Rc<Channels>, ending: &Ending) 
             let _ = reactor::timeout(limits::DRAIN_TIMEOUT, released).await;
             // The client may have closed the connection in the meantime.
             if !session.output.is_sealed() {
-                session.output.put_last(failure.to_connection_close());
+                session.put_last(failure.to_connection_close());
             }
         }
     }
@@ -183,7 +184,7 @@ impl<P: Protocol> Reader<'_, P> {
             }
             if self.is_congested() {
                 session.is_reading_paused.set(true);
-                session.wait_until(|| !self.is_congested()).await;
+                session.output.wait_until(|| !self.is_congested()).await;
                 session.is_reading_paused.set(false);
             }
             if session.is_ending() {
@@ -224,7 +225,7 @@ impl<P: Protocol> Reader<'_, P> {
             Method::ConnectionClose(_) => self.session.end(Ending::Requested),
             // A password does not expire, so the new one is ignored, as in RabbitMQ.
             Method::ConnectionUpdateSecret(_) => {
-                self.session.output.put_method(0, ConnectionUpdateSecretOk {});
+                self.session.put_method(0, ConnectionUpdateSecretOk {});
             }
             _ => {
                 let reason = "unexpected method in connection state running";
@@ -237,7 +238,7 @@ impl<P: Protocol> Reader<'_, P> {
     /// Discards all frames except for those of the closing handshake.
     fn handle_while_closing(&self, frame: &Frame) -> Result<(), Stop> {
         match (frame.kind == FrameKind::Method && frame.channel == 0).then(|| frame.method()) {
-            Some(Ok(Method::ConnectionClose(_))) => self.session.output.put_last(ConnectionCloseOk {}),
+            Some(Ok(Method::ConnectionClose(_))) => self.session.put_last(ConnectionCloseOk {}),
             Some(Ok(Method::ConnectionCloseOk(_))) => {}
             _ => return Ok(()),
         }
@@ -254,7 +255,7 @@ impl<P: Protocol> Reader<'_, P> {
         let Some(reason) = blocked_reason() else { return Ok(()) };
         let notifies = session.has_capability("connection.blocked");
         if notifies {
-            session.output.put_method(0, ConnectionBlocked { reason });
+            session.put_method(0, ConnectionBlocked { reason });
         }
         session.info.is_blocked.set(true);
         session.is_reading_paused.set(true);
@@ -267,29 +268,16 @@ impl<P: Protocol> Reader<'_, P> {
         session.info.is_blocked.set(false);
         session.is_reading_paused.set(false);
         if notifies && !session.is_ending() {
-            session.output.put_method(0, ConnectionUnblocked {});
+            session.put_method(0, ConnectionUnblocked {});
         }
         Ok(())
     }
 }
 
-/// Sends the output until it is closed. Each send carries everything that was written since the previous one.
-async fn write(session: Rc<Session>, mut connection: Connection) {
-    connection.unread = Rc::clone(&session.messaging.unread);
-    let (output, mut frames) = (&session.output, Vec::new());
-    while let Some(encoded) = output.begin_send().await {
-        let bytes = encoded.len();
-        session.charge_deliveries();
-        frames.push(OutgoingFrame::from_parts(vec![encoded], bytes, None));
-        let sent = connection.send(&mut frames, || output.buffered_bytes()).await;
-        output.end_send();
-        if let Err(error) = sent {
-            debug!(peer = %connection.peer().address(), %error, "failed to send AMQP frames");
-            output.close();
-            return session.end(Ending::Lost);
-        }
-        session.info.bytes.1.update(|total| total + bytes as u64);
-        session.resume();
+async fn write(session: Rc<Session>, connection: Connection) {
+    if let Err(error) = session.output.write_to(&ByteStream::plain(&connection)).await {
+        debug!(peer = %connection.peer().address(), %error, "failed to send AMQP frames");
+        session.end(Ending::Lost);
     }
 }
 
@@ -302,7 +290,7 @@ async fn exchange_heartbeats(session: Rc<Session>, socket: Rc<TcpStream>) {
     loop {
         reactor::sleep(interval / 2).await;
         if session.output.unsent_bytes() == 0 && sent.get() == last_sent {
-            session.output.put_heartbeat();
+            session.put_heartbeat();
         }
         // The heartbeat itself must not count as output in the next round.
         last_sent = sent.get() + session.output.unsent_bytes() as u64;

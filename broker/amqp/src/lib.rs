@@ -21,5 +21,4 @@ mod output;
 mod protocol;
 mod session;
 
-pub use limits::content_pool_bytes;
 pub use protocol::AmqpProtocol;

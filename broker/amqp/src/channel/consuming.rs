@@ -80,7 +80,7 @@ impl OpenChannel {
     pub(super) async fn get(&self, request: BasicGet) -> Result<(), Exception> {
         let (session, queue) = (&self.session, self.queue_name(request.queue)?);
         self.synchronize().await;
-        session.wait_until(|| !session.is_throttled() || session.is_ending()).await;
+        session.output.wait_until(|| !session.output.is_throttled() || session.is_ending()).await;
         // The message would not reach the client.
         if session.is_ending() {
             return Ok(());

@@ -91,7 +91,7 @@ impl Channels {
     /// Closes each channel once it has handled its backlog. No frames may be added afterwards.
     pub(crate) async fn close_all(&self) {
         let close = |channel: Rc<Channel>| async move {
-            self.session.wait_until(|| channel.backlog.borrow().is_none()).await;
+            self.session.output.wait_until(|| channel.backlog.borrow().is_none()).await;
             if let State::Open(open) = channel.state.replace(State::Closed) {
                 open.close().await;
             }
@@ -148,7 +148,7 @@ impl Channels {
         match frame.method()? {
             Method::ChannelOpen(_) => {
                 channel.state.replace(State::Open(Rc::new(OpenChannel::new(&self.session, channel.number))));
-                self.session.output.put_method(channel.number, ChannelOpenOk::default());
+                self.session.put_method(channel.number, ChannelOpenOk::default());
             }
             // Both peers have closed the channel at the same time.
             Method::ChannelCloseOk(_) => {}
@@ -162,7 +162,7 @@ impl Channels {
     fn handle_while_closing(&self, channel: &Channel, frame: &Frame) {
         match (frame.kind == FrameKind::Method).then(|| frame.method()) {
             Some(Ok(Method::ChannelClose(_))) => {
-                self.session.output.put_method(channel.number, ChannelCloseOk {});
+                self.session.put_method(channel.number, ChannelCloseOk {});
             }
             Some(Ok(Method::ChannelCloseOk(_))) => {}
             _ => return,
@@ -177,7 +177,10 @@ impl Channels {
         while let Some(backlog) = channel.take_backlog() {
             let (bytes, mut run) = (backlog.len(), Bytes::from(backlog));
             while let Ok(Some(frame)) = Frame::take(&mut run, session.frame_max()) {
-                session.wait_until(|| !session.output.has_too_many_responses() || session.is_ending()).await;
+                session
+                    .output
+                    .wait_until(|| !session.output.has_too_many_responses() || session.is_ending())
+                    .await;
                 if let Some(work) = self.advance(&channel, frame) {
                     self.perform(&channel, work).await;
                 }
@@ -185,10 +188,10 @@ impl Channels {
             }
             self.detach_content(channel.number);
             session.backlog_bytes.update(|total| total - bytes);
-            session.notify_progress();
+            session.output.notify_progress();
         }
         self.remove_if_closed(&channel);
-        session.notify_progress();
+        session.output.notify_progress();
     }
 
     async fn perform(&self, channel: &Channel, work: Work) {
@@ -197,7 +200,7 @@ impl Channels {
         if let Work::Method(Method::ChannelClose(_)) = work {
             open.close().await;
             channel.state.replace(State::Closed);
-            return session.output.put_method(number, ChannelCloseOk {});
+            return session.put_method(number, ChannelCloseOk {});
         }
         let Err(failure) = open.perform(work).await else { return };
         channel.state.replace(State::Closing);
@@ -208,7 +211,7 @@ impl Channels {
         debug!(peer = %session.info.peer.address(), number, error = %failure.exception, "closing AMQP channel");
         // A client that reacts to the error finds its unacknowledged messages back in their queues.
         open.close().await;
-        session.output.put_method(number, failure.to_channel_close());
+        session.put_method(number, failure.to_channel_close());
     }
 }
 

@@ -66,7 +66,7 @@ impl Outlet {
 
     pub(super) fn put_method(&self, method: impl Into<Method>) {
         if !self.is_closed.get() {
-            self.session.output.put_method(self.number, method);
+            self.session.put_method(self.number, method);
         }
     }
 
@@ -203,22 +203,22 @@ impl Outlet {
         if delivery.is_redelivered {
             self.record(Event::Redeliver, 1);
         }
-        self.session.count_delivery(delivery.message.bytes());
+        self.session.output.count_delivery(delivery.message.bytes());
         tag
     }
 
     fn put_message(&self, method: impl Into<Method>, message: &Message) {
         if !self.is_closed.get() {
-            self.session.output.put_message(self.number, method, message);
+            self.session.put_message(self.number, method, message);
         }
     }
 }
 
 impl DeliverySink for Outlet {
     fn has_capacity(&self) -> bool {
-        let has_capacity = self.session.has_capacity();
+        let has_capacity = self.session.output.has_capacity();
         if !has_capacity && !self.is_closed.get() {
-            self.session.output.pause_inbox(self.number, self.inbox.borrow().clone());
+            self.session.output.pause_inbox(self.number.into(), self.inbox.borrow().clone());
         }
         has_capacity
     }

@@ -290,6 +290,10 @@ fn protocol_name(listener: &Listener) -> &'static str {
         (Service::Kafka, true) => "kafka/ssl",
         (Service::Amqp, false) => "amqp",
         (Service::Amqp, true) => "amqp/ssl",
+        (Service::Mqtt, false) => "mqtt",
+        (Service::Mqtt, true) => "mqtt/ssl",
+        (Service::Stomp, false) => "stomp",
+        (Service::Stomp, true) => "stomp/ssl",
         (Service::Management, false) => "http",
         (Service::Management, true) => "https",
     }

@@ -12,8 +12,9 @@ use super::security::ClientAuth;
 settings! {
     /// Settings for AMQP and management clients.
     pub struct AmqpSettings in AMQP {
-        /// Whether the user guest with the password guest is an AMQP and management administrator, for
-        /// development. Even if true, this applies only while every listener is bound to loopback, no SASL,
+        /// Whether the user guest with the password guest is an administrator for AMQP, MQTT, STOMP and the
+        /// management API, for development. MQTT and STOMP clients that send no credentials log in as this
+        /// user. Even if true, this applies only while every listener is bound to loopback, no SASL,
         /// client certificates or authorizer is configured, and no user named guest exists.
         "amqp.guest.enable" => guest_enable: bool = Some("true");
     }

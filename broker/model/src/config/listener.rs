@@ -30,6 +30,14 @@ choice! {
         Management = "MANAGEMENT",
         /// RabbitMQ's management API over HTTPS.
         Managements = "MANAGEMENTS",
+        /// MQTT without encryption, directly or over WebSocket.
+        Mqtt = "MQTT",
+        /// MQTT over TLS, directly or over WebSocket.
+        Mqtts = "MQTTS",
+        /// STOMP without encryption, directly or over WebSocket.
+        Stomp = "STOMP",
+        /// STOMP over TLS, directly or over WebSocket.
+        Stomps = "STOMPS",
     }
 }
 
@@ -42,18 +50,27 @@ pub enum Service {
     Amqp,
     /// Clients of RabbitMQ's management API.
     Management,
+    /// MQTT clients.
+    Mqtt,
+    /// STOMP clients.
+    Stomp,
 }
 
 /// The listeners that `enable` adds: the word that selects each, and its protocol and port without and with TLS.
-const OPTIONAL_LISTENERS: [(&str, [(Protocol, u16); 2]); 2] = [
+const OPTIONAL_LISTENERS: [(&str, [(Protocol, u16); 2]); 4] = [
     ("amqp", [(Protocol::Amqp, 5672), (Protocol::Amqps, 5671)]),
     ("amqp", [(Protocol::Management, 15672), (Protocol::Managements, 15671)]),
+    ("mqtt", [(Protocol::Mqtt, 1883), (Protocol::Mqtts, 8883)]),
+    ("stomp", [(Protocol::Stomp, 61613), (Protocol::Stomps, 61614)]),
 ];
 
 impl Protocol {
     /// Returns whether connections use TLS.
     pub fn has_tls(self) -> bool {
-        matches!(self, Self::Ssl | Self::SaslSsl | Self::Amqps | Self::Managements)
+        matches!(
+            self,
+            Self::Ssl | Self::SaslSsl | Self::Amqps | Self::Managements | Self::Mqtts | Self::Stomps
+        )
     }
 
     /// Returns the kind of client that the listener serves.
@@ -62,6 +79,8 @@ impl Protocol {
             Self::Plaintext | Self::Ssl | Self::SaslPlaintext | Self::SaslSsl => Service::Kafka,
             Self::Amqp | Self::Amqps => Service::Amqp,
             Self::Management | Self::Managements => Service::Management,
+            Self::Mqtt | Self::Mqtts => Service::Mqtt,
+            Self::Stomp | Self::Stomps => Service::Stomp,
         }
     }
 

@@ -1,0 +1,164 @@
+//! The listeners and open connections of one shard, and the events that close all or some of them.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::{Rc, Weak};
+
+use broker_messaging::auth::Client;
+use broker_messaging::{Messaging, temporary};
+use broker_model::config::listener::ListenerId;
+use broker_model::ids::ShardId;
+use broker_server::context::Context;
+use broker_server::net::admission::AcceptRateLimiter;
+use broker_server::net::listener;
+use broker_server::net::protocol::Protocol;
+use reactor::resource::MemoryPool;
+use reactor::{Priority, TcpListener, YieldBudget};
+use wire::amqp::{Exception, ReplyCode};
+
+use crate::limits;
+
+/// An authenticated connection of any protocol.
+pub trait OpenConnection {
+    /// Returns the user and virtual host of the connection.
+    fn client(&self) -> &Client;
+
+    /// Starts to close the connection. This may be called again while it is closing.
+    fn force_close(&self, reason: ForcedClose);
+}
+
+/// The reason why the broker closes a connection that has made no error.
+#[derive(Debug, Clone)]
+pub enum ForcedClose {
+    /// The node is shutting down.
+    Shutdown,
+    /// The node has lost contact with the cluster.
+    Isolated,
+    /// The user, the virtual host or the user's permissions in it were deleted.
+    AccessRevoked(Exception),
+}
+
+impl From<ForcedClose> for Exception {
+    fn from(reason: ForcedClose) -> Self {
+        let code = ReplyCode::ConnectionForced;
+        match reason {
+            ForcedClose::Shutdown => code.because("broker forced connection closure with reason 'shutdown'"),
+            ForcedClose::Isolated => code.because("the node has lost contact with the cluster"),
+            ForcedClose::AccessRevoked(exception) => exception,
+        }
+    }
+}
+
+/// The state that the AMQP, MQTT and STOMP listeners of one shard share. It exists only if there is such a listener.
+pub struct Gateway {
+    /// The exchanges and queues, as this shard sees them.
+    pub messaging: Rc<Messaging>,
+    /// The memory for messages that are incomplete or part of an open transaction.
+    pub content_pool: Rc<MemoryPool>,
+    /// The open connections, by their ID on this shard.
+    connections: RefCell<BTreeMap<u64, Weak<dyn OpenConnection>>>,
+    listeners: RefCell<Vec<Rc<TcpListener>>>,
+}
+
+impl Gateway {
+    /// Creates the state of a shard and starts its background tasks.
+    pub fn start(messaging: &Rc<Messaging>) -> Rc<Self> {
+        let gateway = Rc::new(Self {
+            messaging: Rc::clone(messaging),
+            content_pool: MemoryPool::new(limits::content_pool_bytes(messaging.context.config.memory_scale)),
+            connections: RefCell::default(),
+            listeners: RefCell::default(),
+        });
+        reactor::spawn(Priority::Latency, "gateway-access", Rc::clone(&gateway).enforce_access()).detach();
+        reactor::spawn(Priority::Latency, "gateway-isolation", Rc::clone(&gateway).close_when_isolated())
+            .detach();
+        gateway
+    }
+
+    /// Starts the task that accepts connections on a listener.
+    pub fn spawn_acceptor(
+        &self,
+        id: ListenerId,
+        socket: Rc<TcpListener>,
+        rate_limiter: Rc<Option<AcceptRateLimiter>>,
+        protocol: Rc<impl Protocol>,
+    ) {
+        self.listeners.borrow_mut().push(Rc::clone(&socket));
+        let context = Rc::clone(&self.messaging.context);
+        let accepting = listener::accept(context, id, socket, rate_limiter, protocol);
+        reactor::spawn(Priority::Latency, "accept", accepting).detach();
+    }
+
+    /// Adds a connection under its ID on this shard. If a shutdown has begun, the connection is closed at once.
+    pub fn register(&self, id: u64, connection: Weak<dyn OpenConnection>) {
+        if let Some(connection) = connection.upgrade().filter(|_| self.messaging.is_shutting_down()) {
+            connection.force_close(ForcedClose::Shutdown);
+        }
+        self.connections.borrow_mut().insert(id, connection);
+    }
+
+    /// Removes a connection that has ended.
+    pub fn unregister(&self, id: u64) {
+        self.connections.borrow_mut().remove(&id);
+    }
+
+    /// Closes this shard's listeners and connections, and waits for a limited time until those of all shards have received their
+    /// confirms and committed their acknowledgements. The shard's queues must keep running until then.
+    pub async fn shut_down(&self) {
+        self.messaging.begin_shutdown();
+        for listener in self.listeners.take() {
+            listener.close();
+        }
+        self.close_where(|_| Err(ForcedClose::Shutdown)).await;
+        let context = &self.messaging.context;
+        let has_connections = |context: Rc<Context>| async move {
+            context.messaging.get::<Messaging>().is_some_and(|messaging| messaging.stats.has_connections())
+        };
+        let all_closed = async {
+            for shard in (0..context.mesh.shards()).map(ShardId) {
+                while context.on_shard_uncounted(shard, has_connections).await.unwrap_or(false) {
+                    reactor::sleep(limits::POLL_INTERVAL).await;
+                }
+            }
+        };
+        let _ = reactor::timeout(limits::SHUTDOWN_TIMEOUT, all_closed).await;
+    }
+
+    /// Closes the connections whose user, virtual host or permissions are removed. The others are not woken.
+    async fn enforce_access(self: Rc<Self>) {
+        let shard = &self.messaging.context.shard;
+        loop {
+            let version = shard.image_version();
+            self.close_where(|client| {
+                client.check_still_allowed(&self.messaging).map_err(ForcedClose::AccessRevoked)
+            })
+            .await;
+            reactor::sleep(limits::SWEEP_INTERVAL).await;
+            shard.wait_for_image(version + 1).await;
+        }
+    }
+
+    async fn close_when_isolated(self: Rc<Self>) {
+        loop {
+            temporary::disconnected(&self.messaging).await;
+            self.close_where(|_| Err(ForcedClose::Isolated)).await;
+            reactor::sleep(limits::SWEEP_INTERVAL).await;
+        }
+    }
+
+    /// Closes each connection for which `check` fails.
+    async fn close_where(&self, check: impl Fn(&Client) -> Result<(), ForcedClose>) {
+        let first_from =
+            |id| self.connections.borrow().range(id..).next().map(|(id, weak)| (*id, weak.upgrade()));
+        let (mut next, mut yield_budget) = (0, YieldBudget::every(limits::STEPS_PER_YIELD));
+        while let Some((id, connection)) = first_from(next) {
+            next = id + 1;
+            if let Some(connection) = connection
+                && let Err(reason) = check(connection.client())
+            {
+                connection.force_close(reason);
+            }
+            yield_budget.step().await;
+        }
+    }
+}

@@ -1,0 +1,21 @@
+//! Connection handling that the AMQP, MQTT and STOMP front ends share (decision 0074).
+//!
+//! | type | purpose |
+//! |---|---|
+//! | [`Gateway`] | a shard's listeners and open connections, and the events that close them |
+//! | [`ByteStream`] | a connection over TCP, TLS or WebSocket, and the logins that it permits |
+//! | [`Input`] | received bytes that do not form a complete frame yet |
+//! | [`Output`] | unsent bytes, and the backpressure that they and the quotas cause |
+#![forbid(unsafe_code)]
+
+mod gateway;
+mod input;
+pub mod limits;
+mod output;
+mod stream;
+mod websocket;
+
+pub use gateway::{ForcedClose, Gateway, OpenConnection};
+pub use input::{Input, InputError};
+pub use output::Output;
+pub use stream::ByteStream;

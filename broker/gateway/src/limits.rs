@@ -1,0 +1,60 @@
+//! The limits that apply to AMQP, MQTT and STOMP connections alike.
+
+use std::time::Duration;
+
+use broker_messaging::budgets::LARGEST_MESSAGE_BYTES;
+use broker_model::config::memory::MemoryScale;
+
+/// The size of the largest WebSocket upgrade request. Browsers include their cookies.
+pub(crate) const UPGRADE_BYTES_MAX: usize = 32 << 10;
+/// The number of headers that an upgrade request may have.
+pub(crate) const UPGRADE_HEADERS_MAX: usize = 100;
+/// The size of the largest frame before the client has authenticated.
+pub const UNAUTHENTICATED_BYTES_MAX: usize = 128 << 10;
+/// An incomplete frame of up to this size is not charged to the content pool. Larger ones are charged in such steps.
+pub(crate) const UNCHARGED_INPUT_BYTES_MAX: usize = 16 << 10;
+
+/// Deliveries pause while a connection has this many unsent bytes.
+pub(crate) const UNSENT_BYTES_MAX: usize = 1 << 20;
+/// This replaces [`UNSENT_BYTES_MAX`] once unread deliveries fill a quarter of the shard's memory for them.
+pub(crate) const CONGESTED_UNSENT_BYTES_MAX: usize = 32 << 10;
+/// Requests pause while a connection has this many unsent bytes of responses, confirms and returns.
+pub(crate) const UNSENT_RESPONSE_BYTES_MAX: usize = 4 << 20;
+/// The largest capacity with which an output buffer starts.
+pub(crate) const OUTPUT_CAPACITY_BYTES_MAX: usize = 256 << 10;
+
+/// The memory of a shard for messages that are incomplete or part of an open transaction. One connection gets at
+/// most half of it.
+const CONTENT_POOL_BYTES: usize = 256 << 20;
+/// The memory that a message needs in addition to its properties and body.
+pub const CONTENT_OVERHEAD_BYTES: usize = 768;
+/// How long a message waits for memory before its connection is closed.
+pub const CONTENT_MEMORY_TIMEOUT: Duration = Duration::from_secs(30);
+/// The memory that the messages of one transaction may use.
+const TRANSACTION_BYTES_MAX: usize = 96 << 20;
+
+/// Returns the size of a shard's pool for incomplete messages. A transaction always fits in a connection's half.
+pub fn content_pool_bytes(scale: MemoryScale) -> usize {
+    scale.of_usize(CONTENT_POOL_BYTES).max(3 * LARGEST_MESSAGE_BYTES)
+}
+
+/// Returns the size of the largest transaction.
+pub fn transaction_bytes_max(scale: MemoryScale) -> usize {
+    scale.of_usize(TRANSACTION_BYTES_MAX).max(LARGEST_MESSAGE_BYTES)
+}
+
+/// The number of frames, or other small steps, between two checks of whether a task must yield.
+pub const STEPS_PER_YIELD: u32 = 64;
+/// How often a waiting task checks for free memory, or for the end of other shards' connections.
+pub const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// How often a blocked connection checks whether it may publish again.
+pub const BLOCKED_POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The shortest time between two checks of all connections of a shard.
+pub(crate) const SWEEP_INTERVAL: Duration = Duration::from_millis(250);
+
+/// How long the broker waits for outstanding confirms and acknowledgements before it closes a connection.
+pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a client has to read the last frames and to complete the closing handshake.
+pub const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a shutdown waits for the connections of the node.
+pub(crate) const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(2_500);

@@ -1,0 +1,275 @@
+//! The frames that a connection has yet to send, and the backpressure that they and the client's quotas cause.
+//!
+//! Unsent deliveries pause further deliveries, but not the reader: a client that blocks while it publishes may read
+//! nothing until the broker has read its message. Only unsent responses pause the reader.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::io;
+use std::rc::{Rc, Weak};
+
+use broker_messaging::Messaging;
+use broker_messaging::auth::Client;
+use broker_messaging::consume::Inbox;
+use broker_messaging::stats::ConnectionInfo;
+use broker_model::metadata::client_quotas::Quota;
+use broker_server::namespaces::{self, Charges, Subject};
+use broker_server::peer::Caller;
+use broker_server::throttle;
+use bytes::Bytes;
+use reactor::Priority;
+use reactor::sync::Notify;
+
+use crate::websocket::frame::wrap_message;
+use crate::{ByteStream, limits};
+
+/// The output buffer of one connection. It holds no memory while it is empty.
+pub struct Output {
+    messaging: Rc<Messaging>,
+    client: Rc<Client>,
+    info: Rc<ConnectionInfo>,
+    buffer: RefCell<Vec<u8>>,
+    /// The capacity for the next buffer, which is the size of the previous one.
+    capacity_hint: Cell<usize>,
+    /// The bytes in `buffer` that are not deliveries to consumers.
+    response_bytes: Cell<usize>,
+    /// The size of the send in progress, and the part of it that is not deliveries.
+    sending: Cell<(usize, usize)>,
+    /// Whether each frame in `buffer` is already a WebSocket message.
+    wraps_frames: Cell<bool>,
+    accepts_deliveries: Cell<bool>,
+    is_sealed: Cell<bool>,
+    /// Whether the writer exits once the buffer is empty.
+    is_closed: Cell<bool>,
+    wake_writer: Notify,
+    progress: Notify,
+    /// The inboxes that wait for capacity.
+    paused: RefCell<BTreeMap<u64, Weak<Inbox>>>,
+    /// The delivered bytes that have not been charged to `consumer_byte_rate`.
+    uncharged_bytes: Cell<usize>,
+    /// Whether the quota is being charged, or its throttle time is running.
+    is_throttled: Cell<bool>,
+}
+
+impl Output {
+    /// Creates an empty buffer. Nothing is sent until [`Self::write_to`] runs.
+    pub fn new(messaging: Rc<Messaging>, client: Rc<Client>, info: Rc<ConnectionInfo>) -> Rc<Self> {
+        Rc::new(Self {
+            messaging,
+            client,
+            info,
+            buffer: RefCell::default(),
+            capacity_hint: Cell::new(0),
+            response_bytes: Cell::new(0),
+            sending: Cell::default(),
+            wraps_frames: Cell::new(false),
+            accepts_deliveries: Cell::new(true),
+            is_sealed: Cell::new(false),
+            is_closed: Cell::new(false),
+            wake_writer: Notify::new(),
+            progress: Notify::new(),
+            paused: RefCell::default(),
+            uncharged_bytes: Cell::new(0),
+            is_throttled: Cell::new(false),
+        })
+    }
+
+    /// If `stream` is a WebSocket, sends each frame as a message of its own, which is text if it is valid UTF-8. By
+    /// default, all frames of a send share one binary message.
+    pub fn use_text_messages(&self, stream: &ByteStream) {
+        assert_eq!(self.unsent_bytes(), 0, "the framing is chosen before the first frame");
+        self.wraps_frames.set(stream.is_websocket());
+    }
+
+    /// Appends a frame that counts towards [`Self::has_too_many_responses`].
+    pub fn put_response(&self, encode: impl FnOnce(&mut Vec<u8>)) {
+        let bytes = self.write(encode);
+        self.response_bytes.update(|total| total + bytes);
+    }
+
+    /// Appends a frame that the client has not requested. The caller checks [`Self::has_capacity`] first.
+    pub fn put_delivery(&self, encode: impl FnOnce(&mut Vec<u8>)) {
+        self.write(encode);
+    }
+
+    /// Counts the bytes of a message, which the next send charges to `consumer_byte_rate`.
+    #[inline]
+    pub fn count_delivery(&self, bytes: usize) {
+        self.uncharged_bytes.update(|total| total + bytes);
+    }
+
+    /// Returns the size of the buffer and of the send in progress.
+    #[inline]
+    pub fn unsent_bytes(&self) -> usize {
+        self.buffered_bytes() + self.sending.get().0
+    }
+
+    /// Returns whether consumers may receive more messages.
+    #[inline]
+    pub fn has_capacity(&self) -> bool {
+        let unread = self.messaging.unread.pool();
+        let is_congested = unread.used() > unread.limit() / 4;
+        let bytes_max =
+            if is_congested { limits::CONGESTED_UNSENT_BYTES_MAX } else { limits::UNSENT_BYTES_MAX };
+        self.unsent_bytes() < bytes_max && !self.is_throttled() && self.accepts_deliveries.get()
+    }
+
+    /// Returns whether `consumer_byte_rate` is holding back deliveries.
+    pub fn is_throttled(&self) -> bool {
+        self.is_throttled.get()
+    }
+
+    /// Returns whether the client must read responses before it may send more requests.
+    #[inline]
+    pub fn has_too_many_responses(&self) -> bool {
+        self.response_bytes.get() + self.sending.get().1 > limits::UNSENT_RESPONSE_BYTES_MAX
+    }
+
+    /// Resumes `inbox` when there is capacity again. `key` distinguishes the inboxes of the connection.
+    pub fn pause_inbox(&self, key: u64, inbox: Weak<Inbox>) {
+        self.paused.borrow_mut().insert(key, inbox);
+    }
+
+    /// Waits until `condition` holds. It is checked after each send, throttle time and [`Self::notify_progress`].
+    pub async fn wait_until(&self, condition: impl Fn() -> bool) {
+        while !condition() {
+            self.progress.notified().await;
+        }
+    }
+
+    /// Makes [`Self::wait_until`] check its condition again.
+    pub fn notify_progress(&self) {
+        self.progress.notify_all();
+    }
+
+    /// Withholds capacity from now on, because the connection is closing.
+    pub fn stop_deliveries(&self) {
+        self.accepts_deliveries.set(false);
+        self.notify_progress();
+    }
+
+    /// Sets whether new frames are discarded. A closed output stays sealed.
+    pub fn set_sealed(&self, is_sealed: bool) {
+        self.is_sealed.set(is_sealed || self.is_closed.get());
+    }
+
+    /// Returns whether new frames are discarded.
+    pub fn is_sealed(&self) -> bool {
+        self.is_sealed.get()
+    }
+
+    /// Makes [`Self::write_to`] return after the frames written so far.
+    pub fn close(&self) {
+        self.is_sealed.set(true);
+        self.is_closed.set(true);
+        self.stop_deliveries();
+        self.wake_writer.notify_one_waiting();
+    }
+
+    /// Sends the output until it is closed. Each send carries everything that was written since the previous one.
+    ///
+    /// # Errors
+    /// Fails if the connection does, and then closes the output.
+    pub async fn write_to(self: &Rc<Self>, stream: &ByteStream) -> io::Result<()> {
+        while let Some(encoded) = self.begin_send().await {
+            let bytes = encoded.len();
+            self.charge_deliveries();
+            let parts = if self.wraps_frames.get() { vec![encoded] } else { stream.frame(encoded) };
+            let sent = stream.send_framed(parts, || self.buffered_bytes()).await;
+            self.sending.take();
+            sent.inspect_err(|_| self.close())?;
+            self.info.bytes.1.update(|total| total + bytes as u64);
+            self.resume();
+        }
+        Ok(())
+    }
+
+    #[inline]
+    fn buffered_bytes(&self) -> usize {
+        self.buffer.borrow().len()
+    }
+
+    /// Appends to the buffer, and returns the number of bytes added.
+    fn write(&self, encode: impl FnOnce(&mut Vec<u8>)) -> usize {
+        if self.is_sealed.get() {
+            return 0;
+        }
+        let mut buffer = self.buffer.borrow_mut();
+        let before = buffer.len();
+        if before == 0 {
+            buffer.reserve(self.capacity_hint.get());
+            self.wake_writer.notify_one_waiting();
+        }
+        encode(&mut buffer);
+        if self.wraps_frames.get() {
+            wrap_message(&mut buffer, before);
+        }
+        buffer.len() - before
+    }
+
+    /// Waits for frames and takes all of them. Returns `None` once the output is closed and empty.
+    async fn begin_send(&self) -> Option<Bytes> {
+        while self.buffered_bytes() == 0 {
+            if self.is_closed.get() {
+                return None;
+            }
+            self.wake_writer.notified().await;
+        }
+        let buffer = self.buffer.take();
+        self.capacity_hint.set(buffer.len().min(limits::OUTPUT_CAPACITY_BYTES_MAX));
+        self.sending.set((buffer.len(), self.response_bytes.take()));
+        Some(buffer.into())
+    }
+
+    /// Continues the deliveries and requests that were waiting for the client.
+    fn resume(&self) {
+        if self.has_capacity() {
+            let mut inboxes: Vec<Rc<Inbox>> = self.paused.take().values().filter_map(Weak::upgrade).collect();
+            // Start at a random inbox, so that none always gets the capacity first.
+            if inboxes.len() > 1 {
+                let first = reactor::random_u64() as usize % inboxes.len();
+                inboxes.rotate_left(first);
+            }
+            for inbox in inboxes {
+                inbox.resume();
+            }
+        }
+        self.notify_progress();
+    }
+
+    /// Charges the recent deliveries to the quotas of the client and its namespaces, and withholds capacity for the
+    /// throttle time.
+    fn charge_deliveries(self: &Rc<Self>) {
+        if self.uncharged_bytes.get() == 0 || self.is_throttled.get() {
+            return;
+        }
+        let (context, quota) = (&self.messaging.context, Quota::ConsumerByteRate);
+        if throttle::client_quota(context, quota, &self.caller()).is_none()
+            && namespaces::turn_bytes(context, quota, Subject::Vhost(&self.client.vhost)).is_none()
+        {
+            return self.uncharged_bytes.set(0);
+        }
+        self.is_throttled.set(true);
+        reactor::spawn(Priority::Latency, "delivery-quota", Rc::clone(self).throttle()).detach();
+    }
+
+    async fn throttle(self: Rc<Self>) {
+        while let bytes @ 1.. = self.uncharged_bytes.take() {
+            let (context, caller) = (&self.messaging.context, self.caller());
+            let pause = throttle::charge(context, Quota::ConsumerByteRate, &caller, bytes).await;
+            let charges =
+                Charges::of(context, Quota::ConsumerByteRate, Subject::Vhost(&self.client.vhost), bytes);
+            let pause = pause.max(charges.apply(context).await);
+            if !pause.is_zero() {
+                let _ = reactor::timeout(pause, self.wait_until(|| !self.accepts_deliveries.get())).await;
+            }
+        }
+        self.is_throttled.set(false);
+        self.resume();
+    }
+
+    fn caller(&self) -> Caller<'_> {
+        let user = &self.client.user;
+        Caller { peer: &self.info.peer, session: &user.session, client_id: "", key: user.key }
+    }
+}
