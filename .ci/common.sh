@@ -34,7 +34,7 @@ require_version() {
 
 install_base_tools() {
     install_missing cc:gcc c++:g++ make:make kcat:kcat mkfs.ext4:e2fsprogs openssl:openssl mvn:maven \
-        shellcheck:shellcheck jq:jq ip:iproute2
+        shellcheck:shellcheck jq:jq mosquitto_pub:mosquitto-clients ip:iproute2
     require_version 1.95 cargo --version
     require_version 1.8 rustfmt --version
     require_version 0.1 cargo-clippy --version

@@ -186,10 +186,10 @@ function connections(vhost) {
     { key: "in_byte_rate", title: "In" },
     { key: "out_byte_rate", title: "Out" },
   ];
-  const columns = [client, "client_name", "user", STATE, "channels", ...traffic];
+  const columns = [client, "protocol", "client_name", "user", STATE, "channels", ...traffic];
   return listPage(
     [],
-    listing("Connections", "connection", vhost, columns, { empty: "No AMQP clients are connected." }),
+    listing("Connections", "connection", vhost, columns, { empty: "No AMQP, MQTT or STOMP clients are connected." }),
     listing("Channels", "channel", vhost, [client, ...CHANNEL_COLUMNS], { empty: "No channels." }),
     listing("Consumers", "consumer", vhost, [linkColumn("queue"), client, ...CONSUMER_COLUMNS], { empty: "No consumers." }),
   );
@@ -293,6 +293,7 @@ function connection(vhost, name) {
       State: client.state,
       "Virtual host": vhost,
       User: client.user,
+      Protocol: client.protocol,
       Client: [client.client_name, client.product].filter(Boolean).join(", "),
       Node: client.node,
       TLS: client.tls ? "yes" : "no",

@@ -141,6 +141,7 @@ pub(super) const CONNECTION: Kind = Kind {
     columns: &[
         VHOST_NAME,
         ("connection", "name"),
+        ("protocol", "protocol"),
         ("client_name", "user_provided_name"),
         ("user", "user"),
         ("state", "state"),

@@ -34,7 +34,8 @@ pub(super) fn status(api: &mut Api<'_>) -> Result {
     // The API hides the listeners from other users, so an empty list would not show that there are none.
     let tags = api.get(&Target::new(&["whoami"], "the user's tags"))?["tags"].take();
     let sees_listeners = items(&tags).iter().any(|tag| tag == "administrator" || tag == "monitoring");
-    status["enabled"] = sees_listeners.then(|| listeners.iter().any(|it| serves(it, "amqp"))).into();
+    status["enabled"] =
+        sees_listeners.then(|| listeners.iter().any(|it| serves(it, "amqp") || serves(it, "stomp"))).into();
     output::print(&status, |status| {
         let listeners = output::table(&status["listeners"], &["node", "protocol", "address", "tls"]);
         output::sections([output::fields(status, &keys(OVERVIEW)), listeners])

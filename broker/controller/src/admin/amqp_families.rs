@@ -19,13 +19,13 @@ macro_rules! family {
 pub(super) const AMQP_FAMILIES: &[Family] = &[
     family! {
         "corelane_amqp_connections",
-        "open AMQP connections",
+        "open AMQP, MQTT and STOMP connections",
         "",
         |scrape| total(scrape, |amqp| amqp.connections)
     },
     family! {
         "corelane_amqp_connections_opened_total",
-        "AMQP connections that have completed their handshake",
+        "AMQP, MQTT and STOMP connections that have completed their handshake",
         "close to the rate of messages: clients connect for every message",
         |scrape| total(scrape, |amqp| amqp.connections_opened)
     },
@@ -172,6 +172,24 @@ pub(super) const AMQP_FAMILIES: &[Family] = &[
         "AMQP queues on this node without series, because of `metrics.lag.series.max`",
         "above 0: alerts do not cover these queues",
         |scrape| unlabeled(latest(scrape).map_or(0, |series| series.omitted))
+    },
+    family! {
+        "corelane_stomp_connections",
+        "open STOMP connections",
+        "",
+        |scrape| total(scrape, |amqp| amqp.stomp_connections)
+    },
+    family! {
+        "corelane_stomp_published_messages_total",
+        "messages that STOMP clients have published",
+        "",
+        |scrape| total(scrape, |amqp| amqp.stomp_published)
+    },
+    family! {
+        "corelane_stomp_delivered_messages_total",
+        "deliveries to STOMP clients",
+        "",
+        |scrape| total(scrape, |amqp| amqp.stomp_delivered)
     },
 ];
 

@@ -138,8 +138,9 @@ fn identity(connection: &ConnectionReport) -> Value {
 fn connection(connection: &ConnectionReport) -> Value {
     let (channel_max, frame_max, heartbeat) = connection.tuning;
     let properties = tables::encoded_to_json(&connection.client_properties);
+    let protocol = properties["protocol"].as_str().filter(|_| channel_max == 0).unwrap_or("AMQP 0-9-1");
     let mut item = json!({
-        "type": "network", "protocol": "AMQP 0-9-1",
+        "type": "network", "protocol": protocol,
         "state": if connection.is_blocked { "blocked" } else { "running" },
         "host": connection.local.0, "port": connection.local.1,
         "peer_host": connection.peer.0, "peer_port": connection.peer.1,

@@ -12,10 +12,22 @@ use broker_server::monitor::MONITOR_SHARD;
 use broker_server::queue::metrics::pause;
 use broker_server::yielding;
 use reactor::Priority;
+use reactor::metrics::{Counter, Gauge};
 
 use super::{ConnectionInfo, Event};
 use crate::Messaging;
 use crate::host::metrics::report_queues;
+
+/// The metrics of a shard's STOMP clients.
+#[derive(Debug, Default)]
+pub struct StompMetrics {
+    /// The open connections.
+    pub connections: Gauge,
+    /// The messages that the clients have published.
+    pub published: Counter,
+    /// The `MESSAGE` frames that were sent to them.
+    pub delivered: Counter,
+}
 
 /// Sums over the connections of a shard.
 #[derive(Debug, Clone, Copy, Default)]
@@ -63,6 +75,9 @@ pub fn snapshot(messaging: &Messaging) -> AmqpSnapshot {
         empty_gets: total(Event::GetEmpty),
         redelivered: total(Event::Redeliver),
         acknowledged: total(Event::Acknowledge),
+        stomp_connections: registry.stomp.connections.get(),
+        stomp_published: registry.stomp.published.get(),
+        stomp_delivered: registry.stomp.delivered.get(),
         queues: registry.queue_series.borrow().clone(),
     }
 }

@@ -33,6 +33,8 @@ pub const EVENTS: usize = Event::Acknowledge as usize + 1;
 /// The connections and message counts of one shard.
 #[derive(Default)]
 pub struct Registry {
+    /// The share of STOMP clients in the connections and events.
+    pub stomp: metrics::StompMetrics,
     connections: RefCell<BTreeMap<u64, Rc<RegisteredConnection>>>,
     /// The number of connections that were ever added.
     connections_opened: Cell<u64>,
@@ -61,7 +63,8 @@ pub struct ConnectionInfo {
     pub mechanism: Str,
     /// The properties that the client has sent.
     pub client_properties: Table,
-    /// The negotiated `channel_max`, `frame_max` and heartbeat interval in seconds.
+    /// The negotiated `channel_max`, `frame_max` and heartbeat interval in seconds. Protocols other than AMQP have a
+    /// `channel_max` of 0, and put their name in the client property `protocol`.
     pub tuning: (u16, u32, u16),
     /// Whether publishing is blocked.
     pub is_blocked: Cell<bool>,

@@ -20,7 +20,7 @@ use bytes::Bytes;
 use futures_util::future::{LocalBoxFuture, ready};
 use reactor::resource::ClientKey;
 use reactor::{Priority, Task, YieldBudget};
-use wire::amqp::{Exception, Table};
+use wire::amqp::{Exception, Table, Value};
 use wire::kafka::ErrorCode;
 use wire::kafka::record_batch::{BatchHeader, Batches, HEADER_LEN};
 use wire::kafka::record_view::RecordViews;
@@ -31,6 +31,7 @@ use super::signal::ChangeSignal;
 use super::{
     Depth, HolderId, Settlement, Store, StoreCounters, StoreError, StoreFuture, StoredMessage, TakeLimits,
 };
+use crate::declare::{self, DELETE_WHEN_FULL};
 use crate::limits::{MEMORY_DEAD_LETTER_RETRY_DELAY, MEMORY_MESSAGES_PER_STEP};
 use crate::{Message, Messaging, dead_letter};
 
@@ -49,6 +50,8 @@ struct MemoryStore {
     is_forwarding: Cell<bool>,
     signal: ChangeSignal,
     is_closed: Cell<bool>,
+    /// Whether the queue is being deleted because of [`DELETE_WHEN_FULL`], and discards messages until then.
+    is_evicted: Cell<bool>,
 }
 
 pub(super) fn open(messaging: &Rc<Messaging>, queue: Arc<QueueDefinition>) -> Rc<dyn Store> {
@@ -64,6 +67,7 @@ pub(super) fn open(messaging: &Rc<Messaging>, queue: Arc<QueueDefinition>) -> Rc
         is_forwarding: Cell::new(false),
         signal: ChangeSignal::default(),
         is_closed: Cell::new(false),
+        is_evicted: Cell::new(false),
     })
 }
 
@@ -154,6 +158,25 @@ impl MemoryStore {
         )
     }
 
+    /// Applies [`DELETE_WHEN_FULL`]. A backlog may be at most half of the shard's free memory, so that the largest
+    /// backlogs go first, while there is still space for the queues whose consumers keep up.
+    fn must_evict(&self, entries: &[Entry]) -> bool {
+        let (list, Messaging { budgets, temporary, .. }) = (self.list.borrow(), &*self.messaging);
+        let shard_free_bytes = budgets.temporary_queues.saturating_sub(temporary.message_bytes.get());
+        self.queue.borrow().arguments.get(DELETE_WHEN_FULL) == Some(&Value::Boolean(true))
+            && (list.retained_bytes() > shard_free_bytes / 2
+                || list.admits(entries, self.free_bytes()) < list.admits(entries, usize::MAX))
+    }
+
+    fn evict(&self) {
+        if !self.is_evicted.replace(true) {
+            self.update(MessageList::clear);
+            let (messaging, queue) = (Rc::clone(&self.messaging), Arc::clone(&self.queue.borrow()));
+            let delete = async move { declare::delete_unused_queue(&messaging, &queue).await };
+            reactor::spawn(Priority::Latency, "queue-eviction", delete).detach();
+        }
+    }
+
     fn unless_closed<T>(&self, operation: impl FnOnce() -> T) -> Result<T, StoreError> {
         if self.is_closed.get() { Err(StoreError::Deleted) } else { Ok(operation()) }
     }
@@ -164,6 +187,10 @@ impl Store for MemoryStore {
         Box::pin(async move {
             let (header, entries) = self.decode(batch).await.ok_or(ErrorCode::CorruptMessage)?;
             if self.unless_closed(|| self.producers.borrow().is_duplicate(&header))?? {
+                return Ok(());
+            }
+            if self.is_evicted.get() || self.must_evict(&entries) {
+                self.evict();
                 return Ok(());
             }
             let accepts = self.list.borrow().admits(&entries, self.free_bytes());

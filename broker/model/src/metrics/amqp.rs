@@ -23,6 +23,9 @@ pub struct AmqpSnapshot {
     pub empty_gets: u64,
     pub redelivered: u64,
     pub acknowledged: u64,
+    pub stomp_connections: u64,
+    pub stomp_published: u64,
+    pub stomp_delivered: u64,
     /// The series of all AMQP queues on the node, as computed a few seconds ago. Only one shard has them.
     pub queues: Option<Arc<QueueSeries>>,
 }

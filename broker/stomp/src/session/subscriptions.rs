@@ -1,0 +1,173 @@
+//! Serves `SUBSCRIBE` and `UNSUBSCRIBE`, and subscribes to the temporary queues that `reply-to` headers name.
+
+use broker_messaging::consume::{ConsumeOptions, ConsumerId};
+use broker_messaging::declare::{self, DELETE_WHEN_FULL};
+use broker_model::metadata::messaging::bindings::{self, Binding};
+use wire::amqp::Table;
+use wire::amqp::method::{QueueDeclare, QueueDelete};
+use wire::kafka::Str;
+
+use super::Session;
+use crate::arguments;
+use crate::destination::{self, Destination, TEMP_QUEUE};
+use crate::failure::{Failure, Result};
+use crate::frame::Frame;
+use crate::outlet::{AckMode, unique_id};
+
+/// An active subscription.
+pub(super) struct Subscription {
+    consumer: ConsumerId,
+    queue: Str,
+    /// Whether the destination is an exchange, so that the queue exists only for this subscription.
+    owns_queue: bool,
+}
+
+impl Session {
+    pub(super) async fn subscribe(&mut self, frame: &Frame) -> Result {
+        let (destination, id) = (Destination::of(frame)?, subscription_id(frame)?);
+        if self.subscriptions.contains_key(id) {
+            let detail = format!("the connection already has a subscription '{id}'");
+            return Err(Failure::new("Duplicated subscription identifier", detail));
+        }
+        let mode = match frame.header("ack").map(Str::as_str) {
+            None | Some("auto") => AckMode::Auto,
+            Some("client") => AckMode::Client,
+            Some("client-individual") => AckMode::ClientIndividual,
+            Some(other) => {
+                return Err(Failure::invalid_header("ack", other, "auto, client or client-individual"));
+            }
+        };
+        let options = ConsumeOptions {
+            tag: id.detached(),
+            no_ack: mode == AckMode::Auto,
+            is_exclusive: false,
+            prefetch: frame.parsed("prefetch-count", "a number from 0 to 65535")?.unwrap_or(0),
+            arguments: arguments::of_consumer(frame)?,
+        };
+        // With no message pending, the receipt precedes the first delivery.
+        self.flush().await?;
+        match destination {
+            Destination::ExistingQueue(queue) => self.consume(queue, options, mode, false).await,
+            Destination::Queue(queue) => {
+                self.ensure_queue(&queue, frame).await?;
+                self.consume(queue, options, mode, false).await
+            }
+            Destination::Exchange { name, key } => {
+                self.subscribe_to_exchange(frame, name, key, options, mode).await
+            }
+        }
+    }
+
+    /// Ends a subscription. With `durable:true`, this also deletes the queue of a durable subscription.
+    pub(super) async fn unsubscribe(&mut self, frame: &Frame) -> Result {
+        let (id, deletes_queue) = (subscription_id(frame)?, is_durable(frame)?);
+        let Some(Subscription { consumer, queue, owns_queue }) = self.subscriptions.remove(id) else {
+            let detail = format!("subscription '{id:.100}' must be active in order to be deleted");
+            return if deletes_queue { Err(Failure::new("No subscription found", detail)) } else { Ok(()) };
+        };
+        self.inbox.cancel(consumer).await;
+        self.outlet.remove_consumer(consumer);
+        if deletes_queue && owns_queue {
+            let request = QueueDelete { queue, ..QueueDelete::default() };
+            declare::delete_queue(&self.outlet.messaging, &self.outlet.client, request).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the queue that `/temp-queue/NAME` stands for on this connection. The first use creates it, with a
+    /// subscription whose ID is that text.
+    pub(super) async fn temporary_queue(&mut self, id: &Str) -> Result<Str> {
+        if let Some(subscription) = self.subscriptions.get(id) {
+            return Ok(subscription.queue.clone());
+        }
+        let arguments = Table::default().with(DELETE_WHEN_FULL, true);
+        let request =
+            QueueDeclare { exclusive: true, auto_delete: true, arguments, ..QueueDeclare::default() };
+        let queue = declare::declare_queue(&self.outlet.messaging, &self.outlet.client, request).await?.queue;
+        let options = ConsumeOptions { tag: id.detached(), no_ack: true, ..ConsumeOptions::default() };
+        self.consume(queue.clone(), options, AckMode::Auto, false).await?;
+        Ok(queue)
+    }
+
+    async fn subscribe_to_exchange(
+        &mut self,
+        frame: &Frame,
+        source: Str,
+        routing_key: Str,
+        options: ConsumeOptions,
+        mode: AckMode,
+    ) -> Result {
+        let (messaging, client) = (self.outlet.messaging.clone(), self.outlet.client.clone());
+        let request = queue_for_exchange(frame, &source, &routing_key)?;
+        let is_new = messaging.topology().queue(&client.vhost, &request.queue).is_none();
+        let queue = declare::declare_queue(&messaging, &client, request).await?.queue;
+        let destination = bindings::Destination::Queue(queue.clone());
+        let binding = Binding { source, destination, routing_key, arguments: Table::default() };
+        let result = match declare::bind(&messaging, &client, binding).await {
+            Ok(()) => self.consume(queue.clone(), options, mode, true).await,
+            Err(exception) => Err(exception.into()),
+        };
+        if result.is_err() && is_new {
+            // The queue would collect messages for a subscription that never existed.
+            let request = QueueDelete { queue, if_unused: true, ..QueueDelete::default() };
+            let _ = declare::delete_queue(&messaging, &client, request).await;
+        }
+        result
+    }
+
+    async fn consume(
+        &mut self,
+        queue: Str,
+        options: ConsumeOptions,
+        mode: AckMode,
+        owns_queue: bool,
+    ) -> Result {
+        let id = options.tag.clone();
+        let consumer = self.inbox.consume(&queue, options).await?;
+        self.outlet.add_consumer(consumer, id.clone(), mode);
+        self.subscriptions.insert(id, Subscription { consumer, queue, owns_queue });
+        self.inbox.start(consumer);
+        Ok(())
+    }
+}
+
+/// Describes the queue of a subscription to an exchange. Unless it is durable or named, it is private and in memory.
+fn queue_for_exchange(frame: &Frame, exchange: &str, key: &str) -> Result<QueueDeclare> {
+    let (durable, name) = (is_durable(frame)?, frame.short("x-queue-name")?);
+    let exclusive = frame.flag("exclusive")?.unwrap_or(!durable && name.is_none());
+    let queue = match name {
+        Some(name) => name.detached(),
+        None if durable => destination::subscription_queue(exchange, key, frame.required("id")?),
+        None => destination::subscription_queue(exchange, key, &unique_id().to_string()),
+    };
+    let mut arguments = arguments::of_queue(frame)?;
+    if !durable {
+        arguments.set(DELETE_WHEN_FULL, true);
+    }
+    Ok(QueueDeclare {
+        queue,
+        durable,
+        exclusive,
+        auto_delete: frame.flag("auto-delete")?.unwrap_or(!durable),
+        no_wait: true,
+        arguments,
+        ..QueueDeclare::default()
+    })
+}
+
+/// Returns the ID of a subscription. It is optional in version 1.0, where the destination takes its place.
+fn subscription_id(frame: &Frame) -> Result<&Str> {
+    match frame.short("id")?.or(frame.header("destination")) {
+        Some(id) if id.starts_with(TEMP_QUEUE) => Err(Failure::new(
+            "Invalid id",
+            format!("the ID of a subscription must not start with {TEMP_QUEUE}"),
+        )),
+        Some(id) => Ok(id),
+        None => frame.required("id"),
+    }
+}
+
+/// Reads the header `durable`, or its older name `persistent`.
+fn is_durable(frame: &Frame) -> Result<bool> {
+    Ok(frame.flag("durable")?.or(frame.flag("persistent")?).unwrap_or(false))
+}
