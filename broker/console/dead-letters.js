@@ -143,8 +143,11 @@ const toRow = (letter) => ({
   value: formatField(letter, "value", "Text", PREVIEW_BYTES_MAX),
 });
 
-/** Returns the tab for a group's dead letters. It follows the newest ones until the user pages back. */
-export function deadLetters(group) {
+/**
+ * Returns the tab for a group's dead letters. It follows the newest ones until the user pages back. Only a share group
+ * has records that can be revived.
+ */
+export function deadLetters(group, { isShareGroup = true } = {}) {
   let [cursor, olderCursor] = [null, null];
   const turnTo = (select) => () => {
     cursor = select();
@@ -159,14 +162,14 @@ export function deadLetters(group) {
   list.hidden = true;
   async function refresh(read, description) {
     const topic = description.dead_letter_topic;
-    revivable.show(description);
+    if (isShareGroup) revivable.show(description);
     list.hidden = !topic;
     if (!topic) return;
     patch(topicTools, [link("topics", topic), redriveAll(topic)]);
-    const limits = ["--count", PAGE_RECORDS, "--time-limit-ms", STEP_MS];
-    const [page] = await read(command("queue dead-letters", [group], limits, option("--cursor", cursor)));
+    const options = [...option("--topic", topic), "--count", PAGE_RECORDS, "--time-limit-ms", STEP_MS];
+    const [page] = await read(command("queue dead-letters", [group], options, option("--cursor", cursor)));
     [olderCursor, older.hidden, newest.hidden] = [page.cursor, !page.cursor, !cursor];
     list.show(page.dead_letters.map(toRow));
   }
-  return { parts: [revivable, list], refresh, isPaused: () => cursor !== null };
+  return { parts: isShareGroup ? [revivable, list] : [list], refresh, isPaused: () => cursor !== null };
 }

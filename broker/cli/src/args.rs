@@ -5,15 +5,19 @@ pub mod amqp;
 pub mod backup;
 pub mod compat;
 pub mod disks;
+pub mod functions;
 pub mod groups;
 pub mod half;
 pub mod host;
+pub mod http;
 pub mod link;
+pub mod mqtt;
 pub mod namespaces;
 pub mod queries;
 pub mod queues;
 pub mod records;
 pub mod remote;
+pub mod schemas;
 pub mod security;
 pub mod settings;
 
@@ -88,8 +92,14 @@ pub enum Command {
     Queue(CommandGroup<queues::QueueCommand>),
     /// Manage AMQP queues, exchanges, bindings, connections, virtual hosts and users
     Amqp(amqp::AmqpArgs),
+    /// Manage MQTT clients, sessions, retained messages and topic permissions
+    Mqtt(mqtt::MqttArgs),
     /// Send dead letters back to their topics, or move a backlog to another topic
     Redrive(queues::RedriveArgs),
+    /// Pipe a topic through a program with exactly-once output, and inspect such functions
+    Function(CommandGroup<functions::FunctionCommand>),
+    /// Run a proxy through which HTTP clients, such as curl, produce and consume
+    Http(http::HttpArgs),
     /// List, commit and roll back half messages, and show their check-backs
     Half(CommandGroup<half::HalfCommand>),
     /// List, describe and abort transactions
@@ -161,11 +171,12 @@ pub struct CommandGroup<Action: Subcommand> {
 }
 
 impl Command {
-    /// Returns the connection options, or `None` if the command does not connect to a cluster.
+    /// Returns the connection options, or `None` if the command has none or applies them itself.
     pub fn server(&self) -> Option<&ServerArgs> {
         match self {
             Self::Serve(_)
             | Self::Health(_)
+            | Self::Http(_)
             | Self::Context(_)
             | Self::Disks(disks::DisksCommand::Local(_))
             | Self::Version
@@ -183,12 +194,14 @@ impl Command {
             | Self::Timers(queries::TimersArgs { server, .. })
             | Self::Redrive(queues::RedriveArgs { server, .. })
             | Self::Amqp(amqp::AmqpArgs { server, .. })
+            | Self::Mqtt(mqtt::MqttArgs { server, .. })
             | Self::Debug(host::DebugArgs { server, .. })
             | Self::Status(server)
             | Self::Disks(disks::DisksCommand::List(server))
             | Self::Topic(CommandGroup { server, .. })
             | Self::Group(CommandGroup { server, .. })
             | Self::Queue(CommandGroup { server, .. })
+            | Self::Function(CommandGroup { server, .. })
             | Self::Half(CommandGroup { server, .. })
             | Self::Transactions(CommandGroup { server, .. })
             | Self::Config(CommandGroup { server, .. })
@@ -239,7 +252,8 @@ pub struct ServeArgs {
     #[arg(long, value_name = "HOST:PORT")]
     #[allow(clippy::doc_markdown, reason = "the doc comment is help text")]
     pub listen: Option<String>,
-    /// Also serve these protocols; amqp listens on port 5672, and on 15672 for the management API (repeatable)
+    /// Also serve these protocols: amqp (port 5672, and 15672 for the management API), mqtt (1883) or stomp
+    /// (61613) (repeatable)
     #[arg(long, value_name = "PROTOCOL,...")]
     pub enable: Vec<String>,
     /// All nodes of the cluster, including this one; use the same list on every node

@@ -11,12 +11,12 @@ use wire::kafka::api_versions::{ApiVersionsRequest, CORELANE_CLIENT_NAME};
 use wire::kafka::sasl_authenticate::SaslAuthenticateRequest;
 use wire::kafka::sasl_handshake::SaslHandshakeRequest;
 use wire::kafka::{ErrorCode, Request, Str};
-use wire::scram::client::ScramClient;
-use wire::scram::{Hash, to_alphanumeric};
+use wire::scram::Hash;
 use wire_client::Client;
 
 use super::client_settings::{self, Credentials, Stream};
 use super::error::CliError;
+use super::sasl::Exchange;
 use super::{interrupt, note};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -111,7 +111,7 @@ impl Connection {
 
     /// Authenticates with SASL if credentials are configured.
     fn authenticate(&mut self) -> Result<(), CliError> {
-        let Some(Credentials { mechanism, user, password }) = client_settings::credentials() else {
+        let Some(credentials @ Credentials { mechanism, user, .. }) = client_settings::credentials() else {
             return Ok(());
         };
         let context = format!("cannot authenticate as {user} at {}", self.address);
@@ -125,21 +125,12 @@ impl Connection {
             )
         };
         CliError::check(|| context.clone(), offered.error_code, Some(&hint))?;
-        let nonce = to_alphanumeric(&reactor::blocking::random_bytes::<32>()?);
-        let mut scram = Hash::from_name(mechanism).map(|hash| ScramClient::new(hash, user, nonce));
-        let mut next = Some(match &scram {
-            Some(scram) => scram.first_message(),
-            None if mechanism == "PLAIN" => format!("\0{user}\0{password}"),
-            None => format!("n,,\x01auth=Bearer {password}\x01\x01"),
-        });
+        let (mut exchange, first) = Exchange::start(credentials)?;
+        let mut next = Some(first);
         while let Some(message) = next {
             let response = self.call(&SaslAuthenticateRequest { auth_bytes: message.into() })?;
             CliError::check(|| context.clone(), response.error_code, response.error_message.as_deref())?;
-            let step = match &mut scram {
-                Some(scram) => scram.respond(&response.auth_bytes, password),
-                None if response.auth_bytes.is_empty() => Ok(None),
-                None => Err("the token was rejected; see the broker log for the reason".to_owned()),
-            };
+            let step = exchange.respond(&response.auth_bytes);
             next = step.map_err(|reason| CliError::AccessDenied(format!("{context}: {reason}")))?;
             let lifetime =
                 u64::try_from(response.session_lifetime_ms).ok().filter(|ms| *ms > 0 && next.is_none());
@@ -156,6 +147,11 @@ impl Connection {
         let response = Self::open_with_timeout(&self.address, SLOW_NOTICE_DELAY * 4)
             .and_then(|mut probe| probe.exchange(&request, 1));
         response.is_ok_and(|response| !response.mechanisms.is_empty())
+    }
+
+    /// Changes how long to wait for the first byte of a response.
+    pub(super) fn set_timeout(&mut self, timeout: Duration) {
+        self.timeout = timeout;
     }
 
     /// Returns the broker's `host:port`.

@@ -4,7 +4,7 @@
 //! The first line of standard input is a JSON object. Its `way` field comes from the broker and says how to
 //! connect to it. Its `call` field comes from the browser and is untrusted until the broker has authenticated
 //! its credentials. For that reason, only commands that name no local file are allowed, and their connection
-//! options are ignored. The rest of standard input is the command's input.
+//! and schema registry options are ignored. The rest of standard input is the command's input.
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use clap::Parser as _;
@@ -14,6 +14,7 @@ use super::client_settings::{self, ClientSettings, Credentials};
 use super::error::CliError;
 use super::output::{self, OutputFormat};
 use crate::args::disks::DisksCommand;
+use crate::args::functions::FunctionCommand;
 use crate::args::security::UserCommand;
 use crate::args::{Args, ClusterCommand, Command};
 
@@ -57,6 +58,12 @@ pub(super) fn run() -> Result<(), CliError> {
         }),
         address_overrides: address_overrides.map(|pair| (text(&pair[0]), text(&pair[1]))).collect(),
     });
+    if let Some(urls) = endpoint["registry"]["url"].as_str() {
+        super::schemas::init_for_console(
+            urls,
+            endpoint["registry"]["config"].as_str().map(std::path::Path::new),
+        );
+    }
     output::set_format(OutputFormat::Json);
     super::execute(&command)
 }
@@ -76,6 +83,7 @@ fn is_allowed_in_console(command: &Command) -> bool {
         | C::Config(_)
         | C::Quota(_)
         | C::Link(_)
+        | C::Mqtt(_)
         | C::Namespace(_)
         | C::Remote(_)
         | C::Connection(_)
@@ -96,12 +104,18 @@ fn is_allowed_in_console(command: &Command) -> bool {
         C::Consume(args) => args.exit && args.group.is_none() && args.share_group.is_none(),
         // A console command is killed at its time limit, which would leave a transaction open.
         C::Redrive(args) => args.dead || args.record.is_some() || args.time_limit_ms.is_some(),
+        C::Function(noun) => match noun.verb {
+            // A browser must never start a program on the broker's host.
+            FunctionCommand::Run(_) => false,
+            FunctionCommand::List | FunctionCommand::Describe { .. } | FunctionCommand::Delete { .. } => true,
+        },
         C::User(noun) => match &noun.verb {
             UserCommand::Create(args) | UserCommand::Password(args) => args.password_file.is_none(),
             UserCommand::List | UserCommand::Delete { .. } => true,
         },
         C::Serve(_)
         | C::Health(_)
+        | C::Http(_)
         | C::Context(_)
         | C::Debug(_)
         | C::Completions { .. }

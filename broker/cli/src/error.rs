@@ -110,6 +110,11 @@ impl CliError {
         }
     }
 
+    /// Returns whether a broker has returned one of `codes`.
+    pub(super) fn has_code(&self, codes: &[ErrorCode]) -> bool {
+        matches!(self, Self::Rejected { code, .. } if codes.iter().any(|known| known.code() == *code))
+    }
+
     /// Returns the error message without troubleshooting advice.
     pub(super) fn cause(&self) -> String {
         match self {

@@ -34,6 +34,13 @@ pub(super) struct Fetch<'a> {
 impl Fetch<'_> {
     /// Sends the request to `leader`. The results may contain partition-level errors.
     pub(super) fn send(&self, cluster: &mut Cluster, leader: i32) -> Result<Vec<PartitionData>, CliError> {
+        let request = self.request();
+        let response = cluster.connection_to(leader)?.call_with_max_version(&request, VERSION_WITH_NAMES)?;
+        CliError::check(|| "fetch failed".to_owned(), response.error_code, None)?;
+        Ok(response.responses.into_iter().flat_map(|topic| topic.partitions).collect())
+    }
+
+    pub(super) fn request(&self) -> FetchRequest {
         let partitions = self.positions.iter().map(|&(partition, fetch_offset)| FetchPartition {
             partition,
             fetch_offset,
@@ -45,17 +52,14 @@ impl Fetch<'_> {
             partitions: partitions.collect(),
             ..Default::default()
         };
-        let request = FetchRequest {
+        FetchRequest {
             max_wait_ms: self.wait.as_millis() as i32,
             min_bytes: 1,
             isolation_level: self.read_committed.into(),
             max_bytes: RESPONSE_BYTES,
             topics: vec![topic],
             ..Default::default()
-        };
-        let response = cluster.connection_to(leader)?.call_with_max_version(&request, VERSION_WITH_NAMES)?;
-        CliError::check(|| "fetch failed".to_owned(), response.error_code, None)?;
-        Ok(response.responses.into_iter().flat_map(|topic| topic.partitions).collect())
+        }
     }
 }
 
@@ -87,7 +91,7 @@ impl FetchedBatch {
     }
 
     /// Decodes the batch's records, leaving out transaction markers.
-    pub(super) fn records(&self) -> Result<impl Iterator<Item = Result<Record, CliError>>, CliError> {
+    pub(super) fn records(&self) -> Result<impl Iterator<Item = Result<Record, CliError>> + use<>, CliError> {
         let invalid = invalid_batch(self.partition);
         let records = Records::new(&self.batch, BATCH_BYTES_MAX).map_err(invalid)?;
         let is_control = self.batch.header.attributes.is_control();

@@ -43,6 +43,8 @@ struct Group {
     state: Str,
     members: Vec<Member>,
     committed: Offsets,
+    /// The metadata of the committed offsets that have any.
+    metadata: BTreeMap<(Str, i32), Str>,
 }
 
 struct Member {
@@ -155,35 +157,37 @@ pub(super) fn committed_offsets(
     Ok(find(cluster, id)?.map(|group| (group.members.len(), group.committed)))
 }
 
+/// Returns the JSON output of `corelane group describe` for a consumer group, if it exists.
+pub(super) fn description(cluster: &mut Cluster, id: &str) -> Result<Option<Value>, CliError> {
+    let Some(mut group) = find(cluster, id)? else { return Ok(None) };
+    let bounds = fetch_bounds(cluster, std::slice::from_mut(&mut group))?;
+    Ok(Some(group.description(&bounds)))
+}
+
+/// Returns the [`description`] of each consumer group whose ID satisfies `is_wanted`, and the first error of a broker
+/// that did not respond.
+pub(super) fn descriptions(
+    cluster: &mut Cluster,
+    is_wanted: impl Fn(&str) -> bool,
+) -> Result<(Vec<Value>, Result<(), CliError>), CliError> {
+    let (mut groups, outcome) = describe_all(cluster, |coordinator, listed| {
+        let ids: Vec<_> =
+            listed.iter().map(|group| group.group_id.clone()).filter(|id| is_wanted(id)).collect();
+        describe_groups(coordinator, &ids)
+    })?;
+    let bounds = fetch_bounds(cluster, &mut groups)?;
+    Ok((groups.iter().map(|group| group.description(&bounds)).collect(), outcome))
+}
+
 fn describe(cluster: &mut Cluster, id: &str) -> Result<(), CliError> {
     let Some(mut group) = find(cluster, id)? else {
         let group = ShareGroup::find(cluster, id)?.ok_or_else(|| not_found(id))?;
         return queue::describe(cluster, &group);
     };
     let bounds = fetch_bounds(cluster, std::slice::from_mut(&mut group))?;
-    let mut description = group.summary(&bounds);
-    let summary = output::table(&json!([description]), &["group", "state", "protocol", "members", "lag"]);
-    let partitions = group.partitions().into_iter().map(|(partition, member)| {
-        let position = group.committed.get(partition);
-        json!({
-            "topic": &*partition.0,
-            "partition": partition.1,
-            "position": position,
-            "end": bounds.ends.get(partition),
-            "lag": position.and_then(|position| bounds.lag(partition, *position)),
-            "member": member.map(|member| &*member.id),
-        })
-    });
-    let members = group.members.iter().map(|member| {
-        json!({
-            "member": &*member.id,
-            "instance_id": member.instance_id.as_deref(),
-            "client_id": &*member.client_id,
-            "host": member.host.trim_start_matches('/'),
-            "partitions": member.partitions.len(),
-        })
-    });
-    (description["partitions"], description["members"]) = (partitions.collect(), members.collect());
+    let description = group.description(&bounds);
+    let summary =
+        output::table(&json!([group.summary(&bounds)]), &["group", "state", "protocol", "members", "lag"]);
     output::print(&description, |description| {
         output::sections([
             summary,
@@ -368,10 +372,14 @@ fn describe_groups(coordinator: &mut Connection, ids: &[Str]) -> Result<Vec<Grou
         is_described(&fetched.group_id, fetched.error_code)?;
         let Some(group) = groups.iter_mut().find(|group| group.id == fetched.group_id) else { continue };
         for topic in fetched.topics {
-            let committed = topic.partitions.iter().filter(|partition| partition.committed_offset >= 0);
-            group.committed.extend(committed.map(|partition| {
-                ((topic.name.clone(), partition.partition_index), partition.committed_offset)
-            }));
+            for partition in topic.partitions.into_iter().filter(|partition| partition.committed_offset >= 0)
+            {
+                let key = (topic.name.clone(), partition.partition_index);
+                group.metadata.extend(
+                    partition.metadata.filter(|text| !text.is_empty()).map(|text| (key.clone(), text)),
+                );
+                group.committed.insert(key, partition.committed_offset);
+            }
         }
     }
     Ok(groups)
@@ -431,6 +439,7 @@ impl Group {
             state: described.group_state,
             members: members.collect(),
             committed: Offsets::new(),
+            metadata: BTreeMap::new(),
         }
     }
 
@@ -455,6 +464,7 @@ impl Group {
             state: described.group_state,
             members: members.collect(),
             committed: Offsets::new(),
+            metadata: BTreeMap::new(),
         }
     }
 
@@ -487,6 +497,7 @@ impl Group {
             state: described.group_state,
             members: members.collect(),
             committed: Offsets::new(),
+            metadata: BTreeMap::new(),
         }
     }
 
@@ -509,6 +520,34 @@ impl Group {
             .flat_map(|member| &member.reported_assignment)
             .map(|(topic, _)| topic.as_str());
         self.partitions().into_keys().map(|(topic, _)| topic.as_str()).chain(assigned).collect()
+    }
+
+    /// Returns the summary, with the lists `partitions` and `members`.
+    fn description(&self, bounds: &Bounds) -> Value {
+        let mut description = self.summary(bounds);
+        let partitions = self.partitions().into_iter().map(|(partition, member)| {
+            let position = self.committed.get(partition);
+            json!({
+                "topic": &*partition.0,
+                "partition": partition.1,
+                "position": position,
+                "metadata": self.metadata.get(partition).map(Str::as_str),
+                "end": bounds.ends.get(partition),
+                "lag": position.and_then(|position| bounds.lag(partition, *position)),
+                "member": member.map(|member| &*member.id),
+            })
+        });
+        let members = self.members.iter().map(|member| {
+            json!({
+                "member": &*member.id,
+                "instance_id": member.instance_id.as_deref(),
+                "client_id": &*member.client_id,
+                "host": member.host.trim_start_matches('/'),
+                "partitions": member.partitions.len(),
+            })
+        });
+        (description["partitions"], description["members"]) = (partitions.collect(), members.collect());
+        description
     }
 
     fn summary(&self, bounds: &Bounds) -> Value {

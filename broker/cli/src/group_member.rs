@@ -8,34 +8,25 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use wire::kafka::heartbeat::HeartbeatRequest;
-use wire::kafka::join_group::{JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse};
-use wire::kafka::leave_group::{LeaveGroupRequest, MemberIdentity};
+use wire::kafka::Str;
 use wire::kafka::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
 use wire::kafka::offset_fetch::{
     OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopic, OffsetFetchRequestTopics,
 };
-use wire::kafka::sync_group::{SyncGroupRequest, SyncGroupRequestAssignment};
-use wire::kafka::{ErrorCode, Str};
 
-use super::assignment;
-use super::connection::Connection;
 use super::consume::{FETCH_WAIT, Fetcher};
 use super::error::CliError;
 use super::interrupt;
+use super::membership::{Generation, Membership, Protocol};
 use super::offsets::{LATEST, offsets};
 use super::position::Position;
 use super::retry::RetryState;
 
-const SESSION_TIMEOUT_MS: i32 = 10_000;
-const REBALANCE_TIMEOUT_MS: i32 = 30_000;
+const REBALANCE_TIMEOUT: Duration = Duration::from_secs(30);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(3);
-const COORDINATOR_BACKOFF: Duration = Duration::from_millis(200);
-/// Maximum number of attempts to join the group.
-const JOIN_ATTEMPTS_MAX: usize = 20;
-const PROTOCOL_TYPE: &str = "consumer";
+const UNASSIGNED_WAIT: Duration = Duration::from_millis(200);
 const ASSIGNOR: &str = "range";
 /// The last `OffsetCommit` and `OffsetFetch` version that identifies topics by name.
 const VERSION_WITH_NAMES: i16 = 9;
@@ -44,38 +35,23 @@ const VERSION_WITH_NAMES: i16 = 9;
 /// partitions.
 pub(super) fn run(mut fetcher: Fetcher, group: &str, from: Position, exit: bool) -> Result<(), CliError> {
     let topic = fetcher.printer.topic().to_owned();
-    let coordinator = fetcher.cluster.open_coordinator(group)?;
-    let (id, committed) = (Str::default(), BTreeMap::new());
-    let mut member = Member {
-        group: Str::from(group),
-        topic,
-        coordinator,
-        needs_reconnect: false,
-        id,
-        generation: -1,
-        committed,
+    let protocol = Protocol {
+        name: ASSIGNOR.into(),
+        rebalance_timeout: REBALANCE_TIMEOUT,
+        mismatch_hint: "it is a share group, which needs --share-group, or its members use incompatible protocols",
     };
+    let membership = Membership::connect(&mut fetcher.cluster, group, &topic, protocol)?;
+    let mut member = Member { membership, topic, needs_reconnect: false, committed: BTreeMap::new() };
     let outcome = member.consume_with_retries(&mut fetcher, from, exit);
     member.close(&fetcher.positions);
     outcome
 }
 
-/// Whether the member's assignment is still valid.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Membership {
-    Stable,
-    /// The group is rebalancing, so the member must rejoin.
-    Rebalance,
-}
-
 struct Member {
-    group: Str,
+    membership: Membership,
     topic: String,
-    coordinator: Connection,
     /// Whether the coordinator must be rediscovered and reconnected.
     needs_reconnect: bool,
-    id: Str,
-    generation: i32,
     /// The last known committed offset of each assigned partition, from the latest fetch or commit.
     committed: BTreeMap<i32, Option<i64>>,
 }
@@ -103,7 +79,7 @@ impl Member {
 
     fn reconnect(&mut self, fetcher: &mut Fetcher) -> Result<(), CliError> {
         fetcher.reconnect()?;
-        self.coordinator = fetcher.cluster.open_coordinator(&self.group)?;
+        self.membership.reconnect(&mut fetcher.cluster)?;
         self.needs_reconnect = false;
         Ok(())
     }
@@ -116,13 +92,13 @@ impl Member {
         retry: &mut RetryState,
     ) -> Result<(), CliError> {
         loop {
-            let assigned = self.join(fetcher)?;
+            let assigned = self.membership.join(fetcher.topic.partitions.len())?;
             fetcher.positions = self.positions(fetcher, &assigned, from)?;
             let ends = if exit { Some(offsets(&mut fetcher.cluster, &fetcher.topic, LATEST)?) } else { None };
             let mut last_heartbeat = Instant::now();
             loop {
                 if fetcher.positions.is_empty() {
-                    std::thread::sleep(COORDINATOR_BACKOFF);
+                    std::thread::sleep(UNASSIGNED_WAIT);
                 } else {
                     fetcher.poll(FETCH_WAIT)?;
                 }
@@ -138,103 +114,11 @@ impl Member {
                 interrupt::check()?;
                 if !is_committed || last_heartbeat.elapsed() >= HEARTBEAT_INTERVAL {
                     last_heartbeat = Instant::now();
-                    if self.heartbeat()? == Membership::Rebalance {
+                    if self.membership.heartbeat()? == Generation::Rebalance {
                         break;
                     }
                 }
             }
-        }
-    }
-
-    /// Joins the group and returns the assigned partitions.
-    fn join(&mut self, fetcher: &Fetcher) -> Result<Vec<i32>, CliError> {
-        let notice = format!("joining group {}; waiting a few seconds for other members", &*self.group);
-        for _ in 0..JOIN_ATTEMPTS_MAX {
-            let response = self.coordinator.call_with_notice(&self.join_request(), &notice)?;
-            match ErrorCode::from_code(response.error_code) {
-                Some(ErrorCode::None) => {}
-                Some(ErrorCode::MemberIdRequired) => {
-                    self.id = response.member_id.detached();
-                    continue;
-                }
-                Some(ErrorCode::UnknownMemberId) => {
-                    self.id = Str::default();
-                    continue;
-                }
-                Some(ErrorCode::RebalanceInProgress) => {
-                    interrupt::check()?;
-                    std::thread::sleep(COORDINATOR_BACKOFF);
-                    continue;
-                }
-                _ => {
-                    let context = || format!("cannot join group {}", &*self.group);
-                    let hint = (response.error_code == ErrorCode::InconsistentGroupProtocol.code()).then_some(
-                        "it is a share group, which needs --share-group, or its members use incompatible protocols",
-                    );
-                    CliError::check(context, response.error_code, hint)?;
-                }
-            }
-            self.id = response.member_id.detached();
-            self.generation = response.generation_id;
-            if let Some(assigned) = self.sync(&response, fetcher)? {
-                return Ok(assigned);
-            }
-        }
-        Err(CliError::Protocol(format!("group {} keeps rebalancing", &*self.group)))
-    }
-
-    fn join_request(&self) -> JoinGroupRequest {
-        let protocol = JoinGroupRequestProtocol {
-            name: Str::from(ASSIGNOR),
-            metadata: assignment::encode_subscription(&self.topic),
-        };
-        JoinGroupRequest {
-            group_id: self.group.clone(),
-            session_timeout_ms: SESSION_TIMEOUT_MS,
-            rebalance_timeout_ms: REBALANCE_TIMEOUT_MS,
-            member_id: self.id.clone(),
-            protocol_type: Str::from(PROTOCOL_TYPE),
-            protocols: vec![protocol],
-            ..Default::default()
-        }
-    }
-
-    /// Sends `SyncGroup`, computing the assignment first if this member is the leader. Returns the assigned
-    /// partitions, or `None` if another rebalance has started.
-    fn sync(&mut self, joined: &JoinGroupResponse, fetcher: &Fetcher) -> Result<Option<Vec<i32>>, CliError> {
-        let mut assignments = Vec::new();
-        if joined.leader == joined.member_id {
-            let mut members = Vec::new();
-            for member in &joined.members {
-                if assignment::decode_topics(member.metadata.clone())?
-                    .iter()
-                    .any(|topic| **topic == *self.topic)
-                {
-                    members.push(member.member_id.to_string());
-                }
-            }
-            for (member, partitions) in
-                assignment::assign_ranges(fetcher.topic.partitions.len() as i32, members)
-            {
-                assignments.push(SyncGroupRequestAssignment {
-                    member_id: Str::from(member),
-                    assignment: assignment::encode_assignment(&self.topic, &partitions),
-                });
-            }
-        }
-        let request = SyncGroupRequest {
-            group_id: self.group.clone(),
-            generation_id: self.generation,
-            member_id: self.id.clone(),
-            protocol_type: Some(Str::from(PROTOCOL_TYPE)),
-            protocol_name: Some(Str::from(ASSIGNOR)),
-            assignments,
-            ..Default::default()
-        };
-        let response = self.coordinator.call(&request)?;
-        match self.membership(response.error_code)? {
-            Membership::Stable => Ok(Some(assignment::decode_partitions(response.assignment, &self.topic)?)),
-            Membership::Rebalance => Ok(None),
         }
     }
 
@@ -250,22 +134,22 @@ impl Member {
         let mut positions = from.resolve(&mut fetcher.cluster, &fetcher.topic, assigned)?;
         let name = Str::from(self.topic.as_str());
         let mut request = OffsetFetchRequest::default();
-        if self.coordinator.version::<OffsetFetchRequest>(VERSION_WITH_NAMES)? >= 8 {
+        if self.membership.coordinator.version::<OffsetFetchRequest>(VERSION_WITH_NAMES)? >= 8 {
             let topic =
                 OffsetFetchRequestTopics { name, partition_indexes: assigned.to_vec(), ..Default::default() };
             let group = OffsetFetchRequestGroup {
-                group_id: self.group.clone(),
+                group_id: self.membership.group.clone(),
                 topics: Some(vec![topic]),
                 ..Default::default()
             };
             request.groups = vec![group];
         } else {
-            request.group_id = self.group.clone();
+            request.group_id = self.membership.group.clone();
             request.topics =
                 Some(vec![OffsetFetchRequestTopic { name, partition_indexes: assigned.to_vec() }]);
         }
-        let response = self.coordinator.call_with_max_version(&request, VERSION_WITH_NAMES)?;
-        let context = || format!("cannot fetch the offsets of group {}", &*self.group);
+        let response = self.membership.coordinator.call_with_max_version(&request, VERSION_WITH_NAMES)?;
+        let context = || format!("cannot fetch the offsets of group {}", &*self.membership.group);
         let new = response.groups.iter().flat_map(|group| &group.topics);
         let new = new
             .flat_map(|topic| &topic.partitions)
@@ -310,23 +194,24 @@ impl Member {
             ..Default::default()
         };
         let request = OffsetCommitRequest {
-            group_id: self.group.clone(),
-            generation_id_or_member_epoch: self.generation,
-            member_id: self.id.clone(),
+            group_id: self.membership.group.clone(),
+            generation_id_or_member_epoch: self.membership.generation,
+            member_id: self.membership.id.clone(),
             topics: vec![topic],
             ..Default::default()
         };
-        let response = self.coordinator.call_with_max_version(&request, VERSION_WITH_NAMES)?;
+        let response = self.membership.coordinator.call_with_max_version(&request, VERSION_WITH_NAMES)?;
         let mut transient_error = None;
         for partition in response.topics.iter().flat_map(|topic| &topic.partitions) {
             let (index, code) = (partition.partition_index, partition.error_code);
-            match self.membership(code) {
-                Ok(Membership::Stable) => {
+            match self.membership.interpret(code) {
+                Ok(Generation::Stable) => {
                     self.committed.insert(index, positions.get(&index).copied());
                 }
                 // If the partition moves to another member, that member prints these records again.
-                Ok(Membership::Rebalance) => {
-                    transient_error = CliError::check(|| format!("group {}", &*self.group), code, None).err();
+                Ok(Generation::Rebalance) => {
+                    transient_error =
+                        CliError::check(|| format!("group {}", &*self.membership.group), code, None).err();
                 }
                 Err(error) if error.is_transient() => transient_error = Some(error),
                 Err(error) => return Err(error),
@@ -335,54 +220,13 @@ impl Member {
         Ok(transient_error)
     }
 
-    fn heartbeat(&mut self) -> Result<Membership, CliError> {
-        let request = HeartbeatRequest {
-            group_id: self.group.clone(),
-            generation_id: self.generation,
-            member_id: self.id.clone(),
-            ..Default::default()
-        };
-        let response = self.coordinator.call(&request)?;
-        self.membership(response.error_code)
-    }
-
-    fn membership(&mut self, code: i16) -> Result<Membership, CliError> {
-        match ErrorCode::from_code(code) {
-            Some(ErrorCode::None) => Ok(Membership::Stable),
-            Some(ErrorCode::RebalanceInProgress | ErrorCode::IllegalGeneration) => Ok(Membership::Rebalance),
-            Some(ErrorCode::UnknownMemberId) => {
-                self.id = Str::default();
-                Ok(Membership::Rebalance)
-            }
-            _ => {
-                CliError::check(|| format!("group {}", &*self.group), code, None)?;
-                Ok(Membership::Stable)
-            }
-        }
-    }
-
     /// Commits the printed offsets and leaves the group, so that the partitions are released without waiting
-    /// for the session timeout. Uses a new connection, because the existing one may still have a response
-    /// outstanding.
+    /// for the session timeout.
     fn close(&mut self, printed: &BTreeMap<i32, i64>) {
-        if self.id.is_empty() {
-            return;
-        }
-        if let Ok(coordinator) = Connection::open(self.coordinator.address()) {
-            self.coordinator = coordinator;
+        if self.membership.reopen() {
             // Errors are ignored: the command is exiting, and the session timeout has the same effect.
             let _ = self.commit(printed);
-            let _ = self.leave();
+            let _ = self.membership.leave();
         }
-    }
-
-    fn leave(&mut self) -> Result<(), CliError> {
-        let mut request = LeaveGroupRequest { group_id: self.group.clone(), ..Default::default() };
-        if self.coordinator.version::<LeaveGroupRequest>(i16::MAX)? >= 3 {
-            request.members = vec![MemberIdentity { member_id: self.id.clone(), ..Default::default() }];
-        } else {
-            request.member_id = self.id.clone();
-        }
-        self.coordinator.call(&request).map(|_| ())
     }
 }

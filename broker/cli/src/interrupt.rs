@@ -8,6 +8,8 @@ use std::thread;
 use std::time::Duration;
 
 use reactor::signal::{self, Signal};
+use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::iterator::Signals;
 
 use super::error::CliError;
 
@@ -30,15 +32,31 @@ pub(super) fn install() -> Result<(), CliError> {
             Signal::Interrupt => 130,
             Signal::Terminate => 143,
         };
-        EXIT_CODE.store(exit_code, Ordering::SeqCst);
-        thread::spawn(move || {
-            thread::sleep(EXIT_TIMEOUT);
-            std::process::exit(exit_code.into());
-        });
+        begin_exit(exit_code);
         let _ = signal::wait_for_another();
         std::process::exit(exit_code.into());
     });
     Ok(())
+}
+
+/// Like [`install`], for a command that starts other programs, which would inherit blocked signals. Further signals
+/// are ignored, so that the command can end those programs.
+pub(super) fn install_without_blocking() -> Result<(), CliError> {
+    let mut signals = Signals::new([SIGINT, SIGTERM])?;
+    thread::spawn(move || {
+        if let Some(number) = signals.forever().next() {
+            begin_exit(128 + number as u8);
+        }
+    });
+    Ok(())
+}
+
+fn begin_exit(exit_code: u8) {
+    EXIT_CODE.store(exit_code, Ordering::SeqCst);
+    thread::spawn(move || {
+        thread::sleep(EXIT_TIMEOUT);
+        std::process::exit(exit_code.into());
+    });
 }
 
 /// Returns whether an interrupt has been received.

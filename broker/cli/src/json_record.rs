@@ -11,8 +11,10 @@ use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use wire::kafka::record::Record;
 
-/// The accepted input fields. `topic`, `partition`, `offset` and `delivery_count` are ignored.
-const FIELDS: [&str; 10] = [
+use super::schemas;
+
+/// The accepted input fields. `partition`, `offset`, `delivery_count` and the schemas are ignored.
+const FIELDS: [&str; 12] = [
     "key",
     "value",
     "headers",
@@ -23,6 +25,8 @@ const FIELDS: [&str; 10] = [
     "partition",
     "offset",
     "delivery_count",
+    "key_schema",
+    "value_schema",
 ];
 
 /// The number of characters of a key or value that a table shows.
@@ -33,6 +37,8 @@ type Fields<'a> = BTreeMap<String, &'a RawValue>;
 
 /// A record parsed from one line of JSON.
 pub(super) struct JsonRecord {
+    /// The name of a topic, which only functions use.
+    pub(super) topic: Option<Vec<u8>>,
     pub(super) key: Option<Vec<u8>>,
     pub(super) value: Option<Vec<u8>>,
     pub(super) headers: Vec<(String, Option<Vec<u8>>)>,
@@ -50,7 +56,9 @@ pub(super) fn to_json(topic: &str, partition: i32, record: &Record) -> Value {
         "timestamp": record.timestamp,
         "headers": headers.collect::<Value>(),
     });
-    with_bytes(with_bytes(line, "key", record.key.as_deref()), "value", record.value.as_deref())
+    let (key, value) = (record.key.as_deref(), record.value.as_deref());
+    let line = with_bytes(with_bytes(line, "key", key), "value", value);
+    schemas::annotate(line, [key, value], |name| schemas::last_header(record, name))
 }
 
 /// Returns the key or the value of a result of [`to_json`] as a table shows it, or `None` if that is null.
@@ -90,6 +98,7 @@ pub(super) fn parse(line: &[u8]) -> Result<JsonRecord, String> {
             .ok_or("timestamp must be in milliseconds since the Unix epoch")
     });
     Ok(JsonRecord {
+        topic: fields.get("topic").copied().and_then(value_bytes),
         key: field_bytes(&fields, "key")?,
         value: field_bytes(&fields, "value")?,
         headers: parse_headers(fields.get("headers").map_or("[]", |raw| raw.get()))
@@ -102,10 +111,11 @@ fn parse_headers(text: &str) -> Option<Vec<(String, Option<Vec<u8>>)>> {
     if let Ok(fields) = serde_json::from_str::<Fields>(text) {
         return Some(fields.into_iter().map(|(name, value)| (name, value_bytes(value))).collect());
     }
-    let header = |fields: &Fields| {
-        Some((serde_json::from_str(fields.get("key")?.get()).ok()?, field_bytes(fields, "value").ok()?))
+    let header = |raw: &RawValue| {
+        let fields: Fields = serde_json::from_str(raw.get()).ok()?;
+        Some((serde_json::from_str(fields.get("key")?.get()).ok()?, field_bytes(&fields, "value").ok()?))
     };
-    serde_json::from_str::<Vec<Fields>>(text).ok()?.iter().map(header).collect()
+    serde_json::from_str::<Vec<&RawValue>>(text).ok()?.into_iter().map(header).collect()
 }
 
 fn field_bytes(fields: &Fields, name: &str) -> Result<Option<Vec<u8>>, String> {

@@ -36,14 +36,18 @@ mod disks;
 mod error;
 mod fetch;
 mod format;
+mod function;
 mod group;
 mod group_member;
 mod half;
 mod health;
+mod http;
 mod input;
 mod interrupt;
 mod json_record;
 mod link;
+mod membership;
+mod mqtt;
 mod namespace;
 mod nodes;
 mod offsets;
@@ -64,6 +68,8 @@ mod redrive;
 mod remote;
 mod retry;
 mod router;
+mod sasl;
+mod schemas;
 mod search;
 mod share_group;
 mod share_member;
@@ -71,6 +77,7 @@ mod status;
 mod survey;
 mod timers;
 mod topic;
+mod transaction;
 mod transactions;
 mod user;
 mod whereabouts;
@@ -90,10 +97,10 @@ pub use status::format_size;
 pub fn run(command: &Command, format: OutputFormat) -> ExitCode {
     output::set_format(format);
     // These commands must set up signal handling before any thread is started.
-    if !matches!(command, Command::Produce(_) | Command::Consume(_) | Command::Redrive(_)) {
+    if !matches!(command, Command::Produce(_) | Command::Consume(_) | Command::Redrive(_) | Command::Http(_) | Command::Function(_)) {
         progress::start();
     }
-    let outcome = command.server().map_or(Ok(()), client_settings::init).and_then(|()| execute(command));
+    let outcome = command.server().map_or(Ok(()), client_settings::init).and_then(|()| schemas::init(command)).and_then(|()| execute(command));
     progress::stop();
     match outcome {
         // A closed standard output (as with `| head`) is not an error.
@@ -116,7 +123,10 @@ fn execute(command: &Command) -> Result<(), CliError> {
         Command::Group(args) => group::run(&args.verb),
         Command::Queue(args) => queue::run(&args.verb),
         Command::Amqp(args) => amqp::run(args),
+        Command::Mqtt(args) => mqtt::run(args),
         Command::Redrive(args) => redrive::run(args),
+        Command::Function(args) => function::run(&args.verb),
+        Command::Http(args) => http::run(args),
         Command::Half(args) => half::run(&args.verb),
         Command::Transactions(args) => transactions::run(&args.verb),
         Command::Config(args) => config::run(&args.verb),

@@ -28,7 +28,6 @@
 pub(super) mod checkpoint;
 mod copies;
 mod plan;
-mod producer;
 mod revive;
 
 use std::collections::BTreeMap;
@@ -38,22 +37,25 @@ use std::time::{Duration, Instant};
 
 use broker_filter::Filter;
 use serde_json::{Value, json};
+use wire::kafka::ErrorCode;
 use wire::kafka::record::Record;
 
 use self::copies::Copies;
 use self::plan::{Plan, Selection};
-use self::producer::Producer;
 use super::error::CliError;
 use super::offsets::{EARLIEST, offsets};
 use super::partition_reader::{PartitionReader, is_out_of_range};
 use super::retry::RETRY_TIMEOUT;
 use super::router::Router;
 use super::topic::pluralize;
+use super::transaction::{self, Producer};
 use super::{interrupt, note, output, progress, record_filter};
 use crate::args::queues::RedriveArgs;
 
 /// The maximum number of source records in one transaction.
 const TRANSACTION_RECORDS_MAX: u64 = 1_000;
+/// How long a killed redrive can hold up `read_committed` consumers, unless it is restarted.
+const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a transaction collects records, which is slow if they must be read from scattered origins.
 const COLLECT_TIME_MAX: Duration = Duration::from_secs(1);
 /// The number of transactions per second over which `--rate` is spread.
@@ -83,11 +85,12 @@ pub(super) fn run(args: &RedriveArgs) -> Result<(), CliError> {
         router.retry(|router| router.topic(target))?;
     }
     let selection = Selection::resolve(&mut router, args, source)?;
-    let producer = (!args.dry_run).then(|| Producer::init(&mut router, source)).transpose()?;
+    let group = checkpoint::group_for(source);
+    let producer =
+        (!args.dry_run).then(|| Producer::init(&mut router, &group, TRANSACTION_TIMEOUT)).transpose()?;
     let plan = Plan::new(&mut router, source, &selection, filter.as_ref(), producer.is_some())?;
     // The earlier run may have had another target, in which case the user may expect all records in this one.
     if plan.is_resumed && args.to.is_some() && args.cursor.is_none() && args.record.is_none() {
-        let group = checkpoint::group_for(source);
         note(&format!(
             "continuing an earlier redrive from {source}; to start over, run `corelane group delete {group}`"
         ));
@@ -284,7 +287,10 @@ impl Redrive<'_> {
                 |index: i32| !self.has_committed || done.as_ref().is_some_and(|done| done.0 == index);
             let checkpoints = self.plan.checkpoints.iter().map(|(index, checkpoint)| (*index, checkpoint));
             let checkpoints: Vec<_> = checkpoints.filter(|(index, _)| is_due(*index)).collect();
-            producer.commit(&mut self.router, batches, &checkpoints)?;
+            let offsets = checkpoint::commit_request(self.source, &checkpoints);
+            producer
+                .commit(&mut self.router, batches, offsets)
+                .map_err(|error| explain(self.source, error))?;
         }
         self.has_committed = true;
         for (topic, count) in counts {
@@ -343,5 +349,22 @@ impl Redrive<'_> {
             }
             clauses.join("; ") + "\n"
         })
+    }
+}
+
+/// Adds the remedy to an error of a transaction.
+fn explain(source: &str, error: CliError) -> CliError {
+    if transaction::is_fenced(&error) {
+        CliError::Failed(format!(
+            "this redrive was fenced: another one from {source} has started, or its transaction timed out; \
+             if no other is running, repeat the command to continue"
+        ))
+    } else if error.has_code(&[ErrorCode::OffsetMetadataTooLarge]) {
+        CliError::Failed(format!(
+            "{error}: the position cannot list more single records and filters; redrive the rest without \
+             --record and --filter, or raise offset.metadata.max.bytes"
+        ))
+    } else {
+        error
     }
 }

@@ -53,6 +53,18 @@ impl Router {
         }
     }
 
+    /// Discards the cached metadata of all topics.
+    pub(super) fn forget_topics(&mut self) {
+        self.topics.clear();
+    }
+
+    /// Replaces all connections, and discards the cached leaders and coordinators.
+    pub(super) fn reconnect(&mut self) -> Result<(), CliError> {
+        self.topics.clear();
+        self.coordinators.clear();
+        self.cluster.reconnect()
+    }
+
     /// Returns a topic's metadata, or `None` if it does not exist.
     pub(super) fn find_topic(&mut self, name: &str) -> Result<Option<Rc<MetadataResponseTopic>>, CliError> {
         if let Some(topic) = self.topics.get(name) {

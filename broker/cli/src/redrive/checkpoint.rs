@@ -8,16 +8,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use broker_filter::Filter;
 use broker_model::config::group::REDRIVE_GROUP_PREFIX;
-use wire::kafka::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopics};
 use wire::kafka::record::Record;
+use wire::kafka::txn_offset_commit::{
+    TxnOffsetCommitRequest, TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
+};
 
-use crate::cluster::CoordinatorType;
 use crate::dead_letter::OriginReader;
 use crate::error::CliError;
 use crate::router::Router;
-
-/// The last `OffsetFetch` version that identifies topics by name.
-const VERSION_WITH_NAMES: i16 = 9;
+use crate::transaction;
 
 /// The records of one partition that have been redriven or skipped.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -42,36 +41,28 @@ pub(crate) fn fetch(
     topic: &str,
     require_stable: bool,
 ) -> Result<BTreeMap<i32, Checkpoint>, CliError> {
-    let id = group_for(topic);
-    let context = || format!("cannot fetch the offsets of group {id}");
-    router.retry(|router| {
-        // A request for all topics would omit a partition whose first commit is still pending.
-        let partition_indexes = (0..router.topic(topic)?.partitions.len() as i32).collect();
-        let topics =
-            vec![OffsetFetchRequestTopics { name: topic.into(), partition_indexes, ..Default::default() }];
-        let group = OffsetFetchRequestGroup {
-            group_id: id.as_str().into(),
-            topics: Some(topics),
-            ..Default::default()
-        };
-        let request = OffsetFetchRequest { groups: vec![group], require_stable, ..Default::default() };
-        let coordinator = router.coordinator(CoordinatorType::Group, &id)?;
-        let group =
-            CliError::single_result(coordinator.call_with_max_version(&request, VERSION_WITH_NAMES)?.groups)?;
-        CliError::check(context, group.error_code, None)?;
-        let mut checkpoints = BTreeMap::new();
-        for partition in group.topics.iter().flat_map(|topic| &topic.partitions) {
-            CliError::check(context, partition.error_code, None)?;
-            if partition.committed_offset >= 0 {
-                let metadata = partition.metadata.as_deref().unwrap_or_default();
-                checkpoints.insert(
-                    partition.partition_index,
-                    Checkpoint::parse(partition.committed_offset, metadata),
-                );
-            }
-        }
-        Ok(checkpoints)
-    })
+    let partitions: Vec<_> =
+        (0..router.retry(|router| router.topic(topic))?.partitions.len() as i32).collect();
+    let offsets = transaction::fetch_offsets(router, &group_for(topic), topic, &partitions, require_stable)?;
+    Ok(offsets
+        .into_iter()
+        .map(|(index, (offset, metadata))| (index, Checkpoint::parse(offset, &metadata)))
+        .collect())
+}
+
+/// Returns the request that commits the checkpoints of some partitions of `topic`.
+pub(super) fn commit_request(topic: &str, checkpoints: &[(i32, &Checkpoint)]) -> TxnOffsetCommitRequest {
+    let partitions = checkpoints.iter().map(|(index, checkpoint)| TxnOffsetCommitRequestPartition {
+        partition_index: *index,
+        committed_offset: checkpoint.offset,
+        committed_metadata: Some(checkpoint.metadata().into()),
+        ..Default::default()
+    });
+    TxnOffsetCommitRequest {
+        group_id: group_for(topic).into(),
+        topics: vec![TxnOffsetCommitRequestTopic { name: topic.into(), partitions: partitions.collect() }],
+        ..Default::default()
+    }
 }
 
 impl Checkpoint {

@@ -10,20 +10,16 @@ use wire::kafka::partitioner::partition_of;
 use wire::kafka::record::Record;
 use wire::kafka::record_batch::HEADER_LEN;
 
-use super::producer::TopicPartition;
 use crate::args::queues::RedriveArgs;
 use crate::dead_letter::{self, HEADER_PREFIX, Origin, OriginReader};
 use crate::error::CliError;
 use crate::position::now_ms;
 use crate::router::Router;
+use crate::transaction::{DEFAULT_BATCH_BYTES_MAX, FRAMING_BYTES_MAX, TopicPartition};
 use crate::{config, topic};
 
 /// The size of the copies in one transaction, unless a single record is larger.
 const TRANSACTION_BYTES_MAX: usize = 1 << 20;
-/// The batch size limit for a target whose settings the user may not describe.
-const DEFAULT_BATCH_BYTES_MAX: usize = 512 << 10;
-/// An upper bound for the encoding of a record or a header, apart from its contents.
-const FRAMING_BYTES_MAX: usize = 32;
 
 /// A record and the partition to copy it to.
 pub(super) struct RoutedRecord {

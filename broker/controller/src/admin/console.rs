@@ -36,6 +36,7 @@ use broker_model::config::operation::ConsoleAccess;
 use broker_model::config::{BrokerConfig, ConfigError};
 use broker_security::auth::certificates::Certificates;
 use broker_security::auth::listener_security::ListenerSecurity;
+use broker_security::auth::schema_registry::RegistryAccess;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
@@ -60,7 +61,7 @@ const PAGE: &str = include_str!("../../../console/index.html");
 const FILES: &[(&str, &str, &str)] = files! {
     "image/svg+xml": "icon.svg";
     "text/css": "style.css";
-    "text/javascript": "main.js", "call.js", "view.js", "action.js", "overview.js", "topics.js", "records.js", "query.js", "timers.js", "tiering.js", "groups.js", "queues.js", "dead-letters.js", "nodes.js", "settings.js", "health.js", "clients.js", "backups.js", "links.js", "namespaces.js", "amqp.js", "amqp-actions.js", "amqp-messages.js";
+    "text/javascript": "main.js", "call.js", "view.js", "action.js", "overview.js", "topics.js", "records.js", "query.js", "timers.js", "tiering.js", "groups.js", "queues.js", "dead-letters.js", "nodes.js", "settings.js", "health.js", "clients.js", "backups.js", "functions.js", "links.js", "namespaces.js", "mqtt.js", "amqp.js", "amqp-actions.js", "amqp-messages.js";
 };
 const SECURITY_HEADERS: [(&str, &str); 3] = [
     (
@@ -87,6 +88,8 @@ pub struct Console {
     security: Arc<ListenerSecurity>,
     mechanisms: Vec<String>,
     has_authorizer: bool,
+    /// The `url` and the `config` file of the schema registry, or null.
+    registry: Value,
     sessions: Mutex<Sessions>,
     permits: Arc<Semaphore>,
     /// The ids of recent calls, for deduplication: a browser resends a request when its connection breaks.
@@ -145,6 +148,7 @@ impl Console {
             mechanisms: security[index].mechanisms.iter().map(|enabled| enabled.name.clone()).collect(),
             security: Arc::clone(&security[index]),
             has_authorizer: matches!(Authorizer::from_settings(&config.settings), Ok(Some(_))),
+            registry: registry_settings(config)?,
             sessions: Mutex::default(),
             recent_ids: Mutex::default(),
             permits: Arc::new(Semaphore::new(CONSOLE_CALLS_MAX)),
@@ -191,7 +195,8 @@ impl Console {
         let trusted = tokio::task::spawn_blocking(read).await?.map_or(Value::Null, |certificates| {
             certificates.iter().map(|certificate| BASE64_STANDARD.encode(certificate)).collect()
         });
-        let header_line = json!({ "way": { "detours": self.address_map, "trusted": trusted }, "call": call });
+        let way = json!({ "detours": self.address_map, "trusted": trusted, "registry": self.registry });
+        let header_line = json!({ "way": way, "call": call });
         let input = format!("{header_line}\n{}", call["input"].as_str().unwrap_or_default());
         // Run this same binary, even if its file has been replaced.
         let mut command = tokio::process::Command::new("/proc/self/exe");
@@ -212,6 +217,20 @@ impl Console {
         )
         .await;
         if stdout_len? as u64 == CONSOLE_OUTPUT_BYTES_MAX { Ok(None) } else { Ok(child.wait().await?.code()) }
+    }
+}
+
+/// Checks the schema registry settings. Each command reads the properties file again, so credentials can be rotated.
+fn registry_settings(config: &BrokerConfig) -> Result<Value, ConfigError> {
+    let file = config.operation.console_registry_config.as_deref();
+    match &config.operation.console_registry_url {
+        Some(url) => RegistryAccess::load(url, file.map(std::path::Path::new))
+            .map(|_| json!({ "url": url, "config": file }))
+            .map_err(|reason| ConfigError(format!("cannot use console.schema.registry.url: {reason}"))),
+        None if file.is_some() => {
+            Err(ConfigError("console.schema.registry.config requires console.schema.registry.url".to_owned()))
+        }
+        None => Ok(Value::Null),
     }
 }
 

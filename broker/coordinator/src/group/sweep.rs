@@ -9,7 +9,7 @@
 use std::ops::Bound;
 use std::sync::Arc;
 
-use broker_model::config::group::REDRIVE_GROUP_PREFIX;
+use broker_model::config::group::{FUNCTION_GROUP_SUFFIX, REDRIVE_GROUP_PREFIX};
 use reactor::resource::ClientKey;
 use wire::kafka::consumer_offsets::OffsetCommitValue;
 use wire::kafka::{Str, Uuid};
@@ -173,8 +173,8 @@ impl<T> GroupCoordinator<T> {
     ) -> Option<(Str, i32)> {
         let group = self.groups.get(id).filter(|group| group.state() != GroupState::Dead)?;
         let now_ms = self.sweep.started_ms;
-        let retention_ms =
-            if id.starts_with(REDRIVE_GROUP_PREFIX) { i64::MAX } else { self.fx.policy.offsets_retention_ms };
+        let is_permanent = id.starts_with(REDRIVE_GROUP_PREFIX) || id.ends_with(FUNCTION_GROUP_SUFFIX);
+        let retention_ms = if is_permanent { i64::MAX } else { self.fx.policy.offsets_retention_ms };
         let (topics, consumer_group) = (self.topics.as_deref(), self.consumer_groups.get(id));
         let should_delete = |topic: &Str, value: &OffsetCommitValue| {
             is_topic_deleted(topics, topic, value)

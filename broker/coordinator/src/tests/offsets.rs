@@ -199,14 +199,16 @@ fn offset_only_group_expires_from_last_commit() {
 }
 
 #[test]
-fn redrive_position_never_expires() {
-    let (mut world, group) = (World::new(), "corelane-redrive.t");
-    let mut request = World::commit_request(-1, "", 7);
-    request.group_id = group.into();
-    let token = world.commit_with(9, &request);
-    world.commit_response(token);
-    world.advance_time(8 * DAY_MS);
-    assert_eq!(world.offset_in(group, 0), 7);
+fn positions_of_redrives_and_functions_never_expire() {
+    for group in ["corelane-redrive.t", "paid.corelane-function"] {
+        let mut world = World::new();
+        let mut request = World::commit_request(-1, "", 7);
+        request.group_id = group.into();
+        let token = world.commit_with(9, &request);
+        world.commit_response(token);
+        world.advance_time(8 * DAY_MS);
+        assert_eq!(world.offset_in(group, 0), 7);
+    }
 }
 
 #[test]

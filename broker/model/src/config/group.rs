@@ -22,6 +22,9 @@ pub const STREAMS_TIMINGS: [&str; 3] =
 /// The prefix of the consumer groups in which `corelane redrive` stores its positions. Their offsets never expire,
 /// because the next run would then repeat every record that its source still has.
 pub const REDRIVE_GROUP_PREFIX: &str = "corelane-redrive.";
+/// The suffix of the consumer groups of `corelane function run`, whose offsets never expire either. Unlike a prefix,
+/// it keeps the group in the namespace of the function's name.
+pub const FUNCTION_GROUP_SUFFIX: &str = ".corelane-function";
 
 const MIGRATION_POLICIES: [&str; 4] = ["bidirectional", "upgrade", "downgrade", "disabled"];
 
@@ -153,7 +156,7 @@ settings! {
         "group.streams.initial.rebalance.delay.ms" => streams_initial_delay_ms: i32 = Some("3000"),
             check: Check::AtLeast(0);
         /// How long committed offsets are retained after a group becomes empty. The positions of corelane
-        /// redrive are retained until their topic or group is deleted.
+        /// redrive and of functions are retained until their topic or group is deleted.
         "offsets.retention.minutes" => offsets_retention_minutes: i32 = Some("10080"), check: Check::AtLeast(1);
         /// How often the coordinator checks for expired offsets.
         "offsets.retention.check.interval.ms" => offsets_retention_check_interval_ms: i64 = Some("600000"),

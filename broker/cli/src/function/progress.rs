@@ -1,0 +1,56 @@
+//! The progress of a function in one source partition, which is stored as a committed offset and its metadata.
+//!
+//! The metadata is a JSON object with `to`, `dead_letter_topic`, `processed`, `written`, `dead_letters` and `error`.
+//! It is committed with the output, so its counts are exact. It only informs `corelane function describe`, and a
+//! reset of the offsets clears it.
+
+use serde_json::{Value, json};
+use wire::kafka::txn_offset_commit::TxnOffsetCommitRequestPartition;
+
+use crate::args::functions::RunArgs;
+
+/// The position in a partition, and the record counts up to it.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Progress {
+    /// The next offset to process.
+    pub(super) offset: i64,
+    pub(super) processed: u64,
+    pub(super) written: u64,
+    pub(super) dead_letters: u64,
+}
+
+impl Progress {
+    pub(super) fn parse(offset: i64, metadata: &str) -> Self {
+        let metadata: Value = serde_json::from_str(metadata).unwrap_or_default();
+        let count = |name: &str| metadata[name].as_u64().unwrap_or(0);
+        Self {
+            offset,
+            processed: count("processed"),
+            written: count("written"),
+            dead_letters: count("dead_letters"),
+        }
+    }
+
+    /// Returns the offset to commit. `error` is the reason why the function stops at that offset, if it does.
+    pub(super) fn to_commit(
+        self,
+        args: &RunArgs,
+        partition: i32,
+        error: Option<&str>,
+    ) -> TxnOffsetCommitRequestPartition {
+        let metadata = json!({
+            "to": args.to,
+            "dead_letter_topic": args.dead_letter,
+            "processed": self.processed,
+            "written": self.written,
+            "dead_letters": self.dead_letters,
+            "error": error,
+        });
+        TxnOffsetCommitRequestPartition {
+            partition_index: partition,
+            committed_offset: self.offset,
+            committed_metadata: Some(metadata.to_string().into()),
+            ..Default::default()
+        }
+    }
+}
