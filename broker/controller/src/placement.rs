@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use broker_model::ids::{NodeId, ShardId, ShardSlot};
 use broker_model::metadata::image::{MetadataImage, Topic};
 use broker_model::metadata::records::Record;
-use broker_model::metadata::topic_name::{OFFSETS_TOPIC, SHARE_TOPIC, TRANSACTIONS_TOPIC};
+use broker_model::metadata::topic_name::COORDINATOR_TOPICS;
 use wire::kafka::Uuid;
 
 use crate::limits::IMBALANCE_TOLERANCE_DIVISOR;
@@ -95,8 +95,7 @@ fn shard_loads(image: &MetadataImage, topic: Option<&Topic>, node: NodeId) -> Ve
 
 /// Returns the topic, index and slot of each coordinator partition whose only replica is on the local node.
 fn unreplicated_coordinators(image: &MetadataImage) -> impl Iterator<Item = (Uuid, i32, ShardSlot)> {
-    let topics =
-        [OFFSETS_TOPIC, TRANSACTIONS_TOPIC, SHARE_TOPIC].into_iter().filter_map(|name| image.topic(name));
+    let topics = COORDINATOR_TOPICS.into_iter().filter_map(|name| image.topic(name));
     topics.flat_map(move |topic| {
         topic.partitions.iter().filter(|partition| partition.replicas.len() == 1).filter_map(
             move |partition| {

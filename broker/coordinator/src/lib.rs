@@ -37,7 +37,7 @@ pub mod group;
 pub mod jobs;
 pub mod limits;
 mod load;
-mod log_runtime;
+pub mod log_runtime;
 pub mod producer_ids;
 pub mod runtime;
 pub mod runtimes;

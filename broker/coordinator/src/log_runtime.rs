@@ -1,4 +1,4 @@
-//! The runtime that the transaction coordinator and the share coordinator have in common. It loads a partition
+//! The runtime that the transaction, share and MQTT coordinators have in common. It loads a partition
 //! of their internal topic, stages records, waits for commits, writes snapshots and trims the log.
 //!
 //! A coordinator decides and stages one change at a time, under [`CoordinatorLog::write_lock`], and updates its
@@ -35,12 +35,14 @@ const SMALL_RECORD_BYTES: usize = 352;
 const FULL_DISK_DIVISOR: usize = 16;
 
 /// The part of a coordinator that knows what its records mean.
-pub(crate) trait Coordinator {
+#[allow(async_fn_in_trait, reason = "a coordinator never leaves its shard")]
+pub trait Coordinator {
     /// A decoded record.
     type Record;
     /// The position of a snapshot that is being written. The default is the beginning.
     type Cursor: Default;
 
+    /// Returns the partition.
     fn log(&self) -> &CoordinatorLog;
 
     /// Decodes a record, or returns `None` if it is malformed.
@@ -73,16 +75,19 @@ pub(crate) trait Coordinator {
 }
 
 /// A coordinator's partition, for one leader epoch.
-pub(crate) struct CoordinatorLog {
-    pub(crate) partition: Rc<Partition>,
-    pub(crate) epoch: LeaderEpoch,
-    pub(crate) shard: Rc<Shard>,
+pub struct CoordinatorLog {
+    /// The replica that this shard leads.
+    pub partition: Rc<Partition>,
+    /// The leader epoch in which the coordinator was started.
+    pub epoch: LeaderEpoch,
+    /// The shard.
+    pub shard: Rc<Shard>,
     /// Held from deciding a change until it is staged.
-    pub(crate) write_lock: Rc<FairSemaphore>,
+    pub write_lock: Rc<FairSemaphore>,
     /// Notified when the runtime starts serving or stops.
-    pub(crate) changed: Notify,
+    pub changed: Notify,
     /// Notified when a snapshot is due or the runtime stops.
-    pub(crate) wake_maintenance: Notify,
+    pub wake_maintenance: Notify,
     /// The error for requests while the runtime is not serving.
     unavailable: Cell<Option<ErrorCode>>,
     /// The memory of all entries, in bytes.
@@ -92,7 +97,8 @@ pub(crate) struct CoordinatorLog {
 }
 
 impl CoordinatorLog {
-    pub(crate) fn new(partition: Rc<Partition>, shard: Rc<Shard>) -> Self {
+    /// Creates the log of a coordinator that has yet to be loaded by [`run`].
+    pub fn new(partition: Rc<Partition>, shard: Rc<Shard>) -> Self {
         Self {
             epoch: partition.leadership().epoch,
             partition,
@@ -106,33 +112,37 @@ impl CoordinatorLog {
         }
     }
 
-    pub(crate) fn check_serving(&self) -> Result<(), ErrorCode> {
+    /// Fails unless the coordinator has been loaded and has not stopped.
+    pub fn check_serving(&self) -> Result<(), ErrorCode> {
         self.unavailable.get().map_or(Ok(()), Err)
     }
 
-    pub(crate) fn is_loading(&self) -> bool {
+    /// Returns whether the first attempt to load the log is in progress.
+    pub fn is_loading(&self) -> bool {
         self.unavailable.get() == Some(ErrorCode::CoordinatorLoadInProgress)
     }
 
-    pub(crate) fn is_stopped(&self) -> bool {
+    /// Returns whether [`Self::stop`] was called.
+    pub fn is_stopped(&self) -> bool {
         self.unavailable.get() == Some(ErrorCode::NotCoordinator)
     }
 
     /// Stops the runtime because the leadership has ended.
-    pub(crate) fn stop(&self) {
+    pub fn stop(&self) {
         self.unavailable.set(Some(ErrorCode::NotCoordinator));
         self.changed.notify_all();
         self.wake_maintenance.notify_all();
     }
 
     /// Stages a batch, even on a full disk. The caller must hold the write lock.
-    pub(crate) async fn stage(&self, batch: Result<Bytes, BatchError>) -> Result<(), ErrorCode> {
-        let appended = self.partition.append_internal(batch, || !self.is_stopped()).await;
+    pub async fn stage(&self, batch: Result<Bytes, BatchError>) -> Result<(), ErrorCode> {
+        let is_current = || !self.is_stopped() && self.partition.leadership().epoch == self.epoch;
+        let appended = self.partition.append_internal(batch, is_current).await;
         self.check_serving().and(appended.map(drop).map_err(|_| ErrorCode::CoordinatorNotAvailable))
     }
 
     /// Accounts for a record of `record_bytes` that changed an entry's memory from `before` to `after` bytes.
-    pub(crate) fn account(&self, record_bytes: usize, before: usize, after: usize) {
+    pub fn account(&self, record_bytes: usize, before: usize, after: usize) {
         self.live_bytes.set(self.live_bytes.get() + after - before);
         self.appended_bytes.set(self.appended_bytes.get() + record_bytes);
         if self.wants_snapshot() {
@@ -141,12 +151,12 @@ impl CoordinatorLog {
     }
 
     /// Returns the offset after the last staged record.
-    pub(crate) fn end_offset(&self) -> Offset {
+    pub fn end_offset(&self) -> Offset {
         self.partition.log.end_offset()
     }
 
     /// Waits until all records below `end` are committed.
-    pub(crate) async fn wait_for_commit(&self, end: Offset) -> Result<(), ErrorCode> {
+    pub async fn wait_for_commit(&self, end: Offset) -> Result<(), ErrorCode> {
         self.partition
             .log
             .wait_flushed_above(Offset(end.0 - 1))
@@ -156,23 +166,23 @@ impl CoordinatorLog {
     }
 
     /// Confirms that this runtime was still the coordinator when the call was made.
-    pub(crate) async fn confirm_leadership(&self) -> Result<(), ErrorCode> {
+    pub async fn confirm_leadership(&self) -> Result<(), ErrorCode> {
         let leads = self.partition.confirm_leadership_within(self.epoch, OFFSET_COMMIT_TIMEOUT).await;
         self.check_serving().and(if leads { Ok(()) } else { Err(ErrorCode::CoordinatorNotAvailable) })
     }
 
     /// Returns the timestamp for new records.
-    pub(crate) fn now_ms(&self) -> i64 {
+    pub fn now_ms(&self) -> i64 {
         self.partition.log.age_clock().stamp().0
     }
 
     /// Returns the bytes appended since the last snapshot.
-    pub(crate) fn appended_bytes(&self) -> usize {
+    pub fn appended_bytes(&self) -> usize {
         self.appended_bytes.get()
     }
 
     /// Returns the appended bytes at which a snapshot is due.
-    pub(crate) fn snapshot_threshold(&self) -> usize {
+    pub fn snapshot_threshold(&self) -> usize {
         // The logs of all coordinators together must fit in the space reserved for a full disk.
         let divisor = if self.shard.store.is_full() { FULL_DISK_DIVISOR } else { 1 };
         let live_bytes_min = SNAPSHOT_APPENDED_MIN.count().div_ceil(2 * divisor) * SMALL_RECORD_BYTES;
@@ -187,7 +197,7 @@ impl CoordinatorLog {
 /// Loads a coordinator's log and runs its maintenance until it stops.
 ///
 /// First waits for metadata `version`, which has all the topics that the previous coordinator knew.
-pub(crate) async fn run<C: Coordinator>(coordinator: Rc<C>, version: u64) {
+pub async fn run<C: Coordinator>(coordinator: Rc<C>, version: u64) {
     let log = coordinator.log();
     log.shard.wait_for_image(version).await;
     if let Some(can_trim) = load(&*coordinator).await.filter(|_| !log.is_stopped()) {

@@ -18,7 +18,7 @@ use rkyv::util::AlignedVec;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::topology::QueuePart;
-use crate::{Messaging, changes, consume, host, publish, stats, temporary};
+use crate::{Messaging, changes, consume, host, mqtt, publish, stats, temporary};
 
 /// A shard on any node.
 #[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -35,6 +35,7 @@ pub(crate) enum Request {
     Temporary(temporary::Request),
     Stats(stats::Request),
     Barrier(changes::Request),
+    Mqtt(Bytes),
 }
 
 #[derive(Archive, Serialize, Deserialize, Debug)]
@@ -45,6 +46,7 @@ pub(crate) enum Response {
     Temporary(temporary::Response),
     Stats(stats::Response),
     Barrier,
+    Mqtt(Option<Bytes>),
 }
 
 impl ShardAddress {
@@ -114,6 +116,7 @@ impl Messaging {
                 temporary::serve(self, request).map(Response::Temporary).boxed_local()
             }
             Request::Stats(request) => stats::serve(self, request).map(Response::Stats).boxed_local(),
+            Request::Mqtt(request) => mqtt::serve(self, request).map(Response::Mqtt).boxed_local(),
             Request::Barrier(request) => {
                 changes::serve(self, request).map(|()| Response::Barrier).boxed_local()
             }
@@ -130,7 +133,8 @@ impl Service for Messaging {
     }
 }
 
-fn aligned(bytes: &[u8]) -> AlignedVec {
+/// Copies an rkyv archive into a buffer with the alignment that reading it requires.
+pub fn aligned(bytes: &[u8]) -> AlignedVec {
     let mut aligned = AlignedVec::with_capacity(bytes.len());
     aligned.extend_from_slice(bytes);
     aligned

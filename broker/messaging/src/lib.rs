@@ -16,6 +16,7 @@
 //! | [`host`] | host | a queue's consumers, and the order in which they are served |
 //! | `store` | host | a queue's messages: in a partition, in a stream or in memory |
 //! | [`temporary`] | all | tells every shard about temporary queues and their bindings |
+//! | [`mqtt`] | all | passes the messages of `amq.topic` on to MQTT subscribers |
 //! | [`stats`] | all | connections, channels and message counts, for the management API |
 #![forbid(unsafe_code)]
 
@@ -30,14 +31,15 @@ pub mod declare;
 pub mod host;
 pub mod limits;
 pub mod message;
+pub mod mqtt;
 pub mod publish;
 pub mod stats;
 mod store;
 pub mod temporary;
 pub mod topology;
 
-use std::cell::{Cell, RefCell};
-use std::rc::Rc;
+use std::cell::{Cell, OnceCell, RefCell};
+use std::rc::{Rc, Weak};
 
 use broker_server::context::Context;
 use broker_server::net::unread::UnreadResponses;
@@ -64,6 +66,7 @@ pub struct Messaging {
     hosts: host::Hosts,
     read_cache: Rc<store::ReadCache>,
     temporary: temporary::Directory,
+    mqtt: OnceCell<Weak<dyn mqtt::MqttService>>,
     is_shutting_down: Cell<bool>,
 }
 
@@ -86,6 +89,7 @@ impl Messaging {
             hosts: host::Hosts::default(),
             read_cache: Rc::new(store::ReadCache::new(budgets.read_cache)),
             temporary: temporary::Directory::default(),
+            mqtt: OnceCell::new(),
             is_shutting_down: Cell::new(false),
         });
         context.messaging.register(&messaging);

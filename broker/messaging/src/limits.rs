@@ -31,7 +31,7 @@ pub(crate) const COPIED_HEADERS_MAX: usize = 64;
 /// The total size of the names and values of those copies.
 pub(crate) const COPIED_HEADERS_BYTES_MAX: usize = 8 << 10;
 /// The size of the headers of a message from a Kafka producer: half of the frame size that clients use by default.
-pub(crate) const CONVERTED_HEADERS_BYTES_MAX: usize = 64 << 10;
+pub const CONVERTED_HEADERS_BYTES_MAX: usize = 64 << 10;
 /// The size of the largest valid `amqp` header of a record: a full frame, plus what dead-lettering adds to it.
 pub(crate) const STORED_PROPERTIES_BYTES_MAX: usize = 192 << 10;
 /// The longest `x-delay`, as in RabbitMQ's delayed message plugin.
@@ -40,11 +40,13 @@ pub(crate) const DELAY_MS_MAX: i64 = u32::MAX as i64;
 // Publishing.
 
 /// The largest `expiration` of a message: ten years, as in RabbitMQ.
-pub(crate) const EXPIRATION_MS_MAX: i64 = 315_360_000_000;
+pub const EXPIRATION_MS_MAX: i64 = 315_360_000_000;
 /// The size of a batch, unless it has only one message.
 pub(crate) const BATCH_BYTES_MAX: usize = 1 << 20;
 /// The memory that a copy of a message needs in addition to its contents. It covers the framing of its record.
 pub(crate) const COPY_OVERHEAD_BYTES: usize = 128;
+/// The memory that the copy for MQTT subscribers needs in addition to its contents.
+pub(crate) const MQTT_COPY_OVERHEAD_BYTES: usize = 512;
 /// The total size of the copies of one message above which its batches share it until they are sent.
 pub(crate) const EAGER_COPIES_BYTES_MAX: usize = 256 << 10;
 /// The size of the copies of shared messages that one shard has in flight.

@@ -320,7 +320,9 @@ fn start_coordinators(
         match topic.name.as_str() {
             OFFSETS_TOPIC => parts.groups.start(&partition, count, added, topics.cloned()),
             TRANSACTIONS_TOPIC => parts.transactions.start(&partition, image.version()),
-            _ => parts.share_coordinators.start(&partition, image.version()),
+            SHARE_TOPIC => parts.share_coordinators.start(&partition, image.version()),
+            // The MQTT coordinators follow the metadata themselves.
+            _ => {}
         }
     }
 }

@@ -46,7 +46,7 @@ struct Chain {
 
 /// A record of the log. Without a change, it deletes the entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Record {
+pub struct Record {
     pub(super) key: PartitionId,
     pub(super) change: Option<Change>,
 }

@@ -124,12 +124,8 @@ impl Outbox {
             let result = self.deliver(&messaging, records, client, deadline).await;
             self.in_flight_bytes.set(0);
 
-            let (publishing, bytes) = (&messaging.publishing, claims.charged_bytes());
-            if publishing.pending_bytes.replace(publishing.pending_bytes.get() - bytes)
-                >= messaging.budgets.pending
-            {
-                publishing.drained.notify_all();
-            }
+            let bytes = claims.charged_bytes();
+            messaging.publishing.release(bytes, messaging.budgets.pending);
             self.pending_bytes.update(|pending| pending - bytes);
             match result {
                 Ok(()) => claims.resolve(0, Outcome::Stored),

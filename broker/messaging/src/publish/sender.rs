@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use broker_model::metadata::messaging::queue::{QueueDefinition, QueueStorage};
 use broker_model::metadata::messaging::vhost::Vhost;
+use broker_model::metadata::topic_name::MQTT_SESSIONS_TOPIC;
 use bytes::Bytes;
 use reactor::resource::ClientKey;
 use smallvec::SmallVec;
@@ -19,14 +20,15 @@ use wire::kafka::{Str, Uuid};
 use super::batch::{Entry, SharedMessage};
 use super::confirms::Confirms;
 use super::outbox::{Outbox, Target};
+use super::pending_copy::PendingCopy;
 use super::routing::{BCC, Found};
 use crate::limits::{
-    BATCH_BYTES_MAX, COPY_OVERHEAD_BYTES, EAGER_COPIES_BYTES_MAX, ROUTING_LEASE_POLL_INTERVAL,
-    STICKY_PARTITION_BYTES,
+    BATCH_BYTES_MAX, COPY_OVERHEAD_BYTES, EAGER_COPIES_BYTES_MAX, MQTT_COPY_OVERHEAD_BYTES,
+    ROUTING_LEASE_POLL_INTERVAL, STICKY_PARTITION_BYTES,
 };
 use crate::stats::ExchangeCounters;
 use crate::temporary::reply;
-use crate::{Message, Messaging, Topology};
+use crate::{Message, Messaging, Topology, mqtt};
 
 /// The destinations of one message.
 #[derive(Clone, Default)]
@@ -37,6 +39,8 @@ pub(super) struct Destinations {
     pub(super) queues: SmallVec<[(Arc<QueueDefinition>, Placement); 1]>,
     /// The virtual host, if the routing key is a direct reply-to address.
     pub(super) reply_vhost: Option<Str>,
+    /// The virtual host, if its MQTT subscribers receive a copy.
+    pub(super) mqtt_vhost: Option<Str>,
     /// The properties before `BCC` was removed. A delay queue stores these, because its messages are routed again.
     pub(super) properties_with_bcc: Option<Bytes>,
     pub(super) is_routable: bool,
@@ -115,7 +119,11 @@ impl Destinations {
         if properties_with_bcc.is_some() {
             message.edit_headers(|headers| headers.0.retain(|(name, _)| name != BCC));
         }
+        let image = &topology.image;
+        let has_mqtt =
+            found.reaches_mqtt && image.supports_mqtt() && image.topic(MQTT_SESSIONS_TOPIC).is_some();
         Self {
+            mqtt_vhost: has_mqtt.then(|| vhost.name.clone()),
             is_routable: found.has_reply_address || !queues.is_empty(),
             queues,
             reply_vhost: found.has_reply_address.then(|| vhost.name.clone()),
@@ -144,7 +152,13 @@ impl Sender {
         if let Some(vhost) = &destinations.reply_vhost {
             reply::send(&self.messaging, vhost, message);
         }
-        let number = self.confirms.add(copies as u32);
+        let mqtt =
+            destinations.mqtt_vhost.as_ref().and_then(|vhost| Some((vhost, mqtt::service(&self.messaging)?)));
+        let number = self.confirms.add(copies as u32 + u32::from(mqtt.is_some()));
+        if let Some((vhost, service)) = mqtt {
+            let bytes = MQTT_COPY_OVERHEAD_BYTES + message.bytes();
+            service.publish(vhost, message, PendingCopy::new(&self.messaging, &self.confirms, number, bytes));
+        }
         let (timestamp_ms, shared) = (reactor::wall_clock_ms(), OnceCell::new());
         let is_wide = copies > 1 && copies * message.bytes() > EAGER_COPIES_BYTES_MAX;
         for (queue, placement) in &destinations.queues {

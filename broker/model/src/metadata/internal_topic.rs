@@ -13,7 +13,10 @@
 
 use reactor::injected_bugs::{InjectedBug, is_injected};
 
-use super::topic_name::{self, HALF_CHECKS_TOPIC, OFFSETS_TOPIC, SHARE_TOPIC, TRANSACTIONS_TOPIC};
+use super::topic_name::{
+    self, HALF_CHECKS_TOPIC, MQTT_RETAINED_TOPIC, MQTT_SESSIONS_TOPIC, OFFSETS_TOPIC, SHARE_TOPIC,
+    TRANSACTIONS_TOPIC,
+};
 use super::view::Operation;
 use crate::config::BrokerConfig;
 use crate::config::topic_config::Overrides;
@@ -74,11 +77,16 @@ pub fn configured_layout(topic: &str, config: &BrokerConfig) -> Option<(i32, i16
         }
         TRANSACTIONS_TOPIC => Some((config.transaction.partitions, config.transaction.replication_factor)),
         SHARE_TOPIC => Some((config.queue.state_partitions, config.queue.state_replication_factor)),
+        MQTT_SESSIONS_TOPIC => Some((MQTT_SESSION_PARTITIONS, config.queue.state_replication_factor)),
+        MQTT_RETAINED_TOPIC => Some((1, config.queue.state_replication_factor)),
         // A checker needs its committed offsets too, so further replicas would not make it more available.
         HALF_CHECKS_TOPIC => Some((1, config.group.offsets_topic_replication_factor)),
         _ => None,
     }
 }
+
+/// The default partition count of `__mqtt_sessions`. It is low because every partition receives every publication.
+pub const MQTT_SESSION_PARTITIONS: i32 = 4;
 
 /// Kafka's default partition count for coordinator topics, which is allowed regardless of the configuration.
 const DEFAULT_COORDINATOR_PARTITIONS: i32 = 50;
@@ -95,7 +103,8 @@ pub fn check_partitions(topic: &str, partitions: usize, configured: i32) -> Resu
         let config_prefix = match topic {
             OFFSETS_TOPIC => "offsets.topic",
             TRANSACTIONS_TOPIC => "transaction.state.log",
-            _ => "share.coordinator.state.topic",
+            SHARE_TOPIC => "share.coordinator.state.topic",
+            _ => return Err(format!("{topic} may have at most {max_partitions} partitions.")),
         };
         return Err(format!(
             "{topic} may have at most {max_partitions} partitions; see {config_prefix}.num.partitions."

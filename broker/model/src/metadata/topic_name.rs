@@ -9,8 +9,16 @@ pub const OFFSETS_TOPIC: &str = "__consumer_offsets";
 pub const TRANSACTIONS_TOPIC: &str = "__transaction_state";
 /// The topic in which share coordinators store their state.
 pub const SHARE_TOPIC: &str = "__share_group_state";
+/// The topic in which session coordinators store MQTT sessions and their queued messages.
+pub const MQTT_SESSIONS_TOPIC: &str = "__mqtt_sessions";
+/// The topic that stores retained MQTT messages.
+pub const MQTT_RETAINED_TOPIC: &str = "__mqtt_retained";
 /// The topic to which partition leaders write the check-backs of undecided half messages.
 pub const HALF_CHECKS_TOPIC: &str = "__half_checks";
+
+/// The internal topics in which coordinators store their state.
+pub const COORDINATOR_TOPICS: [&str; 5] =
+    [OFFSETS_TOPIC, TRANSACTIONS_TOPIC, SHARE_TOPIC, MQTT_SESSIONS_TOPIC, MQTT_RETAINED_TOPIC];
 
 /// Returns whether `name` is an internal topic, which the broker creates and which only the broker writes to.
 pub fn is_internal(name: &str) -> bool {
@@ -19,13 +27,13 @@ pub fn is_internal(name: &str) -> bool {
 
 /// Returns whether `name` is an internal topic in which a coordinator stores its state.
 pub fn has_coordinator(name: &str) -> bool {
-    matches!(name, OFFSETS_TOPIC | TRANSACTIONS_TOPIC | SHARE_TOPIC)
+    COORDINATOR_TOPICS.contains(&name)
 }
 
 /// Returns the internal topic that `name` collides with but is not equal to, if any.
 pub fn colliding_internal(name: &str) -> Option<&'static str> {
-    let all = [OFFSETS_TOPIC, TRANSACTIONS_TOPIC, SHARE_TOPIC, HALF_CHECKS_TOPIC];
-    all.into_iter().find(|internal| *internal != name && *internal == normalized(name))
+    let mut all = COORDINATOR_TOPICS.into_iter().chain([HALF_CHECKS_TOPIC]);
+    all.find(|internal| *internal != name && *internal == normalized(name))
 }
 
 /// Validates a topic name.

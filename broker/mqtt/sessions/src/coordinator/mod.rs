@@ -1,0 +1,181 @@
+//! Runs the session coordinator of one `__mqtt_sessions` partition for one leader epoch.
+//!
+//! Requests change the [`State`] in short steps. One writer appends its journal to the log, so all requests that arrive
+//! during a commit share the next one. Memory is therefore ahead of the log, and nothing leaves the coordinator before
+//! [`SessionCoordinator::commit`] has returned. A write is repeated until it succeeds or the leadership ends.
+//!
+//! The asynchronous functions of this module return `None` once the coordinator has stopped.
+
+mod background;
+mod requests;
+mod wills;
+
+use std::cell::{Cell, RefCell};
+use std::pin::pin;
+use std::rc::Rc;
+
+use broker_coordinator::log_runtime::{Coordinator, CoordinatorLog};
+use bytes::Bytes;
+use futures_util::future::{join4, select};
+use reactor::sync::Notify;
+use tracing::error;
+use wire::kafka::ErrorCode;
+
+use crate::limits::{RETRY_DELAY, SNAPSHOT_SLACK_BYTES};
+use crate::state::records::{self, Record};
+use crate::state::{Cursor, State};
+use crate::{Mqtt, Usage};
+
+/// The session coordinator of one partition.
+pub(crate) struct SessionCoordinator {
+    mqtt: Rc<Mqtt>,
+    log: CoordinatorLog,
+    state: RefCell<State>,
+    /// The number of writes that were started.
+    started_writes: Cell<u64>,
+    committed_writes: Cell<u64>,
+    /// The size of the state that `log` was last told.
+    accounted_bytes: Cell<usize>,
+    /// Notified whenever the state or the progress of the writer changes.
+    changed: Notify,
+}
+
+impl SessionCoordinator {
+    pub(crate) fn new(mqtt: &Rc<Mqtt>, log: CoordinatorLog) -> Rc<Self> {
+        Rc::new(Self {
+            mqtt: Rc::clone(mqtt),
+            state: RefCell::new(empty_state(mqtt, &log)),
+            log,
+            started_writes: Cell::new(0),
+            committed_writes: Cell::new(0),
+            accounted_bytes: Cell::new(0),
+            changed: Notify::new(),
+        })
+    }
+
+    pub(crate) fn usage(&self) -> Usage {
+        self.state.borrow().usage()
+    }
+
+    /// Runs one step of the state machine, once the journal has room.
+    async fn step<T>(&self, step: impl FnOnce(&mut State) -> T) -> Option<T> {
+        reactor::yield_if_needed().await;
+        self.wait_until(|state| !state.journal.is_full()).await?;
+        let mut state = self.state.borrow_mut();
+        state.begin_step(reactor::wall_clock_ms(), self.log.shard.store.is_full());
+        let result = step(&mut state);
+        if state.has_output() {
+            self.changed.notify_all();
+        }
+        Some(result)
+    }
+
+    /// Waits until all urgent changes so far are committed.
+    async fn commit(&self) -> Option<()> {
+        let writes = self.started_writes.get() + u64::from(self.state.borrow().journal.is_urgent);
+        self.wait_until(|_| self.committed_writes.get() >= writes).await
+    }
+
+    async fn wait_until(&self, condition: impl Fn(&State) -> bool) -> Option<()> {
+        loop {
+            self.log.check_serving().ok()?;
+            if condition(&self.state.borrow()) {
+                return Some(());
+            }
+            self.changed.notified().await;
+        }
+    }
+
+    /// Writes the journal. As the only writer, it needs no write lock.
+    async fn run_writer(&self) -> Option<()> {
+        loop {
+            self.wait_until(|state| state.journal.is_urgent).await?;
+            let journal = std::mem::take(&mut self.state.borrow_mut().journal);
+            self.started_writes.update(|writes| writes + 1);
+            if journal.is_full() {
+                self.changed.notify_all();
+            }
+            let Some(batch) = records::encode_batch(journal.records, self.log.now_ms()) else {
+                unreachable!("a journal is far smaller than the largest batch")
+            };
+            while self.log.stage(Ok(batch.clone())).await.is_err() {
+                reactor::sleep(RETRY_DELAY).await;
+            }
+            self.account(batch.len());
+            self.log.wait_for_commit(self.log.end_offset()).await.ok()?;
+            self.committed_writes.set(self.started_writes.get());
+            self.changed.notify_all();
+        }
+    }
+
+    /// Reports appended bytes and the size of the state, which decide when the next snapshot is due.
+    fn account(&self, appended_bytes: usize) {
+        let slack_bytes = if self.log.shard.store.is_full() { 0 } else { SNAPSHOT_SLACK_BYTES };
+        let bytes = self.usage().bytes + slack_bytes;
+        self.log.account(appended_bytes, self.accounted_bytes.replace(bytes), bytes);
+    }
+}
+
+impl Coordinator for SessionCoordinator {
+    type Record = Vec<Record>;
+    type Cursor = Cursor;
+
+    fn log(&self) -> &CoordinatorLog {
+        &self.log
+    }
+
+    fn decode(key: Bytes, value: Option<Bytes>) -> Option<Vec<Record>> {
+        records::decode(&key, &value?)
+    }
+
+    fn replay(&self, records: Vec<Record>) {
+        for record in &records {
+            self.state.borrow_mut().apply(record);
+        }
+        self.account(records.iter().map(Record::bytes).sum());
+    }
+
+    async fn unload(&self) {
+        let mut state = self.state.replace(empty_state(&self.mqtt, &self.log));
+        while state.unload_session() {
+            reactor::yield_if_needed().await;
+        }
+    }
+
+    fn report_corrupt_load(&self) {
+        let partition = self.log.partition.log.name();
+        error!(%partition, "loaded MQTT sessions from a corrupt log; subscriptions and messages may be missing");
+    }
+
+    fn report_failed_load(&self, cause: &str) {
+        let partition = self.log.partition.log.name();
+        error!(%partition, %cause, "failed to load MQTT sessions; they are unavailable until a retry succeeds");
+    }
+
+    async fn resume(self: &Rc<Self>) {
+        let mut state = self.state.borrow_mut();
+        state.begin_step(reactor::wall_clock_ms(), false);
+        state.finish_load();
+    }
+
+    async fn run_timers(self: &Rc<Self>) {
+        let stopped = async {
+            while !self.log.is_stopped() {
+                self.log.changed.notified().await;
+            }
+        };
+        let tasks = join4(self.run_writer(), self.run_ticks(), self.run_relays(), self.run_wills());
+        select(pin!(stopped), Box::pin(tasks)).await;
+        self.changed.notify_all();
+    }
+
+    async fn stage_snapshot_chunk(&self, cursor: &mut Cursor) -> Result<bool, ErrorCode> {
+        let is_complete = self.step(|state| state.snapshot(cursor)).await.ok_or(ErrorCode::NotCoordinator)?;
+        self.commit().await.ok_or(ErrorCode::NotCoordinator)?;
+        Ok(!is_complete)
+    }
+}
+
+fn empty_state(mqtt: &Mqtt, log: &CoordinatorLog) -> State {
+    State::new(log.partition.id.index, mqtt.budgets, Rc::clone(&mqtt.counters))
+}

@@ -1,0 +1,90 @@
+//! Publishes the wills that are due. A will is removed after it is published, so a failover can repeat it.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use broker_messaging::auth::{Client, User};
+use broker_messaging::publish::{ConfirmSink, Publisher};
+use futures_channel::oneshot;
+use futures_util::future::join_all;
+use tracing::warn;
+use wire::amqp::Exception;
+
+use super::SessionCoordinator;
+use crate::limits::WILLS_PER_ROUND;
+use crate::protocol::Owner;
+use crate::state::records::DueWill;
+use crate::{Mqtt, Publication, mapping, retained};
+
+/// Ignores the results from queues. Their outboxes retry and log failures.
+struct Unconfirmed;
+
+impl ConfirmSink for Unconfirmed {
+    fn confirm(&self, _last: u64, _is_stored: bool) {}
+}
+
+impl SessionCoordinator {
+    pub(super) async fn run_wills(&self) -> Option<()> {
+        loop {
+            // A node that is stopping leaves its wills to the next leader, rather than publish them in part.
+            self.wait_until(|state| state.has_due_wills() && !self.mqtt.messaging.is_shutting_down()).await?;
+            let wills: Vec<_> = self.state.borrow().due_wills().take(WILLS_PER_ROUND).collect();
+            self.commit().await?;
+            join_all(wills.iter().map(|(number, due)| async move {
+                publish(&self.mqtt, due).await;
+                self.step(|state| state.finish_will(*number)).await
+            }))
+            .await;
+        }
+    }
+}
+
+async fn publish(mqtt: &Rc<Mqtt>, DueWill { owner, will }: &DueWill) {
+    let expires_at_ms =
+        will.message_expiry_s.map(|expiry_s| reactor::wall_clock_ms() + 1_000 * i64::from(expiry_s));
+    let publication = Arc::new(Publication { expires_at_ms, ..will.publication.clone() });
+    let report = |cause: &str| {
+        if mqtt.messaging.context.shard.log_limiter.allows() {
+            let (vhost, client_id) = (&publication.origin.vhost, &publication.origin.client_id);
+            warn!(?vhost, ?client_id, ?cause, "failed to publish the will of an MQTT client");
+        }
+    };
+    let publisher = match send_to_queues(mqtt, owner, &publication).await {
+        Ok(publisher) => publisher,
+        Err(exception) => return report(&exception.reason),
+    };
+    if publication.retain && !result_of(|done| retained::store(mqtt, Arc::clone(&publication), done)).await {
+        report("it could not be stored as a retained message");
+    }
+    if !result_of(|done| mqtt.broadcast(&publication, done)).await {
+        report("a session coordinator is unavailable or has a full disk");
+    }
+    publisher.flush().await;
+    mqtt.counters.wills.update(|count| count + 1);
+}
+
+/// Checks the current permissions of the owner, and sends a will to the queues that are bound to its topic.
+async fn send_to_queues(
+    mqtt: &Mqtt,
+    owner: &Owner,
+    publication: &Publication,
+) -> Result<Publisher, Exception> {
+    let messaging = &mqtt.messaging;
+    let user = User::of_absent_client(messaging, &owner.name, owner.address, owner.is_superuser);
+    let client = Client::open(messaging, user, &publication.origin.vhost, None)?;
+    client.mqtt_client_id.get_or_init(|| publication.origin.client_id.clone());
+    let publisher = Publisher::new(messaging, &client, Rc::new(Unconfirmed)).without_mqtt();
+    publisher.ready().await;
+    let mut message = mapping::to_message(publication);
+    let routes = publisher.route(&mut message)?;
+    mapping::fit_routing_key(&mut message);
+    publisher.send(&routes, &message);
+    Ok(publisher)
+}
+
+/// Starts an operation that reports its success to a callback, and waits for it.
+async fn result_of(start: impl FnOnce(Box<dyn FnOnce(bool)>)) -> bool {
+    let (sender, receiver) = oneshot::channel();
+    start(Box::new(move |is_stored| _ = sender.send(is_stored)));
+    receiver.await.unwrap_or(false)
+}

@@ -1,0 +1,100 @@
+//! Matches topic names against topic filters (MQTT 5, section 4.7).
+
+use std::collections::BTreeMap;
+use std::iter::once;
+use std::str::Split;
+
+/// An index of the filters of all virtual hosts. Each filter has a map from `K` to `V`.
+///
+/// Its operations recurse once per level, so the number of levels must have been limited.
+pub(crate) struct FilterTree<K, V> {
+    children: BTreeMap<Box<str>, Box<Self>>,
+    values: BTreeMap<K, V>,
+}
+
+impl<K, V> Default for FilterTree<K, V> {
+    fn default() -> Self {
+        Self { children: BTreeMap::new(), values: BTreeMap::new() }
+    }
+}
+
+impl<K: Ord, V> FilterTree<K, V> {
+    pub(crate) fn insert(&mut self, vhost: &str, filter: &str, key: K, value: V) {
+        let mut node = self;
+        for level in once(vhost).chain(filter.split('/')) {
+            node = node.children.entry(level.into()).or_default();
+        }
+        node.values.insert(key, value);
+    }
+
+    pub(crate) fn remove(&mut self, vhost: &str, filter: &str, key: &K) {
+        self.remove_at(once(vhost).chain(filter.split('/')), key);
+    }
+
+    /// Calls `visit` with the entries of every filter that matches a topic name.
+    pub(crate) fn for_each_match(&self, vhost: &str, topic: &str, mut visit: impl FnMut(&K, &V)) {
+        if let Some(root) = self.children.get(vhost) {
+            root.walk(topic.split('/'), !topic.starts_with('$'), &mut visit);
+        }
+    }
+
+    fn remove_at<'a>(&mut self, mut levels: impl Iterator<Item = &'a str>, key: &K) {
+        let Some(level) = levels.next() else {
+            self.values.remove(key);
+            return;
+        };
+        let Some(child) = self.children.get_mut(level) else { return };
+        child.remove_at(levels, key);
+        if child.children.is_empty() && child.values.is_empty() {
+            self.children.remove(level);
+        }
+    }
+
+    fn walk(&self, mut levels: Split<'_, char>, allows_wildcards: bool, visit: &mut impl FnMut(&K, &V)) {
+        let wildcard = |name| self.children.get(name).filter(|_| allows_wildcards);
+        if let Some(rest) = wildcard("#") {
+            rest.values.iter().for_each(|(key, value)| visit(key, value));
+        }
+        let Some(level) = levels.next() else {
+            return self.values.iter().for_each(|(key, value)| visit(key, value));
+        };
+        for child in wildcard("+").into_iter().chain(self.children.get(level)) {
+            child.walk(levels.clone(), true, visit);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use wire_mqtt::topic::matches;
+
+    use super::*;
+
+    const FILTERS: [&str; 9] = ["#", "$SYS/#", "+", "+/+", "/+", "a", "a/#", "a/+", "a/+/c"];
+
+    #[test]
+    fn filters_match_as_in_the_specification() {
+        let mut tree = FilterTree::default();
+        for filter in FILTERS {
+            tree.insert("/", filter, filter, ());
+        }
+        for (topic, expected) in [
+            ("a", &["#", "+", "a", "a/#"][..]),
+            ("a/", &["#", "+/+", "a/#", "a/+"]),
+            ("/a", &["#", "+/+", "/+"]),
+            ("a/$b/c", &["#", "a/#", "a/+/c"]),
+            ("$SYS/a", &["$SYS/#"]),
+        ] {
+            let mut found = Vec::new();
+            tree.for_each_match("/", topic, |filter, ()| found.push(*filter));
+            tree.for_each_match("other", topic, |filter, ()| found.push(*filter));
+            found.sort_unstable();
+            assert_eq!(found, expected, "{topic}");
+            assert!(FILTERS.iter().filter(|filter| matches(filter, topic)).eq(expected), "{topic}");
+        }
+        for filter in FILTERS {
+            tree.remove("/", filter, &filter);
+        }
+        assert!(tree.children.is_empty());
+    }
+}

@@ -1,0 +1,251 @@
+//! The packets that wait to be written to one connection, and its deliveries in flight. It performs no I/O.
+//!
+//! A coordinator repeats unacknowledged deliveries whenever its stream starts over. MQTT 5 forbids that within a
+//! connection (MQTT-4.4.0-1), so the inbox passes each sequence number on only once.
+
+use std::cell::Cell;
+use std::collections::{BTreeMap, VecDeque};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use crate::limits::{IDLE_SLOTS, INBOX_BYTES_MAX, INBOX_CONGESTED_BYTES, ITEM_BYTES, RESPONSES_MAX};
+use crate::protocol::{DeliveryOptions, Recipient, Sequence};
+use crate::{Publication, Qos};
+
+/// A packet that a connection must send.
+#[derive(Debug)]
+pub enum Event {
+    /// PUBLISH.
+    Message(Delivery),
+    /// PUBREL, with its packet identifier.
+    Release(u16),
+    /// PUBACK or PUBREC. These events are in the order of their publications.
+    Published {
+        /// The packet identifier of the publication.
+        packet_id: u16,
+        /// The quality of service of the publication, which is 1 or 2.
+        qos: Qos,
+        /// Whether every copy is committed. If not, some subscribers may still receive the publication.
+        is_stored: bool,
+    },
+    /// PUBCOMP.
+    Completed {
+        /// The packet identifier of the PUBREL.
+        packet_id: u16,
+        /// Whether a publication had reserved that identifier.
+        was_known: bool,
+    },
+}
+
+/// A publication on its way to one subscriber.
+#[derive(Debug)]
+pub struct Delivery {
+    /// The packet identifier, which is 0 at QoS 0.
+    pub packet_id: u16,
+    /// The lower of the qualities of service of the publication and the subscription.
+    pub qos: Qos,
+    /// The RETAIN flag.
+    pub retain: bool,
+    /// The DUP flag, which is set if an earlier connection may have received the delivery.
+    pub is_duplicate: bool,
+    /// The identifiers of the matching subscriptions.
+    pub subscription_ids: Vec<u32>,
+    shared: Rc<SharedPublication>,
+}
+
+/// A publication whose memory counts once for all inboxes of a shard.
+#[derive(Debug)]
+pub(crate) struct SharedPublication {
+    publication: Arc<Publication>,
+    bytes: usize,
+    shard_bytes: Rc<Cell<usize>>,
+}
+
+/// The result of passing a notice to an inbox.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Admission {
+    Accepted,
+    /// A delivery at QoS 0 was dropped, because the client is too far behind.
+    Dropped,
+    /// The client has already finished this delivery, and the coordinator must be told again.
+    Finished(Sequence),
+}
+
+pub(crate) struct Inbox {
+    /// The answers to the client's packets, which do not wait behind deliveries.
+    responses: VecDeque<Event>,
+    deliveries: VecDeque<Event>,
+    /// The size of the publications in `deliveries`.
+    bytes: usize,
+    in_flight: BTreeMap<u16, (Sequence, Stage)>,
+    /// The end of the sequence numbers that the connection has seen.
+    end: Sequence,
+    shard_bytes: Rc<Cell<usize>>,
+    shard_bytes_max: usize,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    /// The next packet of the delivery is in the inbox, so the client cannot answer it yet.
+    Queued,
+    Published(Qos),
+    /// The client has sent PUBREC, which the coordinator has yet to commit.
+    Received,
+    Released,
+}
+
+impl Delivery {
+    /// Returns the topic, the payload and the properties.
+    pub fn publication(&self) -> &Publication {
+        &self.shared.publication
+    }
+}
+
+impl SharedPublication {
+    pub(crate) fn new(publication: Arc<Publication>, shard_bytes: &Rc<Cell<usize>>) -> Rc<Self> {
+        let bytes = publication.bytes();
+        shard_bytes.update(|total| total + bytes);
+        Rc::new(Self { publication, bytes, shard_bytes: Rc::clone(shard_bytes) })
+    }
+}
+
+impl Drop for SharedPublication {
+    fn drop(&mut self) {
+        self.shard_bytes.update(|total| total - self.bytes);
+    }
+}
+
+impl Inbox {
+    /// Creates an inbox that adds its memory to `shard_bytes`, whose limit is `shard_bytes_max`.
+    pub(crate) fn new(shard_bytes: Rc<Cell<usize>>, shard_bytes_max: usize) -> Self {
+        Self {
+            responses: VecDeque::new(),
+            deliveries: VecDeque::new(),
+            bytes: 0,
+            in_flight: BTreeMap::new(),
+            end: Sequence::default(),
+            shard_bytes,
+            shard_bytes_max,
+        }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.responses.is_empty() && self.deliveries.is_empty()
+    }
+
+    pub(crate) fn has_room_for_responses(&self) -> bool {
+        self.responses.len() < RESPONSES_MAX
+    }
+
+    pub(crate) fn is_congested(&self) -> bool {
+        self.bytes >= INBOX_CONGESTED_BYTES
+    }
+
+    pub(crate) fn respond(&mut self, response: Event) -> Admission {
+        self.responses.push_back(response);
+        Admission::Accepted
+    }
+
+    pub(crate) fn deliver(&mut self, publication: &Rc<SharedPublication>, recipient: Recipient) -> Admission {
+        let Recipient { sequence, is_duplicate, options, .. } = recipient;
+        let DeliveryOptions { qos, retain, subscription_ids } = options;
+        let packet_id = match qos {
+            Qos::AtMostOnce if self.is_full() => return Admission::Dropped,
+            Qos::AtMostOnce => 0,
+            _ if sequence < self.end => return self.admit_repetition(sequence),
+            _ => self.track(sequence),
+        };
+        self.bytes += publication.bytes;
+        let shared = Rc::clone(publication);
+        self.push(Event::Message(Delivery { packet_id, qos, retain, is_duplicate, subscription_ids, shared }))
+    }
+
+    /// Adds the PUBREL of a delivery whose PUBREC is committed.
+    pub(crate) fn release(&mut self, sequence: Sequence) -> Admission {
+        if sequence < self.end && self.stage_of(sequence) != Some(Stage::Received) {
+            return self.admit_repetition(sequence);
+        }
+        let packet_id = self.track(sequence);
+        self.push(Event::Release(packet_id))
+    }
+
+    /// Removes the next packet to send.
+    pub(crate) fn pop(&mut self) -> Option<Event> {
+        if let Some(response) = self.responses.pop_front() {
+            return Some(response);
+        }
+        let Some(event) = self.deliveries.pop_front() else {
+            self.responses.shrink_to(IDLE_SLOTS);
+            self.deliveries.shrink_to(IDLE_SLOTS);
+            return None;
+        };
+        self.shard_bytes.update(|total| total - ITEM_BYTES);
+        let (packet_id, next_stage) = match &event {
+            Event::Message(delivery) => {
+                self.bytes -= delivery.shared.bytes;
+                (delivery.packet_id, Stage::Published(delivery.qos))
+            }
+            Event::Release(packet_id) => (*packet_id, Stage::Released),
+            Event::Published { .. } | Event::Completed { .. } => {
+                unreachable!("responses have their own queue")
+            }
+        };
+        if let Some((_, stage)) = self.in_flight.get_mut(&packet_id) {
+            *stage = next_stage;
+        }
+        Some(event)
+    }
+
+    /// Finishes a delivery, and returns its sequence number. Returns `None` if none awaits an answer.
+    pub(crate) fn acknowledge(&mut self, packet_id: u16) -> Option<Sequence> {
+        let (_, Stage::Published(_) | Stage::Released) = self.in_flight.get(&packet_id)? else { return None };
+        self.in_flight.remove(&packet_id).map(|(sequence, _)| sequence)
+    }
+
+    /// Records a PUBREC, and returns the sequence number of its delivery. Returns `None` if none awaits it.
+    pub(crate) fn received(&mut self, packet_id: u16) -> Option<Sequence> {
+        let (sequence, stage) = self.in_flight.get_mut(&packet_id)?;
+        (*stage == Stage::Published(Qos::ExactlyOnce)).then(|| {
+            *stage = Stage::Received;
+            *sequence
+        })
+    }
+
+    /// Returns whether a delivery at QoS 0 must be dropped. The fuller the shard is, the less a client may fall behind.
+    fn is_full(&self) -> bool {
+        match self.shard_bytes.get() {
+            total if total >= self.shard_bytes_max => self.bytes > 0,
+            total if total >= self.shard_bytes_max / 2 => self.is_congested(),
+            _ => self.bytes >= INBOX_BYTES_MAX,
+        }
+    }
+
+    fn stage_of(&self, sequence: Sequence) -> Option<Stage> {
+        self.in_flight
+            .get(&sequence.packet_id())
+            .filter(|(known, _)| *known == sequence)
+            .map(|(_, stage)| *stage)
+    }
+
+    fn admit_repetition(&self, sequence: Sequence) -> Admission {
+        self.stage_of(sequence).map_or(Admission::Finished(sequence), |_| Admission::Accepted)
+    }
+
+    fn track(&mut self, sequence: Sequence) -> u16 {
+        self.end = self.end.max(sequence.next());
+        self.in_flight.insert(sequence.packet_id(), (sequence, Stage::Queued));
+        sequence.packet_id()
+    }
+
+    fn push(&mut self, event: Event) -> Admission {
+        self.shard_bytes.update(|total| total + ITEM_BYTES);
+        self.deliveries.push_back(event);
+        Admission::Accepted
+    }
+}
+
+impl Drop for Inbox {
+    fn drop(&mut self) {
+        self.shard_bytes.update(|total| total - self.deliveries.len() * ITEM_BYTES);
+    }
+}

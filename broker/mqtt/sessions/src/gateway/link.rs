@@ -1,0 +1,232 @@
+//! Exchanges the commands and notices of all connections of a shard with one coordinator, across its failovers.
+//!
+//! One task sends a batch of commands at a time, while the next batch gathers. Another task polls for notices for as
+//! long as the link has connections. The submitters limit the commands that they have waiting.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, VecDeque};
+use std::rc::{Rc, Weak};
+use std::sync::Arc;
+
+use broker_model::metadata::topic_name::MQTT_SESSIONS_TOPIC;
+use futures_channel::oneshot;
+use reactor::YieldBudget;
+use reactor::sync::Notify;
+use tracing::warn;
+
+use super::inbox::SharedPublication;
+use super::session::Connection;
+use crate::limits::{BATCH_BYTES, ITEMS_PER_YIELD};
+use crate::protocol::{Command, CommandBatch, ConnectionId, GatewayId, Notice, Reply, Request, Response};
+use crate::{Mqtt, SessionError};
+
+pub(super) struct Link {
+    partition: i32,
+    id: Cell<GatewayId>,
+    waiting: RefCell<VecDeque<(Command, Waiter)>>,
+    /// The number of the next command.
+    submitted: Cell<u64>,
+    /// The number of the first command that has no reply.
+    answered: Cell<u64>,
+    connections: RefCell<BTreeMap<ConnectionId, Weak<Connection>>>,
+    has_commands: Notify,
+    has_connections: Notify,
+}
+
+/// The receiver of a reply.
+pub(super) enum Waiter {
+    None,
+    Reply(oneshot::Sender<Reply>),
+    Shared(Rc<Completion>),
+}
+
+/// Reports whether a set of commands has succeeded, once the last [`Waiter`] that refers to it has a reply.
+pub(super) struct Completion {
+    has_failed: Cell<bool>,
+    done: Box<dyn FnOnce(bool)>,
+}
+
+impl Completion {
+    pub(super) fn new(done: Box<dyn FnOnce(bool)>) -> Rc<Self> {
+        Rc::new(Self { has_failed: Cell::new(false), done })
+    }
+}
+
+impl Waiter {
+    fn resolve(self, reply: Reply) {
+        match self {
+            Self::None => {}
+            Self::Reply(sender) => drop(sender.send(reply)),
+            Self::Shared(completion) => {
+                completion.has_failed.update(|has_failed| has_failed || reply != Reply::Done);
+                if let Some(Completion { has_failed, done }) = Rc::into_inner(completion) {
+                    done(!has_failed.get());
+                }
+            }
+        }
+    }
+}
+
+impl Link {
+    pub(super) fn start(mqtt: &Rc<Mqtt>, partition: i32) -> Rc<Self> {
+        let link = Rc::new(Self {
+            partition,
+            id: Cell::new(GatewayId { address: mqtt.messaging.address(), nonce: reactor::random_u64() }),
+            waiting: RefCell::default(),
+            submitted: Cell::new(0),
+            answered: Cell::new(0),
+            connections: RefCell::default(),
+            has_commands: Notify::new(),
+            has_connections: Notify::new(),
+        });
+        crate::spawn("mqtt-commands", Rc::clone(&link).send_commands(Rc::clone(mqtt)));
+        crate::spawn("mqtt-notices", Rc::clone(&link).poll_notices(Rc::clone(mqtt)));
+        link
+    }
+
+    /// Adds a command to the next batch. The waiter is never resolved during this call.
+    pub(super) fn submit(&self, command: Command, waiter: Waiter) {
+        self.waiting.borrow_mut().push_back((command, waiter));
+        self.submitted.update(|number| number + 1);
+        self.has_commands.notify_one();
+    }
+
+    /// Submits a command at once, and returns a future for its reply.
+    pub(super) fn request(
+        &self,
+        command: Command,
+    ) -> impl Future<Output = Result<Reply, SessionError>> + use<> {
+        let (sender, receiver) = oneshot::channel();
+        self.submit(command, Waiter::Reply(sender));
+        async {
+            match receiver.await.map_err(|_| SessionError::Unavailable)? {
+                Reply::Failed(error) => Err(error),
+                reply => Ok(reply),
+            }
+        }
+    }
+
+    /// Adds a connection, whose [`Command::Connect`] must be the next command.
+    pub(super) fn register(&self, connection: Weak<Connection>) -> ConnectionId {
+        let id = ConnectionId(self.submitted.get());
+        self.connections.borrow_mut().insert(id, connection);
+        self.has_connections.notify_one();
+        id
+    }
+
+    pub(super) fn unregister(&self, id: ConnectionId) {
+        self.connections.borrow_mut().remove(&id);
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.answered == self.submitted && self.connections.borrow().is_empty()
+    }
+
+    async fn send_commands(self: Rc<Self>, mqtt: Rc<Mqtt>) {
+        let mut budget = YieldBudget::every(ITEMS_PER_YIELD);
+        loop {
+            while self.answered == self.submitted {
+                self.has_commands.notified().await;
+            }
+            let (batch, mut waiters) = self.next_batch();
+            let mut first_epoch = None;
+            let request = || {
+                first_epoch =
+                    first_epoch.or_else(|| Some(mqtt.leader_of(MQTT_SESSIONS_TOPIC, self.partition)?.epoch));
+                Request::Submit { batch: Arc::clone(&batch), first_epoch }
+            };
+            let (replies, otherwise) = if let Some(Response::Replies(replies)) =
+                mqtt.call_coordinator(self.partition, request).await
+            {
+                (replies, Reply::Done)
+            } else {
+                // With a new identity, the coordinator ends the old connections although their commands are lost.
+                self.id.set(GatewayId { nonce: reactor::random_u64(), ..self.id.get() });
+                self.give_up(&mqtt);
+                waiters.extend(self.waiting.take().into_iter().map(|(_, waiter)| waiter));
+                (Vec::new(), Reply::Failed(SessionError::Unavailable))
+            };
+            let mut replies = replies.into_iter().peekable();
+            for waiter in waiters {
+                let reply = replies.next_if(|(number, _)| *number == self.answered.get());
+                waiter.resolve(reply.map_or_else(|| otherwise.clone(), |(_, reply)| reply));
+                self.answered.update(|number| number + 1);
+                budget.step().await;
+            }
+        }
+    }
+
+    fn next_batch(&self) -> (Arc<CommandBatch>, Vec<Waiter>) {
+        let (mut waiting, mut bytes) = (self.waiting.borrow_mut(), 0);
+        let last = waiting.iter().position(|(command, _)| {
+            bytes += command.bytes();
+            bytes >= BATCH_BYTES
+        });
+        let count = last.map_or(waiting.len(), |last| last + 1);
+        let (commands, waiters) = waiting.drain(..count).unzip();
+        (Arc::new(CommandBatch { gateway: self.id.get(), first: self.answered.get(), commands }), waiters)
+    }
+
+    async fn poll_notices(self: Rc<Self>, mqtt: Rc<Mqtt>) {
+        let (mut position, mut budget) = (None, YieldBudget::every(ITEMS_PER_YIELD));
+        loop {
+            while self.connections.borrow().is_empty() {
+                self.has_connections.notified().await;
+            }
+            let request = || Request::Poll { gateway: self.id.get(), position };
+            let response = mqtt.call_coordinator(self.partition, request).await;
+            let Some(Response::Notices { position: next, notices }) = response else {
+                self.give_up(&mqtt);
+                continue;
+            };
+            position = Some(next);
+            for notice in notices {
+                self.dispatch(&mqtt, notice, &mut budget).await;
+                budget.step().await;
+            }
+        }
+    }
+
+    async fn dispatch(&self, mqtt: &Mqtt, notice: Notice, budget: &mut YieldBudget) {
+        match notice {
+            Notice::Deliver(publication, recipients) => {
+                let publication = SharedPublication::new(publication, &mqtt.gateway.inbox_bytes);
+                for recipient in recipients {
+                    self.with_connection(recipient.connection, |connection| {
+                        connection.receive(|inbox| inbox.deliver(&publication, recipient));
+                    });
+                    budget.step().await;
+                }
+            }
+            Notice::Release(id, sequence) => {
+                self.with_connection(id, |connection| connection.receive(|inbox| inbox.release(sequence)));
+            }
+            Notice::Close(id, reason) => self.with_connection(id, |connection| connection.close(reason)),
+            Notice::Reset { below, connections } => {
+                self.close_where(|id| id < below && connections.binary_search(&id).is_err());
+            }
+        }
+    }
+
+    fn with_connection(&self, id: ConnectionId, action: impl FnOnce(&Rc<Connection>)) {
+        let connection = self.connections.borrow().get(&id).and_then(Weak::upgrade);
+        if let Some(connection) = connection {
+            action(&connection);
+        }
+    }
+
+    fn close_where(&self, is_lost: impl Fn(ConnectionId) -> bool) {
+        let lost: Vec<_> = self.connections.borrow().keys().copied().filter(|id| is_lost(*id)).collect();
+        for id in lost {
+            self.with_connection(id, |connection| connection.close(SessionError::Unavailable));
+        }
+    }
+
+    fn give_up(&self, mqtt: &Mqtt) {
+        if mqtt.messaging.context.shard.log_limiter.allows() {
+            let partition = format!("{MQTT_SESSIONS_TOPIC}-{}", self.partition);
+            warn!(%partition, "an MQTT session coordinator is unavailable; closing its connections");
+        }
+        self.close_where(|_| true);
+    }
+}

@@ -1,0 +1,140 @@
+//! The side of sessions that runs on the shard of their connections.
+//!
+//! | module | purpose |
+//! |---|---|
+//! | `session` | the interface for a connection |
+//! | `publishing`, `pipeline` | takes the publications of a connection to their destinations, in order |
+//! | `inbox` | the packets that wait to be written to a connection, and its deliveries in flight |
+//! | `link` | exchanges the commands and notices of all connections with one coordinator |
+//! | `admin` | lists and deletes sessions |
+
+mod admin;
+pub(crate) mod inbox;
+mod link;
+mod pipeline;
+mod publishing;
+mod session;
+
+use std::cell::{Cell, OnceCell};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use broker_controller::command::Mode;
+use broker_controller::commands::ensure_topic::EnsureTopic;
+use broker_messaging::Message;
+use broker_messaging::mqtt::{MqttService, PendingCopy};
+use broker_model::metadata::topic_name::{MQTT_RETAINED_TOPIC, MQTT_SESSIONS_TOPIC};
+use reactor::sync::{Notify, Semaphore};
+use tracing::warn;
+use wire::kafka::{ErrorCode, Str};
+
+pub use self::inbox::{Delivery, Event};
+use self::link::{Completion, Link, Waiter};
+pub use self::session::Session;
+use crate::limits::{FLUSH_TIMEOUT, REQUEST_TIMEOUT, RETRY_DELAY};
+use crate::protocol::Command;
+use crate::{Mqtt, Publication, SessionError, SessionKey, mapping};
+
+/// The state that the connections of a shard share.
+pub(crate) struct Gateway {
+    /// The link to each coordinator, by partition index.
+    links: OnceCell<Vec<Rc<Link>>>,
+    /// Whether all live nodes are known to have the internal topics.
+    has_topics: Cell<bool>,
+    /// Lets one connection at a time create those topics.
+    topic_creation: Semaphore,
+    /// The memory of the unfinished publications of all connections.
+    publishing_bytes: Cell<usize>,
+    /// Notified when `publishing_bytes` falls below its limit.
+    drained: Notify,
+    /// The memory of the deliveries in all inboxes.
+    inbox_bytes: Rc<Cell<usize>>,
+}
+
+impl Default for Gateway {
+    fn default() -> Self {
+        Self {
+            links: OnceCell::new(),
+            has_topics: Cell::new(false),
+            topic_creation: Semaphore::new(1),
+            publishing_bytes: Cell::new(0),
+            drained: Notify::new(),
+            inbox_bytes: Rc::default(),
+        }
+    }
+}
+
+impl Mqtt {
+    /// Waits briefly until the coordinators have committed the last commands of the connections, which a shutdown has
+    /// closed.
+    pub async fn flush(&self) {
+        let (started, links) = (reactor::now(), self.gateway.links.get().map_or(&[][..], Vec::as_slice));
+        while !links.iter().all(|link| link.is_idle()) && started.elapsed() < FLUSH_TIMEOUT {
+            reactor::sleep(RETRY_DELAY).await;
+        }
+    }
+
+    /// Sends a publication to all coordinators. `done` is called later, with whether all have committed it.
+    pub(crate) fn broadcast(self: &Rc<Self>, publication: &Arc<Publication>, done: Box<dyn FnOnce(bool)>) {
+        let completion = Completion::new(done);
+        for link in self.links() {
+            link.submit(Command::Publish(Arc::clone(publication)), Waiter::Shared(Rc::clone(&completion)));
+        }
+    }
+
+    fn links(self: &Rc<Self>) -> &[Rc<Link>] {
+        self.gateway.links.get_or_init(|| {
+            assert!(self.partition_count() > 0, "links are used only once the sessions topic exists");
+            (0..self.partition_count()).map(|index| Link::start(self, index)).collect()
+        })
+    }
+
+    /// Creates the internal topics, with the broker's own permissions, if they are missing.
+    async fn ensure_topics(&self) -> Result<(), SessionError> {
+        let _permit = self.gateway.topic_creation.acquire(1).await;
+        if !self.gateway.has_topics.get() {
+            for topic in [MQTT_RETAINED_TOPIC, MQTT_SESSIONS_TOPIC] {
+                self.ensure_topic(topic).await.map_err(|error| {
+                    if self.messaging.context.shard.log_limiter.allows() {
+                        warn!(topic, %error, "failed to auto-create topic");
+                    }
+                    SessionError::Unavailable
+                })?;
+            }
+            broker_messaging::mqtt::wait_for_routing(&self.messaging).await;
+            self.gateway.has_topics.set(true);
+        }
+        Ok(())
+    }
+
+    async fn ensure_topic(&self, topic: &'static str) -> Result<(), String> {
+        let (context, started) = (&self.messaging.context, reactor::now());
+        if !context.shard.image().supports_mqtt() {
+            return Err("MQTT needs cluster version 13; finish the upgrade of all nodes".to_owned());
+        }
+        while context.shard.image().topic(topic).is_none() {
+            let version = context.shard.image_version();
+            let outcomes =
+                context.control.propose(vec![EnsureTopic(Str::from_static(topic))], Mode::Apply).await;
+            if let Err(error) = outcomes.and_then(|mut outcomes| outcomes.remove(0))
+                && (error.code != ErrorCode::TopicAlreadyExists || started.elapsed() > REQUEST_TIMEOUT)
+            {
+                return Err(error.to_string());
+            }
+            let _ = reactor::timeout(RETRY_DELAY, context.shard.wait_for_image(version + 1)).await;
+        }
+        Ok(())
+    }
+}
+
+impl MqttService for Mqtt {
+    fn publish(self: Rc<Self>, vhost: &str, message: &Message, copy: PendingCopy) {
+        let origin = Arc::new(SessionKey { vhost: vhost.to_owned(), client_id: String::new() });
+        match mapping::from_message(origin, message) {
+            Some(publication) => {
+                self.broadcast(&Arc::new(publication), Box::new(|is_stored| copy.finish(is_stored)))
+            }
+            None => copy.finish(true),
+        }
+    }
+}

@@ -1,0 +1,279 @@
+//! Decides when the PUBLISH and PUBREL packets of one connection go to the coordinators, and when they are answered.
+//! Both happen in the order of the packets. It performs no I/O.
+//!
+//! A publication is normally *broadcast*: the gateway sends it to every coordinator. If the gateway fails, only some of
+//! them may have it, and the client's repetition would reach the others' subscribers twice. A QoS 2 publication of a
+//! session that can be resumed is therefore *relayed*: the session's coordinator stores it together with its packet
+//! identifier, and passes it on. That comes after all its other copies, because a repetition is ignored from then on.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use super::inbox::Event;
+use crate::limits::{IDLE_SLOTS, ITEM_BYTES};
+use crate::protocol::Operation;
+use crate::{Publication, Qos};
+
+#[derive(Default)]
+pub(super) struct Pipeline {
+    /// Whether the session outlives the connection.
+    pub(super) is_resumable: bool,
+    /// The identifiers of the QoS 2 publications that await their PUBREL.
+    pub(super) reserved: BTreeSet<u16>,
+    /// The memory of the unanswered packets.
+    pub(super) bytes: usize,
+    slots: VecDeque<Slot>,
+    /// The number of the first slot.
+    start: u64,
+    /// The number of the first slot that has not been dispatched.
+    dispatched: u64,
+    /// The end of the slots that were broadcast.
+    broadcast_end: u64,
+    /// The end of the slots that had to be relayed.
+    relay_end: u64,
+    /// The slots that wait for the result from queues.
+    unconfirmed: VecDeque<u64>,
+    /// The number of results from queues so far.
+    confirmed: u64,
+}
+
+/// A step that the caller must take.
+#[derive(Debug)]
+pub(super) enum Action {
+    /// Sends a publication to every coordinator, and reports the result with this number.
+    Broadcast(u64, Arc<Publication>),
+    /// Sends an operation to the session's coordinator, and reports the result with this number.
+    Submit(u64, Operation),
+    Respond(Event),
+    /// Closes the connection, because its reserved identifiers may differ from the stored ones.
+    Close,
+}
+
+struct Slot {
+    packet: Packet,
+    packet_id: u16,
+    /// Whether a result from the retained store or from the coordinators is outstanding.
+    is_busy: bool,
+    has_failed: bool,
+}
+
+enum Packet {
+    Publish(Arc<Publication>),
+    /// A QoS 2 publication whose identifier was already reserved.
+    Repetition,
+    Release {
+        was_known: bool,
+    },
+}
+
+impl Pipeline {
+    pub(super) fn is_empty(&self) -> bool {
+        self.slots.is_empty()
+    }
+
+    /// Adds a publication, and returns its number. The caller must send it to the queues and, if it has the RETAIN
+    /// flag, to the retained store. That store comes before the subscribers, so that a new one cannot miss both.
+    pub(super) fn publish(&mut self, publication: Arc<Publication>, packet_id: u16) -> u64 {
+        if publication.qos == Qos::ExactlyOnce {
+            self.reserved.insert(packet_id);
+        }
+        let number = self.start + self.slots.len() as u64;
+        self.unconfirmed.push_back(number);
+        self.push(Packet::Publish(publication), packet_id);
+        number
+    }
+
+    /// Adds a QoS 2 publication whose identifier is reserved, which only needs an answer.
+    pub(super) fn repeat(&mut self, packet_id: u16) {
+        self.push(Packet::Repetition, packet_id);
+    }
+
+    pub(super) fn release(&mut self, packet_id: u16) {
+        let was_known = self.reserved.remove(&packet_id);
+        self.push(Packet::Release { was_known }, packet_id);
+    }
+
+    /// Records the result from the queues for the publications up to the `last`, counted from 1.
+    pub(super) fn confirm(&mut self, last: u64, is_stored: bool) {
+        for number in self.unconfirmed.drain(..(last - self.confirmed) as usize) {
+            self.slots[(number - self.start) as usize].has_failed |= !is_stored;
+        }
+        self.confirmed = last;
+    }
+
+    /// Records the result from the retained store or from the coordinators.
+    pub(super) fn resolve(&mut self, number: u64, is_stored: bool) {
+        let slot = &mut self.slots[(number - self.start) as usize];
+        assert!(slot.is_busy, "each request has one result");
+        slot.is_busy = false;
+        slot.has_failed |= !is_stored;
+    }
+
+    pub(super) fn next_action(&mut self) -> Option<Action> {
+        loop {
+            let action = if self.can_finish() {
+                self.finish()
+            } else if self.can_dispatch() {
+                self.dispatch()
+            } else {
+                return None;
+            };
+            if action.is_some() {
+                return action;
+            }
+        }
+    }
+
+    fn push(&mut self, packet: Packet, packet_id: u16) {
+        let is_busy = matches!(&packet, Packet::Publish(publication) if publication.retain);
+        self.bytes += packet.bytes();
+        self.slots.push_back(Slot { packet, packet_id, is_busy, has_failed: false });
+    }
+
+    fn is_confirmed(&self, number: u64) -> bool {
+        self.unconfirmed.front().is_none_or(|first| *first > number)
+    }
+
+    fn is_relayed(&self, publication: &Publication) -> bool {
+        self.is_resumable && publication.qos == Qos::ExactlyOnce
+    }
+
+    /// Returns whether the next slot can be dispatched. A publication waits for its predecessors that took the other
+    /// path, because it could overtake them.
+    fn can_dispatch(&self) -> bool {
+        self.slots.get((self.dispatched - self.start) as usize).is_some_and(|slot| match &slot.packet {
+            _ if slot.is_busy => false,
+            Packet::Publish(publication) if self.is_relayed(publication) => {
+                self.start >= self.broadcast_end && self.is_confirmed(self.dispatched)
+            }
+            Packet::Publish(_) => self.start >= self.relay_end,
+            Packet::Repetition | Packet::Release { .. } => true,
+        })
+    }
+
+    fn dispatch(&mut self) -> Option<Action> {
+        let (number, index) = (self.dispatched, (self.dispatched - self.start) as usize);
+        self.dispatched += 1;
+        let slot = &self.slots[index];
+        let action = match &slot.packet {
+            // The client learns of this failure, and may publish again.
+            Packet::Publish(publication) if slot.has_failed && publication.qos > Qos::AtMostOnce => {
+                return None;
+            }
+            Packet::Publish(publication) if self.is_relayed(publication) => {
+                self.relay_end = self.dispatched;
+                Action::Submit(number, Operation::Publish(Arc::clone(publication), slot.packet_id))
+            }
+            Packet::Publish(publication) => {
+                self.broadcast_end = self.dispatched;
+                Action::Broadcast(number, Arc::clone(publication))
+            }
+            Packet::Release { was_known: true } if self.is_resumable => {
+                Action::Submit(number, Operation::Release(slot.packet_id))
+            }
+            Packet::Repetition | Packet::Release { .. } => return None,
+        };
+        self.slots[index].is_busy = true;
+        Some(action)
+    }
+
+    fn can_finish(&self) -> bool {
+        self.start < self.dispatched && !self.slots[0].is_busy && self.is_confirmed(self.start)
+    }
+
+    fn finish(&mut self) -> Option<Action> {
+        let Slot { packet, packet_id, has_failed, .. } = self.slots.pop_front()?;
+        self.start += 1;
+        self.bytes -= packet.bytes();
+        if self.slots.is_empty() {
+            self.slots.shrink_to(IDLE_SLOTS);
+            self.unconfirmed.shrink_to(IDLE_SLOTS);
+        }
+        let qos = match packet {
+            Packet::Release { .. } if has_failed => return Some(Action::Close),
+            Packet::Release { was_known } => {
+                return Some(Action::Respond(Event::Completed { packet_id, was_known }));
+            }
+            Packet::Publish(publication) => publication.qos,
+            Packet::Repetition => Qos::ExactlyOnce,
+        };
+        if has_failed && qos == Qos::ExactlyOnce && self.reserved.remove(&packet_id) {
+            for later in self.slots.iter_mut().filter(|slot| slot.packet_id == packet_id) {
+                later.has_failed |= matches!(later.packet, Packet::Repetition);
+            }
+        }
+        (qos > Qos::AtMostOnce).then_some(Action::Respond(Event::Published {
+            packet_id,
+            qos,
+            is_stored: !has_failed,
+        }))
+    }
+}
+
+impl Packet {
+    fn bytes(&self) -> usize {
+        ITEM_BYTES + if let Self::Publish(publication) = self { publication.bytes() } else { 0 }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn publish(pipeline: &mut Pipeline, qos: Qos, retain: bool, packet_id: u16) {
+        pipeline.publish(Arc::new(Publication { qos, retain, ..Publication::default() }), packet_id);
+    }
+
+    fn actions(pipeline: &mut Pipeline) -> Vec<String> {
+        let describe = |action| match action {
+            Action::Broadcast(number, _) => format!("broadcast {number}"),
+            Action::Submit(number, _) => format!("submit {number}"),
+            Action::Respond(Event::Published { packet_id, is_stored, .. }) => {
+                format!("stored {packet_id} {is_stored}")
+            }
+            other => format!("{other:?}"),
+        };
+        std::iter::from_fn(|| pipeline.next_action()).map(describe).collect()
+    }
+
+    #[test]
+    fn publications_are_acknowledged_in_order_once_all_copies_are_stored() {
+        let mut pipeline = Pipeline::default();
+        publish(&mut pipeline, Qos::AtLeastOnce, true, 7);
+        publish(&mut pipeline, Qos::AtLeastOnce, false, 8);
+        assert!(actions(&mut pipeline).is_empty());
+        pipeline.resolve(0, true);
+        assert_eq!(actions(&mut pipeline), ["broadcast 0", "broadcast 1"]);
+        pipeline.resolve(1, false);
+        pipeline.resolve(0, true);
+        assert!(actions(&mut pipeline).is_empty());
+        pipeline.confirm(2, true);
+        assert_eq!(actions(&mut pipeline), ["stored 7 true", "stored 8 false"]);
+        assert_eq!(pipeline.bytes, 0);
+    }
+
+    #[test]
+    fn relayed_and_broadcast_publications_do_not_overtake_each_other() {
+        let mut pipeline = Pipeline { is_resumable: true, ..Pipeline::default() };
+        for (qos, packet_id) in [(Qos::AtMostOnce, 0), (Qos::ExactlyOnce, 7), (Qos::AtMostOnce, 0)] {
+            publish(&mut pipeline, qos, false, packet_id);
+        }
+        pipeline.confirm(3, true);
+        assert_eq!(actions(&mut pipeline), ["broadcast 0"]);
+        pipeline.resolve(0, true);
+        assert_eq!(actions(&mut pipeline), ["submit 1"]);
+        pipeline.resolve(1, true);
+        assert_eq!(actions(&mut pipeline), ["stored 7 true", "broadcast 2"]);
+    }
+
+    #[test]
+    fn rejected_publication_frees_its_identifier_and_fails_its_repetition() {
+        let mut pipeline = Pipeline { is_resumable: true, ..Pipeline::default() };
+        publish(&mut pipeline, Qos::ExactlyOnce, false, 7);
+        pipeline.repeat(7);
+        assert!(actions(&mut pipeline).is_empty());
+        pipeline.confirm(1, false);
+        assert_eq!(actions(&mut pipeline), ["stored 7 false", "stored 7 false"]);
+        assert!(pipeline.reserved.is_empty());
+    }
+}

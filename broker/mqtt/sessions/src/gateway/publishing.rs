@@ -1,0 +1,130 @@
+//! Takes the publications of a connection to queues, the retained store and the coordinators, as its [`Pipeline`]
+//! decides.
+
+use std::pin::pin;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use broker_messaging::publish::ConfirmSink;
+use futures_util::future::select;
+use wire::amqp::Exception;
+
+use super::link::{Completion, Waiter};
+use super::pipeline::{Action, Pipeline};
+use super::session::{Connection, Session};
+use crate::limits::PUBLISHING_BYTES_MAX;
+use crate::protocol::Command;
+use crate::{Publication, Qos, SessionError, mapping, retained};
+
+/// Passes the results from queues to a connection. It keeps a closed connection alive until they have arrived.
+pub(super) struct QueueResults(pub(super) Rc<Connection>);
+
+impl ConfirmSink for QueueResults {
+    fn confirm(&self, last: u64, is_stored: bool) {
+        self.0.update_pipeline(|pipeline| pipeline.confirm(last, is_stored));
+    }
+}
+
+impl Session {
+    /// Publishes a message. At QoS 1 and 2, an [`Event::Published`](crate::Event::Published) follows. A QoS 2
+    /// publication whose packet identifier has not been released is only answered.
+    ///
+    /// # Errors
+    /// Fails if the user may not write to `amq.topic`, or to a Kafka topic that the message is routed to.
+    pub fn publish(&self, publication: Publication, packet_id: u16) -> Result<(), Exception> {
+        let connection = &self.connection;
+        if !connection.is_open() {
+            return Ok(());
+        }
+        if publication.qos == Qos::ExactlyOnce && connection.pipeline.borrow().reserved.contains(&packet_id) {
+            connection.update_pipeline(|pipeline| pipeline.repeat(packet_id));
+            return Ok(());
+        }
+        let mut message = mapping::to_message(&publication);
+        let routes = self.publisher.route(&mut message)?;
+        mapping::fit_routing_key(&mut message);
+        let publication = Arc::new(publication);
+        let number =
+            connection.update_pipeline(|pipeline| pipeline.publish(Arc::clone(&publication), packet_id));
+        self.publisher.send(&routes, &message);
+        if publication.retain {
+            retained::store(&connection.mqtt, publication, connection.resolver(number));
+        }
+        Ok(())
+    }
+
+    /// Handles a PUBREL. An [`Event::Completed`](crate::Event::Completed) follows.
+    pub fn release(&self, packet_id: u16) {
+        if self.connection.is_open() {
+            self.connection.update_pipeline(|pipeline| pipeline.release(packet_id));
+        }
+    }
+
+    /// Returns whether the caller may publish or release. If not, it must first wait for [`Self::ready`].
+    pub fn is_ready(&self) -> bool {
+        self.connection.has_room() && self.connection.shard_has_room() && self.publisher.is_ready()
+    }
+
+    /// Waits until [`Self::is_ready`], or until the session is closed. The caller must keep taking events meanwhile.
+    /// This is cancel safe.
+    pub async fn ready(&self) {
+        let connection = &self.connection;
+        let ready = async {
+            while !self.is_ready() {
+                if !connection.has_room() {
+                    connection.has_progressed.notified().await;
+                } else if !connection.shard_has_room() {
+                    connection.mqtt.gateway.drained.notified().await;
+                } else {
+                    Box::pin(self.publisher.ready()).await;
+                }
+            }
+        };
+        select(pin!(ready), pin!(self.closed())).await;
+    }
+}
+
+impl Connection {
+    /// Changes the pipeline, and takes the steps that this makes possible.
+    fn update_pipeline<T>(self: &Rc<Self>, change: impl FnOnce(&mut Pipeline) -> T) -> T {
+        let bytes_before = self.pipeline.borrow().bytes;
+        let result = change(&mut self.pipeline.borrow_mut());
+        let next_action = || self.pipeline.borrow_mut().next_action();
+        while let Some(action) = next_action() {
+            match action {
+                Action::Broadcast(number, publication) => {
+                    self.mqtt.broadcast(&publication, self.resolver(number))
+                }
+                Action::Submit(number, operation) => {
+                    let waiter = Waiter::Shared(Completion::new(self.resolver(number)));
+                    self.link.submit(Command::Session(self.id, operation), waiter);
+                }
+                Action::Respond(response) => self.receive(|inbox| inbox.respond(response)),
+                Action::Close => self.close(SessionError::Unavailable),
+            }
+        }
+        let (gateway, shard_had_room) = (&self.mqtt.gateway, self.shard_has_room());
+        gateway.publishing_bytes.update(|total| total + self.pipeline.borrow().bytes - bytes_before);
+        if !shard_had_room && self.shard_has_room() {
+            gateway.drained.notify_all();
+        }
+        if bytes_before >= PUBLISHING_BYTES_MAX {
+            self.has_progressed.notify_all();
+        }
+        self.leave_if_finished();
+        result
+    }
+
+    fn resolver(self: &Rc<Self>, number: u64) -> Box<dyn FnOnce(bool)> {
+        let connection = Rc::clone(self);
+        Box::new(move |is_stored| connection.update_pipeline(|pipeline| pipeline.resolve(number, is_stored)))
+    }
+
+    fn has_room(&self) -> bool {
+        self.pipeline.borrow().bytes < PUBLISHING_BYTES_MAX && self.inbox.borrow().has_room_for_responses()
+    }
+
+    fn shard_has_room(&self) -> bool {
+        self.mqtt.gateway.publishing_bytes.get() < self.mqtt.budgets.publishing
+    }
+}

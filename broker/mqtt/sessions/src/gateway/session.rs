@@ -1,0 +1,284 @@
+//! A connection's handle to its session.
+
+use std::cell::{Cell, RefCell};
+use std::rc::{Rc, Weak};
+use std::sync::Arc;
+
+use broker_messaging::auth::Client;
+use broker_messaging::publish::Publisher;
+use reactor::sync::Notify;
+
+use super::inbox::{Admission, Event, Inbox};
+use super::link::{Link, Waiter};
+use super::pipeline::Pipeline;
+use super::publishing::QueueResults;
+use crate::limits::{TAKEOVER_DELAY_MIN, TAKEOVER_TIMEOUT, TICK_INTERVAL};
+use crate::protocol::{Command, Connect, ConnectionId, Operation, Owner, Reply, partition_for};
+use crate::{ConnectOptions, Mqtt, SessionError, SessionKey, Subscription, retained};
+
+/// A connection's handle to its session, which stays valid when the session's coordinator changes.
+///
+/// Dropping it without [`Self::disconnect`] ends the connection abnormally, so that its will is published. In either
+/// case, its publications are finished first.
+pub struct Session {
+    pub(super) connection: Rc<Connection>,
+    pub(super) publisher: Publisher,
+    key: Arc<SessionKey>,
+}
+
+/// The part of a [`Session`] that its link and its unfinished publications refer to.
+pub(super) struct Connection {
+    pub(super) mqtt: Rc<Mqtt>,
+    pub(super) link: Rc<Link>,
+    pub(super) id: ConnectionId,
+    pub(super) inbox: RefCell<Inbox>,
+    pub(super) pipeline: RefCell<Pipeline>,
+    phase: Cell<Phase>,
+    close_reason: Cell<Option<SessionError>>,
+    /// Notified when the inbox stops being empty, or the session is closed.
+    has_events: Notify,
+    /// Notified when the inbox or the pipeline has room again, or the session is closed.
+    pub(super) has_progressed: Notify,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    Open,
+    /// The connection has ended, and the coordinator is told once the pipeline is empty.
+    Draining {
+        publish_will: bool,
+        expiry_s: Option<u32>,
+    },
+    Left,
+}
+
+/// Ends a read of retained messages when it is dropped.
+struct RetainedRead<'a>(&'a Connection);
+
+impl Session {
+    /// Starts or resumes a session, and closes its previous connection on any node. Also returns whether the session
+    /// was resumed. The session of another user is replaced, never resumed.
+    ///
+    /// # Errors
+    /// Fails if the coordinator is unavailable or has no memory for the session.
+    pub async fn connect(
+        mqtt: &Rc<Mqtt>,
+        client: &Rc<Client>,
+        options: ConnectOptions,
+    ) -> Result<(Self, bool), SessionError> {
+        if !mqtt.gateway.has_topics.get() {
+            Box::pin(mqtt.ensure_topics()).await?;
+        }
+        let ConnectOptions { key, clean_start, expiry_s, receive_maximum, will } = options;
+        let (user, will) = (&client.user, will.map(Arc::new));
+        let owner = Owner {
+            name: user.name.to_string(),
+            address: user.session.address,
+            is_superuser: user.is_superuser,
+        };
+        let mut connect =
+            Box::new(Connect { key, owner, clean_start, expiry_s, receive_maximum, will, is_forced: false });
+        let (mut busy_since, mut delay) = (None, TAKEOVER_DELAY_MIN);
+        loop {
+            let session = Self::new(mqtt, client, &connect.key);
+            let connection = &session.connection;
+            connection.pipeline.borrow_mut().is_resumable = expiry_s > 0;
+            match connection.link.request(Command::Connect(connect.clone())).await? {
+                Reply::Busy => drop(session),
+                Reply::Resumed(reserved) => {
+                    connection.pipeline.borrow_mut().reserved.extend(reserved);
+                    return Ok((session, true));
+                }
+                _ => return Ok((session, false)),
+            }
+            connect.is_forced = busy_since.get_or_insert_with(reactor::now).elapsed() >= TAKEOVER_TIMEOUT;
+            reactor::sleep(delay).await;
+            delay = TICK_INTERVAL.min(2 * delay);
+        }
+    }
+
+    /// Adds or replaces a subscription, in the order of the calls. The future returns whether it is new, once it is
+    /// committed and receives the publications of all nodes.
+    pub fn subscribe(
+        &self,
+        subscription: Subscription,
+    ) -> impl Future<Output = Result<bool, SessionError>> + use<> {
+        let reply = self.connection.request(Operation::Subscribe(Box::new(subscription)));
+        async { Ok(reply.await? != Reply::Existed) }
+    }
+
+    /// Removes a subscription, in the order of the calls. The future returns whether it existed.
+    pub fn unsubscribe(&self, filter: String) -> impl Future<Output = Result<bool, SessionError>> + use<> {
+        let reply = self.connection.request(Operation::Unsubscribe(filter));
+        async { Ok(reply.await? == Reply::Existed) }
+    }
+
+    /// Delivers the retained messages that match a subscription, as fast as the caller takes its events.
+    ///
+    /// # Errors
+    /// Fails if the retained store or the coordinator is unavailable.
+    pub async fn send_retained(&self, subscription: &Subscription) -> Result<(), SessionError> {
+        let (connection, mut after) = (&self.connection, None);
+        let _read = RetainedRead(connection);
+        connection.request(Operation::BeginRetained).await?;
+        while connection.is_open() {
+            if connection.inbox.borrow().is_congested() {
+                connection.has_progressed.notified().await;
+                continue;
+            }
+            let read =
+                Box::pin(retained::read(&connection.mqtt, &self.key.vhost, &subscription.filter, after));
+            let page = read.await.ok_or(SessionError::Unavailable)?;
+            if !page.publications.is_empty() {
+                connection
+                    .request(Operation::Retained(page.publications, Box::new(subscription.clone())))
+                    .await?;
+            }
+            after = page.next;
+            if after.is_none() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Finishes a delivery: after PUBACK, PUBCOMP or a PUBREC with an error, or in place of sending it. An unknown
+    /// identifier is ignored.
+    pub fn acknowledge(&self, packet_id: u16) {
+        if let Some(sequence) = self.connection.inbox.borrow_mut().acknowledge(packet_id) {
+            self.connection.submit(Operation::Acknowledge(sequence));
+        }
+    }
+
+    /// Handles a PUBREC. An [`Event::Release`] follows, unless the identifier is unknown.
+    pub fn received(&self, packet_id: u16) {
+        if let Some(sequence) = self.connection.inbox.borrow_mut().received(packet_id) {
+            self.connection.submit(Operation::Received(sequence));
+        }
+    }
+
+    /// Removes the next packet to send. The caller should do so only while its output buffer has room.
+    pub fn next_event(&self) -> Option<Event> {
+        let mut inbox = self.connection.inbox.borrow_mut();
+        let limits = |inbox: &Inbox| (inbox.is_congested(), inbox.has_room_for_responses());
+        let (limits_before, event) = (limits(&inbox), inbox.pop());
+        if limits(&inbox) != limits_before {
+            self.connection.has_progressed.notify_all();
+        }
+        event
+    }
+
+    /// Waits until there is an event, or until the session is closed. This is cancel safe.
+    pub async fn readable(&self) {
+        while self.connection.inbox.borrow().is_empty() && self.close_reason().is_none() {
+            self.connection.has_events.notified().await;
+        }
+    }
+
+    /// Returns why the connection has lost its session, if it has. The caller must then close the connection.
+    pub fn close_reason(&self) -> Option<SessionError> {
+        self.connection.close_reason.get()
+    }
+
+    /// Waits for a [`Self::close_reason`]. This is cancel safe.
+    pub async fn closed(&self) -> SessionError {
+        loop {
+            if let Some(reason) = self.close_reason() {
+                return reason;
+            }
+            self.connection.has_progressed.notified().await;
+        }
+    }
+
+    /// Handles a DISCONNECT, which may replace the Session Expiry Interval.
+    pub fn disconnect(&self, publish_will: bool, expiry_s: Option<u32>) {
+        self.connection.leave(publish_will, expiry_s);
+    }
+
+    fn new(mqtt: &Rc<Mqtt>, client: &Rc<Client>, key: &Arc<SessionKey>) -> Self {
+        let links = mqtt.links();
+        let link = &links[partition_for(&key.vhost, &key.client_id, links.len() as i32) as usize];
+        let connection = Rc::new_cyclic(|connection| Connection {
+            mqtt: Rc::clone(mqtt),
+            link: Rc::clone(link),
+            id: link.register(Weak::clone(connection)),
+            inbox: RefCell::new(Inbox::new(Rc::clone(&mqtt.gateway.inbox_bytes), mqtt.budgets.inboxes)),
+            pipeline: RefCell::default(),
+            phase: Cell::new(Phase::Open),
+            close_reason: Cell::new(None),
+            has_events: Notify::new(),
+            has_progressed: Notify::new(),
+        });
+        let results = Rc::new(QueueResults(Rc::clone(&connection)));
+        let publisher = Publisher::new(&mqtt.messaging, client, results).without_mqtt();
+        Self { connection, publisher, key: Arc::clone(key) }
+    }
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        self.connection.leave(true, None);
+    }
+}
+
+impl Drop for RetainedRead<'_> {
+    fn drop(&mut self) {
+        self.0.submit(Operation::EndRetained);
+    }
+}
+
+impl Connection {
+    pub(super) fn is_open(&self) -> bool {
+        self.phase.get() == Phase::Open
+    }
+
+    /// Adds to the inbox of an open connection.
+    pub(super) fn receive(&self, add: impl FnOnce(&mut Inbox) -> Admission) {
+        if !self.is_open() {
+            return;
+        }
+        let mut inbox = self.inbox.borrow_mut();
+        if inbox.is_empty() {
+            self.has_events.notify_all();
+        }
+        match add(&mut inbox) {
+            Admission::Accepted => {}
+            Admission::Dropped => self.mqtt.counters.dropped_messages.update(|count| count + 1),
+            Admission::Finished(sequence) => self.submit(Operation::Acknowledge(sequence)),
+        }
+    }
+
+    /// Takes the session away from the connection, without waiting for the owner of its socket.
+    pub(super) fn close(&self, reason: SessionError) {
+        self.close_reason.update(|first| first.or(Some(reason)));
+        self.has_events.notify_all();
+        self.has_progressed.notify_all();
+        self.leave(true, None);
+    }
+
+    /// Tells the coordinator that the connection has ended, once that cannot overtake a publication.
+    pub(super) fn leave_if_finished(&self) {
+        if let Phase::Draining { publish_will, expiry_s } = self.phase.get()
+            && self.pipeline.borrow().is_empty()
+        {
+            self.phase.set(Phase::Left);
+            self.submit(Operation::Disconnect { publish_will, expiry_s });
+            self.link.unregister(self.id);
+        }
+    }
+
+    fn leave(&self, publish_will: bool, expiry_s: Option<u32>) {
+        if self.is_open() {
+            self.phase.set(Phase::Draining { publish_will, expiry_s });
+            self.leave_if_finished();
+        }
+    }
+
+    fn submit(&self, operation: Operation) {
+        self.link.submit(Command::Session(self.id, operation), Waiter::None);
+    }
+
+    fn request(&self, operation: Operation) -> impl Future<Output = Result<Reply, SessionError>> + use<> {
+        self.link.request(Command::Session(self.id, operation))
+    }
+}

@@ -1,0 +1,129 @@
+//! MQTT sessions, routing and retained messages, without the wire format (decision 0071).
+//!
+//! The shard that holds a client's connection is its *gateway*. The client's session belongs to a *session
+//! coordinator*: the leader of the partition of `__mqtt_sessions` that the client identifier hashes to. A gateway sends
+//! each publication to every coordinator. A coordinator matches it against its subscriptions, stores it once if a
+//! subscriber needs that, and sends one copy to each gateway that has recipients.
+//!
+//! | module | runs on | purpose |
+//! |---|---|---|
+//! | `gateway` | gateway | the [`Session`] of a connection, and the links to the coordinators |
+//! | `protocol`, `calls` | both | the messages between gateways and coordinators, and their transport |
+//! | `state` | coordinator | all decisions about sessions, as a state machine without I/O |
+//! | `coordinator` | coordinator | writes that state to the log, and serves requests |
+//! | [`retained`] | both | the last retained message of each topic |
+//! | `filter` | coordinator | an index of topic filters |
+//! | `admin` | any | the operations behind `corelane mqtt` |
+//! | [`mapping`] | both | converts publications to AMQP messages and back |
+#![forbid(unsafe_code)]
+
+mod admin;
+mod calls;
+mod coordinator;
+mod filter;
+mod gateway;
+mod leaders;
+pub mod limits;
+pub mod mapping;
+mod protocol;
+pub mod retained;
+mod state;
+mod types;
+
+use std::cell::Cell;
+use std::rc::Rc;
+
+use broker_messaging::Messaging;
+use broker_model::metadata::topic_name::MQTT_SESSIONS_TOPIC;
+use broker_model::metrics::mqtt::MqttTraffic;
+use reactor::{Priority, SchedulingGroup};
+
+use self::coordinator::SessionCoordinator;
+pub use self::gateway::{Delivery, Event, Session};
+use self::leaders::Leaders;
+use self::limits::Budgets;
+pub use self::types::{
+    ConnectOptions, Publication, Qos, SessionError, SessionKey, SessionSummary, Subscription, Usage, Will,
+};
+
+/// The MQTT state of one shard. It exists on every node, because any node can lead the internal topics.
+pub struct Mqtt {
+    /// The shard's messaging layer.
+    pub messaging: Rc<Messaging>,
+    /// The retained messages.
+    pub retained: retained::Retained,
+    /// The counts for the shard's metrics.
+    pub counters: Rc<Counters>,
+    /// The counts of the shard's connections.
+    pub traffic: MqttTraffic,
+    budgets: Budgets,
+    gateway: gateway::Gateway,
+    coordinators: Leaders<SessionCoordinator>,
+}
+
+/// The numbers of events since the shard started.
+#[derive(Debug, Default)]
+pub struct Counters {
+    /// Deliveries that were discarded because their subscriber had fallen too far behind.
+    pub dropped_messages: Cell<u64>,
+    /// Deliveries that were discarded because their Message Expiry Interval had passed.
+    pub expired_messages: Cell<u64>,
+    /// Wills that were published.
+    pub wills: Cell<u64>,
+}
+
+impl Mqtt {
+    /// Creates the state of a shard. It has no timers or topics until the cluster has had an MQTT client.
+    pub fn start(messaging: &Rc<Messaging>) -> Rc<Self> {
+        let mqtt = Rc::new(Self {
+            messaging: Rc::clone(messaging),
+            retained: retained::Retained::default(),
+            counters: Rc::default(),
+            traffic: MqttTraffic::default(),
+            budgets: Budgets::scaled(messaging.context.config.memory_scale),
+            gateway: gateway::Gateway::default(),
+            coordinators: Leaders::default(),
+        });
+        broker_messaging::mqtt::register(messaging, &mqtt);
+        admin::register(&mqtt);
+        spawn("mqtt-leadership", Rc::clone(&mqtt).follow_leadership());
+        mqtt
+    }
+
+    /// Returns the state that [`Self::start`] has created, unless the shard has stopped.
+    pub fn of(messaging: &Messaging) -> Option<Rc<Self>> {
+        broker_messaging::mqtt::get(messaging)
+    }
+
+    /// Stops the coordinators of this shard, before its store is closed.
+    pub fn stop(&self) {
+        self.coordinators.stop_all();
+        retained::stop(self);
+    }
+
+    /// Returns the totals of the sessions that this shard coordinates.
+    pub fn usage(&self) -> Usage {
+        let mut total = Usage::default();
+        for usage in self.coordinators.all().iter().map(|coordinator| coordinator.usage()) {
+            total.sessions += usage.sessions;
+            total.subscriptions += usage.subscriptions;
+            total.queued_messages += usage.queued_messages;
+            total.bytes += usage.bytes;
+        }
+        total
+    }
+
+    async fn follow_leadership(self: Rc<Self>) {
+        let context = &self.messaging.context;
+        while !context.stopping.has_begun() {
+            self.coordinators.update(&self, MQTT_SESSIONS_TOPIC, |log| SessionCoordinator::new(&self, log));
+            retained::follow_leadership(&self);
+            context.shard.wait_for_image(context.shard.image_version() + 1).await;
+        }
+    }
+}
+
+/// Starts a task that serves all clients, and so is not charged to the client that needs it first.
+fn spawn(name: &'static str, task: impl Future<Output = ()> + 'static) {
+    reactor::spawn_in_group(SchedulingGroup::SYSTEM, Priority::Latency, name, task).detach();
+}

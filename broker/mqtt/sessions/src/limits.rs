@@ -1,0 +1,131 @@
+//! The limits of MQTT sessions.
+
+use std::time::Duration;
+
+use broker_messaging::budgets::LARGEST_MESSAGE_BYTES;
+use broker_model::config::memory::MemoryScale;
+use broker_model::metadata::internal_topic::MQTT_SESSION_PARTITIONS;
+
+// Memory estimates.
+
+/// The memory of a publication, in addition to its contents.
+pub(crate) const PUBLICATION_OVERHEAD_BYTES: usize = 256;
+/// The memory of a session, in addition to its names and its will.
+pub(crate) const SESSION_OVERHEAD_BYTES: usize = 2 << 10;
+/// The memory of a subscription, for each level of its filter.
+pub(crate) const FILTER_LEVEL_BYTES: usize = 256;
+/// The memory of a command, a record, a queue entry or a delivery, without its publication.
+pub(crate) const ITEM_BYTES: usize = 96;
+
+// Sessions.
+
+/// The memory for the sessions and subscriptions of one partition. Further ones are rejected.
+const SESSIONS_BYTES_MAX: usize = 128 << 20;
+/// The memory for the queued messages of one partition. Beyond it, the largest backlogs are shortened.
+const BACKLOG_BYTES_MAX: usize = 128 << 20;
+/// The number of queued messages of one session. Further messages are dropped.
+pub const QUEUED_MESSAGES_MAX: usize = 100_000;
+/// The number of subscriptions of one session.
+pub const SUBSCRIPTIONS_MAX: usize = 20_000;
+/// The number of unacknowledged deliveries of one session, whatever its Receive Maximum is.
+pub const IN_FLIGHT_MESSAGES_MAX: u16 = 1_024;
+/// The size of its unacknowledged deliveries from which a session is sent no more.
+pub(crate) const IN_FLIGHT_BYTES_MAX: usize = 2 << 20;
+/// The distance between the sequence numbers of unacknowledged deliveries. It keeps their packet identifiers distinct.
+pub(crate) const IN_FLIGHT_SPAN_MAX: u64 = 32 << 10;
+/// The size of the messages that an ending session returns to its shared subscriptions.
+pub(crate) const RETURNED_BYTES_MAX: usize = 8 << 20;
+/// The number of topics for which a session remembers that their retained message changed while it was being read.
+pub(crate) const SUPERSEDED_TOPICS_MAX: usize = 4_096;
+
+// Coordinators.
+
+/// The number of commands, recipients and records after which a coordinator yields.
+pub(crate) const WORK_PER_STEP: usize = 4_096;
+/// The size from which a call or a write to the log takes no further item.
+pub(crate) const BATCH_BYTES: usize = 512 << 10;
+/// The number of records, such as acknowledgements, that may wait for the next write or tick.
+pub(crate) const DEFERRED_RECORDS_MAX: usize = 1_024;
+/// The size that is added to the state when snapshots are scheduled, so that passing messages cause few of them.
+pub(crate) const SNAPSHOT_SLACK_BYTES: usize = 8 << 20;
+/// The size of the deliveries for a responsive gateway at which publishers wait for it.
+pub(crate) const STREAM_CONGESTED_BYTES: usize = 2 << 20;
+/// The size of the deliveries for a gateway from which deliveries at QoS 0 are dropped.
+pub(crate) const STREAM_BYTES_MAX: usize = 8 << 20;
+/// The interval of a coordinator's timers.
+pub(crate) const TICK_INTERVAL: Duration = Duration::from_millis(250);
+/// The ticks between two reports of dropped messages, and between two checks of the size of the log.
+pub(crate) const TICKS_PER_REVIEW: u32 = 40;
+/// The size of the log at which a snapshot is due without appends, as a multiple of the appends between two snapshots.
+pub(crate) const LOG_SIZE_FACTOR_MAX: u64 = 4;
+/// The number of sessions that each tick checks for expired messages and a deleted virtual host.
+pub(crate) const SESSIONS_PER_SWEEP: usize = 256;
+/// The ticks of silence after which nothing waits for a gateway. If its node is fenced, it is also lost.
+pub(crate) const GATEWAY_UNRESPONSIVE_TICKS: u32 = 8;
+/// The ticks of silence after which a gateway is lost, which ends its connections.
+pub(crate) const GATEWAY_LOST_TICKS: u32 = 40;
+/// The ticks of silence after which repeated commands of a gateway are no longer recognized.
+pub(crate) const GATEWAY_FORGOTTEN_TICKS: u32 = 14_400;
+/// The number of wills that a coordinator publishes together.
+pub(crate) const WILLS_PER_ROUND: usize = 256;
+/// How long a poll waits for deliveries. Polls are also the heartbeats of a gateway.
+pub(crate) const POLL_WAIT: Duration = Duration::from_secs(1);
+/// How long a coordinator works on a request before its caller must repeat it.
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+
+// Gateways.
+
+/// The number of replies or deliveries that a link handles between two yield checks.
+pub(crate) const ITEMS_PER_YIELD: u32 = 128;
+/// The delay before a failed call or write is repeated.
+pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(50);
+/// How long a call is repeated. Its publications then fail, and the coordinator's connections are closed.
+pub(crate) const COORDINATOR_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a connection waits for its predecessor to finish its publications.
+pub(crate) const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(5);
+/// The first delay before a connection asks again whether its predecessor has finished. It doubles each time.
+pub(crate) const TAKEOVER_DELAY_MIN: Duration = Duration::from_millis(2);
+/// How long a shutdown waits for the coordinators to learn of the closed connections.
+pub(crate) const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+/// The size of its unfinished publications at which a connection waits.
+pub(crate) const PUBLISHING_BYTES_MAX: usize = 2 << 20;
+/// The size of the unfinished publications of a shard at which all its connections wait.
+const SHARD_PUBLISHING_BYTES_MAX: usize = 64 << 20;
+/// The number of unsent acknowledgements at which a connection may not publish.
+pub(crate) const RESPONSES_MAX: usize = 4_096;
+/// The size of the unsent deliveries of a connection from which deliveries at QoS 0 are dropped.
+pub(crate) const INBOX_BYTES_MAX: usize = 16 << 20;
+/// The same limit while the inboxes of the shard use more than half of their memory.
+pub(crate) const INBOX_CONGESTED_BYTES: usize = 256 << 10;
+/// The memory for the unsent deliveries of a shard. Beyond it, only empty inboxes accept deliveries at QoS 0.
+const SHARD_INBOX_BYTES_MAX: usize = 128 << 20;
+/// The number of items for which the queues of an idle connection keep memory.
+pub(crate) const IDLE_SLOTS: usize = 16;
+
+/// The limits that depend on the memory of the node, in bytes.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Budgets {
+    pub(crate) sessions: usize,
+    pub(crate) backlog: usize,
+    pub(crate) publishing: usize,
+    pub(crate) inboxes: usize,
+}
+
+impl Budgets {
+    pub(crate) fn scaled(scale: MemoryScale) -> Self {
+        Self {
+            sessions: scale.of_usize(SESSIONS_BYTES_MAX),
+            backlog: scale.of_usize(BACKLOG_BYTES_MAX).max(LARGEST_MESSAGE_BYTES),
+            publishing: scale.of_usize(SHARD_PUBLISHING_BYTES_MAX),
+            inboxes: scale.of_usize(SHARD_INBOX_BYTES_MAX),
+        }
+    }
+}
+
+/// Returns the average memory of a node's `shards` if all MQTT budgets are exhausted, and the node leads the default
+/// number of partitions.
+pub fn shard_bytes(scale: MemoryScale, shards: u32) -> usize {
+    let Budgets { sessions, backlog, publishing, inboxes } = Budgets::scaled(scale);
+    let stored = MQTT_SESSION_PARTITIONS as usize * (sessions + backlog) + crate::retained::bytes_max(scale);
+    publishing + inboxes + stored / shards as usize
+}

@@ -1,0 +1,149 @@
+//! Applies records, both when they are decided and when they are replayed.
+//!
+//! The log starts at a snapshot that is interleaved with changes. A change to a session that the snapshot has not
+//! reached yet is ignored, because the snapshot includes its result.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use wire_mqtt::topic::split_shared;
+
+use super::delivery::Grant;
+use super::queue::{InFlight, Queue};
+use super::records::{Header, Presence, Record};
+use super::{Session, State};
+use crate::Subscription;
+use crate::limits::FILTER_LEVEL_BYTES;
+use crate::protocol::{Sequence, SessionId};
+
+impl State {
+    pub(crate) fn apply(&mut self, record: &Record) {
+        match record {
+            Record::Session(id, header, end) => self.set_header(*id, header, *end),
+            Record::End(id) => self.remove_session(*id),
+            Record::Subscribe(id, subscription) => self.add_subscription(*id, subscription),
+            Record::Unsubscribe(id, filter) => self.remove_subscription(*id, filter),
+            Record::Enqueue(id, ..)
+            | Record::Received(id, _)
+            | Record::Dequeue(id, _)
+            | Record::Truncate(id, _)
+            | Record::Reserve(id, _)
+            | Record::Release(id, _) => self.apply_to_messages(*id, record),
+            Record::Message(id, publication) => self.messages.fill(*id, publication),
+            Record::Gateway(id, Some(progress)) => {
+                self.gateways.entry(*id).or_default().progress.clone_from(progress)
+            }
+            Record::Gateway(id, None) => drop(self.gateways.remove(id)),
+            Record::Member(group, member, status) => self.groups.set_status(group, *member, *status),
+            Record::Relay(number, relay) => self.relays.insert(*number, relay),
+            Record::Relayed(end) => self.relays.remove_below(*end),
+            Record::Accepted(source, end) => _ = self.relays.accepted.insert(*source, *end),
+            Record::Will(number, due) => {
+                self.session_bytes -= self.wills.remove(number).map_or(0, |old| old.will.publication.bytes());
+                if let Some(due) = due {
+                    self.session_bytes += due.will.publication.bytes();
+                    self.wills.insert(*number, (**due).clone());
+                }
+            }
+        }
+    }
+
+    /// Frees the memory of one session of a stopped coordinator. Returns `false` if none was left.
+    pub(crate) fn unload_session(&mut self) -> bool {
+        let Some(&id) = self.sessions.keys().next() else { return false };
+        self.remove_session(id);
+        true
+    }
+
+    fn apply_to_messages(&mut self, id: SessionId, record: &Record) {
+        let Some(Session { queue, reserved, .. }) = self.sessions.get_mut(&id).map(Box::as_mut) else {
+            return;
+        };
+        match record {
+            Record::Enqueue(_, sequence, entry) => queue.insert(*sequence, entry, &mut self.messages),
+            Record::Received(_, sequence) => {
+                queue.entries.entry(*sequence).and_modify(|entry| entry.is_received = true);
+            }
+            Record::Dequeue(_, sequence) => queue.remove(*sequence, &mut self.messages),
+            Record::Truncate(_, start) => queue.truncate(*start, &mut self.messages),
+            Record::Reserve(_, packet_id) => _ = reserved.insert(*packet_id),
+            Record::Release(_, packet_id) => _ = reserved.remove(packet_id),
+            _ => unreachable!("the record concerns the messages of a session"),
+        }
+    }
+
+    fn set_header(&mut self, id: SessionId, header: &Header, end: Sequence) {
+        let (subscriptions, mut queue, reserved) = match self.take_session(id) {
+            Some(old) => (old.subscriptions, old.queue, old.reserved),
+            None => (BTreeMap::new(), Queue::default(), BTreeSet::new()),
+        };
+        queue.end = queue.end.max(end);
+        queue.sent_below = header.sent_below;
+        queue.in_flight = InFlight::default();
+        self.next_session = self.next_session.max(SessionId(id.0 + 1));
+        self.session_bytes += header.bytes();
+        self.by_key.insert(Arc::clone(&header.key), id);
+        self.deadlines.extend(header.deadline_ms().map(|deadline_ms| (deadline_ms, id)));
+        if let Presence::Online { gateway, connection, .. } = header.presence {
+            self.gateways.entry(gateway).or_default().connections.insert(connection, id);
+        }
+        let (header, superseded) = (header.clone(), BTreeSet::new());
+        let session = Session { header, subscriptions, queue, reserved, retained_reads: 0, superseded };
+        self.sessions.insert(id, Box::new(session));
+    }
+
+    /// Removes a session from the indexes that depend on its header.
+    fn take_session(&mut self, id: SessionId) -> Option<Box<Session>> {
+        let session = self.sessions.remove(&id)?;
+        let header = &session.header;
+        self.session_bytes -= header.bytes();
+        self.by_key.remove(&header.key);
+        if let Some(deadline_ms) = header.deadline_ms() {
+            self.deadlines.remove(&(deadline_ms, id));
+        }
+        if let Presence::Online { gateway, connection, .. } = header.presence
+            && let Some(gateway) = self.gateways.get_mut(&gateway)
+        {
+            gateway.connections.remove(&connection);
+        }
+        Some(session)
+    }
+
+    fn remove_session(&mut self, id: SessionId) {
+        let Some(mut session) = self.take_session(id) else { return };
+        self.step.work += session.subscriptions.len() + session.queue.entries.len();
+        for filter in session.subscriptions.keys() {
+            self.filters.remove(&session.header.key.vhost, filter, &id);
+            self.session_bytes -= subscription_bytes(filter);
+        }
+        self.subscription_count -= session.subscriptions.len();
+        session.queue.truncate(Sequence::default(), &mut self.messages);
+    }
+
+    fn add_subscription(&mut self, id: SessionId, subscription: &Subscription) {
+        let Some(session) = self.sessions.get_mut(&id) else { return };
+        let (filter, grant) = (subscription.filter.as_str(), Grant::of(subscription));
+        if split_shared(filter).is_none() {
+            self.filters.insert(&session.header.key.vhost, filter, id, grant);
+        }
+        if session.subscriptions.insert(filter.into(), grant).is_none() {
+            self.subscription_count += 1;
+            self.session_bytes += subscription_bytes(filter);
+        }
+    }
+
+    fn remove_subscription(&mut self, id: SessionId, filter: &str) {
+        if let Some(session) = self.sessions.get_mut(&id)
+            && session.subscriptions.remove(filter).is_some()
+        {
+            self.filters.remove(&session.header.key.vhost, filter, &id);
+            self.subscription_count -= 1;
+            self.session_bytes -= subscription_bytes(filter);
+        }
+    }
+}
+
+/// Returns the estimated memory of a subscription, whose filter is both in its session and in an index.
+fn subscription_bytes(filter: &str) -> usize {
+    2 * filter.len() + FILTER_LEVEL_BYTES * filter.split('/').count()
+}

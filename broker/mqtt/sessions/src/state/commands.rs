@@ -1,0 +1,138 @@
+//! Applies the commands of gateways exactly once.
+
+use std::sync::Arc;
+
+use super::State;
+use super::records::{Presence, Record};
+use crate::limits::SUBSCRIPTIONS_MAX;
+use crate::protocol::{
+    Command, CommandBatch, ConnectionId, GatewayId, MemberStatus, Notice, Operation, Relay, Reply, Sequence,
+    SessionId,
+};
+use crate::{Publication, Qos, SessionError, Subscription};
+
+impl State {
+    /// Applies the commands of a batch that are new, until the step is over. Returns the replies once none is left.
+    ///
+    /// `follows_failover` says that an earlier coordinator may have received the batch. Its publications at QoS 0
+    /// are then skipped, because their delivery leaves no record.
+    pub(crate) fn submit(
+        &mut self,
+        batch: &CommandBatch,
+        follows_failover: bool,
+    ) -> Option<Vec<(u64, Reply)>> {
+        let mut progress = std::mem::take(&mut self.gateways.entry(batch.gateway).or_default().progress);
+        progress.next = progress.next.max(batch.first);
+        progress.replies.retain(|(number, _)| *number >= batch.first);
+        let (records_before, relays_before) = (self.journal.records.len(), self.relays.end);
+        while let Some(command) = batch.commands.get((progress.next - batch.first) as usize)
+            && !self.is_step_over()
+        {
+            let reply = match command {
+                Command::Publish(publication) if follows_failover && publication.qos == Qos::AtMostOnce => {
+                    Reply::Done
+                }
+                Command::Publish(publication) => self.publish(publication),
+                Command::Connect(connect) => {
+                    self.connect(batch.gateway, ConnectionId(progress.next), connect)
+                }
+                Command::Session(connection, operation) => {
+                    match self.session_of(batch.gateway, *connection) {
+                        Some(id) => self.operate(id, operation),
+                        None => Reply::Failed(SessionError::Unavailable),
+                    }
+                }
+            };
+            if reply != Reply::Done {
+                progress.replies.push((progress.next, reply));
+            }
+            progress.next += 1;
+            self.step.work += 1;
+        }
+        if self.journal.records.len() > records_before {
+            self.journal.push(Record::Gateway(batch.gateway, Some(progress.clone())));
+        }
+        let gateway = self.gateways.entry(batch.gateway).or_default();
+        if self.relays.end > relays_before {
+            gateway.relay_end = self.relays.end;
+        }
+        gateway.progress = progress;
+        (gateway.progress.next - batch.first >= batch.commands.len() as u64)
+            .then(|| gateway.progress.replies.clone())
+    }
+
+    fn session_of(&self, gateway: GatewayId, connection: ConnectionId) -> Option<SessionId> {
+        self.gateways.get(&gateway)?.connections.get(&connection).copied()
+    }
+
+    fn operate(&mut self, id: SessionId, operation: &Operation) -> Reply {
+        match operation {
+            Operation::Subscribe(subscription) => return self.subscribe(id, subscription),
+            Operation::Unsubscribe(filter) => return self.unsubscribe(id, filter),
+            Operation::Publish(publication, packet_id) => {
+                return self.publish_once(id, publication, *packet_id);
+            }
+            Operation::Release(packet_id) => self.record(Record::Release(id, *packet_id)),
+            Operation::Acknowledge(sequence) => {
+                self.record_deferred(Record::Dequeue(id, *sequence));
+                self.send_queued(id);
+            }
+            Operation::Received(sequence) => self.mark_received(id, *sequence),
+            Operation::BeginRetained => self.count_retained_reads(id, 1),
+            Operation::Retained(page, subscription) => self.deliver_retained(id, page, subscription),
+            Operation::EndRetained => self.count_retained_reads(id, -1),
+            Operation::Disconnect { publish_will, expiry_s } => self.disconnect(id, *publish_will, *expiry_s),
+        }
+        Reply::Done
+    }
+
+    fn subscribe(&mut self, id: SessionId, subscription: &Subscription) -> Reply {
+        let subscriptions = &self.sessions[&id].subscriptions;
+        let existed = subscriptions.contains_key(subscription.filter.as_str());
+        if !existed
+            && (subscriptions.len() >= SUBSCRIPTIONS_MAX || self.session_bytes >= self.budgets.sessions)
+        {
+            return Reply::Failed(SessionError::QuotaExceeded);
+        }
+        self.record(Record::Subscribe(id, subscription.clone()));
+        self.announce(id, &subscription.filter, MemberStatus::Online);
+        if existed { Reply::Existed } else { Reply::Done }
+    }
+
+    fn unsubscribe(&mut self, id: SessionId, filter: &str) -> Reply {
+        if !self.sessions[&id].subscriptions.contains_key(filter) {
+            return Reply::Done;
+        }
+        self.record(Record::Unsubscribe(id, filter.to_owned()));
+        self.announce(id, filter, MemberStatus::Left);
+        Reply::Existed
+    }
+
+    fn publish_once(&mut self, id: SessionId, publication: &Arc<Publication>, packet_id: u16) -> Reply {
+        if self.sessions[&id].reserved.contains(&packet_id) {
+            return Reply::Done;
+        }
+        if !self.can_store() {
+            return Reply::Failed(SessionError::QuotaExceeded);
+        }
+        self.record(Record::Reserve(id, packet_id));
+        self.relay(Relay::Publish(Arc::clone(publication)));
+        Reply::Done
+    }
+
+    /// Commits a PUBREC before the PUBREL. After PUBREL, the client would take a repeated PUBLISH for a new message.
+    fn mark_received(&mut self, id: SessionId, sequence: Sequence) {
+        self.record(Record::Received(id, sequence));
+        if let Presence::Online { gateway, connection, .. } = self.sessions[&id].header.presence {
+            self.notify(gateway, Notice::Release(connection, sequence));
+        }
+    }
+
+    fn count_retained_reads(&mut self, id: SessionId, change: i32) {
+        let Some(session) = self.sessions.get_mut(&id) else { return };
+        session.retained_reads = session.retained_reads.saturating_add_signed(change);
+        if session.retained_reads == 0 {
+            session.superseded.clear();
+        }
+    }
+}

@@ -1,0 +1,254 @@
+//! Matches publications against subscriptions, queues them, and sends them within the window of each client.
+//!
+//! A delivery at QoS 0 goes straight to the gateway of a connected client, and is never stored.
+
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::sync::Arc;
+
+use super::queue::Queue;
+use super::records::{Entry, Presence, Record};
+use super::{Session, State};
+use crate::limits::{QUEUED_MESSAGES_MAX, SUPERSEDED_TOPICS_MAX};
+use crate::protocol::{DeliveryOptions, GroupKey, Notice, Recipient, Reply, Sequence, SessionId};
+use crate::{Publication, Qos, SessionError, Subscription};
+
+/// The options of a [`Subscription`].
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Grant {
+    qos: Qos,
+    no_local: bool,
+    retain_as_published: bool,
+    id: Option<u32>,
+}
+
+impl Grant {
+    pub(super) fn of(subscription: &Subscription) -> Self {
+        let Subscription { qos, no_local, retain_as_published, id, .. } = *subscription;
+        Self { qos, no_local, retain_as_published, id }
+    }
+
+    pub(super) fn to_subscription(self, filter: &str) -> Subscription {
+        let Self { qos, no_local, retain_as_published, id } = self;
+        Subscription { filter: filter.to_owned(), qos, no_local, retain_as_published, id }
+    }
+
+    /// Combines the matching subscriptions of one session into one delivery (MQTT 5, section 3.3.4).
+    pub(super) fn combine(
+        grants: impl IntoIterator<Item = Self>,
+        publication: &Publication,
+    ) -> DeliveryOptions {
+        let mut options = DeliveryOptions::default();
+        for grant in grants {
+            options.qos = options.qos.max(grant.qos.min(publication.qos));
+            options.retain |= grant.retain_as_published && publication.retain;
+            options.subscription_ids.extend(grant.id);
+        }
+        options
+    }
+}
+
+impl State {
+    /// Routes a publication from a gateway, unless it would have to be stored and cannot be.
+    pub(super) fn publish(&mut self, publication: &Arc<Publication>) -> Reply {
+        if !self.can_store() {
+            let is_queued = |(_, grant): &(_, Grant)| grant.qos.min(publication.qos) > Qos::AtMostOnce;
+            if self.matching(publication).iter().any(is_queued)
+                || !self.groups.matching(publication).is_empty()
+            {
+                return Reply::Failed(SessionError::QuotaExceeded);
+            }
+        }
+        self.route(publication);
+        Reply::Done
+    }
+
+    /// Returns whether the disk and the pending relays have room for new publications.
+    pub(super) fn can_store(&self) -> bool {
+        !self.step.is_disk_full && self.relays.bytes < self.budgets.backlog
+    }
+
+    /// Delivers a publication to the matching sessions and shared subscriptions of this partition.
+    pub(super) fn route(&mut self, publication: &Arc<Publication>) {
+        let matching = self.matching(publication);
+        if publication.retain {
+            self.supersede_retained(matching.iter().map(|(id, _)| *id), &publication.topic);
+        }
+        let deliveries = matching
+            .chunk_by(|a, b| a.0 == b.0)
+            .map(|grants| (grants[0].0, Grant::combine(grants.iter().map(|(_, grant)| *grant), publication)));
+        self.deliver(publication, None, deliveries);
+        for group in self.groups.matching(publication) {
+            self.assign(&group, publication);
+        }
+    }
+
+    /// Delivers retained messages to a new subscription, except where the client already has a newer one.
+    pub(super) fn deliver_retained(
+        &mut self,
+        id: SessionId,
+        page: &[Arc<Publication>],
+        subscription: &Subscription,
+    ) {
+        if !self.sessions[&id].subscriptions.contains_key(subscription.filter.as_str()) {
+            return;
+        }
+        for publication in page {
+            let hash = topic_hash(&publication.topic);
+            if self.sessions.get(&id).is_some_and(|session| !session.superseded.contains(&hash)) {
+                let options = Grant::combine([Grant::of(subscription)], publication);
+                self.deliver(publication, None, [(id, DeliveryOptions { retain: true, ..options })]);
+            }
+        }
+    }
+
+    /// Delivers a publication to existing sessions, and stores it once for all that queue it.
+    pub(super) fn deliver(
+        &mut self,
+        publication: &Arc<Publication>,
+        group: Option<&Arc<GroupKey>>,
+        deliveries: impl IntoIterator<Item = (SessionId, DeliveryOptions)>,
+    ) {
+        let (message, bytes, mut queued) = (self.messages.next_id, publication.bytes() as u32, Vec::new());
+        for (id, options) in deliveries {
+            self.step.work += 1;
+            let Session { header, queue, .. } = &*self.sessions[&id];
+            if options.qos == Qos::AtMostOnce {
+                if let Presence::Online { gateway, connection, .. } = header.presence {
+                    let recipient =
+                        Recipient { connection, sequence: Sequence::default(), is_duplicate: false, options };
+                    if !self.gateways.entry(gateway).or_default().stream.deliver(publication, recipient) {
+                        self.counters.dropped_messages.update(|count| count + 1);
+                    }
+                }
+            } else if queue.entries.len() >= QUEUED_MESSAGES_MAX {
+                self.count_overflow(id, 1);
+            } else {
+                let entry = Entry { message, bytes, options, group: group.cloned(), is_received: false };
+                self.record(Record::Enqueue(id, queue.end, entry));
+                queued.push(id);
+            }
+        }
+        if queued.is_empty() {
+            return;
+        }
+        self.record(Record::Message(message, Arc::clone(publication)));
+        for id in queued {
+            self.send_queued(id);
+        }
+        if self.messages.bytes() > self.budgets.backlog {
+            self.shed_backlog();
+        }
+    }
+
+    /// Sends the queued messages of a connected session for which its window has room.
+    pub(super) fn send_queued(&mut self, id: SessionId) {
+        while let Some(Session { header, queue, .. }) = self.sessions.get_mut(&id).map(Box::as_mut)
+            && let Presence::Online { gateway, connection, window } = header.presence
+            && let Some((sequence, entry)) = queue.next_to_send(window)
+            && let Some(gateway) = self.gateways.get_mut(&gateway).filter(|gateway| gateway.stream.is_open())
+        {
+            let is_duplicate = sequence < queue.sent_below;
+            match self.messages.get(entry.message) {
+                _ if entry.is_received => gateway.stream.push(Notice::Release(connection, sequence)),
+                Some(publication) if is_duplicate || !publication.is_expired(self.step.now_ms) => {
+                    let recipient =
+                        Recipient { connection, sequence, is_duplicate, options: entry.options.clone() };
+                    gateway.stream.deliver(publication, recipient);
+                }
+                _ => {
+                    self.discard_expired(id, sequence);
+                    continue;
+                }
+            }
+            queue.mark_sent(sequence, entry.bytes);
+            self.step.work += 1;
+        }
+    }
+
+    /// Removes the expired messages at the start of a session's unsent messages.
+    pub(super) fn remove_expired(&mut self, id: SessionId) {
+        while !self.is_step_over()
+            && let Some((&sequence, entry)) = self.sessions[&id].queue.unsent().next()
+            && self
+                .messages
+                .get(entry.message)
+                .is_none_or(|publication| publication.is_expired(self.step.now_ms))
+        {
+            self.discard_expired(id, sequence);
+        }
+    }
+
+    pub(super) fn count_overflow(&mut self, id: SessionId, messages: usize) {
+        self.counters.dropped_messages.update(|count| count + messages as u64);
+        self.overflowed = Some(Arc::clone(&self.sessions[&id].header.key));
+    }
+
+    /// Returns the subscriptions that match a publication and are not shared, sorted by session.
+    fn matching(&self, publication: &Publication) -> Vec<(SessionId, Grant)> {
+        let mut matching = Vec::new();
+        self.filters.for_each_match(&publication.origin.vhost, &publication.topic, |id, grant| {
+            if !grant.no_local || self.sessions[id].header.key != publication.origin {
+                matching.push((*id, *grant));
+            }
+        });
+        matching.sort_by_key(|(id, _)| *id);
+        matching
+    }
+
+    fn supersede_retained(&mut self, recipients: impl Iterator<Item = SessionId>, topic: &str) {
+        for id in recipients {
+            if let Some(session) = self.sessions.get_mut(&id)
+                && session.retained_reads > 0
+                && session.superseded.len() < SUPERSEDED_TOPICS_MAX
+            {
+                session.superseded.insert(topic_hash(topic));
+            }
+        }
+    }
+
+    fn discard_expired(&mut self, id: SessionId, sequence: Sequence) {
+        self.counters.expired_messages.update(|count| count + 1);
+        self.record_deferred(Record::Dequeue(id, sequence));
+    }
+
+    /// Frees a sixteenth of the memory for messages, at the expense of the largest backlogs. Each round cuts all of
+    /// them to the same size, because a message is freed only when no queue has it.
+    fn shed_backlog(&mut self) {
+        let has_unsent = |queue: &Queue| queue.unsent().next().is_some();
+        while self.messages.bytes() > self.budgets.backlog / 16 * 15 {
+            let can_shorten = self.sessions.values().any(|session| has_unsent(&session.queue));
+            let candidates =
+                self.sessions.iter().filter(|(_, session)| has_unsent(&session.queue) == can_shorten);
+            let sizes: Vec<_> = candidates.map(|(id, session)| (*id, session.queue.bytes)).collect();
+            let bytes_max = sizes.iter().map(|(_, bytes)| bytes / 16 * 15).max().unwrap_or(0);
+            for (id, _) in sizes.into_iter().filter(|(_, bytes)| *bytes > bytes_max) {
+                if can_shorten {
+                    self.shorten(id, bytes_max);
+                } else {
+                    // A message in flight cannot be taken back while its session exists.
+                    self.count_overflow(id, self.sessions[&id].queue.entries.len());
+                    self.record(Record::Truncate(id, Sequence::default()));
+                    self.terminate(id, SessionError::QuotaExceeded);
+                }
+            }
+        }
+    }
+
+    /// Drops the newest unsent messages of a session until its queue is no larger than `bytes_max`.
+    fn shorten(&mut self, id: SessionId, bytes_max: usize) {
+        let queue = &self.sessions[&id].queue;
+        let (mut start, mut bytes, mut dropped) = (queue.end, queue.bytes, 0);
+        for (sequence, entry) in queue.unsent().rev() {
+            (start, bytes, dropped) = (*sequence, bytes - entry.bytes as usize, dropped + 1);
+            if bytes <= bytes_max {
+                break;
+            }
+        }
+        self.count_overflow(id, dropped);
+        self.record(Record::Truncate(id, start));
+    }
+}
+
+fn topic_hash(topic: &str) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one(topic)
+}

@@ -1,0 +1,145 @@
+//! Shared subscriptions (MQTT 5, section 4.8.2).
+//!
+//! The members of a group can belong to different coordinators, so one coordinator chooses for all of them. It learns
+//! of the members through relays, and relays each publication to the session of the member whose turn it is.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::{Excluded, Unbounded};
+use std::sync::Arc;
+
+use wire_mqtt::topic::split_shared;
+
+use super::State;
+use super::delivery::Grant;
+use crate::filter::FilterTree;
+use crate::limits::RETURNED_BYTES_MAX;
+use crate::protocol::{GroupKey, Member, MemberStatus, Relay, SessionId};
+use crate::{Publication, Qos};
+
+/// The groups for which this coordinator chooses. A group exists while it has members.
+#[derive(Default)]
+pub(super) struct Groups {
+    pub(super) by_key: BTreeMap<Arc<GroupKey>, Group>,
+    filters: FilterTree<Arc<GroupKey>, ()>,
+}
+
+#[derive(Default)]
+pub(super) struct Group {
+    online: BTreeSet<Member>,
+    offline: BTreeSet<Member>,
+    last_chosen: Member,
+}
+
+impl Groups {
+    pub(super) fn set_status(&mut self, key: &Arc<GroupKey>, member: Member, status: MemberStatus) {
+        let Some((_, filter)) = split_shared(&key.filter) else { return };
+        let group = self.by_key.entry(Arc::clone(key)).or_default();
+        group.online.remove(&member);
+        group.offline.remove(&member);
+        match status {
+            MemberStatus::Online => _ = group.online.insert(member),
+            MemberStatus::Offline => _ = group.offline.insert(member),
+            MemberStatus::Left => {}
+        }
+        if group.online.is_empty() && group.offline.is_empty() {
+            self.by_key.remove(key);
+            self.filters.remove(&key.vhost, filter, key);
+        } else {
+            self.filters.insert(&key.vhost, filter, Arc::clone(key), ());
+        }
+    }
+
+    pub(super) fn matching(&self, publication: &Publication) -> Vec<Arc<GroupKey>> {
+        let (mut matching, vhost) = (Vec::new(), &publication.origin.vhost);
+        self.filters.for_each_match(vhost, &publication.topic, |key, ()| matching.push(Arc::clone(key)));
+        matching
+    }
+}
+
+impl Group {
+    pub(super) fn members(&self) -> impl Iterator<Item = (Member, MemberStatus)> {
+        let online = self.online.iter().map(|member| (*member, MemberStatus::Online));
+        online.chain(self.offline.iter().map(|member| (*member, MemberStatus::Offline)))
+    }
+
+    /// Chooses the connected members in turn, or the offline members if none is connected.
+    fn choose(&mut self) -> Option<Member> {
+        let members = if self.online.is_empty() { &self.offline } else { &self.online };
+        self.last_chosen =
+            *members.range((Excluded(self.last_chosen), Unbounded)).next().or(members.first())?;
+        Some(self.last_chosen)
+    }
+}
+
+impl State {
+    /// Tells the coordinator of a group about the status of a session, if the filter is shared.
+    pub(super) fn announce(&mut self, id: SessionId, filter: &str, status: MemberStatus) {
+        if split_shared(filter).is_some() {
+            let group =
+                GroupKey { vhost: self.sessions[&id].header.key.vhost.clone(), filter: filter.to_owned() };
+            self.relay(Relay::Member(
+                Arc::new(group),
+                Member { partition: self.partition, session: id },
+                status,
+            ));
+        }
+    }
+
+    /// Announces the status of a session to all its groups.
+    pub(super) fn announce_all(&mut self, id: SessionId, status: MemberStatus) {
+        let shared = self.sessions[&id].subscriptions.keys().filter(|filter| split_shared(filter).is_some());
+        for filter in shared.cloned().collect::<Vec<_>>() {
+            self.announce(id, &filter, status);
+        }
+    }
+
+    /// Passes a publication to one member of a group of this coordinator.
+    pub(super) fn assign(&mut self, group: &Arc<GroupKey>, publication: &Arc<Publication>) {
+        if let Some(member) = self.groups.by_key.get_mut(group).and_then(Group::choose) {
+            self.relay(Relay::Assign(Arc::clone(group), member, Arc::clone(publication)));
+        }
+    }
+
+    /// Delivers a publication to the chosen member, or returns it to the group if that member has left.
+    pub(super) fn deliver_assigned(
+        &mut self,
+        group: &Arc<GroupKey>,
+        member: Member,
+        publication: &Arc<Publication>,
+    ) {
+        let session =
+            self.sessions.get(&member.session).filter(|session| session.header.key.vhost == group.vhost);
+        if let Some(&grant) = session.and_then(|session| session.subscriptions.get(group.filter.as_str())) {
+            self.deliver(publication, Some(group), [(member.session, Grant::combine([grant], publication))]);
+        } else {
+            // Repeating the departure ensures that the member is not chosen again, even after a restore from a backup.
+            self.relay(Relay::Member(Arc::clone(group), member, MemberStatus::Left));
+            self.relay(Relay::Return(Arc::clone(group), Arc::clone(publication)));
+        }
+    }
+
+    /// Returns the unacknowledged messages of an ending session to their groups. A message that was sent at QoS 2 must
+    /// not go to another member (MQTT-4.8.2-5).
+    pub(super) fn return_assigned(&mut self, id: SessionId) {
+        let (queue, mut returned, mut bytes, mut dropped) = (&self.sessions[&id].queue, Vec::new(), 0, 0);
+        for (sequence, entry) in &queue.entries {
+            if let Some(group) = &entry.group
+                && (entry.options.qos == Qos::AtLeastOnce || *sequence >= queue.sent_below)
+                && let Some(publication) = self.messages.get(entry.message)
+            {
+                bytes += publication.bytes();
+                if bytes <= RETURNED_BYTES_MAX {
+                    returned.push(Relay::Return(Arc::clone(group), Arc::clone(publication)));
+                } else {
+                    dropped += 1;
+                }
+            }
+        }
+        if dropped > 0 {
+            self.count_overflow(id, dropped);
+        }
+        for relay in returned {
+            self.relay(relay);
+        }
+    }
+}

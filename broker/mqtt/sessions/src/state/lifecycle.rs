@@ -1,0 +1,215 @@
+//! Starts, resumes and ends sessions, and decides when their wills are due (MQTT 5, sections 3.1.2 to 3.1.4).
+
+use std::sync::Arc;
+
+use super::State;
+use super::records::{DueWill, Header, Presence, Record};
+use super::stream::Stream;
+use crate::limits::{
+    GATEWAY_FORGOTTEN_TICKS, GATEWAY_LOST_TICKS, GATEWAY_UNRESPONSIVE_TICKS, IN_FLIGHT_MESSAGES_MAX,
+    SESSIONS_PER_SWEEP,
+};
+use crate::protocol::{Connect, ConnectionId, GatewayId, MemberStatus, Notice, Reply, Sequence, SessionId};
+use crate::{SessionError, SessionKey};
+
+impl State {
+    /// Ends a session for an administrator. Returns whether it existed.
+    pub(crate) fn delete(&mut self, key: &SessionKey) -> bool {
+        let Some(&id) = self.by_key.get(key) else { return false };
+        self.terminate(id, SessionError::Deleted);
+        true
+    }
+
+    /// Records that a request of a gateway has arrived.
+    pub(crate) fn heard_from(&mut self, gateway: GatewayId) {
+        self.gateways.entry(gateway).or_default().silent_ticks = 0;
+    }
+
+    /// Counts one interval of silence for each gateway. Unlike a clock, the count stands still while this node is paused.
+    pub(crate) fn tick(&mut self, is_node_live: impl Fn(i32) -> bool) {
+        let mut forgotten = Vec::new();
+        for (id, gateway) in &mut self.gateways {
+            gateway.silent_ticks += 1;
+            if gateway.silent_ticks >= GATEWAY_UNRESPONSIVE_TICKS && !is_node_live(id.address.node) {
+                gateway.silent_ticks = gateway.silent_ticks.max(GATEWAY_LOST_TICKS);
+            }
+            if gateway.silent_ticks >= GATEWAY_FORGOTTEN_TICKS && gateway.connections.is_empty() {
+                forgotten.push(*id);
+            }
+        }
+        for id in forgotten {
+            self.record_deferred(Record::Gateway(id, None));
+        }
+    }
+
+    /// Ends the connections of lost gateways, and handles the deadlines that have passed. Returns `false` if the step
+    /// was over first.
+    pub(crate) fn expire(&mut self) -> bool {
+        while !self.is_step_over() {
+            let now_ms = self.step.now_ms;
+            if let Some(id) = self.next_lost_connection() {
+                self.disconnect(id, true, None);
+            } else if let Some(&(_, id)) = self.deadlines.first().filter(|(at_ms, _)| *at_ms <= now_ms) {
+                self.update_offline(id, self.sessions[&id].header.clone());
+            } else {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Checks the next few sessions for expired messages and a deleted virtual host.
+    pub(crate) fn sweep(&mut self, has_vhost: impl Fn(&str) -> bool) {
+        for _ in 0..SESSIONS_PER_SWEEP {
+            let Some((&id, session)) = self.sessions.range(self.sweep_from..).next() else {
+                self.sweep_from = SessionId::default();
+                return;
+            };
+            self.sweep_from = SessionId(id.0 + 1);
+            if has_vhost(&session.header.key.vhost) {
+                self.remove_expired(id);
+            } else {
+                self.terminate(id, SessionError::Deleted);
+            }
+            if self.is_step_over() {
+                return;
+            }
+        }
+    }
+
+    /// Returns the wills that are due with their numbers, oldest first.
+    pub(crate) fn due_wills(&self) -> impl Iterator<Item = (u64, DueWill)> {
+        self.wills.iter().map(|(number, due)| (*number, due.clone()))
+    }
+
+    pub(crate) fn has_due_wills(&self) -> bool {
+        !self.wills.is_empty()
+    }
+
+    pub(crate) fn finish_will(&mut self, number: u64) {
+        self.record(Record::Will(number, None));
+    }
+
+    pub(super) fn connect(
+        &mut self,
+        gateway: GatewayId,
+        connection: ConnectionId,
+        connect: &Connect,
+    ) -> Reply {
+        if !self.take_over(gateway, connect) {
+            return Reply::Busy;
+        }
+        if let Some(&id) = self.by_key.get(&connect.key) {
+            let header = self.sessions[&id].header.clone();
+            if connect.clean_start || header.owner.name != connect.owner.name {
+                self.end(id, header);
+            } else if header.deadline_ms().is_some_and(|deadline_ms| deadline_ms <= self.step.now_ms) {
+                self.update_offline(id, header);
+            }
+        }
+        let resumed = self.by_key.get(&connect.key).copied();
+        // Existing sessions have some headroom, so that they can resume with their wills when new ones are rejected.
+        let headroom = resumed.map_or(0, |_| self.budgets.sessions / 2);
+        if self.session_bytes >= self.budgets.sessions + headroom {
+            return Reply::Failed(SessionError::QuotaExceeded);
+        }
+        let window = connect.receive_maximum.clamp(1, IN_FLIGHT_MESSAGES_MAX);
+        let header = Header {
+            key: Arc::clone(&connect.key),
+            owner: connect.owner.clone(),
+            expiry_s: connect.expiry_s,
+            will: connect.will.clone(),
+            presence: Presence::Online { gateway, connection, window },
+            sent_below: Sequence::default(),
+        };
+        let Some(id) = resumed else {
+            self.record(Record::Session(self.next_session, Box::new(header), Sequence::default()));
+            return Reply::Done;
+        };
+        self.update(id, header);
+        self.announce_all(id, MemberStatus::Online);
+        self.send_queued(id);
+        Reply::Resumed(self.sessions[&id].reserved.iter().copied().collect())
+    }
+
+    pub(super) fn disconnect(&mut self, id: SessionId, publish_will: bool, expiry_s: Option<u32>) {
+        let mut header = self.sessions[&id].header.clone();
+        header.presence = Presence::Offline { since_ms: self.step.now_ms };
+        header.expiry_s = expiry_s.unwrap_or(header.expiry_s);
+        header.will = header.will.filter(|_| publish_will);
+        self.announce_all(id, MemberStatus::Offline);
+        self.update_offline(id, header);
+    }
+
+    /// Ends a session, and closes its connection.
+    pub(super) fn terminate(&mut self, id: SessionId, reason: SessionError) {
+        let header = self.sessions[&id].header.clone();
+        if let Presence::Online { gateway, connection, .. } = header.presence {
+            self.notify(gateway, Notice::Close(connection, reason));
+        }
+        self.end(id, header);
+    }
+
+    /// Closes the previous connection of a session. Returns `false` if the new connection must wait for that.
+    ///
+    /// Waiting lets the publications, acknowledgements and DISCONNECT of the previous connection arrive first.
+    fn take_over(&mut self, successor: GatewayId, connect: &Connect) -> bool {
+        let Some(&id) = self.by_key.get(&connect.key) else { return true };
+        let Presence::Online { gateway, connection, .. } = self.sessions[&id].header.presence else {
+            return true;
+        };
+        self.notify(gateway, Notice::Close(connection, SessionError::TakenOver));
+        let has_restarted = gateway.address == successor.address && gateway != successor;
+        let is_responsive =
+            self.gateways.get(&gateway).is_some_and(|old| old.silent_ticks < GATEWAY_UNRESPONSIVE_TICKS);
+        if is_responsive && !has_restarted && !connect.is_forced {
+            return false;
+        }
+        self.disconnect(id, true, None);
+        true
+    }
+
+    /// Returns a session whose gateway is lost. If that gateway returns, its new stream tells it of the loss.
+    fn next_lost_connection(&mut self) -> Option<SessionId> {
+        let mut lost =
+            self.gateways.values_mut().filter(|gateway| gateway.silent_ticks >= GATEWAY_LOST_TICKS);
+        lost.find_map(|gateway| {
+            gateway.stream = Stream::default();
+            gateway.connections.values().next().copied()
+        })
+    }
+
+    /// Stores the header of an offline session, after acting on the deadlines in it that have passed.
+    fn update_offline(&mut self, id: SessionId, mut header: Header) {
+        let has_passed = |deadline_ms| deadline_ms <= self.step.now_ms;
+        if header.expires_at_ms().is_some_and(has_passed) {
+            return self.end(id, header);
+        }
+        if header.deadline_ms().is_some_and(has_passed) {
+            self.make_will_due(&mut header);
+        }
+        self.update(id, header);
+    }
+
+    fn update(&mut self, id: SessionId, header: Header) {
+        let queue = &self.sessions[&id].queue;
+        self.record(Record::Session(
+            id,
+            Box::new(Header { sent_below: queue.sent_below, ..header }),
+            queue.end,
+        ));
+    }
+
+    fn end(&mut self, id: SessionId, mut header: Header) {
+        self.make_will_due(&mut header);
+        self.announce_all(id, MemberStatus::Left);
+        self.return_assigned(id);
+        self.record(Record::End(id));
+    }
+
+    fn make_will_due(&mut self, header: &mut Header) {
+        let Some(will) = header.will.take() else { return };
+        let number = self.wills.last_key_value().map_or(0, |(last, _)| last + 1);
+        self.record(Record::Will(number, Some(Box::new(DueWill { owner: header.owner.clone(), will }))));
+    }
+}

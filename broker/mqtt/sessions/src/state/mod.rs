@@ -1,0 +1,212 @@
+//! The sessions of one partition, as a state machine without I/O.
+//!
+//! Every durable change is a [`Record`], which is applied at once and added to the *journal*. The caller writes the
+//! journal to the log, and must not reveal a reply, notice, relay or will before the urgent records that precede it
+//! are committed. A *deferred* record, such as an acknowledgement, is harmless to lose and waits for the next write.
+//!
+//! | module | purpose |
+//! |---|---|
+//! | `records`, `apply`, `snapshot` | the log format, its replay, and snapshots |
+//! | `commands` | applies the commands of gateways exactly once |
+//! | `lifecycle` | connections, takeovers, wills and session expiry |
+//! | `delivery`, `queue` | matching, queuing, flow control and the limits on backlogs |
+//! | `stream` | the notices for a gateway |
+//! | `relays`, `groups` | messages between coordinators, and shared subscriptions |
+//! | `listing` | descriptions for administrators |
+
+mod apply;
+mod commands;
+mod delivery;
+mod groups;
+mod lifecycle;
+mod listing;
+mod queue;
+pub(crate) mod records;
+mod relays;
+mod snapshot;
+mod stream;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use self::delivery::Grant;
+use self::groups::Groups;
+use self::queue::{Messages, Queue};
+use self::records::{DueWill, Header, Presence, Progress, Record};
+use self::relays::Relays;
+pub(crate) use self::snapshot::Cursor;
+use self::stream::Stream;
+use crate::filter::FilterTree;
+use crate::limits::{BATCH_BYTES, Budgets, DEFERRED_RECORDS_MAX, WORK_PER_STEP};
+use crate::protocol::{ConnectionId, GatewayId, SessionId};
+use crate::{Counters, SessionKey, Subscription, Usage};
+
+/// The state of one session coordinator.
+pub(crate) struct State {
+    partition: i32,
+    budgets: Budgets,
+    counters: Rc<Counters>,
+    sessions: BTreeMap<SessionId, Box<Session>>,
+    by_key: BTreeMap<Arc<SessionKey>, SessionId>,
+    next_session: SessionId,
+    /// The subscriptions that are not shared.
+    filters: FilterTree<SessionId, Grant>,
+    subscription_count: usize,
+    /// The estimated memory of the sessions, their subscriptions and the due wills.
+    session_bytes: usize,
+    messages: Messages,
+    gateways: BTreeMap<GatewayId, Gateway>,
+    groups: Groups,
+    relays: Relays,
+    wills: BTreeMap<u64, DueWill>,
+    /// The offline sessions by [`Header::deadline_ms`].
+    deadlines: BTreeSet<(i64, SessionId)>,
+    /// The session at which the next sweep starts.
+    sweep_from: SessionId,
+    /// A session that has lost queued messages since the caller last took this value.
+    pub(crate) overflowed: Option<Arc<SessionKey>>,
+    pub(crate) journal: Journal,
+    step: Step,
+}
+
+/// The records that have been applied and have yet to be written.
+#[derive(Default)]
+pub(crate) struct Journal {
+    pub(crate) records: Vec<Record>,
+    pub(crate) bytes: usize,
+    /// Whether any output depends on the records.
+    pub(crate) is_urgent: bool,
+}
+
+/// The work between two chances for the caller to yield.
+#[derive(Default)]
+struct Step {
+    now_ms: i64,
+    is_disk_full: bool,
+    work: usize,
+}
+
+struct Session {
+    header: Header,
+    subscriptions: BTreeMap<Box<str>, Grant>,
+    queue: Queue,
+    /// The packet identifiers of the client's QoS 2 publications that await their PUBREL.
+    reserved: BTreeSet<u16>,
+    /// The number of reads of retained messages that the connection has in progress.
+    retained_reads: u32,
+    /// The hashes of the topics for which a newer retained message was delivered during those reads.
+    superseded: BTreeSet<u64>,
+}
+
+#[derive(Default)]
+struct Gateway {
+    progress: Progress,
+    connections: BTreeMap<ConnectionId, SessionId>,
+    /// The end of the relays that its commands have caused.
+    relay_end: u64,
+    silent_ticks: u32,
+    stream: Stream,
+}
+
+impl State {
+    pub(crate) fn new(partition: i32, budgets: Budgets, counters: Rc<Counters>) -> Self {
+        Self {
+            partition,
+            budgets,
+            counters,
+            sessions: BTreeMap::new(),
+            by_key: BTreeMap::new(),
+            next_session: SessionId::default(),
+            filters: FilterTree::default(),
+            subscription_count: 0,
+            session_bytes: 0,
+            messages: Messages::default(),
+            gateways: BTreeMap::new(),
+            groups: Groups::default(),
+            relays: Relays::default(),
+            wills: BTreeMap::new(),
+            deadlines: BTreeSet::new(),
+            sweep_from: SessionId::default(),
+            overflowed: None,
+            journal: Journal::default(),
+            step: Step::default(),
+        }
+    }
+
+    /// Sets the wall clock time and the state of the disk for the following calls, and renews their work budget.
+    pub(crate) fn begin_step(&mut self, now_ms: i64, is_disk_full: bool) {
+        self.step = Step { now_ms, is_disk_full, work: 0 };
+    }
+
+    /// Prepares a replayed state for requests, with cautious assumptions about the previous coordinator.
+    pub(crate) fn finish_load(&mut self) {
+        for Session { header, queue, .. } in self.sessions.values_mut().map(Box::as_mut) {
+            if let Presence::Online { window, .. } = header.presence {
+                let unsent = queue.entries.keys().nth(usize::from(window) + DEFERRED_RECORDS_MAX);
+                queue.sent_below = queue.sent_below.max(unsent.copied().unwrap_or(queue.end));
+            }
+        }
+        self.relays.skip_numbers(self.step.now_ms);
+        for gateway in self.gateways.values_mut() {
+            gateway.relay_end = self.relays.end;
+        }
+    }
+
+    /// Returns whether urgent records or notices are waiting. New relays and wills come with urgent records.
+    pub(crate) fn has_output(&self) -> bool {
+        self.journal.is_urgent || self.gateways.values().any(|gateway| !gateway.stream.is_empty())
+    }
+
+    pub(crate) fn usage(&self) -> Usage {
+        Usage {
+            sessions: self.sessions.len(),
+            subscriptions: self.subscription_count,
+            queued_messages: self.messages.entries,
+            bytes: self.session_bytes + self.messages.bytes() + self.relays.bytes,
+        }
+    }
+
+    /// Makes a change that must be committed before any later output.
+    fn record(&mut self, record: Record) {
+        self.record_deferred(record);
+        self.journal.is_urgent = true;
+    }
+
+    /// Makes a change that a failover may undo.
+    fn record_deferred(&mut self, record: Record) {
+        self.apply(&record);
+        self.journal.push(record);
+        self.step.work += 1;
+    }
+
+    fn is_step_over(&self) -> bool {
+        self.step.work >= WORK_PER_STEP || self.journal.is_full()
+    }
+}
+
+impl Journal {
+    /// Returns whether the journal must be written before the next step.
+    pub(crate) fn is_full(&self) -> bool {
+        self.bytes >= BATCH_BYTES
+    }
+
+    /// Requests a write, even if all records are deferred.
+    pub(crate) fn flush(&mut self) {
+        self.is_urgent = !self.records.is_empty();
+    }
+
+    fn push(&mut self, record: Record) {
+        self.bytes += record.bytes();
+        self.records.push(record);
+        self.is_urgent |= self.records.len() >= DEFERRED_RECORDS_MAX || self.is_full();
+    }
+}
+
+impl Session {
+    fn subscriptions(&self) -> impl Iterator<Item = Subscription> {
+        self.subscriptions.iter().map(|(filter, grant)| grant.to_subscription(filter))
+    }
+}

@@ -1,0 +1,162 @@
+//! The records of `__mqtt_sessions`.
+//!
+//! Each write is one Kafka record, so it is atomic. Its key is [`FORMAT`], and its value is the rkyv archive of a
+//! list of [`Record`]s. A record sets or removes one item. A snapshot therefore consists of ordinary records, and may
+//! be interleaved with changes.
+
+use std::sync::Arc;
+
+use broker_messaging::calls::aligned;
+use bytes::Bytes;
+use rkyv::rancor::Error;
+use rkyv::{Archive, Deserialize, Serialize};
+use wire::kafka::batch_builder::{BatchBuilder, NewRecord};
+use wire::kafka::compression::Codec;
+
+use crate::limits::{ITEM_BYTES, SESSION_OVERHEAD_BYTES};
+use crate::protocol::{
+    ConnectionId, DeliveryOptions, GatewayId, GroupKey, Member, MemberStatus, Owner, Relay, Reply, Sequence,
+    SessionId,
+};
+use crate::{Publication, SessionKey, Subscription, Will};
+
+/// The version of the layout.
+const FORMAT: &[u8] = &[0, 1];
+
+/// A publication within its partition. All queues that contain it share one copy.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct MessageId(pub(super) u64);
+
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Record {
+    /// Creates or updates a session, whose next message has this sequence number.
+    Session(SessionId, Box<Header>, Sequence),
+    End(SessionId),
+    Subscribe(SessionId, Subscription),
+    Unsubscribe(SessionId, String),
+    Enqueue(SessionId, Sequence, Entry),
+    /// The content of a message. It follows the entries that refer to it, and is removed with the last of them.
+    Message(MessageId, Arc<Publication>),
+    /// Sets [`Entry::is_received`].
+    Received(SessionId, Sequence),
+    Dequeue(SessionId, Sequence),
+    /// Removes an entry and all later ones.
+    Truncate(SessionId, Sequence),
+    /// Reserves the packet identifier of a QoS 2 publication from the client.
+    Reserve(SessionId, u16),
+    Release(SessionId, u16),
+    Gateway(GatewayId, Option<Progress>),
+    Member(Arc<GroupKey>, Member, MemberStatus),
+    Relay(u64, Relay),
+    /// Removes the relays before this number, which their receivers have committed.
+    Relayed(u64),
+    /// Notes that the relays of a partition have been applied, up to but excluding this number.
+    Accepted(i32, u64),
+    /// Adds or removes a will that is due.
+    Will(u64, Option<Box<DueWill>>),
+}
+
+/// The part of a session that changes only when its client connects or disconnects.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Header {
+    pub(super) key: Arc<SessionKey>,
+    pub(super) owner: Owner,
+    pub(super) expiry_s: u32,
+    pub(super) will: Option<Arc<Will>>,
+    pub(super) presence: Presence,
+    /// The end of the entries that earlier connections may have received.
+    pub(super) sent_below: Sequence,
+}
+
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Presence {
+    /// The client accepts `window` unacknowledged deliveries.
+    Online {
+        gateway: GatewayId,
+        connection: ConnectionId,
+        window: u16,
+    },
+    Offline {
+        since_ms: i64,
+    },
+}
+
+/// A message in the queue of a session.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Entry {
+    pub(super) message: MessageId,
+    pub(super) bytes: u32,
+    pub(super) options: DeliveryOptions,
+    /// The shared subscription that has assigned the message.
+    pub(super) group: Option<Arc<GroupKey>>,
+    /// Whether the client has sent PUBREC, so that PUBREL is repeated in place of the message.
+    pub(super) is_received: bool,
+}
+
+/// The commands of a gateway that have been applied.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Progress {
+    /// The number of the next command.
+    pub(super) next: u64,
+    /// The replies to the latest batch, in case it is repeated.
+    pub(super) replies: Vec<(u64, Reply)>,
+}
+
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, PartialEq, Eq)]
+pub(crate) struct DueWill {
+    pub(crate) owner: Owner,
+    pub(crate) will: Arc<Will>,
+}
+
+impl Record {
+    /// Returns the estimated size.
+    pub(crate) fn bytes(&self) -> usize {
+        let content_bytes = match self {
+            Self::Session(_, header, _) => ITEM_BYTES + header.bytes() - SESSION_OVERHEAD_BYTES,
+            Self::Subscribe(_, Subscription { filter, .. }) | Self::Unsubscribe(_, filter) => filter.len(),
+            Self::Message(_, publication) => publication.bytes(),
+            Self::Relay(_, relay) => relay.bytes(),
+            Self::Member(group, ..) => group.filter.len(),
+            Self::Will(_, Some(due)) => due.will.publication.bytes(),
+            _ => 0,
+        };
+        ITEM_BYTES + content_bytes
+    }
+}
+
+impl Header {
+    /// Returns the estimated memory of the session, without its subscriptions and messages.
+    pub(super) fn bytes(&self) -> usize {
+        let will_bytes = self.will.as_ref().map_or(0, |will| will.publication.bytes());
+        SESSION_OVERHEAD_BYTES + self.key.client_id.len() + self.owner.name.len() + will_bytes
+    }
+
+    /// Returns when an offline session ends.
+    pub(super) fn expires_at_ms(&self) -> Option<i64> {
+        self.after_disconnect(self.expiry_s).filter(|_| self.expiry_s != u32::MAX)
+    }
+
+    /// Returns when an offline session ends or its will is due, whichever is earlier.
+    pub(super) fn deadline_ms(&self) -> Option<i64> {
+        let will_ms = self.will.as_ref().and_then(|will| self.after_disconnect(will.delay_s));
+        will_ms.into_iter().chain(self.expires_at_ms()).min()
+    }
+
+    fn after_disconnect(&self, delay_s: u32) -> Option<i64> {
+        let Presence::Offline { since_ms } = self.presence else { return None };
+        Some(since_ms + 1_000 * i64::from(delay_s))
+    }
+}
+
+/// Encodes one write as a record batch.
+pub(crate) fn encode_batch(records: Vec<Record>, timestamp: i64) -> Option<Bytes> {
+    let value = rkyv::to_bytes::<Error>(&records).ok()?;
+    let mut builder = BatchBuilder::new_in(Vec::with_capacity(value.len() + ITEM_BYTES), Codec::None);
+    builder.push(&NewRecord { timestamp, key: Some(FORMAT), value: Some(&value), headers: &[] });
+    builder.build().ok()
+}
+
+/// Decodes one write, or returns `None` if it is malformed or has an unknown version.
+pub(crate) fn decode(key: &[u8], value: &[u8]) -> Option<Vec<Record>> {
+    (key == FORMAT).then(|| rkyv::from_bytes::<_, Error>(&aligned(value)).ok())?
+}

@@ -1,0 +1,121 @@
+//! Repeats the whole state in the journal, one item at a time, so that the log before it can be deleted.
+
+use std::ops::Bound::{Excluded, Unbounded};
+use std::sync::Arc;
+
+use super::State;
+use super::records::{MessageId, Record};
+use crate::protocol::{GroupKey, Sequence, SessionId};
+
+/// The next item of a snapshot. The variants are in the order in which they are written.
+#[derive(Debug, Clone, Default)]
+pub(crate) enum Cursor {
+    #[default]
+    Start,
+    Session(SessionId),
+    /// The subscriptions of a session after this filter.
+    Subscriptions(SessionId, Box<str>),
+    /// A range of a queue. Later entries were written after the session, and need no copy.
+    Queue(SessionId, Sequence, Sequence),
+    /// A range of messages. Later messages were written after all sessions, and need no copy.
+    Messages(MessageId, MessageId),
+    Relays(u64, u64),
+    Wills(u64),
+    /// The groups after this one.
+    Groups(Arc<GroupKey>),
+    Done,
+}
+
+impl State {
+    /// Adds the next items of a snapshot to the journal. Returns whether the snapshot is complete.
+    pub(crate) fn snapshot(&mut self, cursor: &mut Cursor) -> bool {
+        while !matches!(cursor, Cursor::Done) && !self.is_step_over() {
+            *cursor = self.snapshot_item(std::mem::take(cursor));
+            self.step.work += 1;
+        }
+        self.journal.flush();
+        matches!(cursor, Cursor::Done)
+    }
+
+    /// Adds the item at the cursor, and returns the cursor that follows it.
+    pub(super) fn snapshot_item(&mut self, cursor: Cursor) -> Cursor {
+        match cursor {
+            Cursor::Start => {
+                for (id, gateway) in &self.gateways {
+                    self.journal.push(Record::Gateway(*id, Some(gateway.progress.clone())));
+                }
+                for (source, end) in &self.relays.accepted {
+                    self.journal.push(Record::Accepted(*source, *end));
+                }
+                self.journal.push(Record::Relayed(self.relays.start()));
+                Cursor::Session(SessionId::default())
+            }
+            Cursor::Session(from) => self
+                .snapshot_session(from)
+                .unwrap_or(Cursor::Messages(MessageId::default(), self.messages.next_id)),
+            Cursor::Subscriptions(id, after) => {
+                self.snapshot_subscription(id, &after).unwrap_or(Cursor::Session(SessionId(id.0 + 1)))
+            }
+            Cursor::Queue(id, from, end) => {
+                let next =
+                    self.sessions.get(&id).and_then(|session| session.queue.entries.range(from..end).next());
+                let Some((sequence, entry)) = next else { return Cursor::Session(SessionId(id.0 + 1)) };
+                self.journal.push(Record::Enqueue(id, *sequence, entry.clone()));
+                Cursor::Queue(id, sequence.next(), end)
+            }
+            Cursor::Messages(from, end) => {
+                let Some((id, message)) = self.messages.by_id.range(from..end).next() else {
+                    return Cursor::Relays(0, self.relays.end);
+                };
+                if let Some(publication) = &message.publication {
+                    self.journal.push(Record::Message(*id, Arc::clone(publication)));
+                }
+                Cursor::Messages(MessageId(id.0 + 1), end)
+            }
+            Cursor::Relays(from, end) => {
+                let Some((number, relay)) = self.relays.pending.range(from..end).next() else {
+                    return Cursor::Wills(0);
+                };
+                self.journal.push(Record::Relay(*number, relay.clone()));
+                Cursor::Relays(number + 1, end)
+            }
+            Cursor::Wills(from) => {
+                let Some((number, due)) = self.wills.range(from..).next() else {
+                    return Cursor::Groups(Arc::default());
+                };
+                self.journal.push(Record::Will(*number, Some(Box::new(due.clone()))));
+                Cursor::Wills(number + 1)
+            }
+            Cursor::Groups(after) => {
+                let Some((key, group)) = self.groups.by_key.range((Excluded(after), Unbounded)).next() else {
+                    return Cursor::Done;
+                };
+                for (member, status) in group.members() {
+                    self.journal.push(Record::Member(Arc::clone(key), member, status));
+                }
+                Cursor::Groups(Arc::clone(key))
+            }
+            Cursor::Done => Cursor::Done,
+        }
+    }
+
+    fn snapshot_session(&mut self, from: SessionId) -> Option<Cursor> {
+        let (&id, session) = self.sessions.range(from..).next()?;
+        self.journal.push(Record::Session(id, Box::new(session.header.clone()), session.queue.end));
+        for packet_id in &session.reserved {
+            self.journal.push(Record::Reserve(id, *packet_id));
+        }
+        Some(Cursor::Subscriptions(id, Box::default()))
+    }
+
+    fn snapshot_subscription(&mut self, id: SessionId, after: &str) -> Option<Cursor> {
+        let session = self.sessions.get(&id)?;
+        let Some((filter, grant)) =
+            session.subscriptions.range::<str, _>((Excluded(after), Unbounded)).next()
+        else {
+            return Some(Cursor::Queue(id, Sequence::default(), session.queue.end));
+        };
+        self.journal.push(Record::Subscribe(id, grant.to_subscription(filter)));
+        Some(Cursor::Subscriptions(id, filter.clone()))
+    }
+}

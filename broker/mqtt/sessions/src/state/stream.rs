@@ -1,0 +1,118 @@
+//! The notices that wait for the next poll of a gateway.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use super::State;
+use super::queue::InFlight;
+use crate::limits::{BATCH_BYTES, GATEWAY_UNRESPONSIVE_TICKS, STREAM_BYTES_MAX, STREAM_CONGESTED_BYTES};
+use crate::protocol::{ConnectionId, GatewayId, Notice, Recipient};
+use crate::{Publication, Qos};
+
+#[derive(Default)]
+pub(super) struct Stream {
+    /// The position of a gateway that has received every response. It is `None` before the first poll.
+    position: Option<u64>,
+    notices: VecDeque<Notice>,
+    bytes: usize,
+}
+
+impl Stream {
+    pub(super) fn is_open(&self) -> bool {
+        self.position.is_some()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.notices.is_empty()
+    }
+
+    pub(super) fn push(&mut self, notice: Notice) {
+        self.bytes += notice.bytes();
+        self.notices.push_back(notice);
+    }
+
+    /// Adds a delivery, which shares its notice with the preceding deliveries of the same publication. Returns `false`
+    /// if it is at QoS 0 and was dropped. The windows of the sessions limit the others.
+    pub(super) fn deliver(&mut self, publication: &Arc<Publication>, recipient: Recipient) -> bool {
+        match self.notices.back_mut() {
+            Some(Notice::Deliver(last, recipients)) if Arc::ptr_eq(last, publication) => {
+                self.bytes += size_of::<Recipient>();
+                recipients.push(recipient);
+            }
+            _ if recipient.options.qos == Qos::AtMostOnce && self.bytes >= STREAM_BYTES_MAX => return false,
+            _ => self.push(Notice::Deliver(Arc::clone(publication), vec![recipient])),
+        }
+        true
+    }
+
+    /// Starts over at a new position. Only the notices that the queues cannot repeat are kept.
+    fn restart(&mut self, position: u64) {
+        let old = std::mem::replace(self, Self { position: Some(position), ..Self::default() });
+        for notice in old.notices {
+            match notice {
+                Notice::Deliver(publication, mut recipients) => {
+                    recipients.retain(|recipient| recipient.options.qos == Qos::AtMostOnce);
+                    if !recipients.is_empty() {
+                        self.push(Notice::Deliver(publication, recipients));
+                    }
+                }
+                Notice::Close(..) => self.push(notice),
+                Notice::Release(..) | Notice::Reset { .. } => {}
+            }
+        }
+    }
+}
+
+impl State {
+    /// Begins a poll, and returns the position of the stream. Unless the gateway is at that position, the stream
+    /// starts over at `fresh_position`, which must be random.
+    pub(crate) fn open_stream(&mut self, id: GatewayId, position: Option<u64>, fresh_position: u64) -> u64 {
+        let gateway = self.gateways.entry(id).or_default();
+        if let Some(position) = position.filter(|_| position == gateway.stream.position) {
+            return position;
+        }
+        let (connections, sessions): (Vec<_>, Vec<_>) =
+            gateway.connections.iter().map(|(connection, session)| (*connection, *session)).unzip();
+        gateway.stream.restart(fresh_position);
+        gateway.stream.push(Notice::Reset { below: ConnectionId(gateway.progress.next), connections });
+        for id in sessions {
+            self.sessions.entry(id).and_modify(|session| session.queue.in_flight = InFlight::default());
+            self.send_queued(id);
+        }
+        fresh_position
+    }
+
+    pub(crate) fn has_notices(&self, id: GatewayId) -> bool {
+        self.gateways.get(&id).is_some_and(|gateway| !gateway.stream.is_empty())
+    }
+
+    /// Ends a poll, and returns the new position with the notices. Returns `None` if another poll has moved the stream.
+    pub(crate) fn take_notices(&mut self, id: GatewayId, position: u64) -> Option<(u64, Vec<Notice>)> {
+        let stream = &mut self.gateways.get_mut(&id)?.stream;
+        let position = stream.position.as_mut().filter(|current| **current == position)?;
+        let (mut notices, mut bytes) = (Vec::new(), 0);
+        while bytes < BATCH_BYTES
+            && let Some(notice) = stream.notices.pop_front()
+        {
+            bytes += notice.bytes();
+            notices.push(notice);
+        }
+        stream.bytes -= bytes;
+        *position = position.wrapping_add(notices.len() as u64);
+        Some((*position, notices))
+    }
+
+    /// Returns whether publications should wait for a gateway. A gateway polls whether or not its clients read, so
+    /// this never waits for a client.
+    pub(crate) fn is_congested(&self) -> bool {
+        self.gateways.values().any(|gateway| {
+            gateway.stream.bytes >= STREAM_CONGESTED_BYTES
+                && gateway.silent_ticks < GATEWAY_UNRESPONSIVE_TICKS
+                && !gateway.connections.is_empty()
+        })
+    }
+
+    pub(super) fn notify(&mut self, id: GatewayId, notice: Notice) {
+        self.gateways.entry(id).or_default().stream.push(notice);
+    }
+}

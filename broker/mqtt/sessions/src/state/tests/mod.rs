@@ -1,0 +1,153 @@
+//! Drives the state machine as a coordinator does, with its log in memory.
+
+mod cases;
+mod random;
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use broker_messaging::calls::ShardAddress;
+
+use super::State;
+use super::records::Record;
+use crate::limits::Budgets;
+use crate::protocol::{
+    Command, CommandBatch, Connect, ConnectionId, GatewayId, Notice, Operation, Owner, Reply,
+};
+use crate::{Publication, Qos, SessionKey, Subscription};
+
+const GATEWAY: GatewayId = GatewayId { address: ShardAddress { node: 1, shard: 0 }, nonce: 7 };
+const BUDGETS: Budgets = Budgets { sessions: 1 << 20, backlog: 1 << 20, publishing: 0, inboxes: 0 };
+
+/// The only coordinator of a cluster, with one gateway.
+struct Harness {
+    state: State,
+    log: Vec<Record>,
+    now_ms: i64,
+    is_disk_full: bool,
+    next_command: u64,
+    position: Option<u64>,
+    polls: u64,
+}
+
+impl Harness {
+    fn new() -> Self {
+        let state = State::new(0, BUDGETS, Rc::default());
+        Self {
+            state,
+            log: Vec::new(),
+            now_ms: 0,
+            is_disk_full: false,
+            next_command: 0,
+            position: None,
+            polls: 0,
+        }
+    }
+
+    /// Runs a step, and commits the journal if it is urgent.
+    fn step<T>(&mut self, step: impl FnOnce(&mut State) -> T) -> T {
+        self.state.begin_step(self.now_ms, self.is_disk_full);
+        let result = step(&mut self.state);
+        if self.state.journal.is_urgent {
+            self.log.extend(std::mem::take(&mut self.state.journal).records);
+        }
+        result
+    }
+
+    fn fail_over(&mut self) {
+        self.state = State::new(0, BUDGETS, Rc::default());
+        for record in &self.log {
+            self.state.apply(record);
+        }
+        self.step(State::finish_load);
+    }
+
+    fn batch(&mut self, commands: Vec<Command>) -> CommandBatch {
+        let first = self.next_command;
+        self.next_command += commands.len() as u64;
+        CommandBatch { gateway: GATEWAY, first, commands }
+    }
+
+    fn submit(&mut self, batch: &CommandBatch) -> Vec<(u64, Reply)> {
+        loop {
+            if let Some(replies) = self.step(|state| state.submit(batch, false)) {
+                return replies;
+            }
+        }
+    }
+
+    fn relay(&mut self) {
+        while let relays = self.state.next_relays()
+            && let Some((last, _)) = relays.last()
+        {
+            while !self.step(|state| state.accept(0, &relays)) {}
+            self.step(|state| state.finish_relays(*last));
+        }
+    }
+
+    fn run(&mut self, command: Command) -> Reply {
+        let batch = self.batch(vec![command]);
+        let reply = self.submit(&batch).pop().map_or(Reply::Done, |(_, reply)| reply);
+        self.relay();
+        reply
+    }
+
+    fn connect(&mut self, connect: Connect) -> (ConnectionId, Reply) {
+        (ConnectionId(self.next_command), self.run(Command::Connect(Box::new(connect))))
+    }
+
+    fn subscribe(&mut self, connection: ConnectionId, subscription: Subscription) {
+        assert_eq!(
+            self.run(Command::Session(connection, Operation::Subscribe(Box::new(subscription)))),
+            Reply::Done
+        );
+    }
+
+    fn subscriber(&mut self, client_id: &str, filter: &str) -> ConnectionId {
+        let (connection, _) = self.connect(client(client_id));
+        self.subscribe(connection, subscription(filter));
+        connection
+    }
+
+    fn lose(&mut self, connection: ConnectionId) {
+        self.run(Command::Session(connection, Operation::Disconnect { publish_will: true, expiry_s: None }));
+    }
+
+    fn poll(&mut self) -> Vec<Notice> {
+        self.polls += 1;
+        let (known, fresh) = (self.position, self.polls << 32);
+        let position = self.step(|state| state.open_stream(GATEWAY, known, fresh));
+        let (position, notices) = self.state.take_notices(GATEWAY, position).unwrap();
+        self.position = Some(position);
+        notices
+    }
+}
+
+fn key(client_id: &str) -> Arc<SessionKey> {
+    Arc::new(SessionKey { vhost: "/".to_owned(), client_id: client_id.to_owned() })
+}
+
+fn client(client_id: &str) -> Connect {
+    Connect {
+        key: key(client_id),
+        owner: Owner { name: "alice".to_owned(), address: ([127, 0, 0, 1], 1).into(), is_superuser: false },
+        clean_start: false,
+        expiry_s: 60,
+        receive_maximum: 4,
+        will: None,
+        is_forced: false,
+    }
+}
+
+fn subscription(filter: &str) -> Subscription {
+    Subscription { filter: filter.to_owned(), qos: Qos::ExactlyOnce, ..Subscription::default() }
+}
+
+fn message(topic: &str) -> Publication {
+    Publication {
+        origin: key("publisher"),
+        topic: topic.to_owned(),
+        qos: Qos::AtLeastOnce,
+        ..Publication::default()
+    }
+}

@@ -1,0 +1,112 @@
+//! The values that sessions exchange with their connections.
+//!
+//! Their rkyv layout is stored in the internal topics and sent between nodes, so it is part of cluster version 13.
+#![allow(missing_docs, reason = "the rkyv derives generate undocumented types")]
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use rkyv::{Archive, Deserialize, Serialize};
+pub use wire_mqtt::{Qos, Subscription};
+
+use crate::limits::PUBLICATION_OVERHEAD_BYTES;
+
+/// The name of a session. Each virtual host has its own client identifiers and topics.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct SessionKey {
+    pub vhost: String,
+    pub client_id: String,
+}
+
+/// An application message. It may be kept for long, so its parts must not be slices of a larger buffer.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, Default, PartialEq, Eq)]
+pub struct Publication {
+    /// The publisher. Its client identifier is empty if it uses another protocol.
+    pub origin: Arc<SessionKey>,
+    pub topic: String,
+    pub payload: Bytes,
+    /// The encoded MQTT 5 properties that subscribers receive unchanged, without their total length.
+    pub properties: Bytes,
+    pub qos: Qos,
+    pub retain: bool,
+    /// The end of the Message Expiry Interval, in milliseconds since the Unix epoch.
+    pub expires_at_ms: Option<i64>,
+}
+
+/// The message that is published if a connection ends abnormally (MQTT 5, section 3.1.2.5).
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, Default, PartialEq, Eq)]
+pub struct Will {
+    pub publication: Publication,
+    /// The Will Delay Interval. The will is discarded if the client resumes its session within this time.
+    pub delay_s: u32,
+    /// The Message Expiry Interval, which starts when the will is published.
+    pub message_expiry_s: Option<u32>,
+}
+
+/// The parts of a CONNECT packet that concern the session.
+#[derive(Debug, Clone)]
+pub struct ConnectOptions {
+    pub key: Arc<SessionKey>,
+    /// Whether an existing session is discarded.
+    pub clean_start: bool,
+    /// How long the session outlives its connection. `u32::MAX` means forever.
+    pub expiry_s: u32,
+    /// The number of unacknowledged deliveries that the client accepts.
+    pub receive_maximum: u16,
+    pub will: Option<Will>,
+}
+
+/// The reason why an operation has failed, or why a connection has lost its session.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum SessionError {
+    #[error("another connection has taken over the session")]
+    TakenOver,
+    #[error("an administrator has deleted the session")]
+    Deleted,
+    #[error("a limit on sessions, subscriptions or queued messages was reached")]
+    QuotaExceeded,
+    #[error("the session coordinator is unavailable")]
+    Unavailable,
+}
+
+/// A description of a session for administrators.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, PartialEq, Eq)]
+pub struct SessionSummary {
+    pub key: SessionKey,
+    pub user: String,
+    /// The node to which the client is connected, or `None` if it is offline.
+    pub node: Option<i32>,
+    /// How long the session outlives its connection. `u32::MAX` means forever.
+    pub expiry_s: u32,
+    /// When an offline session ends, in milliseconds since the Unix epoch.
+    pub expires_at_ms: Option<i64>,
+    pub subscriptions: Vec<Subscription>,
+    /// The number of unacknowledged messages, including the messages in flight.
+    pub queued_messages: u64,
+    pub queued_bytes: u64,
+    pub in_flight_messages: u64,
+    pub has_will: bool,
+}
+
+/// The totals of the sessions that a shard coordinates.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Usage {
+    pub sessions: usize,
+    pub subscriptions: usize,
+    pub queued_messages: usize,
+    /// The estimated memory of the sessions and their messages.
+    pub bytes: usize,
+}
+
+impl Publication {
+    /// Returns the estimated memory of the publication.
+    pub fn bytes(&self) -> usize {
+        let names = self.origin.vhost.len() + self.origin.client_id.len() + self.topic.len();
+        PUBLICATION_OVERHEAD_BYTES + names + self.payload.len() + self.properties.len()
+    }
+
+    /// Returns whether the publication has expired at a wall clock time.
+    pub fn is_expired(&self, now_ms: i64) -> bool {
+        self.expires_at_ms.is_some_and(|deadline_ms| deadline_ms <= now_ms)
+    }
+}
