@@ -29,8 +29,11 @@ pub const QUEUED_MESSAGES_MAX: usize = 100_000;
 pub const SUBSCRIPTIONS_MAX: usize = 20_000;
 /// The number of unacknowledged deliveries of one session, whatever its Receive Maximum is.
 pub const IN_FLIGHT_MESSAGES_MAX: u16 = 1_024;
-/// The size of its unacknowledged deliveries from which a session is sent no more.
-pub(crate) const IN_FLIGHT_BYTES_MAX: usize = 2 << 20;
+/// The number of unacknowledged messages of one session that its gateway may have. It exceeds the client's Receive
+/// Maximum, so that the next delivery does not wait for a round trip to the coordinator.
+pub(crate) const PREFETCH_MESSAGES_MAX: usize = 4_096;
+/// The size of those messages from which the gateway is sent no more.
+pub(crate) const PREFETCH_BYTES_MAX: usize = 2 << 20;
 /// The distance between the sequence numbers of unacknowledged deliveries. It keeps their packet identifiers distinct.
 pub(crate) const IN_FLIGHT_SPAN_MAX: u64 = 32 << 10;
 /// The size of the messages that an ending session returns to its shared subscriptions.

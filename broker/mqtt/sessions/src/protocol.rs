@@ -104,7 +104,6 @@ pub(crate) struct Connect {
     pub(crate) owner: Owner,
     pub(crate) clean_start: bool,
     pub(crate) expiry_s: u32,
-    pub(crate) receive_maximum: u16,
     pub(crate) will: Option<Arc<Will>>,
     /// Whether a previous connection is replaced without waiting for it to finish.
     pub(crate) is_forced: bool,
@@ -135,7 +134,9 @@ pub(crate) enum Operation {
     BeginRetained,
     Retained(Vec<Arc<Publication>>, Box<Subscription>),
     EndRetained,
+    /// Ends the connection, which has passed the messages before `sent_below` on to its client.
     Disconnect {
+        sent_below: Sequence,
         publish_will: bool,
         expiry_s: Option<u32>,
     },

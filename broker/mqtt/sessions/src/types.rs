@@ -84,6 +84,7 @@ pub struct SessionSummary {
     /// The number of unacknowledged messages, including the messages in flight.
     pub queued_messages: u64,
     pub queued_bytes: u64,
+    /// The number of queued messages that were sent to the client's node.
     pub in_flight_messages: u64,
     pub has_will: bool,
 }

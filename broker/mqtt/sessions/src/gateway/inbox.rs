@@ -8,7 +8,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use crate::limits::{IDLE_SLOTS, INBOX_BYTES_MAX, INBOX_CONGESTED_BYTES, ITEM_BYTES, RESPONSES_MAX};
+use crate::limits::{
+    IDLE_SLOTS, IN_FLIGHT_MESSAGES_MAX, INBOX_BYTES_MAX, INBOX_CONGESTED_BYTES, ITEM_BYTES, RESPONSES_MAX,
+};
 use crate::protocol::{DeliveryOptions, Recipient, Sequence};
 use crate::{Publication, Qos};
 
@@ -67,7 +69,7 @@ pub(crate) enum Admission {
     Accepted,
     /// A delivery at QoS 0 was dropped, because the client is too far behind.
     Dropped,
-    /// The client has already finished this delivery, and the coordinator must be told again.
+    /// The client has finished this delivery, and the coordinator must be told.
     Finished(Sequence),
 }
 
@@ -75,11 +77,17 @@ pub(crate) struct Inbox {
     /// The answers to the client's packets, which do not wait behind deliveries.
     responses: VecDeque<Event>,
     deliveries: VecDeque<Event>,
-    /// The size of the publications in `deliveries`.
+    /// The deliveries that wait for room in the window.
+    held: VecDeque<(Sequence, Event)>,
+    /// The limit on the size of `in_flight`.
+    window: u16,
+    /// The size of the publications in `deliveries` and `held`.
     bytes: usize,
     in_flight: BTreeMap<u16, (Sequence, Stage)>,
     /// The end of the sequence numbers that the connection has seen.
     end: Sequence,
+    /// The end of the sequence numbers that were passed on to the client.
+    pub(crate) sent_below: Sequence,
     shard_bytes: Rc<Cell<usize>>,
     shard_bytes_max: usize,
 }
@@ -99,6 +107,13 @@ impl Delivery {
     pub fn publication(&self) -> &Publication {
         &self.shared.publication
     }
+
+    /// Returns whether a queued message has expired before its first transmission. The clock is read only if needed.
+    pub(super) fn is_expired(&self, now_ms: impl FnOnce() -> i64) -> bool {
+        self.qos > Qos::AtMostOnce
+            && !self.is_duplicate
+            && self.publication().expires_at_ms.is_some_and(|deadline_ms| deadline_ms <= now_ms())
+    }
 }
 
 impl SharedPublication {
@@ -117,13 +132,16 @@ impl Drop for SharedPublication {
 
 impl Inbox {
     /// Creates an inbox that adds its memory to `shard_bytes`, whose limit is `shard_bytes_max`.
-    pub(crate) fn new(shard_bytes: Rc<Cell<usize>>, shard_bytes_max: usize) -> Self {
+    pub(crate) fn new(receive_maximum: u16, shard_bytes: Rc<Cell<usize>>, shard_bytes_max: usize) -> Self {
         Self {
             responses: VecDeque::new(),
             deliveries: VecDeque::new(),
+            held: VecDeque::new(),
+            window: receive_maximum.clamp(1, IN_FLIGHT_MESSAGES_MAX),
             bytes: 0,
             in_flight: BTreeMap::new(),
             end: Sequence::default(),
+            sent_below: Sequence::default(),
             shard_bytes,
             shard_bytes_max,
         }
@@ -153,20 +171,26 @@ impl Inbox {
             Qos::AtMostOnce if self.is_full() => return Admission::Dropped,
             Qos::AtMostOnce => 0,
             _ if sequence < self.end => return self.admit_repetition(sequence),
-            _ => self.track(sequence),
+            _ => sequence.packet_id(),
         };
         self.bytes += publication.bytes;
         let shared = Rc::clone(publication);
-        self.push(Event::Message(Delivery { packet_id, qos, retain, is_duplicate, subscription_ids, shared }))
+        let event =
+            Event::Message(Delivery { packet_id, qos, retain, is_duplicate, subscription_ids, shared });
+        if qos == Qos::AtMostOnce { self.push(event) } else { self.hold(sequence, event) }
     }
 
     /// Adds the PUBREL of a delivery whose PUBREC is committed.
     pub(crate) fn release(&mut self, sequence: Sequence) -> Admission {
-        if sequence < self.end && self.stage_of(sequence) != Some(Stage::Received) {
+        let event = Event::Release(sequence.packet_id());
+        if sequence >= self.end {
+            return self.hold(sequence, event);
+        }
+        if self.stage_of(sequence) != Some(Stage::Received) {
             return self.admit_repetition(sequence);
         }
-        let packet_id = self.track(sequence);
-        self.push(Event::Release(packet_id))
+        self.in_flight.insert(sequence.packet_id(), (sequence, Stage::Queued));
+        self.push(event)
     }
 
     /// Removes the next packet to send.
@@ -190,7 +214,8 @@ impl Inbox {
                 unreachable!("responses have their own queue")
             }
         };
-        if let Some((_, stage)) = self.in_flight.get_mut(&packet_id) {
+        if let Some((sequence, stage)) = self.in_flight.get_mut(&packet_id) {
+            self.sent_below = self.sent_below.max(sequence.next());
             *stage = next_stage;
         }
         Some(event)
@@ -199,7 +224,9 @@ impl Inbox {
     /// Finishes a delivery, and returns its sequence number. Returns `None` if none awaits an answer.
     pub(crate) fn acknowledge(&mut self, packet_id: u16) -> Option<Sequence> {
         let (_, Stage::Published(_) | Stage::Released) = self.in_flight.get(&packet_id)? else { return None };
-        self.in_flight.remove(&packet_id).map(|(sequence, _)| sequence)
+        let (sequence, _) = self.in_flight.remove(&packet_id)?;
+        self.fill_window();
+        Some(sequence)
     }
 
     /// Records a PUBREC, and returns the sequence number of its delivery. Returns `None` if none awaits it.
@@ -228,13 +255,31 @@ impl Inbox {
     }
 
     fn admit_repetition(&self, sequence: Sequence) -> Admission {
-        self.stage_of(sequence).map_or(Admission::Finished(sequence), |_| Admission::Accepted)
+        let is_held = self.held.front().is_some_and(|(first, _)| *first <= sequence);
+        if is_held || self.stage_of(sequence).is_some() {
+            Admission::Accepted
+        } else {
+            Admission::Finished(sequence)
+        }
     }
 
-    fn track(&mut self, sequence: Sequence) -> u16 {
-        self.end = self.end.max(sequence.next());
-        self.in_flight.insert(sequence.packet_id(), (sequence, Stage::Queued));
-        sequence.packet_id()
+    fn hold(&mut self, sequence: Sequence, event: Event) -> Admission {
+        self.end = sequence.next();
+        self.held.push_back((sequence, event));
+        self.fill_window();
+        Admission::Accepted
+    }
+
+    fn fill_window(&mut self) {
+        while self.in_flight.len() < usize::from(self.window)
+            && let Some((sequence, event)) = self.held.pop_front()
+        {
+            self.in_flight.insert(sequence.packet_id(), (sequence, Stage::Queued));
+            self.push(event);
+        }
+        if self.held.is_empty() {
+            self.held.shrink_to(IDLE_SLOTS);
+        }
     }
 
     fn push(&mut self, event: Event) -> Admission {

@@ -76,11 +76,10 @@ impl Session {
             address: user.session.address,
             is_superuser: user.is_superuser,
         };
-        let mut connect =
-            Box::new(Connect { key, owner, clean_start, expiry_s, receive_maximum, will, is_forced: false });
+        let mut connect = Box::new(Connect { key, owner, clean_start, expiry_s, will, is_forced: false });
         let (mut busy_since, mut delay) = (None, TAKEOVER_DELAY_MIN);
         loop {
-            let session = Self::new(mqtt, client, &connect.key);
+            let session = Self::new(mqtt, client, &connect.key, receive_maximum);
             let connection = &session.connection;
             connection.pipeline.borrow_mut().is_resumable = expiry_s > 0;
             match connection.link.request(Command::Connect(connect.clone())).await? {
@@ -119,13 +118,13 @@ impl Session {
     /// Fails if the retained store or the coordinator is unavailable.
     pub async fn send_retained(&self, subscription: &Subscription) -> Result<(), SessionError> {
         let (connection, mut after) = (&self.connection, None);
-        let _read = RetainedRead(connection);
-        connection.request(Operation::BeginRetained).await?;
         while connection.is_open() {
             if connection.inbox.borrow().is_congested() {
                 connection.has_progressed.notified().await;
                 continue;
             }
+            let _guard = RetainedRead(connection);
+            connection.request(Operation::BeginRetained).await?;
             let read =
                 Box::pin(retained::read(&connection.mqtt, &self.key.vhost, &subscription.filter, after));
             let page = read.await.ok_or(SessionError::Unavailable)?;
@@ -145,9 +144,8 @@ impl Session {
     /// Finishes a delivery: after PUBACK, PUBCOMP or a PUBREC with an error, or in place of sending it. An unknown
     /// identifier is ignored.
     pub fn acknowledge(&self, packet_id: u16) {
-        if let Some(sequence) = self.connection.inbox.borrow_mut().acknowledge(packet_id) {
-            self.connection.submit(Operation::Acknowledge(sequence));
-        }
+        self.connection
+            .receive(|inbox| inbox.acknowledge(packet_id).map_or(Admission::Accepted, Admission::Finished));
     }
 
     /// Handles a PUBREC. An [`Event::Release`] follows, unless the identifier is unknown.
@@ -159,6 +157,20 @@ impl Session {
 
     /// Removes the next packet to send. The caller should do so only while its output buffer has room.
     pub fn next_event(&self) -> Option<Event> {
+        // The coordinator takes the remaining deliveries of a closed connection for unsent.
+        while self.connection.is_open() {
+            match self.pop_event()? {
+                Event::Message(delivery) if delivery.is_expired(reactor::wall_clock_ms) => {
+                    self.connection.mqtt.counters.expired_messages.update(|count| count + 1);
+                    self.acknowledge(delivery.packet_id);
+                }
+                event => return Some(event),
+            }
+        }
+        None
+    }
+
+    fn pop_event(&self) -> Option<Event> {
         let mut inbox = self.connection.inbox.borrow_mut();
         let limits = |inbox: &Inbox| (inbox.is_congested(), inbox.has_room_for_responses());
         let (limits_before, event) = (limits(&inbox), inbox.pop());
@@ -170,7 +182,9 @@ impl Session {
 
     /// Waits until there is an event, or until the session is closed. This is cancel safe.
     pub async fn readable(&self) {
-        while self.connection.inbox.borrow().is_empty() && self.close_reason().is_none() {
+        while (self.connection.inbox.borrow().is_empty() || !self.connection.is_open())
+            && self.close_reason().is_none()
+        {
             self.connection.has_events.notified().await;
         }
     }
@@ -195,14 +209,18 @@ impl Session {
         self.connection.leave(publish_will, expiry_s);
     }
 
-    fn new(mqtt: &Rc<Mqtt>, client: &Rc<Client>, key: &Arc<SessionKey>) -> Self {
+    fn new(mqtt: &Rc<Mqtt>, client: &Rc<Client>, key: &Arc<SessionKey>, receive_maximum: u16) -> Self {
         let links = mqtt.links();
         let link = &links[partition_for(&key.vhost, &key.client_id, links.len() as i32) as usize];
         let connection = Rc::new_cyclic(|connection| Connection {
             mqtt: Rc::clone(mqtt),
             link: Rc::clone(link),
             id: link.register(Weak::clone(connection)),
-            inbox: RefCell::new(Inbox::new(Rc::clone(&mqtt.gateway.inbox_bytes), mqtt.budgets.inboxes)),
+            inbox: RefCell::new(Inbox::new(
+                receive_maximum,
+                Rc::clone(&mqtt.gateway.inbox_bytes),
+                mqtt.budgets.inboxes,
+            )),
             pipeline: RefCell::default(),
             phase: Cell::new(Phase::Open),
             close_reason: Cell::new(None),
@@ -232,16 +250,17 @@ impl Connection {
         self.phase.get() == Phase::Open
     }
 
-    /// Adds to the inbox of an open connection.
+    /// Changes the inbox of an open connection, and acts on the result.
     pub(super) fn receive(&self, add: impl FnOnce(&mut Inbox) -> Admission) {
         if !self.is_open() {
             return;
         }
         let mut inbox = self.inbox.borrow_mut();
-        if inbox.is_empty() {
+        let (was_empty, admission) = (inbox.is_empty(), add(&mut inbox));
+        if was_empty && !inbox.is_empty() {
             self.has_events.notify_all();
         }
-        match add(&mut inbox) {
+        match admission {
             Admission::Accepted => {}
             Admission::Dropped => self.mqtt.counters.dropped_messages.update(|count| count + 1),
             Admission::Finished(sequence) => self.submit(Operation::Acknowledge(sequence)),
@@ -262,7 +281,8 @@ impl Connection {
             && self.pipeline.borrow().is_empty()
         {
             self.phase.set(Phase::Left);
-            self.submit(Operation::Disconnect { publish_will, expiry_s });
+            let sent_below = self.inbox.borrow().sent_below;
+            self.submit(Operation::Disconnect { sent_below, publish_will, expiry_s });
             self.link.unregister(self.id);
         }
     }

@@ -81,7 +81,12 @@ impl State {
             Operation::BeginRetained => self.count_retained_reads(id, 1),
             Operation::Retained(page, subscription) => self.deliver_retained(id, page, subscription),
             Operation::EndRetained => self.count_retained_reads(id, -1),
-            Operation::Disconnect { publish_will, expiry_s } => self.disconnect(id, *publish_will, *expiry_s),
+            Operation::Disconnect { sent_below, publish_will, expiry_s } => {
+                if let Some(session) = self.sessions.get_mut(&id) {
+                    session.queue.sent_below = session.header.sent_below.max(*sent_below);
+                }
+                self.disconnect(id, *publish_will, *expiry_s);
+            }
         }
         Reply::Done
     }

@@ -1,4 +1,4 @@
-//! Matches publications against subscriptions, queues them, and sends them within the window of each client.
+//! Matches publications against subscriptions, queues them, and sends them to the gateways.
 //!
 //! A delivery at QoS 0 goes straight to the gateway of a connected client, and is never stored.
 
@@ -140,11 +140,11 @@ impl State {
         }
     }
 
-    /// Sends the queued messages of a connected session for which its window has room.
+    /// Sends the queued messages of a connected session for which its gateway has room.
     pub(super) fn send_queued(&mut self, id: SessionId) {
         while let Some(Session { header, queue, .. }) = self.sessions.get_mut(&id).map(Box::as_mut)
-            && let Presence::Online { gateway, connection, window } = header.presence
-            && let Some((sequence, entry)) = queue.next_to_send(window)
+            && let Presence::Online { gateway, connection } = header.presence
+            && let Some((sequence, entry)) = queue.next_to_send()
             && let Some(gateway) = self.gateways.get_mut(&gateway).filter(|gateway| gateway.stream.is_open())
         {
             let is_duplicate = sequence < queue.sent_below;

@@ -6,8 +6,7 @@ use super::State;
 use super::records::{DueWill, Header, Presence, Record};
 use super::stream::Stream;
 use crate::limits::{
-    GATEWAY_FORGOTTEN_TICKS, GATEWAY_LOST_TICKS, GATEWAY_UNRESPONSIVE_TICKS, IN_FLIGHT_MESSAGES_MAX,
-    SESSIONS_PER_SWEEP,
+    GATEWAY_FORGOTTEN_TICKS, GATEWAY_LOST_TICKS, GATEWAY_UNRESPONSIVE_TICKS, SESSIONS_PER_SWEEP,
 };
 use crate::protocol::{Connect, ConnectionId, GatewayId, MemberStatus, Notice, Reply, Sequence, SessionId};
 use crate::{SessionError, SessionKey};
@@ -113,13 +112,12 @@ impl State {
         if self.session_bytes >= self.budgets.sessions + headroom {
             return Reply::Failed(SessionError::QuotaExceeded);
         }
-        let window = connect.receive_maximum.clamp(1, IN_FLIGHT_MESSAGES_MAX);
         let header = Header {
             key: Arc::clone(&connect.key),
             owner: connect.owner.clone(),
             expiry_s: connect.expiry_s,
             will: connect.will.clone(),
-            presence: Presence::Online { gateway, connection, window },
+            presence: Presence::Online { gateway, connection },
             sent_below: Sequence::default(),
         };
         let Some(id) = resumed else {

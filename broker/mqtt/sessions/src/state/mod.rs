@@ -40,7 +40,7 @@ use self::relays::Relays;
 pub(crate) use self::snapshot::Cursor;
 use self::stream::Stream;
 use crate::filter::FilterTree;
-use crate::limits::{BATCH_BYTES, Budgets, DEFERRED_RECORDS_MAX, WORK_PER_STEP};
+use crate::limits::{BATCH_BYTES, Budgets, DEFERRED_RECORDS_MAX, PREFETCH_MESSAGES_MAX, WORK_PER_STEP};
 use crate::protocol::{ConnectionId, GatewayId, SessionId};
 use crate::{Counters, SessionKey, Subscription, Usage};
 
@@ -144,8 +144,8 @@ impl State {
     /// Prepares a replayed state for requests, with cautious assumptions about the previous coordinator.
     pub(crate) fn finish_load(&mut self) {
         for Session { header, queue, .. } in self.sessions.values_mut().map(Box::as_mut) {
-            if let Presence::Online { window, .. } = header.presence {
-                let unsent = queue.entries.keys().nth(usize::from(window) + DEFERRED_RECORDS_MAX);
+            if let Presence::Online { .. } = header.presence {
+                let unsent = queue.entries.keys().nth(PREFETCH_MESSAGES_MAX + DEFERRED_RECORDS_MAX);
                 queue.sent_below = queue.sent_below.max(unsent.copied().unwrap_or(queue.end));
             }
         }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::records::{Entry, MessageId};
 use crate::Publication;
-use crate::limits::{IN_FLIGHT_BYTES_MAX, IN_FLIGHT_SPAN_MAX, ITEM_BYTES};
+use crate::limits::{IN_FLIGHT_SPAN_MAX, ITEM_BYTES, PREFETCH_BYTES_MAX, PREFETCH_MESSAGES_MAX};
 use crate::protocol::Sequence;
 
 /// The unacknowledged messages of one session at QoS 1 and 2.
@@ -20,7 +20,7 @@ pub(super) struct Queue {
     pub(super) in_flight: InFlight,
 }
 
-/// The entries that were sent in the current stream to the current connection.
+/// The entries that were sent in the current stream to the gateway of the current connection.
 #[derive(Default)]
 pub(super) struct InFlight {
     end: Sequence,
@@ -73,9 +73,9 @@ impl Queue {
         }
     }
 
-    /// Returns the next entry to send, if a window of this many messages has room for it.
-    pub(super) fn next_to_send(&self, window: u16) -> Option<(Sequence, &Entry)> {
-        if self.in_flight.count >= usize::from(window) || self.in_flight.bytes >= IN_FLIGHT_BYTES_MAX {
+    /// Returns the next entry to send, if the gateway has room for it.
+    pub(super) fn next_to_send(&self) -> Option<(Sequence, &Entry)> {
+        if self.in_flight.count >= PREFETCH_MESSAGES_MAX || self.in_flight.bytes >= PREFETCH_BYTES_MAX {
             return None;
         }
         let (&sequence, entry) = self.entries.range(self.in_flight.end..).next()?;

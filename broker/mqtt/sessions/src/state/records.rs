@@ -70,15 +70,8 @@ pub(crate) struct Header {
 
 #[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Presence {
-    /// The client accepts `window` unacknowledged deliveries.
-    Online {
-        gateway: GatewayId,
-        connection: ConnectionId,
-        window: u16,
-    },
-    Offline {
-        since_ms: i64,
-    },
+    Online { gateway: GatewayId, connection: ConnectionId },
+    Offline { since_ms: i64 },
 }
 
 /// A message in the queue of a session.

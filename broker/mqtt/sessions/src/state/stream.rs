@@ -32,7 +32,7 @@ impl Stream {
     }
 
     /// Adds a delivery, which shares its notice with the preceding deliveries of the same publication. Returns `false`
-    /// if it is at QoS 0 and was dropped. The windows of the sessions limit the others.
+    /// if it is at QoS 0 and was dropped. The prefetch limits bound the others.
     pub(super) fn deliver(&mut self, publication: &Arc<Publication>, recipient: Recipient) -> bool {
         match self.notices.back_mut() {
             Some(Notice::Deliver(last, recipients)) if Arc::ptr_eq(last, publication) => {

@@ -107,9 +107,10 @@ fn only_unsent_messages_expire() {
     let mut harness = Harness::new();
     let connection = harness.subscriber("a", "#");
     harness.publish(Publication { expires_at_ms: Some(500), ..message("sent") });
+    harness.publish(Publication { expires_at_ms: Some(500), ..message("prefetched") });
     harness.poll();
-    harness.lose(connection);
-    harness.publish(Publication { expires_at_ms: Some(500), ..message("expired") });
+    let disconnect = Operation::Disconnect { sent_below: Sequence(1), publish_will: false, expiry_s: None };
+    harness.run(Command::Session(connection, disconnect));
     harness.publish(message("kept"));
     harness.wait(1);
     harness.connect(client("a"));

@@ -12,7 +12,7 @@ use super::State;
 use super::records::Record;
 use crate::limits::Budgets;
 use crate::protocol::{
-    Command, CommandBatch, Connect, ConnectionId, GatewayId, Notice, Operation, Owner, Reply,
+    Command, CommandBatch, Connect, ConnectionId, GatewayId, Notice, Operation, Owner, Reply, Sequence,
 };
 use crate::{Publication, Qos, SessionKey, Subscription};
 
@@ -110,7 +110,10 @@ impl Harness {
     }
 
     fn lose(&mut self, connection: ConnectionId) {
-        self.run(Command::Session(connection, Operation::Disconnect { publish_will: true, expiry_s: None }));
+        self.run(Command::Session(
+            connection,
+            Operation::Disconnect { sent_below: Sequence(0), publish_will: true, expiry_s: None },
+        ));
     }
 
     fn poll(&mut self) -> Vec<Notice> {
@@ -133,7 +136,6 @@ fn client(client_id: &str) -> Connect {
         owner: Owner { name: "alice".to_owned(), address: ([127, 0, 0, 1], 1).into(), is_superuser: false },
         clean_start: false,
         expiry_s: 60,
-        receive_maximum: 4,
         will: None,
         is_forced: false,
     }

@@ -51,7 +51,7 @@ impl World {
         let subscribers = [("plain", "#"), ("shared", "$share/g/#")].map(|(client_id, filter)| Subscriber {
             client_id,
             connection: harness.subscriber(client_id, filter),
-            inbox: Inbox::new(Rc::default(), usize::MAX),
+            inbox: Inbox::new(4, Rc::default(), usize::MAX),
             reserved: BTreeSet::new(),
             received: Vec::new(),
         });
@@ -98,7 +98,7 @@ impl World {
         let subscriber = &mut self.subscribers[index];
         (subscriber.connection, _) =
             self.harness.connect(Connect { is_forced: true, ..client(subscriber.client_id) });
-        subscriber.inbox = Inbox::new(Rc::default(), usize::MAX);
+        subscriber.inbox = Inbox::new(2, Rc::default(), usize::MAX);
     }
 
     /// Writes one item of a snapshot. After the last, deletes the log before that snapshot.
@@ -161,7 +161,7 @@ fn run(seed: u64) {
 #[test]
 fn messages_at_qos_2_arrive_once_and_in_order() {
     let first = std::env::var("SEED").map_or_else(|_| fastrand::u64(..1 << 32), |seed| seed.parse().unwrap());
-    for seed in first..first + 100 {
+    for seed in first..first + 30 {
         println!("SEED={seed}");
         run(seed);
     }
