@@ -157,7 +157,7 @@ class MemoryTopics(unittest.TestCase):
             errors = []
             producer.produce(topic, "record", on_delivery=lambda error, _: errors.append(error))
             producer.flush()
-            return errors == [None]
+            return errors[0] is None
 
         eventually(is_accepted)
         for node in self.broker.nodes:

@@ -162,7 +162,9 @@ fn backups_and_links_leave_the_records_out() {
     }
     pair.old.ok("backup create --cluster");
     assert!(
-        pair.new.fails("backup restore --cluster --config durability=memory").contains("cannot be restored")
+        pair.new
+            .fails("backup restore --cluster --config durability=memory")
+            .contains("only retention limits")
     );
     pair.new.ok("backup restore --cluster");
     pair.new.ok_with_input("produce t", "new\n");

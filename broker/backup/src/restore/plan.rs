@@ -96,9 +96,6 @@ impl Plan {
             arguments.topics.as_ref().map(|pattern| Regex::new(&format!("^(?:{pattern})$"))).transpose();
         let pattern =
             pattern.map_err(|error| failed(format!("The pattern for topics is invalid: {error}")))?;
-        if topic_config::is_in_memory(&arguments.configs) {
-            return Err(failed("Records cannot be restored into topics with durability=memory."));
-        }
         Ok(Self { index, arguments, pattern })
     }
 
