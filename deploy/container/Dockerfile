@@ -42,8 +42,13 @@ VOLUME /var/lib/corelane/data
 ENV CORELANE_DEFAULT_LISTENERS=PLAINTEXT://:9092 \
     CORELANE_ADMIN_LISTENER=0.0.0.0:9644 \
     CORELANE_LOG_FORMAT=json
-# With CORELANE_ENABLE=amqp, the broker also serves AMQP on 5672 and the management API on 15672.
-EXPOSE 9092 9644 5672 15672
+# Kafka and the admin port.
+EXPOSE 9092 9644
+# With CORELANE_ENABLE=amqp,mqtt,stomp: AMQP, the management API, MQTT and STOMP, without TLS and with it.
+EXPOSE 5672 15672 1883 61613
+EXPOSE 5671 15671 8883 61614
+# The HTTP proxy, which runs in a container of its own with the command `http`.
+EXPOSE 8082
 # SIGTERM starts a graceful shutdown. Allow time for it with `--stop-timeout 60`.
 STOPSIGNAL SIGTERM
 HEALTHCHECK --interval=10s --timeout=5s --start-period=60s CMD ["corelane", "health"]

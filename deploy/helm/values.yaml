@@ -27,17 +27,43 @@ mountSecrets: []
 # or Argo CD, which would generate a new secret on every run.
 clusterSecret: ""
 
+# The first administrator, and the name of a Secret whose "password" key holds its password. The user is created only
+# if the cluster has no users. AMQP, MQTT and STOMP clients always need a user.
+admin:
+  user: admin
+  secret: ""
+
+tls:
+  # Name of a Secret with the keys tls.crt, tls.key and ca.crt, as cert-manager creates it. If set, every protocol and
+  # the traffic between nodes use TLS, all clients need a password, and ACLs apply. This requires admin.secret, which
+  # must stay current, because terminating pods log in with it. Set it at the first install: nodes with and without
+  # TLS cannot reach each other. The certificate must cover *.RELEASE-nodes.NAMESPACE.svc and the names that clients use.
+  secret: ""
+
+# Further protocols for the pods and the client service. Without tls.secret or an authorizer in `settings`, Kafka and
+# HTTP clients can read and write every queue. Set a port only to match listeners that you define in `settings`.
 amqp:
-  # If true, the pods and the client service also serve AMQP 0-9-1 and RabbitMQ's management API. Kafka clients can
-  # read and write every queue unless `settings` configures an authorizer.
+  # AMQP 0-9-1 on port 5672 and RabbitMQ's management API on 15672, or on 5671 and 15671 with TLS.
   enabled: false
-  # The ports of the listeners. They are 5671 and 15671 if the first Kafka listener uses TLS.
-  port: 5672
-  managementPort: 15672
-  # The first administrator, and the name of a Secret whose "password" key holds its password. The user is created
-  # only if the cluster has no users. Without it, create one with `corelane user create` and list it in super.users.
-  adminUser: admin
-  adminSecret: ""
+  port: null
+  managementPort: null
+mqtt:
+  # MQTT, also over WebSocket, on port 1883, or on 8883 with TLS.
+  enabled: false
+  port: null
+stomp:
+  # STOMP, also over WebSocket, on port 61613, or on 61614 with TLS.
+  enabled: false
+  port: null
+
+http:
+  # If true, a Deployment runs `corelane http` behind the service RELEASE-http, on port 8082.
+  enabled: false
+  replicas: 2
+  resources:
+    requests: {cpu: 100m, memory: 256Mi}
+  # Further options, for example [--allow-origin=https://shop.example].
+  args: []
 
 seccomp:
   # If true, an init container that runs as root installs the seccomp profile through a hostPath volume.

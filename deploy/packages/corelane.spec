@@ -7,7 +7,7 @@
 Name: corelane
 Version: %{package_version}
 Release: %{package_release}
-Summary: Kafka-compatible message broker
+Summary: Message broker for Kafka, AMQP, MQTT, STOMP and HTTP clients
 License: Apache-2.0
 Requires(pre): /usr/sbin/useradd
 Provides: user(corelane) group(corelane)
@@ -40,7 +40,7 @@ reload_units
 %config(noreplace) /etc/corelane/server.properties
 /usr/bin/corelane
 /usr/bin/corelane-tune
-/usr/lib/systemd/system/corelane.service
+/usr/lib/systemd/system/corelane*.service
 /usr/share/bash-completion/completions/corelane
 /usr/share/fish/vendor_completions.d/corelane.fish
 /usr/share/zsh/site-functions/_corelane

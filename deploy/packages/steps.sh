@@ -26,8 +26,8 @@ post_install() {
 }
 
 stop_and_disable() {
-    if systemd_is_running; then systemctl stop corelane; fi
-    if command -v systemctl >/dev/null; then systemctl --quiet disable corelane || true; fi
+    if systemd_is_running; then systemctl stop 'corelane-function@*' corelane-http corelane; fi
+    if command -v systemctl >/dev/null; then systemctl --quiet disable corelane-function@.service corelane-http corelane || true; fi
     echo "The data in /var/lib/corelane has been kept."
 }
 

@@ -1,4 +1,4 @@
-# Starts a single-node Kubernetes cluster in the sandbox, with the "corelane" image and five volumes.
+# Starts a single-node Kubernetes cluster in the sandbox, with the "corelane" image and eight volumes.
 # dnsmasq resolves headless services. There is no kube-proxy, so ClusterIP services are unreachable.
 # shellcheck shell=bash
 need etcd kube-apiserver kube-controller-manager kube-scheduler kubelet kubectl containerd dnsmasq jq openssl
@@ -20,7 +20,7 @@ start_kubernetes() {
     retry kubectl wait --for condition=Ready node/machine
     retry kubectl get serviceaccount default
     local number
-    for number in 1 2 3 4 5; do
+    for number in {1..8}; do
         # Mimic a new ext4 file system, which contains lost+found.
         mkdir -p "volumes/$number/lost+found"
         kubectl create -f - <<END

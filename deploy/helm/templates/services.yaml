@@ -6,10 +6,8 @@ metadata:
 spec:
   selector: {{ include "corelane.labels" . }}
   ports:
-    - {name: kafka, port: 9092}
-    {{- if .Values.amqp.enabled }}
-    - {name: amqp, port: {{ int .Values.amqp.port }}}
-    - {name: management, port: {{ int .Values.amqp.managementPort }}}
+    {{- range $protocol, $port := include "corelane.ports" . | fromYaml }}
+    - {name: {{ $protocol }}, port: {{ int $port }}}
     {{- end }}
 ---
 apiVersion: v1

@@ -11,10 +11,25 @@
   {{- $_ := set $settings "cluster.secret.file" "/etc/corelane-cluster/secret" }}
   {{- $_ := set $settings "min.insync.replicas" 2 }}
 {{- end }}
-{{- $adminSecret := and .Values.amqp.enabled .Values.amqp.adminSecret }}
-{{- if .Values.amqp.enabled }}{{ $_ := set $settings "enable" "amqp" }}{{ end }}
+{{- $protocols := list }}
+{{- range list "amqp" "mqtt" "stomp" }}
+  {{- if (index $.Values .).enabled }}{{ $protocols = append $protocols . }}{{ end }}
+{{- end }}
+{{- if $protocols }}{{ $_ := set $settings "enable" (join "," $protocols) }}{{ end }}
+{{- if .Values.amqp.adminSecret }}{{ fail "amqp.adminSecret and amqp.adminUser are now admin.secret and admin.user" }}{{ end }}
+{{- $adminSecret := .Values.admin.secret }}
+{{- if .Values.tls.secret }}
+  {{- if not $adminSecret }}{{ fail "tls.secret requires admin.secret, because every client must then log in" }}{{ end }}
+  {{- $_ := set $settings "listeners" "SASL_SSL://:9092" }}
+  {{- $_ := set $settings "advertised.listeners" (printf "SASL_SSL://$(POD).%s:9092" $domain) }}
+  {{- $_ := set $settings "ssl.keystore.location" "/etc/corelane-tls/tls.crt" }}
+  {{- $_ := set $settings "ssl.key.location" "/etc/corelane-tls/tls.key" }}
+  {{- $_ := set $settings "ssl.truststore.location" "/etc/corelane-tls/ca.crt" }}
+  {{- $_ := set $settings "authorizer.class.name" "StandardAuthorizer" }}
+  {{- $_ := set $settings "super.users" (print "User:" .Values.admin.user) }}
+{{- end }}
 {{- if $adminSecret }}
-  {{- $_ := set $settings "bootstrap.user.name" .Values.amqp.adminUser }}
+  {{- $_ := set $settings "bootstrap.user.name" .Values.admin.user }}
   {{- $_ := set $settings "bootstrap.user.password.file" "/etc/corelane-admin/password" }}
 {{- end }}
 {{- range $key, $value := .Values.settings }}
@@ -79,6 +94,13 @@ spec:
           env:
             - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: CORELANE_NODE_ID, valueFrom: {fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}}}
+            {{- if .Values.tls.secret }}
+            # These are for the `corelane` command inside the pod, which the preStop hook uses.
+            - {name: CORELANE_BOOTSTRAP, value: "$(POD).{{ $domain }}:9092"}
+            - {name: CORELANE_TLS_CA, value: /etc/corelane-tls/ca.crt}
+            - {name: CORELANE_SASL_USER, value: {{ quote .Values.admin.user }}}
+            - {name: CORELANE_SASL_PASSWORD_FILE, value: /etc/corelane-admin/password}
+            {{- end }}
           envFrom: {{ toJson .Values.envFrom }}
           resources: {{ toJson .Values.resources }}
           securityContext:
@@ -88,11 +110,9 @@ spec:
             capabilities: {drop: [ALL]}
             seccompProfile: {type: Localhost, localhostProfile: corelane/seccomp.json}
           ports:
-            - {name: kafka, containerPort: 9092}
             - {name: admin, containerPort: 9644}
-            {{- if .Values.amqp.enabled }}
-            - {name: amqp, containerPort: {{ int .Values.amqp.port }}}
-            - {name: management, containerPort: {{ int .Values.amqp.managementPort }}}
+            {{- range $protocol, $port := include "corelane.ports" . | fromYaml }}
+            - {name: {{ $protocol }}, containerPort: {{ int $port }}}
             {{- end }}
           volumeMounts:
             - {name: data, mountPath: /var/lib/corelane/data}
@@ -100,6 +120,9 @@ spec:
             - {name: cluster, mountPath: /etc/corelane-cluster, readOnly: true}
             {{- if $adminSecret }}
             - {name: admin, mountPath: /etc/corelane-admin, readOnly: true}
+            {{- end }}
+            {{- if .Values.tls.secret }}
+            - {name: tls, mountPath: /etc/corelane-tls, readOnly: true}
             {{- end }}
             {{- range $index, $secret := .Values.mountSecrets }}
             - {name: secret-{{ $index }}, mountPath: /etc/corelane/{{ $secret }}, readOnly: true}
@@ -133,6 +156,10 @@ spec:
         {{- if $adminSecret }}
         - name: admin
           secret: {secretName: {{ $adminSecret }}, defaultMode: 0440}
+        {{- end }}
+        {{- with .Values.tls.secret }}
+        - name: tls
+          secret: {secretName: {{ . }}, defaultMode: 0440}
         {{- end }}
         {{- range $index, $secret := .Values.mountSecrets }}
         - name: secret-{{ $index }}

@@ -1,0 +1,29 @@
+# Adds AMQP, the management API, MQTT, STOMP and HTTP to the development broker:
+#   docker compose -f compose.yaml -f protocols.yaml up --wait
+# Clients on the host connect to localhost, and other containers to corelane, or to http for HTTP. AMQP, MQTT, STOMP
+# and management clients log in as guest with the password guest.
+services:
+  corelane:
+    environment:
+      CORELANE_ENABLE: amqp,mqtt,stomp
+      # The built-in guest exists only on loopback listeners, so this creates a real user at the first start.
+      # Use tls.yaml before you publish the ports on any other address.
+      CORELANE_BOOTSTRAP_USER_NAME: guest
+      CORELANE_BOOTSTRAP_USER_PASSWORD: guest
+    ports: ["127.0.0.1:5672:5672", "127.0.0.1:15672:15672", "127.0.0.1:1883:1883", "127.0.0.1:61613:61613"]
+
+  http:
+    image: corelane
+    pull_policy: never
+    depends_on: {corelane: {condition: service_healthy}}
+    restart: unless-stopped
+    security_opt: [no-new-privileges]
+    cap_drop: [ALL]
+    read_only: true
+    command: [http, "--listen=0.0.0.0:8082", --allow-plaintext, --allow-host=http]
+    healthcheck: {test: [CMD, corelane, health, --ready], interval: 2s}
+    environment:
+      CORELANE_BOOTSTRAP: corelane:19092
+      # The address that the health check uses.
+      CORELANE_ADMIN_LISTENER: 0.0.0.0:8082
+    ports: ["127.0.0.1:8082:8082"]
