@@ -126,7 +126,7 @@ class FunctionTest(harness.BrokerTest):
         self.assertIn("different --from", self.log.read_text())
 
         for topic in (name, self.source):
-            self.broker.cli("topic", "alter", topic, "--partitions", 6)
+            self.broker.cli("topic", "add-partitions", topic, 2)
         self.wait_for_assignment(name, [3, 3])
         second.terminate()
         self.assertEqual(second.wait(harness.TIMEOUT), 143)

@@ -33,7 +33,7 @@ impl BatchSize {
         self.records = affordable.min(self.records.max(count * GROWTH_FACTOR)).clamp(1, self.records_max);
     }
 
-    /// Notes that the program has failed on one of the next `suspects` records.
+    /// Notes that one of the next `suspects` records has failed.
     pub(super) fn narrow_to(&mut self, suspects: usize) {
         (self.suspects, self.records) = (suspects, 1);
     }

@@ -87,7 +87,7 @@ struct Runner<'a> {
     args: &'a RunArgs,
     program: Program<'a>,
     metrics: Metrics,
-    /// The batch size of each partition. It starts over in each session, in case a transaction was too slow.
+    /// The batch size of each partition.
     sizes: BTreeMap<i32, BatchSize>,
     retry: RetryState,
 }
@@ -128,7 +128,6 @@ impl Runner<'_> {
         let (RunArgs { name, from, .. }, count) = (self.args, session.progress.len());
         note(&format!("function {name} is running on {} of {from}", pluralize(count, "partition")));
         self.metrics.partitions.set(count as i64);
-        self.sizes.clear();
         let ends = self.args.exit.then(|| session.end_offsets()).transpose()?;
         let (mut wait, mut next_round_at) = (Duration::ZERO, Instant::now());
         loop {
@@ -247,7 +246,8 @@ impl Runner<'_> {
             Err(error) if written > 0 && is_invalid_output(&error) => {
                 return Ok(Outcome::Failed(Failure::new("the broker refused the output", error.to_string())));
             }
-            committed => committed?,
+            // The transaction may have been too large for its timeout, for example because of a quota.
+            committed => committed.inspect_err(|_| self.size(partition).narrow_to(1))?,
         }
         self.metrics.processed.inc_by(count as u64);
         self.metrics.written.inc_by(written);
