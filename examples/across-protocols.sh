@@ -1,0 +1,42 @@
+#!/usr/bin/env bash
+# A sensor publishes over MQTT, a worker takes the messages over AMQP, and analytics then replays them over Kafka.
+# See docs/guides/across-protocols.md.
+# Usage: examples/across-protocols.sh [LOOPBACK_ADDRESS], with corelane on the PATH. The broker uses the default ports
+# of that address, so pass one such as 127.0.0.2 if another broker is running.
+set -euo pipefail
+for client in mosquitto_pub:mosquitto-clients amqp-consume:amqp-tools kcat:kcat; do
+    command -v "${client%:*}" >/dev/null || { echo "${client%:*} is missing; install ${client#*:}" >&2; exit 1; }
+done
+host=${1:-127.0.0.1}
+export CORELANE_BOOTSTRAP=$host:9092
+work=$(mktemp -d)
+trap 'kill $(jobs -p) 2>/dev/null; wait; rm -rf "$work"' EXIT
+cd "$work"
+
+corelane --enable amqp,mqtt --cores 1 --data data --listen "$CORELANE_BOOTSTRAP" --set admin.listener=none \
+    --set storage.volatile=true --set commit.log.bytes=8388608 >broker.log 2>&1 &
+until grep -qs 'is ready' broker.log; do
+    kill -0 $! || { cat broker.log; exit 1; }
+    sleep 0.2
+done
+
+echo "== A Kafka topic keeps the readings, and an AMQP queue delivers them from there"
+corelane topic create readings --partitions 1 --config retention.ms=30d
+corelane amqp queue declare work --arg x-source=readings
+corelane amqp bind amq.topic work --key 'sensors.#'
+
+echo "== The sensor publishes over MQTT"
+printf '%s\n' 21.5 22.0 23.1 | tee published | mosquitto_pub -h "$host" -q 1 -t sensors/kitchen/temperature -l
+
+echo "== The worker takes and acknowledges each reading over AMQP"
+amqp-consume --url "amqp://guest:guest@$host" --queue work --count 3 -- awk 1 | tee worked
+cmp published worked
+# amqp-get exits with status 2 if the queue is empty.
+status=0
+amqp-get --url "amqp://guest:guest@$host" --queue work || status=$?
+[ $status = 2 ]
+echo "the queue is empty"
+
+echo "== Analytics replays the same readings over Kafka"
+kcat -b "$CORELANE_BOOTSTRAP" -C -t readings -o beginning -e -q | tee replayed
+cmp published replayed
