@@ -57,9 +57,9 @@ pub(crate) struct Outlet {
     unsettled: RefCell<BTreeMap<DeliveryId, (consume::Receipt, AckMode)>>,
     /// The number of messages that were passed to the publisher.
     published: Cell<u64>,
-    /// The number of those that have a result.
+    /// The number of messages that have a result.
     completed: Cell<u64>,
-    /// The number of those that were stored before the first failure.
+    /// The number of messages that were stored before the first failure.
     stored: Cell<u64>,
     /// The unsent receipts, each with the value of `stored` that it waits for.
     receipts: RefCell<VecDeque<(u64, Str)>>,

@@ -51,14 +51,14 @@ class Destinations(StompTest):
         self.assertEqual((client.error(), self.has_queue(self.name)), ("not_found", False))
 
     def test_temporary_queue_receives_replies_over_stomp_and_amqp(self):
-        requester = self.client().send(self.queue, 1, 2, reply_to="/temp-queue/answers")
+        requester = self.client().send(self.queue, 1, 2, reply_to="/temp-queue/replies")
         channel = self.channel(confirm=True)
         channel.basic_publish("", channel.basic_get(self.name, auto_ack=True)[1].reply_to, b"amqp")
         worker = self.client().subscribe(self.queue)
         reply_to = worker.receive().headers["reply-to"]
         self.assertRegex(reply_to, "^/reply-queue/amq.gen-")
         worker.send(reply_to, "stomp")
-        self.assertEqual(requester.receive().headers["subscription"], "/temp-queue/answers")
+        self.assertEqual(requester.receive().headers["subscription"], "/temp-queue/replies")
         self.assertEqual(requester.bodies(1), ["stomp"])
         requester.disconnect()
         self.eventually(lambda: not self.has_queue(reply_to.removeprefix("/reply-queue/")))

@@ -2,7 +2,7 @@
 
 import json
 
-from stomp_harness import StompTest, corelane_only, encode, slow
+from stomp_harness import IS_EXTERNAL, StompTest, corelane_only, encode, slow
 
 
 class Access(StompTest):
@@ -15,8 +15,11 @@ class Access(StompTest):
         self.login = {"login": self.name, "passcode": "secret", "host": self.name}
 
     def test_permissions_apply_to_queues_exchanges_and_topics(self):
-        rule = {"exchange": "amq.topic", "write": "^public", "read": "^public"}
-        self.api("PUT", f"topic-permissions/{self.name}/{self.name}", rule)
+        if IS_EXTERNAL:
+            rule = {"exchange": "amq.topic", "write": "^public", "read": "^public"}
+            self.api("PUT", f"topic-permissions/{self.name}/{self.name}", rule)
+        else:
+            self.broker.cli("mqtt", "permission", "set", self.name, "--vhost", self.name, "--write=public", "--read=public")
         self.assertEqual(self.attempt(host="/").error(), "Bad CONNECT")
         self.client().subscribe("/queue/own", id=1).subscribe("/topic/public").send("/topic/public", 1).receive()
         for command in ("SEND", "SUBSCRIBE"):
@@ -31,7 +34,7 @@ class Access(StompTest):
         client = self.client()
         (row,) = json.loads(self.broker.cli("amqp", "connection", "list", "--vhost", self.name, "--json"))
         self.assertEqual(row["protocol"], "STOMP 1.2")
-        self.broker.cli("amqp", "connection", "close", row["connection"], "--yes")
+        self.broker.cli("amqp", "connection", "close", row["connection"])
         self.assertEqual(client.error(), "connection_forced")
         client = self.client()
         self.api("DELETE", f"users/{self.name}")
@@ -63,7 +66,7 @@ class OnlyStomp(StompTest):
 class Limits(StompTest):
     nodes, settings = 1, {"cores": 1}
 
-    def test_stalled_subscribers_are_disconnected_and_delay_nobody(self):
+    def test_stalled_subscribers_are_disconnected_and_delay_no_other_client(self):
         for mode in ("auto", "client") * 5:
             self.client().subscribe(self.topic, ack=mode)
         (node,), healthy, publisher = self.broker.nodes, self.client().subscribe(self.topic), self.client()

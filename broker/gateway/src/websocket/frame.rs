@@ -7,7 +7,7 @@ const RESERVED: u8 = 0x70;
 const MASKED: u8 = 0x80;
 /// The largest length that fits into the second byte of a frame, and the largest payload of a control frame.
 const SHORT_BYTES_MAX: u8 = 125;
-/// These values of that byte announce a length of 16 and 64 bits.
+/// The values of the second byte that announce a length of 16 and 64 bits.
 const LENGTH_16: u8 = 126;
 const LENGTH_64: u8 = 127;
 const HEADER_BYTES_MAX: usize = 14;
