@@ -1,7 +1,7 @@
 //! Calls to the leaders of the internal topics, on this node or another.
 //!
 //! A call can be lost, or be served after its caller has given up, so every request is safe to repeat. Only calls
-//! between nodes are serialized. Their rkyv layout is part of cluster version 13.
+//! between nodes are serialized. The rkyv layout is part of cluster version 13.
 
 use std::pin::pin;
 use std::rc::Rc;

@@ -6,7 +6,7 @@ use std::str::Split;
 
 /// An index of the filters of all virtual hosts. Each filter has a map from `K` to `V`.
 ///
-/// Its operations recurse once per level, so the number of levels must have been limited.
+/// The operations recurse once per level, so the number of levels must have been limited.
 pub(crate) struct FilterTree<K, V> {
     children: BTreeMap<Box<str>, Box<Self>>,
     values: BTreeMap<K, V>,

@@ -36,8 +36,6 @@ pub(crate) const PREFETCH_MESSAGES_MAX: usize = 4_096;
 pub(crate) const PREFETCH_BYTES_MAX: usize = 2 << 20;
 /// The distance between the sequence numbers of unacknowledged deliveries. It keeps their packet identifiers distinct.
 pub(crate) const IN_FLIGHT_SPAN_MAX: u64 = 32 << 10;
-/// The size of the messages that an ending session returns to its shared subscriptions.
-pub(crate) const RETURNED_BYTES_MAX: usize = 8 << 20;
 /// The number of topics for which a session remembers that their retained message changed while it was being read.
 pub(crate) const SUPERSEDED_TOPICS_MAX: usize = 4_096;
 
@@ -47,6 +45,8 @@ pub(crate) const SUPERSEDED_TOPICS_MAX: usize = 4_096;
 pub(crate) const WORK_PER_STEP: usize = 4_096;
 /// The size from which a call or a write to the log takes no further item.
 pub(crate) const BATCH_BYTES: usize = 512 << 10;
+/// The size of the largest batch in the log. Larger writes are split.
+pub(crate) const FRAGMENT_BYTES_MAX: usize = 768 << 10;
 /// The number of records, such as acknowledgements, that may wait for the next write or tick.
 pub(crate) const DEFERRED_RECORDS_MAX: usize = 1_024;
 /// The size that is added to the state when snapshots are scheduled, so that passing messages cause few of them.
@@ -61,7 +61,7 @@ pub(crate) const TICK_INTERVAL: Duration = Duration::from_millis(250);
 pub(crate) const TICKS_PER_REVIEW: u32 = 40;
 /// The size of the log at which a snapshot is due without appends, as a multiple of the appends between two snapshots.
 pub(crate) const LOG_SIZE_FACTOR_MAX: u64 = 4;
-/// The number of sessions that each tick checks for expired messages and a deleted virtual host.
+/// The number of sessions that each tick checks for expired messages.
 pub(crate) const SESSIONS_PER_SWEEP: usize = 256;
 /// The ticks of silence after which nothing waits for a gateway. If its node is fenced, it is also lost.
 pub(crate) const GATEWAY_UNRESPONSIVE_TICKS: u32 = 8;
@@ -98,7 +98,7 @@ const SHARD_PUBLISHING_BYTES_MAX: usize = 64 << 20;
 pub(crate) const RESPONSES_MAX: usize = 4_096;
 /// The size of the unsent deliveries of a connection from which deliveries at QoS 0 are dropped.
 pub(crate) const INBOX_BYTES_MAX: usize = 16 << 20;
-/// The same limit while the inboxes of the shard use more than half of their memory.
+/// The value of [`INBOX_BYTES_MAX`] while the inboxes of the shard use more than half of their memory.
 pub(crate) const INBOX_CONGESTED_BYTES: usize = 256 << 10;
 /// The memory for the unsent deliveries of a shard. Beyond it, only empty inboxes accept deliveries at QoS 0.
 const SHARD_INBOX_BYTES_MAX: usize = 128 << 20;

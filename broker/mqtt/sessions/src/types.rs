@@ -1,6 +1,6 @@
 //! The values that sessions exchange with their connections.
 //!
-//! Their rkyv layout is stored in the internal topics and sent between nodes, so it is part of cluster version 13.
+//! The rkyv layout is stored in the internal topics and sent between nodes, so it is part of cluster version 13.
 #![allow(missing_docs, reason = "the rkyv derives generate undocumented types")]
 
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Runs the timers of a coordinator, and sends its relays.
+//! Runs the timers of a coordinator, follows the metadata, and sends its relays.
 
 use broker_model::ids::NodeId;
 use futures_util::future::join_all;
@@ -19,6 +19,19 @@ impl SessionCoordinator {
             }
             self.report_overflow();
             self.reclaim_disk();
+        }
+    }
+
+    /// Ends the sessions of each virtual host as soon as it is deleted, so that a new one with its name starts empty.
+    pub(super) async fn follow_vhosts(&self) -> Option<()> {
+        let shard = &self.log.shard;
+        loop {
+            let image = shard.image();
+            let orphans = self.state.borrow().orphans(|vhost| image.messaging().vhost(vhost).is_some());
+            for key in orphans {
+                self.step(|state| state.delete(&key)).await?;
+            }
+            shard.wait_for_image(image.version() + 1).await;
         }
     }
 
@@ -50,7 +63,7 @@ impl SessionCoordinator {
     fn tick(&self, state: &mut State) {
         let image = self.log.shard.image();
         state.tick(|node| NodeId(node) == image.local_node() || image.is_live(NodeId(node)));
-        state.sweep(|vhost| image.messaging().vhost(vhost).is_some());
+        state.sweep();
         state.journal.flush();
     }
 

@@ -7,6 +7,7 @@
 //! The asynchronous functions of this module return `None` once the coordinator has stopped.
 
 mod background;
+mod fragments;
 mod requests;
 mod wills;
 
@@ -16,13 +17,15 @@ use std::rc::Rc;
 
 use broker_coordinator::log_runtime::{Coordinator, CoordinatorLog};
 use bytes::Bytes;
-use futures_util::future::{join4, select};
+use futures_util::future::{join5, select};
 use reactor::sync::Notify;
+use rkyv::rancor::{Error, Panic, ResultExt};
 use tracing::error;
 use wire::kafka::ErrorCode;
 
-use crate::limits::{RETRY_DELAY, SNAPSHOT_SLACK_BYTES};
-use crate::state::records::{self, Record};
+use self::fragments::{Assembler, Fragment};
+use crate::limits::{FRAGMENT_BYTES_MAX, RETRY_DELAY, SNAPSHOT_SLACK_BYTES};
+use crate::state::records::Record;
 use crate::state::{Cursor, State};
 use crate::{Mqtt, Usage};
 
@@ -31,6 +34,7 @@ pub(crate) struct SessionCoordinator {
     mqtt: Rc<Mqtt>,
     log: CoordinatorLog,
     state: RefCell<State>,
+    assembler: RefCell<Assembler>,
     /// The number of writes that were started.
     started_writes: Cell<u64>,
     committed_writes: Cell<u64>,
@@ -46,6 +50,7 @@ impl SessionCoordinator {
             mqtt: Rc::clone(mqtt),
             state: RefCell::new(empty_state(mqtt, &log)),
             log,
+            assembler: RefCell::default(),
             started_writes: Cell::new(0),
             committed_writes: Cell::new(0),
             accounted_bytes: Cell::new(0),
@@ -95,17 +100,23 @@ impl SessionCoordinator {
             if journal.is_full() {
                 self.changed.notify_all();
             }
-            let Some(batch) = records::encode_batch(journal.records, self.log.now_ms()) else {
-                unreachable!("a journal is far smaller than the largest batch")
-            };
-            while self.log.stage(Ok(batch.clone())).await.is_err() {
-                reactor::sleep(RETRY_DELAY).await;
-            }
-            self.account(batch.len());
+            self.stage(journal.records).await;
             self.log.wait_for_commit(self.log.end_offset()).await.ok()?;
             self.committed_writes.set(self.started_writes.get());
             self.changed.notify_all();
         }
+    }
+
+    async fn stage(&self, records: Vec<Record>) {
+        let write = Bytes::from_owner(rkyv::to_bytes::<Panic>(&records).always_ok());
+        let bytes_max = (self.log.shard.store.append_bytes_max() / 2).clamp(1, FRAGMENT_BYTES_MAX);
+        for fragment in Fragment::split(&write, bytes_max) {
+            while self.log.stage(fragment.encode_batch(self.log.now_ms())).await.is_err() {
+                reactor::sleep(RETRY_DELAY).await;
+            }
+            reactor::yield_if_needed().await;
+        }
+        self.account(write.len());
     }
 
     /// Reports appended bytes and the size of the state, which decide when the next snapshot is due.
@@ -117,22 +128,26 @@ impl SessionCoordinator {
 }
 
 impl Coordinator for SessionCoordinator {
-    type Record = Vec<Record>;
+    type Record = Fragment;
     type Cursor = Cursor;
 
     fn log(&self) -> &CoordinatorLog {
         &self.log
     }
 
-    fn decode(key: Bytes, value: Option<Bytes>) -> Option<Vec<Record>> {
-        records::decode(&key, &value?)
+    fn decode(key: Bytes, value: Option<Bytes>) -> Option<Fragment> {
+        Fragment::decode(key, value?)
     }
 
-    fn replay(&self, records: Vec<Record>) {
+    fn replay(&self, fragment: Fragment) {
+        let Some(write) = self.assembler.borrow_mut().push(&fragment) else { return };
+        let Ok(records) = rkyv::from_bytes::<Vec<Record>, Error>(&write) else {
+            return self.report_corrupt_load();
+        };
         for record in &records {
             self.state.borrow_mut().apply(record);
         }
-        self.account(records.iter().map(Record::bytes).sum());
+        self.account(write.len());
     }
 
     async fn unload(&self) {
@@ -153,6 +168,7 @@ impl Coordinator for SessionCoordinator {
     }
 
     async fn resume(self: &Rc<Self>) {
+        self.assembler.take();
         let mut state = self.state.borrow_mut();
         state.begin_step(reactor::wall_clock_ms(), false);
         state.finish_load();
@@ -164,7 +180,13 @@ impl Coordinator for SessionCoordinator {
                 self.log.changed.notified().await;
             }
         };
-        let tasks = join4(self.run_writer(), self.run_ticks(), self.run_relays(), self.run_wills());
+        let tasks = join5(
+            self.run_writer(),
+            self.run_ticks(),
+            self.run_relays(),
+            self.run_wills(),
+            self.follow_vhosts(),
+        );
         select(pin!(stopped), Box::pin(tasks)).await;
         self.changed.notify_all();
     }

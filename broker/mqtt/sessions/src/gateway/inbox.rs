@@ -74,7 +74,7 @@ pub(crate) enum Admission {
 }
 
 pub(crate) struct Inbox {
-    /// The answers to the client's packets, which do not wait behind deliveries.
+    /// The responses to the client's packets, which do not wait behind deliveries.
     responses: VecDeque<Event>,
     deliveries: VecDeque<Event>,
     /// The deliveries that wait for room in the window.
@@ -94,7 +94,7 @@ pub(crate) struct Inbox {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
-    /// The next packet of the delivery is in the inbox, so the client cannot answer it yet.
+    /// The next packet of the delivery is in the inbox, so the client cannot acknowledge it yet.
     Queued,
     Published(Qos),
     /// The client has sent PUBREC, which the coordinator has yet to commit.
@@ -221,7 +221,7 @@ impl Inbox {
         Some(event)
     }
 
-    /// Finishes a delivery, and returns its sequence number. Returns `None` if none awaits an answer.
+    /// Finishes a delivery, and returns its sequence number. Returns `None` if none awaits an acknowledgement.
     pub(crate) fn acknowledge(&mut self, packet_id: u16) -> Option<Sequence> {
         let (_, Stage::Published(_) | Stage::Released) = self.in_flight.get(&packet_id)? else { return None };
         let (sequence, _) = self.in_flight.remove(&packet_id)?;

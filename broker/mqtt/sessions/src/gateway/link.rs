@@ -27,7 +27,7 @@ pub(super) struct Link {
     /// The number of the next command.
     submitted: Cell<u64>,
     /// The number of the first command that has no reply.
-    answered: Cell<u64>,
+    resolved: Cell<u64>,
     connections: RefCell<BTreeMap<ConnectionId, Weak<Connection>>>,
     has_commands: Notify,
     has_connections: Notify,
@@ -74,7 +74,7 @@ impl Link {
             id: Cell::new(GatewayId { address: mqtt.messaging.address(), nonce: reactor::random_u64() }),
             waiting: RefCell::default(),
             submitted: Cell::new(0),
-            answered: Cell::new(0),
+            resolved: Cell::new(0),
             connections: RefCell::default(),
             has_commands: Notify::new(),
             has_connections: Notify::new(),
@@ -119,13 +119,13 @@ impl Link {
     }
 
     pub(super) fn is_idle(&self) -> bool {
-        self.answered == self.submitted && self.connections.borrow().is_empty()
+        self.resolved == self.submitted && self.connections.borrow().is_empty()
     }
 
     async fn send_commands(self: Rc<Self>, mqtt: Rc<Mqtt>) {
         let mut budget = YieldBudget::every(ITEMS_PER_YIELD);
         loop {
-            while self.answered == self.submitted {
+            while self.resolved == self.submitted {
                 self.has_commands.notified().await;
             }
             let (batch, mut waiters) = self.next_batch();
@@ -148,9 +148,9 @@ impl Link {
             };
             let mut replies = replies.into_iter().peekable();
             for waiter in waiters {
-                let reply = replies.next_if(|(number, _)| *number == self.answered.get());
+                let reply = replies.next_if(|(number, _)| *number == self.resolved.get());
                 waiter.resolve(reply.map_or_else(|| otherwise.clone(), |(_, reply)| reply));
-                self.answered.update(|number| number + 1);
+                self.resolved.update(|number| number + 1);
                 budget.step().await;
             }
         }
@@ -164,7 +164,7 @@ impl Link {
         });
         let count = last.map_or(waiting.len(), |last| last + 1);
         let (commands, waiters) = waiting.drain(..count).unzip();
-        (Arc::new(CommandBatch { gateway: self.id.get(), first: self.answered.get(), commands }), waiters)
+        (Arc::new(CommandBatch { gateway: self.id.get(), first: self.resolved.get(), commands }), waiters)
     }
 
     async fn poll_notices(self: Rc<Self>, mqtt: Rc<Mqtt>) {

@@ -1,4 +1,4 @@
-//! Decides when the PUBLISH and PUBREL packets of one connection go to the coordinators, and when they are answered.
+//! Decides when the PUBLISH and PUBREL packets of one connection go to the coordinators, and when they are acknowledged.
 //! Both happen in the order of the packets. It performs no I/O.
 //!
 //! A publication is normally *broadcast*: the gateway sends it to every coordinator. If the gateway fails, only some of
@@ -20,7 +20,7 @@ pub(super) struct Pipeline {
     pub(super) is_resumable: bool,
     /// The identifiers of the QoS 2 publications that await their PUBREL.
     pub(super) reserved: BTreeSet<u16>,
-    /// The memory of the unanswered packets.
+    /// The memory of the unacknowledged packets.
     pub(super) bytes: usize,
     slots: VecDeque<Slot>,
     /// The number of the first slot.
@@ -83,7 +83,7 @@ impl Pipeline {
         number
     }
 
-    /// Adds a QoS 2 publication whose identifier is reserved, which only needs an answer.
+    /// Adds a QoS 2 publication whose identifier is reserved, which only needs an acknowledgement.
     pub(super) fn repeat(&mut self, packet_id: u16) {
         self.push(Packet::Repetition, packet_id);
     }

@@ -27,7 +27,7 @@ impl ConfirmSink for QueueResults {
 
 impl Session {
     /// Publishes a message. At QoS 1 and 2, an [`Event::Published`](crate::Event::Published) follows. A QoS 2
-    /// publication whose packet identifier has not been released is only answered.
+    /// publication whose packet identifier has not been released is only acknowledged.
     ///
     /// # Errors
     /// Fails if the user may not write to `amq.topic`, or to a Kafka topic that the message is routed to.

@@ -44,7 +44,7 @@ pub(super) struct Connection {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Phase {
     Open,
-    /// The connection has ended, and the coordinator is told once the pipeline is empty.
+    /// The connection has ended, and notifies the coordinator once the pipeline is empty.
     Draining {
         publish_will: bool,
         expiry_s: Option<u32>,

@@ -65,7 +65,10 @@ impl RetainedRuntime {
         self.latest_batches.borrow_mut().insert(batch.gateway, batch);
 
         let (image, is_disk_full) = (self.log.shard.image(), self.log.shard.store.is_full());
-        let results = if is_disk_full {
+        // A large message is alone in its batch, and its estimated memory exceeds its encoded size.
+        let is_too_large =
+            changes.iter().any(|change| change.bytes() > self.log.shard.store.append_bytes_max());
+        let results = if is_disk_full || is_too_large {
             changes.iter().map(|change| change.payload.is_empty()).collect()
         } else {
             self.table.borrow().admit(&changes, self.bytes_max, |vhost| quota_bytes(&image, vhost))
@@ -78,7 +81,9 @@ impl RetainedRuntime {
                 let vhost = &change.origin.vhost;
                 warn!(
                     vhost,
-                    is_disk_full, "no room for a retained MQTT message; clear some or free disk space"
+                    is_disk_full,
+                    is_too_large,
+                    "no room for a retained MQTT message; clear some or free disk space"
                 );
             }
         }

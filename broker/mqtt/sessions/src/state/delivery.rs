@@ -178,7 +178,7 @@ impl State {
         }
     }
 
-    pub(super) fn count_overflow(&mut self, id: SessionId, messages: usize) {
+    fn count_overflow(&mut self, id: SessionId, messages: usize) {
         self.counters.dropped_messages.update(|count| count + messages as u64);
         self.overflowed = Some(Arc::clone(&self.sessions[&id].header.key));
     }

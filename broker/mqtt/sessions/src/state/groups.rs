@@ -12,7 +12,6 @@ use wire_mqtt::topic::split_shared;
 use super::State;
 use super::delivery::Grant;
 use crate::filter::FilterTree;
-use crate::limits::RETURNED_BYTES_MAX;
 use crate::protocol::{GroupKey, Member, MemberStatus, Relay, SessionId};
 use crate::{Publication, Qos};
 
@@ -121,22 +120,14 @@ impl State {
     /// Returns the unacknowledged messages of an ending session to their groups. A message that was sent at QoS 2 must
     /// not go to another member (MQTT-4.8.2-5).
     pub(super) fn return_assigned(&mut self, id: SessionId) {
-        let (queue, mut returned, mut bytes, mut dropped) = (&self.sessions[&id].queue, Vec::new(), 0, 0);
+        let (queue, mut returned) = (&self.sessions[&id].queue, Vec::new());
         for (sequence, entry) in &queue.entries {
             if let Some(group) = &entry.group
                 && (entry.options.qos == Qos::AtLeastOnce || *sequence >= queue.sent_below)
                 && let Some(publication) = self.messages.get(entry.message)
             {
-                bytes += publication.bytes();
-                if bytes <= RETURNED_BYTES_MAX {
-                    returned.push(Relay::Return(Arc::clone(group), Arc::clone(publication)));
-                } else {
-                    dropped += 1;
-                }
+                returned.push(Relay::Return(Arc::clone(group), Arc::clone(publication)));
             }
-        }
-        if dropped > 0 {
-            self.count_overflow(id, dropped);
         }
         for relay in returned {
             self.relay(relay);

@@ -57,19 +57,30 @@ impl State {
         false
     }
 
-    /// Checks the next few sessions for expired messages and a deleted virtual host.
-    pub(crate) fn sweep(&mut self, has_vhost: impl Fn(&str) -> bool) {
+    /// Returns the sessions whose virtual hosts have been deleted.
+    pub(crate) fn orphans(&self, has_vhost: impl Fn(&str) -> bool) -> Vec<Arc<SessionKey>> {
+        let (mut orphans, mut from) = (Vec::new(), SessionKey::default());
+        while let Some((first, _)) = self.by_key.range::<SessionKey, _>(&from..).next() {
+            // This is the smallest key after all keys of the virtual host.
+            from.vhost = format!("{}\0", first.vhost);
+            if !has_vhost(&first.vhost) {
+                orphans.extend(
+                    self.by_key.range::<SessionKey, _>(&**first..&from).map(|(key, _)| Arc::clone(key)),
+                );
+            }
+        }
+        orphans
+    }
+
+    /// Checks the next few sessions for expired messages.
+    pub(crate) fn sweep(&mut self) {
         for _ in 0..SESSIONS_PER_SWEEP {
-            let Some((&id, session)) = self.sessions.range(self.sweep_from..).next() else {
+            let Some((&id, _)) = self.sessions.range(self.sweep_from..).next() else {
                 self.sweep_from = SessionId::default();
                 return;
             };
             self.sweep_from = SessionId(id.0 + 1);
-            if has_vhost(&session.header.key.vhost) {
-                self.remove_expired(id);
-            } else {
-                self.terminate(id, SessionError::Deleted);
-            }
+            self.remove_expired(id);
             if self.is_step_over() {
                 return;
             }

@@ -1,17 +1,11 @@
 //! The records of `__mqtt_sessions`.
 //!
-//! Each write is one Kafka record, so it is atomic. Its key is [`FORMAT`], and its value is the rkyv archive of a
-//! list of [`Record`]s. A record sets or removes one item. A snapshot therefore consists of ordinary records, and may
-//! be interleaved with changes.
+//! A record sets or removes one item. A snapshot therefore consists of ordinary records, and may be interleaved with
+//! changes. The rkyv layout is a disk format: a change needs a new version in `coordinator/fragments.rs`.
 
 use std::sync::Arc;
 
-use broker_messaging::calls::aligned;
-use bytes::Bytes;
-use rkyv::rancor::Error;
 use rkyv::{Archive, Deserialize, Serialize};
-use wire::kafka::batch_builder::{BatchBuilder, NewRecord};
-use wire::kafka::compression::Codec;
 
 use crate::limits::{ITEM_BYTES, SESSION_OVERHEAD_BYTES};
 use crate::protocol::{
@@ -19,9 +13,6 @@ use crate::protocol::{
     SessionId,
 };
 use crate::{Publication, SessionKey, Subscription, Will};
-
-/// The version of the layout.
-const FORMAT: &[u8] = &[0, 1];
 
 /// A publication within its partition. All queues that contain it share one copy.
 #[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -139,17 +130,4 @@ impl Header {
         let Presence::Offline { since_ms } = self.presence else { return None };
         Some(since_ms + 1_000 * i64::from(delay_s))
     }
-}
-
-/// Encodes one write as a record batch.
-pub(crate) fn encode_batch(records: Vec<Record>, timestamp: i64) -> Option<Bytes> {
-    let value = rkyv::to_bytes::<Error>(&records).ok()?;
-    let mut builder = BatchBuilder::new_in(Vec::with_capacity(value.len() + ITEM_BYTES), Codec::None);
-    builder.push(&NewRecord { timestamp, key: Some(FORMAT), value: Some(&value), headers: &[] });
-    builder.build().ok()
-}
-
-/// Decodes one write, or returns `None` if it is malformed or has an unknown version.
-pub(crate) fn decode(key: &[u8], value: &[u8]) -> Option<Vec<Record>> {
-    (key == FORMAT).then(|| rkyv::from_bytes::<_, Error>(&aligned(value)).ok())?
 }

@@ -24,7 +24,7 @@ struct World {
 }
 
 impl Subscriber {
-    /// Lets the client read one packet, and returns the command that its answer causes.
+    /// Lets the client read one packet, and returns the command that its response causes.
     fn read(&mut self) -> Option<Command> {
         let operation = match self.inbox.pop()? {
             Event::Message(delivery) => {
