@@ -47,6 +47,8 @@ const QUEUE_SEEDS: [u64; 2] = [1, 4];
 const HIDDEN_RECORD_SEEDS: [u64; 2] = [1, 2];
 /// Seeds of the AMQP workload, for one node and for three.
 const AMQP_SEEDS: [u64; 2] = [1, 2];
+/// Seeds of the MQTT workload, for one node and for three.
+const MQTT_SEEDS: [u64; 2] = [1, 2];
 
 fn main() {
     // Follow the harness in running nothing if the command line filters for other tests.
@@ -71,6 +73,12 @@ fn main() {
             scope.spawn(move || {
                 replicated::hidden_records::run(seed, None);
                 println!("hidden record seed {seed} passes");
+            });
+        }
+        for seed in MQTT_SEEDS {
+            scope.spawn(move || {
+                replicated::mqtt::run(seed, None);
+                println!("MQTT seed {seed} passes");
             });
         }
         for seed in AMQP_SEEDS {

@@ -11,7 +11,7 @@ class Mapping(MqttTest):
         self.amqp.queue_declare(self.client_id, durable=True, arguments=arguments)
         self.amqp.queue_bind(self.client_id, "amq.topic", f"{self.topic}.{pattern}")
 
-    def test_amqp_worker_answers_an_mqtt_request(self):
+    def test_amqp_worker_responds_to_an_mqtt_request(self):
         self.bind("v1/0.*")
         client = self.client().subscribe(f"{self.topic}/reply.1")
         values = {"ResponseTopic": f"{self.topic}/reply.1", "CorrelationData": b"7", "ContentType": "text/plain"}

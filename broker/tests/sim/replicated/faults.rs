@@ -80,6 +80,10 @@ pub(super) fn amqp_address(node: usize) -> SocketAddr {
     (address(node).ip(), 5672).into()
 }
 
+pub(super) fn mqtt_address(node: usize) -> SocketAddr {
+    (address(node).ip(), 1883).into()
+}
+
 /// Node options that are not derived from the seed.
 #[derive(Clone, Copy, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
@@ -89,6 +93,8 @@ pub(super) struct NodeOptions {
     is_witness: bool,
     /// Whether the node has an AMQP listener, on which `guest` can log in.
     pub(super) has_amqp: bool,
+    /// Whether the node has an MQTT listener, on which `guest` can log in.
+    pub(super) has_mqtt: bool,
     extra_lag_ms: u64,
     /// Settings that override the generated ones.
     pub(super) settings: &'static [(&'static str, &'static str)],
@@ -106,8 +112,9 @@ pub(super) fn config(seed: u64, node: usize, count: usize, options: NodeOptions)
     let mut settings = (*standalone.settings).clone();
     let list: Vec<String> = (0..count).map(|other| address((node + other) % count).to_string()).collect();
     let amqp = if options.has_amqp { format!(",AMQP://{}", amqp_address(node)) } else { String::new() };
+    let mqtt = if options.has_mqtt { format!(",MQTT://{}", mqtt_address(node)) } else { String::new() };
     for (name, value) in [
-        ("listeners", format!("PLAINTEXT://{}{amqp}", address(node))),
+        ("listeners", format!("PLAINTEXT://{}{amqp}{mqtt}", address(node))),
         ("cluster", list.join(",")),
         ("cluster.version.max", if options.is_old { OLDEST } else { NEWEST }.to_string()),
         ("listen", if options.is_direct { "direct" } else { "shared" }.to_owned()),
@@ -131,7 +138,7 @@ pub(super) fn config(seed: u64, node: usize, count: usize, options: NodeOptions)
     }
     let mut config = BrokerConfig::new(settings).expect("invalid configuration");
     // A simulated node has no loopback address.
-    config.administrators.guest_disabled_reason.take_if(|_| options.has_amqp);
+    config.administrators.guest_disabled_reason.take_if(|_| options.has_amqp || options.has_mqtt);
     // Set the secret explicitly, because the initial nodes' address lists do not include the spare machine.
     let cluster = config.cluster.as_mut().expect("the cluster setting should be present");
     (cluster.secret, cluster.upgrade_delay) = (Some(Secret(vec![7; 16])), Duration::from_secs(1));
@@ -162,6 +169,7 @@ impl World {
             let shards = random.range(1..3) as u32;
             let options = NodeOptions {
                 has_amqp: false,
+                has_mqtt: false,
                 extra_lag_ms: 0,
                 settings: &[],
                 is_old: are_old && index < count,

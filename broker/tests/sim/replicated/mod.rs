@@ -21,6 +21,7 @@ mod harness;
 pub(crate) mod hidden_records;
 mod inspect;
 mod ledger;
+pub(crate) mod mqtt;
 mod operator;
 pub(crate) mod queues;
 mod stale;

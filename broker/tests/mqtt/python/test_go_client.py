@@ -1,0 +1,35 @@
+"""Runs the functional tests of the Paho Go client, unmodified, from the module cache."""
+
+import pathlib
+import random
+import re
+import subprocess
+
+from mqtt_harness import MqttTest, slow
+
+MODULE = "github.com/eclipse/paho.mqtt.golang"
+# The tests connect to port 1883 without credentials, so the broker gets a loopback address of its own.
+HOST = f"127.{random.randrange(1, 250)}.{random.randrange(250)}.1"
+
+
+@slow
+class GoClient(MqttTest):
+    secure = False
+
+    def setUp(self):
+        node = self.broker.nodes[0]
+        node.settings["listeners"] = f"PLAINTEXT://{node.kafka_address},MQTT://{HOST}:1883"
+        super().setUp()
+
+    def go(self, *args):
+        command, directory = ["env", f"TEST_FVT_ADDR={HOST}", "go", *args], pathlib.Path(__file__).parents[1] / "go"
+        result = subprocess.run(command, cwd=directory, capture_output=True, text=True)
+        self.assertEqual(result.returncode, 0, result.stdout[-6000:] + result.stderr)
+        return result.stdout
+
+    def test_functional_tests_pass(self):
+        sources = pathlib.Path(self.go("list", "-f", "{{.Dir}}", MODULE).strip())
+        names = re.findall(r"^func (Test\w+)", (sources / "fvt_client_test.go").read_text(), re.MULTILINE)
+        output = self.go("test", "-v", "-vet=off", "-count=1", "-timeout=5m", f"-run=^({'|'.join(names)})$", MODULE)
+        self.assertGreater(passed := output.count("--- PASS"), 30)
+        print(passed, "passed", end=" ", flush=True)
