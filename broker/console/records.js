@@ -33,11 +33,15 @@ function prettyJson(text) {
   });
 }
 
-/** Formats a record's key or value for display. Data that is not valid UTF-8 is always shown as hex. */
+/**
+ * Formats a record's key or value for display. Binary data is shown as hex, unless the schema registry has decoded it.
+ * The Hex format always shows the stored bytes.
+ */
 export function formatField(record, name, format, maxLength) {
-  const [text, binary] = [record[name], record[`${name}_base64`]];
+  const showsDecoded = record[`${name}_schema`]?.type && format !== "Hex";
+  const [text, binary] = [record[name], showsDecoded ? undefined : record[`${name}_base64`]];
   if (text === null) return null;
-  const whole = text ?? atob(binary);
+  const whole = binary === undefined ? text : atob(binary);
   const [prefix, ellipsis] = [whole.slice(0, maxLength), whole.length > maxLength ? "…" : ""];
   if (!binary && format !== "Hex") return (format === "JSON" ? prettyJson(prefix) : prefix) + ellipsis;
   const bytes = binary ? Array.from(prefix, (char) => char.charCodeAt(0)) : [...new TextEncoder().encode(prefix)];
@@ -57,7 +61,8 @@ export const recordRoute = ({ topic, partition, offset }) =>
 
 /** Saves the exact bytes of a record's value as a file. */
 function download(record) {
-  const bytes = record.value ?? Uint8Array.from(atob(record.value_base64), (char) => char.charCodeAt(0));
+  const { value, value_base64: binary } = record;
+  const bytes = binary === undefined ? value : Uint8Array.from(atob(binary), (char) => char.charCodeAt(0));
   const href = URL.createObjectURL(new Blob([bytes], { type: "application/octet-stream" }));
   h("a", { href, download: `${record.topic}-${record.partition}-${record.offset}` }).click();
   URL.revokeObjectURL(href);
@@ -67,6 +72,12 @@ function download(record) {
 export function copyButton(name, text) {
   const onclick = ({ target }) => navigator.clipboard.writeText(text).then(() => (target.textContent = "Copied"));
   return navigator.clipboard && text != null ? h("button", { type: "button", onclick }, name) : null;
+}
+
+/** Names the schema of a key or value, or the reason why it was not decoded. */
+function schemaNote(schema) {
+  if (!schema) return "";
+  return schema.error ? ` (not decoded: ${schema.error})` : ` (${schema.type} schema ${schema.id})`;
 }
 
 /** Opens a dialog with a record's key, value and headers, below the optional `details`. */
@@ -84,7 +95,7 @@ export function showRecord(record, format, details = "") {
         return h(
           "div",
           {},
-          h("small", {}, title, text === null ? ": null" : text ? "" : ": empty"),
+          h("small", {}, title, text === null ? ": null" : text ? "" : ": empty", schemaNote(source[`${name}_schema`])),
           h("pre", {}, text),
         );
       }),

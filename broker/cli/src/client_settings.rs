@@ -29,6 +29,7 @@ pub(super) struct ClientSettings {
     pub(super) address_overrides: Vec<(String, String)>,
 }
 
+#[derive(PartialEq, Eq)]
 pub(super) struct Credentials {
     pub(super) mechanism: String,
     pub(super) user: String,

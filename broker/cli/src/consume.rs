@@ -20,7 +20,9 @@ use super::fetch::{self, Fetch, PARTITION_BYTES};
 use super::format::Format;
 use super::position::{Position, partitions};
 use super::retry::{RETRY_TIMEOUT, RetryState};
-use super::{corruption, group_member, interrupt, json_record, note, output, record_filter, share_member};
+use super::{
+    corruption, group_member, interrupt, json_record, note, output, record_filter, schemas, share_member,
+};
 use crate::args::records::ConsumeArgs;
 
 /// How long one round of fetches waits for new records, in total.
@@ -151,20 +153,24 @@ impl Printer {
             let batch = batch?;
             for record in batch.records()? {
                 let record = record?;
-                let is_wanted =
-                    self.key.as_ref().is_none_or(|key| record.key.as_deref() == Some(key.as_bytes()))
-                        && self.filter.as_ref().is_none_or(|filter| record_filter::matches(filter, &record));
-                if batch.is_aborted || !is_wanted || record.offset < next {
+                if batch.is_aborted || record.offset < next {
                     continue;
                 }
                 if self.is_done() {
                     out.flush()?;
                     return Ok(next);
                 }
+                let shown = schemas::decoded(&self.topic, partition, &record)?;
+                let is_wanted =
+                    self.key.as_ref().is_none_or(|key| shown.key.as_deref() == Some(key.as_bytes()))
+                        && self.filter.as_ref().is_none_or(|filter| record_filter::matches(filter, &shown));
+                if !is_wanted {
+                    continue;
+                }
                 if output::is_json() {
                     writeln!(out, "{}", json_record::to_json(&self.topic, partition, &record))?;
                 } else {
-                    self.format.print(&mut out, &self.topic, partition, &record, None)?;
+                    self.format.print(&mut out, &self.topic, partition, &shown, None)?;
                 }
                 self.remaining.set(self.remaining.get().map(|remaining| remaining - 1));
                 next = record.offset.saturating_add(1);

@@ -72,17 +72,22 @@ impl Position {
         let position = |partition: &i32| {
             let first = earliest.get(partition).copied().unwrap_or(0);
             let end = latest.get(partition).copied().unwrap_or(first);
-            let offset = match self {
-                Self::Beginning => first,
-                Self::End => end,
-                Self::Offset(offset) => offset,
-                Self::Last(count) => end.saturating_sub(count),
-                // A negative offset means that no record is that recent.
-                Self::Time(_) => at_time.get(partition).copied().filter(|offset| *offset >= 0).unwrap_or(end),
-            };
-            (*partition, offset.clamp(first, end.max(first)))
+            (*partition, self.offset_within(first, end, at_time.get(partition).copied()))
         };
         Ok(partitions.iter().map(position).collect())
+    }
+
+    /// Returns the offset in a partition that spans `first..end`. For a time, `at_time` is its `ListOffsets` result.
+    pub(super) fn offset_within(self, first: i64, end: i64, at_time: Option<i64>) -> i64 {
+        let offset = match self {
+            Self::Beginning => first,
+            Self::End => end,
+            Self::Offset(offset) => offset,
+            Self::Last(count) => end.saturating_sub(count),
+            // A negative offset means that no record is that recent.
+            Self::Time(_) => at_time.filter(|offset| *offset >= 0).unwrap_or(end),
+        };
+        offset.clamp(first, end.max(first))
     }
 
     /// Returns warnings for partitions in which an explicitly requested offset is out of range.

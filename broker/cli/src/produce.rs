@@ -10,7 +10,7 @@
 //! The command reports how many records it sent, also after an error or Ctrl-C. It also prints the ID of each
 //! delayed record and half message, which is needed to cancel or decide it.
 
-mod reserved_headers;
+pub(super) mod reserved_headers;
 
 use std::collections::BTreeMap;
 use std::io::{IsTerminal as _, Write as _};
@@ -133,7 +133,7 @@ impl ProduceStats {
 }
 
 /// The producer ID and sequence numbers that let the broker deduplicate retried batches.
-struct Idempotence {
+pub(super) struct Idempotence {
     id: i64,
     epoch: i16,
     /// The next sequence number of each partition.
@@ -141,6 +141,10 @@ struct Idempotence {
 }
 
 impl Idempotence {
+    pub(super) fn new(id: i64, epoch: i16) -> Self {
+        Self { id, epoch, next_sequence: BTreeMap::new() }
+    }
+
     /// Obtains a producer ID. Returns `None` if the broker does not support `InitProducerId`.
     fn init(cluster: &mut Cluster) -> Result<Option<Self>, CliError> {
         if !cluster.bootstrap().supports::<InitProducerIdRequest>() {
@@ -153,8 +157,7 @@ impl Idempotence {
             match CliError::check(|| "cannot obtain a producer ID".to_owned(), code, None) {
                 Ok(()) => {
                     retry.reset();
-                    let (id, epoch) = (response.producer_id, response.producer_epoch);
-                    return Ok(Some(Self { id, epoch, next_sequence: BTreeMap::new() }));
+                    return Ok(Some(Self::new(response.producer_id, response.producer_epoch)));
                 }
                 Err(error) if is_retriable(code) => retry.back_off(error)?,
                 Err(error) => return Err(error),
@@ -163,13 +166,13 @@ impl Idempotence {
     }
 
     /// Returns the producer fields for the next batch of a partition.
-    fn for_partition(&self, partition: i32) -> batch_builder::Producer {
+    pub(super) fn for_partition(&self, partition: i32) -> batch_builder::Producer {
         let base_sequence = self.next_sequence.get(&partition).copied().unwrap_or(0);
         batch_builder::Producer { id: self.id, epoch: self.epoch, base_sequence }
     }
 
     /// Advances a partition's sequence number by `count`, wrapping to 0 after `i32::MAX`.
-    fn advance(&mut self, partition: i32, count: usize) {
+    pub(super) fn advance(&mut self, partition: i32, count: usize) {
         let next = self.next_sequence.entry(partition).or_insert(0);
         *next = ((i64::from(*next) + count as i64) & i64::from(i32::MAX)) as i32;
     }

@@ -168,10 +168,13 @@ impl Renderer<'_> {
         record: &Record,
         transaction: Option<&str>,
     ) -> Result<Option<Vec<u8>>, CliError> {
-        if (self.args.committed && transaction.is_some()) || !self.filter.matches(record) {
+        if self.args.committed && transaction.is_some() {
             return Ok(None);
         }
-        (self.render)(partition, record, transaction).map(Some)
+        let shown = super::schemas::decoded(&self.args.topic, partition, record)?;
+        // The JSON form needs the stored bytes, and decodes them itself.
+        let rendered = if output::is_json() { record } else { &shown };
+        self.filter.matches(&shown).then(|| (self.render)(partition, rendered, transaction)).transpose()
     }
 }
 

@@ -283,12 +283,13 @@ impl Member<'_> {
                 if self.remaining == 0 {
                     return Ok(());
                 }
+                let shown = super::schemas::decoded(topic, partition, &record)?;
                 if output::is_json() {
                     let mut line = json_record::to_json(topic, partition, &record);
                     line["delivery_count"] = deliveries.into();
                     writeln!(out, "{line}")?;
                 } else {
-                    self.format.print(&mut out, topic, partition, &record, Some(deliveries))?;
+                    self.format.print(&mut out, topic, partition, &shown, Some(deliveries))?;
                 }
                 out.flush()?;
                 self.remaining -= 1;

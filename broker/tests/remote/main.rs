@@ -13,6 +13,7 @@ mod backup_transactions;
 mod bucket;
 mod functions;
 mod harness;
+mod http;
 mod link_faults;
 mod links;
 mod memory_topics;

@@ -6,6 +6,7 @@ use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, ValueEnum};
 
 use super::ServerArgs;
+use super::schemas::SchemaArgs;
 
 /// The acknowledgement level of produce requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -187,6 +188,9 @@ pub struct ConsumeArgs {
     /// Text to print for a null key or value [default: empty]
     #[arg(long, default_value = "", hide_default_value = true, value_name = "TEXT")]
     pub null: String,
+    /// Schema registry options.
+    #[command(flatten)]
+    pub schemas: SchemaArgs,
     /// Connection options.
     #[command(flatten)]
     pub server: ServerArgs,
@@ -258,6 +262,9 @@ pub struct SearchArgs {
     /// Output format for each record
     #[arg(long, short, default_value = "%p/%o %k %v\\n")]
     pub format: String,
+    /// Schema registry options.
+    #[command(flatten)]
+    pub schemas: SchemaArgs,
     /// Connection options.
     #[command(flatten)]
     pub server: ServerArgs,

@@ -61,7 +61,7 @@ pub(super) fn check_delay_enabled(cluster: &mut Cluster, args: &ProduceArgs) -> 
 
 /// Fails if a header is a command that names its record by offset. This is for a record whose partition the user has
 /// not chosen, in which that offset may belong to another record.
-pub(super) fn reject_commands_by_offset(headers: &[(&str, Option<&[u8]>)]) -> Result<(), CliError> {
+pub(crate) fn reject_commands_by_offset(headers: &[(&str, Option<&[u8]>)]) -> Result<(), CliError> {
     for &(name, value) in headers {
         let alternative = match name {
             TIMER_CANCEL => "timers cancel",

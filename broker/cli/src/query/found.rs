@@ -64,7 +64,11 @@ impl FoundRecord {
             "half_group": self.half_group(),
             "marker": self.marker(),
         });
-        with_bytes(with_bytes(object, "key", record.key.as_deref()), "value", record.value.as_deref())
+        let (key, value) = (record.key.as_deref(), record.value.as_deref());
+        let object = with_bytes(with_bytes(object, "key", key), "value", value);
+        crate::schemas::annotate(object, [key, value], |name| {
+            record.headers.iter().rfind(|header| header.key == name.as_bytes())?.value.clone()
+        })
     }
 
     /// Returns a table row with the [`COLUMNS`].

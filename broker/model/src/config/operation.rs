@@ -44,6 +44,12 @@ settings! {
         /// The listener that the console connects to. Defaults to the first SASL listener, or else the first
         /// listener.
         "console.listener.name" => console_listener: Option<String> = None;
+        /// The URL of the schema registry through which the console decodes Avro, Protobuf and JSON Schema
+        /// records, or a comma-separated list of the URLs of its nodes.
+        "console.schema.registry.url" => console_registry_url: Option<String> = None;
+        /// A properties file with the credentials and TLS settings for console.schema.registry.url; see
+        /// docs/guides/schemas.md.
+        "console.schema.registry.config" => console_registry_config: Option<String> = None;
         /// The maximum number of group and topic pairs that a node exports as consumer lag metrics, and the
         /// maximum number that it exports as queue metrics; 0 disables both. The same limit applies separately to
         /// AMQP queues. These metrics expose group, topic and queue names regardless of ACLs.

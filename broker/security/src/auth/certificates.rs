@@ -43,7 +43,8 @@ struct TlsConfigs {
 }
 
 impl Certificates {
-    pub(super) fn open(settings: SecuritySettings, is_inter_node: bool) -> Result<Self, SettingError> {
+    /// Reads the files that `settings` names. With `is_inter_node`, it also builds a client configuration.
+    pub fn open(settings: SecuritySettings, is_inter_node: bool) -> Result<Self, SettingError> {
         let rules = MappingRules::parse(&settings.mapping_rules)
             .map_err(|reason| ("ssl.principal.mapping.rules", reason))?;
         let current =
@@ -56,7 +57,7 @@ impl Certificates {
     }
 
     /// Reloads the files and returns whether they have changed.
-    pub(super) fn reload(&self) -> Result<bool, SettingError> {
+    pub fn reload(&self) -> Result<bool, SettingError> {
         let (sources, old) = (Sources::read(&self.settings)?, self.current());
         if sources == old.sources {
             return Ok(false);

@@ -13,4 +13,5 @@ pub mod listener_security;
 mod mapping_rules;
 pub mod oauth;
 pub mod plain;
+pub mod schema_registry;
 pub mod tls_settings;

@@ -1,0 +1,83 @@
+//! The failures of a request, and the mapping of Kafka's error codes to HTTP status codes.
+
+use hyper::StatusCode;
+use wire::kafka::ErrorCode;
+
+use crate::error::{CliError, is_retriable};
+
+/// The reason why a request failed.
+#[derive(Debug, Clone)]
+pub(super) struct HttpError {
+    pub(super) status: StatusCode,
+    pub(super) message: String,
+}
+
+impl HttpError {
+    pub(super) fn new(status: StatusCode, message: impl Into<String>) -> Self {
+        Self { status, message: message.into() }
+    }
+
+    pub(super) fn bad_request(message: impl Into<String>) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, message)
+    }
+
+    pub(super) fn too_large(message: impl Into<String>) -> Self {
+        Self::new(StatusCode::PAYLOAD_TOO_LARGE, message)
+    }
+
+    pub(super) fn unavailable(message: impl Into<String>) -> Self {
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, message)
+    }
+
+    pub(super) fn bad_gateway(message: impl Into<String>) -> Self {
+        Self::new(StatusCode::BAD_GATEWAY, message)
+    }
+
+    /// Returns whether a retry may succeed.
+    pub(super) fn is_transient(&self) -> bool {
+        self.status == StatusCode::SERVICE_UNAVAILABLE
+    }
+}
+
+impl From<CliError> for HttpError {
+    fn from(error: CliError) -> Self {
+        let status = match error {
+            CliError::Rejected { code, .. } => status_of(code),
+            CliError::Unreachable { .. } => StatusCode::SERVICE_UNAVAILABLE,
+            CliError::Usage(_) => StatusCode::BAD_REQUEST,
+            _ => StatusCode::BAD_GATEWAY,
+        };
+        Self { status, message: error.cause() }
+    }
+}
+
+/// Converts a nonzero error code of a partition into an error.
+pub(super) fn check_partition(partition: i32, code: i16, message: Option<&str>) -> Result<(), HttpError> {
+    Ok(CliError::check(|| format!("partition {partition}"), code, message)?)
+}
+
+fn status_of(code: i16) -> StatusCode {
+    use ErrorCode as E;
+    match ErrorCode::from_code(code) {
+        Some(E::SaslAuthenticationFailed | E::UnsupportedSaslMechanism) => StatusCode::UNAUTHORIZED,
+        Some(
+            E::TopicAuthorizationFailed
+            | E::GroupAuthorizationFailed
+            | E::ClusterAuthorizationFailed
+            | E::PolicyViolation,
+        ) => StatusCode::FORBIDDEN,
+        Some(
+            E::InvalidTopicException
+            | E::InvalidGroupId
+            | E::InvalidRecord
+            | E::CorruptMessage
+            | E::InvalidTimestamp
+            | E::InvalidRequest
+            | E::IllegalSaslState,
+        ) => StatusCode::BAD_REQUEST,
+        Some(E::GroupIdNotFound) => StatusCode::NOT_FOUND,
+        Some(E::MessageTooLarge | E::RecordListTooLarge) => StatusCode::PAYLOAD_TOO_LARGE,
+        _ if is_retriable(code) => StatusCode::SERVICE_UNAVAILABLE,
+        _ => StatusCode::BAD_GATEWAY,
+    }
+}

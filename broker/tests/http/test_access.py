@@ -1,0 +1,136 @@
+"""Credentials, permissions, quotas and requests from web pages."""
+
+import base64
+import functools
+import http.server
+import json
+import os
+import ssl
+import subprocess
+import threading
+import time
+
+import harness
+from proxy import ProxyTest, slow, values
+
+SIGNER, KEYS = harness.WORK / "signer.key", harness.WORK / "keys.json"
+PAGE_PORT = harness.free_port()
+ORIGIN = f"http://localhost:{PAGE_PORT}"
+
+
+def base64url(data):
+    return base64.urlsafe_b64encode(data if isinstance(data, bytes) else json.dumps(data).encode()).decode().rstrip("=")
+
+
+def bearer(user, seconds):
+    signed = f"{base64url({'alg': 'RS256', 'kid': 'k'})}.{base64url({'sub': user, 'exp': int(time.time() + seconds)})}"
+    signature = subprocess.check_output(["openssl", "dgst", "-sha256", "-sign", SIGNER], input=signed.encode())
+    return {"auth": None, "headers": {"Authorization": f"Bearer {signed}.{base64url(signature)}"}}
+
+
+class Logins(ProxyTest):
+    secure = True
+    settings = {
+        "sasl.enabled.mechanisms": "SCRAM-SHA-256,OAUTHBEARER",
+        "sasl.oauthbearer.jwks.endpoint.url": f"file://{KEYS}",
+        "connections.max.reauth.ms": 6000,
+    }
+
+    @classmethod
+    def setUpClass(cls):
+        subprocess.check_call(["openssl", "genrsa", "-out", SIGNER, "2048"])
+        modulus = subprocess.check_output(["openssl", "rsa", "-in", SIGNER, "-noout", "-modulus"], text=True)
+        key = {"kty": "RSA", "kid": "k", "e": "AQAB", "n": base64url(bytes.fromhex(modulus.split("=")[1]))}
+        KEYS.write_text(json.dumps({"keys": [key]}))
+        super().setUpClass()
+
+    def writer(self, topic):
+        """Returns the login of a new user who may only write to the topic."""
+        user = self.unique()
+        login = user, self.broker.cli("user", "create", user).strip()
+        self.broker.cli("acl", "allow", user, "write", "--topic", topic)
+        self.eventually(lambda: self.proxy.request("GET", f"/topics/{topic}", auth=login).ok)
+        return login
+
+    def test_pooled_login_is_not_shared_with_other_credentials(self):
+        self.post(topic := self.topic(), "x")
+        for login in None, ("admin", "wrong"), ("admin", ""), ("", ""), ("=" * 598, "x"), ("a" * 20000, "x"):
+            response = self.expect(401, "POST", f"/topics/{topic}", "y", auth=login)
+            self.assertIn("Basic", response.headers["WWW-Authenticate"])
+        self.assertEqual(values(self.get(topic)), ["x"])
+        self.expect(200, "GET", "/health/ready", auth=None)
+
+    def test_acls_apply_and_deleted_user_loses_access(self):
+        topic, other = self.topic(), self.topic()
+        login = self.writer(topic)
+        self.post(topic, "x", auth=login, headers={"Host": "any.example"})
+        self.post(other, "x", 403, auth=login)
+        self.expect(403, "GET", f"/topics/{topic}/records", auth=login)
+        self.expect(403, "PUT", f"/groups/g/offsets?topic={topic}&cursor=0:0", auth=login)
+        self.assertEqual(self.expect(200, "GET", "/topics", auth=login).json(), [topic])
+        self.broker.cli("user", "delete", login[0])
+        self.eventually(lambda: self.proxy.request("GET", "/topics", auth=login).status_code == 401)
+
+    def test_bearer_token(self):
+        topic = self.topic()
+        self.post(topic, "x", **bearer("admin", 600))
+        self.post(topic, "x", 403, **bearer("nobody", 600))
+        self.post(topic, "x", 401, **bearer("admin", -600))
+        self.post(topic, "x", 401, auth=None, headers={"Authorization": "Bearer " + "x" * 16000})
+
+    @slow
+    def test_quota_slows_the_caller(self):
+        login = self.writer(topic := self.topic())
+        self.broker.cli("quota", "set", "--user", login[0], "--produce", "50KB/s")
+        start = time.monotonic()
+        for _ in range(4):
+            self.post(topic, b"x" * 200000, auth=login)
+        self.assertGreater(time.monotonic() - start, 4)
+
+    def test_certificate_is_reloaded(self):
+        served = functools.partial(ssl.get_server_certificate, ("127.0.0.1", self.proxy.port))
+        before = served()
+        os.replace(harness.certificate("renewed"), harness.certificate("proxy"))
+        self.eventually(lambda: served() != before)
+
+    def test_unsafe_options_are_rejected(self):
+        for option, reason in ("--listen=0.0.0.0:0", "--allow-plaintext"), ("--sasl-user=admin", "each request"):
+            result = subprocess.run([harness.BINARY, "http", option], capture_output=True, text=True, timeout=30)
+            self.assertEqual(result.returncode, 2)
+            self.assertIn(reason, result.stderr)
+
+
+class WebPages(ProxyTest):
+    secure, nodes = False, 1
+    options = ("--allow-origin", ORIGIN, "--allow-host", "proxy.internal")
+
+    def test_cross_site_requests_and_rebinding_are_rejected(self):
+        topic = self.topic()
+        for headers in {"Origin": "http://evil.example"}, {"Origin": "null"}, {"Sec-Fetch-Site": "same-site"}:
+            self.post(topic, "x", 403, headers=headers)
+        for host in "evil.example:8082", "localhost.evil.example":
+            self.expect(401, "GET", "/topics", headers={"Host": host})
+            self.expect(400, "GET", "/topics", headers={"Host": host}, auth=("made", "up"))
+        for host in "proxy.internal:80", "[::1]:1", "LOCALHOST":
+            self.expect(204, "GET", f"/topics/{topic}/records", headers={"Host": host})
+
+    @slow
+    def test_only_the_allowed_page_can_use_a_real_browser(self):
+        topic, pages = self.topic(), harness.WORK / "pages"
+        url = f"{self.proxy.url}/topics/{topic}"
+        pages.mkdir()
+        (pages / "index.html").write_text(f"""<body><script type="module">
+            const post = (options) => fetch("{url}", {{ method: "POST", body: location.hostname, ...options }});
+            try {{
+              await post({{ mode: "no-cors" }}).catch(() => {{}});
+              await post({{ headers: {{ "Content-Type": "application/json" }} }});
+              document.body.textContent = (await fetch("{url}/records")).headers.get("Corelane-Cursor");
+            }} catch {{ document.body.textContent = "blocked"; }}</script>""")
+        handler = functools.partial(http.server.SimpleHTTPRequestHandler, directory=pages)
+        server = http.server.ThreadingHTTPServer(("127.0.0.1", PAGE_PORT), handler)
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        browser = ["chromium", "--headless", "--no-sandbox", "--disable-gpu", "--virtual-time-budget=9000", "--dump-dom"]
+        for page, shown in (f"http://127.0.0.1:{PAGE_PORT}", "blocked"), (ORIGIN, "0:2"):
+            result = subprocess.run([*browser, page], capture_output=True, text=True, timeout=120)
+            self.assertIn(f"<body>{shown}", result.stdout)
+        self.assertEqual(values(self.get(topic)), ["localhost"] * 2)
