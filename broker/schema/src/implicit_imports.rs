@@ -1,7 +1,7 @@
 //! The `.proto` files that a registered schema may import without a reference.
 //!
 //! Confluent's serializers never register `google/type/*` and `confluent/*`, and expect every reader to have them.
-//! The same holds for `google/protobuf/*`, which `protox` includes.
+//! They also omit `google/protobuf/*`, which `protox` includes.
 
 /// Returns the name and the declarations of each file.
 pub(crate) fn files() -> impl Iterator<Item = (&'static str, &'static str)> {

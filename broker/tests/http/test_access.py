@@ -74,7 +74,7 @@ class Logins(ProxyTest):
     def test_bearer_token(self):
         topic = self.topic()
         self.post(topic, "x", **bearer("admin", 600))
-        self.post(topic, "x", 403, **bearer("nobody", 600))
+        self.post(topic, "x", 403, **bearer("stranger", 600))
         self.post(topic, "x", 401, **bearer("admin", -600))
         self.post(topic, "x", 401, auth=None, headers={"Authorization": "Bearer " + "x" * 16000})
 
