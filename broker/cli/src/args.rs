@@ -52,7 +52,7 @@ Examples:
 The web console is at http://127.0.0.1:9644. Any Kafka client can connect to the broker.
 For all settings, see docs/reference/configuration.md or run `corelane config-docs`.";
 
-/// A Kafka-compatible message broker that syncs every record to disk before acknowledging it.
+/// A message broker for Kafka, AMQP, MQTT, STOMP and HTTP clients.
 #[derive(Debug, Parser)]
 #[command(name = "corelane", version, long_version = VERSION.as_str(), after_help = EXAMPLES, args_conflicts_with_subcommands = true)]
 pub struct Args {

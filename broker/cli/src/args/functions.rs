@@ -63,7 +63,7 @@ pub struct RunArgs {
     /// Exchange whole records as lines of JSON, with keys, headers and binary values, as in consume --json
     #[arg(long)]
     pub json: bool,
-    /// Keep one process running, which answers each line of JSON with one that has its id and a list of records
+    /// Keep one process running, which responds to each line of JSON with its id and a list of records
     #[arg(long)]
     pub persistent: bool,
     /// An exit status other than 0 that means success, such as 1 for grep (repeatable)

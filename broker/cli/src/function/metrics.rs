@@ -28,7 +28,7 @@ pub(super) struct Metrics {
 }
 
 impl Metrics {
-    /// Starts a thread that answers every HTTP request to `address` with the metrics.
+    /// Starts a thread that responds to every HTTP request to `address` with the metrics.
     pub(super) fn serve(&self, function: &str, address: &str) -> Result<(), CliError> {
         let listener = TcpListener::bind(address)
             .map_err(|error| CliError::Failed(format!("cannot serve metrics on {address}: {error}")))?;

@@ -58,7 +58,7 @@ pub(super) enum Until {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Ending {
     /// The program has printed the expected number of lines.
-    Answered,
+    Responded,
     Exited {
         status: ExitStatus,
         has_unread_input: bool,
@@ -77,7 +77,7 @@ impl Process {
         ioctl_fionbio(&stdin, true)?;
         ioctl_fionbio(&stdout, true)?;
         ioctl_fionbio(&stderr, true)?;
-        // Larger pipes only save context switches, so a refusal does not matter.
+        // Larger pipes only save context switches, so an error does not matter.
         let _ = fcntl_setpipe_size(&stdin, PIPE_BYTES);
         let _ = fcntl_setpipe_size(&stdout, PIPE_BYTES);
         let child = Command::new(&command[0])
@@ -130,7 +130,7 @@ impl Process {
             if let Until::Lines(expected) = until {
                 lines += memchr::memchr_iter(b'\n', &output[known_bytes..]).count();
                 if lines >= expected {
-                    return Ok(Ending::Answered);
+                    return Ok(Ending::Responded);
                 }
             }
             if self.has_exited && self.stdout.is_none() {

@@ -190,7 +190,7 @@ impl<'a> Program<'a> {
                 }
             }
         }
-        if ending == Ending::Answered && lines.next().is_none() {
+        if ending == Ending::Responded && lines.next().is_none() {
             self.idle = Some(process);
         }
         Ok(first_failure.unwrap_or(Outcome::Complete))
