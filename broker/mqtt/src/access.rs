@@ -32,12 +32,10 @@ impl Access {
         Self { client, messaging: Rc::clone(messaging), grants: RefCell::default() }
     }
 
-    /// Returns whether the client may publish to a topic. Subscribers expect `$SYS` to come from the broker, so no
-    /// client may publish there.
+    /// Returns whether the client may publish to a topic.
     pub(crate) fn may_publish(&self, name: &str) -> bool {
         let grants = self.grants();
         grants.may_write
-            && !name.starts_with("$SYS/")
             && grants.topics.as_ref().is_none_or(|topics| topics.may_write(self.client.identity(), name))
     }
 

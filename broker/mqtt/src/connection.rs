@@ -194,9 +194,11 @@ impl MqttConnection {
         }
         let timeout = Duration::from_secs(seconds.into()) * 3 / 2;
         while self.heard_at.get().elapsed() < timeout {
+            let sent_bytes = self.info.bytes.1.get();
             reactor::sleep_until(self.heard_at.get() + timeout).await;
             // A busy reader cannot hear the client. That excuses the client unless it has stopped reading itself.
-            if self.is_reader_busy.get() && (self.may_deliver() || self.output.is_throttled()) {
+            let is_reading = self.output.unsent_bytes() == 0 || self.info.bytes.1.get() > sent_bytes;
+            if self.is_reader_busy.get() && (is_reading || self.output.is_sealed()) {
                 self.heard_at.set(reactor::now());
             }
         }

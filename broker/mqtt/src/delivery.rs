@@ -76,7 +76,7 @@ impl MqttConnection {
 
     /// Responds to a PUBLISH packet with a QoS above 0. MQTT 3 has no negative acknowledgement, so an error closes
     /// such a connection instead.
-    pub(crate) fn answer_publish(
+    pub(crate) fn respond_to_publish(
         &self,
         qos: Qos,
         id: u16,
@@ -120,7 +120,7 @@ impl MqttConnection {
                     self.mqtt.traffic.rejected.add(1);
                     ReasonCode::QuotaExceeded.because("a message could not be stored")
                 });
-                if let Err(failure) = self.answer_publish(qos, packet_id, result) {
+                if let Err(failure) = self.respond_to_publish(qos, packet_id, result) {
                     self.fail(failure);
                 }
                 self.unacknowledged.update(|count| count - 1);

@@ -166,7 +166,7 @@ impl<'a> Reader<'a> {
             return Ok(());
         }
         connection.output.wait_until(|| connection.unacknowledged.get() == 0).await;
-        connection.answer_publish(qos, id, Err(failure))
+        connection.respond_to_publish(qos, id, Err(failure))
     }
 
     async fn subscribe(&self, id: u16, requests: Vec<(Subscription, RetainHandling)>) -> Result<(), Failure> {
@@ -200,8 +200,10 @@ impl<'a> Reader<'a> {
                 Err(error) => return Err(session_failure(error)),
             }
         }
-        connection.respond(|out| connection.terms.encoder.subscribed(out, id, &results));
-        with_retained.into_iter().try_for_each(|subscription| connection.request_retained(subscription))
+        let send_suback = || connection.respond(|out| connection.terms.encoder.subscribed(out, id, &results));
+        let remaining =
+            connection.session.finish_subscribe(with_retained, send_suback).await.map_err(session_failure)?;
+        remaining.into_iter().try_for_each(|subscription| connection.request_retained(subscription))
     }
 
     async fn unsubscribe(&self, id: u16, filters: Vec<String>) -> Result<(), Failure> {
