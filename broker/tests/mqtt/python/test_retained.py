@@ -16,6 +16,14 @@ class Retained(MqttTest):
         for client in (self.client(), self.session(), early):
             self.assertTrue(client.subscribe(self.topic).receive().retain)
 
+    def test_message_that_follows_suback_arrives_once(self):
+        client = self.client()
+        for text in numbers(20):
+            client.paho.subscribe([(f"{self.topic}/{text}/{number}", 2) for number in range(10)])
+            client.response()
+            client.publish(f"{self.topic}/{text}/9", text, 2, retain=True)
+        client.expect(*numbers(20))
+
     def test_last_retained_message_wins(self):
         publisher = self.client()
         publisher.publish_all(self.topic, numbers(100), retain=True)

@@ -6,13 +6,16 @@ use std::sync::Arc;
 
 use broker_messaging::auth::Client;
 use broker_messaging::publish::Publisher;
+use futures_util::future::try_join_all;
 use reactor::sync::Notify;
 
 use super::inbox::{Admission, Event, Inbox};
 use super::link::{Link, Waiter};
 use super::pipeline::Pipeline;
 use super::publishing::QueueResults;
-use crate::limits::{TAKEOVER_DELAY_MIN, TAKEOVER_TIMEOUT, TICK_INTERVAL};
+use crate::limits::{
+    BATCH_BYTES, READS_BEFORE_SUBACK_MAX, TAKEOVER_DELAY_MIN, TAKEOVER_TIMEOUT, TICK_INTERVAL,
+};
 use crate::protocol::{Command, Connect, ConnectionId, Operation, Owner, Reply, partition_for};
 use crate::{ConnectOptions, Mqtt, SessionError, SessionKey, Subscription, retained};
 
@@ -110,6 +113,47 @@ impl Session {
     pub fn unsubscribe(&self, filter: String) -> impl Future<Output = Result<bool, SessionError>> + use<> {
         let reply = self.connection.request(Operation::Unsubscribe(filter));
         async { Ok(reply.await? == Reply::Existed) }
+    }
+
+    /// Reads the retained messages of new subscriptions, calls `send_suback`, and then delivers them. A message that is
+    /// published after the SUBACK thus arrives only once.
+    ///
+    /// Returns the subscriptions for which that would take too long or too much memory. The caller passes them to
+    /// [`Self::send_retained`].
+    ///
+    /// # Errors
+    /// Fails if the retained store or the coordinator is unavailable.
+    pub async fn finish_subscribe(
+        &self,
+        subscriptions: Vec<Subscription>,
+        send_suback: impl FnOnce(),
+    ) -> Result<Vec<Subscription>, SessionError> {
+        let connection = &self.connection;
+        if subscriptions.is_empty() || connection.inbox.borrow().is_congested() {
+            send_suback();
+            return Ok(subscriptions);
+        }
+        let _guard = RetainedRead(connection);
+        connection.request(Operation::BeginRetained).await?;
+        let (mut deliveries, mut remaining, mut read_bytes) = (Vec::new(), Vec::new(), 0);
+        for (index, subscription) in subscriptions.into_iter().enumerate() {
+            if index >= READS_BEFORE_SUBACK_MAX || read_bytes >= BATCH_BYTES {
+                remaining.push(subscription);
+                continue;
+            }
+            let read =
+                Box::pin(retained::read(&connection.mqtt, &self.key.vhost, &subscription.filter, None));
+            let page = read.await.ok_or(SessionError::Unavailable)?;
+            read_bytes += page.publications.iter().map(|publication| publication.bytes()).sum::<usize>();
+            if page.next.is_some() {
+                remaining.push(subscription);
+            } else if !page.publications.is_empty() {
+                deliveries.push(Operation::Retained(page.publications, Box::new(subscription)));
+            }
+        }
+        send_suback();
+        try_join_all(deliveries.into_iter().map(|delivery| connection.request(delivery))).await?;
+        Ok(remaining)
     }
 
     /// Delivers the retained messages that match a subscription, as fast as the caller takes its events.

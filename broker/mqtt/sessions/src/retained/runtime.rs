@@ -183,7 +183,8 @@ impl Coordinator for RetainedRuntime {
     }
 
     fn report_corrupt_load(&self) {
-        error!("loaded the retained MQTT messages from a corrupt log; some may be missing or outdated");
+        let partition = self.log.partition.log.name();
+        error!(%partition, "loaded the retained MQTT messages from a corrupt log; some may be missing or outdated");
     }
 
     fn report_failed_load(&self, cause: &str) {
