@@ -136,11 +136,13 @@ impl<'a> Reader<'a> {
     fn publish(&self, publication: Publication, id: u16) -> Result<(), Failure> {
         let (connection, name) = (self.connection, &publication.topic);
         connection.mqtt.traffic.received.add(1);
-        if !connection.access.may_publish(name) {
-            return Err(self.deny("publish", name));
-        }
-        if let Some(reason) = blocked_reason_in(&connection.mqtt.messaging, &connection.info.vhost) {
-            return Err(ReasonCode::QuotaExceeded.because(reason.as_str()));
+        if !connection.session.is_repetition(publication.qos, id) {
+            if !connection.access.may_publish(name) {
+                return Err(self.deny("publish", name));
+            }
+            if let Some(reason) = blocked_reason_in(&connection.mqtt.messaging, &connection.info.vhost) {
+                return Err(ReasonCode::QuotaExceeded.because(reason.as_str()));
+            }
         }
         let is_acknowledged = publication.qos != Qos::AtMostOnce;
         connection.session.publish(publication, id).map_err(|exception| match exception.code {

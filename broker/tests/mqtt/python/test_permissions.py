@@ -5,7 +5,7 @@ import ssl
 
 import pika
 from mqtt_harness import MqttTest, authority, corelane_only, harness, unique
-from raw_mqtt import PUBACK, RawClient
+from raw_mqtt import PUBACK, PUBCOMP, PUBREC, PUBREL, RawClient, u16
 
 NOT_AUTHORIZED, ADMINISTRATIVE_ACTION = 0x87, 0x98
 
@@ -40,6 +40,19 @@ class TopicPermissions(AccessTest):
         device.publish("other", b"b")
         device.ping()
         watcher.expect("a", "a")
+
+    def test_repetition_of_an_accepted_qos_2_message_is_not_denied(self):
+        watcher, device = self.client().subscribe("#"), self.raw_session(login=self.device)
+        device.publish("old", b"first", 2, 7)
+        device.expect(PUBREC)
+        self.restrict(write=["new"])
+        device = self.raw_session(login=self.device)
+        for name, payload in (("old", b"first"), ("new", b"second")):
+            device.publish(name, payload, 2, 7, dup=name == "old")
+            self.assertEqual(device.expect(PUBREC), u16(7))
+            device.send(PUBREL, u16(7))
+            device.expect(PUBCOMP)
+        watcher.expect("first", "second")
 
     def test_mqtt_3_client_is_closed_instead_of_acknowledged(self):
         self.restrict()

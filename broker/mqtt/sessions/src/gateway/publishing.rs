@@ -36,7 +36,7 @@ impl Session {
         if !connection.is_open() {
             return Ok(());
         }
-        if publication.qos == Qos::ExactlyOnce && connection.pipeline.borrow().reserved.contains(&packet_id) {
+        if self.is_repetition(publication.qos, packet_id) {
             connection.update_pipeline(|pipeline| pipeline.repeat(packet_id));
             return Ok(());
         }
@@ -51,6 +51,12 @@ impl Session {
             retained::store(&connection.mqtt, publication, connection.resolver(number));
         }
         Ok(())
+    }
+
+    /// Returns whether a PUBLISH repeats an accepted QoS 2 publication. The caller must not reject it, because the
+    /// client would then reuse a packet identifier that is still reserved.
+    pub fn is_repetition(&self, qos: Qos, packet_id: u16) -> bool {
+        qos == Qos::ExactlyOnce && self.connection.pipeline.borrow().reserved.contains(&packet_id)
     }
 
     /// Handles a PUBREL. An [`Event::Completed`](crate::Event::Completed) follows.
@@ -93,10 +99,10 @@ impl Connection {
         while let Some(action) = next_action() {
             match action {
                 Action::Broadcast(number, publication) => {
-                    self.mqtt.broadcast(&publication, self.resolver(number))
+                    self.mqtt.broadcast(&publication, &self.completion(number));
                 }
                 Action::Submit(number, operation) => {
-                    let waiter = Waiter::Shared(Completion::new(self.resolver(number)));
+                    let waiter = Waiter::Shared(self.completion(number));
                     self.link.submit(Command::Session(self.id, operation), waiter);
                 }
                 Action::Respond(response) => self.receive(|inbox| inbox.respond(response)),
@@ -113,6 +119,11 @@ impl Connection {
         }
         self.leave_if_finished();
         result
+    }
+
+    fn completion(self: &Rc<Self>, number: u64) -> Rc<Completion> {
+        let fence = self.pipeline.borrow().fence_of(number).map(|fence| (Rc::clone(fence), number));
+        Completion::new(fence, self.resolver(number))
     }
 
     fn resolver(self: &Rc<Self>, number: u64) -> Box<dyn FnOnce(bool)> {
