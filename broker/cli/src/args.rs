@@ -253,7 +253,7 @@ pub struct ServeArgs {
     #[allow(clippy::doc_markdown, reason = "the doc comment is help text")]
     pub listen: Option<String>,
     /// Also serve these protocols: amqp (port 5672, and 15672 for the management API), mqtt (1883) or stomp
-    /// (61613) (repeatable)
+    /// (61613); for HTTP, run `corelane http` (repeatable)
     #[arg(long, value_name = "PROTOCOL,...")]
     pub enable: Vec<String>,
     /// All nodes of the cluster, including this one; use the same list on every node
