@@ -146,6 +146,13 @@ class MemoryTopics(unittest.TestCase):
             self.assertEqual(self.cli("consume", topic, "--share-group", group, "--count", 1), body + "\n")
             self.assertEqual(self.cli("consume", view, "--exit"), body + "\n")
 
+        def counted(event):
+            series = f'corelane_queue_{event}_records_total{{group="{group}"'
+            return sum(node.metric(series) for node in self.broker.nodes)
+
+        eventually(lambda: counted("accepted"), "the metrics of the queue")
+        self.assertLessEqual(counted("deleted"), 1, "the gap in the offsets counts as deleted records")
+
     @unittest.skipIf(harness.NODES == 1, "needs a cluster")
     def test_isolated_node_rejects_records(self):
         topic = self.create("isolated")

@@ -115,6 +115,14 @@ impl Queue {
         self.set_end(self.end.max(log_start));
     }
 
+    /// Skips the unread offsets below `first_offset`, at which the log was recreated. They do not count as deleted
+    /// records, because most of them never had one. [`Self::advance_log_start`] must be called next.
+    pub fn skip_unread_below(&mut self, first_offset: i64) {
+        if self.end < first_offset {
+            self.set_end(first_offset);
+        }
+    }
+
     /// Forgets everything about the offsets from `log_end` on, because the log has lost those records and will
     /// reuse their offsets. Returns whether the queue had read any of them. This must be called
     /// before the first delivery.

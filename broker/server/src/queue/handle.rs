@@ -217,7 +217,10 @@ impl Queue {
     pub(super) fn follow_log_start(&self) {
         let log_start = self.partition.log_start_offset();
         if self.machine.borrow().has_offsets_below(log_start) {
-            self.update(|machine| machine.advance_log_start(log_start));
+            self.update(|machine| {
+                machine.skip_unread_below(self.partition.recreated_at());
+                machine.advance_log_start(log_start);
+            });
         }
     }
 

@@ -22,6 +22,12 @@ impl MemoryState {
 }
 
 impl Partition {
+    /// Returns the offset at which a memory partition started after its last restart or move. It is 0 for a durable
+    /// partition.
+    pub fn recreated_at(&self) -> i64 {
+        self.memory.first_offset
+    }
+
     /// Returns whether this is a memory partition that was restarted or moved after it had reached `offset`.
     pub(crate) fn was_recreated_after(&self, offset: i64) -> bool {
         (0..self.memory.first_offset).contains(&offset)
