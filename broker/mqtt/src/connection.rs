@@ -16,14 +16,14 @@ use broker_messaging::auth::Client;
 use broker_messaging::stats::ConnectionInfo;
 use broker_model::metrics::CloseReason;
 use broker_mqtt_sessions::{Mqtt, Session, SessionError, SessionKey};
-use futures_util::future::select;
+use futures_util::future::{Either, select};
 use reactor::{Instant, Priority, Shutdown, Task};
 use tracing::{debug, info};
 use wire_mqtt::{Encoder, Failure, ReasonCode};
 
 use crate::access::Access;
 use crate::delivery::{self, RetainedRequests};
-use crate::limits::UNSENT_BYTES_MAX;
+use crate::limits::{TAKEOVER_POLL_INTERVAL, TAKEOVER_READ_TIMEOUT, UNSENT_BYTES_MAX};
 use crate::reader::Reader;
 
 /// The parameters that the handshake has settled.
@@ -183,7 +183,25 @@ impl MqttConnection {
                 select(self.info.close_requested.notified(), pin!(self.session.closed())).await;
             }
         });
-        select(forced, pin!(self.keep_alive_expired())).await.factor_first().0.into()
+        match select(forced, select(pin!(self.keep_alive_expired()), pin!(self.taken_over()))).await {
+            Either::Left((failure, _)) => failure.into(),
+            Either::Right((either, _)) => either.factor_first().0.into(),
+        }
+    }
+
+    /// Waits until another connection asks for the session, and the reader has run out of input. A client that
+    /// reconnects quickly may have left messages and its DISCONNECT in this socket.
+    async fn taken_over(&self) -> Failure {
+        self.session.superseded().await;
+        let (started, mut quiet_polls) = (reactor::now(), 0);
+        // After a stall of the shard, one timer can fire ahead of a receive that is ready.
+        while quiet_polls < 2 && started.elapsed() < TAKEOVER_READ_TIMEOUT {
+            let heard_at = self.heard_at.get();
+            reactor::sleep(TAKEOVER_POLL_INTERVAL).await;
+            let is_quiet = !self.is_reader_busy.get() && self.heard_at.get() == heard_at;
+            quiet_polls = if is_quiet { quiet_polls + 1 } else { 0 };
+        }
+        session_failure(SessionError::TakenOver)
     }
 
     /// Waits until the client has been silent for one and a half Keep Alive intervals (section 3.1.2.10).
@@ -212,7 +230,9 @@ impl MqttConnection {
             self.report_failure(failure);
             // The client would otherwise repeat the messages that are about to be acknowledged.
             let is_drained = || self.unacknowledged.get() == 0 || self.session.close_reason().is_some();
-            let _ = reactor::timeout(DRAIN_TIMEOUT, self.output.wait_until(is_drained)).await;
+            if failure.code != ReasonCode::SessionTakenOver {
+                let _ = reactor::timeout(DRAIN_TIMEOUT, self.output.wait_until(is_drained)).await;
+            }
             self.respond(|out| self.terms.encoder.disconnect(out, failure));
         }
         deliveries.cancel();
@@ -270,6 +290,7 @@ pub(crate) fn session_failure(error: SessionError) -> Failure {
         SessionError::TakenOver => ReasonCode::SessionTakenOver,
         SessionError::Deleted => ReasonCode::AdministrativeAction,
         SessionError::QuotaExceeded => ReasonCode::QuotaExceeded,
+        SessionError::OwnedByOtherUser => ReasonCode::NotAuthorized,
         SessionError::Unavailable => ReasonCode::ServerBusy,
     };
     code.because(error.to_string())

@@ -108,9 +108,10 @@ impl Handshake<'_> {
             return Err(ReasonCode::ServerUnavailable.because(reason).into());
         }
         before_deadline(connection, temporary::synchronized(&mqtt.messaging)).await?;
-        let connecting = Session::connect(mqtt, &access.client, session_options(&connect, &key));
+        let connecting =
+            Session::connect(mqtt, &access.client, session_options(&connect, &key, self.encoder.version));
         let (session, is_present) = connecting.await.map_err(|error| match error {
-            SessionError::QuotaExceeded => session_failure(error),
+            SessionError::QuotaExceeded | SessionError::OwnedByOtherUser => session_failure(error),
             _ => ReasonCode::ServerUnavailable.because(error.to_string()),
         })?;
 
@@ -209,7 +210,7 @@ async fn before_deadline<T>(connection: &Connection, step: impl Future<Output = 
     })
 }
 
-fn session_options(connect: &Connect<'_>, key: &Arc<SessionKey>) -> ConnectOptions {
+fn session_options(connect: &Connect<'_>, key: &Arc<SessionKey>, version: Version) -> ConnectOptions {
     let will = connect.will.clone().map(|wire_mqtt::Will { mut message, delay_s }| {
         let message_expiry_s = message.expiry_s.take().filter(|seconds| *seconds > 0);
         Will { publication: to_publication(key, &message), delay_s, message_expiry_s }
@@ -220,6 +221,7 @@ fn session_options(connect: &Connect<'_>, key: &Arc<SessionKey>) -> ConnectOptio
         expiry_s: connect.session_expiry_s,
         receive_maximum: connect.receive_maximum.unwrap_or(u16::MAX),
         will,
+        stops_at_failure: version != Version::V5,
     }
 }
 

@@ -1,5 +1,7 @@
 //! The limits of MQTT connections.
 
+use std::time::Duration;
+
 /// The size of the largest packet from an authenticated client, which CONNACK announces as Maximum Packet Size.
 pub(crate) const PACKET_BYTES_MAX: usize = broker_messaging::limits::BODY_BYTES_MAX;
 /// The length of the longest client ID.
@@ -13,3 +15,8 @@ pub(crate) const RETAINED_REQUESTS_BYTES_MAX: usize = 4 << 20;
 /// Deliveries pause while a connection has this many unsent bytes, and longer payloads are written in parts of this
 /// size. It is small because each subscriber has its own copy of these bytes, whereas queued messages are shared.
 pub(crate) const UNSENT_BYTES_MAX: usize = 32 << 10;
+
+/// How long a superseded connection may go on reading. It must end before the coordinator forces the takeover.
+pub(crate) const TAKEOVER_READ_TIMEOUT: Duration = Duration::from_secs(3);
+/// How often a superseded connection checks whether its input has ended.
+pub(crate) const TAKEOVER_POLL_INTERVAL: Duration = Duration::from_millis(5);

@@ -27,6 +27,8 @@ const BACKLOG_BYTES_MAX: usize = 128 << 20;
 pub const QUEUED_MESSAGES_MAX: usize = 100_000;
 /// The number of subscriptions of one session.
 pub const SUBSCRIPTIONS_MAX: usize = 20_000;
+/// The number of Subscription Identifiers in one delivery. Further ones are left out.
+pub const SUBSCRIPTION_IDS_MAX: usize = 32;
 /// The number of unacknowledged deliveries of one session, whatever its Receive Maximum is.
 pub const IN_FLIGHT_MESSAGES_MAX: u16 = 1_024;
 /// The number of unacknowledged messages of one session that its gateway may have. It exceeds the client's Receive
@@ -51,6 +53,8 @@ pub(crate) const FRAGMENT_BYTES_MAX: usize = 768 << 10;
 pub(crate) const DEFERRED_RECORDS_MAX: usize = 1_024;
 /// The size that is added to the state when snapshots are scheduled, so that passing messages cause few of them.
 pub(crate) const SNAPSHOT_SLACK_BYTES: usize = 8 << 20;
+/// The size of the largest state of which a snapshot is written while the disk is full.
+pub(crate) const FULL_DISK_SNAPSHOT_BYTES_MAX: usize = 2 << 20;
 /// The size of the deliveries for a responsive gateway at which publishers wait for it.
 pub(crate) const STREAM_CONGESTED_BYTES: usize = 2 << 20;
 /// The size of the deliveries for a gateway from which deliveries at QoS 0 are dropped.

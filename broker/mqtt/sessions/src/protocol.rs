@@ -96,6 +96,8 @@ pub(crate) enum Command {
     Publish(Arc<Publication>),
     Connect(Box<Connect>),
     Session(ConnectionId, Operation),
+    /// Fails. It takes the number of a publication that must not follow a failed one.
+    Withdrawn,
 }
 
 #[derive(Archive, Serialize, Deserialize, Debug, Clone)]
@@ -147,7 +149,7 @@ pub(crate) enum Reply {
     Done,
     /// The connection has resumed a session, which has reserved these packet identifiers.
     Resumed(Vec<u16>),
-    /// The previous connection of the session has been asked to close, and has yet to do so.
+    /// The previous connection of the session has yet to close, or its will has yet to be published.
     Busy,
     /// The session had a subscription with this filter.
     Existed,
@@ -160,6 +162,8 @@ pub(crate) enum Notice {
     /// Lets a connection send PUBREL.
     Release(ConnectionId, Sequence),
     Close(ConnectionId, SessionError),
+    /// Another connection waits for the session. This one must finish its input and close.
+    Superseded(ConnectionId),
     /// Starts a stream. Of the connections before `below`, only the sorted `connections` still have a session.
     Reset {
         below: ConnectionId,
@@ -230,6 +234,10 @@ impl Sequence {
 }
 
 impl Command {
+    pub(crate) fn is_publication(&self) -> bool {
+        matches!(self, Self::Publish(_) | Self::Session(_, Operation::Publish(..)))
+    }
+
     /// Returns the estimated memory.
     pub(crate) fn bytes(&self) -> usize {
         let content_bytes = match self {
@@ -244,7 +252,7 @@ impl Command {
             Self::Session(_, Operation::Retained(page, _)) => {
                 page.iter().map(|retained| retained.bytes()).sum()
             }
-            Self::Session(..) => 0,
+            Self::Session(..) | Self::Withdrawn => 0,
         };
         ITEM_BYTES + content_bytes
     }

@@ -54,6 +54,9 @@ pub struct ConnectOptions {
     /// The number of unacknowledged deliveries that the client accepts.
     pub receive_maximum: u16,
     pub will: Option<Will>,
+    /// Whether a failed publication also fails all later ones. An MQTT 3 client needs this to keep its order, because it
+    /// is disconnected and then repeats them.
+    pub stops_at_failure: bool,
 }
 
 /// The reason why an operation has failed, or why a connection has lost its session.
@@ -67,6 +70,8 @@ pub enum SessionError {
     QuotaExceeded,
     #[error("the session coordinator is unavailable")]
     Unavailable,
+    #[error("the client ID belongs to the session of another user")]
+    OwnedByOtherUser,
 }
 
 /// A description of a session for administrators.

@@ -24,7 +24,7 @@ use tracing::error;
 use wire::kafka::ErrorCode;
 
 use self::fragments::{Assembler, Fragment};
-use crate::limits::{FRAGMENT_BYTES_MAX, RETRY_DELAY, SNAPSHOT_SLACK_BYTES};
+use crate::limits::{FRAGMENT_BYTES_MAX, FULL_DISK_SNAPSHOT_BYTES_MAX, RETRY_DELAY, SNAPSHOT_SLACK_BYTES};
 use crate::state::records::Record;
 use crate::state::{Cursor, State};
 use crate::{Mqtt, Usage};
@@ -68,6 +68,7 @@ impl SessionCoordinator {
         self.wait_until(|state| !state.journal.is_full()).await?;
         let mut state = self.state.borrow_mut();
         state.begin_step(reactor::wall_clock_ms(), self.log.shard.store.is_full());
+        state.access = self.log.shard.image();
         let result = step(&mut state);
         if state.has_output() {
             self.changed.notify_all();
@@ -192,6 +193,10 @@ impl Coordinator for SessionCoordinator {
     }
 
     async fn stage_snapshot_chunk(&self, cursor: &mut Cursor) -> Result<bool, ErrorCode> {
+        // A large snapshot would use up the reserve that clients need to connect and to drain their backlogs.
+        if self.log.shard.store.is_full() && self.usage().bytes > FULL_DISK_SNAPSHOT_BYTES_MAX {
+            return Err(ErrorCode::KafkaStorageError);
+        }
         let is_complete = self.step(|state| state.snapshot(cursor)).await.ok_or(ErrorCode::NotCoordinator)?;
         self.commit().await.ok_or(ErrorCode::NotCoordinator)?;
         Ok(!is_complete)
@@ -199,5 +204,5 @@ impl Coordinator for SessionCoordinator {
 }
 
 fn empty_state(mqtt: &Mqtt, log: &CoordinatorLog) -> State {
-    State::new(log.partition.id.index, mqtt.budgets, Rc::clone(&mqtt.counters))
+    State::new(log.partition.id.index, mqtt.budgets, Rc::clone(&mqtt.counters), log.shard.image())
 }

@@ -1,4 +1,4 @@
-//! Publishes the wills that are due. A will is removed after it is published, so a failover can repeat it.
+//! Publishes the wills that are due. A failover can repeat the copies for queues, but not those for MQTT subscribers.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -31,15 +31,16 @@ impl SessionCoordinator {
             let wills: Vec<_> = self.state.borrow().due_wills().take(WILLS_PER_ROUND).collect();
             self.commit().await?;
             join_all(wills.iter().map(|(number, due)| async move {
-                publish(&self.mqtt, due).await;
-                self.step(|state| state.finish_will(*number)).await
+                let publication = store_copies(&self.mqtt, due).await;
+                self.step(|state| state.finish_will(*number, publication)).await
             }))
             .await;
         }
     }
 }
 
-async fn publish(mqtt: &Rc<Mqtt>, DueWill { owner, will }: &DueWill) {
+/// Sends a will to queues and to the retained store. Returns its publication, unless its owner has lost the permission.
+async fn store_copies(mqtt: &Rc<Mqtt>, DueWill { owner, will }: &DueWill) -> Option<Arc<Publication>> {
     let expires_at_ms =
         will.message_expiry_s.map(|expiry_s| reactor::wall_clock_ms() + 1_000 * i64::from(expiry_s));
     let publication = Arc::new(Publication { expires_at_ms, ..will.publication.clone() });
@@ -51,16 +52,17 @@ async fn publish(mqtt: &Rc<Mqtt>, DueWill { owner, will }: &DueWill) {
     };
     let publisher = match send_to_queues(mqtt, owner, &publication).await {
         Ok(publisher) => publisher,
-        Err(exception) => return report(&exception.reason),
+        Err(exception) => {
+            report(&exception.reason);
+            return None;
+        }
     };
-    if publication.retain && !result_of(|done| retained::store(mqtt, Arc::clone(&publication), done)).await {
+    if publication.retain && !retain(mqtt, &publication).await {
         report("it could not be stored as a retained message");
-    }
-    if !result_of(|done| mqtt.broadcast(&publication, done)).await {
-        report("a session coordinator is unavailable or has a full disk");
     }
     publisher.flush().await;
     mqtt.counters.wills.update(|count| count + 1);
+    Some(publication)
 }
 
 /// Checks the current permissions of the owner, and sends a will to the queues that are bound to its topic.
@@ -82,9 +84,8 @@ async fn send_to_queues(
     Ok(publisher)
 }
 
-/// Starts an operation that reports its success to a callback, and waits for it.
-async fn result_of(start: impl FnOnce(Box<dyn FnOnce(bool)>)) -> bool {
+async fn retain(mqtt: &Rc<Mqtt>, publication: &Arc<Publication>) -> bool {
     let (sender, receiver) = oneshot::channel();
-    start(Box::new(move |is_stored| _ = sender.send(is_stored)));
+    retained::store(mqtt, Arc::clone(publication), Box::new(move |is_stored| _ = sender.send(is_stored)));
     receiver.await.unwrap_or(false)
 }

@@ -15,6 +15,7 @@ use reactor::sync::Notify;
 use tracing::warn;
 
 use super::inbox::SharedPublication;
+use super::pipeline::Fence;
 use super::session::Connection;
 use crate::limits::{BATCH_BYTES, ITEMS_PER_YIELD};
 use crate::protocol::{Command, CommandBatch, ConnectionId, GatewayId, Notice, Reply, Request, Response};
@@ -43,23 +44,35 @@ pub(super) enum Waiter {
 /// Reports whether a set of commands has succeeded, once the last [`Waiter`] that refers to it has a reply.
 pub(super) struct Completion {
     has_failed: Cell<bool>,
+    /// The fence of the publisher, and the number of the publication.
+    fence: Option<(Rc<Fence>, u64)>,
     done: Box<dyn FnOnce(bool)>,
 }
 
 impl Completion {
-    pub(super) fn new(done: Box<dyn FnOnce(bool)>) -> Rc<Self> {
-        Rc::new(Self { has_failed: Cell::new(false), done })
+    pub(super) fn new(fence: Option<(Rc<Fence>, u64)>, done: Box<dyn FnOnce(bool)>) -> Rc<Self> {
+        Rc::new(Self { has_failed: Cell::new(false), fence, done })
     }
 }
 
 impl Waiter {
+    fn is_fenced(&self) -> bool {
+        let Self::Shared(completion) = self else { return false };
+        completion.fence.as_ref().is_some_and(|(fence, number)| fence.blocks(*number))
+    }
+
     fn resolve(self, reply: Reply) {
         match self {
             Self::None => {}
             Self::Reply(sender) => drop(sender.send(reply)),
             Self::Shared(completion) => {
-                completion.has_failed.update(|has_failed| has_failed || reply != Reply::Done);
-                if let Some(Completion { has_failed, done }) = Rc::into_inner(completion) {
+                if reply != Reply::Done {
+                    completion.has_failed.set(true);
+                    if let Some((fence, number)) = &completion.fence {
+                        fence.record_failure(*number);
+                    }
+                }
+                if let Some(Completion { has_failed, done, .. }) = Rc::into_inner(completion) {
                     done(!has_failed.get());
                 }
             }
@@ -163,7 +176,10 @@ impl Link {
             bytes >= BATCH_BYTES
         });
         let count = last.map_or(waiting.len(), |last| last + 1);
-        let (commands, waiters) = waiting.drain(..count).unzip();
+        let (commands, waiters) = waiting
+            .drain(..count)
+            .map(|(command, waiter)| (if waiter.is_fenced() { Command::Withdrawn } else { command }, waiter))
+            .unzip();
         (Arc::new(CommandBatch { gateway: self.id.get(), first: self.resolved.get(), commands }), waiters)
     }
 
@@ -202,6 +218,7 @@ impl Link {
                 self.with_connection(id, |connection| connection.receive(|inbox| inbox.release(sequence)));
             }
             Notice::Close(id, reason) => self.with_connection(id, |connection| connection.close(reason)),
+            Notice::Superseded(id) => self.with_connection(id, |connection| connection.supersede()),
             Notice::Reset { below, connections } => {
                 self.close_where(|id| id < below && connections.binary_search(&id).is_err());
             }

@@ -74,11 +74,10 @@ impl Mqtt {
         }
     }
 
-    /// Sends a publication to all coordinators. `done` is called later, with whether all have committed it.
-    pub(crate) fn broadcast(self: &Rc<Self>, publication: &Arc<Publication>, done: Box<dyn FnOnce(bool)>) {
-        let completion = Completion::new(done);
+    /// Sends a publication to all coordinators.
+    fn broadcast(self: &Rc<Self>, publication: &Arc<Publication>, completion: &Rc<Completion>) {
         for link in self.links() {
-            link.submit(Command::Publish(Arc::clone(publication)), Waiter::Shared(Rc::clone(&completion)));
+            link.submit(Command::Publish(Arc::clone(publication)), Waiter::Shared(Rc::clone(completion)));
         }
     }
 
@@ -131,9 +130,10 @@ impl MqttService for Mqtt {
     fn publish(self: Rc<Self>, vhost: &str, message: &Message, copy: PendingCopy) {
         let origin = Arc::new(SessionKey { vhost: vhost.to_owned(), client_id: String::new() });
         match mapping::from_message(origin, message) {
-            Some(publication) => {
-                self.broadcast(&Arc::new(publication), Box::new(|is_stored| copy.finish(is_stored)))
-            }
+            Some(publication) => self.broadcast(
+                &Arc::new(publication),
+                &Completion::new(None, Box::new(|is_stored| copy.finish(is_stored))),
+            ),
             None => copy.finish(true),
         }
     }

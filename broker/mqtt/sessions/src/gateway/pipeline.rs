@@ -6,7 +6,9 @@
 //! session that can be resumed is therefore *relayed*: the session's coordinator stores it together with its packet
 //! identifier, and passes it on. That comes after all its other copies, because a repetition is ignored from then on.
 
+use std::cell::Cell;
 use std::collections::{BTreeSet, VecDeque};
+use std::rc::Rc;
 use std::sync::Arc;
 
 use super::inbox::Event;
@@ -22,6 +24,8 @@ pub(super) struct Pipeline {
     pub(super) reserved: BTreeSet<u16>,
     /// The memory of the unacknowledged packets.
     pub(super) bytes: usize,
+    /// Is present if a failed publication also fails all later ones.
+    pub(super) fence: Option<Rc<Fence>>,
     slots: VecDeque<Slot>,
     /// The number of the first slot.
     start: u64,
@@ -36,6 +40,11 @@ pub(super) struct Pipeline {
     /// The number of results from queues so far.
     confirmed: u64,
 }
+
+/// The number of a connection's first failed publication at QoS 1 or 2. The links share it, so that they can withdraw
+/// later publications before all results of that one are in.
+#[derive(Default)]
+pub(super) struct Fence(Cell<Option<u64>>);
 
 /// A step that the caller must take.
 #[derive(Debug)]
@@ -66,7 +75,25 @@ enum Packet {
     },
 }
 
+impl Fence {
+    pub(super) fn record_failure(&self, number: u64) {
+        self.0.update(|first| Some(first.map_or(number, |first| first.min(number))));
+    }
+
+    pub(super) fn blocks(&self, number: u64) -> bool {
+        self.0.get().is_some_and(|first| first < number)
+    }
+}
+
 impl Pipeline {
+    /// Returns the fence that applies to an unfinished packet, if any.
+    pub(super) fn fence_of(&self, number: u64) -> Option<&Rc<Fence>> {
+        let packet = &self.slots[(number - self.start) as usize].packet;
+        self.fence
+            .as_ref()
+            .filter(|_| matches!(packet, Packet::Publish(publication) if publication.qos > Qos::AtMostOnce))
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.slots.is_empty()
     }
@@ -95,10 +122,12 @@ impl Pipeline {
 
     /// Records the result from the queues for the publications up to the `last`, counted from 1.
     pub(super) fn confirm(&mut self, last: u64, is_stored: bool) {
-        for number in self.unconfirmed.drain(..(last - self.confirmed) as usize) {
-            self.slots[(number - self.start) as usize].has_failed |= !is_stored;
+        while self.confirmed < last
+            && let Some(number) = self.unconfirmed.pop_front()
+        {
+            self.confirmed += 1;
+            self.record_result(number, is_stored);
         }
-        self.confirmed = last;
     }
 
     /// Records the result from the retained store or from the coordinators.
@@ -106,7 +135,7 @@ impl Pipeline {
         let slot = &mut self.slots[(number - self.start) as usize];
         assert!(slot.is_busy, "each request has one result");
         slot.is_busy = false;
-        slot.has_failed |= !is_stored;
+        self.record_result(number, is_stored);
     }
 
     pub(super) fn next_action(&mut self) -> Option<Action> {
@@ -128,6 +157,17 @@ impl Pipeline {
         let is_busy = matches!(&packet, Packet::Publish(publication) if publication.retain);
         self.bytes += packet.bytes();
         self.slots.push_back(Slot { packet, packet_id, is_busy, has_failed: false });
+    }
+
+    fn record_result(&mut self, number: u64, is_stored: bool) {
+        if !is_stored {
+            self.slots[(number - self.start) as usize].has_failed = true;
+            self.fence_of(number).inspect(|fence| fence.record_failure(number));
+        }
+    }
+
+    fn apply_fence(&mut self, number: u64) {
+        self.record_result(number, !self.fence_of(number).is_some_and(|fence| fence.blocks(number)));
     }
 
     fn is_confirmed(&self, number: u64) -> bool {
@@ -154,6 +194,7 @@ impl Pipeline {
     fn dispatch(&mut self) -> Option<Action> {
         let (number, index) = (self.dispatched, (self.dispatched - self.start) as usize);
         self.dispatched += 1;
+        self.apply_fence(number);
         let slot = &self.slots[index];
         let action = match &slot.packet {
             // The client learns of this failure, and may publish again.
@@ -182,6 +223,7 @@ impl Pipeline {
     }
 
     fn finish(&mut self) -> Option<Action> {
+        self.apply_fence(self.start);
         let Slot { packet, packet_id, has_failed, .. } = self.slots.pop_front()?;
         self.start += 1;
         self.bytes -= packet.bytes();
@@ -264,6 +306,16 @@ mod tests {
         assert_eq!(actions(&mut pipeline), ["submit 1"]);
         pipeline.resolve(1, true);
         assert_eq!(actions(&mut pipeline), ["stored 7 true", "broadcast 2"]);
+    }
+
+    #[test]
+    fn fence_keeps_publications_from_overtaking_a_failed_one() {
+        let mut pipeline = Pipeline { fence: Some(Rc::default()), ..Pipeline::default() };
+        publish(&mut pipeline, Qos::AtLeastOnce, true, 7);
+        publish(&mut pipeline, Qos::AtLeastOnce, false, 8);
+        pipeline.confirm(2, true);
+        pipeline.resolve(0, false);
+        assert_eq!(actions(&mut pipeline), ["stored 7 false", "stored 8 false"]);
     }
 
     #[test]

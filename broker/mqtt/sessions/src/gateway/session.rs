@@ -38,6 +38,7 @@ pub(super) struct Connection {
     pub(super) pipeline: RefCell<Pipeline>,
     phase: Cell<Phase>,
     close_reason: Cell<Option<SessionError>>,
+    is_superseded: Cell<bool>,
     /// Notified when the inbox stops being empty, or the session is closed.
     has_events: Notify,
     /// Notified when the inbox or the pipeline has room again, or the session is closed.
@@ -60,10 +61,10 @@ struct RetainedRead<'a>(&'a Connection);
 
 impl Session {
     /// Starts or resumes a session, and closes its previous connection on any node. Also returns whether the session
-    /// was resumed. The session of another user is replaced, never resumed.
+    /// was resumed. Only a superuser may replace the session of another user, and nobody resumes it.
     ///
     /// # Errors
-    /// Fails if the coordinator is unavailable or has no memory for the session.
+    /// Fails if the coordinator is unavailable or has no memory for the session, or if another user owns it.
     pub async fn connect(
         mqtt: &Rc<Mqtt>,
         client: &Rc<Client>,
@@ -72,7 +73,7 @@ impl Session {
         if !mqtt.gateway.has_topics.get() {
             Box::pin(mqtt.ensure_topics()).await?;
         }
-        let ConnectOptions { key, clean_start, expiry_s, receive_maximum, will } = options;
+        let ConnectOptions { key, clean_start, expiry_s, receive_maximum, will, stops_at_failure } = options;
         let (user, will) = (&client.user, will.map(Arc::new));
         let owner = Owner {
             name: user.name.to_string(),
@@ -85,6 +86,7 @@ impl Session {
             let session = Self::new(mqtt, client, &connect.key, receive_maximum);
             let connection = &session.connection;
             connection.pipeline.borrow_mut().is_resumable = expiry_s > 0;
+            connection.pipeline.borrow_mut().fence = stops_at_failure.then(Rc::default);
             match connection.link.request(Command::Connect(connect.clone())).await? {
                 Reply::Busy => drop(session),
                 Reply::Resumed(reserved) => {
@@ -248,6 +250,14 @@ impl Session {
         }
     }
 
+    /// Waits until another connection asks for the session. The session stays usable for a few seconds, in which the
+    /// caller must handle the packets that have already arrived, and disconnect. This is cancel safe.
+    pub async fn superseded(&self) {
+        while !self.connection.is_superseded.get() {
+            self.connection.has_progressed.notified().await;
+        }
+    }
+
     /// Handles a DISCONNECT, which may replace the Session Expiry Interval.
     pub fn disconnect(&self, publish_will: bool, expiry_s: Option<u32>) {
         self.connection.leave(publish_will, expiry_s);
@@ -268,6 +278,7 @@ impl Session {
             pipeline: RefCell::default(),
             phase: Cell::new(Phase::Open),
             close_reason: Cell::new(None),
+            is_superseded: Cell::new(false),
             has_events: Notify::new(),
             has_progressed: Notify::new(),
         });
@@ -309,6 +320,11 @@ impl Connection {
             Admission::Dropped => self.mqtt.counters.dropped_messages.update(|count| count + 1),
             Admission::Finished(sequence) => self.submit(Operation::Acknowledge(sequence)),
         }
+    }
+
+    pub(super) fn supersede(&self) {
+        self.is_superseded.set(true);
+        self.has_progressed.notify_all();
     }
 
     /// Takes the session away from the connection, without waiting for the owner of its socket.

@@ -39,9 +39,15 @@ impl State {
             Record::Relayed(end) => self.relays.remove_below(*end),
             Record::Accepted(source, end) => _ = self.relays.accepted.insert(*source, *end),
             Record::Will(number, due) => {
-                self.session_bytes -= self.wills.remove(number).map_or(0, |old| old.will.publication.bytes());
+                if let Some(old) = self.wills.remove(number) {
+                    let publication = &old.will.publication;
+                    self.memory.remove(&publication.origin.vhost, publication.bytes());
+                    self.keys_with_due_will.remove(&publication.origin);
+                }
                 if let Some(due) = due {
-                    self.session_bytes += due.will.publication.bytes();
+                    let publication = &due.will.publication;
+                    self.memory.add(&publication.origin.vhost, publication.bytes());
+                    self.keys_with_due_will.insert(Arc::clone(&publication.origin));
                     self.wills.insert(*number, (**due).clone());
                 }
             }
@@ -81,7 +87,7 @@ impl State {
         queue.sent_below = header.sent_below;
         queue.in_flight = InFlight::default();
         self.next_session = self.next_session.max(SessionId(id.0 + 1));
-        self.session_bytes += header.bytes();
+        self.memory.add(&header.key.vhost, header.bytes());
         self.by_key.insert(Arc::clone(&header.key), id);
         self.deadlines.extend(header.deadline_ms().map(|deadline_ms| (deadline_ms, id)));
         if let Presence::Online { gateway, connection, .. } = header.presence {
@@ -96,7 +102,7 @@ impl State {
     fn take_session(&mut self, id: SessionId) -> Option<Box<Session>> {
         let session = self.sessions.remove(&id)?;
         let header = &session.header;
-        self.session_bytes -= header.bytes();
+        self.memory.remove(&header.key.vhost, header.bytes());
         self.by_key.remove(&header.key);
         if let Some(deadline_ms) = header.deadline_ms() {
             self.deadlines.remove(&(deadline_ms, id));
@@ -114,7 +120,7 @@ impl State {
         self.step.work += session.subscriptions.len() + session.queue.entries.len();
         for filter in session.subscriptions.keys() {
             self.filters.remove(&session.header.key.vhost, filter, &id);
-            self.session_bytes -= subscription_bytes(filter);
+            self.memory.remove(&session.header.key.vhost, subscription_bytes(filter));
         }
         self.subscription_count -= session.subscriptions.len();
         session.queue.truncate(Sequence::default(), &mut self.messages);
@@ -128,7 +134,7 @@ impl State {
         }
         if session.subscriptions.insert(filter.into(), grant).is_none() {
             self.subscription_count += 1;
-            self.session_bytes += subscription_bytes(filter);
+            self.memory.add(&session.header.key.vhost, subscription_bytes(filter));
         }
     }
 
@@ -138,7 +144,7 @@ impl State {
         {
             self.filters.remove(&session.header.key.vhost, filter, &id);
             self.subscription_count -= 1;
-            self.session_bytes -= subscription_bytes(filter);
+            self.memory.remove(&session.header.key.vhost, subscription_bytes(filter));
         }
     }
 }

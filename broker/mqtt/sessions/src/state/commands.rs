@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use super::State;
 use super::records::{Presence, Record};
+use super::{Session, State};
 use crate::limits::SUBSCRIPTIONS_MAX;
 use crate::protocol::{
     Command, CommandBatch, ConnectionId, GatewayId, MemberStatus, Notice, Operation, Relay, Reply, Sequence,
@@ -24,6 +24,11 @@ impl State {
         let mut progress = std::mem::take(&mut self.gateways.entry(batch.gateway).or_default().progress);
         progress.next = progress.next.max(batch.first);
         progress.replies.retain(|(number, _)| *number >= batch.first);
+        // A publication must not overtake a rejected one of the same batch, although there may be room by now.
+        self.step.is_full |= progress.replies.iter().any(|(number, reply)| {
+            *reply == Reply::Failed(SessionError::QuotaExceeded)
+                && batch.commands.get((number - batch.first) as usize).is_some_and(Command::is_publication)
+        });
         let (records_before, relays_before) = (self.journal.records.len(), self.relays.end);
         while let Some(command) = batch.commands.get((progress.next - batch.first) as usize)
             && !self.is_step_over()
@@ -33,6 +38,7 @@ impl State {
                     Reply::Done
                 }
                 Command::Publish(publication) => self.publish(publication),
+                Command::Withdrawn => Reply::Failed(SessionError::Unavailable),
                 Command::Connect(connect) => {
                     self.connect(batch.gateway, ConnectionId(progress.next), connect)
                 }
@@ -92,10 +98,11 @@ impl State {
     }
 
     fn subscribe(&mut self, id: SessionId, subscription: &Subscription) -> Reply {
-        let subscriptions = &self.sessions[&id].subscriptions;
+        let Session { header, subscriptions, .. } = &*self.sessions[&id];
         let existed = subscriptions.contains_key(subscription.filter.as_str());
         if !existed
-            && (subscriptions.len() >= SUBSCRIPTIONS_MAX || self.session_bytes >= self.budgets.sessions)
+            && (subscriptions.len() >= SUBSCRIPTIONS_MAX
+                || !self.memory.has_room(&header.key.vhost, self.budgets.sessions))
         {
             return Reply::Failed(SessionError::QuotaExceeded);
         }

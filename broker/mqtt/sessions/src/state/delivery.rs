@@ -5,10 +5,9 @@
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 
-use super::queue::Queue;
 use super::records::{Entry, Presence, Record};
 use super::{Session, State};
-use crate::limits::{QUEUED_MESSAGES_MAX, SUPERSEDED_TOPICS_MAX};
+use crate::limits::{QUEUED_MESSAGES_MAX, SUBSCRIPTION_IDS_MAX, SUPERSEDED_TOPICS_MAX};
 use crate::protocol::{DeliveryOptions, GroupKey, Notice, Recipient, Reply, Sequence, SessionId};
 use crate::{Publication, Qos, SessionError, Subscription};
 
@@ -41,7 +40,9 @@ impl Grant {
         for grant in grants {
             options.qos = options.qos.max(grant.qos.min(publication.qos));
             options.retain |= grant.retain_as_published && publication.retain;
-            options.subscription_ids.extend(grant.id);
+            if options.subscription_ids.len() < SUBSCRIPTION_IDS_MAX {
+                options.subscription_ids.extend(grant.id);
+            }
         }
         options
     }
@@ -64,7 +65,7 @@ impl State {
 
     /// Returns whether the disk and the pending relays have room for new publications.
     pub(super) fn can_store(&self) -> bool {
-        !self.step.is_disk_full && self.relays.bytes < self.budgets.backlog
+        !self.step.is_full && self.relays.bytes < self.budgets.backlog
     }
 
     /// Delivers a publication to the matching sessions and shared subscriptions of this partition.
@@ -96,7 +97,9 @@ impl State {
             let hash = topic_hash(&publication.topic);
             if self.sessions.get(&id).is_some_and(|session| !session.superseded.contains(&hash)) {
                 let options = Grant::combine([Grant::of(subscription)], publication);
-                self.deliver(publication, None, [(id, DeliveryOptions { retain: true, ..options })]);
+                // On a full disk, the message is delivered without a stored copy.
+                let qos = if self.step.is_full { Qos::AtMostOnce } else { options.qos };
+                self.deliver(publication, None, [(id, DeliveryOptions { qos, retain: true, ..options })]);
             }
         }
     }
@@ -150,6 +153,14 @@ impl State {
             let is_duplicate = sequence < queue.sent_below;
             match self.messages.get(entry.message) {
                 _ if entry.is_received => gateway.stream.push(Notice::Release(connection, sequence)),
+                Some(publication)
+                    if entry.is_returnable(is_duplicate)
+                        && !self.access.may_read(header, &publication.topic) =>
+                {
+                    self.return_entry(id, sequence);
+                    self.record(Record::Dequeue(id, sequence));
+                    continue;
+                }
                 Some(publication) if is_duplicate || !publication.is_expired(self.step.now_ms) => {
                     let recipient =
                         Recipient { connection, sequence, is_duplicate, options: entry.options.clone() };
@@ -187,7 +198,11 @@ impl State {
     fn matching(&self, publication: &Publication) -> Vec<(SessionId, Grant)> {
         let mut matching = Vec::new();
         self.filters.for_each_match(&publication.origin.vhost, &publication.topic, |id, grant| {
-            if !grant.no_local || self.sessions[id].header.key != publication.origin {
+            let header = || &self.sessions[id].header;
+            let is_queued = grant.qos.min(publication.qos) > Qos::AtMostOnce;
+            if (!grant.no_local || header().key != publication.origin)
+                && (!is_queued || self.access.may_read(header(), &publication.topic))
+            {
                 matching.push((*id, *grant));
             }
         });
@@ -214,38 +229,38 @@ impl State {
     /// Frees a sixteenth of the memory for messages, at the expense of the largest backlogs. Each round cuts all of
     /// them to the same size, because a message is freed only when no queue has it.
     fn shed_backlog(&mut self) {
-        let has_unsent = |queue: &Queue| queue.unsent().next().is_some();
         while self.messages.bytes() > self.budgets.backlog / 16 * 15 {
-            let can_shorten = self.sessions.values().any(|session| has_unsent(&session.queue));
-            let candidates =
-                self.sessions.iter().filter(|(_, session)| has_unsent(&session.queue) == can_shorten);
-            let sizes: Vec<_> = candidates.map(|(id, session)| (*id, session.queue.bytes)).collect();
+            let sizes: Vec<_> =
+                self.sessions.iter().map(|(id, session)| (*id, session.queue.bytes)).collect();
             let bytes_max = sizes.iter().map(|(_, bytes)| bytes / 16 * 15).max().unwrap_or(0);
             for (id, _) in sizes.into_iter().filter(|(_, bytes)| *bytes > bytes_max) {
-                if can_shorten {
-                    self.shorten(id, bytes_max);
-                } else {
-                    // A message in flight cannot be taken back while its session exists.
-                    self.count_overflow(id, self.sessions[&id].queue.entries.len());
-                    self.record(Record::Truncate(id, Sequence::default()));
-                    self.terminate(id, SessionError::QuotaExceeded);
-                }
+                self.shorten(id, bytes_max);
             }
         }
     }
 
-    /// Drops the newest unsent messages of a session until its queue is no larger than `bytes_max`.
+    /// Drops the newest messages of a session until its queue is no larger than `bytes_max`. Ends the session if it has
+    /// none to drop: a gateway holds on to the messages that it was sent, and a QoS 2 exchange must be completed.
     fn shorten(&mut self, id: SessionId, bytes_max: usize) {
-        let queue = &self.sessions[&id].queue;
+        let Session { header, queue, .. } = &*self.sessions[&id];
+        let is_offline = matches!(header.presence, Presence::Offline { .. });
         let (mut start, mut bytes, mut dropped) = (queue.end, queue.bytes, 0);
-        for (sequence, entry) in queue.unsent().rev() {
-            (start, bytes, dropped) = (*sequence, bytes - entry.bytes as usize, dropped + 1);
-            if bytes <= bytes_max {
+        for (sequence, entry) in queue.entries.iter().rev() {
+            let can_drop =
+                *sequence >= queue.sent_below || (is_offline && entry.options.qos == Qos::AtLeastOnce);
+            if bytes <= bytes_max || !can_drop {
                 break;
             }
+            (start, bytes, dropped) = (*sequence, bytes - entry.bytes as usize, dropped + 1);
         }
-        self.count_overflow(id, dropped);
-        self.record(Record::Truncate(id, start));
+        if dropped > 0 {
+            self.count_overflow(id, dropped);
+            self.record(Record::Truncate(id, start));
+        } else {
+            self.count_overflow(id, queue.entries.len());
+            self.record(Record::Truncate(id, Sequence::default()));
+            self.terminate(id, SessionError::QuotaExceeded);
+        }
     }
 }
 

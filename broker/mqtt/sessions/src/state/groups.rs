@@ -11,9 +11,9 @@ use wire_mqtt::topic::split_shared;
 
 use super::State;
 use super::delivery::Grant;
+use crate::Publication;
 use crate::filter::FilterTree;
-use crate::protocol::{GroupKey, Member, MemberStatus, Relay, SessionId};
-use crate::{Publication, Qos};
+use crate::protocol::{GroupKey, Member, MemberStatus, Relay, Sequence, SessionId};
 
 /// The groups for which this coordinator chooses. A group exists while it has members.
 #[derive(Default)]
@@ -94,43 +94,53 @@ impl State {
 
     /// Passes a publication to one member of a group of this coordinator.
     pub(super) fn assign(&mut self, group: &Arc<GroupKey>, publication: &Arc<Publication>) {
-        if let Some(member) = self.groups.by_key.get_mut(group).and_then(Group::choose) {
+        // Publishers are rejected at half of this, but a single publication can match any number of groups.
+        if self.relays.bytes >= 2 * self.budgets.backlog {
+            self.counters.dropped_messages.update(|count| count + 1);
+        } else if let Some(member) = self.groups.by_key.get_mut(group).and_then(Group::choose) {
             self.relay(Relay::Assign(Arc::clone(group), member, Arc::clone(publication)));
         }
     }
 
-    /// Delivers a publication to the chosen member, or returns it to the group if that member has left.
+    /// Delivers a publication to the chosen member, or returns it to the group if that member has left or may
+    /// no longer read it. Such a member joins again with its next SUBSCRIBE or CONNECT.
     pub(super) fn deliver_assigned(
         &mut self,
         group: &Arc<GroupKey>,
         member: Member,
         publication: &Arc<Publication>,
     ) {
-        let session =
-            self.sessions.get(&member.session).filter(|session| session.header.key.vhost == group.vhost);
+        let session = self
+            .sessions
+            .get(&member.session)
+            .filter(|session| session.header.key.vhost == group.vhost)
+            .filter(|session| self.access.may_read(&session.header, &publication.topic));
         if let Some(&grant) = session.and_then(|session| session.subscriptions.get(group.filter.as_str())) {
             self.deliver(publication, Some(group), [(member.session, Grant::combine([grant], publication))]);
         } else {
-            // Repeating the departure ensures that the member is not chosen again, even after a restore from a backup.
+            // The departure comes first, so that the member is not chosen again.
             self.relay(Relay::Member(Arc::clone(group), member, MemberStatus::Left));
             self.relay(Relay::Return(Arc::clone(group), Arc::clone(publication)));
         }
     }
 
-    /// Returns the unacknowledged messages of an ending session to their groups. A message that was sent at QoS 2 must
-    /// not go to another member (MQTT-4.8.2-5).
+    /// Returns the unacknowledged messages of an ending session to their groups.
     pub(super) fn return_assigned(&mut self, id: SessionId) {
-        let (queue, mut returned) = (&self.sessions[&id].queue, Vec::new());
-        for (sequence, entry) in &queue.entries {
-            if let Some(group) = &entry.group
-                && (entry.options.qos == Qos::AtLeastOnce || *sequence >= queue.sent_below)
-                && let Some(publication) = self.messages.get(entry.message)
-            {
-                returned.push(Relay::Return(Arc::clone(group), Arc::clone(publication)));
-            }
+        let queue = &self.sessions[&id].queue;
+        let returnable = queue
+            .entries
+            .iter()
+            .filter(|(sequence, entry)| entry.is_returnable(**sequence < queue.sent_below));
+        for sequence in returnable.map(|(sequence, _)| *sequence).collect::<Vec<_>>() {
+            self.return_entry(id, sequence);
         }
-        for relay in returned {
-            self.relay(relay);
+    }
+
+    /// Returns a queued message to its group. The caller removes it from the queue.
+    pub(super) fn return_entry(&mut self, id: SessionId, sequence: Sequence) {
+        let entry = &self.sessions[&id].queue.entries[&sequence];
+        if let (Some(group), Some(publication)) = (&entry.group, self.messages.get(entry.message)) {
+            self.relay(Relay::Return(Arc::clone(group), Arc::clone(publication)));
         }
     }
 }

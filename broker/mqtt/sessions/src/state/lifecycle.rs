@@ -8,8 +8,10 @@ use super::stream::Stream;
 use crate::limits::{
     GATEWAY_FORGOTTEN_TICKS, GATEWAY_LOST_TICKS, GATEWAY_UNRESPONSIVE_TICKS, SESSIONS_PER_SWEEP,
 };
-use crate::protocol::{Connect, ConnectionId, GatewayId, MemberStatus, Notice, Reply, Sequence, SessionId};
-use crate::{SessionError, SessionKey};
+use crate::protocol::{
+    Connect, ConnectionId, GatewayId, MemberStatus, Notice, Relay, Reply, Sequence, SessionId,
+};
+use crate::{Publication, SessionError, SessionKey};
 
 impl State {
     /// Ends a session for an administrator. Returns whether it existed.
@@ -96,7 +98,12 @@ impl State {
         !self.wills.is_empty()
     }
 
-    pub(crate) fn finish_will(&mut self, number: u64) {
+    /// Removes a due will, and atomically relays its publication, if any, to the subscribers of all coordinators.
+    pub(crate) fn finish_will(&mut self, number: u64, publication: Option<Arc<Publication>>) {
+        if let Some(publication) = publication {
+            self.relay(Relay::Publish(publication));
+            self.relays.wills_end = self.relays.end;
+        }
         self.record(Record::Will(number, None));
     }
 
@@ -106,6 +113,13 @@ impl State {
         connection: ConnectionId,
         connect: &Connect,
     ) -> Reply {
+        if let Some(header) = self.by_key.get(&connect.key).map(|id| &self.sessions[id].header)
+            && header.owner.name != connect.owner.name
+            && !connect.owner.is_superuser
+            && self.access.is_protected(header)
+        {
+            return Reply::Failed(SessionError::OwnedByOtherUser);
+        }
         if !self.take_over(gateway, connect) {
             return Reply::Busy;
         }
@@ -117,10 +131,16 @@ impl State {
                 self.update_offline(id, header);
             }
         }
+        // A will that says "offline" must not follow the new connection's "online".
+        if self.keys_with_due_will.contains(&connect.key) {
+            return Reply::Busy;
+        }
+        let relay_end = &mut self.gateways.entry(gateway).or_default().relay_end;
+        *relay_end = self.relays.wills_end.max(*relay_end);
         let resumed = self.by_key.get(&connect.key).copied();
         // Existing sessions have some headroom, so that they can resume with their wills when new ones are rejected.
-        let headroom = resumed.map_or(0, |_| self.budgets.sessions / 2);
-        if self.session_bytes >= self.budgets.sessions + headroom {
+        let headroom = resumed.map_or(0, |_| self.budgets.sessions);
+        if !self.memory.has_room(&connect.key.vhost, self.budgets.sessions + headroom) {
             return Reply::Failed(SessionError::QuotaExceeded);
         }
         let header = Header {
@@ -167,13 +187,14 @@ impl State {
         let Presence::Online { gateway, connection, .. } = self.sessions[&id].header.presence else {
             return true;
         };
-        self.notify(gateway, Notice::Close(connection, SessionError::TakenOver));
         let has_restarted = gateway.address == successor.address && gateway != successor;
         let is_responsive =
             self.gateways.get(&gateway).is_some_and(|old| old.silent_ticks < GATEWAY_UNRESPONSIVE_TICKS);
         if is_responsive && !has_restarted && !connect.is_forced {
+            self.notify(gateway, Notice::Superseded(connection));
             return false;
         }
+        self.notify(gateway, Notice::Close(connection, SessionError::TakenOver));
         self.disconnect(id, true, None);
         true
     }

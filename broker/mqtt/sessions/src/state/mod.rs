@@ -12,8 +12,10 @@
 //! | `delivery`, `queue` | matching, queuing, flow control and the limits on backlogs |
 //! | `stream` | the notices for a gateway |
 //! | `relays`, `groups` | messages between coordinators, and shared subscriptions |
+//! | `access` | the permissions of owners, and the memory of each virtual host |
 //! | `listing` | descriptions for administrators |
 
+mod access;
 mod apply;
 mod commands;
 mod delivery;
@@ -32,6 +34,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use self::access::{Access, SessionMemory};
 use self::delivery::Grant;
 use self::groups::Groups;
 use self::queue::{Messages, Queue};
@@ -55,13 +58,16 @@ pub(crate) struct State {
     /// The subscriptions that are not shared.
     filters: FilterTree<SessionId, Grant>,
     subscription_count: usize,
-    /// The estimated memory of the sessions, their subscriptions and the due wills.
-    session_bytes: usize,
+    memory: SessionMemory,
     messages: Messages,
     gateways: BTreeMap<GatewayId, Gateway>,
     groups: Groups,
     relays: Relays,
     wills: BTreeMap<u64, DueWill>,
+    /// The origins of `wills`. Each has only one, because it cannot connect meanwhile.
+    keys_with_due_will: BTreeSet<Arc<SessionKey>>,
+    /// The permissions, which the caller keeps current.
+    pub(crate) access: Arc<dyn Access>,
     /// The offline sessions by [`Header::deadline_ms`].
     deadlines: BTreeSet<(i64, SessionId)>,
     /// The session at which the next sweep starts.
@@ -85,7 +91,8 @@ pub(crate) struct Journal {
 #[derive(Default)]
 struct Step {
     now_ms: i64,
-    is_disk_full: bool,
+    /// Whether publications that must be stored are rejected.
+    is_full: bool,
     work: usize,
 }
 
@@ -105,14 +112,19 @@ struct Session {
 struct Gateway {
     progress: Progress,
     connections: BTreeMap<ConnectionId, SessionId>,
-    /// The end of the relays that its commands have caused.
+    /// The end of the relays that the replies to its commands wait for.
     relay_end: u64,
     silent_ticks: u32,
     stream: Stream,
 }
 
 impl State {
-    pub(crate) fn new(partition: i32, budgets: Budgets, counters: Rc<Counters>) -> Self {
+    pub(crate) fn new(
+        partition: i32,
+        budgets: Budgets,
+        counters: Rc<Counters>,
+        access: Arc<dyn Access>,
+    ) -> Self {
         Self {
             partition,
             budgets,
@@ -122,7 +134,9 @@ impl State {
             next_session: SessionId::default(),
             filters: FilterTree::default(),
             subscription_count: 0,
-            session_bytes: 0,
+            memory: SessionMemory::default(),
+            access,
+            keys_with_due_will: BTreeSet::new(),
             messages: Messages::default(),
             gateways: BTreeMap::new(),
             groups: Groups::default(),
@@ -138,7 +152,7 @@ impl State {
 
     /// Sets the wall clock time and the state of the disk for the following calls, and renews their work budget.
     pub(crate) fn begin_step(&mut self, now_ms: i64, is_disk_full: bool) {
-        self.step = Step { now_ms, is_disk_full, work: 0 };
+        self.step = Step { now_ms, is_full: is_disk_full, work: 0 };
     }
 
     /// Prepares a replayed state for requests, with cautious assumptions about the previous coordinator.
@@ -150,6 +164,7 @@ impl State {
             }
         }
         self.relays.skip_numbers(self.step.now_ms);
+        self.relays.wills_end = self.relays.end;
         for gateway in self.gateways.values_mut() {
             gateway.relay_end = self.relays.end;
         }
@@ -165,7 +180,7 @@ impl State {
             sessions: self.sessions.len(),
             subscriptions: self.subscription_count,
             queued_messages: self.messages.entries,
-            bytes: self.session_bytes + self.messages.bytes() + self.relays.bytes,
+            bytes: self.memory.total + self.messages.bytes() + self.relays.bytes,
         }
     }
 

@@ -12,7 +12,7 @@ use crate::protocol::{
     ConnectionId, DeliveryOptions, GatewayId, GroupKey, Member, MemberStatus, Owner, Relay, Reply, Sequence,
     SessionId,
 };
-use crate::{Publication, SessionKey, Subscription, Will};
+use crate::{Publication, Qos, SessionKey, Subscription, Will};
 
 /// A publication within its partition. All queues that contain it share one copy.
 #[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -105,6 +105,13 @@ impl Record {
             _ => 0,
         };
         ITEM_BYTES + content_bytes
+    }
+}
+
+impl Entry {
+    /// Returns whether another member of a group may get the message. After it was sent at QoS 2, none may (MQTT-4.8.2-5).
+    pub(super) fn is_returnable(&self, was_sent: bool) -> bool {
+        self.group.is_some() && (self.options.qos == Qos::AtLeastOnce || !was_sent)
     }
 }
 

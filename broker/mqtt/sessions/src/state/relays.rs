@@ -21,6 +21,8 @@ pub(super) struct Relays {
     pub(super) bytes: usize,
     /// The number of the next outgoing relay.
     pub(super) end: u64,
+    /// The end of the outgoing relays that may carry wills.
+    pub(super) wills_end: u64,
     /// The end of the applied relays of each source partition.
     pub(super) accepted: BTreeMap<i32, u64>,
 }

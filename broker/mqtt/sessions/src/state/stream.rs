@@ -56,7 +56,7 @@ impl Stream {
                         self.push(Notice::Deliver(publication, recipients));
                     }
                 }
-                Notice::Close(..) => self.push(notice),
+                Notice::Close(..) | Notice::Superseded(_) => self.push(notice),
                 Notice::Release(..) | Notice::Reset { .. } => {}
             }
         }

@@ -1,7 +1,7 @@
 //! Checks individual rules of sessions.
 
 use super::*;
-use crate::limits::GATEWAY_LOST_TICKS;
+use crate::limits::{GATEWAY_LOST_TICKS, WORK_PER_STEP};
 use crate::protocol::Recipient;
 use crate::{SessionError, Will};
 
@@ -34,29 +34,34 @@ impl Harness {
 }
 
 fn with_will(delay_s: u32) -> Connect {
-    Connect { will: Some(Arc::new(Will { delay_s, ..Will::default() })), ..client("a") }
+    let publication = Publication { origin: key("a"), ..message("offline") };
+    Connect { will: Some(Arc::new(Will { publication, delay_s, message_expiry_s: None })), ..client("a") }
 }
 
 #[test]
-fn takeover_waits_for_the_previous_connection_unless_forced() {
+fn takeover_waits_for_the_previous_connection_and_for_its_will() {
     let mut harness = Harness::new();
     let (first, _) = harness.connect(with_will(0));
     assert_eq!((harness.connect(client("a")).1, harness.wait(0)), (Reply::Busy, 0));
-    assert!(harness.poll().contains(&Notice::Close(first, SessionError::TakenOver)));
-    assert_eq!(harness.connect(Connect { is_forced: true, ..client("a") }).1, Reply::Resumed(Vec::new()));
+    assert!(harness.poll().contains(&Notice::Superseded(first)));
+    assert_eq!(harness.connect(Connect { is_forced: true, ..client("a") }).1, Reply::Busy);
     assert_eq!(harness.wait(0), 1);
+    harness.step(|state| state.finish_will(0, None));
+    assert_eq!(harness.connect(client("a")).1, Reply::Resumed(Vec::new()));
     let late = Command::Session(first, Operation::Publish(Arc::new(message("t")), 1));
     assert_eq!(harness.run(late), Reply::Failed(SessionError::Unavailable));
 }
 
 #[test]
-fn another_user_inherits_nothing() {
+fn another_user_replaces_a_session_only_as_a_superuser_and_inherits_nothing() {
     let mut harness = Harness::new();
     let connection = harness.subscriber("a", "#");
     harness.lose(connection);
     harness.publish(message("secret"));
     let mut intruder = client("a");
     "mallory".clone_into(&mut intruder.owner.name);
+    assert_eq!(harness.connect(intruder.clone()).1, Reply::Failed(SessionError::OwnedByOtherUser));
+    intruder.owner.is_superuser = true;
     assert_eq!(harness.connect(intruder).1, Reply::Done);
     harness.publish(message("secret"));
     assert!(harness.topics().is_empty());
@@ -73,7 +78,7 @@ fn delayed_will_is_canceled_by_a_reconnect_and_survives_a_failover() {
     harness.fail_over();
     assert_eq!((harness.wait(1), harness.state.usage().sessions), (1, 1));
     assert_eq!((harness.wait(50), harness.state.usage().sessions), (1, 0));
-    harness.step(|state| state.finish_will(0));
+    harness.step(|state| state.finish_will(0, None));
     assert_eq!(harness.state.usage().bytes, 0);
 }
 
@@ -169,4 +174,88 @@ fn retained_message_does_not_follow_its_successor() {
     let page = vec![Arc::new(message("changed")), Arc::new(message("other"))];
     harness.run(Command::Session(connection, Operation::Retained(page, Box::new(subscription("#")))));
     assert_eq!(harness.topics(), ["changed", "other"]);
+}
+
+#[test]
+fn rest_of_a_batch_does_not_overtake_a_rejected_publication() {
+    let mut harness = Harness::new();
+    harness.subscriber("a", "t");
+    let batch = harness.batch(vec![Command::Publish(Arc::new(message("t"))); WORK_PER_STEP + 1]);
+    harness.is_disk_full = true;
+    assert_eq!(harness.step(|state| state.submit(&batch, false)), None);
+    harness.is_disk_full = false;
+    assert_eq!(harness.submit(&batch).len(), batch.commands.len());
+    assert_eq!(harness.publish(message("t")), Reply::Done);
+}
+
+#[test]
+fn stalled_subscribers_do_not_displace_a_small_backlog() {
+    let mut harness = Harness::new();
+    let quiet = harness.subscriber("quiet", "command");
+    harness.lose(quiet);
+    harness.publish(message("command"));
+    for name in ["a", "b", "c", "d"] {
+        harness.subscriber(name, name);
+        harness.publish(Publication { payload: vec![0; BUDGETS.backlog / 3].into(), ..message(name) });
+        harness.poll();
+    }
+    harness.connect(client("quiet"));
+    assert_eq!(harness.topics(), ["command"]);
+}
+
+#[test]
+fn unreadable_messages_are_not_queued_and_go_to_other_members() {
+    let mut harness = Harness::new();
+    let revoked = harness.subscriber("revoked", "$share/g/job");
+    harness.subscribe(revoked, subscription("news"));
+    harness.publish(message("job"));
+    let other = harness.subscriber("other", "$share/g/job");
+    harness.state.access = Arc::new(Revoked("revoked"));
+    assert!(harness.topics().is_empty());
+    for topic in ["news", "job", "job"] {
+        harness.publish(message(topic));
+    }
+    assert!(harness.deliveries().iter().map(|(_, recipient)| recipient.connection).eq([other; 3]));
+}
+
+#[test]
+fn full_virtual_host_leaves_room_for_others() {
+    let mut harness = Harness::new();
+    assert!((0..1_000).any(|number| harness.connect(client(&number.to_string())).1 != Reply::Done));
+    let key = Arc::new(SessionKey { vhost: "other".to_owned(), client_id: "a".to_owned() });
+    assert_eq!(harness.connect(Connect { key, ..client("a") }).1, Reply::Done);
+}
+
+#[test]
+fn many_matching_subscriptions_cost_bounded_memory() {
+    let mut harness = Harness::new();
+    let (connection, _) = harness.connect(client("a"));
+    let topic = "t/".repeat(40);
+    for id in 0..40 {
+        harness.subscribe(connection, subscription(&format!("$share/{id}/large")));
+        harness.subscribe(
+            connection,
+            Subscription { id: Some(id as u32), ..subscription(&format!("{}#", &topic[..2 * id])) },
+        );
+    }
+    harness.publish(message(&topic));
+    assert_eq!(harness.deliveries()[0].1.options.subscription_ids.len(), crate::limits::SUBSCRIPTION_IDS_MAX);
+    let large = Arc::new(Publication { payload: vec![0; BUDGETS.backlog / 4].into(), ..message("large") });
+    harness.step(|state| state.publish(&large));
+    assert!(harness.state.relays.bytes < 3 * BUDGETS.backlog);
+}
+
+#[test]
+fn will_reaches_subscribers_on_a_full_disk_and_before_the_next_connack() {
+    let mut harness = Harness::new();
+    harness.subscriber("watcher", "#");
+    let (connection, _) = harness.connect(with_will(0));
+    harness.is_disk_full = true;
+    harness.lose(connection);
+    harness.step(|state| state.finish_will(0, Some(Arc::new(message("offline")))));
+    let batch = harness.batch(vec![Command::Connect(Box::new(client("a")))]);
+    harness.submit(&batch);
+    assert!(!harness.state.has_relayed_for(GATEWAY));
+    harness.relay();
+    assert_eq!(harness.topics(), ["offline"]);
 }

@@ -9,7 +9,8 @@ use std::sync::Arc;
 use broker_messaging::calls::ShardAddress;
 
 use super::State;
-use super::records::Record;
+use super::access::Access;
+use super::records::{Header, Record};
 use crate::limits::Budgets;
 use crate::protocol::{
     Command, CommandBatch, Connect, ConnectionId, GatewayId, Notice, Operation, Owner, Reply, Sequence,
@@ -30,9 +31,22 @@ struct Harness {
     polls: u64,
 }
 
+/// Grants everything, except to the session with this client identifier.
+struct Revoked(&'static str);
+
+impl Access for Revoked {
+    fn may_read(&self, session: &Header, _topic: &str) -> bool {
+        self.is_protected(session)
+    }
+
+    fn is_protected(&self, session: &Header) -> bool {
+        session.key.client_id != self.0
+    }
+}
+
 impl Harness {
     fn new() -> Self {
-        let state = State::new(0, BUDGETS, Rc::default());
+        let state = State::new(0, BUDGETS, Rc::default(), Arc::new(Revoked("")));
         Self {
             state,
             log: Vec::new(),
@@ -55,7 +69,7 @@ impl Harness {
     }
 
     fn fail_over(&mut self) {
-        self.state = State::new(0, BUDGETS, Rc::default());
+        self.state = State::new(0, BUDGETS, Rc::default(), Arc::new(Revoked("")));
         for record in &self.log {
             self.state.apply(record);
         }

@@ -1,0 +1,72 @@
+//! Keeps the sessions of different users and virtual hosts from harming each other.
+//!
+//! A gateway authorizes each delivery. The coordinator also checks before it queues or assigns a message, because one
+//! that will be withheld must neither fill a backlog nor be lost to the other members of a shared subscription.
+
+use std::collections::BTreeMap;
+
+use broker_messaging::auth::GUEST;
+use broker_model::metadata::image::MetadataImage;
+use broker_model::metadata::messaging::topic_permissions::{Identity, MQTT_EXCHANGE, OTHER_USERS};
+use broker_model::metadata::messaging::vhost::Permission;
+
+use super::records::Header;
+
+/// The current permissions of the owners of sessions.
+pub(crate) trait Access {
+    /// Returns whether the owner of a session may receive the messages of a topic.
+    fn may_read(&self, session: &Header, topic: &str) -> bool;
+
+    /// Returns whether the owner of a session still has a claim to its client identifier.
+    fn is_protected(&self, session: &Header) -> bool;
+}
+
+/// The estimated memory of sessions, their subscriptions and due wills, in bytes.
+#[derive(Default)]
+pub(super) struct SessionMemory {
+    pub(super) total: usize,
+    by_vhost: BTreeMap<String, usize>,
+}
+
+impl Access for MetadataImage {
+    fn may_read(&self, Header { key, owner, .. }: &Header, topic: &str) -> bool {
+        if owner.is_superuser {
+            return true;
+        }
+        let (user, Some(vhost)) = (owner.name.as_str(), self.messaging().vhost(&key.vhost)) else {
+            return false;
+        };
+        let topics = vhost.topic_permissions.get(user).or_else(|| vhost.topic_permissions.get(OTHER_USERS));
+        let identity = Identity { user, client_id: Some(&key.client_id) };
+        vhost.permissions.get(user).is_some_and(|patterns| patterns.allows(Permission::Read, MQTT_EXCHANGE))
+            && topics.is_none_or(|topics| topics.may_read_all(identity, topic))
+    }
+
+    /// The development user has no claim, so that its devices can switch to real users.
+    fn is_protected(&self, Header { key, owner, .. }: &Header) -> bool {
+        let vhost = self.messaging().vhost(&key.vhost);
+        (owner.is_superuser && owner.name != GUEST)
+            || vhost.is_some_and(|vhost| vhost.permissions.get(owner.name.as_str()).is_some())
+    }
+}
+
+impl SessionMemory {
+    pub(super) fn add(&mut self, vhost: &str, bytes: usize) {
+        self.total += bytes;
+        *self.by_vhost.entry(vhost.to_owned()).or_default() += bytes;
+    }
+
+    pub(super) fn remove(&mut self, vhost: &str, bytes: usize) {
+        let Some(used) = self.by_vhost.get_mut(vhost) else { unreachable!("the memory was added before") };
+        self.total -= bytes;
+        *used -= bytes;
+        if *used == 0 {
+            self.by_vhost.remove(vhost);
+        }
+    }
+
+    /// Returns whether a virtual host uses less than half of the memory that the others leave.
+    pub(super) fn has_room(&self, vhost: &str, bytes_max: usize) -> bool {
+        self.total + self.by_vhost.get(vhost).unwrap_or(&0) < bytes_max
+    }
+}
