@@ -17,7 +17,7 @@ function overview() {
     { key: "function", show: (row) => link("functions", row.function) },
     { key: "state", show: state },
     "runners",
-    { key: "from", show: (row) => topicLinks(row.from) },
+    { key: "from", title: "From", show: (row) => topicLinks(row.from) },
     { key: "to", show: (row) => topicLinks(row.to) },
   ];
   const list = table("Functions", [...columns, ...COUNT_COLUMNS], {

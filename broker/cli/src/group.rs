@@ -303,7 +303,10 @@ pub(super) fn delete(cluster: &mut Cluster, id: &str) -> Result<(), CliError> {
         );
         CliError::check(|| format!("cannot delete group {id}"), code, hint)
     })?;
-    output::print_message(&format!("deleted group {id}"))
+    output::print_message(&match id.strip_suffix(broker_model::config::group::FUNCTION_GROUP_SUFFIX) {
+        Some(name) => format!("deleted function {name}"),
+        None => format!("deleted group {id}"),
+    })
 }
 
 fn not_found(id: &str) -> CliError {

@@ -19,7 +19,7 @@ use wire::kafka::offset_fetch::{
 use super::consume::{FETCH_WAIT, Fetcher};
 use super::error::CliError;
 use super::interrupt;
-use super::membership::{Generation, Membership, Protocol};
+use super::membership::{GroupStatus, Membership, Protocol};
 use super::offsets::{LATEST, offsets};
 use super::position::Position;
 use super::retry::RetryState;
@@ -114,7 +114,7 @@ impl Member {
                 interrupt::check()?;
                 if !is_committed || last_heartbeat.elapsed() >= HEARTBEAT_INTERVAL {
                     last_heartbeat = Instant::now();
-                    if self.membership.heartbeat()? == Generation::Rebalance {
+                    if self.membership.heartbeat()? == GroupStatus::Rebalance {
                         break;
                     }
                 }
@@ -205,11 +205,11 @@ impl Member {
         for partition in response.topics.iter().flat_map(|topic| &topic.partitions) {
             let (index, code) = (partition.partition_index, partition.error_code);
             match self.membership.interpret(code) {
-                Ok(Generation::Stable) => {
+                Ok(GroupStatus::Stable) => {
                     self.committed.insert(index, positions.get(&index).copied());
                 }
                 // If the partition moves to another member, that member prints these records again.
-                Ok(Generation::Rebalance) => {
+                Ok(GroupStatus::Rebalance) => {
                     transient_error =
                         CliError::check(|| format!("group {}", &*self.membership.group), code, None).err();
                 }

@@ -117,8 +117,8 @@ fn load_certificates(args: &HttpArgs) -> Result<Certificates, CliError> {
             Certificates::open(SecuritySettings { keystore_file, key_file, ..defaults }, false)
         })
         .map_err(|(setting, reason)| {
-            let option = if setting == "ssl.key.location" { "--https-key" } else { "--https-cert" };
-            CliError::Usage(format!("cannot use {option}: {reason}"))
+            let file = if setting == "ssl.key.location" { &args.https_key } else { &args.https_cert };
+            CliError::Usage(format!("cannot use {} for HTTPS: {reason}", path(file).unwrap_or_default()))
         })
 }
 

@@ -27,7 +27,7 @@ const COORDINATOR_BACKOFF: Duration = Duration::from_millis(200);
 const JOIN_ATTEMPTS_MAX: usize = 20;
 const PROTOCOL_TYPE: &str = "consumer";
 
-/// The terms on which a member joins.
+/// The `JoinGroup` parameters of a member.
 #[derive(Clone)]
 pub(super) struct Protocol {
     /// The name of the assignor, on which all members must agree.
@@ -40,7 +40,7 @@ pub(super) struct Protocol {
 
 /// Whether the member's assignment is still valid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Generation {
+pub(super) enum GroupStatus {
     Stable,
     /// The group is rebalancing, so the member must rejoin.
     Rebalance,
@@ -191,12 +191,12 @@ impl Membership {
         };
         let response = self.coordinator.call(&request)?;
         match self.interpret(response.error_code)? {
-            Generation::Stable => Ok(Some(assignment::decode_partitions(response.assignment, &self.topic)?)),
-            Generation::Rebalance => Ok(None),
+            GroupStatus::Stable => Ok(Some(assignment::decode_partitions(response.assignment, &self.topic)?)),
+            GroupStatus::Rebalance => Ok(None),
         }
     }
 
-    pub(super) fn heartbeat(&mut self) -> Result<Generation, CliError> {
+    pub(super) fn heartbeat(&mut self) -> Result<GroupStatus, CliError> {
         let response = self.coordinator.call(&self.heartbeat_request())?;
         self.interpret(response.error_code)
     }
@@ -230,17 +230,17 @@ impl Membership {
     }
 
     /// Interprets the error code of a request that this member has sent.
-    pub(super) fn interpret(&mut self, code: i16) -> Result<Generation, CliError> {
+    pub(super) fn interpret(&mut self, code: i16) -> Result<GroupStatus, CliError> {
         match ErrorCode::from_code(code) {
-            Some(ErrorCode::None) => Ok(Generation::Stable),
-            Some(ErrorCode::RebalanceInProgress | ErrorCode::IllegalGeneration) => Ok(Generation::Rebalance),
+            Some(ErrorCode::None) => Ok(GroupStatus::Stable),
+            Some(ErrorCode::RebalanceInProgress | ErrorCode::IllegalGeneration) => Ok(GroupStatus::Rebalance),
             Some(ErrorCode::UnknownMemberId) => {
                 self.id = Str::default();
-                Ok(Generation::Rebalance)
+                Ok(GroupStatus::Rebalance)
             }
             _ => {
                 CliError::check(|| format!("group {}", &*self.group), code, None)?;
-                Ok(Generation::Stable)
+                Ok(GroupStatus::Stable)
             }
         }
     }

@@ -84,6 +84,17 @@ impl Producer {
         batches: impl IntoIterator<Item = (TopicPartition, BatchBuilder)>,
         offsets: TxnOffsetCommitRequest,
     ) -> Result<(), CliError> {
+        self.commit_if(router, batches, offsets, |_| Ok(()))
+    }
+
+    /// Like [`Self::commit`], but runs `check` once the coordinator has the offsets, and aborts if it fails.
+    pub(super) fn commit_if(
+        &mut self,
+        router: &mut Router,
+        batches: impl IntoIterator<Item = (TopicPartition, BatchBuilder)>,
+        offsets: TxnOffsetCommitRequest,
+        check: impl FnOnce(&mut Router) -> Result<(), CliError>,
+    ) -> Result<(), CliError> {
         let offsets = TxnOffsetCommitRequest {
             transactional_id: self.name.clone(),
             producer_id: self.id,
@@ -93,6 +104,7 @@ impl Producer {
         // The offsets go first, so that their failure leaves no aborted records in the targets.
         let staged = router
             .retry(|router| send_offsets(router, &offsets))
+            .and_then(|()| check(router))
             .and_then(|()| self.produce(router, batches));
         if staged.is_err() {
             // A response may be outstanding, so this needs new connections. If it fails, the transaction times out.

@@ -6,7 +6,7 @@ use std::time::Duration;
 pub(crate) const JSON_BYTES_MAX: usize = 8 << 20;
 /// The size of the JSON text that even an empty payload may produce.
 pub(crate) const JSON_BYTES_BASE: usize = 64 << 10;
-/// The further bytes of JSON that each payload byte may produce. An Avro array of nulls takes no space at all.
+/// The further bytes of JSON that each payload byte may produce. A few bytes of Avro can encode billions of nulls.
 pub(crate) const JSON_BYTES_PER_PAYLOAD_BYTE: usize = 256;
 /// The maximum nesting of Protobuf messages, which is also the default of Google's libraries.
 pub(crate) const PROTOBUF_DEPTH_MAX: usize = 100;

@@ -112,6 +112,39 @@ class FunctionTest(harness.BrokerTest):
         script = f"touch {entered}; while [ -e {entered} ] && [ ! -e {gate} ]; do sleep 0.1; done; cat"
         return ["sh", "-c", script], entered, gate
 
+    def test_recreated_source_is_read_from_its_beginning(self):
+        def recreate(count):
+            self.broker.cli("topic", "delete", self.source, "--yes")
+            self.topic(self.source)
+            self.sent = {}
+            self.feed(count, [0])
+            return self.sent[0]
+
+        name, (command, entered, gate) = self.topic(), self.gated_cat()
+        self.feed(5, [0])
+        self.start(name, command)
+        self.wait_until(entered.exists, "the program to start")
+        while_running = recreate(8)
+        gate.touch()
+        self.wait_until_processed(name)
+        while_idle = recreate(12)
+        self.wait_until_processed(name)
+        self.assertEqual(self.read(name), {0: while_running + while_idle})
+
+    @unittest.skipIf(harness.QUICK, "restarts the broker")
+    def test_records_that_a_memory_topic_lost_are_reported(self):
+        name, self.source = self.topic(), self.unique()
+        self.broker.cli("topic", "create", self.source, "--partitions", 1, "--config", "durability=memory")
+        self.assertEqual(self.start(name, ["cat"], "--exit").wait(RECOVERY_SECONDS), 0)
+        self.feed(1, [0])
+        for node in self.broker.nodes:
+            node.kill()
+        self.broker.start()
+        self.feed(1, [0])
+        self.assertEqual(self.start(name, ["cat"], "--exit").wait(RECOVERY_SECONDS), 0)
+        self.assertIn("no longer exist", self.log.read_text())
+        self.assertEqual(self.read(name), {0: self.sent[0][1:]})
+
     def test_runners_share_partitions_and_follow_added_ones(self):
         name, address = self.topic(), f"127.0.0.1:{harness.free_port()}"
         self.start(name, ["cat"], "--metrics-listen", address)

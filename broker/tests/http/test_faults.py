@@ -76,6 +76,16 @@ class Standalone(ProxyTest):
         self.post(topic, "new")
         self.assertEqual(values(self.get(topic)), ["new"])
 
+    def test_records_that_a_memory_topic_lost_are_reported(self):
+        topic = self.topic(1, "--config", "durability=memory")
+        self.post(f"{topic}?format=lines", "read\nlost")
+        cursor = self.get(topic, limit=1).headers["Corelane-Cursor"]
+        self.broker.nodes[0].restart()
+        self.post(topic, "new")
+        response = self.get(topic, cursor=cursor)
+        self.assertEqual(values(response), ["new"])
+        self.assertIn("Corelane-Skipped", response.headers)
+
     def test_sigterm_completes_long_polls(self):
         topic, proxy = self.topic(), Proxy(self.broker)
         poll = proxy.send_raw(f"GET /topics/{topic}/records?timeout=60s HTTP/1.1\r\n\r\n".encode())

@@ -82,7 +82,7 @@ pub struct RunArgs {
     /// The minimum time between two batches of a partition while there is no backlog
     #[arg(long, value_name = "DURATION", default_value = "100ms", value_parser = parse_duration)]
     pub linger: Duration,
-    /// Exit after the records that this runner's partitions have when they are assigned
+    /// Exit after processing the existing records, instead of waiting for new ones
     #[arg(long, short)]
     pub exit: bool,
     /// Serve Prometheus metrics on this address, without authentication

@@ -22,7 +22,7 @@ use crate::interrupt;
 
 /// The requested capacity of a pipe, and the most that one step reads from it.
 const PIPE_BYTES: usize = 1 << 20;
-/// The start of the message with which jq skips an input. Its exit status reflects only the last input.
+/// The prefix of the error that jq prints when it skips an input. It still exits with 0 if the last input succeeds.
 const JQ_ERROR: &[u8] = b"jq: error (at ";
 /// How often the loop checks for its deadline and for an interrupt.
 const POLL_INTERVAL: Timespec = Timespec { tv_sec: 0, tv_nsec: 50_000_000 };
@@ -45,7 +45,7 @@ pub(super) struct Process {
     pub(super) has_jq_error: bool,
 }
 
-/// The event that completes an exchange.
+/// The event that completes a call of [`Process::exchange`].
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Until {
     /// The program exits, after the end of its input.
@@ -54,7 +54,7 @@ pub(super) enum Until {
     Lines(usize),
 }
 
-/// The way in which an exchange ended.
+/// The way in which a call of [`Process::exchange`] ended.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Ending {
     /// The program has printed the expected number of lines.

@@ -224,7 +224,7 @@ impl<'a> Program<'a> {
                 None => format!("was killed ({status})"),
             },
             _ if self.args.persistent => format!("did not print and flush a response within {timeout:?}"),
-            _ => format!("did not finish within {timeout:?}"),
+            _ => format!("did not finish within {timeout:?}, or a child kept its output open"),
         };
         Ok(Failure::new(format!("the program {reason}"), process.last_error_line()))
     }

@@ -162,6 +162,10 @@ impl Runner<'_> {
                 let (partition, end_offset) = (data.partition_index, data.last_stable_offset);
                 let context = || format!("cannot read partition {partition} of {}", self.args.from);
                 match CliError::check(context, data.error_code, None) {
+                    // A memory topic that has lost its records continues after them without an error.
+                    Ok(()) if data.log_start_offset > session.progress[&partition].offset => {
+                        session.skip_deleted(partition)?;
+                    }
                     Ok(()) => has_backlog |= self.process(session, data)? < end_offset,
                     Err(error) if error.has_code(&[ErrorCode::OffsetOutOfRange]) => {
                         session.skip_deleted(partition)?

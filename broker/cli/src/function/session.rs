@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use wire::kafka::ErrorCode;
 use wire::kafka::batch_builder::BatchBuilder;
 use wire::kafka::fetch::PartitionData;
-use wire::kafka::metadata::MetadataResponseTopic;
+use wire::kafka::metadata::{MetadataRequest, MetadataRequestTopic, MetadataResponseTopic};
 use wire::kafka::txn_offset_commit::{
     TxnOffsetCommitRequest, TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
 };
@@ -16,6 +16,7 @@ use super::limits::{INPUT_BYTES_MAX, TRANSACTION_TIMEOUT};
 use super::progress::Progress;
 use super::sink::Target;
 use crate::args::functions::RunArgs;
+use crate::cluster::CoordinatorType;
 use crate::error::CliError;
 use crate::fetch::{Fetch, leader_of};
 use crate::membership::{Heartbeats, Membership};
@@ -194,7 +195,7 @@ impl<'a> Session<'a> {
         error: Option<&str>,
     ) -> Result<(), CliError> {
         let request = self.offsets_request(vec![progress.to_commit(self.args, partition, error)]);
-        let committed = self.producer.commit(self.router, batches, request);
+        let committed = self.commit_unless_recreated(batches, request);
         if committed.as_ref().is_err_and(is_invalid_output) {
             self.producer =
                 Producer::init(self.router, self.producer.transactional_id(), TRANSACTION_TIMEOUT)?;
@@ -225,7 +226,34 @@ impl<'a> Session<'a> {
         let offsets =
             self.progress.iter().map(|(index, progress)| progress.to_commit(self.args, *index, None));
         let request = self.offsets_request(offsets.collect());
-        self.producer.commit(self.router, [], request)
+        self.commit_unless_recreated(Vec::new(), request)
+    }
+
+    /// Commits a transaction, or ends the session if the source has been recreated.
+    ///
+    /// Fetches and offset commits identify the source by name, so an old position could be applied to a new topic. If
+    /// the coordinator still reports the old topic ID after it has taken the offsets, they belong to the old topic.
+    fn commit_unless_recreated(
+        &mut self,
+        batches: Vec<(TopicPartition, BatchBuilder)>,
+        offsets: TxnOffsetCommitRequest,
+    ) -> Result<(), CliError> {
+        let topic = MetadataRequestTopic { name: self.source.name.clone(), ..Default::default() };
+        let request = MetadataRequest {
+            topics: Some(vec![topic]),
+            allow_auto_topic_creation: false,
+            ..Default::default()
+        };
+        self.producer.commit_if(self.router, batches, offsets, |router| {
+            let current = router.retry(|router| {
+                router.coordinator(CoordinatorType::Group, &self.membership.group)?.call(&request)
+            })?;
+            if CliError::single_result(current.topics)?.topic_id == self.source.topic_id {
+                return Ok(());
+            }
+            let code = ErrorCode::UnknownTopicOrPartition.code();
+            CliError::check(|| format!("topic {}", self.args.from), code, Some("it was deleted or recreated"))
+        })
     }
 
     fn resolve(&mut self, position: Position, partitions: &[i32]) -> Result<BTreeMap<i32, i64>, CliError> {

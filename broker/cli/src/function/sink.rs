@@ -50,7 +50,7 @@ impl Target {
             router.forget_topics();
         }
         let partitions = router.retry(|router| router.topic(name))?.partitions.len().max(1);
-        // The user needs no permission to describe the settings.
+        // The `DescribeConfigs` permission is optional. Without it, the settings are not checked.
         let settings = match config::describe(&mut router.cluster, &topic::config_target(name)) {
             Err(CliError::Rejected { .. }) => Vec::new(),
             settings => settings?,
@@ -99,7 +99,7 @@ impl<'a> Sink<'a> {
     pub(super) fn push_json(&mut self, text: &[u8]) -> Result<(), Failure> {
         let record =
             json_record::parse(text).map_err(|error| Failure::new("an output record is invalid", error))?;
-        // A program that modifies its input object leaves the name of the source in it.
+        // A program that echoes its input keeps `topic` set to the source, which selects the default target.
         let target = match record.topic.as_deref().filter(|name| *name != self.source.as_bytes()) {
             Some(name) => (self.targets.iter().position(|target| target.name.as_str().as_bytes() == name))
                 .ok_or_else(|| Failure::new("an output record names a topic that is not in --to", name))?,

@@ -19,7 +19,7 @@ use super::limits::{LOGIN_BYTES_MAX, TOKEN_BYTES_MAX};
 use crate::args::http::HttpArgs;
 use crate::client_settings::Credentials;
 
-const BEARER_MECHANISM: &str = "OAUTHBEARER";
+pub(super) const BEARER_MECHANISM: &str = "OAUTHBEARER";
 
 /// The sender of a request. Only equal callers share broker connections.
 #[derive(Clone, PartialEq, Eq)]

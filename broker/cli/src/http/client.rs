@@ -122,7 +122,7 @@ impl Client {
             None => Box::pin(self.call_on_new_connection(address, request, wait)).await,
         };
         let (connection, response) = outcome.inspect_err(|error| {
-            if error.status.is_server_error() {
+            if error.status.is_server_error() && !error.is_overload {
                 self.brokers.record_failure(address);
             }
         })?;
@@ -146,7 +146,7 @@ impl Client {
         }
         let response = within(wait + BROKER_TIMEOUT, address, connection.call(request)).await;
         // A listener with SASL closes the connection of an anonymous client without giving a reason.
-        if response.is_err()
+        if response.as_ref().is_err_and(|error| !error.is_overload)
             && self.caller.credentials.is_none()
             && within(BROKER_TIMEOUT, address, self.brokers.open(address).await?.requires_sasl()).await?
         {

@@ -18,6 +18,7 @@ use wire::kafka::{ApiKey, ErrorCode, Reader, Request, Str, frame};
 use wire::scram::Hash;
 use wire_tls::trust;
 
+use super::access::BEARER_MECHANISM;
 use super::error::HttpError;
 use super::limits::{FRAME_BYTES_MAX, LOGIN_LIFETIME};
 use super::memory::Reservation;
@@ -66,6 +67,8 @@ impl Connection {
             self.call(&SaslHandshakeRequest { mechanism: credentials.mechanism.as_str().into() }).await?;
         let hint = if offered.error_code == ErrorCode::IllegalSaslState.code() {
             "the broker's listener does not use SASL; omit the Authorization header".to_owned()
+        } else if credentials.mechanism == BEARER_MECHANISM {
+            "enable that mechanism on the brokers, or send a user and password".to_owned()
         } else {
             let names: Vec<_> = offered.mechanisms.iter().map(Str::as_str).collect();
             format!("the broker offers only {}; see the proxy's --sasl-mechanism", names.join(", "))

@@ -238,15 +238,21 @@ impl Poll<'_> {
     async fn add_partition(&mut self, data: PartitionData) -> Result<(), HttpError> {
         let partition = data.partition_index;
         let Some(position) = self.cursor.get_mut(&partition) else { return Ok(()) };
-        if data.error_code != ErrorCode::OffsetOutOfRange.code() {
+        let is_out_of_range = data.error_code == ErrorCode::OffsetOutOfRange.code();
+        let start = if is_out_of_range {
+            self.ends.remove(&partition);
+            self.client.list_offsets(&self.topic, &[partition], EARLIEST, false).await?[&partition]
+        } else {
             check_partition(partition, data.error_code, None)?;
             let end = if self.read_committed { data.last_stable_offset } else { data.high_watermark };
             self.ends.insert(partition, end);
-            return self.page.fill(&self.topic.name, data, position);
-        }
-        self.ends.remove(&partition);
-        let start = self.client.list_offsets(&self.topic, &[partition], EARLIEST, false).await?[&partition];
-        if *position >= start {
+            // A memory topic that has lost its records continues after them without an error.
+            data.log_start_offset
+        };
+        if *position < start {
+            self.skipped += if *position > 0 { start - *position } else { 0 };
+            *position = start;
+        } else if is_out_of_range {
             return Err(HttpError::new(
                 StatusCode::RANGE_NOT_SATISFIABLE,
                 format!(
@@ -254,11 +260,7 @@ impl Poll<'_> {
                 ),
             ));
         }
-        if *position > 0 {
-            self.skipped += start - *position;
-        }
-        *position = start;
-        Ok(())
+        self.page.fill(&self.topic.name, data, position)
     }
 
     /// Returns the number of offsets after the cursor, or `None` if the end of a partition is unknown.

@@ -10,11 +10,13 @@ use crate::error::{CliError, is_retriable};
 pub(super) struct HttpError {
     pub(super) status: StatusCode,
     pub(super) message: String,
+    /// Whether the proxy's own buffers were full, which says nothing about the health of a broker.
+    pub(super) is_overload: bool,
 }
 
 impl HttpError {
     pub(super) fn new(status: StatusCode, message: impl Into<String>) -> Self {
-        Self { status, message: message.into() }
+        Self { status, message: message.into(), is_overload: false }
     }
 
     pub(super) fn bad_request(message: impl Into<String>) -> Self {
@@ -47,7 +49,7 @@ impl From<CliError> for HttpError {
             CliError::Usage(_) => StatusCode::BAD_REQUEST,
             _ => StatusCode::BAD_GATEWAY,
         };
-        Self { status, message: error.cause() }
+        Self::new(status, error.cause())
     }
 }
 

@@ -32,7 +32,8 @@ impl Reservation {
         if bytes > self.bytes.max(SMALL_BUFFER_BYTES)
             && buffered_bytes() + bytes - self.bytes > BUFFERED_BYTES_MAX
         {
-            return Err(HttpError::unavailable("the proxy's buffers are full; retry later"));
+            let error = HttpError::unavailable("the proxy's buffers are full; retry later");
+            return Err(HttpError { is_overload: true, ..error });
         }
         self.set(bytes);
         Ok(())
