@@ -44,9 +44,9 @@ impl Version {
     /// Returns the name under which the management API lists the version.
     pub fn name(self) -> &'static str {
         match self {
-            Self::V31 => "MQTT 3-1",
-            Self::V311 => "MQTT 3-1-1",
-            Self::V5 => "MQTT 5-0",
+            Self::V31 => "MQTT 3.1",
+            Self::V311 => "MQTT 3.1.1",
+            Self::V5 => "MQTT 5.0",
         }
     }
 }

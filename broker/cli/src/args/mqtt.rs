@@ -13,7 +13,7 @@ see `corelane amqp user` and `corelane amqp vhost`.
 Examples:
   corelane mqtt session list
   corelane mqtt retained list 'sensors/#'
-  corelane mqtt permission set sensor --write 'sensors/{client_id}/#'")]
+  corelane mqtt permission set sensor --write 'sensors/{username}/#'")]
 pub struct MqttArgs {
     /// The subcommand to run.
     #[command(subcommand)]

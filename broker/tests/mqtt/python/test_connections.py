@@ -3,7 +3,7 @@
 import time
 
 from mqtt_harness import MqttTest, corelane_only, numbers, slow
-from raw_mqtt import CONNACK, PINGREQ, PINGRESP, PUBLISH, PUBREL, SUBACK, SUBSCRIBE, packet, string, u16
+from raw_mqtt import CONNACK, DISCONNECT, PINGREQ, PINGRESP, PUBLISH, PUBREL, SUBACK, SUBSCRIBE, packet, string, u16
 
 MALFORMED, PROTOCOL_ERROR, KEEP_ALIVE_TIMEOUT, FILTER_INVALID, NAME_INVALID = 0x81, 0x82, 0x8D, 0x8F, 0x90
 
@@ -109,6 +109,20 @@ class Connections(MqttTest):
         first.send(PINGREQ)
         self.assertTrue(first.receive().payload == payload)
         first.expect(PINGRESP)
+
+    @corelane_only
+    def test_quick_reconnect_lets_the_previous_connection_finish_its_input(self):
+        # A new cluster holds back its first messages for about as long as a takeover waits.
+        for node in self.broker.nodes:
+            self.client(node=node).publish(self.topic, "")
+        watcher, header = self.raw().subscribe(self.topic, 0), string(self.topic) + b"\0" * (self.level == 5)
+        payloads = [number.encode() for number in numbers(3000)]
+        burst = b"".join(packet(PUBLISH, header + payload) for payload in payloads) + packet(DISCONNECT)
+        for _ in range(3):
+            self.raw(self.client_id, will_topic=self.topic).stream.sendall(burst)
+        for payload in payloads * 3:
+            self.assertEqual(watcher.receive().payload, payload)
+        watcher.expect_silence()
 
     def test_websocket_and_tcp_clients_exchange_messages(self):
         browser, device = self.client(websocket=True).subscribe(self.topic, 2), self.client().subscribe(self.topic, 2)
