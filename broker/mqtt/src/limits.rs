@@ -10,7 +10,7 @@ pub(crate) const CLIENT_ID_BYTES_MAX: usize = 1 << 10;
 pub(crate) const TOPIC_ALIASES_MAX: u16 = 32;
 /// The total size of the topic names that the aliases of one connection stand for.
 pub(crate) const ALIASED_TOPICS_BYTES_MAX: usize = 64 << 10;
-/// The memory of one connection for subscriptions that are waiting for their retained messages.
+/// The maximum memory per connection for subscriptions whose retained messages are not yet sent.
 pub(crate) const RETAINED_REQUESTS_BYTES_MAX: usize = 4 << 20;
 /// Deliveries pause while a connection has this many unsent bytes, and longer payloads are written in parts of this
 /// size. It is small because each subscriber has its own copy of these bytes, whereas queued messages are shared.

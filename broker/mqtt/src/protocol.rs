@@ -1,4 +1,4 @@
-//! Connects MQTT to the listeners of a shard.
+//! Implements [`Protocol`] for MQTT listeners.
 
 use std::rc::Rc;
 
