@@ -223,6 +223,12 @@ fn explicit_budget_and_amqp_shrink_the_other_budgets() {
 }
 
 #[test]
+fn all_protocols_fit_in_one_gibibyte() {
+    let settings = ["cores=1", "memory.bytes=1073741824", "enable=amqp,mqtt,stomp"];
+    adapt(&machine(hybrid(), 4096), &settings).unwrap();
+}
+
+#[test]
 fn fetch_sessions_and_commit_logs_follow_the_shard_count() {
     let slots =
         |settings| adapt(&machine(hybrid(), 1 << 18), settings).unwrap().config.network.fetch_session_slots;

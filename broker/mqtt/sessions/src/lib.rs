@@ -57,7 +57,7 @@ pub struct Mqtt {
     /// The counts of the shard's connections.
     pub traffic: MqttTraffic,
     budgets: Budgets,
-    gateway: gateway::Gateway,
+    gateway: gateway::ShardState,
     coordinators: Leaders<SessionCoordinator>,
 }
 
@@ -81,7 +81,7 @@ impl Mqtt {
             counters: Rc::default(),
             traffic: MqttTraffic::default(),
             budgets: Budgets::scaled(messaging.context.config.memory_scale),
-            gateway: gateway::Gateway::default(),
+            gateway: gateway::ShardState::default(),
             coordinators: Leaders::default(),
         });
         broker_messaging::mqtt::register(messaging, &mqtt);

@@ -20,7 +20,7 @@ pub(crate) const ITEM_BYTES: usize = 96;
 // Sessions.
 
 /// The memory for the sessions and subscriptions of one partition. Further ones are rejected.
-const SESSIONS_BYTES_MAX: usize = 128 << 20;
+const SESSIONS_BYTES_MAX: usize = 96 << 20;
 /// The memory for the queued messages of one partition. Beyond it, the largest backlogs are shortened.
 const BACKLOG_BYTES_MAX: usize = 128 << 20;
 /// The number of queued messages of one session. Further messages are dropped.
@@ -99,7 +99,7 @@ pub(crate) const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 /// The size of its unfinished publications at which a connection waits.
 pub(crate) const PUBLISHING_BYTES_MAX: usize = 2 << 20;
 /// The size of the unfinished publications of a shard at which all its connections wait.
-const SHARD_PUBLISHING_BYTES_MAX: usize = 64 << 20;
+const SHARD_PUBLISHING_BYTES_MAX: usize = 32 << 20;
 /// The number of unsent acknowledgements at which a connection may not publish.
 pub(crate) const RESPONSES_MAX: usize = 4_096;
 /// The size of the unsent deliveries of a connection from which deliveries at QoS 0 are dropped.

@@ -20,7 +20,7 @@ use crate::{Publication, Qos, SessionError, SessionKey, SessionSummary, Subscrip
 
 /// A gateway's link to one coordinator. The nonce changes when the gateway restarts or gives up.
 #[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct GatewayId {
+pub(crate) struct LinkId {
     pub(crate) address: ShardAddress,
     pub(crate) nonce: u64,
 }
@@ -46,7 +46,7 @@ pub(crate) enum Request {
     },
     /// Waits for notices. `position` is from the previous response.
     Poll {
-        gateway: GatewayId,
+        gateway: LinkId,
         position: Option<u64>,
     },
     /// Applies numbered relays from the coordinator of the partition `source`.
@@ -84,12 +84,13 @@ pub(crate) enum Response {
 /// Consecutive commands of one gateway.
 #[derive(Archive, Serialize, Deserialize, Debug)]
 pub(crate) struct CommandBatch {
-    pub(crate) gateway: GatewayId,
+    pub(crate) gateway: LinkId,
     /// The number of the first command.
     pub(crate) first: u64,
     pub(crate) commands: Vec<Command>,
 }
 
+/// A message from a gateway to a coordinator.
 #[derive(Archive, Serialize, Deserialize, Debug, Clone)]
 pub(crate) enum Command {
     /// Delivers a publication to the subscribers of this coordinator.
@@ -144,6 +145,7 @@ pub(crate) enum Operation {
     },
 }
 
+/// The result of a [`Command`].
 #[derive(Archive, Serialize, Deserialize, Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Reply {
     Done,
@@ -156,6 +158,7 @@ pub(crate) enum Reply {
     Failed(SessionError),
 }
 
+/// A message from a coordinator to a gateway.
 #[derive(Archive, Serialize, Deserialize, Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Notice {
     Deliver(Arc<Publication>, Vec<Recipient>),
@@ -210,6 +213,7 @@ pub(crate) enum MemberStatus {
     Left,
 }
 
+/// A message from one session coordinator to another.
 #[derive(Archive, Serialize, Deserialize, Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Relay {
     /// A publication for the subscribers of all coordinators.

@@ -1,4 +1,5 @@
-//! Publishes the wills that are due. A failover can repeat the copies for queues, but not those for MQTT subscribers.
+//! Publishes the wills that are due. MQTT subscribers receive a will once. After a failover, a bound AMQP queue can
+//! receive it twice.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -39,7 +40,8 @@ impl SessionCoordinator {
     }
 }
 
-/// Sends a will to queues and to the retained store. Returns its publication, unless its owner has lost the permission.
+/// Sends a will to queues and to the retained store. Returns the message for MQTT subscribers, or `None` if the user may
+/// no longer publish it.
 async fn store_copies(mqtt: &Rc<Mqtt>, DueWill { owner, will }: &DueWill) -> Option<Arc<Publication>> {
     let expires_at_ms =
         will.message_expiry_s.map(|expiry_s| reactor::wall_clock_ms() + 1_000 * i64::from(expiry_s));

@@ -18,12 +18,12 @@ use super::inbox::SharedPublication;
 use super::pipeline::Fence;
 use super::session::Connection;
 use crate::limits::{BATCH_BYTES, ITEMS_PER_YIELD};
-use crate::protocol::{Command, CommandBatch, ConnectionId, GatewayId, Notice, Reply, Request, Response};
+use crate::protocol::{Command, CommandBatch, ConnectionId, LinkId, Notice, Reply, Request, Response};
 use crate::{Mqtt, SessionError};
 
 pub(super) struct Link {
     partition: i32,
-    id: Cell<GatewayId>,
+    id: Cell<LinkId>,
     waiting: RefCell<VecDeque<(Command, Waiter)>>,
     /// The number of the next command.
     submitted: Cell<u64>,
@@ -84,7 +84,7 @@ impl Link {
     pub(super) fn start(mqtt: &Rc<Mqtt>, partition: i32) -> Rc<Self> {
         let link = Rc::new(Self {
             partition,
-            id: Cell::new(GatewayId { address: mqtt.messaging.address(), nonce: reactor::random_u64() }),
+            id: Cell::new(LinkId { address: mqtt.messaging.address(), nonce: reactor::random_u64() }),
             waiting: RefCell::default(),
             submitted: Cell::new(0),
             resolved: Cell::new(0),
@@ -154,7 +154,7 @@ impl Link {
                 (replies, Reply::Done)
             } else {
                 // With a new identity, the coordinator ends the old connections although their commands are lost.
-                self.id.set(GatewayId { nonce: reactor::random_u64(), ..self.id.get() });
+                self.id.set(LinkId { nonce: reactor::random_u64(), ..self.id.get() });
                 self.give_up(&mqtt);
                 waiters.extend(self.waiting.take().into_iter().map(|(_, waiter)| waiter));
                 (Vec::new(), Reply::Failed(SessionError::Unavailable))

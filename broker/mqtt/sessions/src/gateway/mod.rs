@@ -36,7 +36,7 @@ use crate::protocol::Command;
 use crate::{Mqtt, Publication, SessionError, SessionKey, mapping};
 
 /// The state that the connections of a shard share.
-pub(crate) struct Gateway {
+pub(crate) struct ShardState {
     /// The link to each coordinator, by partition index.
     links: OnceCell<Vec<Rc<Link>>>,
     /// Whether all live nodes are known to have the internal topics.
@@ -51,7 +51,7 @@ pub(crate) struct Gateway {
     inbox_bytes: Rc<Cell<usize>>,
 }
 
-impl Default for Gateway {
+impl Default for ShardState {
     fn default() -> Self {
         Self {
             links: OnceCell::new(),

@@ -10,15 +10,15 @@ use broker_model::metadata::image::MetadataImage;
 use broker_model::metadata::messaging::topic_permissions::{Identity, MQTT_EXCHANGE, OTHER_USERS};
 use broker_model::metadata::messaging::vhost::Permission;
 
-use super::records::Header;
+use super::records::SessionMetadata;
 
 /// The current permissions of the owners of sessions.
 pub(crate) trait Access {
     /// Returns whether the owner of a session may receive the messages of a topic.
-    fn may_read(&self, session: &Header, topic: &str) -> bool;
+    fn may_read(&self, session: &SessionMetadata, topic: &str) -> bool;
 
     /// Returns whether the owner of a session still has a claim to its client identifier.
-    fn is_protected(&self, session: &Header) -> bool;
+    fn is_protected(&self, session: &SessionMetadata) -> bool;
 }
 
 /// The estimated memory of sessions, their subscriptions and due wills, in bytes.
@@ -29,7 +29,7 @@ pub(super) struct SessionMemory {
 }
 
 impl Access for MetadataImage {
-    fn may_read(&self, Header { key, owner, .. }: &Header, topic: &str) -> bool {
+    fn may_read(&self, SessionMetadata { key, owner, .. }: &SessionMetadata, topic: &str) -> bool {
         if owner.is_superuser {
             return true;
         }
@@ -43,7 +43,7 @@ impl Access for MetadataImage {
     }
 
     /// The development user has no claim, so that its devices can switch to real users.
-    fn is_protected(&self, Header { key, owner, .. }: &Header) -> bool {
+    fn is_protected(&self, SessionMetadata { key, owner, .. }: &SessionMetadata) -> bool {
         let vhost = self.messaging().vhost(&key.vhost);
         (owner.is_superuser && owner.name != GUEST)
             || vhost.is_some_and(|vhost| vhost.permissions.get(owner.name.as_str()).is_some())

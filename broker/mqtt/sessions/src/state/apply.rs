@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 use wire_mqtt::topic::split_shared;
 
-use super::delivery::Grant;
+use super::delivery::SubscriptionOptions;
 use super::queue::{InFlight, Queue};
-use super::records::{Header, Presence, Record};
+use super::records::{Presence, Record, SessionMetadata};
 use super::{Session, State};
 use crate::Subscription;
 use crate::limits::FILTER_LEVEL_BYTES;
@@ -19,7 +19,7 @@ use crate::protocol::{Sequence, SessionId};
 impl State {
     pub(crate) fn apply(&mut self, record: &Record) {
         match record {
-            Record::Session(id, header, end) => self.set_header(*id, header, *end),
+            Record::Session(id, metadata, end) => self.set_metadata(*id, metadata, *end),
             Record::End(id) => self.remove_session(*id),
             Record::Subscribe(id, subscription) => self.add_subscription(*id, subscription),
             Record::Unsubscribe(id, filter) => self.remove_subscription(*id, filter),
@@ -36,8 +36,8 @@ impl State {
             Record::Gateway(id, None) => drop(self.gateways.remove(id)),
             Record::Member(group, member, status) => self.groups.set_status(group, *member, *status),
             Record::Relay(number, relay) => self.relays.insert(*number, relay),
-            Record::Relayed(end) => self.relays.remove_below(*end),
-            Record::Accepted(source, end) => _ = self.relays.accepted.insert(*source, *end),
+            Record::RelaysCommitted(end) => self.relays.remove_below(*end),
+            Record::RelaysApplied(source, end) => _ = self.relays.accepted.insert(*source, *end),
             Record::Will(number, due) => {
                 if let Some(old) = self.wills.remove(number) {
                     let publication = &old.will.publication;
@@ -78,36 +78,36 @@ impl State {
         }
     }
 
-    fn set_header(&mut self, id: SessionId, header: &Header, end: Sequence) {
+    fn set_metadata(&mut self, id: SessionId, metadata: &SessionMetadata, end: Sequence) {
         let (subscriptions, mut queue, reserved) = match self.take_session(id) {
             Some(old) => (old.subscriptions, old.queue, old.reserved),
             None => (BTreeMap::new(), Queue::default(), BTreeSet::new()),
         };
         queue.end = queue.end.max(end);
-        queue.sent_below = header.sent_below;
+        queue.sent_below = metadata.sent_below;
         queue.in_flight = InFlight::default();
         self.next_session = self.next_session.max(SessionId(id.0 + 1));
-        self.memory.add(&header.key.vhost, header.bytes());
-        self.by_key.insert(Arc::clone(&header.key), id);
-        self.deadlines.extend(header.deadline_ms().map(|deadline_ms| (deadline_ms, id)));
-        if let Presence::Online { gateway, connection, .. } = header.presence {
+        self.memory.add(&metadata.key.vhost, metadata.bytes());
+        self.by_key.insert(Arc::clone(&metadata.key), id);
+        self.deadlines.extend(metadata.deadline_ms().map(|deadline_ms| (deadline_ms, id)));
+        if let Presence::Online { gateway, connection, .. } = metadata.presence {
             self.gateways.entry(gateway).or_default().connections.insert(connection, id);
         }
-        let (header, superseded) = (header.clone(), BTreeSet::new());
-        let session = Session { header, subscriptions, queue, reserved, retained_reads: 0, superseded };
+        let (metadata, superseded) = (metadata.clone(), BTreeSet::new());
+        let session = Session { metadata, subscriptions, queue, reserved, retained_reads: 0, superseded };
         self.sessions.insert(id, Box::new(session));
     }
 
-    /// Removes a session from the indexes that depend on its header.
+    /// Removes a session from the indexes that depend on its metadata.
     fn take_session(&mut self, id: SessionId) -> Option<Box<Session>> {
         let session = self.sessions.remove(&id)?;
-        let header = &session.header;
-        self.memory.remove(&header.key.vhost, header.bytes());
-        self.by_key.remove(&header.key);
-        if let Some(deadline_ms) = header.deadline_ms() {
+        let metadata = &session.metadata;
+        self.memory.remove(&metadata.key.vhost, metadata.bytes());
+        self.by_key.remove(&metadata.key);
+        if let Some(deadline_ms) = metadata.deadline_ms() {
             self.deadlines.remove(&(deadline_ms, id));
         }
-        if let Presence::Online { gateway, connection, .. } = header.presence
+        if let Presence::Online { gateway, connection, .. } = metadata.presence
             && let Some(gateway) = self.gateways.get_mut(&gateway)
         {
             gateway.connections.remove(&connection);
@@ -119,8 +119,8 @@ impl State {
         let Some(mut session) = self.take_session(id) else { return };
         self.step.work += session.subscriptions.len() + session.queue.entries.len();
         for filter in session.subscriptions.keys() {
-            self.filters.remove(&session.header.key.vhost, filter, &id);
-            self.memory.remove(&session.header.key.vhost, subscription_bytes(filter));
+            self.filters.remove(&session.metadata.key.vhost, filter, &id);
+            self.memory.remove(&session.metadata.key.vhost, subscription_bytes(filter));
         }
         self.subscription_count -= session.subscriptions.len();
         session.queue.truncate(Sequence::default(), &mut self.messages);
@@ -128,13 +128,13 @@ impl State {
 
     fn add_subscription(&mut self, id: SessionId, subscription: &Subscription) {
         let Some(session) = self.sessions.get_mut(&id) else { return };
-        let (filter, grant) = (subscription.filter.as_str(), Grant::of(subscription));
+        let (filter, subscribed) = (subscription.filter.as_str(), SubscriptionOptions::of(subscription));
         if split_shared(filter).is_none() {
-            self.filters.insert(&session.header.key.vhost, filter, id, grant);
+            self.filters.insert(&session.metadata.key.vhost, filter, id, subscribed);
         }
-        if session.subscriptions.insert(filter.into(), grant).is_none() {
+        if session.subscriptions.insert(filter.into(), subscribed).is_none() {
             self.subscription_count += 1;
-            self.memory.add(&session.header.key.vhost, subscription_bytes(filter));
+            self.memory.add(&session.metadata.key.vhost, subscription_bytes(filter));
         }
     }
 
@@ -142,9 +142,9 @@ impl State {
         if let Some(session) = self.sessions.get_mut(&id)
             && session.subscriptions.remove(filter).is_some()
         {
-            self.filters.remove(&session.header.key.vhost, filter, &id);
+            self.filters.remove(&session.metadata.key.vhost, filter, &id);
             self.subscription_count -= 1;
-            self.memory.remove(&session.header.key.vhost, subscription_bytes(filter));
+            self.memory.remove(&session.metadata.key.vhost, subscription_bytes(filter));
         }
     }
 }

@@ -6,7 +6,7 @@ use super::records::{Presence, Record};
 use super::{Session, State};
 use crate::limits::SUBSCRIPTIONS_MAX;
 use crate::protocol::{
-    Command, CommandBatch, ConnectionId, GatewayId, MemberStatus, Notice, Operation, Relay, Reply, Sequence,
+    Command, CommandBatch, ConnectionId, LinkId, MemberStatus, Notice, Operation, Relay, Reply, Sequence,
     SessionId,
 };
 use crate::{Publication, Qos, SessionError, Subscription};
@@ -25,7 +25,7 @@ impl State {
         progress.next = progress.next.max(batch.first);
         progress.replies.retain(|(number, _)| *number >= batch.first);
         // A publication must not overtake a rejected one of the same batch, although there may be room by now.
-        self.step.is_full |= progress.replies.iter().any(|(number, reply)| {
+        self.step.rejects_storage |= progress.replies.iter().any(|(number, reply)| {
             *reply == Reply::Failed(SessionError::QuotaExceeded)
                 && batch.commands.get((number - batch.first) as usize).is_some_and(Command::is_publication)
         });
@@ -67,7 +67,7 @@ impl State {
             .then(|| gateway.progress.replies.clone())
     }
 
-    fn session_of(&self, gateway: GatewayId, connection: ConnectionId) -> Option<SessionId> {
+    fn session_of(&self, gateway: LinkId, connection: ConnectionId) -> Option<SessionId> {
         self.gateways.get(&gateway)?.connections.get(&connection).copied()
     }
 
@@ -89,7 +89,7 @@ impl State {
             Operation::EndRetained => self.count_retained_reads(id, -1),
             Operation::Disconnect { sent_below, publish_will, expiry_s } => {
                 if let Some(session) = self.sessions.get_mut(&id) {
-                    session.queue.sent_below = session.header.sent_below.max(*sent_below);
+                    session.queue.sent_below = session.metadata.sent_below.max(*sent_below);
                 }
                 self.disconnect(id, *publish_will, *expiry_s);
             }
@@ -98,11 +98,11 @@ impl State {
     }
 
     fn subscribe(&mut self, id: SessionId, subscription: &Subscription) -> Reply {
-        let Session { header, subscriptions, .. } = &*self.sessions[&id];
+        let Session { metadata, subscriptions, .. } = &*self.sessions[&id];
         let existed = subscriptions.contains_key(subscription.filter.as_str());
         if !existed
             && (subscriptions.len() >= SUBSCRIPTIONS_MAX
-                || !self.memory.has_room(&header.key.vhost, self.budgets.sessions))
+                || !self.memory.has_room(&metadata.key.vhost, self.budgets.sessions))
         {
             return Reply::Failed(SessionError::QuotaExceeded);
         }
@@ -135,7 +135,7 @@ impl State {
     /// Commits a PUBREC before the PUBREL. After PUBREL, the client would take a repeated PUBLISH for a new message.
     fn mark_received(&mut self, id: SessionId, sequence: Sequence) {
         self.record(Record::Received(id, sequence));
-        if let Presence::Online { gateway, connection, .. } = self.sessions[&id].header.presence {
+        if let Presence::Online { gateway, connection, .. } = self.sessions[&id].metadata.presence {
             self.notify(gateway, Notice::Release(connection, sequence));
         }
     }

@@ -13,14 +13,14 @@ use crate::{Publication, Qos, SessionError, Subscription};
 
 /// The options of a [`Subscription`].
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Grant {
+pub(super) struct SubscriptionOptions {
     qos: Qos,
     no_local: bool,
     retain_as_published: bool,
     id: Option<u32>,
 }
 
-impl Grant {
+impl SubscriptionOptions {
     pub(super) fn of(subscription: &Subscription) -> Self {
         let Subscription { qos, no_local, retain_as_published, id, .. } = *subscription;
         Self { qos, no_local, retain_as_published, id }
@@ -33,15 +33,15 @@ impl Grant {
 
     /// Combines the matching subscriptions of one session into one delivery (MQTT 5, section 3.3.4).
     pub(super) fn combine(
-        grants: impl IntoIterator<Item = Self>,
+        matches: impl IntoIterator<Item = Self>,
         publication: &Publication,
     ) -> DeliveryOptions {
         let mut options = DeliveryOptions::default();
-        for grant in grants {
-            options.qos = options.qos.max(grant.qos.min(publication.qos));
-            options.retain |= grant.retain_as_published && publication.retain;
+        for subscribed in matches {
+            options.qos = options.qos.max(subscribed.qos.min(publication.qos));
+            options.retain |= subscribed.retain_as_published && publication.retain;
             if options.subscription_ids.len() < SUBSCRIPTION_IDS_MAX {
-                options.subscription_ids.extend(grant.id);
+                options.subscription_ids.extend(subscribed.id);
             }
         }
         options
@@ -49,10 +49,12 @@ impl Grant {
 }
 
 impl State {
-    /// Routes a publication from a gateway, unless it would have to be stored and cannot be.
+    /// Routes a publication from a gateway. Fails with `QuotaExceeded` if it must be stored and there is no room.
     pub(super) fn publish(&mut self, publication: &Arc<Publication>) -> Reply {
         if !self.can_store() {
-            let is_queued = |(_, grant): &(_, Grant)| grant.qos.min(publication.qos) > Qos::AtMostOnce;
+            let is_queued = |(_, subscribed): &(_, SubscriptionOptions)| {
+                subscribed.qos.min(publication.qos) > Qos::AtMostOnce
+            };
             if self.matching(publication).iter().any(is_queued)
                 || !self.groups.matching(publication).is_empty()
             {
@@ -65,7 +67,7 @@ impl State {
 
     /// Returns whether the disk and the pending relays have room for new publications.
     pub(super) fn can_store(&self) -> bool {
-        !self.step.is_full && self.relays.bytes < self.budgets.backlog
+        !self.step.rejects_storage && self.relays.bytes < self.budgets.backlog
     }
 
     /// Delivers a publication to the matching sessions and shared subscriptions of this partition.
@@ -74,9 +76,12 @@ impl State {
         if publication.retain {
             self.supersede_retained(matching.iter().map(|(id, _)| *id), &publication.topic);
         }
-        let deliveries = matching
-            .chunk_by(|a, b| a.0 == b.0)
-            .map(|grants| (grants[0].0, Grant::combine(grants.iter().map(|(_, grant)| *grant), publication)));
+        let deliveries = matching.chunk_by(|a, b| a.0 == b.0).map(|matches| {
+            (
+                matches[0].0,
+                SubscriptionOptions::combine(matches.iter().map(|(_, subscribed)| *subscribed), publication),
+            )
+        });
         self.deliver(publication, None, deliveries);
         for group in self.groups.matching(publication) {
             self.assign(&group, publication);
@@ -96,9 +101,10 @@ impl State {
         for publication in page {
             let hash = topic_hash(&publication.topic);
             if self.sessions.get(&id).is_some_and(|session| !session.superseded.contains(&hash)) {
-                let options = Grant::combine([Grant::of(subscription)], publication);
+                let options =
+                    SubscriptionOptions::combine([SubscriptionOptions::of(subscription)], publication);
                 // On a full disk, the message is delivered without a stored copy.
-                let qos = if self.step.is_full { Qos::AtMostOnce } else { options.qos };
+                let qos = if self.step.rejects_storage { Qos::AtMostOnce } else { options.qos };
                 self.deliver(publication, None, [(id, DeliveryOptions { qos, retain: true, ..options })]);
             }
         }
@@ -114,9 +120,9 @@ impl State {
         let (message, bytes, mut queued) = (self.messages.next_id, publication.bytes() as u32, Vec::new());
         for (id, options) in deliveries {
             self.step.work += 1;
-            let Session { header, queue, .. } = &*self.sessions[&id];
+            let Session { metadata, queue, .. } = &*self.sessions[&id];
             if options.qos == Qos::AtMostOnce {
-                if let Presence::Online { gateway, connection, .. } = header.presence {
+                if let Presence::Online { gateway, connection, .. } = metadata.presence {
                     let recipient =
                         Recipient { connection, sequence: Sequence::default(), is_duplicate: false, options };
                     if !self.gateways.entry(gateway).or_default().stream.deliver(publication, recipient) {
@@ -145,8 +151,8 @@ impl State {
 
     /// Sends the queued messages of a connected session for which its gateway has room.
     pub(super) fn send_queued(&mut self, id: SessionId) {
-        while let Some(Session { header, queue, .. }) = self.sessions.get_mut(&id).map(Box::as_mut)
-            && let Presence::Online { gateway, connection } = header.presence
+        while let Some(Session { metadata, queue, .. }) = self.sessions.get_mut(&id).map(Box::as_mut)
+            && let Presence::Online { gateway, connection } = metadata.presence
             && let Some((sequence, entry)) = queue.next_to_send()
             && let Some(gateway) = self.gateways.get_mut(&gateway).filter(|gateway| gateway.stream.is_open())
         {
@@ -155,7 +161,7 @@ impl State {
                 _ if entry.is_received => gateway.stream.push(Notice::Release(connection, sequence)),
                 Some(publication)
                     if entry.is_returnable(is_duplicate)
-                        && !self.access.may_read(header, &publication.topic) =>
+                        && !self.access.may_read(metadata, &publication.topic) =>
                 {
                     self.return_entry(id, sequence);
                     self.record(Record::Dequeue(id, sequence));
@@ -191,19 +197,19 @@ impl State {
 
     fn count_overflow(&mut self, id: SessionId, messages: usize) {
         self.counters.dropped_messages.update(|count| count + messages as u64);
-        self.overflowed = Some(Arc::clone(&self.sessions[&id].header.key));
+        self.overflowed = Some(Arc::clone(&self.sessions[&id].metadata.key));
     }
 
     /// Returns the subscriptions that match a publication and are not shared, sorted by session.
-    fn matching(&self, publication: &Publication) -> Vec<(SessionId, Grant)> {
+    fn matching(&self, publication: &Publication) -> Vec<(SessionId, SubscriptionOptions)> {
         let mut matching = Vec::new();
-        self.filters.for_each_match(&publication.origin.vhost, &publication.topic, |id, grant| {
-            let header = || &self.sessions[id].header;
-            let is_queued = grant.qos.min(publication.qos) > Qos::AtMostOnce;
-            if (!grant.no_local || header().key != publication.origin)
-                && (!is_queued || self.access.may_read(header(), &publication.topic))
+        self.filters.for_each_match(&publication.origin.vhost, &publication.topic, |id, subscribed| {
+            let metadata = || &self.sessions[id].metadata;
+            let is_queued = subscribed.qos.min(publication.qos) > Qos::AtMostOnce;
+            if (!subscribed.no_local || metadata().key != publication.origin)
+                && (!is_queued || self.access.may_read(metadata(), &publication.topic))
             {
-                matching.push((*id, *grant));
+                matching.push((*id, *subscribed));
             }
         });
         matching.sort_by_key(|(id, _)| *id);
@@ -239,11 +245,11 @@ impl State {
         }
     }
 
-    /// Drops the newest messages of a session until its queue is no larger than `bytes_max`. Ends the session if it has
-    /// none to drop: a gateway holds on to the messages that it was sent, and a QoS 2 exchange must be completed.
+    /// Drops the newest messages of a session until its queue is no larger than `bytes_max`. Messages in flight cannot be
+    /// dropped. If only such messages remain, the session is terminated.
     fn shorten(&mut self, id: SessionId, bytes_max: usize) {
-        let Session { header, queue, .. } = &*self.sessions[&id];
-        let is_offline = matches!(header.presence, Presence::Offline { .. });
+        let Session { metadata, queue, .. } = &*self.sessions[&id];
+        let is_offline = matches!(metadata.presence, Presence::Offline { .. });
         let (mut start, mut bytes, mut dropped) = (queue.end, queue.bytes, 0);
         for (sequence, entry) in queue.entries.iter().rev() {
             let can_drop =

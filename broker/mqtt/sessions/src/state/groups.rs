@@ -10,7 +10,7 @@ use std::sync::Arc;
 use wire_mqtt::topic::split_shared;
 
 use super::State;
-use super::delivery::Grant;
+use super::delivery::SubscriptionOptions;
 use crate::Publication;
 use crate::filter::FilterTree;
 use crate::protocol::{GroupKey, Member, MemberStatus, Relay, Sequence, SessionId};
@@ -75,7 +75,7 @@ impl State {
     pub(super) fn announce(&mut self, id: SessionId, filter: &str, status: MemberStatus) {
         if split_shared(filter).is_some() {
             let group =
-                GroupKey { vhost: self.sessions[&id].header.key.vhost.clone(), filter: filter.to_owned() };
+                GroupKey { vhost: self.sessions[&id].metadata.key.vhost.clone(), filter: filter.to_owned() };
             self.relay(Relay::Member(
                 Arc::new(group),
                 Member { partition: self.partition, session: id },
@@ -113,10 +113,16 @@ impl State {
         let session = self
             .sessions
             .get(&member.session)
-            .filter(|session| session.header.key.vhost == group.vhost)
-            .filter(|session| self.access.may_read(&session.header, &publication.topic));
-        if let Some(&grant) = session.and_then(|session| session.subscriptions.get(group.filter.as_str())) {
-            self.deliver(publication, Some(group), [(member.session, Grant::combine([grant], publication))]);
+            .filter(|session| session.metadata.key.vhost == group.vhost)
+            .filter(|session| self.access.may_read(&session.metadata, &publication.topic));
+        if let Some(&subscribed) =
+            session.and_then(|session| session.subscriptions.get(group.filter.as_str()))
+        {
+            self.deliver(
+                publication,
+                Some(group),
+                [(member.session, SubscriptionOptions::combine([subscribed], publication))],
+            );
         } else {
             // The departure comes first, so that the member is not chosen again.
             self.relay(Relay::Member(Arc::clone(group), member, MemberStatus::Left));

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use super::State;
-use super::records::{DueWill, Header, Presence, Record};
+use super::records::{DueWill, Presence, Record, SessionMetadata};
 use super::stream::Stream;
 use crate::limits::{
     GATEWAY_FORGOTTEN_TICKS, GATEWAY_LOST_TICKS, GATEWAY_UNRESPONSIVE_TICKS, SESSIONS_PER_SWEEP,
 };
 use crate::protocol::{
-    Connect, ConnectionId, GatewayId, MemberStatus, Notice, Relay, Reply, Sequence, SessionId,
+    Connect, ConnectionId, LinkId, MemberStatus, Notice, Relay, Reply, Sequence, SessionId,
 };
 use crate::{Publication, SessionError, SessionKey};
 
@@ -22,7 +22,7 @@ impl State {
     }
 
     /// Records that a request of a gateway has arrived.
-    pub(crate) fn heard_from(&mut self, gateway: GatewayId) {
+    pub(crate) fn heard_from(&mut self, gateway: LinkId) {
         self.gateways.entry(gateway).or_default().silent_ticks = 0;
     }
 
@@ -51,7 +51,7 @@ impl State {
             if let Some(id) = self.next_lost_connection() {
                 self.disconnect(id, true, None);
             } else if let Some(&(_, id)) = self.deadlines.first().filter(|(at_ms, _)| *at_ms <= now_ms) {
-                self.update_offline(id, self.sessions[&id].header.clone());
+                self.update_offline(id, self.sessions[&id].metadata.clone());
             } else {
                 return true;
             }
@@ -107,16 +107,11 @@ impl State {
         self.record(Record::Will(number, None));
     }
 
-    pub(super) fn connect(
-        &mut self,
-        gateway: GatewayId,
-        connection: ConnectionId,
-        connect: &Connect,
-    ) -> Reply {
-        if let Some(header) = self.by_key.get(&connect.key).map(|id| &self.sessions[id].header)
-            && header.owner.name != connect.owner.name
+    pub(super) fn connect(&mut self, gateway: LinkId, connection: ConnectionId, connect: &Connect) -> Reply {
+        if let Some(metadata) = self.by_key.get(&connect.key).map(|id| &self.sessions[id].metadata)
+            && metadata.owner.name != connect.owner.name
             && !connect.owner.is_superuser
-            && self.access.is_protected(header)
+            && self.access.is_protected(metadata)
         {
             return Reply::Failed(SessionError::OwnedByOtherUser);
         }
@@ -124,11 +119,11 @@ impl State {
             return Reply::Busy;
         }
         if let Some(&id) = self.by_key.get(&connect.key) {
-            let header = self.sessions[&id].header.clone();
-            if connect.clean_start || header.owner.name != connect.owner.name {
-                self.end(id, header);
-            } else if header.deadline_ms().is_some_and(|deadline_ms| deadline_ms <= self.step.now_ms) {
-                self.update_offline(id, header);
+            let metadata = self.sessions[&id].metadata.clone();
+            if connect.clean_start || metadata.owner.name != connect.owner.name {
+                self.end(id, metadata);
+            } else if metadata.deadline_ms().is_some_and(|deadline_ms| deadline_ms <= self.step.now_ms) {
+                self.update_offline(id, metadata);
             }
         }
         // A will that says "offline" must not follow the new connection's "online".
@@ -143,7 +138,7 @@ impl State {
         if !self.memory.has_room(&connect.key.vhost, self.budgets.sessions + headroom) {
             return Reply::Failed(SessionError::QuotaExceeded);
         }
-        let header = Header {
+        let metadata = SessionMetadata {
             key: Arc::clone(&connect.key),
             owner: connect.owner.clone(),
             expiry_s: connect.expiry_s,
@@ -152,39 +147,39 @@ impl State {
             sent_below: Sequence::default(),
         };
         let Some(id) = resumed else {
-            self.record(Record::Session(self.next_session, Box::new(header), Sequence::default()));
+            self.record(Record::Session(self.next_session, Box::new(metadata), Sequence::default()));
             return Reply::Done;
         };
-        self.update(id, header);
+        self.update(id, metadata);
         self.announce_all(id, MemberStatus::Online);
         self.send_queued(id);
         Reply::Resumed(self.sessions[&id].reserved.iter().copied().collect())
     }
 
     pub(super) fn disconnect(&mut self, id: SessionId, publish_will: bool, expiry_s: Option<u32>) {
-        let mut header = self.sessions[&id].header.clone();
-        header.presence = Presence::Offline { since_ms: self.step.now_ms };
-        header.expiry_s = expiry_s.unwrap_or(header.expiry_s);
-        header.will = header.will.filter(|_| publish_will);
+        let mut metadata = self.sessions[&id].metadata.clone();
+        metadata.presence = Presence::Offline { since_ms: self.step.now_ms };
+        metadata.expiry_s = expiry_s.unwrap_or(metadata.expiry_s);
+        metadata.will = metadata.will.filter(|_| publish_will);
         self.announce_all(id, MemberStatus::Offline);
-        self.update_offline(id, header);
+        self.update_offline(id, metadata);
     }
 
     /// Ends a session, and closes its connection.
     pub(super) fn terminate(&mut self, id: SessionId, reason: SessionError) {
-        let header = self.sessions[&id].header.clone();
-        if let Presence::Online { gateway, connection, .. } = header.presence {
+        let metadata = self.sessions[&id].metadata.clone();
+        if let Presence::Online { gateway, connection, .. } = metadata.presence {
             self.notify(gateway, Notice::Close(connection, reason));
         }
-        self.end(id, header);
+        self.end(id, metadata);
     }
 
     /// Closes the previous connection of a session. Returns `false` if the new connection must wait for that.
     ///
     /// Waiting lets the publications, acknowledgements and DISCONNECT of the previous connection arrive first.
-    fn take_over(&mut self, successor: GatewayId, connect: &Connect) -> bool {
+    fn take_over(&mut self, successor: LinkId, connect: &Connect) -> bool {
         let Some(&id) = self.by_key.get(&connect.key) else { return true };
-        let Presence::Online { gateway, connection, .. } = self.sessions[&id].header.presence else {
+        let Presence::Online { gateway, connection, .. } = self.sessions[&id].metadata.presence else {
             return true;
         };
         let has_restarted = gateway.address == successor.address && gateway != successor;
@@ -209,37 +204,37 @@ impl State {
         })
     }
 
-    /// Stores the header of an offline session, after acting on the deadlines in it that have passed.
-    fn update_offline(&mut self, id: SessionId, mut header: Header) {
+    /// Stores the metadata of an offline session, after acting on the deadlines in it that have passed.
+    fn update_offline(&mut self, id: SessionId, mut metadata: SessionMetadata) {
         let has_passed = |deadline_ms| deadline_ms <= self.step.now_ms;
-        if header.expires_at_ms().is_some_and(has_passed) {
-            return self.end(id, header);
+        if metadata.expires_at_ms().is_some_and(has_passed) {
+            return self.end(id, metadata);
         }
-        if header.deadline_ms().is_some_and(has_passed) {
-            self.make_will_due(&mut header);
+        if metadata.deadline_ms().is_some_and(has_passed) {
+            self.make_will_due(&mut metadata);
         }
-        self.update(id, header);
+        self.update(id, metadata);
     }
 
-    fn update(&mut self, id: SessionId, header: Header) {
+    fn update(&mut self, id: SessionId, metadata: SessionMetadata) {
         let queue = &self.sessions[&id].queue;
         self.record(Record::Session(
             id,
-            Box::new(Header { sent_below: queue.sent_below, ..header }),
+            Box::new(SessionMetadata { sent_below: queue.sent_below, ..metadata }),
             queue.end,
         ));
     }
 
-    fn end(&mut self, id: SessionId, mut header: Header) {
-        self.make_will_due(&mut header);
+    fn end(&mut self, id: SessionId, mut metadata: SessionMetadata) {
+        self.make_will_due(&mut metadata);
         self.announce_all(id, MemberStatus::Left);
         self.return_assigned(id);
         self.record(Record::End(id));
     }
 
-    fn make_will_due(&mut self, header: &mut Header) {
-        let Some(will) = header.will.take() else { return };
+    fn make_will_due(&mut self, metadata: &mut SessionMetadata) {
+        let Some(will) = metadata.will.take() else { return };
         let number = self.wills.last_key_value().map_or(0, |(last, _)| last + 1);
-        self.record(Record::Will(number, Some(Box::new(DueWill { owner: header.owner.clone(), will }))));
+        self.record(Record::Will(number, Some(Box::new(DueWill { owner: metadata.owner.clone(), will }))));
     }
 }

@@ -19,7 +19,7 @@ impl State {
             bytes += ITEM_BYTES;
             if is_wanted(key) {
                 let session = &self.sessions[id];
-                bytes += session.header.bytes();
+                bytes += session.metadata.bytes();
                 bytes += session.subscriptions.keys().map(|filter| ITEM_BYTES + filter.len()).sum::<usize>();
                 page.push(summarize(session));
             }
@@ -32,20 +32,20 @@ impl State {
 }
 
 fn summarize(session: &Session) -> SessionSummary {
-    let Session { header, queue, .. } = session;
+    let Session { metadata, queue, .. } = session;
     SessionSummary {
-        key: SessionKey::clone(&header.key),
-        user: header.owner.name.clone(),
-        node: match header.presence {
+        key: SessionKey::clone(&metadata.key),
+        user: metadata.owner.name.clone(),
+        node: match metadata.presence {
             Presence::Online { gateway, .. } => Some(gateway.address.node),
             Presence::Offline { .. } => None,
         },
-        expiry_s: header.expiry_s,
-        expires_at_ms: header.expires_at_ms(),
+        expiry_s: metadata.expiry_s,
+        expires_at_ms: metadata.expires_at_ms(),
         subscriptions: session.subscriptions().collect(),
         queued_messages: queue.entries.len() as u64,
         queued_bytes: queue.bytes as u64,
         in_flight_messages: queue.in_flight.count as u64,
-        has_will: header.will.is_some(),
+        has_will: metadata.will.is_some(),
     }
 }

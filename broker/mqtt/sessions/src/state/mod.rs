@@ -35,16 +35,16 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use self::access::{Access, SessionMemory};
-use self::delivery::Grant;
+use self::delivery::SubscriptionOptions;
 use self::groups::Groups;
 use self::queue::{Messages, Queue};
-use self::records::{DueWill, Header, Presence, Progress, Record};
+use self::records::{DueWill, Presence, Progress, Record, SessionMetadata};
 use self::relays::Relays;
 pub(crate) use self::snapshot::Cursor;
 use self::stream::Stream;
 use crate::filter::FilterTree;
 use crate::limits::{BATCH_BYTES, Budgets, DEFERRED_RECORDS_MAX, PREFETCH_MESSAGES_MAX, WORK_PER_STEP};
-use crate::protocol::{ConnectionId, GatewayId, SessionId};
+use crate::protocol::{ConnectionId, LinkId, SessionId};
 use crate::{Counters, SessionKey, Subscription, Usage};
 
 /// The state of one session coordinator.
@@ -56,11 +56,11 @@ pub(crate) struct State {
     by_key: BTreeMap<Arc<SessionKey>, SessionId>,
     next_session: SessionId,
     /// The subscriptions that are not shared.
-    filters: FilterTree<SessionId, Grant>,
+    filters: FilterTree<SessionId, SubscriptionOptions>,
     subscription_count: usize,
     memory: SessionMemory,
     messages: Messages,
-    gateways: BTreeMap<GatewayId, Gateway>,
+    gateways: BTreeMap<LinkId, GatewayState>,
     groups: Groups,
     relays: Relays,
     wills: BTreeMap<u64, DueWill>,
@@ -68,7 +68,7 @@ pub(crate) struct State {
     keys_with_due_will: BTreeSet<Arc<SessionKey>>,
     /// The permissions, which the caller keeps current.
     pub(crate) access: Arc<dyn Access>,
-    /// The offline sessions by [`Header::deadline_ms`].
+    /// The offline sessions by [`SessionMetadata::deadline_ms`].
     deadlines: BTreeSet<(i64, SessionId)>,
     /// The session at which the next sweep starts.
     sweep_from: SessionId,
@@ -92,13 +92,13 @@ pub(crate) struct Journal {
 struct Step {
     now_ms: i64,
     /// Whether publications that must be stored are rejected.
-    is_full: bool,
+    rejects_storage: bool,
     work: usize,
 }
 
 struct Session {
-    header: Header,
-    subscriptions: BTreeMap<Box<str>, Grant>,
+    metadata: SessionMetadata,
+    subscriptions: BTreeMap<Box<str>, SubscriptionOptions>,
     queue: Queue,
     /// The packet identifiers of the client's QoS 2 publications that await their PUBREL.
     reserved: BTreeSet<u16>,
@@ -109,7 +109,7 @@ struct Session {
 }
 
 #[derive(Default)]
-struct Gateway {
+struct GatewayState {
     progress: Progress,
     connections: BTreeMap<ConnectionId, SessionId>,
     /// The end of the relays that the replies to its commands wait for.
@@ -152,13 +152,13 @@ impl State {
 
     /// Sets the wall clock time and the state of the disk for the following calls, and renews their work budget.
     pub(crate) fn begin_step(&mut self, now_ms: i64, is_disk_full: bool) {
-        self.step = Step { now_ms, is_full: is_disk_full, work: 0 };
+        self.step = Step { now_ms, rejects_storage: is_disk_full, work: 0 };
     }
 
     /// Prepares a replayed state for requests, with cautious assumptions about the previous coordinator.
     pub(crate) fn finish_load(&mut self) {
-        for Session { header, queue, .. } in self.sessions.values_mut().map(Box::as_mut) {
-            if let Presence::Online { .. } = header.presence {
+        for Session { metadata, queue, .. } in self.sessions.values_mut().map(Box::as_mut) {
+            if let Presence::Online { .. } = metadata.presence {
                 let unsent = queue.entries.keys().nth(PREFETCH_MESSAGES_MAX + DEFERRED_RECORDS_MAX);
                 queue.sent_below = queue.sent_below.max(unsent.copied().unwrap_or(queue.end));
             }
@@ -222,6 +222,6 @@ impl Journal {
 
 impl Session {
     fn subscriptions(&self) -> impl Iterator<Item = Subscription> {
-        self.subscriptions.iter().map(|(filter, grant)| grant.to_subscription(filter))
+        self.subscriptions.iter().map(|(filter, subscribed)| subscribed.to_subscription(filter))
     }
 }

@@ -9,19 +9,20 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::limits::{ITEM_BYTES, SESSION_OVERHEAD_BYTES};
 use crate::protocol::{
-    ConnectionId, DeliveryOptions, GatewayId, GroupKey, Member, MemberStatus, Owner, Relay, Reply, Sequence,
+    ConnectionId, DeliveryOptions, GroupKey, LinkId, Member, MemberStatus, Owner, Relay, Reply, Sequence,
     SessionId,
 };
 use crate::{Publication, Qos, SessionKey, Subscription, Will};
 
-/// A publication within its partition. All queues that contain it share one copy.
+/// Identifies a stored message within a partition. Session queues share it by this ID.
 #[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct MessageId(pub(super) u64);
 
 #[derive(Archive, Serialize, Deserialize, Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Record {
     /// Creates or updates a session, whose next message has this sequence number.
-    Session(SessionId, Box<Header>, Sequence),
+    Session(SessionId, Box<SessionMetadata>, Sequence),
+    /// Removes a session with its subscriptions and its queue.
     End(SessionId),
     Subscribe(SessionId, Subscription),
     Unsubscribe(SessionId, String),
@@ -36,32 +37,34 @@ pub(crate) enum Record {
     /// Reserves the packet identifier of a QoS 2 publication from the client.
     Reserve(SessionId, u16),
     Release(SessionId, u16),
-    Gateway(GatewayId, Option<Progress>),
+    /// Sets or removes the progress of a gateway's commands.
+    Gateway(LinkId, Option<Progress>),
+    /// Sets the status of a member of a shared subscription.
     Member(Arc<GroupKey>, Member, MemberStatus),
     Relay(u64, Relay),
     /// Removes the relays before this number, which their receivers have committed.
-    Relayed(u64),
+    RelaysCommitted(u64),
     /// Notes that the relays of a partition have been applied, up to but excluding this number.
-    Accepted(i32, u64),
+    RelaysApplied(i32, u64),
     /// Adds or removes a will that is due.
     Will(u64, Option<Box<DueWill>>),
 }
 
 /// The part of a session that changes only when its client connects or disconnects.
 #[derive(Archive, Serialize, Deserialize, Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Header {
+pub(crate) struct SessionMetadata {
     pub(super) key: Arc<SessionKey>,
     pub(super) owner: Owner,
     pub(super) expiry_s: u32,
     pub(super) will: Option<Arc<Will>>,
     pub(super) presence: Presence,
-    /// The end of the entries that earlier connections may have received.
+    /// Entries below this sequence number may have been sent before, and are resent with DUP.
     pub(super) sent_below: Sequence,
 }
 
 #[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Presence {
-    Online { gateway: GatewayId, connection: ConnectionId },
+    Online { gateway: LinkId, connection: ConnectionId },
     Offline { since_ms: i64 },
 }
 
@@ -96,7 +99,7 @@ impl Record {
     /// Returns the estimated size.
     pub(crate) fn bytes(&self) -> usize {
         let content_bytes = match self {
-            Self::Session(_, header, _) => ITEM_BYTES + header.bytes() - SESSION_OVERHEAD_BYTES,
+            Self::Session(_, metadata, _) => ITEM_BYTES + metadata.bytes() - SESSION_OVERHEAD_BYTES,
             Self::Subscribe(_, Subscription { filter, .. }) | Self::Unsubscribe(_, filter) => filter.len(),
             Self::Message(_, publication) => publication.bytes(),
             Self::Relay(_, relay) => relay.bytes(),
@@ -109,13 +112,14 @@ impl Record {
 }
 
 impl Entry {
-    /// Returns whether another member of a group may get the message. After it was sent at QoS 2, none may (MQTT-4.8.2-5).
+    /// Returns whether the message can be reassigned within its shared subscription. A QoS 2 message cannot once it has
+    /// been sent (MQTT-4.8.2-5).
     pub(super) fn is_returnable(&self, was_sent: bool) -> bool {
         self.group.is_some() && (self.options.qos == Qos::AtLeastOnce || !was_sent)
     }
 }
 
-impl Header {
+impl SessionMetadata {
     /// Returns the estimated memory of the session, without its subscriptions and messages.
     pub(super) fn bytes(&self) -> usize {
         let will_bytes = self.will.as_ref().map_or(0, |will| will.publication.bytes());

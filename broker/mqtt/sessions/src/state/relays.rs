@@ -9,7 +9,7 @@ use std::sync::Arc;
 use super::State;
 use super::records::Record;
 use crate::limits::BATCH_BYTES;
-use crate::protocol::{GatewayId, Relay};
+use crate::protocol::{LinkId, Relay};
 
 /// An upper bound on the number of relays that a coordinator creates in a millisecond.
 const RELAYS_PER_MS: u64 = 1 << 16;
@@ -73,11 +73,11 @@ impl State {
 
     /// Removes the relays up to and including `last`, which all their receivers have committed.
     pub(crate) fn finish_relays(&mut self, last: u64) {
-        self.record_deferred(Record::Relayed(last + 1));
+        self.record_deferred(Record::RelaysCommitted(last + 1));
     }
 
     /// Returns whether the relays that a gateway's commands have caused are finished.
-    pub(crate) fn has_relayed_for(&self, gateway: GatewayId) -> bool {
+    pub(crate) fn has_relayed_for(&self, gateway: LinkId) -> bool {
         self.gateways.get(&gateway).is_none_or(|gateway| gateway.relay_end <= self.relays.start())
     }
 
@@ -101,7 +101,7 @@ impl State {
             end = number + 1;
             self.step.work += 1;
         }
-        self.record(Record::Accepted(source, end));
+        self.record(Record::RelaysApplied(source, end));
         new.len() == 0
     }
 

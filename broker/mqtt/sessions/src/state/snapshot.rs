@@ -45,9 +45,9 @@ impl State {
                     self.journal.push(Record::Gateway(*id, Some(gateway.progress.clone())));
                 }
                 for (source, end) in &self.relays.accepted {
-                    self.journal.push(Record::Accepted(*source, *end));
+                    self.journal.push(Record::RelaysApplied(*source, *end));
                 }
-                self.journal.push(Record::Relayed(self.relays.start()));
+                self.journal.push(Record::RelaysCommitted(self.relays.start()));
                 Cursor::Session(SessionId::default())
             }
             Cursor::Session(from) => self
@@ -101,7 +101,7 @@ impl State {
 
     fn snapshot_session(&mut self, from: SessionId) -> Option<Cursor> {
         let (&id, session) = self.sessions.range(from..).next()?;
-        self.journal.push(Record::Session(id, Box::new(session.header.clone()), session.queue.end));
+        self.journal.push(Record::Session(id, Box::new(session.metadata.clone()), session.queue.end));
         for packet_id in &session.reserved {
             self.journal.push(Record::Reserve(id, *packet_id));
         }
@@ -110,12 +110,12 @@ impl State {
 
     fn snapshot_subscription(&mut self, id: SessionId, after: &str) -> Option<Cursor> {
         let session = self.sessions.get(&id)?;
-        let Some((filter, grant)) =
+        let Some((filter, subscribed)) =
             session.subscriptions.range::<str, _>((Excluded(after), Unbounded)).next()
         else {
             return Some(Cursor::Queue(id, Sequence::default(), session.queue.end));
         };
-        self.journal.push(Record::Subscribe(id, grant.to_subscription(filter)));
+        self.journal.push(Record::Subscribe(id, subscribed.to_subscription(filter)));
         Some(Cursor::Subscriptions(id, filter.clone()))
     }
 }

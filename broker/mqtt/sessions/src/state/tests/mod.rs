@@ -10,14 +10,14 @@ use broker_messaging::calls::ShardAddress;
 
 use super::State;
 use super::access::Access;
-use super::records::{Header, Record};
+use super::records::{Record, SessionMetadata};
 use crate::limits::Budgets;
 use crate::protocol::{
-    Command, CommandBatch, Connect, ConnectionId, GatewayId, Notice, Operation, Owner, Reply, Sequence,
+    Command, CommandBatch, Connect, ConnectionId, LinkId, Notice, Operation, Owner, Reply, Sequence,
 };
 use crate::{Publication, Qos, SessionKey, Subscription};
 
-const GATEWAY: GatewayId = GatewayId { address: ShardAddress { node: 1, shard: 0 }, nonce: 7 };
+const GATEWAY: LinkId = LinkId { address: ShardAddress { node: 1, shard: 0 }, nonce: 7 };
 const BUDGETS: Budgets = Budgets { sessions: 1 << 20, backlog: 1 << 20, publishing: 0, inboxes: 0 };
 
 /// The only coordinator of a cluster, with one gateway.
@@ -35,11 +35,11 @@ struct Harness {
 struct Revoked(&'static str);
 
 impl Access for Revoked {
-    fn may_read(&self, session: &Header, _topic: &str) -> bool {
+    fn may_read(&self, session: &SessionMetadata, _topic: &str) -> bool {
         self.is_protected(session)
     }
 
-    fn is_protected(&self, session: &Header) -> bool {
+    fn is_protected(&self, session: &SessionMetadata) -> bool {
         session.key.client_id != self.0
     }
 }
