@@ -40,7 +40,7 @@ pub(crate) fn from_frame(
         ..Properties::default()
     };
     for (name, property) in text_properties(&mut properties) {
-        *property = frame.short(name)?.map(|value| value.as_str().as_bytes());
+        *property = frame.short_header(name)?.map(|value| value.as_str().as_bytes());
     }
     properties.reply_to = reply_queue.map(str::as_bytes).or(properties.reply_to);
     let own = frame.headers.iter().filter(|(name, _)| is_application_header(name, properties));

@@ -38,7 +38,7 @@ pub(crate) struct DeliveryId {
     number: u64,
 }
 
-/// The state that the reader shares with the writer and the messaging layer.
+/// The sending side of a connection, like the outlet of an AMQP channel. The messaging layer holds it as its sink.
 pub(crate) struct Outlet {
     pub(crate) messaging: Rc<Messaging>,
     pub(crate) client: Rc<Client>,

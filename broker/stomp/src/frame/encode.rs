@@ -1,4 +1,4 @@
-//! Encodes the frames of the broker. No header, whatever its source, can end its line or its frame.
+//! Encodes the frames of the broker. Headers are escaped to prevent header and frame injection.
 
 use std::fmt::{self, Display, Write as _};
 
@@ -36,7 +36,7 @@ impl<'a> FrameWriter<'a> {
         self.out.extend_from_slice(b"\0\n");
     }
 
-    /// Version 1.0 has no escape sequences, so it gets them only for characters that would corrupt the frame.
+    /// Appends escaped text. In STOMP 1.0, which defines no escaping, only what would corrupt the frame is escaped.
     fn put_escaped(&mut self, text: &str) {
         let has_escapes = self.version != Version::V1_0;
         for byte in text.bytes() {

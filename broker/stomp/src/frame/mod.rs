@@ -81,7 +81,7 @@ impl Frame {
     }
 
     /// Returns a header that must not be longer than [`NAME_BYTES_MAX`].
-    pub(crate) fn short(&self, name: &str) -> Result<Option<&Str>> {
+    pub(crate) fn short_header(&self, name: &str) -> Result<Option<&Str>> {
         match self.header(name) {
             Some(value) if value.len() > NAME_BYTES_MAX => {
                 Err(Failure::invalid_header(name, value, &format!("at most {NAME_BYTES_MAX} bytes")))

@@ -65,7 +65,7 @@ impl Session {
 
     /// Serves any frame but `DISCONNECT`. Rare commands are boxed to keep the future of a connection small.
     pub(crate) async fn handle(&mut self, frame: &Frame) -> Result {
-        let receipt = frame.short("receipt")?;
+        let receipt = frame.short_header("receipt")?;
         if self.outlet.pending_receipts() >= limits::PENDING_RECEIPTS_MAX {
             self.flush().await?;
         }

@@ -15,7 +15,7 @@ use crate::{arguments, limits, message};
 impl Session {
     pub(super) async fn send(&mut self, frame: &Frame, receipt: Option<&Str>) -> Result {
         let destination = Destination::of(frame)?;
-        let reply_queue = match frame.short("reply-to")?.filter(|name| name.starts_with(TEMP_QUEUE)) {
+        let reply_queue = match frame.short_header("reply-to")?.filter(|name| name.starts_with(TEMP_QUEUE)) {
             Some(name) => Some(Box::pin(self.temporary_queue(name)).await?),
             None => None,
         };
@@ -54,7 +54,7 @@ impl Session {
         self.outlet.is_all_stored().then_some(()).ok_or_else(Failure::not_stored)
     }
 
-    /// Creates a queue if it does not exist. If it does, and the frame describes it, the description must match.
+    /// Creates a queue if it does not exist. If it exists, any queue flags and arguments in the frame must match it.
     pub(super) async fn ensure_queue(&mut self, name: &Str, frame: &Frame) -> Result {
         let (messaging, client) = (&self.outlet.messaging, &self.outlet.client);
         let exists = messaging.topology().queue(&client.vhost, name).is_some();

@@ -133,7 +133,7 @@ impl Session {
 
 /// Describes the queue of a subscription to an exchange. Unless it is durable or named, it is private and in memory.
 fn queue_for_exchange(frame: &Frame, exchange: &str, key: &str) -> Result<QueueDeclare> {
-    let (durable, name) = (is_durable(frame)?, frame.short("x-queue-name")?);
+    let (durable, name) = (is_durable(frame)?, frame.short_header("x-queue-name")?);
     let exclusive = frame.flag("exclusive")?.unwrap_or(!durable && name.is_none());
     let queue = match name {
         Some(name) => name.detached(),
@@ -157,7 +157,7 @@ fn queue_for_exchange(frame: &Frame, exchange: &str, key: &str) -> Result<QueueD
 
 /// Returns the ID of a subscription. It is optional in version 1.0, where the destination takes its place.
 fn subscription_id(frame: &Frame) -> Result<&Str> {
-    match frame.short("id")?.or(frame.header("destination")) {
+    match frame.short_header("id")?.or(frame.header("destination")) {
         Some(id) if id.starts_with(TEMP_QUEUE) => Err(Failure::new(
             "Invalid id",
             format!("the ID of a subscription must not start with {TEMP_QUEUE}"),

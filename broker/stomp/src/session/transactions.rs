@@ -28,7 +28,7 @@ pub(super) struct Transaction {
 
 impl Session {
     pub(super) fn begin(&mut self, frame: &Frame) -> Result {
-        let id = frame.short(HEADER).and(frame.required(HEADER))?;
+        let id = frame.short_header(HEADER).and(frame.required(HEADER))?;
         if self.transactions.len() >= TRANSACTIONS_MAX {
             return Err(bad_transaction(
                 id,
