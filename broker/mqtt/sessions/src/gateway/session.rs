@@ -61,7 +61,7 @@ struct RetainedRead<'a>(&'a Connection);
 
 impl Session {
     /// Starts or resumes a session, and closes its previous connection on any node. Also returns whether the session
-    /// was resumed. Only a superuser may replace the session of another user, and nobody resumes it.
+    /// was resumed. Only a superuser may replace the session of another user, which is never resumed.
     ///
     /// # Errors
     /// Fails if the coordinator is unavailable or has no memory for the session, or if another user owns it.
