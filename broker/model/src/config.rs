@@ -345,11 +345,9 @@ impl BrokerConfig {
             let reason = "must not exceed group.max.session.timeout.ms";
             return Err(invalid_setting(&settings, "group.min.session.timeout.ms", &value, reason));
         }
-        if let Err((name, reason)) = group.check_consumer_protocol() {
-            let name = find(&format!("group.{name}")).map_or(name, |definition| definition.name);
-            return Err(invalid_setting(&settings, name, settings.text(name).unwrap_or_default(), &reason));
-        }
-        if let Err((name, reason)) = queue.check_bounds(|_| None) {
+        if let Err((name, reason)) =
+            group.check_consumer_protocol().and_then(|()| queue.check_bounds(|_| None))
+        {
             let name = find(&format!("group.{name}")).map_or(name, |definition| definition.name);
             return Err(invalid_setting(&settings, name, settings.text(name).unwrap_or_default(), &reason));
         }

@@ -168,7 +168,7 @@ impl Runner<'_> {
                     }
                     Ok(()) => has_backlog |= self.process(session, data)? < end_offset,
                     Err(error) if error.has_code(&[ErrorCode::OffsetOutOfRange]) => {
-                        session.skip_deleted(partition)?
+                        session.skip_deleted(partition)?;
                     }
                     Err(error) => fetch_error = Some(error),
                 }

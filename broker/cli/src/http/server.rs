@@ -117,7 +117,7 @@ async fn maintain_until_stopped(proxy: &Proxy, certificates: Option<&Certificate
         match &reloaded {
             Ok(true) => note("reloaded the HTTPS certificate"),
             Err((_, reason)) if !was_failing => {
-                note(&format!("keeping the previous HTTPS certificate: {reason}"))
+                note(&format!("keeping the previous HTTPS certificate: {reason}"));
             }
             _ => {}
         }

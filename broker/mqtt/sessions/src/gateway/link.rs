@@ -138,7 +138,7 @@ impl Link {
     async fn send_commands(self: Rc<Self>, mqtt: Rc<Mqtt>) {
         let mut budget = YieldBudget::every(ITEMS_PER_YIELD);
         loop {
-            while self.resolved == self.submitted {
+            while self.resolved.get() == self.submitted.get() {
                 self.has_commands.notified().await;
             }
             let (batch, mut waiters) = self.next_batch();

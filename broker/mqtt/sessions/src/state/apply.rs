@@ -31,7 +31,7 @@ impl State {
             | Record::Release(id, _) => self.apply_to_messages(*id, record),
             Record::Message(id, publication) => self.messages.fill(*id, publication),
             Record::Gateway(id, Some(progress)) => {
-                self.gateways.entry(*id).or_default().progress.clone_from(progress)
+                self.gateways.entry(*id).or_default().progress.clone_from(progress);
             }
             Record::Gateway(id, None) => drop(self.gateways.remove(id)),
             Record::Member(group, member, status) => self.groups.set_status(group, *member, *status),

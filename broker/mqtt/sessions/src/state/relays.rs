@@ -91,10 +91,10 @@ impl State {
             match relay {
                 Relay::Publish(publication) => self.route(publication),
                 Relay::Member(group, member, status) => {
-                    self.record(Record::Member(Arc::clone(group), *member, *status))
+                    self.record(Record::Member(Arc::clone(group), *member, *status));
                 }
                 Relay::Assign(group, member, publication) => {
-                    self.deliver_assigned(group, *member, publication)
+                    self.deliver_assigned(group, *member, publication);
                 }
                 Relay::Return(group, publication) => self.assign(group, publication),
             }

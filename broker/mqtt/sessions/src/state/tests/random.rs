@@ -78,7 +78,7 @@ impl World {
                     }
                 }
                 Notice::Release(connection, sequence) => {
-                    self.receive(connection, |inbox| inbox.release(sequence))
+                    self.receive(connection, |inbox| inbox.release(sequence));
                 }
                 Notice::Close(..) | Notice::Superseded(_) | Notice::Reset { .. } => {}
             }
