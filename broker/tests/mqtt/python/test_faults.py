@@ -12,7 +12,7 @@ from raw_mqtt import DISCONNECT, PINGREQ, PINGRESP, PUBACK, PUBCOMP, PUBREC, PUB
 ROUNDS = int(os.environ.get("ROUNDS", "1"))
 WINDOW = 10
 # How long a client waits for a packet before it pings, and then again before it tries another node, in seconds.
-PATIENCE = 2
+IO_TIMEOUT = 2
 
 
 class Device(threading.Thread):
@@ -27,7 +27,7 @@ class Device(threading.Thread):
         try:
             while not self.is_stopped:
                 node = random.choice(self.test.broker.nodes)
-                with contextlib.suppress(OSError), open_socket(self.test.broker, node, PATIENCE) as stream:
+                with contextlib.suppress(OSError), open_socket(self.test.broker, node, IO_TIMEOUT) as stream:
                     self.serve(RawClient(stream, 5))
                 time.sleep(0.1)
         except Exception as error:
@@ -130,7 +130,7 @@ class NodeFaults(MqttTest):
             for fault in (node.kill, node.pause):
                 await_progress()
                 fault()
-                await_progress() if self.nodes > 1 else time.sleep(2 * PATIENCE + 1)
+                await_progress() if self.nodes > 1 else time.sleep(2 * IO_TIMEOUT + 1)
                 self.broker.start()
         await_progress()
         self.restart_all()

@@ -20,7 +20,7 @@ use crate::workload::pause;
 /// The number of messages that a publisher has in flight. It reuses their packet IDs at once.
 const WINDOW: u16 = 4;
 /// How long a client waits for a packet before it pings, and then again before it gives up the connection.
-const PATIENCE: Duration = Duration::from_secs(2);
+const IO_TIMEOUT: Duration = Duration::from_secs(2);
 /// The average number of packets after which a client drops a healthy connection.
 const PACKETS_PER_CONNECTION: u64 = 150;
 
@@ -160,7 +160,7 @@ impl Device {
             pause(&self.random, *self.random.pick(&[100, 300_000])).await;
             let node = self.random.below(self.workload.plan.nodes() as u64) as usize;
             tracing::debug!(client = self.client_id, node = node + 1, at = ?reactor::now(), "connecting");
-            self.stream = reactor::timeout(PATIENCE, TcpStream::connect(mqtt_address(node)))
+            self.stream = reactor::timeout(IO_TIMEOUT, TcpStream::connect(mqtt_address(node)))
                 .await
                 .ok()
                 .and_then(Result::ok);
@@ -179,7 +179,7 @@ impl Device {
     async fn send(&self, packet: &Packet) -> Result<(), Disconnected> {
         let stream = self.stream.as_ref().ok_or(Disconnected)?;
         tracing::debug!(client = self.client_id, at = ?reactor::now(), "sending {packet:x?}");
-        let sent = reactor::timeout(PATIENCE, stream.send(vec![packet.encode().into()])).await;
+        let sent = reactor::timeout(IO_TIMEOUT, stream.send(vec![packet.encode().into()])).await;
         if matches!(sent, Ok(Ok(()))) { Ok(()) } else { Err(Disconnected) }
     }
 
@@ -193,7 +193,7 @@ impl Device {
                 tracing::debug!(client = self.client_id, at = ?reactor::now(), "received {packet:x?}");
                 return Ok(packet);
             }
-            match reactor::timeout(PATIENCE, self.stream.as_ref().ok_or(Disconnected)?.recv()).await {
+            match reactor::timeout(IO_TIMEOUT, self.stream.as_ref().ok_or(Disconnected)?.recv()).await {
                 Ok(Ok(bytes)) if !bytes.is_empty() => self.input.extend_from_slice(&bytes),
                 Err(_) if !has_pinged => {
                     has_pinged = true;
