@@ -382,6 +382,9 @@ pub enum ClusterCommand {
         /// Also increase the replication factor of every partition to at least N
         #[arg(long, value_name = "N", default_value_t = 1, hide_default_value = true)]
         replicas: usize,
+        /// Move the partitions of memory topics instead of the durable ones; moved partitions lose their records
+        #[arg(long, conflicts_with = "replicas")]
+        memory_topics: bool,
     },
     /// Decommission a node, up or down: move its replicas and voter role to other nodes, then unregister it
     Remove {

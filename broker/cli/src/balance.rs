@@ -25,15 +25,20 @@ type Racks = BTreeMap<i32, Option<String>>;
 
 /// Prints the planned reassignments and, unless this is a dry run, submits them. Returns their count as text,
 /// such as "3 partitions".
-pub(super) fn start(server: &str, min_replicas: usize, is_dry_run: bool) -> Result<String, CliError> {
+pub(super) fn start(
+    server: &str,
+    min_replicas: usize,
+    memory_topics: bool,
+    is_dry_run: bool,
+) -> Result<String, CliError> {
     let mut state = ClusterState::fetch_every_partition(server)?;
     if let Some(reason) = state.operation_in_progress().or_else(|| state.worst_problem()) {
         return Err(CliError::Failed(format!(
             "cannot balance now: {reason}; run `corelane cluster wait` first"
         )));
     }
-    // Moving a memory partition would drop its records.
-    state.partitions.retain(|partition| !partition.is_in_memory);
+    // Moving a memory partition drops its records, so the user must ask for that.
+    state.partitions.retain(|partition| partition.is_in_memory == memory_topics);
     let racks: Racks = state
         .nodes
         .iter()

@@ -48,8 +48,8 @@ pub(super) fn run(command: &ClusterCommand) -> Result<(), CliError> {
             wait(server, timeout_seconds.saturating_sub(started.elapsed().as_secs()), problem)?;
             HEALTHY_MESSAGE.to_owned()
         }
-        ClusterCommand::Balance { dry_run, replicas } => {
-            let moves = balance::start(server, *replicas, *dry_run)?;
+        ClusterCommand::Balance { memory_topics, dry_run, replicas } => {
+            let moves = balance::start(server, *replicas, *memory_topics, *dry_run)?;
             if *dry_run {
                 return output::print_message(&format!("{moves} would be reassigned"));
             }

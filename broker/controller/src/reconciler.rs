@@ -20,7 +20,6 @@ use reactor::Instant;
 use tracing::{info, warn};
 use wire::kafka::Str;
 
-use super::commands::memory_topics;
 use super::commands::reassign_partitions::elect_unclean;
 use crate::cluster::messages::ControllerState;
 use crate::limits::{PARTITIONS_PER_CHANGE, RECONCILE_INTERVAL, UNCLEAN_ELECTION_DELAY};
@@ -146,11 +145,12 @@ impl Reconciler {
         let (before, mut moved, mut forced) = (std::mem::take(&mut self.leaderless_since), 0, Vec::new());
         let names = self.worklist.iter().flat_map(|worklist| &worklist.topics);
         let topics = names.filter_map(|name| image.topic(name));
+        let mut memory_loads = memory_partition_counts(topics.clone().map(|topic| &**topic));
         for (topic, partition) in
             topics.flat_map(|topic| topic.partitions.iter().map(move |partition| (topic, partition)))
         {
             let target = if topic.config.is_in_memory() {
-                memory_topics::replacement_node(image, partition, moved).map(|node| vec![node])
+                replacement_node(image, partition, &mut memory_loads).map(|node| vec![node])
             } else {
                 corrected_target(image, config, controller_state, topic, partition, &mut loads)
             };
@@ -222,6 +222,32 @@ fn replica_counts(image: &MetadataImage) -> BTreeMap<NodeId, usize> {
         }
     }
     loads
+}
+
+/// Returns the number of memory partitions of each node that has any.
+fn memory_partition_counts<'a>(topics: impl Iterator<Item = &'a Topic>) -> BTreeMap<NodeId, usize> {
+    let mut loads = BTreeMap::new();
+    for partition in topics.filter(|topic| topic.config.is_in_memory()).flat_map(|topic| &topic.partitions) {
+        *loads.entry(partition.replicas[0].node).or_default() += 1;
+    }
+    loads
+}
+
+/// Returns the least loaded node for a memory partition that must move, and counts the partition in `loads`. Returns
+/// `None` if the partition can stay or has nowhere to go.
+fn replacement_node(
+    image: &MetadataImage,
+    partition: &Partition,
+    loads: &mut BTreeMap<NodeId, usize>,
+) -> Option<NodeId> {
+    let replica = &partition.replicas[0];
+    if image.is_replica_live(replica) && image.node(replica.node).is_some_and(Node::accepts_replicas) {
+        return None;
+    }
+    let candidates = image.assignable_nodes().filter(|node| !node.is_fenced && node.id != replica.node);
+    let best = candidates.min_by_key(|node| loads.get(&node.id).copied())?.id;
+    *loads.entry(best).or_default() += 1;
+    Some(best)
 }
 
 /// Returns new target nodes for a partition, or `None` if its current target is fine. New replicas prefer

@@ -173,3 +173,20 @@ class MemoryTopics(unittest.TestCase):
         eventually(lambda: not is_accepted(), "a rejection")
         self.broker.start()
         eventually(is_accepted)
+
+    @unittest.skipIf(harness.NODES != 3, "needs three nodes")
+    def test_balance_after_rolling_restart(self):
+        broker = harness.Broker().start()
+        self.addCleanup(broker.destroy)
+        self.cli = broker.cli
+        topic = self.create("balanced", 9)
+
+        def await_counts(expected):
+            eventually(lambda: sorted(map(self.describe(topic, "leader").count, (1, 2, 3))) == expected, expected)
+
+        for node in broker.nodes:
+            node.stop()
+            await_counts([0, 4, 5])
+            broker.start()
+        self.cli("cluster", "balance", "--memory-topics")
+        await_counts([3, 3, 3])

@@ -4,8 +4,7 @@
 //! before the partition is opened again, and before it runs out of offsets.
 
 use broker_model::config::topic_config::{self, Overrides};
-use broker_model::ids::NodeId;
-use broker_model::metadata::image::{MetadataImage, Node, Topic};
+use broker_model::metadata::image::{MetadataImage, Topic};
 use broker_model::metadata::partition::Partition;
 use broker_model::metadata::reassignment::PartitionChanges;
 use broker_model::metadata::topic_name;
@@ -40,21 +39,6 @@ impl Command for ReserveOffsets {
         }
         Ok(Decision { records: changes.records, response: () })
     }
-}
-
-/// Returns the node to which a memory partition must move, or `None` if it can stay or has nowhere to go.
-/// Consecutive values of `rotation` select different nodes.
-pub(crate) fn replacement_node(
-    image: &MetadataImage,
-    partition: &Partition,
-    rotation: usize,
-) -> Option<NodeId> {
-    let replica = &partition.replicas[0];
-    if image.is_replica_live(replica) && image.node(replica.node).is_some_and(Node::accepts_replicas) {
-        return None;
-    }
-    let candidates = || image.assignable_nodes().filter(|node| !node.is_fenced && node.id != replica.node);
-    candidates().nth(rotation.checked_rem(candidates().count())?).map(|node| node.id)
 }
 
 /// Returns whether a request creates a memory topic. The last value of a setting counts.
