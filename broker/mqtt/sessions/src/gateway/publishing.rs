@@ -123,7 +123,7 @@ impl Connection {
 
     fn completion(self: &Rc<Self>, number: u64) -> Rc<Completion> {
         let fence = self.pipeline.borrow().fence_of(number).map(|fence| (Rc::clone(fence), number));
-        Completion::new(fence, self.resolver(number));
+        Completion::new(fence, self.resolver(number))
     }
 
     fn resolver(self: &Rc<Self>, number: u64) -> Box<dyn FnOnce(bool)> {
