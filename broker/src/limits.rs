@@ -83,6 +83,9 @@ pub const DISK_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 pub const DISK_PROBE_INTERVAL: Duration = Duration::from_secs(2);
 const _: () = assert!(INDEX_INTERVAL_BYTES_MIN <= INDEX_INTERVAL_BYTES_MAX);
 
+/// The minimum time between two requests of a shard for further offsets for its memory partitions.
+pub const OFFSET_RESERVATION_INTERVAL: Duration = Duration::from_secs(1);
+
 #[cfg(test)]
 mod tests {
 
@@ -123,5 +126,3 @@ mod tests {
         assert!(page.contains(&sum), "docs/reference/memory.md lacks {sum:?}");
     }
 }
-/// The minimum time between two requests of a shard for further offsets for its memory partitions.
-pub const OFFSET_RESERVATION_INTERVAL: Duration = Duration::from_secs(1);

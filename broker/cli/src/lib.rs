@@ -97,10 +97,21 @@ pub use status::format_size;
 pub fn run(command: &Command, format: OutputFormat) -> ExitCode {
     output::set_format(format);
     // These commands must set up signal handling before any thread is started.
-    if !matches!(command, Command::Produce(_) | Command::Consume(_) | Command::Redrive(_) | Command::Http(_) | Command::Function(_)) {
+    if !matches!(
+        command,
+        Command::Produce(_)
+            | Command::Consume(_)
+            | Command::Redrive(_)
+            | Command::Http(_)
+            | Command::Function(_)
+    ) {
         progress::start();
     }
-    let outcome = command.server().map_or(Ok(()), client_settings::init).and_then(|()| schemas::init(command)).and_then(|()| execute(command));
+    let outcome = command
+        .server()
+        .map_or(Ok(()), client_settings::init)
+        .and_then(|()| schemas::init(command))
+        .and_then(|()| execute(command));
     progress::stop();
     match outcome {
         // A closed standard output (as with `| head`) is not an error.

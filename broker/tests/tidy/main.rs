@@ -115,7 +115,9 @@ fn unsafe_code_lives_in_the_reactor() {
 #[test]
 fn tokio_stays_off_the_shards() {
     for (path, text) in crate_sources() {
-        let may_use_tokio = ["broker/controller/", "broker/bucket/", "broker/cli/src/http"].iter().any(|dir| path.starts_with(dir));
+        let may_use_tokio = ["broker/controller/", "broker/bucket/", "broker/cli/src/http"]
+            .iter()
+            .any(|dir| path.starts_with(dir));
         if may_use_tokio || !is_source(&path) {
             continue;
         }

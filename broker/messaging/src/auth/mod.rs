@@ -119,7 +119,12 @@ impl User {
     }
 
     /// Returns a user that has authenticated earlier from `address`, possibly on another node, for publishing its will.
-    pub fn of_absent_client(messaging: &Messaging, name: &str, address: SocketAddr, is_superuser: bool) -> Self {
+    pub fn of_absent_client(
+        messaging: &Messaging,
+        name: &str,
+        address: SocketAddr,
+        is_superuser: bool,
+    ) -> Self {
         let session = Session { principal: Principal::User(name.into()), address, ..Session::INTERNAL };
         Self::of_kafka_client(session, messaging.context.client_keys.key_for(address, name), is_superuser)
     }
