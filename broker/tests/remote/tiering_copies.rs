@@ -105,7 +105,7 @@ fn adoption_fences_the_running_original_and_discards_no_local_records() {
     assert_records(&original, "t", 0..50);
     assert!(status(&cli, "t")["problem"].as_str().unwrap().starts_with("conflict"));
 
-    assert!(cli.fails("remote adopt --yes --keep bucket").contains("can only be kept"));
+    assert!(cli.fails("remote adopt --yes --keep bucket").contains("cannot be replaced"));
     assert_records(&cli, "conflict", 11..50);
     assert!(String::from_utf8_lossy(&std::fs::read(&objects(&bucket, "log")[0]).unwrap()).contains("104..."));
     cli.ok("remote adopt --yes --keep local");
