@@ -8,6 +8,7 @@ import pathlib
 import re
 import shutil
 import subprocess
+import tempfile
 import threading
 import time
 import urllib.parse
@@ -41,7 +42,7 @@ class Monitoring(BrokerTestCase):
             "--config.file",
             write_file("prometheus.yml", settings),
             "--storage.tsdb.path",
-            WORK / "series",
+            tempfile.mkdtemp(dir=WORK),  # The series of an earlier test must not match any query.
             "--web.listen-address",
             self.prometheus,
         ]
