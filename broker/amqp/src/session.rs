@@ -7,6 +7,8 @@ use broker_gateway::{ForcedClose, OpenConnection, Output};
 use broker_messaging::Messaging;
 use broker_messaging::auth::Client;
 use broker_messaging::stats::ConnectionInfo;
+use broker_messaging::temporary;
+use futures_util::FutureExt;
 use reactor::resource::{MemoryPool, Reservation};
 use wire::amqp::{Exception, ReplyCode, Table, Value};
 
@@ -74,6 +76,18 @@ impl Session {
 
     pub(crate) fn fail(&self, failure: impl Into<Failure>) {
         self.end(Ending::Failed(failure.into()));
+    }
+
+    /// Closes the connection if the node has lost contact with the cluster, and returns whether it has.
+    ///
+    /// Such a node drops its temporary queues. That must not be reported as a channel error or a canceled consumer,
+    /// because clients treat those as permanent, whereas they recover from a closed connection.
+    pub(crate) fn close_if_isolated(&self) -> bool {
+        let is_isolated = temporary::disconnected(&self.messaging).now_or_never().is_some();
+        if is_isolated {
+            self.force_close(ForcedClose::Isolated);
+        }
+        is_isolated
     }
 
     pub(crate) fn is_ending(&self) -> bool {

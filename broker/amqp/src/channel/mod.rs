@@ -204,7 +204,7 @@ impl Channels {
         }
         let Err(failure) = open.perform(work).await else { return };
         channel.state.replace(State::Closing);
-        if failure.exception.code.closes_connection() {
+        if failure.exception.code.closes_connection() || session.close_if_isolated() {
             session.fail(failure);
             return open.close().await;
         }

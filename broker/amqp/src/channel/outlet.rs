@@ -234,6 +234,7 @@ impl DeliverySink for Outlet {
     fn canceled(&self, consumer: ConsumerId) {
         if let Some(consumer_tag) = self.remove_consumer(consumer)
             && self.session.has_capability("consumer_cancel_notify")
+            && !self.session.close_if_isolated()
         {
             match self.deferred_cancels.borrow_mut().as_mut() {
                 Some(tags) => tags.push(consumer_tag),

@@ -116,7 +116,7 @@ impl Connection {
         Ok(response)
     }
 
-    /// Returns the next delivery, confirm, return or cancellation, or `None` at the deadline.
+    /// Returns the next delivery, confirm or return, or `None` at the deadline.
     pub(super) async fn receive(&mut self, deadline: Instant) -> Result<Option<Incoming>, Disconnected> {
         match self.overtaken.pop_front() {
             Some(incoming) => Ok(Some(incoming)),
@@ -147,7 +147,6 @@ impl Connection {
             match incoming.method {
                 Method::BasicDeliver(_)
                 | Method::BasicAck(_)
-                | Method::BasicCancel(_)
                 | Method::BasicNack(_)
                 | Method::BasicReturn(_) => {
                     self.overtaken.push_back(incoming);

@@ -50,10 +50,6 @@ async fn send_to_new_queue(workload: &Workload, random: &Random, name: &str) -> 
     loop {
         results.extend(sender.receive(reactor::now() + POLL_INTERVAL).await?.map(|incoming| incoming.method));
         while let Some(incoming) = owner.receive(reactor::now() + SECOND / 1_000).await? {
-            // A fenced node drops its temporary queues just before it closes its connections.
-            if matches!(incoming.method, Method::BasicCancel(_)) {
-                continue;
-            }
             deliveries += 1;
             if deliveries > 1 || incoming.body != name.as_bytes() {
                 workload.fail(&format!("the consumer of {name} has received {incoming:?}"));
