@@ -34,9 +34,10 @@ pub const IN_FLIGHT_MESSAGES_MAX: u16 = 1_024;
 /// The number of unacknowledged messages of one session that its gateway may have. It exceeds the client's Receive
 /// Maximum, so that the next delivery does not wait for a round trip to the coordinator.
 pub(crate) const PREFETCH_MESSAGES_MAX: usize = 4_096;
-/// The size of those messages from which the gateway is sent no more.
+/// The size of a session's unacknowledged messages at its gateway at which the coordinator stops sending more.
 pub(crate) const PREFETCH_BYTES_MAX: usize = 2 << 20;
-/// The distance between the sequence numbers of unacknowledged deliveries. It keeps their packet identifiers distinct.
+/// The limit on the distance between the sequence numbers of a session's oldest and newest unacknowledged deliveries.
+/// It keeps their 16-bit packet identifiers distinct.
 pub(crate) const IN_FLIGHT_SPAN_MAX: u64 = 32 << 10;
 /// The number of topics for which a session remembers that their retained message changed while it was being read.
 pub(crate) const SUPERSEDED_TOPICS_MAX: usize = 4_096;
@@ -45,13 +46,14 @@ pub(crate) const SUPERSEDED_TOPICS_MAX: usize = 4_096;
 
 /// The number of commands, recipients and records after which a coordinator yields.
 pub(crate) const WORK_PER_STEP: usize = 4_096;
-/// The size from which a call or a write to the log takes no further item.
+/// The size at which a request, a response or a write to the log is full. The last item may exceed it.
 pub(crate) const BATCH_BYTES: usize = 512 << 10;
 /// The size of the largest batch in the log. Larger writes are split.
 pub(crate) const FRAGMENT_BYTES_MAX: usize = 768 << 10;
 /// The number of records, such as acknowledgements, that may wait for the next write or tick.
 pub(crate) const DEFERRED_RECORDS_MAX: usize = 1_024;
-/// The size that is added to the state when snapshots are scheduled, so that passing messages cause few of them.
+/// The padding that is added to the size of the state when snapshots are scheduled, so that a small state with a high
+/// message throughput does not cause frequent snapshots.
 pub(crate) const SNAPSHOT_SLACK_BYTES: usize = 8 << 20;
 /// The size of the largest state of which a snapshot is written while the disk is full.
 pub(crate) const FULL_DISK_SNAPSHOT_BYTES_MAX: usize = 2 << 20;
@@ -63,15 +65,17 @@ pub(crate) const STREAM_BYTES_MAX: usize = 8 << 20;
 pub(crate) const TICK_INTERVAL: Duration = Duration::from_millis(250);
 /// The ticks between two reports of dropped messages, and between two checks of the size of the log.
 pub(crate) const TICKS_PER_REVIEW: u32 = 40;
-/// The size of the log at which a snapshot is due without appends, as a multiple of the appends between two snapshots.
+/// The size of the log above which a snapshot is due even without new appends, as a multiple of the snapshot
+/// threshold (the number of appended bytes that normally triggers a snapshot).
 pub(crate) const LOG_SIZE_FACTOR_MAX: u64 = 4;
 /// The number of sessions that each tick checks for expired messages.
 pub(crate) const SESSIONS_PER_SWEEP: usize = 256;
-/// The ticks of silence after which nothing waits for a gateway. If its node is fenced, it is also lost.
+/// The ticks without a request after which a gateway no longer delays publishers or session takeovers. If its node is
+/// also fenced, the gateway is considered lost without waiting for [`GATEWAY_LOST_TICKS`].
 pub(crate) const GATEWAY_UNRESPONSIVE_TICKS: u32 = 8;
-/// The ticks of silence after which a gateway is lost, which ends its connections.
+/// The ticks without a request after which a gateway is considered lost, and its sessions are disconnected.
 pub(crate) const GATEWAY_LOST_TICKS: u32 = 40;
-/// The ticks of silence after which repeated commands of a gateway are no longer recognized.
+/// The ticks without a request after which a coordinator discards the state that deduplicates a gateway's commands.
 pub(crate) const GATEWAY_FORGOTTEN_TICKS: u32 = 14_400;
 /// The number of wills that a coordinator publishes together.
 pub(crate) const WILLS_PER_ROUND: usize = 256;
@@ -88,7 +92,8 @@ pub(crate) const READS_BEFORE_SUBACK_MAX: usize = 64;
 pub(crate) const ITEMS_PER_YIELD: u32 = 128;
 /// The delay before a failed call or write is repeated.
 pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(50);
-/// How long a call is repeated. Its publications then fail, and the coordinator's connections are closed.
+/// How long a call to a coordinator is retried. A gateway then closes the connections whose sessions belong to that
+/// coordinator. If the call carried commands, all pending commands for that coordinator fail.
 pub(crate) const COORDINATOR_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a connection waits for its predecessor to finish its publications.
 pub(crate) const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -96,7 +101,7 @@ pub(crate) const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) const TAKEOVER_DELAY_MIN: Duration = Duration::from_millis(2);
 /// How long a shutdown waits for the coordinators to learn of the closed connections.
 pub(crate) const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
-/// The size of its unfinished publications at which a connection waits.
+/// The size of a connection's unfinished publications at which the connection must stop publishing.
 pub(crate) const PUBLISHING_BYTES_MAX: usize = 2 << 20;
 /// The size of the unfinished publications of a shard at which all its connections wait.
 const SHARD_PUBLISHING_BYTES_MAX: usize = 32 << 20;

@@ -1,7 +1,7 @@
 //! The messages between gateways and session coordinators.
 //!
-//! A gateway numbers its [`Command`]s, and repeats each batch until it has a response. The coordinator stores the
-//! last number together with the effects, so a command takes effect once, even across a failover.
+//! A gateway numbers its [`Command`]s, and retries each batch until it has a response. The coordinator stores the
+//! next expected number atomically with the effects, so a command takes effect once, even across a failover.
 //!
 //! In the other direction, the gateway polls for [`Notice`]s. They are not stored. If a response is lost or the
 //! coordinator changes, the stream starts over with the unacknowledged deliveries, and the gateway skips the
@@ -18,7 +18,8 @@ use rkyv::{Archive, Deserialize, Serialize};
 use crate::limits::ITEM_BYTES;
 use crate::{Publication, Qos, SessionError, SessionKey, SessionSummary, Subscription, Will};
 
-/// A gateway's link to one coordinator. The nonce changes when the gateway restarts or gives up.
+/// Identifies a gateway's link to one coordinator. The nonce changes when the gateway restarts, or when it abandons a
+/// batch of commands after `COORDINATOR_TIMEOUT`.
 #[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct LinkId {
     pub(crate) address: ShardAddress,
@@ -97,7 +98,8 @@ pub(crate) enum Command {
     Publish(Arc<Publication>),
     Connect(Box<Connect>),
     Session(ConnectionId, Operation),
-    /// Fails. It takes the number of a publication that must not follow a failed one.
+    /// A placeholder that always fails. It replaces a publication that was cancelled because an earlier one of the
+    /// same connection failed, so that later commands keep their numbers.
     Withdrawn,
 }
 
@@ -131,9 +133,10 @@ pub(crate) enum Operation {
     Received(Sequence),
     /// Relays a publication to all coordinators, and atomically reserves its QoS 2 packet identifier.
     Publish(Arc<Publication>, u16),
-    /// Frees such an identifier, after PUBREL.
+    /// Frees the packet identifier that [`Self::Publish`] has reserved, after the client's PUBREL.
     Release(u16),
-    /// Announces that retained messages are being read. A topic that is published from now on supersedes them.
+    /// Announces that the gateway is reading retained messages. Until `EndRetained`, a publication with the RETAIN
+    /// flag that is routed to the session suppresses the possibly stale message that is read for the same topic.
     BeginRetained,
     Retained(Vec<Arc<Publication>>, Box<Subscription>),
     EndRetained,
@@ -165,9 +168,11 @@ pub(crate) enum Notice {
     /// Lets a connection send PUBREL.
     Release(ConnectionId, Sequence),
     Close(ConnectionId, SessionError),
-    /// Another connection waits for the session. This one must finish its input and close.
+    /// A new connection is waiting to take over the session. The given connection must process the packets that it
+    /// has already received, and close.
     Superseded(ConnectionId),
-    /// Starts a stream. Of the connections before `below`, only the sorted `connections` still have a session.
+    /// Starts or restarts the stream of notices. A connection whose ID is less than `below` has lost its session
+    /// unless it is in `connections`, which is sorted.
     Reset {
         below: ConnectionId,
         connections: Vec<ConnectionId>,
@@ -222,12 +227,14 @@ pub(crate) enum Relay {
     Member(Arc<GroupKey>, Member, MemberStatus),
     /// A publication for the chosen member of a group.
     Assign(Arc<GroupKey>, Member, Arc<Publication>),
-    /// A publication whose member has left, for the coordinator of the group.
+    /// A publication that the coordinator of the group must reassign, because the chosen member has left or is no
+    /// longer authorized to read it.
     Return(Arc<GroupKey>, Arc<Publication>),
 }
 
 impl Sequence {
-    /// Returns the packet identifier of the delivery. Because it is derived, sending a message needs no write.
+    /// Returns the packet identifier of the delivery. It is derived from the sequence number, so sending a message
+    /// needs no write to the log.
     pub(crate) fn packet_id(self) -> u16 {
         (self.0 % u64::from(u16::MAX)) as u16 + 1
     }

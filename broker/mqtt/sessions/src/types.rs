@@ -18,7 +18,8 @@ pub struct SessionKey {
     pub client_id: String,
 }
 
-/// An application message. It may be kept for long, so its parts must not be slices of a larger buffer.
+/// An MQTT Application Message. It may stay in memory for a long time, so `payload` and `properties` must not be
+/// slices that keep a larger buffer allocated.
 #[derive(Archive, Serialize, Deserialize, Debug, Clone, Default, PartialEq, Eq)]
 pub struct Publication {
     /// The publisher. Its client identifier is empty if it uses another protocol.
@@ -54,8 +55,8 @@ pub struct ConnectOptions {
     /// The number of unacknowledged deliveries that the client accepts.
     pub receive_maximum: u16,
     pub will: Option<Will>,
-    /// Whether a failed publication also fails all later ones. An MQTT 3 client needs this to keep its order, because it
-    /// is disconnected and then repeats them.
+    /// Whether a failed QoS 1 or 2 publication also fails all later ones on the connection. This preserves message
+    /// order for an MQTT 3 client, which is disconnected after a failure and then resends them.
     pub stops_at_failure: bool,
 }
 

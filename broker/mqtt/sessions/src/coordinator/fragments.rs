@@ -26,7 +26,7 @@ pub(crate) struct Fragment {
     bytes: Bytes,
 }
 
-/// The start of the write that is being loaded.
+/// Reassembles writes from their fragments while the log is replayed.
 #[derive(Default)]
 pub(super) struct Assembler(AlignedVec);
 

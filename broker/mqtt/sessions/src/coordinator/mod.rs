@@ -1,8 +1,9 @@
 //! Runs the session coordinator of one `__mqtt_sessions` partition for one leader epoch.
 //!
-//! Requests change the [`State`] in short steps. One writer appends its journal to the log, so all requests that arrive
-//! during a commit share the next one. Memory is therefore ahead of the log, and nothing leaves the coordinator before
-//! [`SessionCoordinator::commit`] has returned. A write is repeated until it succeeds or the leadership ends.
+//! Requests change the [`State`] in short steps. One writer task appends the state's journal to the log, so all
+//! requests that arrive during a commit share the next one. Memory is therefore ahead of the log, and replies,
+//! notices, relays and wills are sent only after [`SessionCoordinator::commit`] has returned. A write is retried
+//! until it succeeds or the leadership ends.
 //!
 //! The asynchronous functions of this module return `None` once the coordinator has stopped.
 
@@ -38,7 +39,7 @@ pub(crate) struct SessionCoordinator {
     /// The number of writes that were started.
     started_writes: Cell<u64>,
     committed_writes: Cell<u64>,
-    /// The size of the state that `log` was last told.
+    /// The size of the state that [`Self::account`] last reported to `log`.
     accounted_bytes: Cell<usize>,
     /// Notified whenever the state or the progress of the writer changes.
     changed: Notify,
@@ -76,7 +77,7 @@ impl SessionCoordinator {
         Some(result)
     }
 
-    /// Waits until all urgent changes so far are committed.
+    /// Waits until all changes so far are committed, except for deferred records that still wait for the next write.
     async fn commit(&self) -> Option<()> {
         let writes = self.started_writes.get() + u64::from(self.state.borrow().journal.is_urgent);
         self.wait_until(|_| self.committed_writes.get() >= writes).await

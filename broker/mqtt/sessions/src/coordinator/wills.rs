@@ -17,7 +17,7 @@ use crate::protocol::Owner;
 use crate::state::records::DueWill;
 use crate::{Mqtt, Publication, mapping, retained};
 
-/// Ignores the results from queues. Their outboxes retry and log failures.
+/// Ignores the publisher confirms of AMQP queues. The outboxes of the queues retry and log failures.
 struct Unconfirmed;
 
 impl ConfirmSink for Unconfirmed {

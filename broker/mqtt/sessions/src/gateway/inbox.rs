@@ -1,7 +1,7 @@
 //! The packets that wait to be written to one connection, and its deliveries in flight. It performs no I/O.
 //!
-//! A coordinator repeats unacknowledged deliveries whenever its stream starts over. MQTT 5 forbids that within a
-//! connection (MQTT-4.4.0-1), so the inbox passes each sequence number on only once.
+//! A coordinator resends unacknowledged deliveries whenever its stream of notices restarts. MQTT 5 forbids redelivery
+//! within a connection (MQTT-4.4.0-1), so the inbox deduplicates deliveries by sequence number.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
@@ -84,9 +84,9 @@ pub(crate) struct Inbox {
     /// The size of the publications in `deliveries` and `held`.
     bytes: usize,
     in_flight: BTreeMap<u16, (Sequence, Stage)>,
-    /// The end of the sequence numbers that the connection has seen.
+    /// One past the highest sequence number that the coordinator has sent to this connection.
     end: Sequence,
-    /// The end of the sequence numbers that were passed on to the client.
+    /// One past the highest sequence number that was passed on to the client.
     pub(crate) sent_below: Sequence,
     shard_bytes: Rc<Cell<usize>>,
     shard_bytes_max: usize,

@@ -1,7 +1,7 @@
 //! Exchanges the commands and notices of all connections of a shard with one coordinator, across its failovers.
 //!
-//! One task sends a batch of commands at a time, while the next batch gathers. Another task polls for notices for as
-//! long as the link has connections. The submitters limit the commands that they have waiting.
+//! One task sends a batch of commands at a time, while the next batch accumulates. Another task polls for notices for
+//! as long as the link has connections. The command queue is unbounded, so callers must limit their pending commands.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
@@ -153,7 +153,8 @@ impl Link {
             {
                 (replies, Reply::Done)
             } else {
-                // With a new identity, the coordinator ends the old connections although their commands are lost.
+                // The abandoned commands may include disconnects. After the nonce changes, the coordinator times out
+                // the old link ID, and so disconnects its sessions anyway.
                 self.id.set(LinkId { nonce: reactor::random_u64(), ..self.id.get() });
                 self.give_up(&mqtt);
                 waiters.extend(self.waiting.take().into_iter().map(|(_, waiter)| waiter));

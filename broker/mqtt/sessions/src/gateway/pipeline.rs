@@ -1,10 +1,11 @@
 //! Decides when the PUBLISH and PUBREL packets of one connection go to the coordinators, and when they are acknowledged.
 //! Both happen in the order of the packets. It performs no I/O.
 //!
-//! A publication is normally *broadcast*: the gateway sends it to every coordinator. If the gateway fails, only some of
-//! them may have it, and the client's repetition would reach the others' subscribers twice. A QoS 2 publication of a
-//! session that can be resumed is therefore *relayed*: the session's coordinator stores it together with its packet
-//! identifier, and passes it on. That comes after all its other copies, because a repetition is ignored from then on.
+//! A publication is normally *broadcast*: the gateway sends it to every coordinator. If the gateway fails midway, the
+//! client retransmits the publication, and the coordinators that already had it deliver it twice. A QoS 2 publication
+//! of a session that can be resumed is therefore *relayed*: the session's coordinator stores it together with its
+//! packet identifier, and forwards it to all coordinators. It is relayed only after the AMQP queues and the retained
+//! store have their copies, because retransmissions are ignored once the identifier is stored.
 
 use std::cell::Cell;
 use std::collections::{BTreeSet, VecDeque};
@@ -24,25 +25,25 @@ pub(super) struct Pipeline {
     pub(super) reserved: BTreeSet<u16>,
     /// The memory of the unacknowledged packets.
     pub(super) bytes: usize,
-    /// Is present if a failed publication also fails all later ones.
+    /// Tracks the first failed publication. It is `None` unless `ConnectOptions::stops_at_failure` is set.
     pub(super) fence: Option<Rc<Fence>>,
     slots: VecDeque<Slot>,
     /// The number of the first slot.
     start: u64,
     /// The number of the first slot that has not been dispatched.
     dispatched: u64,
-    /// The end of the slots that were broadcast.
+    /// One past the number of the last slot that was broadcast.
     broadcast_end: u64,
-    /// The end of the slots that had to be relayed.
+    /// One past the number of the last slot that was relayed.
     relay_end: u64,
-    /// The slots that wait for the result from queues.
+    /// The numbers of the slots that wait for a publisher confirm from AMQP queues.
     unconfirmed: VecDeque<u64>,
-    /// The number of results from queues so far.
+    /// The number of publications that have had their publisher confirm, positive or negative.
     confirmed: u64,
 }
 
-/// The number of a connection's first failed publication at QoS 1 or 2. The links share it, so that they can withdraw
-/// later publications before all results of that one are in.
+/// The slot number of a connection's first failed publication at QoS 1 or 2. The links share the fence, so that they
+/// can cancel later publications as soon as any destination reports a failure.
 #[derive(Default)]
 pub(super) struct Fence(Cell<Option<u64>>);
 
@@ -98,8 +99,9 @@ impl Pipeline {
         self.slots.is_empty()
     }
 
-    /// Adds a publication, and returns its number. The caller must send it to the queues and, if it has the RETAIN
-    /// flag, to the retained store. That store comes before the subscribers, so that a new one cannot miss both.
+    /// Adds a publication, and returns its slot number. The caller must send it to the AMQP queues and, if it has the
+    /// RETAIN flag, to the retained store. The pipeline waits for the retained store before it dispatches the
+    /// publication, so that a new subscriber cannot miss both the retained and the live message.
     pub(super) fn publish(&mut self, publication: Arc<Publication>, packet_id: u16) -> u64 {
         if publication.qos == Qos::ExactlyOnce {
             self.reserved.insert(packet_id);
@@ -120,7 +122,8 @@ impl Pipeline {
         self.push(Packet::Release { was_known }, packet_id);
     }
 
-    /// Records the result from the queues for the publications up to the `last`, counted from 1.
+    /// Records a cumulative publisher confirm from AMQP queues, up to and including `last`. Unlike a slot number,
+    /// `last` counts only publications, and starts at 1.
     pub(super) fn confirm(&mut self, last: u64, is_stored: bool) {
         while self.confirmed < last
             && let Some(number) = self.unconfirmed.pop_front()
@@ -178,8 +181,8 @@ impl Pipeline {
         self.is_resumable && publication.qos == Qos::ExactlyOnce
     }
 
-    /// Returns whether the next slot can be dispatched. A publication waits for its predecessors that took the other
-    /// path, because it could overtake them.
+    /// Returns whether the next slot can be dispatched. A relayed publication waits until earlier broadcast ones have
+    /// finished, and vice versa, because it could otherwise overtake them.
     fn can_dispatch(&self) -> bool {
         self.slots.get((self.dispatched - self.start) as usize).is_some_and(|slot| match &slot.packet {
             _ if slot.is_busy => false,

@@ -16,7 +16,8 @@ use crate::limits::PUBLISHING_BYTES_MAX;
 use crate::protocol::Command;
 use crate::{Publication, Qos, SessionError, mapping, retained};
 
-/// Passes the results from queues to a connection. It keeps a closed connection alive until they have arrived.
+/// Passes the publisher confirms of AMQP queues to a connection's pipeline. It keeps the state of a closed connection
+/// alive until they have arrived.
 pub(super) struct QueueResults(pub(super) Rc<Connection>);
 
 impl ConfirmSink for QueueResults {

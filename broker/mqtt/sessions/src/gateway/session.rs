@@ -120,7 +120,8 @@ impl Session {
     /// Reads the retained messages of new subscriptions, calls `send_suback`, and then delivers them. A message that is
     /// published after the SUBACK thus arrives only once.
     ///
-    /// Returns the subscriptions for which that would take too long or too much memory. The caller passes them to
+    /// Returns the subscriptions whose retained messages were not delivered, because reading them before the SUBACK
+    /// would take too long or too much memory. The caller passes each of these subscriptions to
     /// [`Self::send_retained`].
     ///
     /// # Errors
@@ -203,7 +204,8 @@ impl Session {
 
     /// Removes the next packet to send. The caller should do so only while its output buffer has room.
     pub fn next_event(&self) -> Option<Event> {
-        // The coordinator takes the remaining deliveries of a closed connection for unsent.
+        // A closed connection must send nothing more, because the coordinator treats its remaining deliveries as
+        // unsent.
         while self.connection.is_open() {
             match self.pop_event()? {
                 Event::Message(delivery) if delivery.is_expired(reactor::wall_clock_ms) => {
@@ -327,7 +329,7 @@ impl Connection {
         self.has_progressed.notify_all();
     }
 
-    /// Takes the session away from the connection, without waiting for the owner of its socket.
+    /// Detaches the connection from its session, without waiting for the task that owns the socket to close it.
     pub(super) fn close(&self, reason: SessionError) {
         self.close_reason.update(|first| first.or(Some(reason)));
         self.has_events.notify_all();
@@ -335,7 +337,8 @@ impl Connection {
         self.leave(true, None);
     }
 
-    /// Tells the coordinator that the connection has ended, once that cannot overtake a publication.
+    /// Sends `Operation::Disconnect` if the connection has ended and its pipeline is empty. An earlier disconnect
+    /// could overtake the connection's publications.
     pub(super) fn leave_if_finished(&self) {
         if let Phase::Draining { publish_will, expiry_s } = self.phase.get()
             && self.pipeline.borrow().is_empty()

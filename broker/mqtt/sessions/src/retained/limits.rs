@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use broker_model::config::memory::MemoryScale;
 
-/// The memory of the retained messages of all virtual hosts, at full scale.
+/// The memory limit for the retained messages of all virtual hosts, before [`MemoryScale`] is applied.
 const BYTES_MAX: usize = 256 << 20;
 /// The size at which a page or a batch of changes ends. One message can exceed it.
 pub(super) const PAGE_BYTES: usize = 256 << 10;

@@ -131,7 +131,8 @@ impl RetainedRuntime {
 
     /// Deletes the messages that have expired, or whose virtual host no longer exists.
     async fn sweep(&self) -> Result<(), ErrorCode> {
-        // The lock keeps a virtual host that is newer than the image from storing messages during the sweep.
+        // Without the lock, a virtual host that is created after `image` is read could store messages during the
+        // sweep, which would then delete them.
         let _guard = self.log.write_lock.acquire(ClientKey::UNKNOWN).await;
         let (image, now_ms, mut cursor) = (self.log.shard.image(), reactor::wall_clock_ms(), None);
         loop {
@@ -211,7 +212,8 @@ impl Coordinator for RetainedRuntime {
     }
 
     async fn stage_snapshot_chunk(&self, cursor: &mut Self::Cursor) -> Result<bool, ErrorCode> {
-        // A snapshot can be larger than the space that a full disk reserves for all coordinators.
+        // A snapshot can exceed the disk space that is reserved for the writes of all coordinators when the disk is
+        // full.
         if self.log.shard.store.is_full() {
             return Err(ErrorCode::KafkaStorageError);
         }

@@ -50,8 +50,8 @@ impl Table {
 
     /// Returns for each publication whether it fits if the accepted ones are applied in order.
     ///
-    /// A virtual host can grow to half of what the others leave of `bytes_max`, so that no tenant excludes another,
-    /// and to at most `quota_bytes` of its name. A change that needs no additional memory always fits.
+    /// A virtual host may use half of the part of `bytes_max` that other virtual hosts do not use, so that no tenant
+    /// starves another, and at most `quota_bytes(vhost)`. A change that needs no additional memory always fits.
     pub(super) fn admit(
         &self,
         publications: &[Arc<Publication>],

@@ -1,7 +1,8 @@
 //! Keeps the sessions of different users and virtual hosts from harming each other.
 //!
-//! A gateway authorizes each delivery. The coordinator also checks before it queues or assigns a message, because one
-//! that will be withheld must neither fill a backlog nor be lost to the other members of a shared subscription.
+//! A gateway authorizes each delivery. The coordinator also checks read permission before it queues a message or
+//! delivers one to a member of a shared subscription. Otherwise, messages that the gateway will discard would fill
+//! the session's queue, or be lost to the authorized members.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +18,7 @@ pub(crate) trait Access {
     /// Returns whether the owner of a session may receive the messages of a topic.
     fn may_read(&self, session: &SessionMetadata, topic: &str) -> bool;
 
-    /// Returns whether the owner of a session still has a claim to its client identifier.
+    /// Returns whether other users, except superusers, are forbidden to take over the session's client identifier.
     fn is_protected(&self, session: &SessionMetadata) -> bool;
 }
 
@@ -42,7 +43,8 @@ impl Access for MetadataImage {
             && topics.is_none_or(|topics| topics.may_read_all(identity, topic))
     }
 
-    /// The development user has no claim, so that its devices can switch to real users.
+    /// Superuser status does not protect the sessions of the development user [`GUEST`], so that its devices can
+    /// reconnect as real users with the same client identifiers.
     fn is_protected(&self, SessionMetadata { key, owner, .. }: &SessionMetadata) -> bool {
         let vhost = self.messaging().vhost(&key.vhost);
         (owner.is_superuser && owner.name != GUEST)
@@ -65,7 +67,8 @@ impl SessionMemory {
         }
     }
 
-    /// Returns whether a virtual host uses less than half of the memory that the others leave.
+    /// Returns whether a virtual host uses less than half of the part of `bytes_max` that other virtual hosts do not
+    /// use.
     pub(super) fn has_room(&self, vhost: &str, bytes_max: usize) -> bool {
         self.total + self.by_vhost.get(vhost).unwrap_or(&0) < bytes_max
     }

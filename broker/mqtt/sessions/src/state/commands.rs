@@ -12,7 +12,8 @@ use crate::protocol::{
 use crate::{Publication, Qos, SessionError, Subscription};
 
 impl State {
-    /// Applies the commands of a batch that are new, until the step is over. Returns the replies once none is left.
+    /// Applies the commands of a batch that have not been applied yet, and returns the replies to the batch. Returns
+    /// `None` if the step's work budget runs out first, in which case the caller must call again in a new step.
     ///
     /// `follows_failover` says that an earlier coordinator may have received the batch. Its publications at QoS 0
     /// are then skipped, because their delivery leaves no record.
@@ -132,7 +133,8 @@ impl State {
         Reply::Done
     }
 
-    /// Commits a PUBREC before the PUBREL. After PUBREL, the client would take a repeated PUBLISH for a new message.
+    /// Records a PUBREC, which must be committed before the PUBREL is sent. Otherwise a new coordinator could resend
+    /// the PUBLISH after the PUBREL, and the client would treat it as a new message.
     fn mark_received(&mut self, id: SessionId, sequence: Sequence) {
         self.record(Record::Received(id, sequence));
         if let Presence::Online { gateway, connection, .. } = self.sessions[&id].metadata.presence {

@@ -232,8 +232,8 @@ impl State {
         self.record_deferred(Record::Dequeue(id, sequence));
     }
 
-    /// Frees a sixteenth of the memory for messages, at the expense of the largest backlogs. Each round cuts all of
-    /// them to the same size, because a message is freed only when no queue has it.
+    /// Drops messages from the largest queues until at most 15/16 of the backlog budget is in use. Each round
+    /// truncates those queues to the same size, because a message is freed only when no queue refers to it.
     fn shed_backlog(&mut self) {
         while self.messages.bytes() > self.budgets.backlog / 16 * 15 {
             let sizes: Vec<_> =
@@ -245,8 +245,9 @@ impl State {
         }
     }
 
-    /// Drops the newest messages of a session until its queue is no larger than `bytes_max`. Messages in flight cannot be
-    /// dropped. If only such messages remain, the session is terminated.
+    /// Drops the newest messages of a session until its queue is no larger than `bytes_max`. Stops at a message that
+    /// may have been sent, unless that message has QoS 1 and the session is offline. If no message can be dropped,
+    /// the session is terminated.
     fn shorten(&mut self, id: SessionId, bytes_max: usize) {
         let Session { metadata, queue, .. } = &*self.sessions[&id];
         let is_offline = matches!(metadata.presence, Presence::Offline { .. });

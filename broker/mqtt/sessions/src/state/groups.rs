@@ -1,7 +1,8 @@
 //! Shared subscriptions (MQTT 5, section 4.8.2).
 //!
-//! The members of a group can belong to different coordinators, so one coordinator chooses for all of them. It learns
-//! of the members through relays, and relays each publication to the session of the member whose turn it is.
+//! A *group* is the set of sessions with the same shared subscription. Its members can belong to different
+//! coordinators, so the coordinator that the group hashes to assigns all its publications. That coordinator learns of
+//! the members through relays, and relays each publication to one member, chosen round-robin.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
@@ -15,7 +16,7 @@ use crate::Publication;
 use crate::filter::FilterTree;
 use crate::protocol::{GroupKey, Member, MemberStatus, Relay, Sequence, SessionId};
 
-/// The groups for which this coordinator chooses. A group exists while it has members.
+/// The shared subscriptions whose publications this coordinator assigns. A group exists while it has members.
 #[derive(Default)]
 pub(super) struct Groups {
     pub(super) by_key: BTreeMap<Arc<GroupKey>, Group>,
@@ -94,7 +95,8 @@ impl State {
 
     /// Passes a publication to one member of a group of this coordinator.
     pub(super) fn assign(&mut self, group: &Arc<GroupKey>, publication: &Arc<Publication>) {
-        // Publishers are rejected at half of this, but a single publication can match any number of groups.
+        // `can_store` rejects publications once the pending relays reach the backlog budget. This second limit is
+        // needed because one accepted publication creates a relay for every group that it matches.
         if self.relays.bytes >= 2 * self.budgets.backlog {
             self.counters.dropped_messages.update(|count| count + 1);
         } else if let Some(member) = self.groups.by_key.get_mut(group).and_then(Group::choose) {

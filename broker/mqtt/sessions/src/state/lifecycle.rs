@@ -26,7 +26,8 @@ impl State {
         self.gateways.entry(gateway).or_default().silent_ticks = 0;
     }
 
-    /// Counts one interval of silence for each gateway. Unlike a clock, the count stands still while this node is paused.
+    /// Increments each gateway's count of ticks without a request, and removes gateways that have long been inactive.
+    /// Unlike a clock, the count does not advance while this node is paused.
     pub(crate) fn tick(&mut self, is_node_live: impl Fn(i32) -> bool) {
         let mut forgotten = Vec::new();
         for (id, gateway) in &mut self.gateways {
@@ -43,8 +44,8 @@ impl State {
         }
     }
 
-    /// Ends the connections of lost gateways, and handles the deadlines that have passed. Returns `false` if the step
-    /// was over first.
+    /// Disconnects the sessions of lost gateways, and handles elapsed Session Expiry and Will Delay Intervals.
+    /// Returns `false` if the step's work budget runs out first.
     pub(crate) fn expire(&mut self) -> bool {
         while !self.is_step_over() {
             let now_ms = self.step.now_ms;
@@ -126,7 +127,8 @@ impl State {
                 self.update_offline(id, metadata);
             }
         }
-        // A will that says "offline" must not follow the new connection's "online".
+        // The previous connection's will must be published before any message of the new connection. Otherwise an
+        // "offline" status in the will could overwrite the client's new "online" status.
         if self.keys_with_due_will.contains(&connect.key) {
             return Reply::Busy;
         }
@@ -194,7 +196,8 @@ impl State {
         true
     }
 
-    /// Returns a session whose gateway is lost. If that gateway returns, its new stream tells it of the loss.
+    /// Returns a connected session whose gateway is lost. If that gateway polls again, a [`Notice::Reset`] makes it
+    /// close the connection.
     fn next_lost_connection(&mut self) -> Option<SessionId> {
         let mut lost =
             self.gateways.values_mut().filter(|gateway| gateway.silent_ticks >= GATEWAY_LOST_TICKS);

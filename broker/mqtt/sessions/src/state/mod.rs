@@ -1,8 +1,8 @@
 //! The sessions of one partition, as a state machine without I/O.
 //!
-//! Every durable change is a [`Record`], which is applied at once and added to the *journal*. The caller writes the
-//! journal to the log, and must not reveal a reply, notice, relay or will before the urgent records that precede it
-//! are committed. A *deferred* record, such as an acknowledgement, is harmless to lose and waits for the next write.
+//! Every durable change is a [`Record`], which is applied at once and added to the *journal*, a buffer that the
+//! caller writes to the log. An *urgent* record must be committed before the caller sends any later reply, notice,
+//! relay or will. A *deferred* record, such as an acknowledgement, is harmless to lose and waits for the next write.
 //!
 //! | module | purpose |
 //! |---|---|
@@ -64,7 +64,8 @@ pub(crate) struct State {
     groups: Groups,
     relays: Relays,
     wills: BTreeMap<u64, DueWill>,
-    /// The origins of `wills`. Each has only one, because it cannot connect meanwhile.
+    /// The keys of the sessions that have an entry in `wills`. A key has at most one entry, because its client cannot
+    /// reconnect while a will is due.
     keys_with_due_will: BTreeSet<Arc<SessionKey>>,
     /// The permissions, which the caller keeps current.
     pub(crate) access: Arc<dyn Access>,
@@ -83,7 +84,8 @@ pub(crate) struct State {
 pub(crate) struct Journal {
     pub(crate) records: Vec<Record>,
     pub(crate) bytes: usize,
-    /// Whether any output depends on the records.
+    /// Whether the records must be written now: output depends on them, the journal has reached a limit, or a flush
+    /// was requested.
     pub(crate) is_urgent: bool,
 }
 
@@ -112,7 +114,7 @@ struct Session {
 struct GatewayState {
     progress: Progress,
     connections: BTreeMap<ConnectionId, SessionId>,
-    /// The end of the relays that the replies to its commands wait for.
+    /// Replies to this gateway wait until all relays below this number are committed by their receivers.
     relay_end: u64,
     silent_ticks: u32,
     stream: Stream,
@@ -155,7 +157,9 @@ impl State {
         self.step = Step { now_ms, rejects_storage: is_disk_full, work: 0 };
     }
 
-    /// Prepares a replayed state for requests, with cautious assumptions about the previous coordinator.
+    /// Prepares a replayed state for requests. Sends are not logged, so this assumes that the previous coordinator
+    /// sent each connected session as many messages as it could, and that any pending relay may carry a will or
+    /// belong to any gateway's commands.
     pub(crate) fn finish_load(&mut self) {
         for Session { metadata, queue, .. } in self.sessions.values_mut().map(Box::as_mut) {
             if let Presence::Online { .. } = metadata.presence {

@@ -15,7 +15,7 @@ pub(super) struct Queue {
     pub(super) bytes: usize,
     /// The sequence number of the next entry.
     pub(super) end: Sequence,
-    /// The end of the entries that the client may have received. They do not expire.
+    /// The client may have received the entries below this sequence number, so they do not expire.
     pub(super) sent_below: Sequence,
     pub(super) in_flight: InFlight,
 }

@@ -50,7 +50,7 @@ pub(crate) enum Record {
     Will(u64, Option<Box<DueWill>>),
 }
 
-/// The part of a session that changes only when its client connects or disconnects.
+/// The part of a session that changes only when its client connects or disconnects, or when its will becomes due.
 #[derive(Archive, Serialize, Deserialize, Debug, Clone, PartialEq, Eq)]
 pub(crate) struct SessionMetadata {
     pub(super) key: Arc<SessionKey>,

@@ -1,7 +1,8 @@
 //! Sends messages between coordinators exactly once and in order, as a transactional outbox.
 //!
-//! A relay is committed together with its cause, and is repeated until its receivers have committed its effects. Each
-//! receiver stores the last number that it has applied from each sender.
+//! A relay is committed atomically with the change that caused it, and is retried until its receivers have committed
+//! its effects. To detect duplicates, each receiver stores the number up to which it has applied each sender's
+//! relays.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,9 +22,9 @@ pub(super) struct Relays {
     pub(super) bytes: usize,
     /// The number of the next outgoing relay.
     pub(super) end: u64,
-    /// The end of the outgoing relays that may carry wills.
+    /// One past the number of the last outgoing relay that may carry a will.
     pub(super) wills_end: u64,
-    /// The end of the applied relays of each source partition.
+    /// For each source partition, one past the number of the last relay that was applied.
     pub(super) accepted: BTreeMap<i32, u64>,
 }
 
@@ -46,8 +47,9 @@ impl Relays {
         self.end = self.end.max(end);
     }
 
-    /// Skips all numbers that may have been used by now. After a restore from a backup, a receiver's log can be more
-    /// recent than this one, and the receiver would take new relays for repetitions.
+    /// Advances the next relay number past any that could have been used by `now_ms`. After a restore from a backup,
+    /// a receiver's log can be more recent than the sender's, and the receiver would discard reused numbers as
+    /// duplicates.
     pub(super) fn skip_numbers(&mut self, now_ms: i64) {
         self.end = self.end.max(now_ms.unsigned_abs() * RELAYS_PER_MS);
     }
@@ -81,7 +83,8 @@ impl State {
         self.gateways.get(&gateway).is_none_or(|gateway| gateway.relay_end <= self.relays.start())
     }
 
-    /// Applies the relays of another coordinator that are new. Returns `false` if the step was over first.
+    /// Applies relays from the partition `source`, skipping duplicates. Returns `false` if the step's work budget
+    /// runs out first.
     pub(crate) fn accept(&mut self, source: i32, relays: &[(u64, Relay)]) -> bool {
         let mut end = self.relays.accepted.get(&source).copied().unwrap_or(0);
         let mut new = relays[relays.partition_point(|(number, _)| *number < end)..].iter();

@@ -1,4 +1,5 @@
-//! Repeats the whole state in the journal, one item at a time, so that the log before it can be deleted.
+//! Writes a snapshot of the state to the journal, one item at a time, so that the log before the snapshot can be
+//! deleted.
 
 use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;

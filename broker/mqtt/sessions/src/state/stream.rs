@@ -11,7 +11,8 @@ use crate::{Publication, Qos};
 
 #[derive(Default)]
 pub(super) struct Stream {
-    /// The position of a gateway that has received every response. It is `None` before the first poll.
+    /// The position that the gateway's next poll carries if no response was lost. It is `None` until a poll opens the
+    /// stream.
     position: Option<u64>,
     notices: VecDeque<Notice>,
     bytes: usize,
@@ -45,7 +46,8 @@ impl Stream {
         true
     }
 
-    /// Starts over at a new position. Only the notices that the queues cannot repeat are kept.
+    /// Restarts the stream at a new position. Keeps only the notices that cannot be regenerated from the session
+    /// queues: deliveries at QoS 0, `Close` and `Superseded`.
     fn restart(&mut self, position: u64) {
         let old = std::mem::replace(self, Self { position: Some(position), ..Self::default() });
         for notice in old.notices {
@@ -102,8 +104,8 @@ impl State {
         Some((*position, notices))
     }
 
-    /// Returns whether publications should wait for a gateway. A gateway polls whether or not its clients read, so
-    /// this never waits for a client.
+    /// Returns whether incoming commands and relays must wait, because a responsive gateway has too many pending
+    /// notices. A gateway polls whether or not its clients read, so a slow client does not cause this backpressure.
     pub(crate) fn is_congested(&self) -> bool {
         self.gateways.values().any(|gateway| {
             gateway.stream.bytes >= STREAM_CONGESTED_BYTES
