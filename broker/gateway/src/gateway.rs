@@ -102,8 +102,9 @@ impl Gateway {
         self.connections.borrow_mut().remove(&id);
     }
 
-    /// Closes this shard's listeners and connections, and waits for a limited time until those of all shards have received their
-    /// confirms and committed their acknowledgements. The shard's queues must keep running until then.
+    /// Closes this shard's listeners and connections. Then waits, with a timeout, until the connections of all shards
+    /// have received their confirms and committed their acknowledgements. The shard's queues must keep running until
+    /// this function returns.
     pub async fn shut_down(&self) {
         self.messaging.begin_shutdown();
         for listener in self.listeners.take() {

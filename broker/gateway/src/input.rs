@@ -17,7 +17,7 @@ pub enum InputError {
     /// The client has not authenticated, and its frame exceeds [`limits::UNAUTHENTICATED_BYTES_MAX`].
     #[error("the first frame is larger than {} bytes", limits::UNAUTHENTICATED_BYTES_MAX)]
     TooLarge,
-    /// The content pool had no space for [`limits::CONTENT_MEMORY_TIMEOUT`].
+    /// No memory for the frame became available in the content pool within [`limits::CONTENT_MEMORY_TIMEOUT`].
     #[error("too much memory is held by incomplete messages and open transactions")]
     NoMemory,
 }
@@ -59,7 +59,7 @@ impl Input {
         }
         let connection = self.stream.connection();
         if self.memory.is_some() {
-            // The idle sweep closes a connection that stalls in this state.
+            // Mark the frame as in progress, so that the idle check closes a client that stalls while holding memory.
             connection.activity.frame_started();
         }
         let received = self.stream.receive(&mut self.buffer).await;

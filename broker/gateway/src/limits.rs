@@ -11,12 +11,14 @@ pub(crate) const UPGRADE_BYTES_MAX: usize = 32 << 10;
 pub(crate) const UPGRADE_HEADERS_MAX: usize = 100;
 /// The size of the largest frame before the client has authenticated.
 pub const UNAUTHENTICATED_BYTES_MAX: usize = 128 << 10;
-/// An incomplete frame of up to this size is not charged to the content pool. Larger ones are charged in such steps.
+/// An incomplete frame of up to this size is not charged to the content pool. The charge for a larger frame is rounded
+/// up to a multiple of this size.
 pub(crate) const UNCHARGED_INPUT_BYTES_MAX: usize = 16 << 10;
 
 /// Deliveries pause while a connection has this many unsent bytes.
 pub(crate) const UNSENT_BYTES_MAX: usize = 1 << 20;
-/// This replaces [`UNSENT_BYTES_MAX`] once unread deliveries fill a quarter of the shard's memory for them.
+/// The lower limit that replaces [`UNSENT_BYTES_MAX`] while the shard's memory pool for deliveries that clients have
+/// not read is more than a quarter full.
 pub(crate) const CONGESTED_UNSENT_BYTES_MAX: usize = 32 << 10;
 /// Requests pause while a connection has this many unsent bytes of responses, confirms and returns.
 pub(crate) const UNSENT_RESPONSE_BYTES_MAX: usize = 4 << 20;
@@ -33,7 +35,8 @@ pub const CONTENT_MEMORY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The memory that the messages of one transaction may use.
 const TRANSACTION_BYTES_MAX: usize = 96 << 20;
 
-/// Returns the size of a shard's pool for incomplete messages. A transaction always fits in a connection's half.
+/// Returns the size of a shard's content pool, which covers incomplete messages and open transactions. The largest
+/// transaction fits in half of the pool, which is the most that one connection can reserve.
 pub fn content_pool_bytes(scale: MemoryScale) -> usize {
     scale.of_usize(CONTENT_POOL_BYTES).max(3 * LARGEST_MESSAGE_BYTES)
 }

@@ -33,7 +33,7 @@ pub struct Output {
     capacity_hint: Cell<usize>,
     /// The bytes in `buffer` that are not deliveries to consumers.
     response_bytes: Cell<usize>,
-    /// The size of the send in progress, and the part of it that is not deliveries.
+    /// The total bytes of the send in progress, and how many of them are responses rather than deliveries.
     sending: Cell<(usize, usize)>,
     /// Whether each frame in `buffer` is already a WebSocket message.
     wraps_frames: Cell<bool>,
@@ -125,12 +125,14 @@ impl Output {
         self.response_bytes.get() + self.sending.get().1 > limits::UNSENT_RESPONSE_BYTES_MAX
     }
 
-    /// Resumes `inbox` when there is capacity again. `key` distinguishes the inboxes of the connection.
+    /// Registers a paused `inbox` to be resumed once [`Self::has_capacity`] holds again. `key` distinguishes the
+    /// inboxes of the connection.
     pub fn pause_inbox(&self, key: u64, inbox: Weak<Inbox>) {
         self.paused.borrow_mut().insert(key, inbox);
     }
 
-    /// Waits until `condition` holds. It is checked after each send, throttle time and [`Self::notify_progress`].
+    /// Waits until `condition` holds. The condition is checked after each send, when quota throttling ends, and on
+    /// [`Self::notify_progress`].
     pub async fn wait_until(&self, condition: impl Fn() -> bool) {
         while !condition() {
             self.progress.notified().await;
@@ -142,7 +144,7 @@ impl Output {
         self.progress.notify_all();
     }
 
-    /// Withholds capacity from now on, because the connection is closing.
+    /// Makes [`Self::has_capacity`] return `false` from now on, because the connection is closing.
     pub fn stop_deliveries(&self) {
         self.accepts_deliveries.set(false);
         self.notify_progress();
@@ -237,7 +239,7 @@ impl Output {
         self.notify_progress();
     }
 
-    /// Charges the recent deliveries to the quotas of the client and its namespaces, and withholds capacity for the
+    /// Charges the recent deliveries to the quotas of the client and its namespaces, and pauses deliveries for the
     /// throttle time.
     fn charge_deliveries(self: &Rc<Self>) {
         if self.uncharged_bytes.get() == 0 || self.is_throttled.get() {

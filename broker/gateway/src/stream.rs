@@ -66,8 +66,9 @@ impl ByteStream {
         self.websocket.is_some()
     }
 
-    /// Authenticates the client by a user name and password. Without them, it is the user of its TLS certificate, or
-    /// else the development user `guest` if that is enabled. A web page gets neither unless its origin is trusted.
+    /// Authenticates the client by user name and password. A client without credentials is authenticated by its TLS
+    /// certificate, or else as the development user `guest` if that user is enabled. A WebSocket client that sends an
+    /// `Origin` header may use a certificate or `guest` only if the origin is trusted.
     ///
     /// Returns the user and the name of the equivalent SASL mechanism. A failure is counted and logged.
     pub async fn login(

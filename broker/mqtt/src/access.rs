@@ -1,5 +1,6 @@
-//! Decides which topics a client may use. It needs the permission of its virtual host on the exchange `amq.topic`
-//! and, if it has topic permissions, a matching filter. Changes to either apply from the next message on.
+//! Authorizes a client's use of topics. The user needs write (publish) or read (subscribe) permission on the exchange
+//! `amq.topic` in its virtual host. If the user has topic permissions, they must also allow the topic. Changes to
+//! either kind of permission apply from the next message on.
 
 use std::cell::{Ref, RefCell};
 use std::rc::Rc;
@@ -18,7 +19,7 @@ pub(crate) struct Access {
     grants: RefCell<Grants>,
 }
 
-/// The permissions in one version of the metadata.
+/// The client's permissions, cached for one version of the metadata image.
 #[derive(Default)]
 struct Grants {
     image_version: Option<u64>,
@@ -46,8 +47,9 @@ impl Access {
             && grants.topics.as_ref().is_none_or(|topics| topics.may_read_all(self.client.identity(), name))
     }
 
-    /// Returns whether the client may subscribe to a filter. A shared subscription must be readable as a whole,
-    /// because a message that is withheld from one member would be lost to the group.
+    /// Returns whether the client may subscribe to a filter. An ordinary subscription needs read permission for some
+    /// matching topic. A shared subscription needs it for all matching topics, because a message that is withheld from
+    /// one member would be lost to the group.
     pub(crate) fn may_subscribe(&self, filter: &str) -> bool {
         if let Some((_, filter)) = topic::split_shared(filter) {
             return self.may_receive(filter);

@@ -26,7 +26,7 @@ use crate::delivery::{self, RetainedRequests};
 use crate::limits::{TAKEOVER_POLL_INTERVAL, TAKEOVER_READ_TIMEOUT, UNSENT_BYTES_MAX};
 use crate::reader::Reader;
 
-/// The parameters that the handshake has settled.
+/// The connection parameters that were negotiated in the handshake.
 pub(crate) struct Terms {
     pub(crate) key: Arc<SessionKey>,
     pub(crate) encoder: Encoder,
@@ -107,7 +107,7 @@ impl MqttConnection {
         let _open = self.mqtt.traffic.connections.enter();
         stats.add_connection(Rc::clone(&self.info));
         gateway.register(id, Rc::<Self>::downgrade(self));
-        // The gateway's latest check may have run during the handshake.
+        // The gateway checks only registered connections, so it misses access that was revoked during the handshake.
         if let Err(exception) = self.client().check_still_allowed(&gateway.messaging) {
             self.force_close(ForcedClose::AccessRevoked(exception));
         }
@@ -138,8 +138,8 @@ impl MqttConnection {
         }
     }
 
-    /// Returns whether the output has room for more events. After a socket error it discards them, so that the reader
-    /// can still finish the client's remaining packets.
+    /// Returns whether the delivery task may write another session event. This is always true after a socket error: the
+    /// output then discards packets, and events must keep draining so that the reader can handle its remaining input.
     pub(crate) fn may_deliver(&self) -> bool {
         (self.output.unsent_bytes() < UNSENT_BYTES_MAX && !self.output.is_throttled())
             || self.output.is_sealed()
@@ -189,12 +189,13 @@ impl MqttConnection {
         }
     }
 
-    /// Waits until another connection asks for the session, and the reader has run out of input. A client that
-    /// reconnects quickly may have left messages and its DISCONNECT in this socket.
+    /// Waits until another connection requests this session, and then until the reader is idle, for at most
+    /// [`TAKEOVER_READ_TIMEOUT`]. A client that reconnects quickly may have left PUBLISH packets and its DISCONNECT
+    /// unread in this socket.
     async fn taken_over(&self) -> Failure {
         self.session.superseded().await;
         let (started, mut quiet_polls) = (reactor::now(), 0);
-        // After a stall of the shard, one timer can fire ahead of a receive that is ready.
+        // Require two idle polls: after the shard stalls, the timer can fire before a completed receive is handled.
         while quiet_polls < 2 && started.elapsed() < TAKEOVER_READ_TIMEOUT {
             let heard_at = self.heard_at.get();
             reactor::sleep(TAKEOVER_POLL_INTERVAL).await;
@@ -214,7 +215,8 @@ impl MqttConnection {
         while self.heard_at.get().elapsed() < timeout {
             let sent_bytes = self.info.bytes.1.get();
             reactor::sleep_until(self.heard_at.get() + timeout).await;
-            // A busy reader cannot hear the client. That excuses the client unless it has stopped reading itself.
+            // A busy reader does not read the socket, so the client's packets may be waiting there. Restart the
+            // keep-alive timer in that case, unless the client has stopped reading the broker's output.
             let is_reading = self.output.unsent_bytes() == 0 || self.info.bytes.1.get() > sent_bytes;
             if self.is_reader_busy.get() && (is_reading || self.output.is_sealed()) {
                 self.heard_at.set(reactor::now());
@@ -228,7 +230,7 @@ impl MqttConnection {
         self.retained_requests.cancel();
         if let Ending::Failed(failure) = ending {
             self.report_failure(failure);
-            // The client would otherwise repeat the messages that are about to be acknowledged.
+            // Wait for the pending PUBACK and PUBREC packets, or the client would resend those messages.
             let is_drained = || self.unacknowledged.get() == 0 || self.session.close_reason().is_some();
             if failure.code != ReasonCode::SessionTakenOver {
                 let _ = reactor::timeout(DRAIN_TIMEOUT, self.output.wait_until(is_drained)).await;

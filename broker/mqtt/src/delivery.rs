@@ -132,8 +132,9 @@ impl MqttConnection {
         &[]
     }
 
-    /// Writes a PUBLISH packet. A message that the client may not read, or that exceeds its Maximum Packet Size, is
-    /// settled without being sent (section 3.1.2.11.4).
+    /// Writes a PUBLISH packet, and returns the part of its payload that is left for [`Self::finish_payload`]. A
+    /// message that the client may not read, or that exceeds the client's Maximum Packet Size (section 3.1.2.11.4), is
+    /// acknowledged to the session without being sent.
     fn deliver<'a>(&self, delivery: &'a Delivery) -> &'a [u8] {
         if self.output.is_sealed() {
             return &[];
@@ -172,8 +173,8 @@ impl MqttConnection {
         rest
     }
 
-    /// Writes the rest of a long payload as fast as the client reads it. A quota does not pause this, because
-    /// PINGRESP could not be sent in the meantime.
+    /// Writes the rest of a long payload as fast as the client reads it. Quota throttling does not pause the write,
+    /// because no other packet, including PINGRESP, can be sent until the PUBLISH packet is complete.
     async fn finish_payload(&self, rest: &[u8]) {
         let output = &self.output;
         self.deferred.replace(Some(Vec::new()));

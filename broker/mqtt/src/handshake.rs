@@ -173,8 +173,8 @@ impl Handshake<'_> {
 
     /// Returns the client and its authentication mechanism.
     ///
-    /// A user name of the form `VHOST:USER` selects a virtual host, if that exists. A client with a certificate and
-    /// no password is the user of that certificate.
+    /// A user name of the form `VHOST:USER` selects the virtual host `VHOST`, if it exists. A client with a TLS
+    /// certificate and no password is authenticated as the user that the certificate identifies.
     async fn authenticate(&self, connect: &Connect<'_>) -> Result<(Rc<Client>, &'static str), Rejection> {
         let (messaging, peer) = (&self.protocol.mqtt.messaging, self.stream.connection().peer());
         let (login, password) = (connect.user_name.unwrap_or_default(), connect.password.unwrap_or_default());

@@ -16,7 +16,8 @@ pub(crate) const RETAINED_REQUESTS_BYTES_MAX: usize = 4 << 20;
 /// size. It is small because each subscriber has its own copy of these bytes, whereas queued messages are shared.
 pub(crate) const UNSENT_BYTES_MAX: usize = 32 << 10;
 
-/// How long a superseded connection may keep reading. It must end before the coordinator forces the takeover.
+/// How long a connection may keep reading after a new connection with the same client ID has requested its session.
+/// This time must elapse before the session's coordinator forces the takeover.
 pub(crate) const TAKEOVER_READ_TIMEOUT: Duration = Duration::from_secs(3);
-/// How often a superseded connection checks whether its input has ended.
+/// How often a connection whose session is being taken over checks whether its reader is idle.
 pub(crate) const TAKEOVER_POLL_INTERVAL: Duration = Duration::from_millis(5);

@@ -30,7 +30,7 @@ impl<'a> Reader<'a> {
         Self { connection, aliases: BTreeMap::new() }
     }
 
-    /// Handles packets until the client disconnects or makes an error.
+    /// Handles packets until the client disconnects or an error ends the connection.
     pub(crate) async fn run(mut self, input: &mut Input) -> Ending {
         let connection = self.connection;
         loop {
@@ -73,7 +73,7 @@ impl<'a> Reader<'a> {
         Ok(0)
     }
 
-    /// Handles one packet. The rare waits are boxed, so that they add nothing to the memory of an idle connection.
+    /// Handles one packet. Rarely awaited futures are boxed, so that they add no memory to an idle connection.
     async fn handle(&mut self, packet: Packet<'_>) -> Result<(), Ending> {
         let (connection, session) = (self.connection, &self.connection.session);
         if matches!(packet, Packet::Publish { .. } | Packet::Ack { kind: AckKind::Released, .. })
@@ -131,8 +131,8 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    /// Passes a message to the session. A full disk rejects it, because pausing the reader would also hold back the
-    /// acknowledgements that free space.
+    /// Authorizes a message and passes it to the session. If the disk is full or the storage quota is exceeded, the
+    /// message is rejected: pausing the reader instead would also block the acknowledgements that free space.
     fn publish(&self, publication: Publication, id: u16) -> Result<(), Failure> {
         let (connection, name) = (self.connection, &publication.topic);
         connection.mqtt.traffic.received.add(1);

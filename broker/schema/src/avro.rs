@@ -3,10 +3,10 @@
 //! The output is meant for people and for `jq`, so it is not Avro's own JSON encoding: a union is just its value,
 //! bytes are Base64, and logical types are strings.
 //!
-//! `serde_avro_fast` reads the payload, and a visitor follows it through the schema to format logical types. The
-//! library does not tell a visitor which branch of a union it took. It therefore gets a copy of the schema in which
-//! each branch is wrapped in a record, whose only field is named after the branch's node. A record adds no bytes to
-//! the encoding.
+//! `serde_avro_fast` reads the payload, while a visitor tracks the current schema node to format logical types. The
+//! library does not report which branch of a union it has decoded. The library is therefore given a copy of the schema
+//! in which each branch is wrapped in a record, whose only field has the branch's node index as its name. A record adds
+//! no bytes to the encoding.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -71,7 +71,7 @@ fn normalized(text: &str) -> Result<String, Error> {
     Ok(schema.to_string())
 }
 
-/// Rewrites the forms that Java's parser accepts and the library does not.
+/// Rewrites schema syntax that the Java Avro parser accepts and `serde_avro_fast` rejects.
 fn normalize(schema: &mut Value) {
     if let Value::Array(branches) = schema {
         branches.iter_mut().for_each(normalize);

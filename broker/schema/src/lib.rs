@@ -1,8 +1,8 @@
 //! Decodes Avro, Protobuf and JSON Schema records to JSON text, through a schema registry (decision 0077).
 //!
-//! In Confluent's wire format, a key or value starts with a zero byte and a big-endian 32-bit schema ID. For Protobuf,
-//! the message indexes follow. This prefix can instead be in a record header, where it may also start with a byte of 1
-//! and a GUID.
+//! In Confluent's wire format, a key or value starts with the magic byte 0 and a big-endian 32-bit schema ID. For
+//! Protobuf, the message indexes follow. This prefix can instead be in a record header, where the magic byte 1 and a
+//! 16-byte schema GUID are also valid.
 //!
 //! Payloads are untrusted, and `limits.rs` bounds the memory and the recursion that one can cause. Only client commands
 //! use this crate. The broker itself never decodes a record.
@@ -58,7 +58,7 @@ impl<'a> Framed<'a> {
         let (id, rest) = match header.unwrap_or(bytes).split_first()? {
             (0, rest) => {
                 let (id, rest) = rest.split_first_chunk()?;
-                // No schema has the ID 0, with which every small 64-bit integer would seem to start.
+                // Schema IDs are positive. Accepting 0 would mistake a small big-endian 64-bit integer for a prefix.
                 (SchemaId::Number(Some(i32::from_be_bytes(*id)).filter(|id| *id > 0)?), rest)
             }
             (1, rest) if header.is_some() => {
@@ -94,7 +94,8 @@ impl Decoder {
             .map_err(|error| undecodable(format!("schema {id}: {error}")))
     }
 
-    /// Ensures that the cache has an entry for `id`. It fails only if the registry does.
+    /// Ensures that the cache has an entry for `id`. A missing or invalid schema is cached as an error. Fails only if
+    /// the registry is unavailable or rejects the request.
     fn load(&mut self, id: SchemaId) -> Result<(), Error> {
         if self
             .cache

@@ -26,5 +26,6 @@ pub(crate) const REFERENCES_MAX: usize = 256;
 pub(crate) const CACHED_SCHEMAS_MAX: usize = 512;
 /// The total source size of the cached schemas at which the cache is emptied.
 pub(crate) const CACHED_BYTES_MAX: usize = 8 << 20;
-/// How long a missing or invalid schema is remembered. A registry node can lag behind the others.
+/// How long the lookup of a missing or invalid schema is cached. The entry expires because the registry node that
+/// responded may have been lagging behind the others.
 pub(crate) const FAILED_LOOKUP_LIFETIME: Duration = Duration::from_secs(10);

@@ -252,7 +252,8 @@ fn is_any(descriptor: &MessageDescriptor) -> bool {
     descriptor.full_name() == "google.protobuf.Any"
 }
 
-/// Formats a `confluent.type.Decimal`, as which Kafka Connect writes decimals. Returns `None` for other messages.
+/// Formats a `confluent.type.Decimal`, the type that Kafka Connect uses for decimals. Returns `None` for other messages
+/// and for decimals that exceed the limits.
 fn confluent_decimal(message: &DynamicMessage) -> Option<String> {
     if message.descriptor().full_name() != "confluent.type.Decimal" {
         return None;

@@ -1,8 +1,9 @@
 //! Serves a connection: reads its frames, exchanges heart-beats, and closes it.
 //!
-//! Frames are served one at a time, but `SEND` does not wait for the disk. However a connection ends, its
-//! acknowledgements are committed, its other deliveries are requeued, its messages are awaited, and its exclusive
-//! queues are deleted. The receipt of `DISCONNECT` is sent only after all of that.
+//! Frames are served one at a time, but `SEND` does not wait until its message is stored. Whenever a connection ends,
+//! the broker requeues its unacknowledged deliveries, tries to commit its acknowledgements, waits for the outcome of
+//! its published messages, and deletes its exclusive queues. The receipt of `DISCONNECT` is sent only after these
+//! steps.
 
 use std::rc::Rc;
 use std::time::Duration;

@@ -103,8 +103,9 @@ pub(crate) fn split_prefix(text: &str) -> Option<(&'static str, &str)> {
 
 /// Returns the name of the queue for the subscription `id` to an exchange.
 ///
-/// For a topic, RabbitMQ chooses the same name, so a durable subscriber finds its queue in imported definitions. The
-/// digest covers the tuple `{key, id}` in Erlang's external term format. Other exchanges add their name.
+/// For a `/topic/` destination, the name is the same as in RabbitMQ, so a durable subscriber finds its queue after
+/// RabbitMQ's definitions are imported. The MD5 digest covers the tuple `{key, id}` in Erlang's external term format.
+/// For an exchange other than `amq.topic`, the digest also covers the exchange name.
 pub(crate) fn subscription_queue(exchange: &str, key: &str, id: &str) -> Str {
     const TUPLE_OF_TWO: [u8; 3] = [131, 104, 2];
     const STRING_TAG: u8 = 107;

@@ -12,13 +12,14 @@ pub(crate) type Result<T = ()> = std::result::Result<T, Failure>;
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("{summary}: {detail}")]
 pub(crate) struct Failure {
-    /// The header `message`. It is RabbitMQ's where RabbitMQ has one, because clients compare it.
+    /// The `message` header. Errors that RabbitMQ also reports use RabbitMQ's text, because clients match on it.
     summary: Str,
     /// The body of the frame.
     detail: String,
     /// The `receipt` header of the frame that has failed.
     receipt: Option<Str>,
-    /// Whether the client has done nothing wrong.
+    /// Whether the cause is something other than an invalid frame, such as a shutdown or missed heart-beats. The
+    /// metrics do not count such a close as malformed input.
     pub(crate) is_forced: bool,
 }
 

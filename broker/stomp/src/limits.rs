@@ -8,18 +8,18 @@ pub(crate) use broker_gateway::limits::{
 };
 pub(crate) use broker_messaging::limits::BODY_BYTES_MAX;
 
-/// The size of a frame's command and headers together.
+/// The maximum size of a frame's command and headers together.
 pub(crate) const HEAD_BYTES_MAX: usize = 64 << 10;
 /// The number of headers that a frame may have.
 pub(crate) const HEADERS_MAX: usize = 256;
-/// The length of a header name, of an ID, and of a value that becomes an AMQP short string.
+/// The maximum length of a header name, of an ID, and of a value that becomes an AMQP short string.
 pub(crate) const NAME_BYTES_MAX: usize = 255;
 
 /// The number of open transactions that a connection may have.
 pub(crate) const TRANSACTIONS_MAX: usize = 256;
 /// A connection is not read while this many receipts wait for their messages to be stored.
 pub(crate) const PENDING_RECEIPTS_MAX: usize = 8_192;
-/// The number of queues for which a connection remembers that `SEND` has checked their arguments.
+/// The maximum size of a connection's cache of declared queues. `SEND` does not redeclare a cached queue that exists.
 pub(crate) const DECLARED_QUEUES_MAX: usize = 256;
 
 /// The shortest interval between heart-beats, in either direction.

@@ -10,7 +10,8 @@ use crate::destination::{self, Destination, REPLY_QUEUE};
 use crate::failure::{Failure, Result};
 use crate::frame::{Frame, FrameWriter};
 
-/// The headers that describe one frame, or that the broker vouches for. No application header has such a name.
+/// The headers that apply to a single frame, or that the broker sets or validates. They are never copied to or from a
+/// message's application headers.
 const RESERVED: [&str; 9] = [
     "ack",
     "content-length",

@@ -1,6 +1,7 @@
 //! The sending side of a connection: it turns deliveries into `MESSAGE` frames and confirms into `RECEIPT` frames.
 //!
-//! Receipts are cumulative. Each waits until all earlier messages are stored, and none follows a message that was not.
+//! Receipts are cumulative: a `RECEIPT` is sent only once all messages published before it are stored. If a message
+//! cannot be stored, neither its frame nor any later frame gets a receipt.
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
@@ -38,7 +39,8 @@ pub(crate) struct DeliveryId {
     number: u64,
 }
 
-/// The sending side of a connection, like the outlet of an AMQP channel. The messaging layer holds it as its sink.
+/// The sending side of a connection. The messaging layer passes it deliveries through [`DeliverySink`] and publisher
+/// confirms through [`ConfirmSink`].
 pub(crate) struct Outlet {
     pub(crate) messaging: Rc<Messaging>,
     pub(crate) client: Rc<Client>,
@@ -57,7 +59,7 @@ pub(crate) struct Outlet {
     unsettled: RefCell<BTreeMap<DeliveryId, (consume::Receipt, AckMode)>>,
     /// The number of messages that were passed to the publisher.
     published: Cell<u64>,
-    /// The number of messages that have a result.
+    /// The number of published messages that have been confirmed, as either stored or failed.
     completed: Cell<u64>,
     /// The number of messages that were stored before the first failure.
     stored: Cell<u64>,

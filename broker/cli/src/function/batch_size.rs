@@ -12,7 +12,7 @@ const TARGET_LOAD: f64 = 0.25;
 pub(super) struct BatchSize {
     records: usize,
     records_max: usize,
-    /// The number of upcoming records among which one has failed, or 0.
+    /// During bisection, the number of upcoming records that are known to include a failing one. Otherwise 0.
     suspects: usize,
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// The size of the records at which an input batch is complete.
+/// No more records are added to an input batch once its keys, values and headers reach this size.
 pub(super) const INPUT_BYTES_MAX: usize = 8 << 20;
 /// The maximum output for one input batch, both as text and as encoded records.
 pub(super) const OUTPUT_BYTES_MAX: usize = 64 << 20;
@@ -12,7 +12,8 @@ pub(super) const OUTPUT_BATCH_BYTES_MAX: usize = 1 << 20;
 pub(super) const DETAIL_BYTES_MAX: usize = 512;
 /// The maximum number of target topics. Their names must fit into the 4 KiB of an offset's metadata.
 pub(super) const TARGETS_MAX: usize = 12;
-/// How long a killed runner can hold up its successor and the `read_committed` consumers of its targets.
+/// The producer's transaction timeout. It bounds how long a killed runner's open transaction blocks the next owner of
+/// its partitions and the `read_committed` consumers of the target topics.
 pub(super) const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a request is retried before the runner starts over from the committed offsets.
 pub(super) const REQUEST_RETRY_TIMEOUT: Duration = Duration::from_secs(30);

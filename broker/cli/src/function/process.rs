@@ -36,7 +36,7 @@ pub(super) struct Process {
     /// The exit status, once the process has been reaped and its ID may be reused.
     status: Option<ExitStatus>,
     stdin: Option<PipeWriter>,
-    /// The program's end of its standard input, which shows how much it has left unread.
+    /// The read end of the program's stdin pipe, kept to measure how much input the program has left unread.
     stdin_reader: PipeReader,
     stdout: Option<PipeReader>,
     stderr: Option<PipeReader>,
@@ -201,7 +201,7 @@ impl Process {
         if let Some(status) = self.status {
             return Ok(status);
         }
-        // This fails only if the runner may signal none of them, in which case they see their pipes close.
+        // The kill fails only if the runner may not signal any process in the group. Their pipes are still closed.
         let _ = kill_process_group(Pid::from_child(&self.child), Signal::KILL);
         (self.stdin, self.stdout, self.stderr) = (None, None, None);
         Ok(*self.status.insert(self.child.wait()?))

@@ -160,7 +160,8 @@ impl<'a> Program<'a> {
         Ok(added.map_or_else(Outcome::Failed, |()| Outcome::Complete))
     }
 
-    /// Exchanges `count` records with the persistent process. Restarts that after any violation of the protocol.
+    /// Exchanges `count` records with the persistent process, starting it if necessary. A process that violates the
+    /// line protocol is killed, and the next call starts a new one.
     fn call_persistent(
         &mut self,
         first_id: u64,
@@ -246,7 +247,7 @@ fn parse_response(line: &[u8], id: u64) -> Result<Response<'_>, Failure> {
     records.map(Response::Records).ok_or_else(|| invalid("has neither a records array nor an error"))
 }
 
-/// Returns the lines that end with a newline, without that.
+/// Returns the newline-terminated lines of `text`, without their newlines.
 fn complete_lines(text: &[u8]) -> impl Iterator<Item = &[u8]> {
     let mut start = 0;
     memchr::memchr_iter(b'\n', text).map(move |end| &text[std::mem::replace(&mut start, end + 1)..end])

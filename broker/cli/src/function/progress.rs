@@ -1,8 +1,8 @@
 //! The progress of a function in one source partition, which is stored as a committed offset and its metadata.
 //!
-//! The metadata is a JSON object with `to`, `dead_letter_topic`, `processed`, `written`, `dead_letters` and `error`.
-//! It is committed with the output, so its counts are exact. It only informs `corelane function describe`, and a
-//! reset of the offsets clears it.
+//! The metadata is a JSON object with `to`, `dead_letter_topic`, `processed`, `written`, `dead_letters` and `error`. It
+//! is committed in the same transaction as the output, so its counts are exact. `corelane function list` and `describe`
+//! display the metadata, but processing does not depend on it. Resetting the group's offsets clears it.
 
 use serde_json::{Value, json};
 use wire::kafka::txn_offset_commit::TxnOffsetCommitRequestPartition;

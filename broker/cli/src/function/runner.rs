@@ -50,7 +50,7 @@ pub(super) fn run(args: &RunArgs) -> Result<(), CliError> {
     }
     let mut router = Router::connect(REQUEST_RETRY_TIMEOUT)?;
     let protocol = Protocol {
-        // With the source in this name, the coordinator rejects runners that disagree about it.
+        // The group protocol name includes the source topic, so the coordinator rejects a runner with another `--from`.
         name: format!("function:{}", args.from).into(),
         rebalance_timeout: args.timeout + TRANSACTION_TIMEOUT,
         mismatch_hint: "a function with this name is running with a different --from",
@@ -162,7 +162,7 @@ impl Runner<'_> {
                 let (partition, end_offset) = (data.partition_index, data.last_stable_offset);
                 let context = || format!("cannot read partition {partition} of {}", self.args.from);
                 match CliError::check(context, data.error_code, None) {
-                    // A memory topic that has lost its records continues after them without an error.
+                    // A fetch of records that a memory topic has lost does not return `OFFSET_OUT_OF_RANGE`.
                     Ok(()) if data.log_start_offset > session.progress[&partition].offset => {
                         session.skip_deleted(partition)?;
                     }
@@ -182,7 +182,8 @@ impl Runner<'_> {
         Ok(has_backlog)
     }
 
-    /// Processes the fetched records of one partition for one turn, and returns its new position.
+    /// Processes the fetched records of one partition, and returns the next offset to process. Starts no new batch
+    /// after [`PARTITION_TURN_MAX`], except to retry a failed record.
     fn process(&mut self, session: &mut Session<'_>, data: PartitionData) -> Result<i64, CliError> {
         let (partition, started) = (data.partition_index, Instant::now());
         let mut backlog = Backlog::new(data, session.progress[&partition].offset)?;
@@ -263,7 +264,8 @@ impl Runner<'_> {
         Ok(outcome)
     }
 
-    /// Waits for the next attempt on a record, or gives up on it. Returns whether it has become a dead letter.
+    /// Backs off before the next attempt on a failed record or, if no retries are left, writes the record to the
+    /// dead-letter topic. Returns whether the record was dead-lettered.
     ///
     /// # Errors
     /// Fails if the record has no attempts left and there is no dead-letter topic.

@@ -119,7 +119,8 @@ impl<'a> Session<'a> {
         })
     }
 
-    /// Returns the assigned partitions by leader. Their order rotates, because the first may fill a whole response.
+    /// Returns the assigned partitions, grouped by leader. Their order rotates on each call, because the first
+    /// partition may fill a whole fetch response and starve the others.
     pub(super) fn next_round(&mut self) -> Result<BTreeMap<i32, Vec<i32>>, CliError> {
         let topic = self.router.retry(|router| router.topic(&self.args.from))?;
         let mut leaders = BTreeMap::<i32, Vec<i32>>::new();

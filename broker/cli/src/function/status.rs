@@ -55,7 +55,7 @@ fn find(cluster: &mut Cluster, name: &str) -> Result<Value, CliError> {
     })
 }
 
-/// Returns the partitions of a group's description, each with the fields of its metadata in place of that.
+/// Returns the partitions of a group's description, each with its JSON `metadata` string expanded into fields.
 fn partitions(group: &Value) -> Vec<Value> {
     let expand = |partition: &Value| {
         let metadata = partition["metadata"].as_str().unwrap_or_default();

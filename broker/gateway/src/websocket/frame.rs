@@ -23,7 +23,7 @@ pub(crate) enum Opcode {
     Pong = 10,
 }
 
-/// The reason why a client's frames end.
+/// The reason why decoding stops: the client has sent a close frame or an invalid frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum End {
     Closed,

@@ -1,7 +1,7 @@
 //! The server side of WebSocket (RFC 6455), without extensions.
 //!
-//! The payloads of all data frames form one stream of bytes. Messages are never assembled, so a connection needs no
-//! buffer of its own, and the limits of the protocol inside are the only ones.
+//! The payloads of all data frames form one stream of bytes. Fragmented messages are never reassembled, so this layer
+//! needs no message buffer or size limit. Only the limits of MQTT or STOMP apply.
 
 pub(crate) mod frame;
 mod origin;
@@ -102,7 +102,7 @@ impl WebSocket {
                 reason,
             );
         }
-        // The reader must not wait for a client that is not reading.
+        // Send pongs from a separate task, so that a client that is not reading cannot block the reader.
         if self.decoder.borrow().last_ping.is_some() && !self.is_sending_pongs.replace(true) {
             reactor::spawn(Priority::Latency, "websocket-pong", Rc::clone(self).send_pongs()).detach();
         }

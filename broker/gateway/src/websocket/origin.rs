@@ -1,11 +1,11 @@
-//! Decides which web pages may connect, and which may log in without knowing a secret.
+//! Decides which web origins may connect, and which may authenticate as `guest` or with a client certificate.
 //!
 //! A browser lets any page open a WebSocket to any address, including loopback, and presents the user's client
 //! certificate on its behalf. Only the `Origin` header identifies the page (RFC 6455, section 10.2).
 
 use std::net::IpAddr;
 
-/// The logins that a client may use in addition to a password.
+/// The authentication methods that a client may use instead of a user's password.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Trust {
     pub(crate) may_use_guest: bool,
@@ -24,7 +24,8 @@ pub(super) struct OriginPolicy<'a> {
 }
 
 impl OriginPolicy<'_> {
-    /// Judges a request by its `Origin` and `Host` headers. Returns `None` if it must be rejected.
+    /// Returns the authentication methods that an upgrade request's `Origin` and `Host` headers permit, or `None` if
+    /// the request must be rejected.
     pub(super) fn trust(&self, origin: &str, host: &str) -> Option<Trust> {
         if self.allowed.iter().any(|allowed| allowed.eq_ignore_ascii_case(origin)) {
             return Some(Trust::FULL);

@@ -74,7 +74,7 @@ pub(super) fn negotiate(
         && has_token("sec-websocket-version", "13");
     let key = values("sec-websocket-key").next().filter(|_| is_upgrade).ok_or(Rejection::NotWebSocket)?;
     let trust = match values("origin").next() {
-        // Browsers always send the header.
+        // Browsers always send `Origin`, so this client is not a web page.
         None => Trust::FULL,
         Some(origin) => policy
             .trust(origin, values("host").next().unwrap_or_default())

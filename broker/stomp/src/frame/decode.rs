@@ -32,10 +32,10 @@ pub(crate) enum DecodeError {
     BodyTooLarge,
 }
 
-/// The progress through the frame at the front of a buffer.
+/// An incremental decoder for the frame at the front of a buffer. A frame's *head* is its command and headers.
 #[derive(Default)]
 pub(crate) struct Decoder {
-    /// The number of leading bytes that do not contain the end of the head, or of the body.
+    /// The number of buffered bytes already searched for the end of the head or, once `frame` is set, of the body.
     scanned_bytes: usize,
     /// The frame whose body is arriving. Its head is no longer in the buffer.
     frame: Option<Frame>,

@@ -56,7 +56,7 @@ pub(crate) enum Command {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Frame {
     pub(crate) command: Command,
-    /// The first value of each header, unescaped. They share one allocation.
+    /// The name and first value of each header, unescaped. Strings that had no escape sequence share one allocation.
     pub(crate) headers: Vec<(Str, Str)>,
     /// The body, which is a slice of the input buffer.
     pub(crate) body: Bytes,
@@ -97,7 +97,7 @@ impl Frame {
         self.header(name).map(parse).transpose()
     }
 
-    /// Parses a Boolean header in any case, because Python clients send `True`.
+    /// Parses a Boolean header case-insensitively, because Python clients send `True`.
     pub(crate) fn flag(&self, name: &str) -> Result<Option<bool>> {
         match self.header(name) {
             None => Ok(None),

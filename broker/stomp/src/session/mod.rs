@@ -105,7 +105,8 @@ impl Session {
         Ok(())
     }
 
-    /// Aborts the transactions, requeues the unsettled deliveries, and waits for acknowledgements and messages.
+    /// Aborts the open transactions, requeues the unacknowledged deliveries, and waits for the outcome of pending
+    /// acknowledgements and published messages. Then deletes the connection's exclusive queues.
     pub(crate) async fn close(mut self) {
         self.transactions.clear();
         let (messaging, id) = (&self.outlet.messaging, self.outlet.info.peer.connection);
@@ -115,7 +116,8 @@ impl Session {
         messaging.stats.remove_connection(id);
     }
 
-    /// Serves `ACK` and `NACK`. Version 1.2 renamed their header, and clients mix the two names.
+    /// Serves `ACK` and `NACK`. STOMP 1.2 renamed their `message-id` header to `id`. Both names are accepted in every
+    /// version, because clients mix them up.
     async fn acknowledge(&mut self, frame: &Frame) -> Result {
         let header =
             frame.header("id").or(frame.header("message-id")).map_or_else(|| frame.required("id"), Ok)?;

@@ -44,7 +44,7 @@ impl Session {
             prefetch: frame.parsed("prefetch-count", "a number from 0 to 65535")?.unwrap_or(0),
             arguments: arguments::of_consumer(frame)?,
         };
-        // With no message pending, the receipt precedes the first delivery.
+        // A receipt waits for earlier `SEND` frames. Flush them, so that `RECEIPT` precedes the first `MESSAGE`.
         self.flush().await?;
         match destination {
             Destination::ExistingQueue(queue) => self.consume(queue, options, mode, false).await,
@@ -108,7 +108,7 @@ impl Session {
             Err(exception) => Err(exception.into()),
         };
         if result.is_err() && is_new {
-            // The queue would collect messages for a subscription that never existed.
+            // Delete the new queue, which would otherwise collect messages for a subscription that has failed.
             let request = QueueDelete { queue, if_unused: true, ..QueueDelete::default() };
             let _ = declare::delete_queue(&messaging, &client, request).await;
         }
@@ -131,7 +131,8 @@ impl Session {
     }
 }
 
-/// Describes the queue of a subscription to an exchange. Unless it is durable or named, it is private and in memory.
+/// Returns the queue declaration for a subscription to an exchange. By default, the queue is exclusive unless the
+/// subscription is durable or has an `x-queue-name` header.
 fn queue_for_exchange(frame: &Frame, exchange: &str, key: &str) -> Result<QueueDeclare> {
     let (durable, name) = (is_durable(frame)?, frame.short_header("x-queue-name")?);
     let exclusive = frame.flag("exclusive")?.unwrap_or(!durable && name.is_none());
