@@ -52,6 +52,8 @@ pub(crate) const BATCH_BYTES: usize = 512 << 10;
 pub(crate) const FRAGMENT_BYTES_MAX: usize = 768 << 10;
 /// The number of records, such as acknowledgements, that may wait for the next write or tick.
 pub(crate) const DEFERRED_RECORDS_MAX: usize = 1_024;
+/// The total size of the messages whose removal from a queue may wait for the next write or tick.
+pub(crate) const DEFERRED_DEQUEUE_BYTES_MAX: usize = 2 << 20;
 /// The padding that is added to the size of the state when snapshots are scheduled, so that a small state with a high
 /// message throughput does not cause frequent snapshots.
 pub(crate) const SNAPSHOT_SLACK_BYTES: usize = 8 << 20;

@@ -43,7 +43,7 @@ use self::relays::Relays;
 pub(crate) use self::snapshot::Cursor;
 use self::stream::Stream;
 use crate::filter::FilterTree;
-use crate::limits::{BATCH_BYTES, Budgets, DEFERRED_RECORDS_MAX, PREFETCH_MESSAGES_MAX, WORK_PER_STEP};
+use crate::limits::{BATCH_BYTES, Budgets, DEFERRED_DEQUEUE_BYTES_MAX, DEFERRED_RECORDS_MAX, WORK_PER_STEP};
 use crate::protocol::{ConnectionId, LinkId, SessionId};
 use crate::{Counters, SessionKey, Subscription, Usage};
 
@@ -84,6 +84,8 @@ pub(crate) struct State {
 pub(crate) struct Journal {
     pub(crate) records: Vec<Record>,
     pub(crate) bytes: usize,
+    /// The total size of the queue entries that the `Dequeue` records remove.
+    dequeued_bytes: usize,
     /// Whether the records must be written now: output depends on them, the journal has reached a limit, or a flush
     /// was requested.
     pub(crate) is_urgent: bool,
@@ -163,8 +165,7 @@ impl State {
     pub(crate) fn finish_load(&mut self) {
         for Session { metadata, queue, .. } in self.sessions.values_mut().map(Box::as_mut) {
             if let Presence::Online { .. } = metadata.presence {
-                let unsent = queue.entries.keys().nth(PREFETCH_MESSAGES_MAX + DEFERRED_RECORDS_MAX);
-                queue.sent_below = queue.sent_below.max(unsent.copied().unwrap_or(queue.end));
+                queue.assume_prefetch_sent();
             }
         }
         self.relays.skip_numbers(self.step.now_ms);
@@ -196,6 +197,11 @@ impl State {
 
     /// Makes a change that a failover may undo.
     fn record_deferred(&mut self, record: Record) {
+        if let Record::Dequeue(id, sequence) = &record
+            && let Some(entry) = self.sessions.get(id).and_then(|session| session.queue.entries.get(sequence))
+        {
+            self.journal.dequeued_bytes += entry.bytes as usize;
+        }
         self.apply(&record);
         self.journal.push(record);
         self.step.work += 1;
@@ -220,7 +226,9 @@ impl Journal {
     fn push(&mut self, record: Record) {
         self.bytes += record.bytes();
         self.records.push(record);
-        self.is_urgent |= self.records.len() >= DEFERRED_RECORDS_MAX || self.is_full();
+        self.is_urgent |= self.records.len() >= DEFERRED_RECORDS_MAX
+            || self.dequeued_bytes >= DEFERRED_DEQUEUE_BYTES_MAX
+            || self.is_full();
     }
 }
 

@@ -5,7 +5,10 @@ use std::sync::Arc;
 
 use super::records::{Entry, MessageId};
 use crate::Publication;
-use crate::limits::{IN_FLIGHT_SPAN_MAX, ITEM_BYTES, PREFETCH_BYTES_MAX, PREFETCH_MESSAGES_MAX};
+use crate::limits::{
+    DEFERRED_DEQUEUE_BYTES_MAX, DEFERRED_RECORDS_MAX, IN_FLIGHT_SPAN_MAX, ITEM_BYTES, PREFETCH_BYTES_MAX,
+    PREFETCH_MESSAGES_MAX,
+};
 use crate::protocol::Sequence;
 
 /// The unacknowledged messages of one session at QoS 1 and 2.
@@ -90,6 +93,19 @@ impl Queue {
         self.in_flight.count += 1;
         self.in_flight.bytes += bytes as usize;
         self.sent_below = self.sent_below.max(sequence.next());
+    }
+
+    /// Marks the entries that the previous coordinator can have sent: those whose acknowledgements it had not yet
+    /// logged, and a full prefetch after them. Marked entries cannot be dropped to shorten the queue.
+    pub(super) fn assume_prefetch_sent(&mut self) {
+        let mut bytes = 0;
+        for (sequence, entry) in self.entries.iter().take(DEFERRED_RECORDS_MAX + PREFETCH_MESSAGES_MAX) {
+            if bytes >= DEFERRED_DEQUEUE_BYTES_MAX + PREFETCH_BYTES_MAX {
+                break;
+            }
+            bytes += entry.bytes as usize;
+            self.sent_below = self.sent_below.max(sequence.next());
+        }
     }
 
     /// Returns the entries that no connection has received.

@@ -140,6 +140,57 @@ fn largest_backlogs_make_room_for_the_others() {
     assert_eq!((harness.topics().len(), harness.state.usage().sessions), (3, 3));
 }
 
+/// Returns a harness with one connected subscriber, whose 100 queued messages exactly fill the backlog budget.
+fn slow_subscriber_of_large_messages() -> (Harness, ConnectionId) {
+    let mut harness = Harness::new();
+    harness.state.budgets.backlog = usize::MAX;
+    let connection = harness.subscriber("slow", "#");
+    for _ in 0..100 {
+        harness.publish(Publication { payload: vec![0; 128 << 10].into(), ..message("image") });
+    }
+    harness.state.budgets.backlog = harness.state.messages.bytes();
+    (harness, connection)
+}
+
+#[test]
+fn full_backlog_after_a_failover_is_shortened_without_ending_its_session() {
+    let (mut harness, _) = slow_subscriber_of_large_messages();
+    harness.poll();
+    harness.fail_over();
+    harness.publish(message("overflow"));
+    let usage = harness.state.usage();
+    assert_eq!((usage.sessions, usage.subscriptions), (1, 1));
+    assert!((80..100).contains(&usage.queued_messages), "{} messages remain", usage.queued_messages);
+}
+
+#[test]
+fn large_messages_that_are_resent_after_a_failover_are_marked_as_duplicates() {
+    for acknowledged in 0..50 {
+        let (mut harness, connection) = slow_subscriber_of_large_messages();
+        let mut sent = 0;
+        for sequence in (0..=acknowledged).map(Sequence) {
+            harness.run(Command::Session(connection, Operation::Acknowledge(sequence)));
+            while let Some((_, recipient)) = harness.deliveries().pop() {
+                sent = recipient.sequence.0;
+            }
+        }
+        harness.fail_over();
+        let mut resent = None;
+        while resent < Some(sent) {
+            let deliveries = harness.deliveries();
+            assert!(!deliveries.is_empty());
+            for (_, Recipient { sequence, is_duplicate, .. }) in deliveries {
+                assert!(
+                    is_duplicate || sequence.0 > sent,
+                    "{sequence:?} after {acknowledged} acknowledgements"
+                );
+                harness.run(Command::Session(connection, Operation::Acknowledge(sequence)));
+                resent = Some(sequence.0);
+            }
+        }
+    }
+}
+
 #[test]
 fn full_disk_rejects_only_publications_that_must_be_stored() {
     let mut harness = Harness::new();

@@ -69,7 +69,7 @@ impl Harness {
     }
 
     fn fail_over(&mut self) {
-        self.state = State::new(0, BUDGETS, Rc::default(), Arc::new(Revoked("")));
+        self.state = State::new(0, self.state.budgets, Rc::default(), Arc::new(Revoked("")));
         for record in &self.log {
             self.state.apply(record);
         }
