@@ -4,6 +4,7 @@ import { action } from "./action.js";
 import { command, option, session } from "./call.js";
 import { table, statusLabel } from "./view.js";
 
+const HTTP_PROXY_CLIENT_ID = "corelane-http";
 const RESOURCES = { Topic: "--topic", Group: "--group", TransactionalId: "--transactional-id", Cluster: "--cluster" };
 const OPERATIONS = [
   "read",
@@ -32,7 +33,31 @@ const quotaEntityArgs = (entry) =>
     ["--client-id", entry.client_id],
   ].flatMap(([name, value]) => (value === "" ? [name, ""] : option(name, value)));
 
+/** Sums up the open broker connections of `corelane http` processes, with one row for each host and user. */
+function httpProxyRows(connections) {
+  const rows = new Map();
+  for (const { client_id, address, user, idle_ms, traffic_bytes } of connections) {
+    if (client_id !== HTTP_PROXY_CLIENT_ID) continue;
+    const proxy_host = address.replace(/:\d+$/, "");
+    const key = `${proxy_host} ${user}`;
+    const row = rows.get(key) ?? { proxy_host, user, broker_connections: 0, idle_ms, traffic_bytes: 0 };
+    row.broker_connections += 1;
+    row.idle_ms = Math.min(row.idle_ms, idle_ms);
+    row.traffic_bytes += traffic_bytes;
+    rows.set(key, row);
+  }
+  return [...rows.values()];
+}
+
 export function connections() {
+  const proxies = table("HTTP proxy users", [
+    "user",
+    "proxy_host",
+    "broker_connections",
+    "idle_ms",
+    { key: "traffic_bytes", bar: true },
+  ]);
+  proxies.hidden = true;
   const list = table("Client connections", [
     "address",
     "user",
@@ -43,9 +68,15 @@ export function connections() {
     "idle_ms",
     { key: "traffic_bytes", bar: true },
   ]);
-  const refresh = async (read) =>
-    list.show((await read(["connection", "list"]))[0].sort((a, b) => b.traffic_bytes - a.traffic_bytes));
-  return { title: "Connections", parts: [list], refresh };
+  const byTraffic = (a, b) => b.traffic_bytes - a.traffic_bytes;
+  async function refresh(read) {
+    const [rows] = await read(["connection", "list"]);
+    const proxyRows = httpProxyRows(rows);
+    proxies.hidden = !proxyRows.length;
+    proxies.show(proxyRows.sort(byTraffic));
+    list.show(rows.sort(byTraffic));
+  }
+  return { title: "Connections", parts: [proxies, list], refresh };
 }
 
 export function users() {

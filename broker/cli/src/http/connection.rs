@@ -26,6 +26,7 @@ use crate::client_settings::{self, Credentials};
 use crate::error::CliError;
 use crate::sasl::Exchange;
 
+/// The console identifies the connections of proxies by this client ID.
 const CLIENT_ID: &str = "corelane-http";
 
 /// A byte stream, with or without TLS.
