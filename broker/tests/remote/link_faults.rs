@@ -56,7 +56,9 @@ fn source_restored_from_a_snapshot_has_diverged() {
     );
     wait_until("the intact topic is copied", || contents(&pair.new, "intact") == "0:a 1:x");
     assert!(pair.new.fails("link promote old --wait 0").contains("diverged"));
-    assert!(pair.target.metric("corelane_link_stopped_partitions") > 1.0);
+    wait_until("the gauge counts both stops", || {
+        pair.target.metric("corelane_link_stopped_partitions") > 1.0
+    });
 
     pair.new.ok("topic delete rewritten shorter");
     pair.await_status(|status| status["lag"] == 0 && status["mirrors"] == 3);

@@ -322,7 +322,7 @@ fn offsets_wait_for_all_mirrors_and_spare_local_groups() {
         assert_eq!(committed(&pair.target, "pipeline"), Some((1, -1)));
     }
     pair.await_status(|status| status["groups"][1]["state"] == "stale");
-    assert!(pair.target.metric("corelane_links_failing") > 0.0);
+    wait_until("the gauge counts the failing link", || pair.target.metric("corelane_links_failing") > 0.0);
     pair.target.kill_all();
     pair.target.restart_all();
     pair.new.ok("link resume old");

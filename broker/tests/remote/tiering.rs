@@ -163,7 +163,7 @@ fn nothing_is_trimmed_while_the_bucket_is_unavailable_or_another_one() {
     produce(&cli, "t", 30..40);
     cli.ok("topic trim t --before 5 --yes");
     let_tiering_run();
-    assert!(cluster.metric("corelane_tiering_bucket_unavailable") > 0.0);
+    wait_until("the gauge shows the outage", || cluster.metric("corelane_tiering_bucket_unavailable") > 0.0);
     cli.wait_for_problem("corelane remote status");
     cluster.kill_all();
     cluster.nodes[0].unset("remote.log.storage.system.enable");
