@@ -47,12 +47,17 @@ pub struct DescribedSynonym {
 
 /// Describes all settings of a topic that has these overrides. `min_isr` is the result of
 /// [`MetadataImage::derived_min_isr`] for the topic.
+///
+/// Settings without a value are left out. Kafka never reports a null value for a topic, and Java applications that
+/// pass the settings to `Collectors.toMap` or `Properties.put` would throw on one.
 pub fn topic(image: &MetadataImage, overrides: &Overrides, min_isr: Option<i32>) -> Vec<DescribedConfig> {
-    if overrides.contains_key(VIEW_SOURCE) {
+    let mut configs = if overrides.contains_key(VIEW_SOURCE) {
         view(image, overrides)
     } else {
         stored_topic(image, overrides, min_isr)
-    }
+    };
+    configs.retain(|config| config.value.is_some());
+    configs
 }
 
 fn stored_topic(image: &MetadataImage, overrides: &Overrides, min_isr: Option<i32>) -> Vec<DescribedConfig> {
@@ -281,7 +286,6 @@ mod tests {
     fn topic_config_reports_source_and_synonyms() {
         let overrides = Overrides::from([("retention.ms".to_owned(), "5".to_owned())]);
         let all = topic(&image(), &overrides, None);
-        assert_eq!(all.len(), TOPIC.len());
         let retention = find_config(&all, "retention.ms");
         assert_eq!((retention.value.as_deref(), retention.source), (Some("5"), ConfigSource::Topic));
         let names: Vec<_> =
@@ -294,6 +298,15 @@ mod tests {
         assert_eq!(find_config(&all, "retention.ms").source, ConfigSource::Static);
         assert_eq!(find_config(&all, "segment.bytes").source, ConfigSource::Broker);
         assert!(!find_config(&all, "segment.bytes").read_only);
+    }
+
+    #[test]
+    fn topic_omits_only_the_settings_without_a_value() {
+        let all = topic(&image(), &Overrides::new(), None);
+        assert!(all.iter().all(|config| config.value.is_some()));
+        let mut omitted: Vec<_> = TOPIC.iter().map(|definition| definition.name).collect();
+        omitted.retain(|name| all.iter().all(|config| config.name != *name));
+        assert_eq!(omitted, ["view.source", "view.filter", "mirror.source"]);
     }
 
     #[test]
