@@ -2,9 +2,9 @@
 
 use bytes::{Buf, Bytes, BytesMut};
 
+use crate::driver::fixed::{BufferKind, Chunk, ChunkRequest, HUGE_PAGE_BYTES};
 use crate::executor;
 use crate::limits::{BUFFER_ALIGNMENT, FIXED_BUFFER_BYTES};
-use crate::ring::fixed::{BufferKind, Chunk, ChunkRequest, HUGE_PAGE_BYTES};
 
 /// Returns an empty buffer that starts at a multiple of [`BUFFER_ALIGNMENT`], as `O_DIRECT` requires. Slices
 /// split off at multiples of the alignment are aligned too.

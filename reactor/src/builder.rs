@@ -5,9 +5,9 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
-use crate::executor;
+use crate::driver::DriverOptions;
 use crate::limits::RING_ENTRIES;
-use crate::ring::DriverOptions;
+use crate::{Backend, executor};
 
 /// A builder that configures and starts a reactor.
 #[derive(Clone, Debug)]
@@ -26,8 +26,15 @@ impl Builder {
             name: name.into(),
             cpu: None,
             spin: Duration::ZERO,
-            options: DriverOptions { ring_entries: RING_ENTRIES, worker_cpus: Vec::new() },
+            options: DriverOptions { backend: None, ring_entries: RING_ENTRIES, worker_cpus: Vec::new() },
         }
+    }
+
+    /// Selects the I/O backend instead of [`Backend::process_default`].
+    #[must_use]
+    pub fn backend(mut self, backend: Backend) -> Self {
+        self.options.backend = Some(backend);
+        self
     }
 
     /// Pins the thread to the core with the given OS CPU ID. `None` leaves it unpinned.
@@ -37,8 +44,8 @@ impl Builder {
         self
     }
 
-    /// Restricts the reactor's kernel workers to these CPUs. The workers populate its buffer pools, so they
-    /// determine the NUMA node of that memory. An empty list leaves the choice to the kernel.
+    /// Restricts the reactor's I/O workers to these CPUs. The workers populate its buffer pools, so they
+    /// determine the NUMA node of that memory. An empty list allows the CPUs of the calling thread.
     #[must_use]
     pub fn worker_cpus(mut self, cpus: Vec<usize>) -> Self {
         self.options.worker_cpus = cpus;
@@ -65,7 +72,7 @@ impl Builder {
     /// When that future completes, the reactor drops all other tasks and exits.
     ///
     /// # Errors
-    /// Fails if the thread cannot be created or pinned, or if `io_uring` setup fails.
+    /// Fails if the thread cannot be created or pinned, or if the backend cannot be set up.
     pub fn spawn<F, Fut, T>(self, main: F) -> io::Result<JoinHandle<T>>
     where
         F: FnOnce() -> Fut + Send + 'static,
@@ -93,15 +100,19 @@ impl Builder {
     /// Runs the reactor on the calling thread until the future returned by `main` completes.
     ///
     /// # Errors
-    /// Fails if the thread cannot be pinned, or if `io_uring` fails during setup or while running.
+    /// Fails if the thread cannot be pinned, or if the backend fails during setup or while running.
     ///
     /// # Panics
     /// Panics if a reactor is already running on this thread.
-    pub fn run<F, Fut>(self, main: F) -> io::Result<Fut::Output>
+    pub fn run<F, Fut>(mut self, main: F) -> io::Result<Fut::Output>
     where
         F: FnOnce() -> Fut,
         Fut: Future + 'static,
     {
+        if self.cpu.is_some() && self.options.worker_cpus.is_empty() {
+            // Worker threads would otherwise inherit the reactor's single CPU.
+            self.options.worker_cpus = allowed_cpus();
+        }
         if let Some(cpu) = self.cpu
             && !core_affinity::set_for_current(core_affinity::CoreId { id: cpu })
         {
@@ -134,7 +145,7 @@ impl<T> JoinHandle<T> {
     /// Blocks until the reactor's main future completes, and returns its output.
     ///
     /// # Errors
-    /// Fails if `io_uring` failed or the reactor thread panicked.
+    /// Fails if the backend failed or the reactor thread panicked.
     pub fn join(self) -> io::Result<T> {
         self.thread.join().unwrap_or_else(|panic| {
             let text = panic.downcast_ref::<String>().map(String::as_str);

@@ -87,7 +87,7 @@ pub fn lock(dir: &Path, name: &str, note: &str) -> io::Result<DirLock> {
     let guard = LateWriteGuard::acquire(&dir_path)?;
     if let Some(guard) = &guard {
         executor::try_with(|reactor| {
-            reactor.map_or(Ok(()), |reactor| reactor.driver().ring().register_guard(guard))
+            reactor.map_or(Ok(()), |reactor| reactor.driver().register_guard(guard))
         })?;
     }
     // Overwrite in place, because a block freed on a full disk may not be available again. Failing to write

@@ -9,9 +9,9 @@ use std::os::fd::{AsRawFd as _, FromRawFd as _, OwnedFd};
 use std::path::Path;
 
 use crate::OpenOptions;
+use crate::driver::path::AtPath;
 use crate::fs::{DIR_MODE, FILE_MODE};
 use crate::pinned_dir::check_same_device;
-use crate::ring::path::AtPath;
 use crate::sys::check;
 
 /// Creates a single directory.
@@ -25,11 +25,15 @@ pub(crate) fn make_dir(path: &Path) -> io::Result<()> {
 /// Opens or creates a file, enforcing the [`MountPolicy`](crate::pinned_dir::MountPolicy) of the pinned
 /// directory that contains it.
 pub(crate) fn open(path: &Path, options: OpenOptions) -> io::Result<std::fs::File> {
-    let name = AtPath::new(path)?;
-    let flags = options.flags() | libc::O_CLOEXEC;
+    open_at(&AtPath::new(path)?, path, options.flags())
+}
+
+/// Like [`open`], for a `path` that has already been resolved to `name`.
+pub(crate) fn open_at(name: &AtPath, path: &Path, flags: i32) -> io::Result<std::fs::File> {
+    let flags = flags | libc::O_CLOEXEC;
     if name.requires_same_device(flags) {
         // If the kernel or sandbox lacks `openat2`, compare device numbers instead.
-        match open_same_mount(&name, flags) {
+        match open_same_mount(name, flags) {
             Err(error) if matches!(error.raw_os_error(), Some(libc::ENOSYS | libc::EPERM)) => {
                 check_same_device(path.parent().unwrap_or(path))?;
             }
@@ -81,7 +85,7 @@ pub(crate) fn remove_small_dir(from: &Path, to: &Path, max_files: usize) -> io::
     // SAFETY: Same as in `make_dir`.
     let dir = file_from_result(check(unsafe { libc::openat(new_dir, new_path, directory, 0) }.into()))?;
     for name in names {
-        let name = crate::ring::path::c_string(Path::new(&name.file_name()))?;
+        let name = crate::driver::path::c_string(Path::new(&name.file_name()))?;
         // SAFETY: `name` is NUL-terminated and `dir` is open.
         check(unsafe { libc::unlinkat(dir.as_raw_fd(), name.as_ptr(), 0) }.into())?;
     }

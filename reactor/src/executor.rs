@@ -9,7 +9,7 @@
 //! 4. Wakes the tasks that yielded.
 //! 5. Returns part of the freed large allocations to the kernel ([`allocator`]).
 //! 6. Sends pending notifications to other reactors.
-//! 7. Enters the ring once to submit operations and reap completions, and sleeps there if no task is
+//! 7. Calls the driver once to submit operations and reap completions, and sleeps there if no task is
 //!    runnable.
 //!
 //! User code (futures, wakers and buffer destructors) never runs while reactor state is borrowed.
@@ -23,9 +23,8 @@ use std::task::{Context, Waker};
 use std::time::Duration;
 
 use crate::allocator;
-use crate::driver::Driver;
+use crate::driver::{Driver, DriverOptions, Wait};
 use crate::limits::{BACKGROUND_BUDGET, LATENCY_BUDGET};
-use crate::ring::{DriverOptions, Wait};
 use crate::stats::Counters;
 use crate::sys;
 use crate::task::{Priority, Task, Tasks};
@@ -89,7 +88,7 @@ impl Drop for EnterGuard {
 }
 
 /// Shuts the reactor down after the main future returns or panics. It drops all futures first and then drains
-/// the ring.
+/// the driver.
 struct ShutdownGuard<'a>(&'a Rc<Reactor>);
 
 impl Drop for ShutdownGuard<'_> {
@@ -112,7 +111,7 @@ impl Drop for ShutdownGuard<'_> {
 
 /// Drains in-flight operations on drop and then releases the reactor ID.
 ///
-/// If the ring has to be leaked, the ID is not released, because the ring may still read the ID's eventfd.
+/// If the driver has to be leaked, the ID is not released, because it may still use the ID's eventfd.
 struct DrainGuard<'a>(&'a Rc<Reactor>);
 
 impl Drop for DrainGuard<'_> {
@@ -201,7 +200,7 @@ impl Reactor {
         self.driver.notify_later(target);
     }
 
-    /// Wakes `waker` so that its task runs after the next ring entry.
+    /// Wakes `waker` so that its task runs after the next poll for I/O.
     pub(crate) fn wake_next_iteration(&self, waker: Waker) {
         self.yielded.borrow_mut().push(waker);
     }
@@ -400,7 +399,7 @@ impl Reactor {
 #[cfg(feature = "simulator")]
 mod simulated {
     use super::{Driver, Duration, EnterGuard, Instant, Rc, Reactor, WakeState, io};
-    use crate::ring::ops::{Completion, OpResources};
+    use crate::driver::ops::{Completion, OpResources};
     use crate::sys::completion_result;
     use bytes::Bytes;
 

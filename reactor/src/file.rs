@@ -12,14 +12,14 @@ use bytes::{Buf, Bytes, BytesMut};
 use io_uring::types::FsyncFlags;
 
 use crate::buffer::{FixedBuffer, Memory};
+use crate::driver::file::{self as open_file, FixedRange, OpenFile};
+use crate::driver::ops::{Completion, Op, OpResources};
+use crate::driver::parts::Parts;
 use crate::executor;
 use crate::faults::{FaultTag, FileOp, check};
 use crate::injected_bugs::{InjectedBug, is_injected};
 use crate::limits::FILE_OP_BYTES_MAX;
 use crate::process::DescriptorTier;
-use crate::ring::file::{self as ring_file, FixedRange, OpenFile};
-use crate::ring::ops::{Completion, Op, OpResources};
-use crate::ring::parts::Parts;
 use crate::sys::completion_result;
 
 /// Options for opening a file. All are disabled by default.
@@ -165,13 +165,13 @@ impl SharedFile {
     /// Returns `true` if at least half of the process's file descriptors were in use when the file was
     /// opened.
     pub fn uses_scarce_descriptor(&self) -> bool {
-        ring_file::descriptor_tier(&self.open) >= DescriptorTier::Scarce
+        open_file::descriptor_tier(&self.open) >= DescriptorTier::Scarce
     }
 
     /// Returns `true` if every page of a non-empty range is in the page cache. This performs no I/O, and
     /// returns `false` if the kernel cannot tell.
     pub fn is_cached(&self, range: Range<u64>) -> bool {
-        ring_file::is_cached(&self.open, range.start, range.end - range.start)
+        open_file::is_cached(&self.open, range.start, range.end - range.start)
     }
 
     pub(crate) fn open_file(&self) -> &Arc<OpenFile> {
@@ -203,18 +203,18 @@ impl File {
     /// Returns `true` if the file uses one of the descriptors that are reserved for files and denied to
     /// connections.
     pub fn uses_reserved_descriptor(&self) -> bool {
-        ring_file::descriptor_tier(&self.open) >= DescriptorTier::FilesOnly
+        open_file::descriptor_tier(&self.open) >= DescriptorTier::FilesOnly
     }
 
     /// Returns `true` if the file uses one of the descriptors that are reserved for files opened for writing.
     pub fn uses_write_reserved_descriptor(&self) -> bool {
-        ring_file::descriptor_tier(&self.open) == DescriptorTier::WritesOnly
+        open_file::descriptor_tier(&self.open) == DescriptorTier::WritesOnly
     }
 
     /// Returns `true` if the file is unlinked and not open anywhere else, in this or another process, so that
     /// changes to it are unobservable. Clones and shared handles of this file do not count.
     pub fn is_unlinked_and_exclusive(&self) -> bool {
-        ring_file::is_unlinked_and_exclusive(&self.open)
+        open_file::is_unlinked_and_exclusive(&self.open)
     }
 
     /// Disables copy-on-write where the file system supports that (btrfs), so that overwrites need no new
@@ -222,12 +222,12 @@ impl File {
     ///
     /// Call this while the file is empty. After a snapshot, each block is still copied once.
     pub fn disable_copy_on_write(&self) {
-        ring_file::disable_copy_on_write(&self.open);
+        open_file::disable_copy_on_write(&self.open);
     }
 
     /// Disables read-ahead, so that buffered reads fetch only the requested range.
     pub fn disable_read_ahead(&self) {
-        ring_file::advise_random(&self.open);
+        open_file::advise_random(&self.open);
     }
 
     /// Reads `length` bytes at `position` and appends them to `buffer`. Reads fewer only at the end of the
@@ -283,7 +283,7 @@ impl File {
     /// Returns `true` if a short direct read has reached the end of the file. Another read would be unaligned
     /// and fail.
     fn is_direct_read_at_eof(&self, position: u64) -> bool {
-        self.open.direct && ring_file::length(&self.open).is_ok_and(|length| position >= length)
+        self.open.direct && open_file::length(&self.open).is_ok_and(|length| position >= length)
     }
 
     /// Like [`read_at`](Self::read_at), but appends to a [`FixedBuffer`].
@@ -469,13 +469,13 @@ impl File {
     /// Truncates or extends the file to `length` bytes.
     pub async fn set_len(&self, length: u64) -> io::Result<()> {
         self.tag.check(FileOp::Write)?;
-        ring_file::set_length(&self.open, length).await
+        open_file::set_length(&self.open, length).await
     }
 
     /// Returns the length of the file in bytes.
     #[allow(clippy::unused_async)] // async so that the simulator can add a delay
     pub async fn size(&self) -> io::Result<u64> {
-        ring_file::length(&self.open)
+        open_file::length(&self.open)
     }
 
     /// Returns a handle that can be sent to other reactors.

@@ -6,8 +6,8 @@ use std::io;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
+use crate::driver::path::c_string;
 use crate::fs::FILE_MODE;
-use crate::ring::path::c_string;
 use crate::sys;
 
 /// Magic numbers from `linux/magic.h`. The one for ramfs is in `fs/ramfs/inode.c`.

@@ -9,6 +9,8 @@ use bytes::Bytes;
 
 pub use crate::dir_batch::{find_entries, remove_small_dirs};
 pub use crate::dir_lock::{DirLock, lock, lock_holder};
+use crate::driver::ops::OpResources;
+use crate::driver::path::c_string;
 use crate::executor;
 use crate::faults::{FileOp, check};
 pub use crate::file_system::{
@@ -19,8 +21,6 @@ use crate::limits::BUFFER_ALIGNMENT;
 pub use crate::new_files::{NewFile, create_files};
 use crate::pinned_dir::system_path;
 pub use crate::pinned_dir::{MountPolicy, PinnedDir, pin_dir};
-use crate::ring::ops::OpResources;
-use crate::ring::path::c_string;
 pub use crate::syncfs::{can_sync_file_system, sync_file_system};
 use crate::sys::{self, completion_result};
 use crate::{File, OpenOptions};

@@ -9,6 +9,9 @@
 //! calls `io_ring_ctx_free`. This holds since Linux 6.1, the oldest supported version. The next process waits
 //! for that lock.
 //!
+//! The epoll backend writes with blocking calls. A killed process keeps its descriptors, and so the lock, until
+//! its last thread has returned from them.
+//!
 //! See `docs/decisions/0019-in-flight-writes-after-a-crash.md`.
 
 use std::io::{self, ErrorKind};
@@ -26,7 +29,7 @@ static GUARDS: Mutex<Vec<Weak<LateWriteGuard>>> = Mutex::new(Vec::new());
 
 /// Locks the next process out of a directory.
 ///
-/// The directory lock and every ring hold a reference. A ring drops its reference only after all of its
+/// The directory lock and every driver hold a reference. A driver drops its reference only after all of its
 /// operations have completed; if it cannot, the kernel releases the lock.
 #[derive(Debug)]
 pub(crate) struct LateWriteGuard {
@@ -86,7 +89,7 @@ impl Drop for LateWriteGuard {
     }
 }
 
-/// Returns the live guards, which every new ring must register.
+/// Returns the live guards, which every new driver must register.
 pub(crate) fn active_guards() -> Vec<Arc<LateWriteGuard>> {
     GUARDS.lock().unwrap_or_else(PoisonError::into_inner).iter().filter_map(Weak::upgrade).collect()
 }

@@ -1,12 +1,12 @@
-//! A thread-per-core async runtime built on `io_uring`. The storage engine and the broker run on it.
+//! A thread-per-core async runtime on `io_uring` or epoll. The storage engine and the broker run on it.
 //!
-//! A reactor is one thread with its own tasks, timers and ring. It shares no state: its types use `Rc` and
+//! A reactor is one thread with its own tasks, timers and I/O. It shares no state: its types use `Rc` and
 //! `Cell` and stay on that thread. Reactors communicate by waking each other's tasks through any channel that
 //! uses standard wakers.
 //!
 //! **Event loop.** Each iteration polls runnable tasks within a time budget, latency tasks first and
-//! background tasks second. It then enters the ring once to submit new operations and reap completions. If no
-//! task is runnable, it sleeps there until a completion, a wake-up or the next timer. Tasks are never
+//! background tasks second. It then submits new operations and reaps completions. If no
+//! task is runnable, it sleeps until a completion, a wake-up or the next timer. Tasks are never
 //! preempted, so a long loop must check [`should_yield`] and await [`yield_now`]. Polls longer than a
 //! millisecond are counted by task name in [`Stats`].
 //!
@@ -25,9 +25,9 @@
 //!
 //! **Wake-ups are never lost.** The `wake` module describes the protocol, and the soak test exercises it.
 //!
-//! **Backends.** The API exposes no ring, file descriptor or system clock, so the simulator can implement it
-//! too. This is the only crate with unsafe code. Every unsafe block contains one operation and states why it
-//! is sound.
+//! **Backends.** The API exposes no ring, file descriptor or system clock, so it behaves the same on each
+//! [`Backend`] and in the simulator. This is the only crate with unsafe code. Every unsafe block contains one
+//! operation and states why it is sound.
 //!
 //! ```
 //! use reactor::{Builder, Priority};
@@ -41,6 +41,7 @@
 //! ```
 
 mod allocator;
+mod backend;
 pub mod blocking;
 mod blocking_thread;
 mod buffer;
@@ -49,6 +50,7 @@ mod dir_batch;
 mod dir_lock;
 mod dir_syscalls;
 mod driver;
+mod epoll;
 mod executor;
 pub mod faults;
 mod file;
@@ -85,6 +87,7 @@ mod wake;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
+pub use backend::Backend;
 pub use blocking_thread::{BlockingThread, use_disk_threads};
 #[cfg(feature = "simulator")]
 pub(crate) use buffer::alignment_of;

@@ -69,6 +69,14 @@ pub const FILE_OP_BYTES_MAX: usize = 1 << 30;
 /// An `fdatasync` occupies a worker for its whole duration. With 16 concurrent commits, 4 workers reached
 /// 0.71 of the throughput of raw `io_uring` and 8 reach 0.94.
 pub const KERNEL_WORKERS: [u32; 2] = [8, 8];
+/// The maximum number of threads in each worker pool of an epoll reactor. See [`KERNEL_WORKERS`] for the value.
+pub const POOL_WORKERS_MAX: usize = 8;
+/// How long a worker thread waits for a job before it exits, unless it is the last one of its pool.
+pub const WORKER_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The stack size of a worker thread, which only makes system calls.
+pub const WORKER_STACK_BYTES: usize = 128 << 10;
+/// The maximum number of ready sockets that an epoll reactor serves per loop iteration.
+pub const EPOLL_EVENTS_MAX: usize = 128;
 /// The maximum number of queued [`sync_file_system`](crate::fs::sync_file_system) calls in a process, one per
 /// reactor.
 pub const FILE_SYSTEM_SYNCS_MAX: usize = REACTORS_MAX;

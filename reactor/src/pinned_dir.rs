@@ -175,7 +175,7 @@ pub(crate) fn check_same_device(dir: &Path) -> io::Result<()> {
         return Ok(());
     };
     let is_same = std::fs::metadata(dir.join(relative))?.dev() == dir.handle.metadata()?.dev();
-    if is_same { Ok(()) } else { Err(io::ErrorKind::CrossesDevices.into()) }
+    if is_same { Ok(()) } else { Err(io::Error::from_raw_os_error(libc::EXDEV)) }
 }
 
 /// Resolves `path` against the pinned directories, for calls that accept only a path.

@@ -13,9 +13,9 @@ use std::sync::Arc;
 
 use bytes::{Buf, Bytes, BytesMut};
 
+use crate::driver::fixed::{Chunk, Region};
 use crate::executor;
 use crate::limits::{POOL_GROWTH_BYTES, POOL_REGION_BUFFERS};
-use crate::ring::fixed::{Chunk, Region};
 use crate::{Priority, aligned, spawn};
 
 /// A buffer that is filled at the back and split off at the front.

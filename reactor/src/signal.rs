@@ -4,8 +4,8 @@ use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::rc::Rc;
 
+use crate::driver::net::Socket;
 use crate::executor;
-use crate::ring::net::Socket;
 use crate::sys::{self, completion_result};
 
 const DEBOUNCE_WINDOW: std::time::Duration = std::time::Duration::from_millis(500);

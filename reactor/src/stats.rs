@@ -54,7 +54,7 @@ crate::metrics! {
             "grows without bound";
         /// The number of pending timers.
         timers: usize = reactor.timers().borrow().live();
-        /// The number of `io_uring_enter` calls.
+        /// The number of `io_uring_enter` or `epoll_wait` calls.
         enters: u64;
         /// The number of operations started.
         operations: u64;
@@ -76,7 +76,7 @@ crate::metrics! {
 /// The polls of one task name that took longer than [`LONG_POLL`].
 ///
 /// Besides task names, there are `timers` (waking expired timers), `memory` (releasing large allocations) and
-/// `ring` (a ring entry that did not sleep).
+/// `ring` (a poll for I/O that did not sleep, on either backend).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LongPolls {
     /// The name passed to `spawn`.

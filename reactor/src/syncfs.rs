@@ -12,10 +12,10 @@ use std::sync::Arc;
 
 use crate::File;
 use crate::blocking_thread::{BlockingThread, DiskThreads, for_current_disk};
+use crate::driver::path::c_string;
 use crate::faults::FileOp;
 use crate::limits::FILE_SYSTEM_SYNCS_MAX;
 use crate::pinned_dir::system_path;
-use crate::ring::path::c_string;
 use crate::sys;
 
 static THREADS: DiskThreads = [const { BlockingThread::new("sync", FILE_SYSTEM_SYNCS_MAX) }; _];

@@ -1,6 +1,34 @@
-//! System calls outside `io_uring` (clocks and randomness), and helpers that convert return codes.
+//! System calls for clocks and randomness, and helpers that convert arguments and return codes.
 
 use std::io;
+use std::time::Duration;
+
+/// The kernel's `struct __kernel_timespec`.
+#[repr(C)]
+pub(crate) struct KernelTime {
+    seconds: i64,
+    nanoseconds: i64,
+}
+
+impl From<Duration> for KernelTime {
+    fn from(duration: Duration) -> Self {
+        Self {
+            seconds: i64::try_from(duration.as_secs()).unwrap_or(i64::MAX),
+            nanoseconds: duration.subsec_nanos().into(),
+        }
+    }
+}
+
+/// Converts CPU IDs to an affinity mask.
+pub(crate) fn cpu_set(cpus: &[usize]) -> libc::cpu_set_t {
+    // SAFETY: A `cpu_set_t` is an array of integers, and all zeros are the empty set.
+    let mut set: libc::cpu_set_t = unsafe { std::mem::zeroed() };
+    for cpu in cpus.iter().filter(|cpu| **cpu < 8 * size_of::<libc::cpu_set_t>()) {
+        // SAFETY: The filter keeps the bit within the set.
+        unsafe { libc::CPU_SET(*cpu, &mut set) };
+    }
+    set
+}
 
 /// Reads `CLOCK_MONOTONIC` in nanoseconds.
 pub(crate) fn monotonic_ns() -> u64 {

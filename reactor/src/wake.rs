@@ -13,7 +13,7 @@
 //! `SLEEPING` and then checks the stack. A waker pushes and then attempts a compare-and-swap from `SLEEPING`
 //! to `NOTIFIED`. All four operations are `SeqCst`, so either the push precedes the check and the reactor
 //! does not sleep, or the store precedes the swap and the waker notifies. Only the thread whose swap succeeds
-//! sends a notification: a ring message from a reactor, or an eventfd write from any other thread. Both stay
+//! sends a notification: a ring message if it has a ring, and an eventfd write otherwise. Both stay
 //! pending until the reactor reaps them, even if it has not entered the kernel yet.
 //!
 //! **Exit.** The state of an exited reactor stays `AWAKE`, so wakers push but never notify. Its [`WakeState`]
@@ -245,15 +245,16 @@ impl WakeState {
         self.sleep.compare_exchange(SLEEPING, NOTIFIED_BY_RING, Ordering::SeqCst, Ordering::SeqCst).is_ok()
     }
 
-    /// Notifies the reactor through its eventfd if it is asleep.
-    pub(crate) fn notify_by_event(&self) {
-        if self
+    /// Notifies the reactor through its eventfd if it is asleep. Returns `true` if it was.
+    pub(crate) fn notify_by_event(&self) -> bool {
+        let is_claimed = self
             .sleep
             .compare_exchange(SLEEPING, NOTIFIED_BY_EVENT, Ordering::SeqCst, Ordering::SeqCst)
-            .is_ok()
-        {
+            .is_ok();
+        if is_claimed {
             self.write_event();
         }
+        is_claimed
     }
 
     /// Falls back to the eventfd for a claimed ring message that cannot be delivered.

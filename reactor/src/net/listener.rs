@@ -8,8 +8,8 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 
 use super::TcpStream;
+use crate::driver::net::{AcceptQueue, Socket};
 use crate::executor;
-use crate::ring::net::{AcceptQueue, Socket};
 
 /// Socket options for a [`TcpListener`].
 #[derive(Clone, Copy, Debug)]

@@ -5,9 +5,9 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 
+use crate::driver::ops::{Completion, OpResources};
+use crate::driver::recv_buffers::RecvBuffers;
 use crate::executor;
-use crate::ring::ops::{Completion, OpResources};
-use crate::ring::recv_buffers::RecvBuffers;
 
 /// Bytes received from a socket. Dropping this returns the buffer to the reactor's pool.
 pub struct RecvBuf {

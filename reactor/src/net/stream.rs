@@ -12,13 +12,13 @@ use std::rc::Rc;
 use bytes::Bytes;
 
 use super::RecvBuf;
+use crate::driver::net::{DetachedSocket, SendParts, Socket};
+use crate::driver::ops::{Completion, Op, OpId, OpResources};
+use crate::driver::send_file;
 use crate::executor;
 use crate::file::SharedFile;
 use crate::pool_buffer::{PoolBuffer, ReceiveBuffer};
 use crate::process::DescriptorTier;
-use crate::ring::net::{DetachedSocket, SendParts, Socket};
-use crate::ring::ops::{Completion, Op, OpId, OpResources};
-use crate::ring::send_file;
 use crate::sys::completion_result;
 
 /// A TCP connection.

@@ -1,115 +1,23 @@
-//! `io_uring` operations and system calls on open files.
+//! `io_uring` operations on open files.
 
-use std::io;
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
+use std::os::fd::OwnedFd;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use io_uring::{opcode, squeue, types};
 
-use super::Driver;
-use super::fixed::{self, Chunk};
-use super::ops::{Op, OpResources};
-use super::parts::Parts;
-use crate::blocking_thread::{BlockingThread, DiskThreads, current_disk, for_current_disk};
-use crate::executor;
+use super::{Driver, fixed};
+use crate::driver::file::{FixedRange, OpenFile};
+use crate::driver::fixed::Chunk;
+use crate::driver::ops::{Op, OpResources};
+use crate::driver::parts::Parts;
 use crate::file::AllocateMode;
-use crate::limits::{
-    FILE_OP_BYTES_MAX, READ_AHEAD_BYTES_MAX, READ_AHEAD_TIME_MAX, TRUNCATIONS_MAX, WRITE_PARTS_MAX,
-};
-use crate::process::DescriptorTier;
-use crate::sys;
-
-/// The inode flag that disables copy-on-write, from `linux/fs.h`.
-const FS_NOCOW_FL: libc::c_int = 0x0080_0000;
-
-/// An open file descriptor, closed once all handles are dropped and all operations have completed.
-#[derive(Debug)]
-pub(crate) struct OpenFile {
-    descriptor: Option<OwnedFd>,
-    pub(crate) direct: bool,
-    /// The disk of the thread that opened the file, if the process has several.
-    disk: Option<usize>,
-    /// The end position of the last page cache miss, and its monotonic time in nanoseconds.
-    last_miss: [AtomicU64; 2],
-    /// The handle, if the file is on a simulated disk.
-    #[cfg(feature = "simulator")]
-    pub(crate) simulated: Option<crate::sim::disk::Handle>,
-}
+use crate::limits::{FILE_OP_BYTES_MAX, WRITE_PARTS_MAX};
 
 impl OpenFile {
-    pub(crate) fn new(descriptor: OwnedFd, direct: bool) -> Self {
-        let mut file = Self::without_descriptor(direct);
-        file.descriptor = Some(descriptor);
-        file
-    }
-
-    fn without_descriptor(direct: bool) -> Self {
-        Self {
-            descriptor: None,
-            direct,
-            disk: current_disk(),
-            last_miss: [const { AtomicU64::new(0) }; 2],
-            #[cfg(feature = "simulator")]
-            simulated: None,
-        }
-    }
-
-    /// Takes ownership of the descriptor that an open operation returned.
-    pub(crate) fn from_result(result: i32, direct: bool) -> io::Result<Self> {
-        let descriptor = sys::completion_result(result)?;
-        #[cfg(feature = "simulator")]
-        if let Some(handle) = crate::sim::Driver::handle_of_result(result) {
-            let mut file = Self::without_descriptor(direct);
-            file.simulated = Some(handle);
-            return Ok(file);
-        }
-        // SAFETY: The descriptor was just opened and has no other owner.
-        Ok(Self::new(unsafe { OwnedFd::from_raw_fd(descriptor as RawFd) }, direct))
-    }
-
-    pub(crate) fn raw(&self) -> RawFd {
-        self.descriptor.as_ref().map_or(-1, AsRawFd::as_raw_fd)
-    }
-
     fn target(&self) -> types::Fd {
         types::Fd(self.raw())
     }
-}
-
-// A simulated file has no descriptor, and its handle closes itself.
-impl Drop for OpenFile {
-    /// Closes an unlinked file on a kernel worker, because freeing its blocks is slow. Other files are closed
-    /// inline, which is cheaper than a worker and its wake-up.
-    fn drop(&mut self) {
-        let Some(descriptor) = self.descriptor.take() else { return };
-        if link_count(&descriptor).is_some_and(|links| links > 0) {
-            return drop(descriptor);
-        }
-        executor::try_with(|reactor| match reactor {
-            Some(reactor) => reactor.driver().close(descriptor),
-            None => drop(descriptor),
-        });
-    }
-}
-
-/// Returns the number of hard links to a file, or `None` if `fstat` fails.
-fn link_count(descriptor: &OwnedFd) -> Option<libc::nlink_t> {
-    let mut status = std::mem::MaybeUninit::<libc::stat>::zeroed();
-    // SAFETY: `status` is valid for writing a `stat`.
-    let result = unsafe { libc::fstat(descriptor.as_raw_fd(), status.as_mut_ptr()) };
-    // SAFETY: `status` is either zeroed or written by the kernel.
-    (result == 0).then_some(unsafe { status.assume_init() }.st_nlink)
-}
-
-/// The parameters of a read into a registered buffer.
-#[derive(Clone, Copy)]
-pub(crate) struct FixedRange {
-    pub(crate) filled: usize,
-    pub(crate) count: usize,
-    pub(crate) position: u64,
 }
 
 impl Driver {
@@ -194,7 +102,7 @@ impl Driver {
         unsafe { self.start(entry, OpResources::File(file.clone())) }
     }
 
-    fn truncate(&self, file: &Arc<OpenFile>, length: u64) -> Op {
+    pub(crate) fn truncate(&self, file: &Arc<OpenFile>, length: u64) -> Op {
         let entry = opcode::Ftruncate::new(file.target(), length).build();
         // SAFETY: The entry has no pointers, and the slot keeps the file open.
         unsafe { self.start(entry, OpResources::File(file.clone())) }
@@ -213,219 +121,10 @@ impl Driver {
     }
 }
 
-/// Returns flags that offload a read to a kernel worker if this thread must outlive a hung disk. Even for a
-/// non-blocking read, ext4 loads an uncached extent block synchronously.
+/// Returns flags that offload a read to a kernel worker if this thread must outlive a hung disk.
 ///
 /// A file of another disk is read inline. Its owner has just read the same range, and this thread's workers may all
 /// be waiting for its own disk.
 fn read_flags(file: &OpenFile) -> squeue::Flags {
-    if file.disk.is_some() && file.disk == current_disk() {
-        squeue::Flags::ASYNC
-    } else {
-        squeue::Flags::empty()
-    }
-}
-
-/// Sets the length of a file. This waits for the file system journal, so it runs on a kernel worker or a
-/// helper thread.
-pub(crate) async fn set_length(file: &Arc<OpenFile>, length: u64) -> io::Result<()> {
-    #[cfg(feature = "simulator")]
-    if let Some(handle) = &file.simulated {
-        return handle.set_length(length);
-    }
-    let operation = executor::with(|reactor| reactor.driver().ring().truncate(file, length));
-    match sys::completion_result(operation.await.result) {
-        // `io_uring` supports `ftruncate` only since Linux 6.9.
-        Err(error) if error.raw_os_error() == Some(libc::EINVAL) => set_length_on_thread(file, length).await,
-        outcome => outcome.map(drop),
-    }
-}
-
-async fn set_length_on_thread(file: &OpenFile, length: u64) -> io::Result<()> {
-    static THREADS: DiskThreads = [const { BlockingThread::new("truncate", TRUNCATIONS_MAX) }; _];
-    let length = i64::try_from(length).map_err(|_| io::Error::from_raw_os_error(libc::EFBIG))?;
-    let truncate = move |file: &OwnedFd| {
-        // SAFETY: No pointers are passed, and the descriptor is open.
-        sys::check(unsafe { libc::ftruncate(file.as_raw_fd(), length) }.into()).map(drop)
-    };
-    let Some(descriptor) = &file.descriptor else { return Ok(()) };
-    if let Ok(copy) = descriptor.try_clone() {
-        match for_current_disk(&THREADS).call(move || truncate(&copy)).await {
-            // The thread is unavailable or its queue is full, so truncate inline.
-            Err(error) if error.kind() == io::ErrorKind::OutOfMemory => {}
-            outcome => return outcome,
-        }
-    }
-    truncate(descriptor)
-}
-
-/// Returns `true` if the file is unlinked and no process has it open except through this descriptor. Returns
-/// `false` if that cannot be determined.
-pub(crate) fn is_unlinked_and_exclusive(file: &OpenFile) -> bool {
-    const F_SETSIG: libc::c_int = 10;
-    if file.descriptor.as_ref().and_then(link_count) != Some(0) {
-        return false;
-    }
-    // SAFETY: No pointers are passed, and `file` keeps the descriptor open.
-    let set = |command, value: libc::c_int| unsafe { libc::fcntl(file.raw(), command, value) } == 0;
-    // A write lease is granted only if the file has no other openers (fcntl(2)). A concurrent open through
-    // /proc raises the lease signal, so choose one that is ignored by default.
-    set(F_SETSIG, libc::SIGURG)
-        && set(libc::F_SETLEASE, libc::F_WRLCK)
-        && set(libc::F_SETLEASE, libc::F_UNLCK)
-}
-
-/// Returns the tier of the file's descriptor.
-pub(crate) fn descriptor_tier(file: &OpenFile) -> DescriptorTier {
-    if file.descriptor.is_some() { DescriptorTier::of(file.raw()) } else { DescriptorTier::Unrestricted }
-}
-
-/// Disables copy-on-write for an empty file. File systems that always overwrite in place reject the flag,
-/// which is ignored.
-pub(crate) fn disable_copy_on_write(file: &OpenFile) {
-    if file.descriptor.is_none() {
-        return;
-    }
-    let mut flags: libc::c_int = 0;
-    // SAFETY: `flags` is valid for writing an int and outlives the call. The descriptor is open.
-    if unsafe { libc::ioctl(file.raw(), libc::FS_IOC_GETFLAGS, &raw mut flags) } == 0 {
-        flags |= FS_NOCOW_FL;
-        // SAFETY: Same as above, except that the kernel reads `flags`.
-        unsafe { libc::ioctl(file.raw(), libc::FS_IOC_SETFLAGS, &raw const flags) };
-    }
-}
-
-/// Advises the kernel to disable read-ahead. This is only a hint.
-pub(crate) fn advise_random(file: &OpenFile) {
-    if file.descriptor.is_some() {
-        // SAFETY: No pointers are passed, and `file` keeps the descriptor open.
-        unsafe { libc::posix_fadvise(file.raw(), 0, 0, libc::POSIX_FADV_RANDOM) };
-    }
-}
-
-/// Returns the length of an open file. This does not block, because the inode is in memory.
-pub(crate) fn length(file: &OpenFile) -> io::Result<u64> {
-    #[cfg(feature = "simulator")]
-    if let Some(handle) = &file.simulated {
-        return handle.length();
-    }
-    let mut status = std::mem::MaybeUninit::<libc::stat>::zeroed();
-    // SAFETY: `status` is valid for writing a `stat`.
-    sys::check(unsafe { libc::fstat(file.raw(), status.as_mut_ptr()) }.into())?;
-    // SAFETY: The call succeeded, so the kernel has initialized `status`.
-    Ok(unsafe { status.assume_init() }.st_size as u64)
-}
-
-const PAGE_BYTES: u64 = 4096;
-
-/// Records a page cache miss for a range that ends at `end`.
-pub(crate) fn record_cache_miss(file: &OpenFile, end: u64) {
-    file.last_miss[0].store(end, Ordering::Relaxed);
-    file.last_miss[1].store(sys::monotonic_ns(), Ordering::Relaxed);
-}
-
-/// Returns `true` if a range can be read without waiting for the disk.
-///
-/// Page cache residency is not sufficient, because the kernel reads ahead (also for `sendfile`) and counts
-/// pages as cached while they are still in flight. So this also probes both ends of the range with
-/// non-blocking reads, and treats a range near a recent miss as not resident.
-pub(crate) fn is_resident(file: &OpenFile, position: u64, length: u64) -> bool {
-    let near = position.abs_diff(file.last_miss[0].load(Ordering::Relaxed)) < READ_AHEAD_BYTES_MAX;
-    if near {
-        let since = sys::monotonic_ns().saturating_sub(file.last_miss[1].load(Ordering::Relaxed));
-        if Duration::from_nanos(since) < READ_AHEAD_TIME_MAX {
-            return false;
-        }
-    }
-    resident_pages(file, position, length).is_some_and(|resident| resident >= spanned_pages(position, length))
-        && is_readable_now(file, position)
-        && is_readable_now(file, position + length - 1)
-}
-
-/// Returns `true` if every page of a range is in the page cache. Unlike [`is_resident`], this never starts a
-/// read.
-pub(crate) fn is_cached(file: &OpenFile, position: u64, length: u64) -> bool {
-    // The simulator does not evict pages.
-    if file.descriptor.is_none() {
-        return true;
-    }
-    resident_pages(file, position, length)
-        .or_else(|| resident_pages_by_mapping(file, position, length))
-        .is_some_and(|resident| resident >= spanned_pages(position, length))
-}
-
-/// Returns the number of pages that a range touches.
-fn spanned_pages(position: u64, length: u64) -> u64 {
-    (position + length).div_ceil(PAGE_BYTES) - position / PAGE_BYTES
-}
-
-/// Like [`resident_pages`], but uses `mincore`, which is slower and exists in every kernel.
-fn resident_pages_by_mapping(file: &OpenFile, position: u64, length: u64) -> Option<u64> {
-    let mut pages = vec![0u8; spanned_pages(position, length) as usize];
-    let (start, bytes) =
-        ((position / PAGE_BYTES * PAGE_BYTES) as libc::off_t, pages.len() * PAGE_BYTES as usize);
-    // SAFETY: This creates a new mapping, which is never dereferenced.
-    let mapping = unsafe {
-        libc::mmap(std::ptr::null_mut(), bytes, libc::PROT_READ, libc::MAP_SHARED, file.raw(), start)
-    };
-    if mapping == libc::MAP_FAILED {
-        return None;
-    }
-    // SAFETY: `pages` has a byte for each page of the mapping, because no page is smaller than `PAGE_BYTES`.
-    let code = unsafe { libc::mincore(mapping, bytes, pages.as_mut_ptr()) };
-    // SAFETY: The arguments describe the mapping created above.
-    unsafe { libc::munmap(mapping, bytes) };
-    (code == 0).then(|| pages.iter().filter(|page| *page & 1 == 1).count() as u64)
-}
-
-/// Returns `true` if reading the byte at `position` would not block, which includes the end of the file.
-fn is_readable_now(file: &OpenFile, position: u64) -> bool {
-    let mut byte = 0u8;
-    let vector = libc::iovec { iov_base: (&raw mut byte).cast(), iov_len: 1 };
-    let ptr = &raw const vector;
-    // SAFETY: The iovec describes `byte`, and both outlive the call.
-    let count = unsafe { libc::preadv2(file.raw(), ptr, 1, position as libc::off_t, libc::RWF_NOWAIT) };
-    count >= 0
-}
-
-/// Returns how many pages of a range are in the page cache, or `None` if `cachestat` (Linux 6.5) is
-/// unavailable.
-fn resident_pages(file: &OpenFile, position: u64, length: u64) -> Option<u64> {
-    #[repr(C)]
-    struct Range {
-        position: u64,
-        length: u64,
-    }
-    #[repr(C)]
-    #[derive(Default)]
-    struct CacheStat {
-        pages: u64,
-        dirty: u64,
-        writeback: u64,
-        evicted: u64,
-        recently_evicted: u64,
-    }
-    const CACHESTAT: libc::c_long = 451;
-    let range = Range { position, length };
-    let mut cached = CacheStat::default();
-    // SAFETY: Both structs match the layout that cachestat(2) expects, and outlive the call.
-    let code = unsafe { libc::syscall(CACHESTAT, file.raw(), &raw const range, &raw mut cached, 0) };
-    (code == 0).then_some(cached.pages)
-}
-
-#[cfg(test)]
-mod tests {
-    use std::os::unix::fs::FileExt as _;
-
-    use super::*;
-
-    #[test]
-    fn both_residency_checks_count_only_cached_pages() {
-        // The first page is a hole that nothing has read, and the next two were just written.
-        let file = tempfile::tempfile().unwrap();
-        file.write_all_at(&[1; 2 * PAGE_BYTES as usize], 1 << 22).unwrap();
-        let file = OpenFile::new(file.into(), false);
-        assert!(is_cached(&file, (1 << 22) + 100, PAGE_BYTES) && !is_cached(&file, (1 << 22) - 1, 100));
-        assert_eq!(resident_pages_by_mapping(&file, (1 << 22) - 1, PAGE_BYTES + 2), Some(2));
-    }
+    if file.must_offload_reads() { squeue::Flags::ASYNC } else { squeue::Flags::empty() }
 }

@@ -4,28 +4,18 @@
 //! posted only during our own `io_uring_enter`, so one call per loop iteration submits, waits and reaps. The
 //! ring must be created on the thread that uses it.
 //!
-//! **Ownership.** Everything that the kernel accesses during an operation (buffers, paths, addresses, pipes,
-//! descriptors) is stored in the operation's slot in [`ops`] until the final completion. Dropping an
-//! operation's future requests cancellation where that is appropriate, and never frees anything early. An
-//! operation also keeps its descriptor open.
-//!
 //! **Queues.** A full submission queue is submitted immediately, and linked pairs are pushed atomically. The
 //! kernel never drops completions (`NODROP`). It buffers any overflow and sets a flag, and the next enter
 //! delivers it.
 
-pub(crate) mod file;
-pub(crate) mod fixed;
-pub(crate) mod mesh;
-pub(crate) mod net;
-pub(crate) mod ops;
-pub(crate) mod parts;
-pub(crate) mod path;
-pub(crate) mod pipe;
-pub(crate) mod recv_buffers;
-pub(crate) mod send_file;
+mod file;
+mod fixed;
+mod mesh;
+mod net;
+mod path;
 mod setup;
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::VecDeque;
 use std::io;
 use std::os::fd::AsRawFd;
@@ -33,38 +23,20 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use io_uring::{EnterFlags, IoUring, cqueue, opcode, squeue};
+use io_uring::{IoUring, cqueue, opcode, squeue};
 
+use crate::driver::fixed::{FixedBuffers, Region};
+use crate::driver::notifications::Notifications;
+use crate::driver::ops::{self, Op, OpId, OpResources, Ops};
+use crate::driver::pipe::PipePool;
+use crate::driver::recv_buffers::RecvBuffers;
+use crate::driver::{DriverOptions, Wait};
 use crate::late_writes::{self, LateWriteGuard};
 use crate::limits::{LOCKED_DIRS_MAX, SHUTDOWN_DRAIN_TIMEOUT};
 use crate::stats::Stats;
 use crate::time;
 use crate::wake::WakeState;
-use fixed::FixedBuffers;
-use mesh::Mesh;
-use ops::{Op, OpId, OpResources, Ops};
-use pipe::PipePool;
-use recv_buffers::RecvBuffers;
-
-/// The options for creating a ring.
-#[derive(Clone, Debug)]
-pub(crate) struct DriverOptions {
-    pub(crate) ring_entries: u32,
-    /// The CPUs for the ring's kernel workers. If it is empty, the kernel chooses.
-    pub(crate) worker_cpus: Vec<usize>,
-}
-
-/// How long a ring entry may sleep in the kernel.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Wait {
-    /// Submits and reaps without sleeping.
-    No,
-    /// Sleeps until an operation completes or the duration elapses.
-    For(Duration),
-    /// Sleeps until an operation completes.
-    Forever,
-}
+pub(crate) use setup::probe;
 
 /// The `user_data` bit that marks completions that belong to no operation.
 const SPECIAL: u64 = 1 << 63;
@@ -84,10 +56,17 @@ pub(crate) struct Driver {
     /// of unsubmitted linked pairs.
     pushed: Cell<u64>,
     pairs: RefCell<VecDeque<(u64, OpId)>>,
-    mesh: Mesh,
+    notifications: Notifications,
+    /// The destination of the pending eventfd read.
+    event_count: Box<Cell<u64>>,
+    event_armed: Cell<bool>,
+    /// Additional flags for entering the ring while no disk operation is in flight.
+    idle_flags: u32,
     recv_buffers: Rc<RecvBuffers>,
-    pub(crate) pipes: PipePool,
+    pipes: PipePool,
     fixed: FixedBuffers,
+    /// The write region, or `None` if registering it failed. Unset until that is attempted.
+    registered: OnceCell<Option<Arc<Region>>>,
     /// The guards in the ring's registered file table, in table order. They are dropped after the ring.
     guards: RefCell<Vec<Arc<LateWriteGuard>>>,
     enters: Cell<u64>,
@@ -102,15 +81,19 @@ impl Driver {
         setup::restrict_workers(&ring, &options.worker_cpus);
         shared.set_ring_descriptor(ring.as_raw_fd());
         let driver = Self {
+            idle_flags: setup::idle_flags(&ring),
             ring: RefCell::new(ring),
             ops: RefCell::new(Ops::default()),
             completions: RefCell::new(Vec::with_capacity(256)),
             pushed: Cell::new(0),
             pairs: RefCell::new(VecDeque::new()),
-            mesh: Mesh::new(shared),
+            notifications: Notifications::new(shared),
+            event_count: Box::default(),
+            event_armed: Cell::new(false),
             recv_buffers: Rc::new(recv_buffers),
             pipes: PipePool::default(),
             fixed: FixedBuffers::default(),
+            registered: OnceCell::new(),
             guards: RefCell::default(),
             enters: Cell::new(0),
             queue_full: Cell::new(0),
@@ -142,10 +125,8 @@ impl Driver {
         &self.ops
     }
 
-    /// Returns the `io_uring` driver. This mirrors the method of the simulator-enabled driver.
-    #[cfg(not(feature = "simulator"))]
-    pub(crate) fn ring(&self) -> &Self {
-        self
+    pub(crate) fn pipes(&self) -> &PipePool {
+        &self.pipes
     }
 
     pub(crate) fn recv_buffers(&self) -> &Rc<RecvBuffers> {
@@ -262,7 +243,8 @@ impl Driver {
     fn enter(&self, ring: &mut IoUring, wait: Wait) -> io::Result<()> {
         self.enters.set(self.enters.get() + 1);
         let queued = ring.submission().len() as u32;
-        let result = setup::enter(ring, queued, wait);
+        let is_idle = !matches!(wait, Wait::No) && !self.ops.borrow().is_waiting_for_disk();
+        let result = setup::enter(ring, queued, wait, if is_idle { self.idle_flags } else { 0 });
         let unsubmitted = ring.submission().len() as u64;
         self.check_pairs(self.pushed.get() - unsubmitted);
         match result {
@@ -322,32 +304,14 @@ impl Driver {
     }
 
     fn complete_one(&self, id: OpId, result: i32, flags: u32) {
-        if cqueue::buffer_select(flags).is_some() {
-            self.recv_buffers.record_filled();
-        }
-        let copy = |bid, count| Bytes::copy_from_slice(self.recv_buffers.slice(bid, count));
-        let done = self.ops.borrow_mut().complete(id, result, flags, copy);
-        // Run destructors and wakers only now that nothing is borrowed.
-        if let Some(bid) = done.unwanted_buffer {
-            self.recv_buffers.recycle(bid);
-        }
-        drop(done.resources);
-        if let Some(accepted) = done.accepted {
-            if accepted.pause {
-                self.cancel(id);
-            }
-            accepted.queue.arrived.notify_one_waiting();
-        }
-        if let Some(waker) = done.waker {
-            waker.wake();
-        }
+        ops::deliver(&self.ops, &self.recv_buffers, id, result, flags, || self.cancel(id));
     }
 
     fn complete_special(&self, user_data: u64, result: i32) {
         match user_data {
-            MESSAGE => self.mesh.notification_arrived(),
+            MESSAGE => self.notifications.notification_arrived(),
             EVENT => {
-                self.mesh.event_done();
+                self.event_armed.set(false);
                 if result != -libc::ECANCELED {
                     let _ = self.arm_event();
                 }
@@ -362,19 +326,21 @@ impl Driver {
     /// Returns `true` if the kernel no longer references our memory. If it returns `false`, the driver must
     /// be leaked.
     pub(crate) fn shut_down(&self) -> bool {
-        self.mesh.begin_shut_down();
+        self.notifications.begin_shut_down();
         let deadline = time::now() + SHUTDOWN_DRAIN_TIMEOUT;
         loop {
             let running = self.ops.borrow().cancellable();
             for id in running {
                 self.cancel(id);
             }
-            if self.mesh.event_armed() {
+            if self.event_armed.get() {
                 let entry = opcode::AsyncCancel::new(EVENT).build().user_data(IGNORED);
                 // SAFETY: the entry has no pointers.
                 let _ = unsafe { self.push(&[entry]) };
             }
-            let idle = self.ops.borrow().in_flight() == 0 && self.mesh.is_quiet();
+            let idle = self.ops.borrow().in_flight() == 0
+                && !self.event_armed.get()
+                && self.notifications.is_quiet();
             if idle {
                 // Otherwise the directories stay open until the kernel has torn the ring down, which would
                 // block an unmount.
@@ -395,18 +361,9 @@ impl Driver {
         stats.enters = self.enters.get();
         stats.operations = ops.started();
         stats.operations_in_flight = ops.in_flight();
-        stats.notifications_sent = self.mesh.sent();
+        stats.notifications_sent = self.notifications.sent();
         stats.submit_queue_full = self.queue_full.get();
         stats.completion_queue_overflows = self.overflows.get();
         stats.receive_buffer_waits = self.recv_buffers.waits();
-    }
-}
-
-/// Returns the `min_complete` and `flags` arguments for `io_uring_enter`.
-fn enter_flags(wait: Wait) -> (u32, u32) {
-    match wait {
-        Wait::No => (0, EnterFlags::GETEVENTS.bits()),
-        Wait::Forever => (1, EnterFlags::GETEVENTS.bits()),
-        Wait::For(_) => (1, (EnterFlags::GETEVENTS | EnterFlags::EXT_ARG).bits()),
     }
 }

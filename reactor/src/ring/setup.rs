@@ -2,11 +2,12 @@
 
 use std::io;
 
-use io_uring::IoUring;
+use io_uring::{EnterFlags, IoUring};
 
-use super::recv_buffers::RecvBuffers;
-use super::{Wait, enter_flags};
+use crate::driver::Wait;
+use crate::driver::recv_buffers::RecvBuffers;
 use crate::limits::{KERNEL_WORKERS, RING_ENTRIES_MIN, RING_SETUP_RETRIES_MAX, RING_SETUP_RETRY_DELAY};
+use crate::sys::{self, KernelTime};
 
 /// The kernel's `struct io_uring_getevents_arg`.
 #[repr(C)]
@@ -15,13 +16,6 @@ struct WaitArgument {
     signal_mask_bytes: u32,
     min_wait_us: u32,
     time: u64,
-}
-
-/// The kernel's `struct __kernel_timespec`.
-#[repr(C)]
-struct KernelTime {
-    seconds: i64,
-    nanoseconds: i64,
 }
 
 /// Creates a ring and its receive buffers for the calling thread. Errors include advice for the operator.
@@ -50,19 +44,25 @@ pub(super) fn build(entries: u32) -> io::Result<(IoUring, RecvBuffers)> {
     Ok((ring, recv_buffers))
 }
 
+/// Checks that the calling thread can create and enter a ring.
+pub(crate) fn probe() -> io::Result<()> {
+    let ring_and_buffers = build(RING_ENTRIES_MIN)?;
+    enter(&ring_and_buffers.0, 0, Wait::No, 0).map_err(with_advice)
+}
+
+/// Returns the flag that keeps a sleep in the ring from counting as I/O wait, or 0 before Linux 6.15.
+pub(super) fn idle_flags(ring: &IoUring) -> u32 {
+    const IORING_ENTER_NO_IOWAIT: u32 = 1 << 7;
+    enter(ring, 0, Wait::No, IORING_ENTER_NO_IOWAIT).map_or(0, |()| IORING_ENTER_NO_IOWAIT)
+}
+
 /// Restricts the ring's kernel workers to `cpus`, unless that is empty.
 pub(super) fn restrict_workers(ring: &IoUring, cpus: &[usize]) {
     if cpus.is_empty() {
         return;
     }
-    // SAFETY: A `cpu_set_t` is an array of integers, and all zeros are the empty set.
-    let mut set: libc::cpu_set_t = unsafe { std::mem::zeroed() };
-    for cpu in cpus.iter().filter(|cpu| **cpu < 8 * size_of::<libc::cpu_set_t>()) {
-        // SAFETY: The filter keeps the bit within the set.
-        unsafe { libc::CPU_SET(*cpu, &mut set) };
-    }
     // If the kernel refuses, the workers run anywhere, which only costs locality.
-    let _ = ring.submitter().register_iowq_aff(&set);
+    let _ = ring.submitter().register_iowq_aff(&sys::cpu_set(cpus));
 }
 
 fn try_build(entries: u32) -> io::Result<(IoUring, RecvBuffers)> {
@@ -93,17 +93,19 @@ fn with_advice(error: io::Error) -> io::Error {
 }
 
 /// Submits `queued` entries and sleeps as `wait` specifies.
-pub(super) fn enter(ring: &mut IoUring, queued: u32, wait: Wait) -> io::Result<()> {
-    let (min_complete, flags) = enter_flags(wait);
+pub(super) fn enter(ring: &IoUring, queued: u32, wait: Wait, extra_flags: u32) -> io::Result<()> {
+    let (min_complete, flags) = match wait {
+        Wait::No => (0, EnterFlags::GETEVENTS),
+        Wait::Forever => (1, EnterFlags::GETEVENTS),
+        Wait::For(_) => (1, EnterFlags::GETEVENTS | EnterFlags::EXT_ARG),
+    };
+    let flags = flags.bits() | extra_flags;
     let submitter = ring.submitter();
     let Wait::For(duration) = wait else {
         // SAFETY: No argument is passed, and the contract of `Driver::push` keeps the queued entries valid.
         return unsafe { submitter.enter::<libc::sigset_t>(queued, min_complete, flags, None) }.map(drop);
     };
-    let time = KernelTime {
-        seconds: i64::try_from(duration.as_secs()).unwrap_or(i64::MAX),
-        nanoseconds: duration.subsec_nanos().into(),
-    };
+    let time = KernelTime::from(duration);
     let argument = WaitArgument {
         signal_mask: 0,
         signal_mask_bytes: 0,

@@ -22,7 +22,6 @@ pub(crate) mod calls;
 pub(crate) mod clock;
 pub(crate) mod disk;
 mod driver;
-pub(crate) mod either;
 mod links;
 mod machines;
 pub(crate) mod net;
@@ -48,10 +47,10 @@ pub use random::Random;
 
 pub use crate::injected_bugs::InjectedBug;
 
+use crate::driver::file::OpenFile;
+use crate::driver::net::Socket;
 use crate::executor::{self, Reactor};
 use crate::knob::Knob;
-use crate::ring::file::OpenFile;
-use crate::ring::net::Socket;
 use crate::task::Priority;
 use crate::time::{self, Instant};
 use world::{Event, Machine, RunningReactor, StopReason, World};

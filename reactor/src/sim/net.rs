@@ -13,10 +13,10 @@ use bytes::Bytes;
 
 use super::links::{CONNECT_TIMEOUT, Packet, Route};
 use super::world::{self, Event, World};
+use crate::driver::net::{AcceptQueue, Socket};
+use crate::driver::ops::{OpId, OpResources};
 use crate::executor;
 use crate::limits::RECV_BUFFER_BYTES;
-use crate::ring::net::{AcceptQueue, Socket};
-use crate::ring::ops::{OpId, OpResources};
 
 /// The maximum bytes in transit or unread in one direction of a connection.
 const WINDOW_BYTES: usize = 64 << 10;

@@ -20,11 +20,11 @@ use super::trace::Trace;
 use super::{InjectedBug, Options};
 use crate::alignment_of;
 use crate::driver::Driver;
+use crate::driver::ops::{OpId, OpResources};
 use crate::executor::{self, Reactor};
 use crate::file::AllocateMode;
 use crate::knob::Knob;
 use crate::limits::WRITE_PARTS_MAX;
-use crate::ring::ops::{OpId, OpResources};
 use crate::task::Task;
 
 /// The range of the base-2 logarithm of a late write's delay in microseconds. The delay is log-uniform from

@@ -327,6 +327,9 @@ fn allowed_cpus_reflects_affinity() {
 
 #[test]
 fn kernel_workers_run_on_the_given_cpus() {
+    if crate::support::skips_without_io_uring() {
+        return;
+    }
     let all = reactor::allowed_cpus();
     let (first, last) = (all[0], all[all.len() - 1]);
     let workers = Builder::new("workers").cpu(Some(first)).worker_cpus(vec![last]).spawn(|| async {

@@ -8,10 +8,13 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use reactor::{Builder, File, OpenOptions, Priority, SyncMethod};
 
-use crate::support::{on_reactor, pair, pattern, poll_once, wait_for_in_flight};
+use crate::support::{on_reactor, pair, pattern, poll_once, skips_without_io_uring, wait_for_in_flight};
 
 #[test]
 fn linked_pairs_are_never_split_by_a_full_queue() {
+    if skips_without_io_uring() {
+        return;
+    }
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let path = dir.path().join("file");
     let main = move || async move {
@@ -384,38 +387,6 @@ fn spinning_reactor_handles_io_and_timers() {
         reactor::sleep(Duration::from_millis(3)).await;
     };
     Builder::new("spin").spin(Duration::from_micros(100)).run(main).unwrap();
-}
-
-#[test]
-fn forbidden_io_uring_gives_actionable_error() {
-    let thread = std::thread::spawn(|| {
-        forbid_io_uring();
-        Builder::new("forbidden").run(|| async {}).unwrap_err()
-    });
-    let error = thread.join().unwrap();
-    assert_eq!(error.kind(), std::io::ErrorKind::PermissionDenied);
-    assert!(error.to_string().starts_with("io_uring is forbidden here: allow io_uring_setup"), "{error}");
-}
-
-/// Blocks `io_uring_setup` for the calling thread, as a container's seccomp profile does.
-#[allow(clippy::undocumented_unsafe_blocks, clippy::multiple_unsafe_ops_per_block)]
-fn forbid_io_uring() {
-    const LOAD: u16 = (libc::BPF_LD | libc::BPF_W | libc::BPF_ABS) as u16;
-    const JUMP_IF_EQUAL: u16 = (libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K) as u16;
-    const RETURN: u16 = (libc::BPF_RET | libc::BPF_K) as u16;
-    let step = |code, jt, jf, k| libc::sock_filter { code, jt, jf, k };
-    let mut filter = [
-        step(LOAD, 0, 0, 0), // load the system call number
-        step(JUMP_IF_EQUAL, 0, 1, libc::SYS_io_uring_setup as u32),
-        step(RETURN, 0, 0, libc::SECCOMP_RET_ERRNO | libc::EPERM as u32),
-        step(RETURN, 0, 0, libc::SECCOMP_RET_ALLOW),
-    ];
-    let program = libc::sock_fprog { len: filter.len() as u16, filter: filter.as_mut_ptr() };
-    unsafe {
-        assert_eq!(libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0), 0);
-        let mode = libc::SECCOMP_MODE_FILTER;
-        assert_eq!(libc::prctl(libc::PR_SET_SECCOMP, mode, &raw const program), 0);
-    }
 }
 
 #[test]

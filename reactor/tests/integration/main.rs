@@ -4,6 +4,7 @@
 #[path = "../support/mod.rs"]
 mod support;
 
+mod backends;
 mod basics;
 mod dropped_futures;
 mod edge_cases;

@@ -13,6 +13,17 @@ where
     Builder::new("test").run(main).unwrap()
 }
 
+/// Returns `true`, and says so, if a test of the ring itself cannot run here.
+pub(crate) fn skips_without_io_uring() -> bool {
+    let is_unavailable = reactor::Backend::process_default() != reactor::Backend::IoUring;
+    if is_unavailable {
+        // Unlike `eprintln!`, this is not captured by the test harness.
+        let note = format!("skipped {}: io_uring is unavailable\n", std::thread::current().name().unwrap());
+        std::io::Write::write_all(&mut std::io::stderr(), note.as_bytes()).unwrap();
+    }
+    is_unavailable
+}
+
 /// Returns a listener on a free loopback port.
 pub(crate) fn listen() -> TcpListener {
     TcpListener::bind("127.0.0.1:0".parse().unwrap(), &ListenOptions::default()).unwrap()

@@ -1,7 +1,7 @@
 //! Zero-copy transfer from a file to a socket.
 //!
 //! For a range in the page cache, an inline `sendfile` is cheapest, because it blocks on neither the disk nor
-//! the socket. Other ranges go from file to pipe to socket with two splices. These run on kernel workers, so
+//! the socket. Other ranges go from file to pipe to socket with two splices. The first runs on a worker, so
 //! the disk never stalls the reactor. After a cache miss, nearby ranges are spliced too, because their
 //! read-ahead may still be in flight (see [`is_resident`]).
 //!
@@ -111,19 +111,18 @@ async fn send_through_pipe(
     count: usize,
 ) -> io::Result<usize> {
     let _boost = crate::boost_priority();
-    let permits = executor::with(|reactor| reactor.driver().ring().pipes.permits());
+    let permits = executor::with(|reactor| reactor.driver().pipes().permits());
     let _permit = permits.acquire(1).await;
-    let pipe = executor::with(|reactor| reactor.driver().ring().pipes.take())?;
-    let fill = executor::with(|reactor| {
-        reactor.driver().ring().fill(file, position, &pipe, count.min(pipe.capacity))
-    });
+    let pipe = executor::with(|reactor| reactor.driver().pipes().take())?;
+    let fill =
+        executor::with(|reactor| reactor.driver().fill(file, position, &pipe, count.min(pipe.capacity)));
     let filled = completion_result(fill.await.result)?;
     if filled == 0 {
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
     let drained = drain(socket, &pipe, filled).await?;
     if drained == filled {
-        executor::with(|reactor| reactor.driver().ring().pipes.recycle(pipe));
+        executor::with(|reactor| reactor.driver().pipes().recycle(pipe));
     }
     Ok(drained)
 }
@@ -135,7 +134,7 @@ async fn send_through_pipe(
 async fn drain(socket: &Rc<Socket>, pipe: &Rc<Pipe>, filled: usize) -> io::Result<usize> {
     let mut remaining = filled;
     while remaining > 0 {
-        let operation = executor::with(|reactor| reactor.driver().ring().drain(pipe, socket, remaining));
+        let operation = executor::with(|reactor| reactor.driver().drain(pipe, socket, remaining));
         match completion_result(operation.await.result) {
             Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
             Ok(count) => remaining -= count,

@@ -4,6 +4,7 @@
 //! The future ([`Op`]) holds only an ID. If it is dropped early, the slot is orphaned and freed by its
 //! completion.
 
+use std::cell::RefCell;
 use std::io;
 use std::marker::PhantomData;
 use std::pin::Pin;
@@ -20,10 +21,19 @@ use super::net::{AcceptQueue, Accepted, SendParts, Socket, SocketAddress};
 use super::parts::Parts;
 use super::path::PathArguments;
 use super::pipe::Pipe;
+use super::recv_buffers::RecvBuffers;
 use crate::executor;
 use crate::limits::DISK_STALL_THRESHOLD;
 use crate::pool_buffer::PoolBuffer;
 use crate::time::{self, Instant};
+
+/// The completion flag of a multishot operation that will complete again. All backends use the flags of `io_uring`.
+pub(crate) const MORE: u32 = 1 << 1;
+
+/// Returns the completion flags of a receive into the provided buffer `bid`.
+pub(crate) fn buffer_flags(bid: u16) -> u32 {
+    u32::from(bid) << 16 | 1
+}
 
 /// The resources that an operation owns while it is in flight.
 #[allow(dead_code)] // most fields exist only to keep their values alive
@@ -80,9 +90,12 @@ impl OpResources {
             | Self::Received(_) => false,
         }
     }
-}
 
-impl OpResources {
+    /// Returns `true` if the operation reads a file.
+    fn is_disk_read(&self) -> bool {
+        matches!(self, Self::Read(..) | Self::ReadFixed(..) | Self::Fill(..))
+    }
+
     /// Returns `true` if the operation writes to or syncs the disk.
     fn is_disk_write(&self) -> bool {
         matches!(self, Self::Write(..) | Self::WriteParts(..) | Self::File(_))
@@ -140,7 +153,7 @@ struct Slot {
     resources: OpResources,
 }
 
-/// The operation table of one ring.
+/// The operation table of one reactor.
 #[derive(Default)]
 pub(crate) struct Ops {
     slots: Vec<Slot>,
@@ -148,6 +161,7 @@ pub(crate) struct Ops {
     in_flight: usize,
     started: u64,
     disk: DiskProgress,
+    disk_reads: usize,
 }
 
 /// Tracks the progress of disk writes to detect stalls.
@@ -200,7 +214,22 @@ impl Ops {
         self.disk.in_flight > 0 && self.disk.is_stalled(time::now())
     }
 
+    /// Returns `true` if a file read, write or sync is in flight.
+    pub(crate) fn is_waiting_for_disk(&self) -> bool {
+        self.disk.in_flight + self.disk_reads > 0
+    }
+
+    fn record_disk_completion(&mut self, id: OpId) {
+        let resources = &self.get(id).resources;
+        if resources.is_disk_write() {
+            self.disk.on_complete(time::now());
+        } else if resources.is_disk_read() {
+            self.disk_reads -= 1;
+        }
+    }
+
     pub(crate) fn insert(&mut self, resources: OpResources) -> OpId {
+        self.disk_reads += usize::from(resources.is_disk_read());
         if resources.is_disk_write() {
             self.disk.on_start(time::now());
         }
@@ -250,9 +279,7 @@ impl Ops {
     /// Completes an operation that could not be submitted with `error`.
     pub(crate) fn fail(&mut self, id: OpId, error: &io::Error) {
         self.in_flight -= 1;
-        if self.get(id).resources.is_disk_write() {
-            self.disk.on_complete(time::now());
-        }
+        self.record_disk_completion(id);
         let slot = self.get(id);
         slot.state = State::Done;
         slot.result = -error.raw_os_error().unwrap_or(libc::EIO);
@@ -303,9 +330,7 @@ impl Ops {
         if !more {
             self.in_flight -= 1;
         }
-        if self.get(id).resources.is_disk_write() {
-            self.disk.on_complete(time::now());
-        }
+        self.record_disk_completion(id);
         let slot = self.get(id);
         if let OpResources::Accept(queue) = &slot.resources {
             let queue = queue.clone();
@@ -351,7 +376,6 @@ impl Ops {
     }
 
     /// Returns the resources of an in-flight operation, or `None` if it has completed.
-    #[cfg(feature = "simulator")]
     pub(crate) fn resources_of(&mut self, id: OpId) -> Option<&mut OpResources> {
         let slot = self.slots.get_mut(id.slot as usize)?;
         let running = matches!(slot.state, State::Awaited | State::Parked | State::Orphan);
@@ -370,6 +394,36 @@ impl Ops {
     }
 }
 
+/// Records a completion and wakes the task that waits for it. Calls `cancel` if a multishot accept must pause.
+pub(crate) fn deliver(
+    ops: &RefCell<Ops>,
+    recv_buffers: &RecvBuffers,
+    id: OpId,
+    result: i32,
+    flags: u32,
+    cancel: impl FnOnce(),
+) {
+    if cqueue::buffer_select(flags).is_some() {
+        recv_buffers.record_filled();
+    }
+    let copy = |bid, count| Bytes::copy_from_slice(recv_buffers.slice(bid, count));
+    let done = ops.borrow_mut().complete(id, result, flags, copy);
+    // Run destructors and wakers only now that nothing is borrowed.
+    if let Some(bid) = done.unwanted_buffer {
+        recv_buffers.recycle(bid);
+    }
+    drop(done.resources);
+    if let Some(accepted) = done.accepted {
+        if accepted.pause {
+            cancel();
+        }
+        accepted.queue.arrived.notify_one_waiting();
+    }
+    if let Some(waker) = done.waker {
+        waker.wake();
+    }
+}
+
 /// A completed operation: its result (a count or a negative errno), the completion flags, and its resources.
 pub(crate) struct Completion {
     pub(crate) result: i32,
@@ -380,7 +434,7 @@ pub(crate) struct Completion {
 /// A future that resolves when an operation completes.
 pub(crate) struct Op {
     id: Option<OpId>,
-    /// The ID is meaningful only on the thread that owns the ring.
+    /// The ID is meaningful only on the thread of its reactor.
     not_send: PhantomData<Rc<()>>,
 }
 
@@ -459,7 +513,7 @@ impl Drop for Op {
     fn drop(&mut self) {
         let Some(id) = self.id else { return };
         executor::try_with(|reactor| {
-            // After the reactor has exited, the slots are freed or leaked with the ring.
+            // After the reactor has exited, the slots are freed or leaked with the driver.
             let Some(driver) = reactor.map(executor::Reactor::driver) else { return };
             let mut ops = driver.ops().borrow_mut();
             let slot = ops.get(id);

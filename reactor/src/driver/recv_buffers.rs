@@ -1,10 +1,10 @@
 //! Provided receive buffers.
 //!
-//! The buffers are registered with the kernel as a buffer ring, and it picks one only when data arrives. Idle
-//! connections therefore hold no receive memory.
+//! A buffer is selected only when data arrives, so idle connections hold no receive memory.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::io;
+use std::mem::MaybeUninit;
 use std::ptr::{self, NonNull};
 use std::rc::Rc;
 use std::sync::atomic::{AtomicU16, Ordering};
@@ -18,15 +18,22 @@ use crate::sync::Notify;
 /// The ID of the buffer group within its ring.
 pub(crate) const GROUP: u16 = 0;
 
-/// The provided buffers of one ring. Pages are touched only when a buffer is first used.
+/// The provided buffers of one reactor. Pages are touched only when a buffer is first used.
 pub(crate) struct RecvBuffers {
-    entries: NonNull<BufRingEntry>,
+    free: FreeList,
     memory: NonNull<u8>,
-    tail: Cell<u16>,
     waits: Cell<u64>,
     /// The number of buffers that the kernel has filled and that have not been recycled yet.
     in_use: Cell<u16>,
     returned: Notify,
+}
+
+/// The buffers that are available for receives.
+enum FreeList {
+    /// A buffer ring that is registered with `io_uring`.
+    Ring { entries: NonNull<BufRingEntry>, tail: Cell<u16> },
+    /// Buffer IDs, with the most recently used one last.
+    Stack(RefCell<Vec<u16>>),
 }
 
 const ENTRIES_BYTES: usize = RECV_BUFFERS as usize * size_of::<BufRingEntry>();
@@ -34,16 +41,25 @@ const MEMORY_BYTES: usize = RECV_BUFFERS as usize * RECV_BUFFER_BYTES;
 const _: () = assert!(RECV_BUFFERS.is_power_of_two());
 
 impl RecvBuffers {
-    pub(super) fn register(ring: &IoUring) -> io::Result<Self> {
-        let entries = map(ENTRIES_BYTES)?.cast();
-        let buffers = Self {
-            entries,
+    fn new(free: FreeList) -> io::Result<Self> {
+        Ok(Self {
+            free,
             memory: map(MEMORY_BYTES)?,
-            tail: Cell::new(0),
             waits: Cell::new(0),
             in_use: Cell::new(0),
             returned: Notify::new(),
-        };
+        })
+    }
+
+    /// Creates buffers that the caller selects with [`fill`](Self::fill).
+    pub(crate) fn unregistered() -> io::Result<Self> {
+        Self::new(FreeList::Stack(RefCell::new((0..RECV_BUFFERS).rev().collect())))
+    }
+
+    /// Creates buffers that the kernel selects for the receives of `ring`.
+    pub(crate) fn register(ring: &IoUring) -> io::Result<Self> {
+        let entries = map(ENTRIES_BYTES)?.cast();
+        let buffers = Self::new(FreeList::Ring { entries, tail: Cell::new(0) })?;
         let address = entries.as_ptr().addr() as u64;
         // SAFETY: The mapping is page-aligned and has `RECV_BUFFERS` entries. It is unmapped only after the
         // ring is closed, because the driver owns both and drops the ring first.
@@ -67,12 +83,24 @@ impl RecvBuffers {
         unsafe { std::slice::from_raw_parts(self.buffer(bid), count) }
     }
 
+    /// Calls `receive` with a free, unregistered buffer. Returns its result, which is a count or a negative
+    /// errno, and the buffer's ID if it now holds data. The result is `-ENOBUFS` if no buffer is free.
+    pub(crate) fn fill(&self, receive: impl FnOnce(&mut [MaybeUninit<u8>]) -> i32) -> (i32, Option<u16>) {
+        let FreeList::Stack(stack) = &self.free else { panic!("the kernel selects registered buffers") };
+        let mut stack = stack.borrow_mut();
+        let Some(&bid) = stack.last() else { return (-libc::ENOBUFS, None) };
+        // SAFETY: The range is within the mapping, and nothing refers to a free buffer.
+        let result =
+            receive(unsafe { std::slice::from_raw_parts_mut(self.buffer(bid).cast(), RECV_BUFFER_BYTES) });
+        (result, if result > 0 { stack.pop() } else { None })
+    }
+
     /// Records that the kernel has filled a buffer.
     pub(super) fn record_filled(&self) {
         self.in_use.set(self.in_use.get() + 1);
     }
 
-    /// Returns a buffer to the kernel and wakes the first receiver that is waiting for one.
+    /// Frees a buffer and wakes the first receiver that is waiting for one.
     pub(crate) fn recycle(&self, bid: u16) {
         self.in_use.set(self.in_use.get() - 1);
         self.publish(bid);
@@ -80,24 +108,28 @@ impl RecvBuffers {
     }
 
     fn publish(&self, bid: u16) {
-        let tail = self.tail.get();
+        let (entries, next) = match &self.free {
+            FreeList::Ring { entries, tail } => (entries, tail),
+            FreeList::Stack(stack) => return stack.borrow_mut().push(bid),
+        };
+        let tail = next.get();
         let index = (tail & (RECV_BUFFERS - 1)) as usize;
         let address = self.buffer(bid).addr() as u64;
         // SAFETY: `index` is less than `RECV_BUFFERS`, the number of entries in the mapping.
-        let entry_ptr = unsafe { self.entries.add(index) };
+        let entry_ptr = unsafe { entries.add(index) };
         // SAFETY: The kernel does not read entries at or beyond the published tail, and only this thread
         // writes them.
         let entry = unsafe { &mut *entry_ptr.as_ptr() };
         entry.set_addr(address);
         entry.set_len(RECV_BUFFER_BYTES as u32);
         entry.set_bid(bid);
-        self.tail.set(tail.wrapping_add(1));
+        next.set(tail.wrapping_add(1));
         // SAFETY: The argument is the first entry, whose reserved field holds the ring's tail.
-        let tail_ptr = unsafe { BufRingEntry::tail(self.entries.as_ptr()) };
+        let tail_ptr = unsafe { BufRingEntry::tail(entries.as_ptr()) };
         // SAFETY: The pointer is valid and aligned for a `u16`. It is accessed atomically because the kernel
         // reads it concurrently.
         let published = unsafe { AtomicU16::from_ptr(tail_ptr.cast_mut()) };
-        published.store(self.tail.get(), Ordering::Release);
+        published.store(next.get(), Ordering::Release);
     }
 
     /// Waits in FIFO order for a free buffer after a receive failed with `ENOBUFS`. Hold the permit until the
@@ -130,8 +162,10 @@ impl Drop for RetryPermit {
 
 impl Drop for RecvBuffers {
     fn drop(&mut self) {
-        // SAFETY: `map` mapped this range, and nothing refers to it anymore.
-        unsafe { libc::munmap(self.entries.as_ptr().cast(), ENTRIES_BYTES) };
+        if let FreeList::Ring { entries, .. } = &self.free {
+            // SAFETY: `map` mapped this range, and nothing refers to it anymore.
+            unsafe { libc::munmap(entries.as_ptr().cast(), ENTRIES_BYTES) };
+        }
         // SAFETY: Same as for `entries`.
         unsafe { libc::munmap(self.memory.as_ptr().cast(), MEMORY_BYTES) };
     }

@@ -1,0 +1,189 @@
+//! What is specific to one I/O backend. The other tests run on whichever backend the host allows.
+
+use std::io::Write as _;
+use std::time::Duration;
+
+use bytes::Bytes;
+use reactor::limits::{ACCEPT_QUEUE_MAX, POOL_WORKERS_MAX};
+use reactor::{Backend, Builder, File, OpenOptions, Priority, SyncMethod, TcpStream};
+
+use crate::support::{listen, pair, poll_once, skips_without_io_uring};
+
+fn epoll() -> Builder {
+    Builder::new("epoll").backend(Backend::Epoll)
+}
+
+/// Runs `test` on an epoll reactor, and fails if it hangs.
+fn on_epoll(test: impl Future<Output = ()> + 'static) {
+    epoll().run(|| async { reactor::timeout(Duration::from_secs(60), test).await }).unwrap().unwrap();
+}
+
+async fn commit_and_read_back() {
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let path = dir.path().join("file");
+    let file = File::open(&path, &OpenOptions::new().write(true).create(true)).await.unwrap();
+    file.write_and_sync(Bytes::from_static(b"x"), 0, SyncMethod::LinkedFdatasync).await.unwrap();
+    assert_eq!(std::fs::read(path).unwrap(), b"x");
+}
+
+#[test]
+fn end_of_stream_that_arrives_with_data_is_reported() {
+    on_epoll(async {
+        let listener = listen();
+        let mut peer = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let (server, _) = listener.accept().await.unwrap();
+        let mut receive = Box::pin(server.recv());
+        assert!(poll_once(&mut receive).await.is_pending());
+        reactor::yield_now().await;
+        // Both arrive in one event, and no other follows.
+        peer.write_all(b"last").unwrap();
+        drop(peer);
+        assert_eq!(&*receive.await.unwrap(), b"last");
+        server.peer_closed().await;
+        server.readable().await.unwrap();
+        assert!(server.recv().await.unwrap().is_empty());
+    });
+}
+
+#[test]
+fn backlog_larger_than_the_accept_queue_is_accepted() {
+    on_epoll(async {
+        let listener = listen();
+        let connect = |_| std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let clients: Vec<_> = (0..=ACCEPT_QUEUE_MAX).map(connect).collect();
+        for client in &clients {
+            assert_eq!(listener.accept().await.unwrap().1, client.local_addr().unwrap());
+        }
+    });
+}
+
+#[test]
+fn detached_connection_can_return_under_its_old_descriptor() {
+    on_epoll(async {
+        let (client, mut server) = pair().await;
+        for _ in 0..10 {
+            client.send(vec![Bytes::from_static(b"x")]).await.unwrap();
+            assert_eq!(&*server.recv().await.unwrap(), b"x");
+            server = TcpStream::from_detached(server.detach().unwrap());
+        }
+    });
+}
+
+#[test]
+fn blocked_reads_do_not_delay_commits() {
+    on_epoll(async {
+        let dir = tempfile::tempdir().unwrap();
+        let fifo = dir.path().join("fifo");
+        assert!(std::process::Command::new("mkfifo").arg(&fifo).status().unwrap().success());
+        // Opening a FIFO for reading blocks until it has a writer.
+        let open =
+            |path: std::path::PathBuf| async move { File::open(&path, &OpenOptions::new().read(true)).await };
+        let readers: Vec<_> = (0..2 * POOL_WORKERS_MAX)
+            .map(|_| reactor::spawn(Priority::Latency, "open", open(fifo.clone())))
+            .collect();
+        while reactor::stats().operations_in_flight < readers.len() {
+            reactor::yield_now().await;
+        }
+        commit_and_read_back().await;
+        let _writer = std::fs::OpenOptions::new().write(true).open(&fifo).unwrap();
+        for reader in readers {
+            reader.await.unwrap();
+        }
+    });
+}
+
+#[test]
+fn commit_fails_if_its_sync_fails() {
+    let thread = std::thread::spawn(|| {
+        forbid(libc::SYS_fdatasync);
+        on_epoll(async {
+            let dir = tempfile::tempdir().unwrap();
+            let options = OpenOptions::new().write(true).create(true);
+            let file = File::open(&dir.path().join("file"), &options).await.unwrap();
+            let commit = file.write_and_sync(Bytes::from_static(b"x"), 0, SyncMethod::LinkedFdatasync);
+            assert_eq!(commit.await.unwrap_err().raw_os_error(), Some(libc::EPERM));
+        });
+    });
+    thread.join().unwrap();
+}
+
+#[test]
+fn epoll_works_without_threads_and_precise_timeouts() {
+    let thread = std::thread::spawn(|| {
+        for call in [libc::SYS_io_uring_setup, libc::SYS_epoll_pwait2, libc::SYS_clone, libc::SYS_clone3] {
+            forbid(call);
+        }
+        on_epoll(async {
+            reactor::sleep(Duration::from_micros(1500)).await;
+            commit_and_read_back().await;
+        });
+    });
+    thread.join().unwrap();
+}
+
+#[test]
+fn worker_threads_run_on_the_given_cpus() {
+    let all = reactor::allowed_cpus();
+    let (first, last) = (all[0], all[all.len() - 1]);
+    let found = epoll().cpu(Some(first)).worker_cpus(vec![last]).spawn(move || async move {
+        reactor::fixed_buffer().await;
+        let tasks = std::fs::read_dir("/proc/self/task").unwrap().flatten();
+        let mut statuses = tasks.filter_map(|task| std::fs::read_to_string(task.path().join("status")).ok());
+        let affinity = format!("Cpus_allowed_list:\t{last}\n");
+        statuses.any(|status| status.starts_with("Name:\tio-worker\n") && status.contains(&affinity))
+    });
+    assert!(found.unwrap().join().unwrap());
+}
+
+#[test]
+fn reactors_on_different_backends_wake_each_other() {
+    if skips_without_io_uring() {
+        return;
+    }
+    let ((ping, pings), (pong, pongs)) = (async_channel::bounded(1), async_channel::bounded(1));
+    let echo = Builder::new("ring").backend(Backend::IoUring).spawn(move || async move {
+        while let Ok(number) = pings.recv().await {
+            pong.send(number).await.unwrap();
+        }
+    });
+    on_epoll(async move {
+        for number in 0..100 {
+            ping.send(number).await.unwrap();
+            assert_eq!(pongs.recv().await, Ok(number));
+        }
+    });
+    echo.unwrap().join().unwrap();
+}
+
+#[test]
+fn forbidden_io_uring_gives_actionable_error() {
+    let thread = std::thread::spawn(|| {
+        forbid(libc::SYS_io_uring_setup);
+        assert!(Backend::probe_io_uring().is_err());
+        Builder::new("forbidden").backend(Backend::IoUring).run(|| async {}).unwrap_err()
+    });
+    let error = thread.join().unwrap();
+    assert_eq!(error.kind(), std::io::ErrorKind::PermissionDenied);
+    assert!(error.to_string().starts_with("io_uring is forbidden here: allow io_uring_setup"), "{error}");
+}
+
+/// Blocks a system call for the calling thread, as a container's seccomp profile does.
+#[allow(clippy::undocumented_unsafe_blocks, clippy::multiple_unsafe_ops_per_block)]
+fn forbid(system_call: libc::c_long) {
+    const LOAD: u16 = (libc::BPF_LD | libc::BPF_W | libc::BPF_ABS) as u16;
+    const JUMP_IF_EQUAL: u16 = (libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K) as u16;
+    const RETURN: u16 = (libc::BPF_RET | libc::BPF_K) as u16;
+    let step = |code, jt, jf, k| libc::sock_filter { code, jt, jf, k };
+    let mut filter = [
+        step(LOAD, 0, 0, 0), // load the system call number
+        step(JUMP_IF_EQUAL, 0, 1, system_call as u32),
+        step(RETURN, 0, 0, libc::SECCOMP_RET_ERRNO | libc::EPERM as u32),
+        step(RETURN, 0, 0, libc::SECCOMP_RET_ALLOW),
+    ];
+    let program = libc::sock_fprog { len: filter.len() as u16, filter: filter.as_mut_ptr() };
+    unsafe {
+        assert_eq!(libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0), 0);
+        let mode = libc::SECCOMP_MODE_FILTER;
+        assert_eq!(libc::prctl(libc::PR_SET_SECCOMP, mode, &raw const program), 0);
+    }
+}
