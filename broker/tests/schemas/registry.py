@@ -1,78 +1,95 @@
-"""Runs Karapace on a broker of the AMQP harness."""
+"""Provides a schema registry: the one at REGISTRY_URL, or else Apicurio Registry from REGISTRY_JAR.
+
+Clients reach it through a reverse proxy, so that any registry can be given TLS, a password and an outage.
+"""
 
 import base64
-import hashlib
-import json
+import contextlib
+import http.server
 import os
-import pathlib
+import ssl
 import subprocess
+import threading
 
 import harness
 import requests
 from confluent_kafka.schema_registry import SchemaRegistryClient
 
-HOME = pathlib.Path(os.environ["REGISTRY_DIR"])
-USER, PASSWORD = "reader", "registry-secret"
+LOGIN = "reader:registry-secret"
+BASE_PATH = "/registry"
 
 
-class Karapace:
+class Registry:
     def __init__(self):
-        self.port, self.process, self.log = harness.free_port(), None, harness.WORK / harness.unique("karapace")
+        self.port, self.is_down = harness.free_port(), False
         self.scheme = "https" if harness.SECURE else "http"
-        self.url = f"{self.scheme}://127.0.0.1:{self.port}"
+        self.url = f"{self.scheme}://127.0.0.1:{self.port}{BASE_PATH}"
         self.properties = harness.WORK / "registry.properties"
-        secure = f"basic.auth.user.info={USER}:{PASSWORD}\nschema.registry.ssl.truststore.location={harness.authority()}"
+        secure = f"basic.auth.user.info={LOGIN}\nschema.registry.ssl.truststore.location={harness.authority()}"
         self.properties.write_text(secure if harness.SECURE else "")
 
-    def start(self, broker):
-        settings = {
-            "bootstrap_uri": broker.kafka_address,
-            "port": self.port,
-            "advertised_hostname": "127.0.0.1",
-            "advertised_protocol": self.scheme,
-            "karapace_registry": "true",
-            "replication_factor": len(broker.nodes),
-            "waiting_time_before_acting_as_master_ms": 500,
-            "log_level": "INFO",
-        } | (security_settings(broker) if broker.secure else {})
-        environment = {f"KARAPACE_{name.upper()}": str(value) for name, value in settings.items()}
-        with open(self.log, "ab") as log:
-            command = [HOME / "venv/bin/python", "-m", "karapace"]
-            self.process = subprocess.Popen(command, cwd=HOME / "src", env=environment, stdout=log, stderr=log)
-        try:
-            harness.eventually(self.accepts_writes, "Karapace to become the primary", 120)
-        except AssertionError as error:
-            raise AssertionError(self.log.read_text()[-4000:]) from error
-
-    def accepts_writes(self):
-        assert self.process.poll() is None
-        options = {"auth": (USER, PASSWORD), "verify": harness.authority(), "timeout": 10}
-        try:
-            return requests.put(f"{self.url}/config", json={"compatibility": "BACKWARD"}, **options).ok
-        except requests.RequestException:
-            return False
-
-    def kill(self):
-        self.process.kill()
-        self.process.wait()
+    @contextlib.contextmanager
+    def running(self):
+        with contextlib.ExitStack() as stack:
+            upstream = os.environ.get("REGISTRY_URL") or stack.enter_context(apicurio())
+            proxy = stack.enter_context(http.server.ThreadingHTTPServer(("127.0.0.1", self.port), Forwarder))
+            proxy.registry, proxy.upstream = self, upstream.rstrip("/")
+            if harness.SECURE:
+                context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+                context.load_cert_chain(harness.certificate("registry"))
+                proxy.socket = context.wrap_socket(proxy.socket, server_side=True)
+            threading.Thread(target=proxy.serve_forever).start()
+            stack.callback(proxy.shutdown)
+            yield
 
     def client(self):
-        secure = {"basic.auth.user.info": f"{USER}:{PASSWORD}", "ssl.ca.location": harness.authority()}
+        secure = {"basic.auth.user.info": LOGIN, "ssl.ca.location": harness.authority()}
         return SchemaRegistryClient({"url": self.url, "timeout": 60} | (secure if harness.SECURE else {}))
 
 
-def security_settings(broker):
-    digest = base64.b64encode(hashlib.pbkdf2_hmac("sha256", PASSWORD.encode(), b"salt", 5000)).decode()
-    user = {"username": USER, "algorithm": "sha256", "salt": "salt", "password_hash": digest}
-    permission = {"username": USER, "operation": "Write", "resource": ".*"}
-    (users := harness.WORK / "users.json").write_text(json.dumps({"users": [user], "permissions": [permission]}))
-    return {
-        "security_protocol": "SASL_SSL",
-        "ssl_cafile": harness.authority(),
-        "sasl_mechanism": "SCRAM-SHA-256",
-        "sasl_plain_username": broker.user,
-        "sasl_plain_password": broker.password,
-        "server_tls_certfile": harness.certificate("registry"),
-        "server_tls_keyfile": harness.certificate("registry"),
-        "registry_authfile": users,
-    }
+class Forwarder(http.server.BaseHTTPRequestHandler):
+    def forward(self):
+        body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        if self.server.registry.is_down:
+            return
+        if harness.SECURE and self.headers["Authorization"] != f"Basic {base64.b64encode(LOGIN.encode()).decode()}":
+            self.send_error(401)
+            return
+        headers = {name: self.headers[name] for name in ("Accept", "Content-Type")}
+        url = self.server.upstream + self.path[len(BASE_PATH) :]
+        response = requests.request(self.command, url, data=body, headers=headers, timeout=60)
+        self.send_response(response.status_code)
+        self.send_header("Content-Length", len(response.content))
+        self.send_header("Connection", "close")
+        self.end_headers()
+        self.wfile.write(response.content)
+
+    do_GET = do_POST = forward
+
+    def log_message(self, *_):
+        """Keeps requests out of the test report."""
+
+
+@contextlib.contextmanager
+def apicurio():
+    """Runs Apicurio Registry with its schemas in memory, and yields the URL of its Confluent-compatible API."""
+    port, log = harness.free_port(), harness.WORK / "apicurio.log"
+    url = f"http://127.0.0.1:{port}/apis/ccompat/v6"
+    options = ["-XX:TieredStopAtLevel=1", "-Dquarkus.http.host=127.0.0.1", f"-Dquarkus.http.port={port}"]
+    with open(log, "wb") as output:
+        command = ["java", *options, "-jar", os.environ["REGISTRY_JAR"]]
+        process = subprocess.Popen(command, cwd=harness.WORK, stdout=output, stderr=output)
+
+    def is_ready():
+        assert process.poll() is None, log.read_text()[-4000:]
+        try:
+            return requests.get(f"{url}/subjects", timeout=10).ok
+        except requests.RequestException:
+            return False
+
+    try:
+        harness.eventually(is_ready, "Apicurio Registry to start", 120)
+        yield url
+    finally:
+        process.kill()
+        process.wait()

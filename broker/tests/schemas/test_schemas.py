@@ -1,4 +1,4 @@
-"""Karapace on the broker, and the decoding of records that confluent-kafka has serialized."""
+"""The decoding of records that confluent-kafka has serialized."""
 
 import datetime
 import decimal
@@ -11,20 +11,21 @@ import sys
 import sysconfig
 import unittest
 import uuid
+from unittest import mock
 
 import confluent_kafka
 import harness
 import requests
-from confluent_kafka.schema_registry import Schema, SchemaReference, SchemaRegistryError
+from confluent_kafka.schema_registry import Schema, SchemaReference
 from confluent_kafka.schema_registry.avro import AvroSerializer
 from confluent_kafka.schema_registry.json_schema import JSONSerializer
 from confluent_kafka.schema_registry.protobuf import ProtobufSerializer
 from confluent_kafka.serialization import SerializationContext
 from google.protobuf import json_format
 from playwright.sync_api import sync_playwright
-from registry import Karapace
+from registry import Registry
 
-REGISTRY = Karapace()
+REGISTRY = Registry()
 MOMENT = datetime.datetime(2026, 1, 31, 8, 30, 0, 123000, datetime.timezone.utc)
 
 
@@ -42,14 +43,12 @@ class Schemas(harness.BrokerTest):
     settings = {
         "console.schema.registry.url": REGISTRY.url,
         "console.schema.registry.config": REGISTRY.properties,
-        "log.cleaner.backoff.ms": 500,
     }
 
     @classmethod
     def setUpClass(cls):
         super().setUpClass()
-        cls.addClassCleanup(REGISTRY.kill)
-        REGISTRY.start(cls.broker)
+        cls.enterClassContext(REGISTRY.running())
 
     def setUp(self):
         super().setUp()
@@ -126,14 +125,15 @@ class Schemas(harness.BrokerTest):
         expected = [json_format.MessageToDict(each, **options) for each in messages]
         # When Karapace converts the serializer's descriptor to source, it turns the map into a repeated field.
         converted = expected[1] | {"weights": [{"key": "a", "value": 1.5}]}
-        self.assertEqual(self.consume(), [expected[0], converted, expected[2]])
+        self.assertIn(self.consume(), (expected, [expected[0], converted, expected[2]]))
         source = Schema(open("order.proto").read(), "PROTOBUF", [SchemaReference("common.proto", "common.proto", 1)])
         schema_id = self.client.register_schema(self.unique(), source)
         self.produce(b"\0" + schema_id.to_bytes(4, "big") + b"\2\2" + order.SerializeToString())
         self.assertEqual(self.consume()[-1], expected[1])
 
     def test_json_schema(self):
-        self.produce(JSONSerializer('{"title":"T","type":"object"}', self.client)({"n": 2**70}, self.as_value))
+        schema = {"$schema": "http://json-schema.org/draft-07/schema#", "title": "T", "type": "object"}
+        self.produce(JSONSerializer(json.dumps(schema), self.client)({"n": 2**70}, self.as_value))
         self.assertEqual(self.consume(), [{"n": 2**70}])
 
     def test_schema_id_in_header(self):
@@ -200,25 +200,8 @@ class Schemas(harness.BrokerTest):
                 page.get_by_text("Download value").click()
             self.assertEqual(download.value.path().read_bytes(), stored)
 
-    def test_registry_recovers_after_compaction_and_a_crash_of_everything(self):
+    def test_console_reports_an_outage_of_the_registry_and_recovers(self):
         self.produce(self.city("Oslo"))
-        subject, subjects = f"{self.topic}-value", self.client.get_subjects()
-        last_id = self.client.register_schema(subject, avro_record("Place"))
-        self.broker.cli("topic", "alter", "_schemas", "--config", "max.compaction.lag.ms=1000")
-
-        def is_compacted():
-            # Each check overwrites the registry's configuration, which is its first record.
-            return REGISTRY.accepts_writes() and self.broker.cli("consume", "_schemas", "-n", 1, "-f", "%o") != "0"
-
-        self.eventually(is_compacted, "the compaction of _schemas", 90)
-        REGISTRY.kill()
-        self.assertIn("cannot reach", self.console("search", self.topic)[0]["value_schema"]["error"])
-        for node in self.broker.nodes:
-            node.kill()
-        REGISTRY.start(self.broker.start())
-        client = REGISTRY.client()
-        self.assertCountEqual(client.get_subjects(), subjects)
-        self.assertEqual((client.get_versions(subject), self.consume()), ([1, 2], [{"city": "Oslo"}]))
-        with self.assertRaisesRegex(SchemaRegistryError, "409"):
-            client.register_schema(subject, avro_record("Place", required="int"))
-        self.assertEqual(client.register_schema(self.unique(), avro_record("New")), last_id + 1)
+        with mock.patch.object(REGISTRY, "is_down", True):
+            self.assertIn("cannot reach", self.console("search", self.topic)[0]["value_schema"]["error"])
+        self.assertEqual(self.console("search", self.topic)[0]["value"], '{"city":"Oslo"}')
