@@ -13,6 +13,7 @@ use std::hash::Hash;
 use broker_model::config::BrokerConfig;
 use broker_model::metadata::image::MetadataImage;
 use broker_model::metadata::records::Record;
+use broker_model::metadata::version::WITH_SELF_RECOVERY;
 use broker_model::metadata::view::{AccessError, View};
 use broker_model::session::Session;
 use wire::kafka::{ErrorCode, Str};
@@ -116,6 +117,15 @@ impl<'a> CommandContext<'a> {
             return Err(CommandError::new(ErrorCode::UnsupportedVersion, message));
         }
         Ok(Some(Record::Version { version }))
+    }
+
+    /// Like [`Self::require_versions`], for the regular expressions in `records`.
+    pub fn require_regex_version(&self, records: &[Record]) -> Result<Option<Record>, CommandError> {
+        let is_missing =
+            self.image.cluster_version() < WITH_SELF_RECOVERY && records.iter().any(Record::has_newer_regex);
+        self.require_versions(
+            is_missing.then_some(("This regular expression", WITH_SELF_RECOVERY)).into_iter(),
+        )
     }
 }
 

@@ -7,6 +7,7 @@ use std::io;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use broker_filter::regex::LinearRegex;
 use broker_model::session::Session;
 use broker_shard::shard::Shard;
 use reactor::BlockingThread;
@@ -40,8 +41,7 @@ impl JobScheduler {
     /// Checks that `pattern` is a valid subscription regex.
     pub async fn validate_regex(&self, client_key: ClientKey, pattern: Str) -> Result<(), GroupError> {
         let _permit = self.compiles.acquire(client_key).await;
-        let compiled =
-            run_on_thread(&COMPILE_THREAD, move |_| subscription_regex::compile(&pattern).map(drop)).await;
+        let compiled = run_on_thread(&COMPILE_THREAD, move |_| LinearRegex::kafka(&pattern).map(drop)).await;
         let invalid = |reason| {
             GroupError::new(
                 ErrorCode::InvalidRegularExpression,
@@ -67,7 +67,7 @@ impl JobScheduler {
     ) -> Result<Vec<T>, ErrorCode> {
         let _permit = self.matches.acquire(client_key).await;
         let work = move |started: Instant| {
-            let (regex, mut matching) = (subscription_regex::compile(&pattern).ok()?, Vec::new());
+            let (regex, mut matching) = (LinearRegex::kafka(&pattern).ok()?, Vec::new());
             for item in items {
                 if started.elapsed() > Duration::from_millis(limits::REGEX_FILTER_TIMEOUT_MS) {
                     return None;

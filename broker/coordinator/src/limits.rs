@@ -181,15 +181,6 @@ pub const UPGRADE_RETRY_MS: i64 = 3_000;
 /// Maximum distinct subscription regexes per group.
 pub const REGEXES_PER_GROUP_MAX: usize = 100;
 
-/// Maximum length of a regex, in bytes.
-pub const REGEX_BYTES_MAX: usize = 8 << 10;
-/// Maximum nesting depth of a regex.
-pub const REGEX_DEPTH_MAX: u32 = 50;
-/// Maximum named capture groups in a regex. Each takes memory in every matcher state: 4,000 would take 1 GB.
-pub const REGEX_NAMED_GROUPS_MAX: usize = 8;
-/// Maximum compiled size of a regex, in bytes.
-pub const REGEX_COMPILED_BYTES_MAX: usize = 512 << 10;
-
 /// Maximum size of the topic names that one regex matches, counting four extra bytes each. They form one
 /// record.
 pub const REGEX_RESULT_BYTES_MAX: usize = 1_000_000;

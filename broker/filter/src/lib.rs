@@ -8,6 +8,7 @@
 //! | `expression` | the tree of a filter and its evaluation, independent of any syntax |
 //! | `value` | the values in that tree, their conversions and arithmetic |
 //! | `pattern` | `LIKE` patterns and regular expressions |
+//! | [`regex`] | the bounded regular expressions of filters and of all other requests |
 //! | `tags` | the parser of tag expressions |
 //! | `lexer`, `parser` | the parser of SQL92 selectors |
 //! | `erlang_term`, `jms` | the parser of JMS selectors, which `rabbitmq-jms` sends as Erlang terms |
@@ -23,6 +24,7 @@ mod jms;
 mod lexer;
 mod parser;
 mod pattern;
+pub mod regex;
 mod tags;
 mod value;
 
@@ -35,6 +37,8 @@ use wire::kafka::record_view::RecordView;
 
 use crate::expression::Condition;
 pub use crate::jms::JmsSelector;
+use crate::regex::LinearRegex;
+use crate::regex::budget::Budget;
 
 /// The length of the longest filter.
 pub const SOURCE_BYTES_MAX: usize = 4096;
@@ -42,8 +46,6 @@ pub const SOURCE_BYTES_MAX: usize = 4096;
 pub const TERMS_MAX: usize = 64;
 /// The depth to which parentheses, `NOT` and signs can be nested.
 pub const DEPTH_MAX: usize = 16;
-/// The size of a compiled regular expression.
-pub const REGEX_BYTES_MAX: usize = 64 << 10;
 /// The length of the longest JMS selector, as an Erlang term.
 pub const JMS_BYTES_MAX: usize = 64 << 10;
 /// The depth to which a JMS selector can be nested. Each operator in a chain such as `a OR b OR c` adds a level.
@@ -57,6 +59,8 @@ struct Parsed {
     source: Box<str>,
     fingerprint: u64,
     condition: Condition,
+    /// The text of each regular expression in the condition.
+    regexes: Vec<String>,
 }
 
 /// The reason why a text is not a filter.
@@ -75,6 +79,22 @@ impl Filter {
     /// # Errors
     /// Fails if the text is empty or malformed, exceeds a limit, or compares values that can never be compared.
     pub fn parse(source: &str) -> Result<Self, ParseError> {
+        Self::parse_within(source, Budget::DEFAULT)
+    }
+
+    /// Parses a filter that was validated when it was stored, possibly by a version with wider limits. It must keep
+    /// working, because a queue discards the records that its filter does not select.
+    pub fn parse_stored(source: &str) -> Result<Self, ParseError> {
+        Self::parse_within(source, Budget::STORED)
+    }
+
+    /// Returns whether `source` is a filter that a node before cluster version 14 cannot parse.
+    pub fn needs_upgrade(source: &str) -> bool {
+        Self::parse(source)
+            .is_ok_and(|filter| !filter.0.regexes.iter().all(|regex| LinearRegex::suits_older_nodes(regex)))
+    }
+
+    fn parse_within(source: &str, budget: Budget) -> Result<Self, ParseError> {
         if source.len() > SOURCE_BYTES_MAX {
             let reason = format!("a filter can have at most {SOURCE_BYTES_MAX} bytes");
             return Err(ParseError::new(source, SOURCE_BYTES_MAX, reason));
@@ -82,9 +102,12 @@ impl Filter {
         if source.trim().is_empty() {
             return Err(ParseError::new(source, 0, "the filter is empty; use * to select all records"));
         }
-        let condition = tags::parse(source).unwrap_or_else(|| parser::parse(source))?;
+        let (condition, regexes) = match tags::parse(source) {
+            Some(tags) => (tags?, Vec::new()),
+            None => parser::parse(source, budget)?,
+        };
         let fingerprint = SipHasher13::new().hash(source.as_bytes());
-        Ok(Self(Arc::new(Parsed { source: source.into(), fingerprint, condition })))
+        Ok(Self(Arc::new(Parsed { source: source.into(), fingerprint, condition, regexes })))
     }
 
     /// Returns whether the filter is true for `record`. A filter whose value is unknown does not match.

@@ -20,6 +20,7 @@ use wire::kafka::reserved_headers::TAG;
 use crate::expression::{Condition, Operand};
 use crate::lexer::{Kind, Token, is_reserved, tokenize};
 use crate::pattern::{Part, Pattern};
+use crate::regex::budget::Budget;
 use crate::value::{Arithmetic, Comparison, Number};
 use crate::{DEPTH_MAX, ParseError, TERMS_MAX};
 
@@ -46,15 +47,23 @@ const FIELDS: [(&str, Operand); 5] = [
 
 type Result<T> = std::result::Result<T, ParseError>;
 
-/// Parses a whole selector.
-pub(crate) fn parse(source: &str) -> Result<Condition> {
-    let mut parser = Parser { source, tokens: tokenize(source)?, next: 0, terms: 0, depth: 0 };
+/// Parses a whole selector. Also returns the text of its regular expressions.
+pub(crate) fn parse(source: &str, budget: Budget) -> Result<(Condition, Vec<String>)> {
+    let mut parser = Parser {
+        source,
+        tokens: tokenize(source)?,
+        next: 0,
+        terms: 0,
+        depth: 0,
+        budget,
+        regexes: Vec::new(),
+    };
     let node = parser.or()?;
     let condition = parser.condition(node)?;
     if parser.peek().kind != Kind::End {
         return Err(parser.expected("AND, OR or the end of the filter"));
     }
-    Ok(condition)
+    Ok((condition, parser.regexes))
 }
 
 struct Parser<'a> {
@@ -64,6 +73,8 @@ struct Parser<'a> {
     next: usize,
     terms: usize,
     depth: usize,
+    budget: Budget,
+    regexes: Vec<String>,
 }
 
 /// A parsed expression. Whether a parenthesis opens a condition or an operand is known only at its end.
@@ -141,7 +152,10 @@ impl<'a> Parser<'a> {
             negate_if(is_negated, Condition::IsNull(left.operand))
         } else if let Some(is_negated) = self.accept_any(&[("~", false), ("!~", true)]) {
             let start = self.peek().start;
-            let pattern = Pattern::regex(&self.string()?).map_err(|error| self.error(start, error))?;
+            let regex = self.string()?;
+            let pattern =
+                Pattern::regex(&regex, &mut self.budget).map_err(|error| self.error(start, error))?;
+            self.regexes.push(regex);
             negate_if(is_negated, Condition::Matches(self.typed(left, Type::Text)?, pattern))
         } else {
             let is_negated = self.accept("NOT");

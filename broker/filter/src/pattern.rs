@@ -1,8 +1,7 @@
 //! Patterns for text: SQL's `LIKE` and regular expressions.
 
-use regex::bytes::{Regex, RegexBuilder};
-
-use crate::REGEX_BYTES_MAX;
+use crate::regex::budget::Budget;
+use crate::regex::{LinearRegex, RegexError};
 
 /// A compiled pattern.
 #[derive(Debug)]
@@ -10,7 +9,7 @@ pub(crate) enum Pattern {
     /// Matches if the parts cover the whole text.
     Like(Vec<Part>),
     /// Matches anywhere in the text, unless the expression is anchored.
-    Regex(Regex),
+    Regex(LinearRegex),
 }
 
 /// A part of a `LIKE` pattern.
@@ -29,9 +28,7 @@ pub(crate) enum PatternError {
     #[error("the escape character {0} must be followed by %, _ or itself")]
     Escape(char),
     #[error("invalid regular expression: {0}")]
-    RegexSyntax(String),
-    #[error("the compiled regular expression exceeds {REGEX_BYTES_MAX} bytes; use smaller repetition counts")]
-    RegexSize,
+    Regex(RegexError),
 }
 
 impl Pattern {
@@ -58,20 +55,8 @@ impl Pattern {
         Ok(Self::Like(parts))
     }
 
-    /// Compiles a regular expression. Its classes are ASCII unless it starts with `(?u)`, because a few Unicode
-    /// classes would exceed the size limit.
-    pub(crate) fn regex(pattern: &str) -> Result<Self, PatternError> {
-        let mut builder = RegexBuilder::new(pattern);
-        builder.unicode(false).size_limit(REGEX_BYTES_MAX).dfa_size_limit(REGEX_BYTES_MAX);
-        builder.build().map(Self::Regex).map_err(|error| match error {
-            regex::Error::CompiledTooBig(_) => PatternError::RegexSize,
-            error => {
-                // The lines before the last one repeat the expression.
-                let message = error.to_string();
-                let reason = message.lines().last().unwrap_or_default().trim_start_matches("error: ");
-                PatternError::RegexSyntax(reason.to_owned())
-            }
-        })
+    pub(crate) fn regex(pattern: &str, budget: &mut Budget) -> Result<Self, PatternError> {
+        LinearRegex::filter(pattern, budget).map(Self::Regex).map_err(PatternError::Regex)
     }
 
     /// Returns whether `text` matches. The time is at most proportional to the product of both lengths.

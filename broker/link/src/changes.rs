@@ -48,10 +48,8 @@ impl Change {
             if context.image.links().all().count() >= LINKS_MAX {
                 return Err(invalid(format!("A cluster can have at most {LINKS_MAX} links.")));
             }
-            Ok(version
-                .into_iter()
-                .chain([LinkChange::Define(definition.clone()).into_record(&name)])
-                .collect())
+            let records = [LinkChange::Define(definition.clone()).into_record(&name)];
+            Ok(context.require_regex_version(&records)?.or(version).into_iter().chain(records).collect())
         }))
     }
 

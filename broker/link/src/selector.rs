@@ -1,13 +1,15 @@
 //! The regular expressions that select topics and groups.
 
+use std::sync::Arc;
+
 use broker_controller::command::CommandError;
-use broker_model::metadata::messaging::pattern::Pattern;
+use broker_filter::regex::NameRegex;
 use broker_model::metadata::records::link::LinkDefinition;
 use broker_server::operations::invalid;
 
 /// A regular expression that must match a whole name, as in Kafka.
 #[derive(Clone)]
-pub(crate) struct Selector(Option<Pattern>);
+pub(crate) struct Selector(Option<Arc<NameRegex>>);
 
 /// The expressions of a link. Compiling them is slow, so the control loop does it only once.
 #[derive(Clone)]
@@ -27,8 +29,8 @@ impl Selector {
     /// Compiles an expression. `None` selects the link as a whole.
     pub(crate) fn new(expression: Option<&str>) -> Result<Self, CommandError> {
         let compile = |text: &str| {
-            Pattern::new(text)
-                .and_then(|_| Pattern::new(&format!("^(?:{text})$")))
+            NameRegex::new(text)
+                .map(Arc::new)
                 .map_err(|reason| invalid(format!("'{text:.100}' is not a regular expression: {reason}.")))
         };
         expression.map(compile).transpose().map(Self)
@@ -39,6 +41,6 @@ impl Selector {
     }
 
     pub(crate) fn matches(&self, name: &str) -> bool {
-        self.0.as_ref().is_none_or(|pattern| pattern.matches(name))
+        self.0.as_ref().is_none_or(|pattern| pattern.is_whole_match(name))
     }
 }

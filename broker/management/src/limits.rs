@@ -31,8 +31,6 @@ pub(crate) const PAGE_SIZE_DEFAULT: usize = 100;
 pub(crate) const PAGE_SIZE_MAX: usize = 500;
 /// The number of names in `columns`.
 pub(crate) const COLUMNS_MAX: usize = 100;
-/// The compiled size of the regular expression of a listing.
-pub(crate) const REGEX_BYTES_MAX: usize = 1 << 20;
 
 /// The number of messages that one request gets or peeks at.
 pub(crate) const MESSAGES_MAX: u64 = 10_000;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use broker_filter::regex::{self, NameRegex};
 use broker_server::yielding;
-use regex::{Regex, RegexBuilder};
 use serde_json::{Map, Value, json};
 
 use crate::document::{open_object, write_array, write_member};
@@ -28,7 +28,7 @@ pub(crate) struct Listing {
     /// The page number, from 1, and the page size.
     page: Option<(usize, usize)>,
     /// The filter on names. As in RabbitMQ, it applies only together with `page`.
-    name: Option<Regex>,
+    name: Option<NameRegex>,
     /// The parameter `contains` in lower case. This extension also filters items without a name, and needs no `page`.
     contains: Option<String>,
     /// The paths of the members by which items are sorted, with dots between their parts.
@@ -57,11 +57,7 @@ impl Listing {
             .transpose()?;
         let name = request.parameter("name").filter(|_| page.is_some()).map(|name| {
             let pattern = if request.flag("use_regex") { name } else { regex::escape(&name) };
-            let regex = RegexBuilder::new(&pattern)
-                .case_insensitive(true)
-                .size_limit(limits::REGEX_BYTES_MAX)
-                .build();
-            regex.map_err(|error| {
+            NameRegex::new(&format!("(?i){pattern}")).map_err(|error| {
                 Failure::bad_request(format!("invalid regular expression in 'name': {error}"))
             })
         });

@@ -51,11 +51,9 @@ pub const DEFINITION_NAME_BYTES_MAX: usize = 255;
 pub const ARGUMENTS_BYTES_MAX: usize = 32 << 10;
 /// The number of bytes of a virtual host's name that its topic prefix keeps.
 pub const NAMESPACE_STEM_BYTES_MAX: usize = 128;
-/// The maximum length of a permission or policy pattern in bytes.
+/// The maximum length of a filter in a topic permission, in bytes.
 pub const PATTERN_BYTES_MAX: usize = 4 << 10;
-/// The maximum size of each automaton that a permission or policy pattern compiles to.
-pub const PATTERN_COMPILED_BYTES_MAX: usize = 1 << 20;
-/// The number of backtracking steps after which a permission or policy pattern counts as not matching.
-pub const PATTERN_BACKTRACKS_MAX: usize = 20_000;
 /// The number of filters in the MQTT topic permissions of one user.
 pub const TOPIC_PERMISSION_FILTERS_MAX: usize = 128;
+/// The number of loss reports whose details the metadata keeps. Further ones are only counted.
+pub const LOSS_REPORTS_MAX: usize = 100;

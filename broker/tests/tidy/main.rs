@@ -390,6 +390,19 @@ const RATE_LIMIT_EXEMPT_MESSAGES: [&str; 34] = [
     "failed to encode group records",
 ];
 
+/// Only constants and the operator's configuration may bypass the limits of `broker_filter::regex`.
+#[test]
+fn regular_expressions_of_clients_are_bounded() {
+    let exempt = ["filter/src/regex/", "model/src/config/", "security/src/auth/", "cli/src/debug.rs"];
+    for (path, text) in crate_sources() {
+        let compiles = [" Regex::new", "(Regex::new", "::Regex::new", "RegexBuilder"]
+            .iter()
+            .any(|call| text.contains(call));
+        let is_exempt = !is_source(&path) || exempt.iter().any(|part| path.contains(part));
+        assert!(!compiles || is_exempt, "{path}: use broker_filter::regex");
+    }
+}
+
 #[test]
 fn client_triggered_logs_are_rate_limited() {
     let dirs = ["kafka", "server", "coordinator", "shard"].map(|name| format!("broker/{name}/src/"));

@@ -20,7 +20,7 @@ use broker_model::metadata::messaging::bindings::{Binding, Destination};
 use broker_model::metadata::messaging::declaration::{ExchangeDeclaration, QueueDeclaration};
 use broker_model::metadata::messaging::policy::Policy;
 use broker_model::metadata::messaging::topic_permissions::TopicPermissions;
-use broker_model::metadata::messaging::vhost::{DEFAULT_VHOST, Vhost};
+use broker_model::metadata::messaging::vhost::{DEFAULT_VHOST, Permissions, Vhost};
 use broker_model::metadata::records::Record;
 use broker_model::metadata::records::acl::{Access, Pattern, Permission, Resource};
 use broker_model::metadata::records::messaging::{ExchangeRecord, MessagingRecord, QueueRecord};
@@ -92,6 +92,7 @@ pub(crate) fn command(definition: Definition, origin: Origin) -> Decide<Outcome>
         let planned = plan(context, &definition, origin).and_then(|mut records| {
             records.retain(|record| !matches!(record, Record::Version { .. }));
             if !records.is_empty() {
+                let version = context.require_regex_version(&records)?.or(version);
                 records.splice(..0, version);
                 context.image.apply(&records).map_err(|inconsistency| failed(inconsistency.0))?;
             }
@@ -176,9 +177,7 @@ fn plan(context: &mut CommandContext<'_>, definition: &Definition, origin: Origi
             // The user may be known only to a JAAS file or an identity provider.
             check_user_name(user)?;
             let patterns = [configure, write, read].map(String::clone);
-            Ok(vec![
-                MessagingRecord::Permissions { vhost: vhost.clone(), user: user.clone(), patterns }.into(),
-            ])
+            Ok(vec![Permissions::new(&patterns).map_err(failed)?.to_record(vhost, user).into()])
         }
         Definition::Exchange(exchange) => add_exchange(context, exchange.clone(), origin),
         Definition::Queue(queue) => add_queue(context, queue.clone(), origin),

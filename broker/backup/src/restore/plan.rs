@@ -2,13 +2,13 @@
 
 use broker_bucket::Bucket;
 use broker_controller::command::{CommandContext, Decision, Mode};
+use broker_filter::regex::NameRegex;
 use broker_model::config::topic_config::{self, MIRROR_SOURCE};
 use broker_model::metadata::image::MetadataImage;
 use broker_model::metadata::records::Record;
 use broker_model::metadata::topic_name;
 use broker_model::session::Session;
 use broker_server::context::Context;
-use regex::Regex;
 use wire::kafka::Uuid;
 
 use crate::admin::Arguments;
@@ -21,7 +21,7 @@ use crate::format::Index;
 pub(super) struct Plan {
     pub(super) index: Index,
     arguments: Arguments,
-    pattern: Option<Regex>,
+    pattern: Option<NameRegex>,
 }
 
 /// Checks a request for a restore before anything is changed, and decides whether it restores only topics.
@@ -92,8 +92,7 @@ pub(crate) async fn validate(context: &Context, source: &Bucket, arguments: &mut
 
 impl Plan {
     pub(super) fn new(arguments: Arguments, index: Index) -> Result<Self> {
-        let pattern =
-            arguments.topics.as_ref().map(|pattern| Regex::new(&format!("^(?:{pattern})$"))).transpose();
+        let pattern = arguments.topics.as_deref().map(NameRegex::new).transpose();
         let pattern =
             pattern.map_err(|error| failed(format!("The pattern for topics is invalid: {error}")))?;
         Ok(Self { index, arguments, pattern })
@@ -104,7 +103,7 @@ impl Plan {
             Definition::Topic(TopicDefinition { name, .. }) | Definition::View { name, .. }
                 if !topic_name::is_internal(name) =>
             {
-                self.pattern.as_ref().is_none_or(|pattern| pattern.is_match(name))
+                self.pattern.as_ref().is_none_or(|pattern| pattern.is_whole_match(name))
             }
             Definition::Acl(_) if !self.index.enforces_acls => false,
             _ => !self.arguments.topics_only,

@@ -1,6 +1,6 @@
 //! The conditions that a record must meet to match a search.
 
-use regex::bytes::{Regex, RegexBuilder};
+use broker_filter::regex::{self, LinearRegex};
 use wire::kafka::record::Record;
 
 use crate::args::records::SearchArgs;
@@ -10,7 +10,7 @@ use crate::record_filter;
 /// The conditions of a search, all of which must hold.
 pub(super) struct Filter<'a> {
     key: Option<&'a str>,
-    value: Option<Regex>,
+    value: Option<LinearRegex>,
     /// Header names, each with the required value, if any.
     headers: Vec<(&'a str, Option<&'a str>)>,
     expression: Option<broker_filter::Filter>,
@@ -20,7 +20,7 @@ impl<'a> Filter<'a> {
     pub(super) fn new(args: &'a SearchArgs) -> Result<Self, CliError> {
         let value = args.value.as_ref().map(|text| {
             let pattern = if args.regex { text.clone() } else { regex::escape(text) };
-            let regex = RegexBuilder::new(&pattern).case_insensitive(args.ignore_case).build();
+            let regex = LinearRegex::search(&pattern, args.ignore_case);
             regex.map_err(|error| CliError::Usage(format!("invalid regular expression for --value: {error}")))
         });
         let header = |text: &'a String| match text.split_once('=').or_else(|| text.split_once(':')) {

@@ -157,7 +157,8 @@ impl Command for AlterConfigs {
         let adopted_version = context
             .require_versions(set.clone().map(|(name, _)| (name.as_str(), min_version_of_setting(name))))?;
         let set = set.map(|(name, value)| resource.record(name, Some(value)));
-        let records = removed.chain(set).chain(adopted_version).collect();
+        let mut records: Vec<_> = removed.chain(set).collect();
+        records.extend(context.require_regex_version(&records)?.or(adopted_version));
         Ok(Decision { records, response: () })
     }
 }

@@ -141,7 +141,7 @@ pub(super) fn create(context: &mut CommandContext<'_>, topic: &CreateTopic) -> D
         name: name.clone(),
         value: Some(value.clone()),
     }));
-    records.extend(adopted_version);
+    records.extend(context.require_regex_version(&records)?.or(adopted_version));
     let response = CreatedTopic {
         id: if context.mode == Mode::Apply { id } else { Uuid::ZERO },
         name: topic.name.detached(),

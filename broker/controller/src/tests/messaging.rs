@@ -1,8 +1,9 @@
 //! Tests the topics of AMQP queues, and what a restart or the deletion of a user removes.
 
 use broker_model::metadata::messaging::declaration::QueueDeclaration;
+use broker_model::metadata::messaging::policy::Policy;
 use broker_model::metadata::messaging::vhost::VhostAttributes;
-use broker_model::metadata::version::{OLDEST, WITH_MESSAGING};
+use broker_model::metadata::version::{OLDEST, WITH_MESSAGING, WITH_SELF_RECOVERY};
 use bytes::Bytes;
 use wire::amqp::{Exception, Table};
 
@@ -144,4 +145,25 @@ fn deleting_the_last_credential_revokes_permissions() {
         image.messaging().mentions_user("ann")
     };
     assert!(has_permissions_after(&[1]) && !has_permissions_after(&[1, 2]));
+}
+
+#[test]
+fn only_patterns_that_older_nodes_refuse_require_a_newer_version() {
+    for (pattern, is_newer) in [(r"^(?!amq\.)\w+$", false), (r"^\w{32}$", true), (r"[\w-.]", true)] {
+        let definition = Table::default().with("max-length", 1);
+        let policy = Policy {
+            name: "p".into(),
+            pattern: pattern.into(),
+            apply_to: "all".into(),
+            priority: 0,
+            definition,
+        };
+        let image = image_after(|control| _ = change(control, "/", VhostChange::PutPolicy(policy)).unwrap());
+        assert_eq!(image.cluster_version() == WITH_SELF_RECOVERY, is_newer, "{pattern}");
+    }
+    for (filter, is_newer) in [(r"a ~ '\w{32}'", false), (r"a ~ '[\w-.]'", true)] {
+        let image =
+            image_after(|control| alter(control, 32, "g", &[("share.filter", 0, Some(filter))]).unwrap());
+        assert_eq!(image.cluster_version() == WITH_SELF_RECOVERY, is_newer, "{filter}");
+    }
 }

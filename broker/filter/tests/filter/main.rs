@@ -4,6 +4,7 @@ mod errors;
 mod evaluation;
 mod jms;
 mod random;
+mod regexes;
 
 use broker_filter::Filter;
 use wire::kafka::batch_builder::{BatchBuilder, NewRecord};

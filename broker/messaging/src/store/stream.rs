@@ -92,7 +92,7 @@ pub(super) async fn open(
     };
     reactor::timeout(STREAM_OPEN_TIMEOUT, established).await.map_err(|_| StoreError::Unavailable)?;
     partition.check_epoch(-1)?;
-    let filter = queue.settings.filter.as_deref().map(Filter::parse).transpose();
+    let filter = queue.settings.filter.as_deref().map(Filter::parse_stored).transpose();
     let watch = Watch::new(1);
     partition.watch(&watch, 0);
     let store = Rc::new(StreamStore {

@@ -234,7 +234,9 @@ impl Definition {
             Check::EachOf(choices) if !elements(text).all(|element| choices.contains(&element)) => {
                 Err(format!("String must be one of: {}", choices.join(", ")))
             }
-            Check::Filter => Filter::read(Some(text)).map(drop),
+            Check::Filter => {
+                Filter::parse(text.trim()).map(drop).map_err(|error| format!("The filter is invalid {error}"))
+            }
             Check::NotEmpty
                 if text.is_empty() || self.kind == Kind::List && elements(text).next().is_none() =>
             {
@@ -356,7 +358,7 @@ impl Setting for String {
 impl Setting for Filter {
     const KIND: Kind = Kind::String;
     fn read(text: Option<&str>) -> Result<Self, String> {
-        Self::parse(text.ok_or("a value is required")?.trim())
+        Self::parse_stored(text.ok_or("a value is required")?.trim())
             .map_err(|error| format!("The filter is invalid {error}"))
     }
 }

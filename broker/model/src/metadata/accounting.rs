@@ -3,12 +3,11 @@
 //!
 //! Sizes are computed from string lengths and fixed overheads, not measured.
 
-use broker_filter::REGEX_BYTES_MAX;
+use broker_filter::regex::FILTER_COMPILED_BYTES_MAX;
 
 use crate::config::topic_config::Overrides;
 use crate::metadata::client_quotas::{QuotaEntity, Quotas};
 use crate::metadata::image::Topic;
-use crate::metadata::messaging::pattern::needs_compiling;
 use crate::metadata::records::messaging::MessagingRecord;
 use crate::metadata::view_topic::VIEW_FILTER;
 
@@ -26,14 +25,14 @@ const QUOTA_ENTITY_OVERHEAD_BYTES: u64 = 256;
 const DEFINITION_OVERHEAD_BYTES: u64 = 768;
 /// The size of the exchanges that a new virtual host has.
 const PREDECLARED_EXCHANGES_BYTES: u64 = 2 << 10;
-/// The typical size of a compiled permission or policy pattern.
-const PATTERN_OVERHEAD_BYTES: u64 = 8 << 10;
 
 /// Returns the bytes charged for a topic's name and overrides.
 pub(super) fn topic_bytes(topic: &Topic) -> u64 {
     // Each regular expression in a filter follows a tilde, and is held in compiled form.
     let expressions = topic.overrides.get(VIEW_FILTER).map_or(0, |filter| filter.matches('~').count());
-    string_bytes(&topic.name) + overrides_bytes(&topic.overrides) + (expressions * REGEX_BYTES_MAX) as u64
+    string_bytes(&topic.name)
+        + overrides_bytes(&topic.overrides)
+        + (expressions * FILTER_COMPILED_BYTES_MAX) as u64
 }
 
 /// Returns the bytes charged for a group's overrides, or 0 if it has none.
@@ -46,13 +45,10 @@ pub(super) fn quota_bytes(entity: QuotaEntity<'_>, quotas: Option<&Quotas>) -> u
     quotas.map_or(0, |_| QUOTA_ENTITY_OVERHEAD_BYTES + entity.name_bytes() as u64 * STRING_COPIES)
 }
 
-/// Returns the bytes charged for the definition that a record creates.
+/// Returns the bytes charged for the definition that a record creates, except for its compiled patterns.
 pub(super) fn definition_bytes(record: &MessagingRecord) -> u64 {
-    let compiled = |pattern: &String| if needs_compiling(pattern) { PATTERN_OVERHEAD_BYTES } else { 0 };
     let derived = match record {
         MessagingRecord::Namespace { .. } => PREDECLARED_EXCHANGES_BYTES,
-        MessagingRecord::Policy { pattern, .. } => compiled(pattern),
-        MessagingRecord::Permissions { patterns, .. } => patterns.iter().map(compiled).sum(),
         _ => 0,
     };
     DEFINITION_OVERHEAD_BYTES + derived + record.bytes() as u64 * STRING_COPIES

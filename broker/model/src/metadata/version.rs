@@ -17,10 +17,18 @@
 //! | 11 | higher limits on topics, and the state of the disks of a node; a standalone node adopts it with its second disk |
 //! | 12 | tiered storage, links, cluster backups and tenants; a standalone node adopts it when it first uses one |
 //! | 13 | MQTT and memory topics; a standalone node adopts it when it first stores metadata for one |
+//! | 14 | timed elections, loss reports and reports of write faults; PCRE's syntax in regular expressions, with which a standalone node adopts it |
+
+use broker_filter::Filter;
+use broker_filter::regex::NameRegex;
+use wire::amqp::{Table, Value};
 
 use super::client_quotas::Quota;
 use super::image::{MetadataImage, Node};
+use super::messaging::arguments::FILTER;
 use super::records::Record;
+use super::records::link::LinkChange;
+use super::records::messaging::MessagingRecord;
 use crate::config::broker_ids::{DIRECT_NODE_MAX, IDS_PER_NODE};
 pub use crate::config::node_roles::{NEWEST, NodeRoles, OLDEST};
 use crate::ids::NodeId;
@@ -71,6 +79,8 @@ pub const WITH_REMOTE: u8 = 12;
 pub const WITH_MQTT: u8 = 13;
 /// The first version with memory topics. An older node cannot parse `durability=memory`.
 pub const WITH_MEMORY_TOPICS: u8 = 13;
+/// The first version with timed elections and [loss reports](super::losses) (decision 0081).
+pub const WITH_SELF_RECOVERY: u8 = 14;
 
 /// Returns the lowest cluster version that supports a topic setting or a group setting. An older node would store
 /// the setting, but neither apply nor describe it.
@@ -102,6 +112,32 @@ impl Quota {
 }
 
 impl Record {
+    /// Returns whether the record has a regular expression that requires [`WITH_SELF_RECOVERY`]. An older node would
+    /// exit when it applies the record, or ignore the filter. This compiles the expression.
+    pub fn has_newer_regex(&self) -> bool {
+        match self {
+            Self::TopicConfig { name, value: Some(value), .. }
+            | Self::GroupConfig { name, value: Some(value), .. } => {
+                matches!(name.as_str(), "view.filter" | "share.filter") && Filter::needs_upgrade(value.trim())
+            }
+            Self::Link(link) => {
+                let LinkChange::Define(link) = &link.change else { return false };
+                [&link.topics, &link.groups].iter().any(|pattern| NameRegex::needs_upgrade(pattern))
+            }
+            Self::Messaging(record) => match &**record {
+                MessagingRecord::Policy { pattern, .. } => NameRegex::needs_upgrade(pattern),
+                MessagingRecord::Permissions { patterns, .. } => {
+                    patterns.iter().any(|pattern| NameRegex::needs_upgrade(pattern))
+                }
+                MessagingRecord::Queue(queue) => Table::decode(&queue.arguments).is_ok_and(|arguments| {
+                    arguments.get(FILTER).and_then(Value::as_str).is_some_and(Filter::needs_upgrade)
+                }),
+                _ => false,
+            },
+            _ => false,
+        }
+    }
+
     /// Returns the lowest cluster version that supports this record type.
     pub fn min_cluster_version(&self) -> u8 {
         let of_quota = |name: &str| Quota::from_name(name).map_or(OLDEST, Quota::min_cluster_version);
@@ -116,6 +152,7 @@ impl Record {
             Self::Messaging(_) => WITH_MESSAGING,
             Self::Disks { .. } => WITH_DISKS,
             Self::Remote(_) | Self::Backup(_) | Self::Link(_) => WITH_REMOTE,
+            Self::UnprovenElection { .. } | Self::Loss(_) => WITH_SELF_RECOVERY,
             _ => OLDEST,
         }
     }

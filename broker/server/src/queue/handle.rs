@@ -294,7 +294,7 @@ pub fn resolve_config(context: &Context, group: &str) -> ShareConfig {
 
 /// Parses a group's filter, which was validated when it was set.
 fn parse_filter(config: &ShareConfig) -> Option<Filter> {
-    Filter::parse(config.filter.as_deref()?).ok()
+    Filter::parse_stored(config.filter.as_deref()?).ok()
 }
 
 fn policy_for(config: &ShareConfig) -> Policy {

@@ -112,6 +112,7 @@ impl Command for ChangeDefinitions {
             Ok((mut records, effect)) => {
                 // The commands for topics and users may have adopted an older version.
                 records.retain(|record| !matches!(record, Record::Version { .. }));
+                let adopted_version = context.require_regex_version(&records)?.or(adopted_version);
                 if let Some(version) = adopted_version.filter(|_| !records.is_empty()) {
                     records.insert(0, version);
                 }

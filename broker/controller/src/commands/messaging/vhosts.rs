@@ -65,7 +65,7 @@ pub(super) fn put_policy(context: &mut CommandContext<'_>, vhost: &Vhost, policy
         return Err(precondition_failed(reason).into());
     }
     let (mut records, effect) = super::put(current.as_ref(), policy.to_record(&vhost.name));
-    records.extend(retention_changes(context, vhost, &policy.name, Some(policy.clone()))?);
+    records.extend(retention_changes(context, vhost, &policy.name, Some(policy.clone())));
     Ok((records, effect))
 }
 
@@ -75,7 +75,7 @@ pub(super) fn delete_policy(context: &mut CommandContext<'_>, vhost: &Vhost, nam
             .because(format!("no policy '{name}' in vhost '{}'", vhost.name))
             .into());
     }
-    let mut records = retention_changes(context, vhost, name, None)?;
+    let mut records = retention_changes(context, vhost, name, None);
     records
         .push(MessagingRecord::RemovePolicy { vhost: vhost.name.to_string(), name: name.to_owned() }.into());
     Ok((records, Effect::Done))
@@ -97,14 +97,14 @@ fn retention_changes(
     vhost: &Vhost,
     name: &str,
     policy: Option<Policy>,
-) -> Result<Vec<Record>, Exception> {
+) -> Vec<Record> {
     context.work += (vhost.queues.size() + vhost.exchanges.size()) as u64;
-    let mut changed = vhost.clone().set_policy(name, policy).map_err(precondition_failed)?;
+    let mut changed = vhost.clone().set_policy(name, policy);
     changed.retain(|after| {
         vhost
             .queues
             .get(&after.name)
             .is_some_and(|before| before.settings.retention != after.settings.retention)
     });
-    Ok(changed.iter().flat_map(|stream| topics::retention_records(stream)).collect())
+    changed.iter().flat_map(|stream| topics::retention_records(stream)).collect()
 }

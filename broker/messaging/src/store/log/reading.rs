@@ -116,7 +116,7 @@ impl LogStore {
     async fn read(&self, offset: i64, hint: ReadHint) -> Result<Chunk, StoreError> {
         let (partition, queue) = (self.share.partition(), self.definition());
         let mut reader = Reader::new(partition, Isolation::Committed, hint.client);
-        reader.filter = queue.settings.filter.as_deref().and_then(|filter| Filter::parse(filter).ok());
+        reader.filter = queue.settings.filter.as_deref().and_then(|filter| Filter::parse_stored(filter).ok());
         let wanted_bytes = (hint.records as usize).saturating_mul(self.record_bytes.get().max(1));
         let mut next =
             match reader.batch_at(offset, wanted_bytes.clamp(CHUNK_BYTES_MIN, CHUNK_BYTES_MAX)).await {

@@ -51,7 +51,11 @@ impl Definitions {
             }
             MessagingRecord::RemovePolicy { vhost, name } => self.set_policy(vhost, name, None)?,
             MessagingRecord::Permissions { vhost, user, patterns } => {
-                self.set_permissions(vhost, user, Some(Permissions::new(patterns)?))?;
+                let permissions = Permissions::stored(patterns);
+                for pattern in &permissions.0 {
+                    pattern.warn_if_refused(vhost, "user", user);
+                }
+                self.set_permissions(vhost, user, Some(permissions))?;
             }
             MessagingRecord::RemovePermissions { vhost, user } => self.set_permissions(vhost, user, None)?,
             MessagingRecord::TopicPermissions { vhost, user, write, read } => {
@@ -132,6 +136,8 @@ impl Definitions {
             return Err(format!("vhost {name} still has queues"));
         }
         self.prefixes.remove_mut(&topic_name::normalized(&vhost.prefix));
+        self.bytes -= vhost.policy_pattern_bytes();
+        self.bytes -= vhost.permissions.values().map(|each| each.compiled_bytes()).sum::<u64>();
         vhost.records().for_each(|record| self.release(&record));
         Ok(())
     }
@@ -251,7 +257,14 @@ impl Definitions {
     fn set_policy(&mut self, vhost: &str, name: &str, policy: Option<Policy>) -> Applied {
         let host = self.vhost_mut(vhost)?;
         let before = host.policies.get(name).cloned();
-        let queues = host.set_policy(name, policy)?;
+        let compiled_bytes =
+            |host: &Vhost| host.policy_patterns.get(name).map_or(0, |pattern| pattern.compiled_bytes());
+        let released_bytes = compiled_bytes(host);
+        let queues = host.set_policy(name, policy);
+        if let Some(pattern) = host.policy_patterns.get(name) {
+            pattern.warn_if_refused(vhost, "policy", name);
+        }
+        self.bytes = compiled_bytes(host) + self.bytes - released_bytes;
         for queue in queues {
             self.index_queue(queue);
         }
@@ -262,7 +275,9 @@ impl Definitions {
     }
 
     fn set_permissions(&mut self, vhost: &str, user: &str, permissions: Option<Permissions>) -> Applied {
+        self.bytes += permissions.as_ref().map_or(0, Permissions::compiled_bytes);
         if let Some(before) = replace(&mut self.vhost_mut(vhost)?.permissions, user, permissions) {
+            self.bytes -= before.compiled_bytes();
             self.release(&before.to_record(vhost, user));
         }
         Ok(())
@@ -289,14 +304,13 @@ impl Definitions {
 
 impl Vhost {
     /// Replaces or removes a policy, and updates the queues and exchanges. Returns the queues that have changed.
-    ///
-    /// # Errors
-    /// Fails if the pattern is invalid.
-    pub fn set_policy(&mut self, name: &str, policy: Option<Policy>) -> Applied<Vec<Arc<QueueDefinition>>> {
-        let pattern = policy.as_ref().map(|policy| Pattern::new(&policy.pattern)).transpose()?;
+    pub fn set_policy(&mut self, name: &str, policy: Option<Policy>) -> Vec<Arc<QueueDefinition>> {
+        let pattern = policy.as_ref().map(|policy| Pattern::new(&policy.pattern));
         replace(&mut self.policies, name, policy);
-        replace(&mut self.policy_patterns, name, pattern.clone());
-        for exchange in self.exchanges.clone().values() {
+        let replaced = replace(&mut self.policy_patterns, name, pattern.clone());
+        let is_selected =
+            |name: &str| pattern.iter().chain(replaced.as_deref()).any(|pattern| pattern.matches(name));
+        for exchange in self.exchanges.clone().values().filter(|exchange| is_selected(&exchange.name)) {
             let alternate = self.alternate_exchange(&exchange.name, &exchange.arguments);
             if alternate != exchange.alternate {
                 let exchange = Exchange { alternate, ..exchange.as_ref().clone() };
@@ -316,7 +330,7 @@ impl Vhost {
                 changed.push(queue);
             }
         }
-        Ok(changed)
+        changed
     }
 
     /// Returns the record that gives the namespace these attributes, and keeps its other settings.

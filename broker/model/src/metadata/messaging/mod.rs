@@ -8,7 +8,7 @@ pub mod arguments;
 pub mod bindings;
 pub mod declaration;
 pub mod exchange;
-pub mod pattern;
+mod pattern;
 pub mod policy;
 pub mod queue;
 mod settings;

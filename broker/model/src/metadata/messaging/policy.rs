@@ -1,5 +1,6 @@
 //! Policies, which change the settings of the queues and exchanges whose names they match.
 
+use broker_filter::regex::NameRegex;
 use wire::amqp::{Exception, Table};
 use wire::kafka::Str;
 
@@ -7,7 +8,6 @@ use super::arguments::{
     ALL, ALTERNATE_EXCHANGE, CLASSIC, DEAD_LETTER_STRATEGY, QUEUES, QUORUM, Rule, STREAM, check_name,
     check_table, precondition_failed, value_text,
 };
-use super::pattern::Pattern;
 use super::queue::QueueType;
 
 const TARGETS: [&str; 6] = ["queues", "classic_queues", "quorum_queues", "streams", "exchanges", "all"];
@@ -98,7 +98,7 @@ impl Policy {
             let targets = TARGETS.join(", ");
             return Err(format!("apply-to '{}' unrecognised; should be one of: {targets}", self.apply_to));
         }
-        Pattern::new(&self.pattern)
+        NameRegex::validate(&self.pattern)
             .map_err(|reason| format!("pattern should be regular expression but is invalid: {reason}"))?;
         let mut unknown = Vec::new();
         for (key, value) in &self.definition.0 {

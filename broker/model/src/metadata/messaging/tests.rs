@@ -106,7 +106,7 @@ fn removals() -> Vec<MessagingRecord> {
 
 fn settings(kind: QueueType, arguments: &Table, definition: Table) -> QueueSettings {
     let mut vhost = Vhost::new("/", "");
-    vhost.set_policy("p", Some(policy("p", "", 0, definition))).unwrap();
+    vhost.set_policy("p", Some(policy("p", "", 0, definition)));
     QueueSettings::resolve(&vhost, "q", kind, arguments).unwrap()
 }
 
@@ -175,7 +175,7 @@ fn highest_policy_that_the_queue_type_supports_applies() {
     let low = policy("low", r"^(?!amq\.).*", 0, table([("max-length", 1.into())]));
     for policy in [low, policy("high", "", 1, table([("delivery-limit", 1.into())]))] {
         policy.validate().unwrap();
-        vhost.set_policy(&policy.name.clone(), Some(policy)).unwrap();
+        vhost.set_policy(&policy.name.clone(), Some(policy));
     }
     let applied = |name, kind| vhost.queue_policy(name, kind).map(|policy| policy.name.as_str());
     assert_eq!(
@@ -247,4 +247,32 @@ fn permission_patterns_are_unanchored_and_bounded() {
     );
     assert!(!permissions.allows(Permission::Read, &"a".repeat(255)));
     assert!(Permissions::new(&["(", "", ""].map(String::from)).is_err());
+}
+
+/// Returns the records of a policy and of a user's permission to read, which both have this pattern.
+fn records_with_pattern(pattern: &str) -> [MessagingRecord; 2] {
+    let patterns = ["^a", "", pattern].map(String::from);
+    [
+        policy("p", pattern, 0, table([("max-length", 1.into())])).to_record("/"),
+        MessagingRecord::Permissions { vhost: "/".into(), user: "ann".into(), patterns },
+    ]
+}
+
+#[test]
+fn stored_pattern_that_is_now_refused_is_kept_and_matches_nothing() {
+    let records = records_with_pattern(r"(a\g<1>?\g<1>?)");
+    let image = apply(&empty(), records.clone());
+    let vhost = image.messaging().vhost("/").unwrap();
+    assert!(vhost.queue_policy("a", QueueType::Classic).is_none());
+    assert!(!vhost.permissions["ann"].allows(Permission::Read, "a"));
+    assert!(vhost.permissions["ann"].allows(Permission::Configure, "a"));
+    assert_eq!(image.messaging().snapshot_records().collect::<Vec<_>>(), records);
+}
+
+#[test]
+fn patterns_are_charged_by_their_compiled_size() {
+    let large = apply(&empty(), records_with_pattern("a{20000}"));
+    assert!(large.messaging().bytes > 400_000);
+    assert!(apply(&large, records_with_pattern("a")).messaging().bytes < 10_000);
+    assert_eq!(apply(&large, [MessagingRecord::RemoveNamespace { name: "/".into() }]).messaging().bytes, 0);
 }

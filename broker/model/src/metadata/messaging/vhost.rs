@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use broker_filter::regex::NameRegex;
 use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
 use wire::amqp::{Exception, Table, Value};
 use wire::kafka::{Str, Uuid};
@@ -219,6 +220,11 @@ impl Vhost {
         }
     }
 
+    /// Returns the bytes charged for the compiled patterns of all policies.
+    pub(in crate::metadata) fn policy_pattern_bytes(&self) -> u64 {
+        self.policy_patterns.values().map(|pattern| pattern.compiled_bytes()).sum()
+    }
+
     pub(super) fn mentions_user(&self, name: &str) -> bool {
         self.permissions.contains_key(name) || self.topic_permissions.contains_key(name)
     }
@@ -309,10 +315,20 @@ impl Permissions {
     /// # Errors
     /// Returns a message that names the invalid pattern.
     pub fn new(patterns: &[String; 3]) -> Result<Self, String> {
-        let [configure, write, read] = patterns.each_ref().map(|source| {
-            Pattern::new(source).map_err(|reason| format!("invalid_regexp '{source}': {reason}"))
-        });
-        Ok(Self([configure?, write?, read?]))
+        for source in patterns {
+            NameRegex::validate(source).map_err(|reason| format!("invalid_regexp '{source}': {reason}"))?;
+        }
+        Ok(Self::stored(patterns))
+    }
+
+    /// Compiles patterns that were accepted earlier. One that is now refused grants nothing.
+    pub(super) fn stored(patterns: &[String; 3]) -> Self {
+        Self(patterns.each_ref().map(|source| Pattern::new(source)))
+    }
+
+    /// Returns the bytes charged for the compiled patterns.
+    pub(super) fn compiled_bytes(&self) -> u64 {
+        self.0.iter().map(Pattern::compiled_bytes).sum()
     }
 
     /// Returns the regular expression for a permission.

@@ -199,7 +199,8 @@ impl MetadataImage {
         let definitions = self.messaging.vhost(name).into_iter().flat_map(|vhost| vhost.records());
         let definitions = definitions
             .filter(|record| charged_vhost(record).is_some())
-            .map(|record| accounting::definition_bytes(&record));
+            .map(|record| accounting::definition_bytes(&record))
+            .chain(self.messaging.vhost(name).map(|vhost| vhost.policy_pattern_bytes()));
         let topics = self.topics_with_prefix(prefix).map(|topic| topic_usage(topic));
         topics.fold((0, groups.chain(definitions).sum::<u64>()), |total, topic| {
             (total.0 + topic.0, total.1 + topic.1)
