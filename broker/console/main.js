@@ -82,7 +82,7 @@ async function refresh() {
   async function read(args) {
     const { code, stderr, values } = await runCommand(args, { signal });
     if (code !== 0 && !values.length) throw new Error(stderr);
-    if (page.readsHealth) {
+    if (page.readsHealth && values[0].health) {
       hasReadHealth = true;
       banner.show(values[0], { hasDetails: true });
       for (const line of stderr.split("\n")) if (!values[0].problems.includes(line)) notices.add(line);

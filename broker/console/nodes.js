@@ -41,7 +41,7 @@ export function nodes() {
   const state = { key: "state", show: (row) => stateLabel(row.state, row.leaving ? ", decommissioning" : "") };
   const list = table(
     "All nodes",
-    ["node", state, "address", "role", "rack", { key: "leads", bar: true }, "replicas", "in_sync"],
+    ["node", state, "address", "role", "rack", { key: "leads", bar: true }, "replicas", "in_sync", "catching_up"],
     { tools: [internalTopicsNote()] },
   );
   const diskState = { key: "state", show: (row) => h("span", { class: DISK_CLASSES[row.state] }, row.state) };
@@ -53,10 +53,25 @@ export function nodes() {
     args: (_, previewRows) => command("cluster balance", [], previewRows ? [] : "--dry-run"),
     preview: ["topic", "partition", "replicas", "new_replicas"],
   });
+  const clear = action("Clear", "Clear loss reports", {
+    args: () => command("cluster clear-losses", [], "--yes"),
+    warning: "The reports are removed and no longer degrade the health. The files with the records are kept.",
+  });
+  const lossList = table(
+    "Records that may have been lost",
+    ["topic", "partition", "first_offset", "last_offset", "known_committed", "node", "saved"],
+    { tools: [clear] },
+  );
+  const losses = h("div", { hidden: true }, lossList);
   const map = h("div");
   const omitted = h("p", { hidden: true });
   async function refresh(read) {
-    const [{ nodes, disks, partitions, partitions_omitted, controller }] = await read(["cluster", "status"]);
+    const [{ nodes, disks, partitions, partitions_omitted, controller, loss_reports }] = await read([
+      "cluster",
+      "status",
+    ]);
+    if (loss_reports) lossList.show((await read(["cluster", "losses"]))[0].reports);
+    losses.hidden = !loss_reports;
     list.show(nodes);
     omitted.hidden = !partitions_omitted;
     const shown = `${count(partitions.length)} of ${count(partitions.length + partitions_omitted)}`;
@@ -85,5 +100,6 @@ export function nodes() {
       ),
     );
   }
-  return { title: "Nodes", tools: [balance], parts: [list, diskList, omitted, map], refresh, readsHealth: true };
+  const parts = [list, losses, diskList, omitted, map];
+  return { title: "Nodes", tools: [balance], parts, refresh, readsHealth: true };
 }

@@ -138,6 +138,14 @@ groups:
           summary: '{{ $labels.instance }} has truncated {{ $value }} committed records'
           description: 'A new leader lacked acknowledged records. The node saved them in its data directory, under truncated/. See "Recover truncated records" in docs/operations/disaster-recovery.md.'
 
+      - alert: CorelaneRecordsMayBeLost
+        expr: max by (job) (corelane_loss_reports) > 0
+        for: 0s
+        labels: { severity: warning }
+        annotations:
+          summary: '{{ $labels.job }} has {{ $value }} loss reports'
+          description: 'Replicas have truncated records that may have been acknowledged. List them with `corelane cluster losses`, recover them, and run `corelane cluster clear-losses`. See docs/operations/disaster-recovery.md.'
+
       - alert: CorelaneNodeFenced
         expr: max by (job) (corelane_nodes_fenced) > 0
         for: 5m

@@ -410,6 +410,14 @@ pub enum ClusterCommand {
         #[arg(long)]
         yes: bool,
     },
+    /// List the records that replicas truncated although they may have been acknowledged, and where they are saved
+    Losses,
+    /// Clear the loss reports, so that they no longer degrade the health; the saved records are kept
+    ClearLosses {
+        /// Do not ask for confirmation
+        #[arg(long, short)]
+        yes: bool,
+    },
     /// Upgrade the cluster to the newest cluster version that its nodes support; older binaries cannot be
     /// used afterwards
     Upgrade,

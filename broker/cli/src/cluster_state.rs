@@ -28,6 +28,7 @@ use super::connection::Connection;
 use super::corruption;
 use super::error::CliError;
 use super::permissions;
+use super::replication::{self, ReplicationStatus};
 use super::topic::{RESOURCE_TOPIC, pluralize};
 
 const MIN_ISR: &str = "min.insync.replicas";
@@ -49,6 +50,7 @@ pub(super) struct ClusterState {
     pub(super) brokers: Vec<Broker>,
     /// In a large cluster, one entry can stand for many partitions. See [`Self::count`].
     pub(super) partitions: Vec<PartitionState>,
+    pub(super) replication: ReplicationStatus,
     /// Number of partitions that are being reassigned.
     reassigning: usize,
     /// Why the state is incomplete, if ACLs hide a part of it.
@@ -72,6 +74,7 @@ struct Probe {
     quorum: Option<QuorumPartitionResult>,
     has_controller: bool,
     rejects_writes: bool,
+    replication: Option<Value>,
 }
 
 #[derive(Debug, Default)]
@@ -146,7 +149,9 @@ impl Probe {
                 && !super::disks::is_offline(dir, &dirs)
                 && !corruption::is_nested_failure(dir, &dirs)
         });
-        Ok(Self { quorum, has_controller, rejects_writes })
+        let may_ask = has_controller && quorum.is_some();
+        let replication = may_ask.then(|| replication::fetch_node_status(&mut connection)).flatten();
+        Ok(Self { quorum, has_controller, rejects_writes, replication })
     }
 
     /// Orders nodes by how current their metadata is. Older binaries report fewer fields, so the cluster version
@@ -189,6 +194,7 @@ impl ClusterState {
             let node = self.nodes.entry(id).or_default();
             (node.is_reachable, node.is_up, node.rejects_writes) =
                 (true, probe.has_controller, probe.rejects_writes);
+            self.replication.nodes.extend(probe.replication.clone().map(|status| (id, status)));
             if newest.as_ref().is_none_or(|(_, known)| known.rank() < probe.rank()) {
                 newest = Some((address, probe));
             }
@@ -303,6 +309,9 @@ impl ClusterState {
             }
             listing.first_name = metadata.listing.next_name;
             if listing.first_name.is_empty() {
+                if !state.replication.nodes.is_empty() && state.count(|partition| partition.leader < 0) > 0 {
+                    state.replication.fetch_elections(cluster.bootstrap());
+                }
                 return Ok(state);
             }
         }
@@ -489,6 +498,7 @@ impl ClusterState {
             has_controller: self.has_controller(),
             nodes: self.nodes.iter().map(node_facts).collect(),
             partitions,
+            election_waits: self.replication.describe_elections(),
             ..Facts::default()
         }
     }
@@ -562,7 +572,9 @@ impl ClusterState {
                 "role": self.role(*id),
                 "leads": self.has_controller().then(|| self.count(|partition| partition.leader == *id)),
                 "replicas": self.count(|partition| partition.replicas.contains(id)),
-                "in_sync": self.has_controller().then(|| self.count(|partition| partition.in_sync.contains(id))),
+                "in_sync": node.is_up.then(|| self.count(|partition| partition.in_sync.contains(id))),
+                "catching_up": self.replication.catching_up(*id),
+                "waiting_elections": self.replication.waiting_elections(*id),
             })
         });
         let partitions = self.partitions.iter().map(|partition| {
@@ -571,6 +583,7 @@ impl ClusterState {
         });
         let mut status = json!({ "cluster": self.id, "version": self.version, "controller": self.controller, "moving": self.reassigning });
         (status["nodes"], status["partitions"]) = (nodes.collect(), partitions.collect());
+        status["loss_reports"] = self.replication.loss_reports().into();
         status["partitions_omitted"] = (self.count(|_| true) - self.partitions.len()).into();
         status
     }
@@ -600,7 +613,9 @@ impl ClusterState {
                 String::new()
             };
             let voter_only = if node.is_voter_only { "; voter only" } else { "" };
-            let replicas = if self.has_controller() {
+            let remarks = self.replication.describe_node(*id);
+            // Clients are not told which ISRs a fenced node is still in.
+            let replicas = if node.is_up {
                 let leads = self.count(|partition| partition.leader == *id);
                 format!(
                     "leader of {leads}, in ISR of {}",
@@ -611,7 +626,7 @@ impl ClusterState {
             };
             writeln!(
                 out,
-                "{id:>3}  {address:<21}  {liveness:<4}  {role:<10}  {replicas}{rack}{voter_only}{supports}{detail}{leaving}"
+                "{id:>3}  {address:<21}  {liveness:<4}  {role:<10}  {replicas}{remarks}{rack}{voter_only}{supports}{detail}{leaving}"
             )?;
         }
         let (partitions, tallies) = (pluralize(self.count(|_| true), "partition"), self.facts().partitions);

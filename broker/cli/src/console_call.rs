@@ -95,7 +95,11 @@ fn is_allowed_in_console(command: &Command) -> bool {
         | C::Status(_) => true,
         C::Cluster(noun) => matches!(
             noun.verb,
-            ClusterCommand::Status | ClusterCommand::MayStop { .. } | ClusterCommand::Balance { .. }
+            ClusterCommand::Status
+                | ClusterCommand::Losses
+                | ClusterCommand::ClearLosses { .. }
+                | ClusterCommand::MayStop { .. }
+                | ClusterCommand::Balance { .. }
         ),
         C::Backup(args) => !args.verb.uses_files(),
         C::Disks(verb) => matches!(verb, DisksCommand::List(_)),

@@ -66,6 +66,7 @@ mod record_filter;
 mod record_id;
 mod redrive;
 mod remote;
+mod replication;
 mod retry;
 mod router;
 mod sasl;

@@ -11,12 +11,13 @@ use wire::kafka::{ErrorCode, Str};
 use super::cluster_state::ClusterState;
 use super::connection::Connection;
 use super::error::CliError;
-use super::{balance, client_settings, decommission, interrupt, note, output, progress};
+use super::{balance, client_settings, decommission, interrupt, note, output, progress, replication};
 use crate::args::ClusterCommand;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long `cluster wait` lets a healthy cluster settle. A node that restarted quickly never left the ISRs,
-/// but its replicas count in elections only once their leaders have reconnected (decision 0042).
+/// but its replicas count in elections only once their leaders have reconnected (decision 0042). Nodes
+/// with an older binary do not report that.
 const SETTLE_TIME: Duration = Duration::from_secs(1);
 /// How often a waiting command prints what it is waiting for.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
@@ -40,7 +41,10 @@ pub(super) fn run(command: &ClusterCommand) -> Result<(), CliError> {
                 let joined = state.nodes.len();
                 let missing = nodes.filter(|expected| joined < *expected);
                 let missing = missing.map(|expected| format!("{joined} of {expected} nodes have joined"));
-                missing.or_else(|| state.worst_problem()).or_else(|| state.operation_in_progress())
+                missing
+                    .or_else(|| state.worst_problem())
+                    .or_else(|| state.operation_in_progress())
+                    .or_else(|| state.replication.catch_up_in_progress())
             };
             let started = Instant::now();
             wait(server, *timeout_seconds, problem)?;
@@ -70,6 +74,8 @@ pub(super) fn run(command: &ClusterCommand) -> Result<(), CliError> {
             decommission::replace(server, *node, *allow_data_loss)?
         }
         ClusterCommand::ElectUnclean { yes } => decommission::elect_unclean(server, *yes)?,
+        ClusterCommand::Losses => return replication::list_losses(),
+        ClusterCommand::ClearLosses { yes } => replication::clear_losses(*yes)?,
         ClusterCommand::Upgrade => upgrade(server)?,
         ClusterCommand::Vote { node, stop } => change_voter(server, *node, *stop)?,
         ClusterCommand::Recover { data, lost, others, yes } => {

@@ -140,14 +140,22 @@ fn summarize_broker(
     let mut facts = vec![format!("broker {id} at {address}")];
     facts.extend(rack.map(|rack| format!("rack {rack}")));
     facts.extend(details.and_then(|details| details.settings.shards).map(|count| pluralize(count, "shard")));
+    let status = details.and_then(|details| details.status.as_ref());
+    let io_backend = status.map(|status| &*status.io_backend).filter(|name| !name.is_empty());
+    facts.extend(io_backend.map(str::to_owned));
     facts.extend((state.controller_broker() == Some(*id)).then(|| "controller".to_owned()));
     facts.extend((liveness != "up").then(|| liveness.to_uppercase()));
-    writeln!(out, "{}", facts.join(", "))?;
+    // With `listen=direct`, the first broker of a node stands for all.
+    let remarks =
+        if state.broker(*node) == *id { state.replication.describe_node(*node) } else { String::new() };
+    writeln!(out, "{}{remarks}", facts.join(", "))?;
     let leads = state.count(|partition| partition.leader_broker == Some(*id));
     let mut report = json!({
         "broker": id,
         "address": address,
         "state": liveness,
+        "catching_up": state.replication.catching_up(*node),
+        "io_backend": io_backend,
         "leads": state.has_controller().then_some(leads),
     });
     let Some(BrokerDetails { settings, dirs, .. }) = details else { return Ok(report) };

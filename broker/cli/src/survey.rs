@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use broker_model::health::{BUCKET_REASON, NodeState, RESTORE_REASON, StorageFaults, Verdict};
+use broker_model::health::{BUCKET_REASON, LOSS_REASON, NodeState, RESTORE_REASON, StorageFaults, Verdict};
 use serde_json::Value;
 use wire::kafka::Str;
 use wire::kafka::describe_cluster::NodeStatus;
@@ -87,6 +87,7 @@ impl Survey {
                 {
                     facts.has_bucket_fault |= &**reason == BUCKET_REASON;
                     facts.is_restoring |= &**reason == RESTORE_REASON;
+                    facts.loss_reports |= u64::from(&**reason == LOSS_REASON);
                 }
                 let shared = status.iter().flat_map(|status| &status.settings);
                 node.settings =
@@ -96,6 +97,8 @@ impl Survey {
             }
             details.push(response);
         }
+        // The nodes' reasons lag behind `cluster clear-losses`, so they count only if nothing better is known.
+        facts.loss_reports = state.replication.loss_reports().unwrap_or(facts.loss_reports);
         let health = facts.assess();
         let (verdict, problems) = (health.verdict(), health.problems.into_iter().map(|problem| problem.text));
         let mut survey = Self { state, details, verdict, problems: problems.collect() };

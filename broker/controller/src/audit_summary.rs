@@ -5,6 +5,7 @@
 
 use broker_model::metadata::image::MetadataImage;
 use broker_model::metadata::records::Record;
+use broker_model::metadata::records::loss::LossRecord;
 use wire::kafka::Uuid;
 
 /// Returns one description per audit line for `records`, which are about to be applied to `image`.
@@ -68,6 +69,9 @@ fn describe_record(image: &MetadataImage, record: &Record) -> Option<String> {
         }
         Record::LostDisk { node } => format!("declared the disk of node {node} lost"),
         Record::RemoveNode { node } => format!("removed node {node}"),
+        Record::Loss(record) if **record == LossRecord::Clear => {
+            format!("cleared the loss reports ({})", image.losses().count())
+        }
         Record::Cluster { .. }
         | Record::InitialVersion { .. }
         | Record::Node { .. }
@@ -77,6 +81,8 @@ fn describe_record(image: &MetadataImage, record: &Record) -> Option<String> {
         | Record::ProducerIds { .. }
         | Record::Liveness { .. }
         | Record::LogStart { .. }
+        | Record::UnprovenElection { .. }
+        | Record::Loss(_)
         | Record::Disks { .. }
         | Record::Remote(_)
         | Record::Local(_) => return None,

@@ -6,7 +6,9 @@
 //!
 //! A failed node can leave a hundred thousand elections pending, so no step visits all of them (decision 0041).
 //! An election is examined when one of its reports changes, and again by a sweep that covers a bounded number
-//! of reports per tick. The sweep notices expired grace periods, fenced nodes and failed proposals.
+//! of reports per tick. The sweep notices expired waits and grace periods, fenced nodes and failed proposals.
+
+mod wait;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,7 +17,7 @@ use broker_model::ids::NodeId;
 use broker_model::isr::election::{Election, ElectionReport, ElectionResult};
 use broker_model::isr::leader::DurableState;
 use broker_model::metadata::image::{MetadataImage, Topic};
-use broker_model::metadata::partition::Partition;
+use broker_model::metadata::partition::{Partition, Replica};
 use broker_model::metadata::records::Record;
 use reactor::Instant;
 use reactor::injected_bugs::{InjectedBug, is_injected};
@@ -28,6 +30,7 @@ use crate::limits::{
     ELECTION_REPORT_ALLOWANCE, ELECTION_REPORT_INTERVAL, ELECTION_REPORTS_PER_TICK, PARTITIONS_PER_CHANGE,
     PEER_ERROR_LOG_INTERVAL,
 };
+use wait::WaitClock;
 
 /// A report is dropped after this many repeat intervals without a repeat.
 const REPEATS_MISSED_MAX: u32 = 10;
@@ -45,6 +48,8 @@ pub(super) struct Elections {
     incarnations: BTreeMap<NodeId, Option<u64>>,
     /// When the elections were last searched for one that is waiting.
     waiting_checked_at: Option<Instant>,
+    /// `None` if elections wait without a time limit.
+    wait_clock: Option<WaitClock>,
 }
 
 struct ReceivedReport {
@@ -54,6 +59,11 @@ struct ReceivedReport {
 }
 
 impl Elections {
+    /// Creates the state for elections that wait at most `wait_limit` for an absent replica.
+    pub(super) fn new(wait_limit: Option<Duration>) -> Self {
+        Self { wait_clock: wait_limit.map(WaitClock::new), ..Self::default() }
+    }
+
     pub(super) fn add_reports(&mut self, reports: Vec<ReplicaReport>, image: &MetadataImage) {
         let now = reactor::now();
         for report in reports {
@@ -80,6 +90,9 @@ impl Elections {
     /// Continues the sweep, which drops obsolete reports and finds elections that have become decidable. It
     /// pauses while decidable elections are already known, so that it does not delay them.
     pub(super) fn check(&mut self, image: &MetadataImage) {
+        if let Some(clock) = &mut self.wait_clock {
+            clock.observe(image);
+        }
         self.drop_reports_of_restarted_nodes(image);
         self.skip_undecidable(image);
         if self.is_due() {
@@ -105,18 +118,23 @@ impl Elections {
 
     /// Returns the records of the next batch of elections that can be decided.
     pub(super) fn decide(&mut self, image: &MetadataImage) -> Vec<Record> {
-        let mut records = Vec::new();
+        let (mut records, mut timed) = (Vec::new(), Vec::new());
         while records.len() < PARTITIONS_PER_CHANGE.count()
             && let Some(candidate) = self.candidates.pop_first()
         {
-            let Some((topic, partition, ElectionResult { log, start })) = self.examine(image, candidate)
+            let Some((topic, partition, ElectionResult { log, start, is_timed })) =
+                self.examine(image, candidate)
             else {
                 continue;
             };
             for replica in partition.logs() {
                 self.candidates.remove(&replica);
             }
-            let (topic, index) = (topic.id.0, partition.index);
+            let (name, topic, index) = (&topic.name, topic.id.0, partition.index);
+            if is_timed {
+                timed.push((name, index));
+                records.push(Record::UnprovenElection { topic, index, epoch: partition.leader_epoch.0 });
+            }
             records.push(Record::Partition {
                 topic,
                 index,
@@ -126,6 +144,9 @@ impl Elections {
             {
                 records.push(Record::LogStart { topic, index, start: start.0 });
             }
+        }
+        if let Some((topic, partition)) = timed.first() {
+            warn!(%topic, partition, partitions = timed.len(), "electing leaders without an in-sync replica that did not return in time");
         }
         records
     }
@@ -210,6 +231,21 @@ impl Elections {
         ELECTION_REPORT_ALLOWANCE * self.reports.len() as u32
     }
 
+    /// Returns whether an election has waited long enough for the ISR members that have not reported.
+    ///
+    /// A member that is live is probably still recovering its logs, so it gets a whole wait of its own, counted from
+    /// its return and from the `first_report` of the others.
+    fn has_wait_ended(&self, image: &MetadataImage, partition: &Partition, first_report: Instant) -> bool {
+        let Some(clock) = self.wait_clock.as_ref().filter(|clock| clock.is_overdue(image, partition)) else {
+            return false;
+        };
+        let is_expected = |replica: &&Replica| {
+            replica.in_sync && image.is_replica_live(replica) && !self.reports.contains_key(&replica.log)
+        };
+        let mut expected = partition.replicas.iter().filter(is_expected);
+        expected.all(|replica| clock.has_been_live(image, replica) && clock.has_passed_since(first_report))
+    }
+
     /// Returns the partition's new leader, if the election can be decided. Reports from fenced nodes are
     /// ignored, because nothing would end the leadership of a node that is already fenced.
     fn winner(&self, image: &MetadataImage, partition: &Partition) -> Option<ElectionResult> {
@@ -243,11 +279,15 @@ impl Elections {
                 (first_report, report_count) = (first_report.min(*first_seen), report_count + 1);
             }
         }
+        if self.has_wait_ended(image, partition, first_report) {
+            election.end_wait();
+        }
         // Prefer the preferred leader. Otherwise rotate among the replicas, to spread a failed node's
         // partitions over the others.
         let count = partition.replicas.len();
         let rank = |log: LogId| match partition.replicas.iter().position(|replica| replica.log == log) {
-            Some(position) if partition.is_removing(&partition.replicas[position]) => count,
+            Some(position) if partition.is_removing(&partition.replicas[position]) => 2 * count,
+            Some(position) if self.reports.get(&log).is_some_and(|it| it.report.has_write_fault) => count + position,
             Some(0) | None => 0,
             Some(position) => 1 + (position + rotation(partition)) % (count - 1),
         };

@@ -126,6 +126,9 @@ pub const RESERVE_BYTES: u64 = 1 << 20;
 /// The additional reserve per partition on a cluster node. A node restart writes a few records for each
 /// partition.
 pub const RESERVE_BYTES_PER_PARTITION: u64 = 4 << 10;
+/// The largest reserve of the metadata log on a file system without `fallocate`, where it is written after every
+/// snapshot and read at every start.
+pub const ZERO_FILLED_RESERVE_BYTES_MAX: u64 = 16 << 20;
 /// The maximum number of connections to the admin port.
 pub const ADMIN_CONNECTIONS_MAX: usize = 64;
 /// How long a request to the admin port may take, from its first byte to the start of the response.
@@ -166,6 +169,16 @@ pub const REPLACED_IMAGES_MAX: usize = 8;
 pub const LISTEN_BACKLOG: u32 = 1024;
 /// A node stops sending heartbeats if a write to its metadata log has been pending for this long.
 pub const METADATA_WRITE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Deadlines are extended while the durable writes of most nodes take at least this long.
+pub const SLOW_DISK_LATENCY: Duration = Duration::from_secs(1);
+/// The number of slow syncs by which deadlines are extended. The longest step, a metadata snapshot, takes five.
+pub const DISK_ALLOWANCE_SYNCS: u32 = 6;
+/// The highest disk latency for which deadlines are extended.
+pub const DISK_LATENCY_MAX: Duration = Duration::from_secs(60);
+/// Disk latencies are rounded up to a multiple of this many milliseconds.
+pub const DISK_LATENCY_RESOLUTION_MS: u32 = 100;
+/// How long a reported disk latency stays valid. A measured one stays valid for twice its own duration longer.
+pub const DISK_LATENCY_TTL: Duration = Duration::from_secs(5);
 /// How long a join request stays valid. A joining node repeats its request until it is registered.
 pub const JOIN_REQUEST_TTL: Duration = Duration::from_secs(2);
 /// How long a node tries to bootstrap or join a cluster before it logs what it is waiting for.
@@ -198,6 +211,10 @@ pub const DIAL_FAST_RETRIES_MAX: u64 = 50;
 pub const LINK_KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
 /// How long the dialing side of a quorum connection waits for a keepalive before it reconnects.
 pub const LINK_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The padding that makes a frame on a quorum connection fill a packet, even a jumbo frame.
+pub const LINK_PADDING_BYTES: usize = 9_216;
+/// The interval between padded frames on a quorum connection.
+pub const LINK_PADDING_INTERVAL: Duration = Duration::from_secs(5);
 /// The maximum number of messages queued for one node. Further messages are dropped.
 pub const LINK_MESSAGES_MAX: usize = 256;
 /// A replaced controller, and the nodes that follow it, have learned of the replacement after three times
@@ -245,6 +262,8 @@ pub const ELECTION_REPORT_INTERVAL: Duration = Duration::from_millis(200);
 pub const ELECTION_REPORT_ALLOWANCE: Duration = Duration::from_micros(200);
 /// The most that a backlog of reports adds to the grace period of an election.
 pub const ELECTION_GRACE_EXTENSION_MAX: Duration = Duration::from_secs(1);
+/// The number of steps in which `leader.election.wait.ms` is measured. A wait can last one step longer.
+pub const ELECTION_WAIT_STEPS: u32 = 64;
 /// The number of unchanged election reports that the controller examines again at each tick.
 pub const ELECTION_REPORTS_PER_TICK: usize = 500;
 /// Election reports are dropped while this many events wait for the control thread. Replicas repeat them.

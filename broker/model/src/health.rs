@@ -11,11 +11,16 @@ use std::fmt;
 
 use rkyv::{Archive, Deserialize, Serialize};
 
+use crate::config::security_transition;
+
 /// The text of [`ProblemKind::BucketUnavailable`]. The CLI recognizes it among a node's reasons, so it must not change.
 pub const BUCKET_REASON: &str = "the bucket with the tiered records is not configured, unavailable or fenced; run `corelane remote status`";
 /// The text of [`ProblemKind::Restoring`]. Like [`BUCKET_REASON`], it must not change.
 pub const RESTORE_REASON: &str =
     "a restore is running, and its topics reject requests until it ends; run `corelane backup status`";
+/// The text of [`ProblemKind::RecordsLost`]. Like [`BUCKET_REASON`], it must not change.
+pub const LOSS_REASON: &str =
+    "acknowledged records may have been lost in a leader election; run `corelane cluster losses`";
 
 const RECOVERY_GUIDE: &str = "docs/operations/disaster-recovery.md";
 /// The number of characters of a setting's value that a problem quotes.
@@ -38,6 +43,7 @@ pub enum ProblemKind {
     NoController,
     Leaderless,
     BelowMinIsr,
+    RecordsLost,
     NodeDown,
     DiskOffline,
     RejectingWrites,
@@ -46,6 +52,7 @@ pub enum ProblemKind {
     Restoring,
     UnderReplicated,
     ConfigDrift,
+    SecurityTransition,
 }
 
 /// One reason why a cluster is not healthy.
@@ -77,6 +84,10 @@ pub struct Facts {
     pub has_bucket_fault: bool,
     /// Whether a cluster backup is being restored.
     pub is_restoring: bool,
+    /// The number of [loss reports](crate::metadata::losses).
+    pub loss_reports: u64,
+    /// Describes what the pending elections wait for, if the observer has asked.
+    pub election_waits: Option<String>,
 }
 
 /// The known state of one node.
@@ -169,10 +180,11 @@ impl Verdict {
 }
 
 impl ProblemKind {
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 13] = [
         Self::NoController,
         Self::Leaderless,
         Self::BelowMinIsr,
+        Self::RecordsLost,
         Self::NodeDown,
         Self::DiskOffline,
         Self::RejectingWrites,
@@ -181,6 +193,7 @@ impl ProblemKind {
         Self::Restoring,
         Self::UnderReplicated,
         Self::ConfigDrift,
+        Self::SecurityTransition,
     ];
 
     /// Returns the metric label of this kind.
@@ -189,6 +202,7 @@ impl ProblemKind {
             Self::NoController => "no_controller",
             Self::Leaderless => "leaderless",
             Self::BelowMinIsr => "below_min_isr",
+            Self::RecordsLost => "records_lost",
             Self::NodeDown => "node_down",
             Self::DiskOffline => "disk_offline",
             Self::RejectingWrites => "rejecting_writes",
@@ -197,6 +211,7 @@ impl ProblemKind {
             Self::Restoring => "restoring",
             Self::UnderReplicated => "under_replicated",
             Self::ConfigDrift => "config_drift",
+            Self::SecurityTransition => "security_transition",
         }
     }
 }
@@ -219,8 +234,10 @@ impl Health {
                 ProblemKind::CorruptData => "a node has corrupt or missing data",
                 ProblemKind::BucketUnavailable => BUCKET_REASON,
                 ProblemKind::Restoring => RESTORE_REASON,
+                ProblemKind::RecordsLost => LOSS_REASON,
                 ProblemKind::UnderReplicated => "some partitions are under-replicated",
                 ProblemKind::ConfigDrift => "the configuration differs between nodes",
+                ProblemKind::SecurityTransition => "a change of the security between nodes is unfinished",
             };
             text.to_owned()
         };
@@ -253,12 +270,16 @@ impl Facts {
         if self.has_bucket_fault {
             report(ProblemKind::BucketUnavailable, Verdict::Degraded, BUCKET_REASON.to_owned());
         }
+        if self.loss_reports > 0 {
+            report(ProblemKind::RecordsLost, Verdict::Degraded, LOSS_REASON.to_owned());
+        }
         if self.is_restoring {
             report(ProblemKind::Restoring, Verdict::Degraded, RESTORE_REASON.to_owned());
         }
         for drift in self.drift() {
             report(ProblemKind::ConfigDrift, Verdict::Degraded, drift.to_string());
         }
+        self.assess_security_transition(&mut report);
         problems.sort_by_key(|problem| (std::cmp::Reverse(problem.severity), problem.kind));
         Health { problems }
     }
@@ -282,10 +303,11 @@ impl Facts {
             let text = format!("no leader for {leaderless}; the records may be on an offline disk");
             report(ProblemKind::Leaderless, Verdict::Unavailable, text);
         } else if leaderless.count > 0 {
-            let text = format!(
-                "no leader for {leaderless}; an election may be waiting for a node that is down, so start it or see \
-                 {RECOVERY_GUIDE}"
-            );
+            let waits = self
+                .election_waits
+                .as_deref()
+                .unwrap_or("an election may be waiting for a node that is down");
+            let text = format!("no leader for {leaderless}; {waits}; see {RECOVERY_GUIDE}");
             report(ProblemKind::Leaderless, Verdict::Unavailable, text);
         }
         if below_min_isr.count > 0 {
@@ -298,6 +320,18 @@ impl Facts {
                 Verdict::Degraded,
                 format!("under-replicated: {under_replicated}"),
             );
+        }
+    }
+
+    fn assess_security_transition(&self, report: &mut impl FnMut(ProblemKind, Verdict, String)) {
+        for setting in security_transition::SETTINGS {
+            let nodes =
+                self.nodes.iter().filter(|node| node.settings.iter().any(|(name, _)| name == setting));
+            let ids: Vec<i32> = nodes.map(|node| node.id).collect();
+            if !ids.is_empty() {
+                let text = security_transition::reminder(setting, &node_list(&ids));
+                report(ProblemKind::SecurityTransition, Verdict::Degraded, text);
+            }
         }
     }
 
@@ -408,12 +442,16 @@ impl fmt::Display for Drift<'_> {
         for (position, (value, nodes)) in self.nodes_by_value.iter().enumerate() {
             let separator = if position == 0 { "" } else { " but" };
             let value = if value.is_empty() { "not set" } else { value };
-            let ids: Vec<String> = nodes.iter().map(i32::to_string).collect();
-            let plural = if ids.len() == 1 { "" } else { "s" };
-            write!(f, "{separator} {value:.QUOTED_CHARACTERS_MAX$} on node{plural} {}", ids.join(", "))?;
+            write!(f, "{separator} {value:.QUOTED_CHARACTERS_MAX$} on {}", node_list(nodes))?;
         }
         Ok(())
     }
+}
+
+/// Formats node IDs as "node 1" or "nodes 1, 2".
+fn node_list(ids: &[i32]) -> String {
+    let plural = if ids.len() == 1 { "" } else { "s" };
+    format!("node{plural} {}", ids.iter().map(i32::to_string).collect::<Vec<_>>().join(", "))
 }
 
 #[cfg(test)]
@@ -495,6 +533,16 @@ mod tests {
         let text = &health.problems[0].text;
         assert!(text.contains("partition orders-0") && text.ends_with(RECOVERY_GUIDE), "{text}");
         assert_eq!(health.public_reasons(), ["a node has corrupt or missing data"]);
+    }
+
+    #[test]
+    fn security_transition_is_degraded_even_if_all_nodes_agree() {
+        let mut facts = all_up(IN_SYNC);
+        for node in &mut facts.nodes {
+            node.settings.push(("cluster.secret.optional".to_owned(), "set".to_owned()));
+        }
+        assert_eq!(summary(&facts), (Verdict::Degraded, vec!["security_transition"]));
+        assert!(facts.assess().problems[0].text.contains("cluster.secret.optional is set on nodes 1, 2, 3"));
     }
 
     #[test]

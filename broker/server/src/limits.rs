@@ -70,6 +70,12 @@ pub const HIGH_WATERMARK_STALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a leader blames followers that accept its connections but do not respond. After that, its own
 /// network link may be at fault.
 pub const FOLLOWER_STARTUP_GRACE_PERIOD: Duration = Duration::from_secs(30);
+/// How long a shard's writes must keep failing before its leaders step down.
+pub const WRITE_FAILURE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long writeback may block appends without making any progress before the shard's leaders step down.
+pub const WRITEBACK_STALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a follower's report of a write fault is valid. It is repeated every [`COMPACTION_REPORT_INTERVAL`].
+pub const WRITE_FAULT_REPORT_TTL: Duration = Duration::from_secs(3);
 /// The delay before a leader retries a handover that timed out.
 pub const HANDOVER_RETRY_DELAY: Duration = Duration::from_secs(10);
 /// How long a leader that stepped down because it is unhealthy abstains from the election.
@@ -82,6 +88,8 @@ pub const TRUNCATED_FILE_OVERHEAD_BYTES: u64 = 64 << 10;
 pub const TRUNCATED_RETENTION: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 /// The maximum number of such copies that a shard writes at a time.
 pub const TRUNCATED_WRITES_MAX: u64 = 16;
+/// How long a replica waits before it proposes a loss report again.
+pub const LOSS_REPORT_RETRY_DELAY: Duration = Duration::from_millis(200);
 /// The maximum backoff before an unhealthy leader steps down again. The other replicas may be no healthier.
 pub const STEP_DOWN_BACKOFF_MAX: Duration = Duration::from_secs(300);
 /// The size at which the queued remote batches of a produce request are sent to their owners without waiting

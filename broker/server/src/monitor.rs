@@ -207,6 +207,8 @@ impl ClusterWatcher {
             partitions,
             has_bucket_fault,
             is_restoring: image.backups().is_restoring(),
+            loss_reports: image.losses().count(),
+            election_waits: None,
         }
     }
 

@@ -139,6 +139,7 @@ pub(super) async fn run(setup: ShardSetup) {
     }
     monitor::spawn(&context);
     broker_server::namespaces::start(&context);
+    broker_server::replication::admin::register(&context);
     let listeners = match bind_all(&setup.addresses) {
         Ok(listeners) => listeners,
         Err(error) => {

@@ -224,7 +224,11 @@ fn records_acked_after_unclean_election_survive_return_of_old_leader() {
 
 #[test]
 fn unclean_election_command_reports_and_saves_the_records_that_it_loses() {
-    let [first, mut second, mut third] = start_cluster(&["min.insync.replicas=1"]);
+    let [first, mut second, mut third] = start_cluster(&[
+        "min.insync.replicas=1",
+        "authorizer.class.name=StandardAuthorizer",
+        "allow.everyone.if.no.acl.found=true",
+    ]);
     Admin::new(&first).try_create(&NewTopic::new(TOPIC, 1, TopicReplication::Variable(&[&[3, 2]]))).unwrap();
     let mut sent = Vec::new();
     produce(&first, TOPIC, 1, 10, &mut sent);
@@ -235,6 +239,11 @@ fn unclean_election_command_reports_and_saves_the_records_that_it_loses() {
     eventually("the partition is listed", || {
         let (code, output) = cluster_command(&first, &["elect-unclean"]);
         code == 1 && output.contains("orders-0 has no leader") && output.contains("no changes were made")
+    });
+    eventually("the status says what the election waits for", || {
+        let status = cluster_command(&first, &["status"]).1;
+        status.contains("replica of 1, awaited by 1 election")
+            && status.contains("1 election waits for node 3 without a time limit")
     });
     assert!(
         cluster_command_ok(&first, &["elect-unclean", "--yes"]).contains("elected a leader for 1 partition")
@@ -247,7 +256,18 @@ fn unclean_election_command_reports_and_saves_the_records_that_it_loses() {
     let offsets = batches.flat_map(|header| header.base_offset..header.next_offset());
     assert_eq!(offsets.collect::<Vec<_>>(), (10..110).collect::<Vec<_>>());
     cluster_command_ok(&first, &["wait"]);
+    let (code, status) = cluster_command(&first, &["status"]);
+    assert!(code == 1 && status.contains("run `corelane cluster losses`"), "{status}");
+    eventually("the metric shows the loss", || sum(&second, "corelane_loss_reports") > 0.5);
+    assert!(cluster_command_ok(&second, &["losses"]).contains("00000000000000000010.orders-0."));
+    assert!(cluster_command_ok(&second, &["clear-losses"]).contains("cleared 1 loss report"));
+    eventually("the cluster is healthy", || cluster_command(&first, &["status"]).0 == 0);
     assert_topic_contains(first.bootstrap(), TOPIC, 1, &sent);
+    second.await_log("cleared the loss reports (1)");
+    let describe_only = ["acl", "allow", "ANONYMOUS", "describe", "--cluster", "-s", first.bootstrap()];
+    assert!(run_to_exit(Command::new(env!("CARGO_BIN_EXE_corelane")).args(describe_only)).status.success());
+    assert!(cluster_command_ok(&first, &["losses"]).contains("no loss reports"));
+    assert_ne!(cluster_command(&first, &["clear-losses"]).0, 0);
 }
 
 #[test]

@@ -210,9 +210,9 @@ fn share_groups_are_refused_until_a_rolling_upgrade_is_finalized() {
     assert_eq!(refused.wait(), Some(2), "{}", refused.output());
     assert!(refused.output().contains("corelane cluster upgrade"), "{}", refused.output());
 
-    assert!(cluster_command_ok(&nodes[1], &["upgrade"]).contains("cluster version 13"));
+    assert!(cluster_command_ok(&nodes[1], &["upgrade"]).contains("cluster version 14"));
     eventually("all nodes have the new version", || {
-        nodes.iter().all(|node| cluster_command(node, &["status"]).1.contains("nodes, cluster version 13"))
+        nodes.iter().all(|node| cluster_command(node, &["status"]).1.contains("nodes, cluster version 14"))
     });
     let results = QueueWorkload::start(&nodes[0], &args).verify();
     assert_eq!(

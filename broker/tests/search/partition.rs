@@ -1,11 +1,13 @@
 //! A model of one partition on three or four nodes, with zombie leaders, crashes, lost disks, disks that
-//! are restored from a snapshot, and ISR changes.
+//! are restored from a snapshot, ISR changes and [timed elections](timed).
 //!
 //! The controller's state is global, as the quorum guarantees. Followers sync immediately, and their reports
 //! arrive immediately.
 
+mod timed;
+
 use broker_model::isr::divergence::{Divergence, EpochHistory, find_divergence};
-use broker_model::isr::election::{Election, ElectionReport};
+use broker_model::isr::election::{Election, ElectionReport, ElectionResult};
 use broker_model::isr::in_sync::{Isr, IsrChange};
 use broker_model::isr::leader::{DurableState, IsrTracker};
 use broker_model::isr::send_cursor::{SendCursor, SendItem};
@@ -13,6 +15,7 @@ use reactor::injected_bugs::InjectedBug;
 use storage::types::{LeaderEpoch, LogId, Offset};
 
 use crate::model_checker::{Model, Transitions, assert_safe, assert_violated};
+use timed::Wait;
 
 /// A requirement of the replication rules that storage or the controller violates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -26,6 +29,9 @@ enum Fault {
     UnknownEpochStays,
     KeepsReportAfterRestart,
     MarkerConfirmsReplica,
+    WaitNeverEnds,
+    TimedElectionUnmarked,
+    LossJudgedByMarker,
 }
 
 /// The remaining budget of events, and the model's options.
@@ -44,6 +50,7 @@ struct Bounds {
     separate_sync: bool,
     /// Whether applying an epoch bump and reporting are separate steps, rather than one atomic election.
     stepwise_election: bool,
+    wait: Wait,
     fault: Option<Fault>,
 }
 
@@ -57,6 +64,7 @@ const SMALL: Bounds = Bounds {
     min_isr: 1,
     separate_sync: false,
     stepwise_election: false,
+    wait: Wait::Unlimited,
     fault: None,
 };
 
@@ -72,7 +80,8 @@ struct Replica {
     fence: LeaderEpoch,
     tracker: Option<IsrTracker>,
     session: Option<(LeaderEpoch, SendCursor)>,
-    /// Only a restored replica is unconfirmed here. Other restarts would merely rule out some elections.
+    /// With an unlimited wait, only a restored replica is unconfirmed. Other restarts would merely rule out
+    /// some elections.
     is_confirmed: bool,
 }
 
@@ -144,6 +153,10 @@ struct Partition {
     /// The leader of that epoch, and whether it has started leading.
     elected: Option<(LogId, bool)>,
     committed: Vec<u8>,
+    /// The epoch of the latest election that was allowed to lose records.
+    unproven_epoch: LeaderEpoch,
+    /// The records that were acknowledged before that epoch, one bit for each value.
+    at_risk: u8,
     /// The index of a replica, and the state in which it would restart from its snapshot.
     snapshot: Option<(usize, Replica)>,
     bounds: Bounds,
@@ -185,6 +198,8 @@ impl Partition {
             election: None,
             elected: None,
             committed: Vec::new(),
+            unproven_epoch: LeaderEpoch::NONE,
+            at_risk: 0,
             snapshot: None,
             bounds,
         };
@@ -203,7 +218,8 @@ impl Partition {
         change: impl FnOnce(&mut Self) -> CheckResult,
     ) {
         let mut next = self.clone();
-        let checked = change(&mut next).and_then(|()| next.commit());
+        let checked =
+            change(&mut next).and_then(|()| next.commit()).and_then(|()| next.check_majorities_recover());
         out.push((step, checked.map(|()| next)));
     }
 
@@ -225,8 +241,11 @@ impl Partition {
                 }
             }
             let count = leader.high_watermark().map_or(0, |below| below.0 as usize);
-            let values: Vec<u8> =
+            let mut values: Vec<u8> =
                 self.replicas[index].records[..count].iter().map(|(_, value)| *value).collect();
+            if leader.epoch() < self.unproven_epoch {
+                self.put_at_risk(std::mem::take(&mut values));
+            }
             if values.iter().zip(&self.committed).any(|(one, other)| one != other) {
                 return Err(format!(
                     "{values:?} is acknowledged, which conflicts with the earlier {:?}",
@@ -256,7 +275,7 @@ impl Partition {
 
     fn bump_epoch(&mut self) {
         self.epoch.0 += 1;
-        (self.election, self.elected) = (Some(Election::new(self.isr.clone(), self.epoch.0 as u64)), None);
+        (self.election, self.elected) = (Some(self.new_election()), None);
     }
 
     fn report(&mut self, index: usize, is_candidate: bool) {
@@ -271,7 +290,12 @@ impl Partition {
         self.election.as_mut().unwrap().report(replica.id, report);
     }
 
-    fn elect(&mut self, log: LogId) -> CheckResult {
+    fn elect(&mut self, ElectionResult { log, is_timed, .. }: ElectionResult) -> CheckResult {
+        if is_timed && self.bounds.wait == Wait::EndsAndReportsLoss {
+            self.unproven_epoch = self.epoch;
+            let committed = std::mem::take(&mut self.committed);
+            self.put_at_risk(committed);
+        }
         (self.election, self.elected) = (None, Some((log, false)));
         let Some(replica) = self.replicas.iter().find(|replica| replica.id == log) else { return Ok(()) };
         let values: Vec<u8> = replica.records[..replica.synced].iter().map(|(_, value)| *value).collect();
@@ -283,14 +307,14 @@ impl Partition {
     }
 
     /// Returns every replica that the controller could elect under some ranking.
-    fn winners(&self) -> impl Iterator<Item = LogId> {
+    fn winners(&self) -> impl Iterator<Item = ElectionResult> {
         let wins = |log: &LogId| {
             self.election
                 .as_ref()
                 .and_then(|election| election.winner(|other| other != *log))
-                .is_some_and(|won| won.log == *log)
+                .filter(|won| won.log == *log)
         };
-        self.isr.members().iter().copied().filter(wins)
+        self.isr.members().iter().filter_map(wins)
     }
 
     /// Has the leader open a session with a follower, or send it the next item.
@@ -330,6 +354,8 @@ impl Partition {
                 Divergence::Truncate(at) | Divergence::Reset(at) => break at,
             }
         };
+        self.check_loss_is_reported(epoch, &self.replicas[to], truncate_at)?;
+        let follower = &mut self.replicas[to];
         if truncate_at < follower.end() || fault != Some(Fault::UnknownEpochStays) {
             follower.truncate(truncate_at);
         }
@@ -400,6 +426,7 @@ impl Partition {
         replica.records.truncate(replica.synced);
         let epoch_start = replica.tracker.take().map(|leader| leader.epoch_start());
         replica.session = None;
+        replica.is_confirmed &= self.bounds.wait == Wait::Unlimited;
         if forgets {
             replica.fence = replica.marker_epoch;
         }
@@ -445,13 +472,13 @@ impl Partition {
         self.elected.take_if(|(log, _)| *log == copy.id);
         self.replicas[index] = Replica { fence: self.epoch, ..copy };
         if self.election.is_some() && !self.has_fault(Fault::KeepsReportAfterRestart) {
-            self.election = Some(Election::new(self.isr.clone(), self.epoch.0 as u64));
+            self.election = Some(self.new_election());
         }
     }
 
     fn controller_steps(&self, out: &mut Transitions<Self>) {
-        for log in self.winners() {
-            self.push_step(Step::Elect(log), out, |next| next.elect(log));
+        for won in self.winners() {
+            self.push_step(Step::Elect(won.log), out, |next| next.elect(won));
         }
         if self.epoch.0 == self.bounds.epoch {
             return;
@@ -474,10 +501,10 @@ impl Partition {
                 bumped.replicas[index].fence_before(bumped.epoch);
                 bumped.report(index, stopping != Some(index));
             }
-            for log in bumped.winners() {
+            for won @ ElectionResult { log, .. } in bumped.winners() {
                 let index = self.replicas.iter().position(|replica| replica.id == log).unwrap();
                 bumped.push_step(Step::Election(reporters, log), out, |next| {
-                    next.elect(log).map(|()| next.lead(index))
+                    next.elect(won).map(|()| next.lead(index))
                 });
             }
         }

@@ -109,6 +109,16 @@ pub(super) const CLUSTER_FAMILIES: &[Family] = &[
     },
     Family {
         metric: Metric {
+            section: Section::Cluster,
+            name: "corelane_loss_reports",
+            help: "truncations of records that may have been acknowledged, in the whole cluster, that no operator \
+             has cleared",
+            alert_hint: "above 0: run `corelane cluster losses`",
+        },
+        read: Reader::Integer(|scrape| from_report(scrape, |report| unlabeled(report.facts.loss_reports))),
+    },
+    Family {
+        metric: Metric {
             section: Section::Topics,
             name: "corelane_topic_appended_bytes_total",
             help: "bytes that clients have appended to the `topic` on this node",

@@ -63,7 +63,6 @@ pub(crate) struct ClusterState {
     /// The records that describe this node, and the channel that is notified of its first successful
     /// registration.
     registration: (Vec<Record>, Option<Sender<u64>>),
-    elections: Elections,
     reconciler: Reconciler,
     lease: LeaseState,
     /// Since when requests have been waiting for the lease.
@@ -111,6 +110,7 @@ struct ClusterController {
     state: Box<ClusterState>,
     controller: Controller,
     jobs: Jobs,
+    elections: Elections,
     timeouts: ClusterTimeouts,
 }
 
@@ -137,7 +137,6 @@ impl ClusterState {
             written_commit: applied,
             failed_write: None,
             registration: (registration, Some(registered)),
-            elections: Elections::default(),
             lease: LeaseState::Idle,
             waiting_since: None,
         }
@@ -147,7 +146,9 @@ impl ClusterState {
     pub(crate) async fn run(self: Box<Self>, controller: Controller, requests: Receiver<Proposal>) {
         let (events, cluster) = (self.events.clone(), self.cluster.clone());
         let timeouts = ClusterTimeouts::new(&controller.config.server);
-        let mut driver = ClusterController { state: self, controller, jobs: Jobs::default(), timeouts };
+        let elections = Elections::new(controller.config.server.leader_election_wait());
+        let mut driver =
+            ClusterController { state: self, controller, elections, jobs: Jobs::default(), timeouts };
         driver.send_node_summary();
         loop {
             while driver.jobs.len() < JOBS_MAX
@@ -210,7 +211,7 @@ impl ClusterController {
                 self.state.lease = LeaseState::Granted { after, controller_state, at: reactor::now() }
             }
             ClusterEvent::ElectionReports(reports) => {
-                self.state.elections.add_reports(reports, &self.controller.image);
+                self.elections.add_reports(reports, &self.controller.image);
             }
             ClusterEvent::EncodeSnapshot { to, message } => {
                 let state = self.encode_snapshot(&message);
@@ -231,7 +232,7 @@ impl ClusterController {
                 if let Some((write, state)) = self.state.failed_write.take() {
                     self.write(write, state).await;
                 }
-                self.state.elections.check(&self.controller.image);
+                self.elections.check(&self.controller.image);
                 self.state.reconciler.check(
                     &self.controller.image,
                     &self.controller.config,
@@ -240,6 +241,11 @@ impl ClusterController {
                 self.check_timeouts();
             }
         }
+    }
+
+    /// Returns the effective value of a deadline that waits for a disk.
+    fn disk_timeout(&self, deadline: Duration) -> Duration {
+        self.timeouts.scale(deadline) + self.state.cluster.disk_allowance()
     }
 
     fn must_register(&self) -> bool {
@@ -276,7 +282,7 @@ impl ClusterController {
             }
             lease @ LeaseState::Granted { after, at, .. }
                 if after.index > self.state.applied
-                    && now.since(at) < self.timeouts.scale(PROPOSAL_RETRY_DELAY) =>
+                    && now.since(at) < self.disk_timeout(PROPOSAL_RETRY_DELAY) =>
             {
                 lease
             }
@@ -291,7 +297,7 @@ impl ClusterController {
         let needs_lease = !self.jobs.is_empty()
             || self.must_register()
             || self.must_fence_itself()
-            || self.state.elections.is_due()
+            || self.elections.is_due()
             || self.state.reconciler.is_due()
             || self.state.registrar.is_due(&self.controller.image);
         if needs_lease && matches!(self.state.lease, LeaseState::Idle) {
@@ -323,7 +329,7 @@ impl ClusterController {
         }
         let due = self.state.reconciler.decide(&round.image, config, controller_state);
         round.accept_internal(due);
-        let elected = self.state.elections.decide(&round.image);
+        let elected = self.elections.decide(&round.image);
         round.accept_internal(elected);
         (round.capacity, round.work, self.state.waiting_since) = (log.capacity(), 0, None);
         let completed = round.decide(&mut self.jobs);
@@ -411,7 +417,7 @@ impl ClusterController {
 
     /// Fails requests that have waited too long, and resends a proposal that may have been lost.
     fn check_timeouts(&mut self) {
-        let timeout = self.timeouts.scale(METADATA_CHANGE_TIMEOUT);
+        let timeout = self.disk_timeout(METADATA_CHANGE_TIMEOUT);
         let timed_out = |message: &str| CommandError::new(ErrorCode::RequestTimedOut, message);
         match std::mem::replace(&mut self.state.lease, LeaseState::Idle) {
             LeaseState::Proposed(InFlightProposal { completed, at, .. }) if at.elapsed() >= timeout => {
@@ -487,7 +493,7 @@ impl ClusterController {
             self.controller.publish_without_waiting(Arc::new(image), changes, completed).await;
             self.send_node_summary();
             self.controller.log.resize_reserve(self.controller.image.partition_count());
-            self.state.elections.check(&self.controller.image);
+            self.elections.check(&self.controller.image);
         }
         let (image, wants_snapshot) = (&self.controller.image, self.controller.log.wants_snapshot());
         // A snapshot that is already due is not postponed again, or repeated fences could prevent it.
@@ -591,7 +597,10 @@ impl ClusterController {
                 }
             }
         };
+        #[cfg(feature = "simulator")]
+        wait_for_simulated_syncs().await;
         if let Err(failure) = written {
+            self.state.cluster.request(ClusterRequest::WriteFailed);
             self.controller.record_failure(&failure).await;
             self.state.failed_write = Some((write, state));
             return;
@@ -674,6 +683,22 @@ impl Round {
 /// Returns the time allowed for a step that visits all partitions of `image`.
 fn pass_allowance(image: &MetadataImage) -> Duration {
     METADATA_PASS_ALLOWANCE * image.partition_count() as u32
+}
+
+/// Suspends the control task for as long as slow syncs would have blocked its thread.
+#[cfg(feature = "simulator")]
+async fn wait_for_simulated_syncs() {
+    let blocked = reactor::sim::take_blocked_time();
+    if !blocked.is_zero() {
+        // The control task must be `Send`, which a timer is not.
+        let (done, finished) = futures_channel::oneshot::channel();
+        let timer = async move {
+            reactor::sleep(blocked).await;
+            let _ = done.send(());
+        };
+        reactor::spawn(reactor::Priority::Latency, "blocked", timer).detach();
+        let _ = finished.await;
+    }
 }
 
 /// Terminates the process, because continuing would let this node's metadata diverge from the cluster's.

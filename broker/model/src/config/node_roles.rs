@@ -7,7 +7,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 /// The oldest cluster version that this binary supports.
 pub const OLDEST: u8 = 2;
 /// The newest cluster version that this binary supports.
-pub const NEWEST: u8 = 13;
+pub const NEWEST: u8 = 14;
 
 /// The roles of a node in its cluster.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]

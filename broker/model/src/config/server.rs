@@ -24,6 +24,18 @@ choice! {
     }
 }
 
+choice! {
+    /// The kernel interface for network and disk I/O.
+    pub enum IoBackend {
+        /// `io_uring` if it is available, and otherwise epoll. Startup replaces this value with its choice.
+        Auto = "auto",
+        /// `io_uring`. Startup fails if it is unavailable.
+        IoUring = "io_uring",
+        /// epoll for sockets, and worker threads for disks.
+        Epoll = "epoll",
+    }
+}
+
 settings! {
     /// Node identity, cluster membership, listeners and data directory.
     pub struct ServerSettings in SERVER {
@@ -39,6 +51,13 @@ settings! {
         /// least 16 bytes long and identical on all nodes. If not set, any connection from an address in the
         /// node list is trusted as a peer.
         "cluster.secret.file" => cluster_secret_file: Option<String> = None;
+        /// A file with a second secret that this node accepts from other nodes while the secret is being
+        /// changed. The cluster is degraded until this is removed. See
+        /// docs/operations/changing-cluster-security.md.
+        "cluster.secret.alternate.file" => alternate_secret_file: Option<String> = None;
+        /// Whether this node also accepts nodes without a secret from the addresses in the node list, while
+        /// the secret is being introduced or removed. The cluster is degraded as long as this is true.
+        "cluster.secret.optional" => is_secret_optional: bool = Some("false");
         /// The expected cluster ID, as shown by `corelane cluster status`. When set, the node neither
         /// bootstraps a new cluster nor joins a different one. Set it after bootstrap, so that nodes that all
         /// start without their disks wait instead of forming an empty cluster.
@@ -79,6 +98,11 @@ settings! {
         "socket.connection.setup.timeout.max.ms" => connection_setup_timeout_ms_max: u32 = Some("10000"), check: Check::AtLeast(1);
         /// How long a follower may lag before it is removed from the ISR.
         "replica.lag.time.max.ms" => replica_lag_ms_max: u64 = Some("30000"), check: Check::AtLeast(100);
+        /// How long a partition's leader election waits for an absent in-sync replica after other replicas
+        /// have restarted, once a majority of the replicas is up. Ending the wait loses no records unless a
+        /// running replica has lost data, for example by a restore from a snapshot. -1 means no time limit.
+        /// Below cluster version 14, there is no time limit.
+        "leader.election.wait.ms" => leader_election_wait_ms: i64 = Some("30000"), check: Check::AtLeast(-1);
         /// How long a node must be back online before it regains leadership of its preferred partitions.
         "leader.imbalance.check.interval.seconds" => preferred_leader_delay_seconds: u64 = Some("300"), check: Check::AtLeast(1);
         /// The rack or availability zone of this node. Replicas are spread across racks, and consumers with a
@@ -106,9 +130,13 @@ settings! {
         /// The name of the listener used for traffic between cluster nodes. Defaults to the first Kafka
         /// listener.
         "inter.broker.listener.name" => inter_broker_listener: Option<String> = None;
-        /// The names of Kafka's controller listeners. Corelane opens the first one only if it is the
-        /// inter-broker listener, as in a cluster that is derived from controller.quorum.voters. It then
-        /// accepts nodes but no clients.
+        /// The name of a second listener for traffic between cluster nodes, while that traffic moves from one
+        /// listener to another, for example to turn TLS on. The cluster is degraded until this is removed. See
+        /// docs/operations/changing-cluster-security.md.
+        "inter.broker.alternate.listener.name" => alternate_listener: Option<String> = None;
+        /// The names of Kafka's controller listeners. Corelane opens one only if it is the inter-broker
+        /// listener, as the first is in a cluster that is derived from controller.quorum.voters, or its
+        /// alternate. It then accepts nodes but no clients.
         "controller.listener.names" => controller_listener_names: Vec<String> = None;
         /// The data directories, one per disk; log.dir is used if this is not set. The first also holds the
         /// metadata. Their order matters, and changing their number requires corelane disks rebalance. A
@@ -124,8 +152,13 @@ settings! {
         /// memory of the machine or the limit of the process's cgroup. See docs/reference/memory.md for what
         /// it does not bound.
         "memory.bytes" => memory_bytes: Option<u64> = None, check: Check::AtLeast(1);
-        /// Whether each shard's thread is pinned to its core.
-        "cores.pin" => pin_cores: bool = Some("true");
+        /// Whether each shard's thread is pinned to a CPU. If not set, shards are pinned if cpus is set, or if
+        /// they fill the machine or cpuset and no CPU quota limits them.
+        "cores.pin" => pin_cores: Option<bool> = None;
+        /// The kernel interface for network and disk I/O. auto: io_uring if it is available, and otherwise epoll
+        /// with a warning. io_uring: fail to start without it. epoll: epoll and worker threads, which are equally
+        /// durable. The nodes of a cluster may differ.
+        "io.backend" => io_backend: IoBackend = Some("auto"), check: Check::OneOf(IoBackend::WORDS);
         /// How long an idle shard busy-polls before it sleeps, in microseconds. Values above 0 avoid wake-up
         /// latency but use more CPU at low load. Use this only on dedicated cores.
         "idle.spin.us" => idle_spin_us: u64 = Some("0"), check: Check::Between(0, 10_000);
@@ -133,5 +166,12 @@ settings! {
         /// as one broker. direct: each shard also listens on its own port, counting up from the listener's
         /// port, and appears as a separate broker.
         "listen" => listen: ListenMode = Some("shared"), check: Check::OneOf(ListenMode::WORDS);
+    }
+}
+
+impl ServerSettings {
+    /// Returns `leader.election.wait.ms`, or `None` if the wait has no time limit.
+    pub fn leader_election_wait(&self) -> Option<std::time::Duration> {
+        u64::try_from(self.leader_election_wait_ms).ok().map(std::time::Duration::from_millis)
     }
 }

@@ -7,9 +7,12 @@
 //! disk was restored from a snapshot. After a restart it is therefore *unconfirmed* until it has caught up
 //! with a leader or become one. An election that has too few confirmed replicas needs one report more, so
 //! that it is safe whichever one of them has lost records (decision 0042).
+//!
+//! The controller limits the wait for that report. It then holds a *timed* election among half of the ISR,
+//! which is safe if the disks of that half are intact (decision 0081).
 
 use reactor::injected_bugs::{InjectedBug, is_injected};
-use storage::types::{LogId, Offset};
+use storage::types::{LeaderEpoch, LogId, Offset};
 
 use super::in_sync::Isr;
 use super::leader::DurableState;
@@ -40,6 +43,8 @@ pub struct ElectionResult {
     pub log: LogId,
     /// The log start offset that the new leader must adopt so that deleted records do not reappear.
     pub start: Offset,
+    /// Whether the election could be decided only because its [wait had ended](Election::end_wait).
+    pub is_timed: bool,
 }
 
 /// An election in progress. It is not persisted; a new controller collects the reports again.
@@ -51,18 +56,30 @@ pub struct Election {
     reports: Vec<Option<ElectionReport>>,
     /// The number of members that are known to have lost records, and will never report.
     lost_members: usize,
+    has_wait_ended: bool,
 }
 
 impl Election {
     /// Starts an election among `isr`. `epoch_bump_version` is the image version that ended the previous
     /// leadership.
     pub fn new(isr: Isr, epoch_bump_version: u64) -> Self {
-        Self { reports: vec![None; isr.members().len()], isr, epoch_bump_version, lost_members: 0 }
+        Self {
+            reports: vec![None; isr.members().len()],
+            isr,
+            epoch_bump_version,
+            lost_members: 0,
+            has_wait_ended: false,
+        }
     }
 
     /// Stops waiting for one more member, whose records are known to be lost. Call this once for each.
     pub fn add_lost_member(&mut self) {
         self.lost_members += 1;
+    }
+
+    /// Stops waiting for the additional report that unconfirmed replicas need. Half of the ISR is still required.
+    pub fn end_wait(&mut self) {
+        self.has_wait_ended = true;
     }
 
     /// Records the report of replica `log` and returns whether it counts.
@@ -99,14 +116,21 @@ impl Election {
         // A start offset beyond the committed records was never acknowledged to a client, so it can be
         // capped.
         let start = covered().map(|report| report.start).max()?.min(best.durable.end);
-        is_safe.then_some(ElectionResult { log, start })
+        (is_safe || self.has_wait_ended).then_some(ElectionResult { log, start, is_timed: !is_safe })
     }
+}
+
+/// Returns whether a record that a leader lacks may have been acknowledged, given the leader epoch in which it was
+/// written and that of the partition's latest timed or unclean election.
+///
+/// The marker of the replica that holds the record says nothing: the replica may have led in between, without
+/// committing anything.
+pub fn may_be_lost(record_epoch: LeaderEpoch, unproven_epoch: LeaderEpoch) -> bool {
+    record_epoch < unproven_epoch
 }
 
 #[cfg(test)]
 mod tests {
-    use storage::types::LeaderEpoch;
-
     use super::*;
 
     const fn confirmed(end: i64) -> ElectionReport {
@@ -149,6 +173,20 @@ mod tests {
         assert_eq!(winner(3, 0, &[restarted(5), restarted(5), restarted(6)]), Some(2));
         assert_eq!(winner(5, 0, &[restarted(5); 3]), None);
         assert_eq!(winner(5, 0, &[restarted(5); 4]), Some(0));
+    }
+
+    #[test]
+    fn ended_wait_needs_half_of_the_isr_and_is_timed_only_if_that_mattered() {
+        let decide = |reports: &[ElectionReport]| {
+            let mut election = Election::new(Isr::new(0, (0..3).map(LogId)).unwrap(), 1);
+            (0..).zip(reports).for_each(|(log, report)| assert!(election.report(LogId(log), *report)));
+            election.end_wait();
+            election.winner(|log| log).map(|result| (result.log.0, result.is_timed))
+        };
+        assert_eq!(decide(&[restarted(5)]), None);
+        assert_eq!(decide(&[restarted(5), restarted(6)]), Some((1, true)));
+        assert_eq!(decide(&[confirmed(5), confirmed(6)]), Some((1, false)));
+        assert_eq!(decide(&[restarted(5); 3]), Some((0, false)));
     }
 
     #[test]

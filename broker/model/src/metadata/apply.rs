@@ -12,7 +12,7 @@ mod nodes;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use storage::types::{LogId, Offset};
+use storage::types::{LeaderEpoch, LogId, Offset};
 use wire::kafka::{Str, Uuid};
 
 use crate::config::definition::Definition;
@@ -300,11 +300,11 @@ impl<'a> ImageBuilder<'a> {
                 self.apply_group_config(group, name, value.as_deref());
             }
             Record::Liveness { node, is_live } => self.set_liveness(NodeId(*node), *is_live)?,
-            Record::LogStart { topic, index, start } => {
-                let partition = self.partition_mut(Uuid(*topic), *index)?;
-                partition.min_start_offset =
-                    if *start == 0 { Offset::ZERO } else { partition.min_start_offset.max(Offset(*start)) };
+            Record::LogStart { topic, index, start } => self.set_log_start(Uuid(*topic), *index, *start)?,
+            Record::UnprovenElection { topic, index, epoch } => {
+                self.partition_mut(Uuid(*topic), *index)?.unproven_epoch = LeaderEpoch(*epoch);
             }
+            Record::Loss(record) => Arc::make_mut(&mut self.image.losses).apply(record),
             Record::Registration(registration) => {
                 self.node_or_insert(registration.node, true).registration = Some((**registration).clone());
             }
@@ -333,6 +333,13 @@ impl<'a> ImageBuilder<'a> {
                 return Err(inconsistent("a node-local record appears among the cluster's records"));
             }
         }
+        Ok(())
+    }
+
+    fn set_log_start(&mut self, id: Uuid, index: i32, start: i64) -> Result<(), InconsistentMetadata> {
+        let partition = self.partition_mut(id, index)?;
+        partition.min_start_offset =
+            if start == 0 { Offset::ZERO } else { partition.min_start_offset.max(Offset(start)) };
         Ok(())
     }
 
@@ -450,6 +457,7 @@ impl<'a> ImageBuilder<'a> {
         }
         let partition = Partition {
             min_start_offset: before.min_start_offset,
+            unproven_epoch: before.unproven_epoch,
             reassignment: before.reassignment.clone(),
             ..partition
         };

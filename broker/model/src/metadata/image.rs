@@ -175,6 +175,7 @@ pub struct MetadataImage {
     pub(super) links: Links,
     pub(super) acls: Acls,
     pub(super) backups: Arc<BackupState>,
+    pub(super) losses: Arc<super::losses::Losses>,
     pub(super) messaging: Definitions,
     pub(super) remote: super::remote::RemoteState,
     /// The configuration of topics without overrides.
@@ -238,6 +239,7 @@ impl MetadataImage {
             links: Links::default(),
             acls: Acls::new(authorizer),
             backups: Arc::default(),
+            losses: Arc::default(),
             messaging: Definitions::default(),
             remote: super::remote::RemoteState::default(),
             replicated_config: default_config.with_min_isr(REPLICATED_MIN_ISR),

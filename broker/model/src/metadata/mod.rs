@@ -13,6 +13,7 @@ pub mod disks;
 pub mod image;
 pub mod internal_topic;
 pub mod links;
+pub mod losses;
 pub mod messaging;
 pub mod min_isr;
 pub mod namespaces;

@@ -31,6 +31,9 @@ pub struct Partition {
     pub epoch_bump_version: u64,
     /// A lower bound that the leader must apply to its log start offset.
     pub min_start_offset: Offset,
+    /// The leader epoch of the latest timed or unclean election, which could not prove that its winner had every
+    /// committed record. [`LeaderEpoch::NONE`] if there was none (decision 0081).
+    pub unproven_epoch: LeaderEpoch,
     /// The ongoing reassignment, if any.
     pub reassignment: Option<Arc<Reassignment>>,
 }
@@ -87,6 +90,13 @@ impl Partition {
         Isr::new(self.isr_version, others.chain(lost_replicas))
     }
 
+    /// Returns whether more than half of the replicas match `predicate`. Those that a reassignment is still adding
+    /// do not count.
+    pub fn has_majority(&self, predicate: impl Fn(&Replica) -> bool) -> bool {
+        let counted = || self.replicas.iter().filter(|replica| !replica.is_adding);
+        2 * counted().filter(|replica| predicate(replica)).count() > counted().count()
+    }
+
     /// Returns the partition without a leader and in the next leader epoch, as of image `version`.
     #[must_use]
     pub fn with_epoch_bump(&self, version: u64) -> Partition {
@@ -136,6 +146,7 @@ impl Partition {
             leader_epoch: LeaderEpoch(record.leader_epoch),
             epoch_bump_version: record.epoch_bump_version,
             min_start_offset: Offset::ZERO,
+            unproven_epoch: LeaderEpoch::NONE,
             reassignment: None,
         };
         partition.check().map(|()| partition)

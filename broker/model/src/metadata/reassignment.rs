@@ -16,6 +16,7 @@ use wire::kafka::Uuid;
 use super::image::MetadataImage;
 use super::partition::{LostReplica, Partition, Reassignment, Replica};
 use super::records::Record;
+use super::version::WITH_SELF_RECOVERY;
 use crate::ids::NodeId;
 
 /// Collects partition changes into one batch of records.
@@ -150,7 +151,8 @@ impl Partition {
             min_start_offset: Offset::ZERO,
             ..self.clone()
         };
-        next.isr().map(|_| next.in_next_epoch(version))
+        let next = next.isr().map(|_| next.in_next_epoch(version))?;
+        Some(Self { unproven_epoch: next.leader_epoch, ..next })
     }
 
     /// Starts an unclean election among the live replicas if every ISR member is still waiting for a
@@ -237,6 +239,14 @@ impl<'a> PartitionChanges<'a> {
         }
         if after.reassignment != before.reassignment {
             self.records.push(after.reassignment_record(topic));
+        }
+        if after.unproven_epoch != before.unproven_epoch && self.image.cluster_version() >= WITH_SELF_RECOVERY
+        {
+            self.records.push(Record::UnprovenElection {
+                topic: topic.0,
+                index,
+                epoch: after.unproven_epoch.0,
+            });
         }
         if after.min_start_offset != before.min_start_offset {
             self.records.push(Record::LogStart { topic: topic.0, index, start: after.min_start_offset.0 });

@@ -13,6 +13,7 @@ pub mod acl;
 pub mod backup;
 pub mod link;
 pub mod local;
+pub mod loss;
 pub mod messaging;
 pub mod registration;
 pub mod remote;
@@ -232,6 +233,17 @@ pub enum Record {
     Backup(Box<backup::BackupState>),
     /// Changes a link or one of its mirrors.
     Link(Box<link::LinkRecord>),
+    /// Marks a partition's election as timed or unclean.
+    UnprovenElection {
+        /// The topic id.
+        topic: TopicIdBytes,
+        /// The partition index.
+        index: i32,
+        /// The leader epoch that the election starts.
+        epoch: i32,
+    },
+    /// Adds or clears [loss reports](super::losses).
+    Loss(Box<loss::LossRecord>),
 }
 
 impl Record {
@@ -263,6 +275,7 @@ impl Record {
             | Self::RemoveTopic { .. }
             | Self::Liveness { .. }
             | Self::LogStart { .. }
+            | Self::UnprovenElection { .. }
             | Self::LostDisk { .. }
             | Self::Disks { .. }
             | Self::RemoveNode { .. }
@@ -275,6 +288,7 @@ impl Record {
             Self::Remote(record) => record.text_bytes(),
             Self::Backup(state) => state.bytes(),
             Self::Link(link) => link.bytes(),
+            Self::Loss(record) => record.text_bytes(),
             Self::User(user) => user.bytes(),
             Self::Acl(acl) | Self::RemoveAcl(acl) => acl.text_bytes(),
             Self::Registration(registration) => registration.address.len(),

@@ -14,9 +14,10 @@ use crate::config::topic_config::{self, Overrides};
 use crate::config::{self, BrokerConfig};
 
 /// Broker settings that are compared as they were configured.
-const STATIC: [&str; 7] = [
+const STATIC: [&str; 8] = [
     "auto.create.topics.enable",
     "delete.topic.enable",
+    "leader.election.wait.ms",
     "offsets.retention.minutes",
     "offsets.topic.replication.factor",
     "storage.retention",
@@ -59,6 +60,10 @@ pub fn shared_settings(config: &BrokerConfig, image: &MetadataImage) -> Vec<(Str
             let name = definition.synonyms.first().map_or(definition.name, |synonym| synonym.name);
             add(name, definition.canonical(&default.value.unwrap_or_default()));
         }
+    }
+    // These are listed only where they are set, and with one value, so they never count as drift.
+    for name in config.cluster.iter().flat_map(|cluster| cluster.transition.active_settings()) {
+        add(name, "set".to_owned());
     }
     for listener in &config.listeners {
         let prefix = format!("listener.name.{}", listener.name.to_ascii_lowercase());

@@ -60,6 +60,7 @@ impl MetadataImage {
         }
         records.extend(self.users.snapshot_records());
         records.extend(self.links.snapshot_records());
+        records.extend(self.losses.snapshot_records());
         records.extend(self.acls.list(None).map(|acl| Record::Acl(Box::new(acl.as_ref().clone()))));
         records
             .into_iter()
@@ -94,6 +95,12 @@ fn topic_records(topic: &Topic) -> Vec<Record> {
         topic: id,
         index: partition.index,
         start: partition.min_start_offset.0,
+    }));
+    let unproven = topic.partitions.iter().filter(|partition| partition.unproven_epoch.0 >= 0);
+    records.extend(unproven.map(|partition| Record::UnprovenElection {
+        topic: id,
+        index: partition.index,
+        epoch: partition.unproven_epoch.0,
     }));
     records.extend(topic.overrides.iter().map(|(name, value)| Record::TopicConfig {
         topic: id,

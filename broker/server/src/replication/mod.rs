@@ -9,10 +9,13 @@
 //!   messages.
 //! - [`leader_state`] holds the state of one leadership.
 //! - [`isr_maintenance`] checks the leaders that are not idle.
+//! - [`write_faults`] detects that the shard cannot store records.
 //! - [`election_reports`] takes part in leader elections.
 //! - [`truncated_records`] saves records that may have been committed before a follower truncates them.
 //! - [`compaction_progress`] tracks how far each replica has compacted.
+//! - [`admin`] tells operators about elections, replicas that are catching up, and lost records.
 
+pub mod admin;
 mod compaction_progress;
 mod election_reports;
 mod failover;
@@ -25,9 +28,11 @@ mod protocol;
 mod routing_lease;
 pub mod rpc;
 mod session;
+mod timeouts;
 mod truncated_records;
 mod unique_queue;
 mod verification;
+mod write_faults;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,6 +41,7 @@ use std::time::Duration;
 
 use async_channel::Receiver;
 use broker_controller::ControlClient;
+use broker_controller::cluster::messages::ClusterRequest;
 use broker_controller::cluster::{self, InboundConnection};
 use broker_controller::commands::alter_partitions::LeaderRequest;
 use broker_model::config::BrokerConfig;
@@ -60,6 +66,7 @@ use crate::limits::{
 };
 use leader_state::LeaderState;
 use leader_stream::LeaderStream;
+use timeouts::{CommitProbe, ShardTimeouts};
 use unique_queue::UniqueQueue;
 
 /// A shard of another node.
@@ -71,7 +78,7 @@ pub struct ReplicaManager {
     cluster: cluster::ClusterClient,
     control: ControlClient,
     /// The timeouts for failure detection.
-    pub timeouts: ClusterTimeouts,
+    pub timeouts: ShardTimeouts,
     lag_max: Duration,
     leaders_return_after: Duration,
     /// The first log id that was allocated after this process started.
@@ -118,6 +125,7 @@ pub struct ReplicaManager {
     controller: Cell<Option<NodeId>>,
     recent_images: failover::RecentImages,
     isolation: isolation::Isolation,
+    write_faults: RefCell<write_faults::WriteFaultDetector>,
     routing_lease: routing_lease::RoutingLease,
     rpc: rpc::RpcState,
 }
@@ -211,10 +219,13 @@ impl ReplicaManager {
             first_new_log: shard.image().next_log(),
             requires_confirmation: shard.image().cluster_version() >= WITH_REPLICA_CONFIRMATION,
             truncated_records: truncated_records::TruncatedRecords::new(config.data_dir(), shard.index),
+            timeouts: ShardTimeouts {
+                configured: ClusterTimeouts::new(&config.server),
+                shard: Rc::clone(&shard),
+            },
             shard,
             cluster,
             control,
-            timeouts: ClusterTimeouts::new(&config.server),
             lag_max: Duration::from_millis(config.server.replica_lag_ms_max),
             leaders_return_after: Duration::from_secs(config.server.preferred_leader_delay_seconds),
             replicas: RefCell::default(),
@@ -241,6 +252,7 @@ impl ReplicaManager {
             controller: Cell::new(None),
             recent_images: failover::RecentImages::default(),
             isolation: isolation::Isolation::default(),
+            write_faults: RefCell::default(),
             routing_lease: routing_lease::RoutingLease::default(),
             rpc: rpc::RpcState::default(),
         });
@@ -291,8 +303,9 @@ impl ReplicaManager {
     /// renewed only while the node has a stable controller and this shard has applied the newest image that
     /// any node had at the previous check.
     async fn renew_config_lease(self: Rc<Self>) {
-        let (mut newest, mut stale_gauge) = (u64::MAX, None);
+        let (mut newest, mut stale_gauge, mut probe) = (u64::MAX, None, CommitProbe::default());
         loop {
+            self.exchange_disk_latency(&mut probe);
             let (checked_at, checked_at_ms) = (reactor::now(), reactor::wall_clock_ms());
             let Some(status) = self.cluster.status().await else { return };
             let is_current = status.is_stable && self.shard.image().version() >= newest;
@@ -312,6 +325,7 @@ impl ReplicaManager {
             }
             self.shard.store.age_clock().set_cluster_lag(status.clock_skew_ms.saturating_neg());
             self.update_isolation(&status).await;
+            self.check_write_faults().await;
             drop(std::mem::replace(
                 &mut stale_gauge,
                 (!self.is_metadata_current()).then(|| self.shard.metrics.metadata_stale.enter()),
@@ -319,6 +333,19 @@ impl ReplicaManager {
             newest = status.nodes.iter().map(|node| node.applied_version).max().unwrap_or(0);
             let _ = reactor::timeout(METADATA_CHECK_INTERVAL, self.status_wakeup.notified()).await;
         }
+    }
+
+    /// Reports the latency of this shard's disk to the cluster reactor, and adopts the cluster's disk allowance.
+    fn exchange_disk_latency(&self, probe: &mut CommitProbe) {
+        if let Some(latency) = probe.sample(&self.shard.store) {
+            self.cluster.request(ClusterRequest::DiskLatency(latency));
+        }
+        self.shard.disk_allowance.set(self.cluster.disk_allowance());
+    }
+
+    /// Returns how long a follower may lag before it leaves the ISR.
+    fn lag_max(&self) -> Duration {
+        self.shard.disk_timeout(self.lag_max)
     }
 
     /// Returns whether this shard's metadata is known to be current, so that it would have learned of any

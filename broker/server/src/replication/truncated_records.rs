@@ -1,11 +1,14 @@
 //! Saves the records that a follower is about to truncate, if they may have been committed (decision 0042).
 //!
 //! A leader lacks committed records only after an unclean election, or after more replicas have lost data than
-//! an election tolerates. Records below the follower's high watermark are known to be committed. The high
+//! its election tolerates. Records below the follower's high watermark are known to be committed. The high
 //! watermark is durable only at checkpoints, so an unconfirmed replica saves everything that it truncates.
 //!
 //! Each truncation gets one file in the format of a Kafka segment, which is synced before the log is
 //! truncated. The broker never reads it. Saving is best effort: the truncation proceeds even if it fails.
+//!
+//! If the records were committed, or precede a timed or unclean election, the truncation also waits until the
+//! metadata has a [loss report](broker_model::metadata::losses), so that a crash cannot hide it (decision 0081).
 //!
 //! ```text
 //! <data>/truncated/shard-<n>/<first offset>.<topic>-<partition>.<time in milliseconds>.log
@@ -19,18 +22,23 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 
+use broker_controller::command::Mode;
+use broker_controller::commands::losses::ReportLoss;
 use broker_model::ids::ShardId;
+use broker_model::isr::election::may_be_lost;
+use broker_model::metadata::records::loss::LossReport;
+use broker_model::metadata::version::WITH_SELF_RECOVERY;
 use reactor::sync::Semaphore;
 use reactor::{File, Instant, OpenOptions, Priority, fs};
 use storage::Log;
-use storage::types::{LogId, Offset};
+use storage::types::{LeaderEpoch, LogId, Offset};
 use tracing::{error, info, warn};
 use wire::kafka::record_batch::Batches;
 
 use super::{HostedReplica, ReplicaManager};
 use crate::limits::{
-    STREAM_COLD_BYTES, TRUNCATED_BYTES_MAX, TRUNCATED_FILE_OVERHEAD_BYTES, TRUNCATED_RETENTION,
-    TRUNCATED_WRITES_MAX,
+    LOSS_REPORT_RETRY_DELAY, STREAM_COLD_BYTES, TRUNCATED_BYTES_MAX, TRUNCATED_FILE_OVERHEAD_BYTES,
+    TRUNCATED_RETENTION, TRUNCATED_WRITES_MAX,
 };
 
 /// How long a measurement of the directory's size is used. Measuring blocks the shard.
@@ -60,7 +68,15 @@ pub(super) fn save_before_truncation(
         return true;
     }
     let committed = (log.high_watermark().0 - offsets.start.0).max(0) as u64;
-    if committed == 0 && replica.is_confirmed() {
+    let metadata = &replica.metadata.borrow().0;
+    // Only the image that names the leader tells how it was elected.
+    if metadata.leader.is_none() {
+        return false;
+    }
+    let first_epoch = log.epochs().into_iter().rfind(|(_, start)| *start <= offsets.start);
+    let first_epoch = first_epoch.map_or(LeaderEpoch::NONE, |(epoch, _)| epoch);
+    let is_loss = committed > 0 || may_be_lost(first_epoch, metadata.unproven_epoch);
+    if !is_loss && replica.is_confirmed() {
         if manager.shard.log_limiter.allows() {
             info!(partition = %log.name(), from = %offsets.start, to = %offsets.end, "truncating uncommitted records");
         }
@@ -75,16 +91,24 @@ pub(super) fn save_before_truncation(
     reactor::spawn(
         Priority::Background,
         "save-truncated",
-        save_and_report(Rc::clone(manager), log, offsets, committed),
+        save_and_report(Rc::clone(manager), log, offsets, committed, is_loss),
     )
     .detach();
     false
 }
 
-async fn save_and_report(manager: Rc<ReplicaManager>, log: Log, offsets: Range<Offset>, committed: u64) {
+async fn save_and_report(
+    manager: Rc<ReplicaManager>,
+    log: Log,
+    offsets: Range<Offset>,
+    committed: u64,
+    is_loss: bool,
+) {
     let (records, partition, from, to) = (&manager.truncated_records, log.name(), offsets.start, offsets.end);
+    let _permit = records.writes.acquire(1).await;
+    let time_ms = log.age_clock().stamp().0;
     // Long topic names are shortened to fit into a file name.
-    let path = records.dir.join(format!("{:020}.{partition:.200}.{}.log", from.0, log.age_clock().stamp().0));
+    let path = records.dir.join(format!("{:020}.{partition:.200}.{time_ms}.log", from.0));
     let saved = match records.save(&log, offsets.clone(), &path).await {
         Ok(()) => path.display().to_string(),
         Err(error) => format!("incomplete ({error}): {}", path.display()),
@@ -92,10 +116,41 @@ async fn save_and_report(manager: Rc<ReplicaManager>, log: Log, offsets: Range<O
     if committed > 0 {
         manager.shard.metrics.committed_records_truncated.add(committed);
         error!(%partition, %from, %to, committed, saved, "truncating committed records that the leader lacks");
+    } else if is_loss {
+        error!(%partition, %from, %to, saved, "truncating records that may have been acknowledged before a timed or unclean election");
     } else {
         warn!(%partition, %from, %to, saved, "truncating records from before a restart that the leader lacks");
     }
+    let image = manager.shard.image();
+    let is_reported = is_loss && image.cluster_version() >= WITH_SELF_RECOVERY;
+    let report = image.partition_of(log.id()).filter(|_| is_reported).map(|(topic, partition)| LossReport {
+        topic: topic.name.to_string(),
+        partition: partition.index,
+        node: image.local_node().0,
+        from: from.0,
+        to: to.0,
+        committed,
+        time_ms,
+        saved,
+    });
+    drop(image);
+    if let Some(report) = report
+        && !commit_report(&manager, report).await
+    {
+        return;
+    }
     records.pending.borrow_mut().entry(log.id()).and_modify(|saved| *saved = Some(offsets));
+}
+
+/// Proposes `report` until it is committed. Returns `false` if the node shuts down first.
+async fn commit_report(manager: &ReplicaManager, report: LossReport) -> bool {
+    while let Ok(outcomes) = manager.control.propose(vec![ReportLoss(report.clone())], Mode::Apply).await {
+        if outcomes.iter().all(Result::is_ok) {
+            return true;
+        }
+        reactor::sleep(LOSS_REPORT_RETRY_DELAY).await;
+    }
+    false
 }
 
 impl TruncatedRecords {
@@ -116,7 +171,6 @@ impl TruncatedRecords {
 
     /// Copies as many of the records as possible to a new file, oldest first.
     async fn save(&self, log: &Log, offsets: Range<Offset>, path: &Path) -> io::Result<()> {
-        let _permit = self.writes.acquire(1).await;
         fs::create_dir_all(&self.dir).await?;
         for expired in self.measure(log.age_clock().now().0)? {
             fs::remove_file(&expired).await?;

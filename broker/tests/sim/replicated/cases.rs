@@ -1,10 +1,13 @@
 //! Scripted regression cases that random runs do not reach, each with three nodes, one partition and one
 //! client.
 
+mod faulty_leader;
 mod healthy_leader;
 mod links;
 mod lost_data;
+mod slow_disks;
 mod slow_follower;
+mod timed_elections;
 mod transactions;
 
 use std::time::Duration;

@@ -72,6 +72,12 @@ enum Membership {
     Leaving,
 }
 
+/// Returns whether the elections of a random run stop waiting before most faults are healed. No disk is rolled back
+/// in such a run, so that must lose nothing.
+fn has_short_election_wait(seed: u64) -> bool {
+    seed.is_multiple_of(3)
+}
+
 pub(super) fn address(node: usize) -> SocketAddr {
     ([10, 0, 0, 1 + node as u8], 9092).into()
 }
@@ -142,8 +148,12 @@ pub(super) fn config(seed: u64, node: usize, count: usize, options: NodeOptions)
     // Set the secret explicitly, because the initial nodes' address lists do not include the spare machine.
     let cluster = config.cluster.as_mut().expect("the cluster setting should be present");
     (cluster.secret, cluster.upgrade_delay) = (Some(Secret(vec![7; 16])), Duration::from_secs(1));
-    let producer_state_bytes = config.store.producer_state_bytes;
+    let (producer_state_bytes, commit_log_bytes) =
+        (config.store.producer_state_bytes, config.store.commit_log_bytes);
     (config.store, config.store.producer_state_bytes) = (standalone.store, producer_state_bytes);
+    if config.settings.explicit("commit.log.bytes").is_some() {
+        config.store.commit_log_bytes = commit_log_bytes;
+    }
     config
 }
 
@@ -171,7 +181,11 @@ impl World {
                 has_amqp: false,
                 has_mqtt: false,
                 extra_lag_ms: 0,
-                settings: &[],
+                settings: if has_short_election_wait(seed) {
+                    &[("leader.election.wait.ms", "300")]
+                } else {
+                    &[]
+                },
                 is_old: are_old && index < count,
                 is_direct: false,
                 is_witness: has_witness && index == 1,

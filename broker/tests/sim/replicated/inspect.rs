@@ -76,6 +76,11 @@ impl Inspector {
                 .take()
                 .filter(|known| known.version() > image.version())
                 .or(Some(Arc::clone(&image)));
+            if let Some(loss) =
+                image.losses().reports.iter().find(|loss| loss.topic == TOPIC && loss.committed > 0)
+            {
+                return Err(format!("committed records were truncated: {loss:?}"));
+            }
             let state = image.snapshot_records();
             if *self.states.entry(image.version()).or_insert_with(|| state.clone()) != state {
                 return Err(format!("two different images have version {}", image.version()));

@@ -87,6 +87,8 @@ pub(crate) fn run(seed: u64, injected: Option<InjectedBug>) -> (u64, Counts) {
     );
     if world.random.one_in(4) {
         world.lose_quorum();
+    } else {
+        world.restart_majority();
     }
     let counts = world.ledger.borrow().counts.clone();
     (world.sim.trace_hash(), counts)

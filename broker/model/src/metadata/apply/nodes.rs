@@ -154,9 +154,14 @@ impl ImageBuilder<'_> {
                 let before = self.partition_mut(id, index)?.clone();
                 if before.replica_on(node).is_some_and(&is_lost) {
                     let image = &self.image;
-                    let after = before.with_rebuilt_replica(node, image.next_log, image.version, |other| {
-                        image.has_disk(other)
-                    });
+                    let mut after =
+                        before.with_rebuilt_replica(node, image.next_log, image.version, |other| {
+                            image.has_disk(other)
+                        });
+                    // Older nodes must derive the same image from this record.
+                    if image.cluster_version < version::WITH_SELF_RECOVERY {
+                        after.unproven_epoch = before.unproven_epoch;
+                    }
                     self.replace_partition(id, &after)?;
                 }
             }

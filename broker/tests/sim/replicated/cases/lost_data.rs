@@ -1,4 +1,5 @@
-//! Tests that a node that loses data while it is down never erases the records of an intact node.
+//! Tests that a node that loses data while it is down never erases the records of an intact node that
+//! returns within `leader.election.wait.ms`.
 //!
 //! Throughout, the first node is intact, the second is restored from a snapshot, and the third misses the
 //! newest records.
@@ -19,21 +20,21 @@ use super::{
     run_case,
 };
 
-const INTACT: usize = 0;
-const RESTORED: usize = 1;
+pub(super) const INTACT: usize = 0;
+pub(super) const RESTORED: usize = 1;
 const BEHIND: usize = 2;
 /// The number of records in the snapshot.
-const OLD: i32 = 3;
+pub(super) const OLD: i32 = 3;
 /// The number of acknowledged records.
-const ALL: i32 = 10;
-const CONFIGS: &[(&str, &str)] = &[("min.insync.replicas", "2")];
+pub(super) const ALL: i32 = 10;
+pub(super) const CONFIGS: &[(&str, &str)] = &[("min.insync.replicas", "2")];
 
-fn partition() -> Partition {
+pub(super) fn partition() -> Partition {
     inspect::newest_image().unwrap().topic(TOPIC).unwrap().partitions[0].clone()
 }
 
 /// Returns the high watermark of each replica that is up.
-fn high_watermarks() -> Vec<i32> {
+pub(super) fn high_watermarks() -> Vec<i32> {
     let topic = inspect::newest_image().unwrap().topic(TOPIC).unwrap().id;
     let replicas = shards().into_iter().flat_map(|shard| shard.partitions());
     replicas
@@ -42,7 +43,7 @@ fn high_watermarks() -> Vec<i32> {
         .collect()
 }
 
-async fn produce_all(sequences: std::ops::Range<i32>) {
+pub(super) async fn produce_all(sequences: std::ops::Range<i32>) {
     let mut client = client_for(leader());
     for sequence in sequences {
         assert_eq!(produce(&mut client, sequence).await, ErrorCode::None);
@@ -50,7 +51,7 @@ async fn produce_all(sequences: std::ops::Range<i32>) {
     sleep(SECOND / 2).await;
 }
 
-async fn kill_all(cluster: &TestCluster) {
+pub(super) async fn kill_all(cluster: &TestCluster) {
     cluster.apply(|sim, machines| machines.iter().for_each(|machine| sim.pause(*machine))).await;
     for node in 0..3 {
         cluster.apply(move |sim, machines| sim.resume(machines[node])).await;
@@ -60,7 +61,7 @@ async fn kill_all(cluster: &TestCluster) {
 
 /// Commits records on an ISR of two, takes both members down, and rolls one of them back. All nodes except
 /// the intact one are then started.
-async fn restore_during_outage(cluster: &TestCluster, stops_cleanly: bool) {
+pub(super) async fn restore_during_outage(cluster: &TestCluster, stops_cleanly: bool) {
     cluster.stop(BEHIND).await;
     sleep(5 * SECOND).await;
     produce_all(0..OLD).await;
@@ -78,7 +79,7 @@ async fn restore_during_outage(cluster: &TestCluster, stops_cleanly: bool) {
     sleep(15 * SECOND).await;
 }
 
-async fn start_intact_node(cluster: &TestCluster) {
+pub(super) async fn start_intact_node(cluster: &TestCluster) {
     cluster.start(INTACT).await;
     sleep(10 * SECOND).await;
 }
@@ -90,7 +91,7 @@ async fn elect_unclean() {
 }
 
 /// Returns the base offsets of the batches that the intact node has saved from truncation.
-async fn saved_offsets(cluster: &TestCluster) -> Vec<i32> {
+pub(super) async fn saved_offsets(cluster: &TestCluster) -> Vec<i32> {
     let (sender, receiver) = async_channel::bounded(1);
     let read = async move |files: Vec<(String, u64)>| {
         let saved = files.iter().filter(|(path, _)| path.contains("/truncated/"));
@@ -225,6 +226,7 @@ fn records_lost_by_unclean_election_are_saved_and_counted() {
             start_intact_node(&cluster).await;
             assert_eq!(high_watermarks(), [OLD; 3]);
             assert!(!stops_cleanly || committed_records_truncated() == (ALL - OLD) as u64);
+            assert_eq!(inspect::newest_image().unwrap().losses().count(), 1);
             assert_eq!(saved_offsets(&cluster).await, (OLD..ALL).collect::<Vec<_>>());
         });
     }

@@ -1,4 +1,5 @@
-//! Quorum recovery: two of three machines are destroyed, and the third has missed their last elections.
+//! Recovery from outages of the whole cluster. Either one node stays down, or two of three machines are destroyed and
+//! the third has missed their last elections.
 
 use std::cell::Cell;
 use std::path::Path;
@@ -7,12 +8,54 @@ use std::time::Duration;
 
 use broker_controller::recovery;
 use broker_model::ids::NodeId;
+use broker_model::metadata::version::WITH_SELF_RECOVERY;
 use reactor::sim::{Link, Simulation};
 
 use super::super::{AVAILABILITY_TIMEOUT, CONVERGENCE_TIMEOUT, inspect};
-use super::{Membership, World, address};
+use super::{Membership, World, address, has_short_election_wait};
 
 impl World {
+    /// Cuts power to all nodes and starts all but one. Every partition with a majority of its replicas up must get a
+    /// leader, and keep its records. The cluster must be idle and converged.
+    pub(in super::super) fn restart_majority(&mut self) {
+        let before = inspect::newest_image().expect("a metadata image should exist");
+        if !has_short_election_wait(self.shared.seed)
+            || before.cluster_version() < WITH_SELF_RECOVERY
+            || self.member_count() < 3
+            || before.nodes().any(|node| node.roles.voter_override == Some(false))
+        {
+            return;
+        }
+        let mut members: Vec<usize> = (0..self.nodes.len())
+            .filter(|index| self.nodes[*index].membership == Membership::Member)
+            .collect();
+        for index in &members {
+            self.terminate(*index, Simulation::power_cut);
+        }
+        let absent = members.remove(self.random.below(members.len() as u64) as usize);
+        let absent = inspect::node_at(&before, address(absent)).expect("the node should be registered");
+        for index in members {
+            self.start(index);
+        }
+        self.run_until(AVAILABILITY_TIMEOUT, "the majority to elect leaders", |_| {
+            inspect::newest_image().is_some_and(|image| {
+                image.partitions().all(|(_, partition)| {
+                    !partition.has_majority(|replica| replica.node != absent)
+                        || partition.is_unreplicated()
+                        || (partition.leader.is_some() && partition.epoch_bump_version > before.version())
+                })
+            })
+        });
+        self.heal();
+        self.run_until(
+            CONVERGENCE_TIMEOUT,
+            "all replicas to converge after timed elections",
+            World::has_converged,
+        );
+        self.read_all();
+        self.ledger.borrow_mut().counts.add("majority restarts", 1);
+    }
+
     /// Destroys two of three nodes and recovers the cluster from the third. Every partition with a replica on
     /// the survivor must be intact afterward. The cluster must be idle and converged.
     pub(in super::super) fn lose_quorum(&mut self) {
