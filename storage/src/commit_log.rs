@@ -262,6 +262,10 @@ struct Inner {
     withheld: Cell<u64>,
     /// The size of the largest append that has had to wait for ring space.
     largest_waiting_bytes: Cell<u64>,
+    /// The size of the fully grown ring. It starts as that in `limits`, and can be raised.
+    ring_bytes_max: Cell<u64>,
+    /// When an append was last rejected because the ring cannot grow.
+    rejected_at: Cell<Option<Instant>>,
 }
 
 /// A handle to a shard's commit log. Clones refer to the same log.
@@ -335,6 +339,8 @@ impl CommitLog {
             reserved: Cell::new(0),
             withheld: Cell::new(0),
             largest_waiting_bytes: Cell::new(0),
+            ring_bytes_max: Cell::new(limits.ring_bytes_max),
+            rejected_at: Cell::new(None),
         });
         let commits = Rc::clone(&inner);
         let task = async move {
@@ -487,7 +493,7 @@ impl CommitLog {
 
     /// Returns the size to which the ring should grow: `target_bytes`, or more if an append needs that.
     pub(crate) fn ring_bytes_wanted(&self, target_bytes: u64) -> u64 {
-        let limits = self.inner.limits;
+        let limits = self.current_limits();
         let at_target = CommitLimits { ring_bytes_max: target_bytes.min(limits.ring_bytes_max), ..limits };
         let is_enough = self.inner.largest_waiting_bytes.get() <= at_target.append_max() as u64;
         if is_enough { at_target.ring_bytes_max } else { limits.ring_bytes_max }

@@ -134,7 +134,7 @@ pub use crc::crc_with_header;
 pub use data_dir::age_clock::{AgeClock, ClockBounds};
 pub use data_dir::{DataDir, FORMAT_VERSION, check_not_volatile, has_older_format};
 pub use deletion::DetachedLog;
-pub use dir_check::check_dirs;
+pub use dir_check::{check_dirs, check_shards};
 pub use dir_listing::SharedDirListing;
 pub use disk_claims::DiskClaims;
 pub use disks::{Disk, DiskStatus, Disks, RebalanceReport, inspect_disks, prepare_replacement, rebalance};
@@ -150,14 +150,14 @@ pub use options::{
 };
 pub use read::parts::{LogRead, ReadPart, ReadPosition};
 pub use read::time_search::TimestampedRecord;
-pub use recovery::{RecoveryReport, append_bytes_max};
+pub use recovery::{RecoveryReport, append_bytes_max, new_shard_bytes};
 pub use resharding::{begin_reshard, reshard};
 pub use retention::{RetentionLimit, RetentionOutcome};
 pub use shard_state::SyncProbe;
 pub use shard_state::handle::Log;
 pub use shard_state::metrics::StoreStats;
 pub use skip_corrupt::first_readable;
-pub use store::Store;
+pub use store::{Store, WriteStatus};
 pub use types::Weight;
 pub use verify::{VerifyCursor, VerifyOutcome};
 

@@ -313,6 +313,9 @@ pub const CLOCK_DRIFT_MAX: Duration = Duration::from_secs(60);
 pub const CLOCK_PERSIST_INTERVAL: Duration = Duration::from_secs(600);
 /// Delay before maintenance retries a failed write.
 pub const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// How long a commit log that cannot grow counts as failing after it has rejected an append. This spans the
+/// interval at which producers and leaders retry.
+pub const RING_REJECTION_WINDOW: Duration = Duration::from_secs(4);
 /// Maximum bytes of a partition's name used in its directory name. File systems allow 255, and the log id
 /// takes 17.
 pub const DIR_NAME_PREFIX_BYTES_MAX: usize = 238;

@@ -105,6 +105,8 @@ async fn run(inner: Rc<StoreInner>) {
         // Run this regardless of how busy the shard is.
         let result =
             if housekeeping_due && result.is_ok() { process_rolled_segments(&inner).await } else { result };
+        inner.maintenance_rounds.update(|rounds| rounds + 1);
+        inner.maintenance_failed.set(result.is_err());
         match result {
             // `Gone` means that the store is closing.
             Ok(()) | Err(StorageError::Gone) => {}

@@ -102,6 +102,10 @@ pub(crate) struct StoreInner {
     pub(crate) tasks: RefCell<Vec<Task<()>>>,
     /// The maintenance lock, which serializes writeback, checkpoints and deletion.
     pub(crate) maintenance: Semaphore,
+    /// The number of iterations of the maintenance loop, which runs at least once a second when it is idle.
+    pub(crate) maintenance_rounds: Cell<u64>,
+    /// Whether the last of those iterations failed.
+    pub(crate) maintenance_failed: Cell<bool>,
     pub(crate) counters: Counters,
     /// The ring state that checkpoints record. Only `reclaimed` changes.
     pub(crate) summary: Cell<RingSummary>,

@@ -69,6 +69,20 @@ impl Drop for Handle {
     }
 }
 
+/// A sample of a store's ability to take appends.
+#[derive(Clone, Copy, Debug)]
+pub struct WriteStatus {
+    /// Whether appends are rejected because the disk is full or the commit log is poisoned.
+    pub rejects_appends: bool,
+    /// Whether the last writeback or checkpoint failed, or appends are rejected for lack of inodes or because the
+    /// commit log cannot grow. All of these can be brief.
+    pub is_failing: bool,
+    /// Whether appends are waiting for writeback or for a checkpoint.
+    pub has_blocked_appends: bool,
+    /// A count that stops increasing if writeback hangs.
+    pub progress: u64,
+}
+
 impl Store {
     /// Recovers and starts one shard's storage. The caller must hold the lock on the data directory
     /// ([`DataDir`](crate::data_dir::DataDir)).
@@ -188,6 +202,8 @@ impl Store {
             space,
             age_clock: recovered.age_clock,
             unlink_at: Cell::new(None),
+            maintenance_rounds: Cell::new(0),
+            maintenance_failed: Cell::new(false),
             close_requested: Cell::new(false),
             file_system,
             zero_copy_writes: Cell::new(true),
@@ -359,6 +375,19 @@ impl Store {
         self.inner().commit.append_max()
     }
 
+    /// Lets the commit log grow beyond its configured size, just enough to accept a batch of `bytes`. A follower
+    /// needs this if its leader has a larger commit log. Does nothing if no commit log could hold the batch.
+    pub fn raise_append_bytes_max(&self, bytes: usize) {
+        let inner = self.inner();
+        if let Some(commit_log_bytes) = inner.commit.raise_append_max(bytes, inner.options.ring_file_bytes) {
+            tracing::warn!(
+                batch_bytes = bytes,
+                commit_log_bytes,
+                "growing the commit log beyond commit.log.bytes to replicate a large batch"
+            );
+        }
+    }
+
     /// Returns the sync method chosen for commits, and its measured latency.
     pub fn sync_probe(&self) -> SyncProbe {
         self.inner().probe
@@ -373,6 +402,13 @@ impl Store {
     /// Returns whether the commit log has failed, so that nothing is acknowledged until restart.
     pub fn is_poisoned(&self) -> bool {
         self.inner().commit.poisoned().is_some()
+    }
+
+    /// Returns the sequences of the commits that are staged but not durable, or `None` if the commit log has
+    /// failed. Even an empty range ends at the latest commit.
+    pub fn pending_commits(&self) -> Option<std::ops::RangeInclusive<u64>> {
+        let commit = &self.inner().commit;
+        (!self.is_poisoned()).then(|| commit.durable_sequence() + 1..=commit.staged_sequence())
     }
 
     /// Poisons the commit log because its disk has failed. Appends and reads that wait for the disk get an error.
@@ -391,6 +427,21 @@ impl Store {
     /// Returns whether appends are rejected for lack of disk space.
     pub fn is_full(&self) -> bool {
         self.inner().no_space()
+    }
+
+    /// Returns whether appends are currently rejected or blocked.
+    pub fn write_status(&self) -> WriteStatus {
+        let inner = self.inner();
+        WriteStatus {
+            rejects_appends: self.is_full() || self.is_poisoned(),
+            is_failing: inner.maintenance_failed.get()
+                || inner.is_low_on_inodes()
+                || inner.commit.has_rejected_recently(),
+            has_blocked_appends: inner.commit.needs_capacity(),
+            progress: inner.maintenance_rounds.get()
+                + inner.counters.writeback_writes.get()
+                + inner.counters.bulk_created_files.get(),
+        }
     }
 
     /// Returns a snapshot of the store's counters and gauges.

@@ -30,7 +30,7 @@ use super::{CommitLimits, CommitLog, Inner};
 use crate::error::{StageError, StorageError};
 use crate::limits::{
     BATCH_BYTES_MAX, BLOCK, COMMIT_EAGER_BYTES, LIGHT_RESERVE_DIVISOR, OVERSIZE_HEADROOM_DIVISOR,
-    RING_RESERVE_DIVISOR, SECTOR,
+    RING_FILES_MAX, RING_REJECTION_WINDOW, RING_RESERVE_DIVISOR, SECTOR,
 };
 use crate::log_state::LogCell;
 use crate::options::Purpose;
@@ -195,8 +195,11 @@ impl CommitLog {
             inner.largest_waiting_bytes.update(|largest| largest.max(bytes as u64));
             // A reused file starts with one block taken by an empty commit.
             let cannot_reclaim = inner.reclaim_failed.get() || needed - claimed as u64 > total - BLOCK;
-            let rejected = inner.growth_blocked.get() && cannot_reclaim;
-            return if rejected { Err(StageError::NoSpace) } else { Ok(WaitReason::RingSpace(needed)) };
+            if inner.growth_blocked.get() && cannot_reclaim {
+                inner.rejected_at.set(Some(reactor::now()));
+                return Err(StageError::NoSpace);
+            }
+            return Ok(WaitReason::RingSpace(needed));
         }
         let dirty_limit = match weight {
             Weight::Light => budget.max(inner.raised_dirty_limit.get()),
@@ -231,7 +234,27 @@ impl CommitLog {
 
     /// Returns the maximum size of an append that both the fully grown ring and segment readers support.
     pub(crate) fn append_max(&self) -> usize {
-        self.inner.limits.append_max()
+        self.current_limits().append_max()
+    }
+
+    pub(super) fn current_limits(&self) -> CommitLimits {
+        CommitLimits { ring_bytes_max: self.inner.ring_bytes_max.get(), ..self.inner.limits }
+    }
+
+    /// Raises the size of the fully grown ring by files of `file_bytes` until it supports an append of `bytes`.
+    /// Returns the new size, or `None` if it is unchanged.
+    pub(crate) fn raise_append_max(&self, bytes: usize, file_bytes: u64) -> Option<u64> {
+        let (total, files) = self.with_ring(|ring| (ring.total(), ring.len()));
+        (0..=(RING_FILES_MAX - files) as u64)
+            .map(|added| total + added * file_bytes)
+            .find(|size| CommitLimits { ring_bytes_max: *size, ..self.inner.limits }.append_max() >= bytes)
+            .filter(|size| *size > self.inner.ring_bytes_max.get())
+            .inspect(|size| self.inner.ring_bytes_max.set(*size))
+    }
+
+    /// Returns whether an append was recently rejected because the ring cannot grow.
+    pub(crate) fn has_rejected_recently(&self) -> bool {
+        self.inner.rejected_at.get().is_some_and(|at| at.elapsed() < RING_REJECTION_WINDOW)
     }
 
     /// Waits in the queue for its weight until an append of `bytes` can be staged. The caller must stage it

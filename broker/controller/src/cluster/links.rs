@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use async_channel::{Receiver, Sender};
 use broker_model::config::cluster::normalize_address;
+use broker_model::config::listener::ListenerId;
 use broker_model::ids::{NodeId, ShardId};
 use broker_model::metadata::records::registration::{NodeJoinRequest, NodeRegistration};
 use broker_model::quorum::Member;
@@ -36,8 +37,8 @@ use super::messages::{ClusterEvent, ClusterRequest, ConnectionKind, PeerMessage}
 use super::{ClusterClient, InboundConnection, frame};
 use crate::limits::{
     DIAL_BACKOFF, DIAL_FAST_RETRIES_MAX, DISCOVERY_IDLE_INTERVAL, HANDSHAKES_MAX, HANDSHAKES_PER_ADDRESS_MAX,
-    LINK_KEEPALIVE_INTERVAL, LINK_KEEPALIVE_TIMEOUT, LINK_MESSAGES_MAX, LOOKUP_INTERVAL,
-    LOOKUP_INTERVAL_LINKED, PEER_FRAME_BYTES_MAX,
+    LINK_KEEPALIVE_INTERVAL, LINK_KEEPALIVE_TIMEOUT, LINK_MESSAGES_MAX, LINK_PADDING_BYTES,
+    LINK_PADDING_INTERVAL, LOOKUP_INTERVAL, LOOKUP_INTERVAL_LINKED, PEER_FRAME_BYTES_MAX,
 };
 
 /// The set of quorum connections of this node.
@@ -163,8 +164,8 @@ impl PeerLinks {
 
     /// Returns every known address at which a member might be, and starts the lookups that are due.
     fn resolve_targets(&self) -> BTreeSet<DialTarget> {
-        let (resolver, mut targets) = (&self.local.resolver, BTreeSet::new());
-        let mut entries: BTreeSet<String> = self.local.config.nodes.iter().cloned().collect();
+        let (config, resolver, mut targets) = (&self.local.config, &self.local.resolver, BTreeSet::new());
+        let mut entries: BTreeSet<String> = config.nodes.iter().cloned().collect();
         if let Some(registrations) = self.local.registrations() {
             let has_address = |node: &&NodeRegistration| node.disk.is_some() && !node.address.is_empty();
             entries.extend(registrations.nodes.iter().filter(has_address).map(|node| node.address.clone()));
@@ -172,7 +173,8 @@ impl PeerLinks {
         for (member, registered) in self.unlinked_members() {
             if let Some(announcement) = self.announcements.borrow().get(&member).filter(|it| it.is_due()) {
                 entries.extend(announcement.seeds().cloned());
-                targets.extend(announcement.source_target(&registered));
+                targets
+                    .extend(config.listeners().filter_map(|id| announcement.source_target(&registered, id)));
             }
         }
         resolver.retain(|entry| entries.contains(entry));
@@ -184,8 +186,16 @@ impl PeerLinks {
             {
                 info!(address = entry, reason = error, "cannot resolve the name of a node");
             }
-            let addresses = resolver.addresses(&entry).into_iter();
-            targets.extend(addresses.map(|address| DialTarget { entry: entry.clone(), address }));
+            for listener in
+                config.listeners().filter(|id| *id == config.listener || !config.nodes.contains(&entry))
+            {
+                let addresses = resolver.addresses(&entry).into_iter();
+                targets.extend(addresses.map(|address| DialTarget {
+                    entry: entry.clone(),
+                    address,
+                    listener,
+                }));
+            }
         }
         targets
     }
@@ -220,7 +230,7 @@ impl PeerLinks {
             let incarnation_of = |node| self.outgoing.borrow().get(&node).map(|link| link.incarnation);
             match connected {
                 Ok((_, _, (incarnation, _))) if incarnation == self.local.identity.borrow().incarnation => {
-                    let DialTarget { entry, address } = target;
+                    let DialTarget { entry, address, .. } = target;
                     if self.local.config.nodes.contains(&entry)
                         && self.local.resolver.addresses(&entry).contains(&address)
                     {
@@ -324,8 +334,8 @@ impl PeerLinks {
         self.versions.borrow().get(&node).copied().filter(|_| is_reachable)
     }
 
-    fn log_unreachable(&self, DialTarget { entry, address }: &DialTarget, reason: &str) {
-        if !self.has_link_via(entry) && self.local.should_log(&address.to_string()) {
+    fn log_unreachable(&self, DialTarget { entry, address, listener }: &DialTarget, reason: &str) {
+        if !self.has_link_via(entry) && self.local.should_log(&format!("{address} {}", listener.0)) {
             info!(address = entry, ip = %address.ip(), reason, "cannot reach node");
         }
     }
@@ -370,10 +380,10 @@ impl PeerLinks {
     }
 
     /// Accepts connections until the listener is closed. Kafka clients that connect this early are reset.
-    pub(super) async fn accept(self: Rc<Self>, listener: Rc<TcpListener>) {
+    pub(super) async fn accept(self: Rc<Self>, id: ListenerId, listener: Rc<TcpListener>) {
         loop {
             match listener.accept().await {
-                Ok((stream, _)) => self.admit(Transport::plain(stream.into()), false),
+                Ok((stream, _)) => self.admit(Transport::plain(stream.into()), id, false),
                 Err(error) if error.kind() == io::ErrorKind::NotConnected => return,
                 Err(_) => reactor::sleep(DIAL_BACKOFF).await,
             }
@@ -382,7 +392,7 @@ impl PeerLinks {
     }
 
     /// Starts the handshake on an incoming connection. `has_magic` says whether [`MAGIC`] was already read.
-    pub(super) fn admit(self: &Rc<Self>, mut stream: Transport, has_magic: bool) {
+    pub(super) fn admit(self: &Rc<Self>, mut stream: Transport, listener: ListenerId, has_magic: bool) {
         let Some(from) = stream
             .socket()
             .peer_addr()
@@ -396,7 +406,8 @@ impl PeerLinks {
         let links = Rc::clone(self);
         let serve = async move {
             let timeout = links.local.config.timeouts.connection_setup_max;
-            let handshake = reactor::timeout(timeout, links.handshake(&mut stream, from, has_magic));
+            let handshake =
+                reactor::timeout(timeout, links.handshake(&mut stream, from, listener, has_magic));
             let outcome = match select(pin!(handshake), evicted).await {
                 Either::Left((outcome, _)) => outcome,
                 Either::Right(_) => return,
@@ -473,11 +484,14 @@ impl PeerLinks {
         &self,
         stream: &mut Transport,
         source: IpAddr,
+        listener: ListenerId,
         has_magic: bool,
     ) -> io::Result<Option<(Member, Purpose)>> {
         if !has_magic {
-            *stream =
-                self.local.wrap_transport(stream.socket().clone(), Certificates::server_connection).await?;
+            *stream = self
+                .local
+                .wrap_transport(stream.socket().clone(), listener, Certificates::server_connection)
+                .await?;
             let first = frame::read_exact(stream, size_of::<i32>()).await?;
             if first != MAGIC.to_be_bytes()[..] {
                 // Kafka clients take an orderly close for a misconfiguration. A client that starts with a
@@ -548,6 +562,9 @@ impl PeerLinks {
         let timeout = self.local.config.timeouts.connection_setup_max;
         let first =
             reactor::timeout(timeout, frame::receive::<PeerMessage>(&stream, PEER_FRAME_BYTES_MAX)).await;
+        if first.is_err() && self.local.should_log(&format!("mtu {}", from.node)) {
+            warn!(node = %from.node, "a node connects, but its large packets do not arrive; check the MTU");
+        }
         let Ok(Ok((message, body))) = first else { return };
         self.client.request(ClusterRequest::Received { from, message, body });
         if let Some(previous) = self.incoming.borrow_mut().insert(from, Rc::clone(&stream)) {
@@ -555,17 +572,24 @@ impl PeerLinks {
         }
         let is_newest =
             || self.incoming.borrow().get(&from).is_some_and(|newest| Rc::ptr_eq(newest, &stream));
+        let received_at = Cell::new(reactor::now());
+        let on_progress = || received_at.set(reactor::now());
         let listen = async {
-            while let Ok((message, body)) = frame::receive::<PeerMessage>(&stream, PEER_FRAME_BYTES_MAX).await
+            while let Ok((message, body)) =
+                frame::receive_with_progress::<PeerMessage>(&stream, PEER_FRAME_BYTES_MAX, on_progress).await
                 && is_newest()
             {
+                on_progress();
                 self.client.request(ClusterRequest::Received { from, message, body });
                 // Let the driver process the message before reading the next.
                 reactor::yield_now().await;
             }
         };
         let heartbeat = async {
-            while stream.send(vec![Bytes::from_static(b".")]).await.is_ok() {
+            // Close a stalled connection. Once the network is repaired, TCP could take minutes to retransmit.
+            while received_at.get().elapsed() < timeout
+                && stream.send(vec![Bytes::from_static(b".")]).await.is_ok()
+            {
                 reactor::sleep(LINK_KEEPALIVE_INTERVAL).await;
             }
         };
@@ -576,9 +600,22 @@ impl PeerLinks {
     }
 }
 
+/// Sends the queued messages, and pads the first one and then one per [`LINK_PADDING_INTERVAL`].
+///
+/// A network that drops large packets delivers heartbeats but no records. The padding stalls the connection on
+/// such a network, so that the fault is handled like any network partition (decision 0082).
 async fn send_all(stream: &Transport, queue: &Receiver<(PeerMessage, Bytes)>) {
+    static PADDING: [u8; LINK_PADDING_BYTES] = [0; LINK_PADDING_BYTES];
+    let mut pad_at = reactor::now();
     while let Ok((message, body)) = queue.recv().await {
-        if frame::send(stream, &message, Vec::from_iter((!body.is_empty()).then_some(body))).await.is_err() {
+        // Receivers of every version ignore a body that they do not expect, and whatever follows a clock.
+        let may_pad = body.is_empty() || matches!(message, PeerMessage::Status(..));
+        let mut parts = Vec::from_iter((!body.is_empty()).then_some(body));
+        if may_pad && reactor::now() >= pad_at {
+            pad_at = reactor::now() + LINK_PADDING_INTERVAL;
+            parts.push(Bytes::from_static(&PADDING));
+        }
+        if frame::send(stream, &message, parts).await.is_err() {
             return;
         }
     }

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
+use broker_model::config::listener::ListenerId;
 use broker_model::ids::{NodeId, ShardId};
 use broker_model::metadata::records::registration::{DiskProgress, NodeJoinRequest, Registrations};
 use broker_model::metadata::version::NodeRoles;
@@ -25,7 +26,7 @@ pub enum ClusterRequest {
     /// See [`ClusterClient::hand_over_listener`](super::ClusterClient::hand_over_listener).
     Listening(oneshot::Sender<()>),
     /// See [`ClusterClient::admit_peer`](super::ClusterClient::admit_peer).
-    AdmitPeer { stream: DetachedTransport, has_magic: bool },
+    AdmitPeer { stream: DetachedTransport, listener: ListenerId, has_magic: bool },
     /// See [`ClusterClient::dial`](super::ClusterClient::dial).
     Dial {
         from: ShardId,
@@ -39,6 +40,10 @@ pub enum ClusterRequest {
     Status(oneshot::Sender<QuorumStatus>),
     /// The last [`ClusterEvent::Write`] is durable.
     Synced,
+    /// The last [`ClusterEvent::Write`] has failed and will be retried.
+    WriteFailed,
+    /// A commit of a local shard has been pending for this long.
+    DiskLatency(Duration),
     /// Requests the proposal lease in order to change metadata. Repeat it until
     /// [`ClusterEvent::LeaseGranted`] arrives.
     RequestLease,
@@ -189,6 +194,10 @@ pub struct ReplicaReport {
     pub is_confirmed: bool,
     /// Whether the replica is able to lead.
     pub is_candidate: bool,
+    /// Whether the replica's shard cannot store records, so that an equally complete replica should win.
+    ///
+    /// To releases before cluster version 14, this byte is padding, which they zero and ignore.
+    pub has_write_fault: bool,
 }
 
 /// A [`ReplicaReport`] as it is sent below cluster version 7. Only candidates have a `log_state`.
@@ -207,7 +216,14 @@ impl From<ReplicaReport> for LegacyReplicaReport {
 
 impl From<LegacyReplicaReport> for ReplicaReport {
     fn from(LegacyReplicaReport { log, epoch_bump_version, log_state }: LegacyReplicaReport) -> Self {
-        Self { log, epoch_bump_version, log_state, is_confirmed: true, is_candidate: log_state.is_some() }
+        Self {
+            log,
+            epoch_bump_version,
+            log_state,
+            is_confirmed: true,
+            is_candidate: log_state.is_some(),
+            has_write_fault: false,
+        }
     }
 }
 
@@ -225,10 +241,33 @@ pub enum PeerMessage {
     /// Forwards election reports to the controller, below cluster version 7.
     LegacyElectionReports(Vec<LegacyReplicaReport>),
     /// The image version that the sender's shards have applied, and the progress of its disk. The frame body
-    /// carries its wall clock.
+    /// carries its wall clock and its disk latency.
     Status(u64, DiskProgress),
     /// Announces changed registrations.
     Registrations(Registrations),
     /// Forwards election reports to the controller.
     ElectionReports(Vec<ReplicaReport>),
+}
+
+#[cfg(test)]
+mod tests {
+    use rkyv::rancor::Error;
+
+    use super::*;
+
+    /// A [`ReplicaReport`] as releases before cluster version 14 define it.
+    #[derive(Debug, Clone, PartialEq, Archive, Serialize, Deserialize)]
+    struct OldReport(u64, u64, Option<(i32, i64, i64)>, bool, bool);
+
+    #[test]
+    fn reports_are_compatible_with_releases_that_know_no_write_faults() {
+        let old = vec![OldReport(1, 2, Some((3, 4, 5)), true, true); 2];
+        let bytes = rkyv::to_bytes::<Error>(&old).unwrap();
+        let mut new = rkyv::from_bytes::<Vec<ReplicaReport>, Error>(&bytes).unwrap();
+        assert!(new.iter().all(|report| report.is_candidate && !report.has_write_fault));
+
+        new[0].has_write_fault = true;
+        let bytes = rkyv::to_bytes::<Error>(&new).unwrap();
+        assert_eq!(rkyv::from_bytes::<Vec<OldReport>, Error>(&bytes).unwrap(), old);
+    }
 }

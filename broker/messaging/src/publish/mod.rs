@@ -41,6 +41,7 @@ pub(crate) use self::delayed::forward_delayed;
 use self::namespace_rate::NamespaceRate;
 use self::outbox::Outboxes;
 pub use self::pending_copy::PendingCopy;
+pub(crate) use self::receiver::disk_alarm;
 pub(crate) use self::receiver::{Request, Response, serve};
 pub use self::receiver::{blocked_reason, blocked_reason_in};
 use self::routing::Router;

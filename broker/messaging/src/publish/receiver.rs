@@ -38,6 +38,16 @@ struct Charge<'a> {
 
 /// Returns why publishing is blocked on this node, such as a full disk, for `connection.blocked`.
 pub fn blocked_reason(messaging: &Messaging) -> Option<Str> {
+    // A shard that has handed over its leaderships needs no disk space to forward messages to their new hosts.
+    let only_forwards = || {
+        messaging.context.replica_manager.as_ref().is_some_and(|manager| !manager.has_leaders())
+            && messaging.publishing.full_hosts.borrow().is_empty()
+    };
+    disk_alarm(messaging).filter(|_| !only_forwards())
+}
+
+/// Returns the text of the disk alarm if this node's disk is full, or that of a host to which it publishes.
+pub(crate) fn disk_alarm(messaging: &Messaging) -> Option<Str> {
     // With several disks, the disk of a connection's shard is unrelated to the queues that it publishes to.
     let is_full = (messaging.context.config.disk_count() == 1 && is_disk_full(messaging))
         || !messaging.publishing.full_hosts.borrow().is_empty();

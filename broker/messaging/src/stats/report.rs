@@ -221,7 +221,7 @@ pub fn local_node(messaging: &Messaging) -> NodeReport {
         uptime_ms: (reactor::wall_clock_ms() - messaging.stats.started_ms.get()).max(0),
         process_id: std::process::id(),
         descriptors_max: reactor::process::descriptors_max(),
-        blocked_reason: publish::blocked_reason(messaging).map(|reason| reason.to_string()),
+        blocked_reason: publish::disk_alarm(messaging).map(|reason| reason.to_string()),
         listeners: listeners.collect(),
     }
 }

@@ -30,7 +30,8 @@ settings! {
         /// The size of each shard's commit log. The log starts smaller, grows while disk space allows, and
         /// never shrinks. Regardless of max.message.bytes, a record batch is limited to about a third of this
         /// size: 3 MiB with 8 MiB, 22 MiB with 64 MiB, and 99 MiB with 256 MiB. If not set, many shards on a small
-        /// disk keep their logs smaller, unless a batch needs the full size.
+        /// disk keep their logs smaller, unless a batch needs the full size. A follower exceeds this size if that is
+        /// necessary to replicate a batch from a leader with a larger one.
         "commit.log.bytes" => commit_log_bytes: u64 = Some("268435456"), check: Check::AtLeast(8_388_608);
         /// The directory for the commit logs, for placing them on a separate device. Defaults to the data
         /// directory.
@@ -38,7 +39,7 @@ settings! {
         /// The bytes of large batches that must be waiting for one partition for them to be written straight to
         /// its segment file, instead of to the commit log first. This halves their disk writes and is equally
         /// durable, but takes an additional sync. A batch is large from 1/16 of this size. 0 disables the bypass.
-        /// Defaults to 524288, or to 0 if commit.log.dir is set or storage.o_direct is false.
+        /// Defaults to 524288, or to 0 if commit.log.dir is set. The bypass requires O_DIRECT.
         "commit.bypass.min.bytes" => commit_bypass_min_bytes: Option<u64> = None, check: Check::AtLeast(0);
         /// How commit log writes are synced. auto: measure both methods at startup and use the faster.
         /// fdatasync: a write followed by fdatasync. dsync: a single synchronous write.
@@ -77,9 +78,9 @@ settings! {
         /// standalone node accepts one partition per 8 KiB of its memory limit, and a cluster of three nodes one
         /// per 16 KiB.
         "shard.partitions.max" => shard_partitions_max: Option<u64> = None, check: Check::AtLeast(1);
-        /// Whether writes bypass the page cache with O_DIRECT. Set to false only for evaluation on file
-        /// systems without O_DIRECT support.
-        "storage.o_direct" => o_direct: bool = Some("true");
+        /// Whether writes bypass the page cache with O_DIRECT. If not set, they do if the file systems of all
+        /// directories support it. With true, the broker does not start otherwise. Both values are equally durable.
+        "storage.o_direct" => o_direct: Option<bool> = None;
         /// Whether the broker may initialize an empty log.dirs as a new data directory. An unmounted disk
         /// also looks empty, so set this to false once the broker has data: it then fails to start if the
         /// data is missing.

@@ -68,7 +68,14 @@ async fn build_report(manager: &ReplicaManager, replica: &HostedReplica) -> Repl
             log.is_offline() || (!is_candidate && replica.partition.retains_corrupt_records());
         let log_state = (!has_lost_records).then(|| (marker_epoch.0, log.start_offset().0, end.0));
         let is_confirmed = replica.is_confirmed();
-        ReplicaReport { log: log.id().0, epoch_bump_version, log_state, is_confirmed, is_candidate }
+        ReplicaReport {
+            log: log.id().0,
+            epoch_bump_version,
+            log_state,
+            is_confirmed,
+            is_candidate,
+            has_write_fault: manager.has_write_fault(),
+        }
     };
     // Abstain without touching the disk, which may be hung.
     if replica.stepped_down_within(ELECTION_ABSTAIN_DURATION) || defers_to_healthy_replicas(replica) {

@@ -12,7 +12,7 @@ use std::rc::Rc;
 use async_channel::Receiver;
 use broker_controller::cluster::messages::ConnectionKind;
 use broker_controller::cluster::{InboundConnection, frame};
-use broker_model::metadata::version::WITH_CORRUPTION_REPORTS;
+use broker_model::metadata::version::{WITH_CORRUPTION_REPORTS, WITH_SELF_RECOVERY};
 use broker_security::transport::Transport;
 use broker_shard::partition::Role;
 use broker_shard::shard::Shard;
@@ -157,6 +157,7 @@ impl FollowerSession {
     /// Stages the batches and returns the offset after the last one.
     async fn append(&self, shard: &Shard, bytes: Bytes) -> Result<Offset, StageError> {
         let (mut batches, mut end, mut budget) = (Batches::new(bytes), None, YieldBudget::every(1));
+        let bytes_max = shard.store.append_bytes_max();
         for batch in batches.by_ref() {
             let batch = batch
                 .ok()
@@ -164,6 +165,10 @@ impl FollowerSession {
                 .ok_or(StageError::Invalid)?;
             if !self.is_current() {
                 return Err(StageError::Fenced);
+            }
+            // The leader may have a larger commit log.
+            if batch.bytes.len() > bytes_max {
+                shard.store.raise_append_bytes_max(batch.bytes.len());
             }
             // A transaction must be able to end even on a full disk.
             let is_open = || {
@@ -420,9 +425,21 @@ impl FollowerStream {
         }
     }
 
-    /// Periodically reports corruption and compaction progress.
+    fn report_write_fault(&self) {
+        let mut unsolicited = self.unsolicited.borrow_mut();
+        if self.manager.has_write_fault()
+            && self.manager.shard.image().cluster_version() >= WITH_SELF_RECOVERY
+            && !unsolicited.iter().any(|item| matches!(item.body, ReplicaResponse::WriteFault))
+        {
+            unsolicited.push(Item { log: 0, session_id: 0, body: ReplicaResponse::WriteFault });
+            self.has_frame.notify_one();
+        }
+    }
+
+    /// Periodically reports write faults, corruption and compaction progress.
     async fn report_periodically(&self) {
         loop {
+            self.report_write_fault();
             reactor::sleep(COMPACTION_REPORT_INTERVAL).await;
             self.report_corrupt_replicas().await;
             let (mut from, mut budget) = (LogId(0), YieldBudget::every(PARTITIONS_PER_YIELD));

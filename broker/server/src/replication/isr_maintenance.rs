@@ -13,7 +13,6 @@ use std::time::Duration;
 
 use broker_controller::command::Mode;
 use broker_controller::commands::alter_partitions::{AlterPartitions, LeaderRequest};
-use broker_model::config::cluster_timeouts::ClusterTimeouts;
 use broker_model::isr::in_sync::IsrChange;
 use broker_model::isr::leader::{IsrChangeError, IsrTracker};
 use broker_shard::leader_status::{AppendMode, IsrHealth};
@@ -24,6 +23,7 @@ use tracing::warn;
 
 use super::leader_state::{FollowerProgress, LeaderState, ProducerSync, SessionState};
 use super::leader_stream::LeaderStream;
+use super::timeouts::ShardTimeouts;
 use super::verification::{self, Verification};
 use super::{ReplicaManager, session};
 use crate::limits::{
@@ -119,7 +119,7 @@ async fn check_streams(manager: &ReplicaManager) {
 /// A snapshot of one follower's condition.
 struct FollowerView<'a> {
     follower: &'a FollowerProgress,
-    timeouts: ClusterTimeouts,
+    timeouts: ShardTimeouts,
     in_isr: bool,
     stream: Option<Rc<LeaderStream>>,
     fenced_for: Option<Duration>,
@@ -144,6 +144,15 @@ impl FollowerView<'_> {
 
     fn is_starting(&self) -> bool {
         self.stream.as_deref().is_some_and(LeaderStream::is_starting)
+    }
+
+    fn writable_for(&self) -> Option<Duration> {
+        self.stream.as_deref().and_then(LeaderStream::writable_for)
+    }
+
+    /// Returns whether the follower is a live ISR member that has the records below `end`.
+    fn has_synced(&self, end: Offset) -> bool {
+        self.in_isr && self.fenced_for.is_none() && self.follower.end.get() >= Some(end)
     }
 
     /// Returns whether a local disk read for the follower's stream has been stalled for `duration`.
@@ -219,11 +228,11 @@ fn observe_followers<'a>(manager: &ReplicaManager, leader: &'a LeaderState) -> V
         // A follower that keeps failing would not appear to lag while nothing is produced.
         follower.stalled_since.set(follower.stalled_since.get().or(Some(now)).filter(|_| !is_replicating));
         let stalled_for = follower.stalled_since.get().map_or(Duration::ZERO, |since| now.since(since));
-        let lag_time = if stalled_for >= manager.lag_max { stalled_for } else { lag_time };
+        let lag_time = if stalled_for >= manager.lag_max() { stalled_for } else { lag_time };
         let stream = manager.stream(follower.peer);
         views.push(FollowerView {
             follower,
-            timeouts: manager.timeouts,
+            timeouts: manager.timeouts.clone(),
             in_isr,
             stream,
             fenced_for,
@@ -266,10 +275,10 @@ fn check_leader(manager: &ReplicaManager, leader: &LeaderState) -> Activity {
     adjust_isr(manager, leader, &views, stalled_for);
     hand_over(manager, leader, &views);
     maybe_elect_self_unclean(manager, leader, &views);
-    activity(leader, &views)
+    activity(manager, leader, &views)
 }
 
-fn activity(leader: &LeaderState, views: &[FollowerView<'_>]) -> Activity {
+fn activity(manager: &ReplicaManager, leader: &LeaderState, views: &[FollowerView<'_>]) -> Activity {
     let (log, tracker) = (&leader.partition.log, leader.tracker.borrow());
     let end = log.end_offset();
     // Only a check reopens a session after its backoff, or resumes a throttled follower.
@@ -300,6 +309,7 @@ fn activity(leader: &LeaderState, views: &[FollowerView<'_>]) -> Activity {
         && tracker.high_watermark() == Some(end)
         && leader.status.isr_health.get() == IsrHealth::Healthy
         && !log.is_offline()
+        && !manager.has_write_fault()
         && views.iter().all(is_caught_up);
     if is_idle { Activity::Idle } else { Activity::Waiting }
 }
@@ -349,8 +359,8 @@ fn adjust_isr(
     let suspect_self = members > 2 && views.iter().filter(|view| view.in_isr).all(is_unreachable);
     let stall_timeout = UNREACHABLE_FOLLOWER_TIMEOUT
         + if suspect_self { HIGH_WATERMARK_STALL_TIMEOUT + STREAM_RESPONSE_TIMEOUT } else { Duration::ZERO };
-    let [stall_timeout, fenced_timeout] =
-        [stall_timeout, FENCED_FOLLOWER_TIMEOUT].map(|timeout| manager.timeouts.scale(timeout));
+    let stall_timeout = manager.timeouts.scale(stall_timeout);
+    let fenced_timeout = manager.timeouts.configured.scale(FENCED_FOLLOWER_TIMEOUT);
     let should_remove = |view: &&FollowerView<'_>| {
         // In an ISR of two, every commit needs both, so remove a fenced member at once.
         let is_gone = view.fenced_for.is_some_and(|fenced_for| fenced_for >= fenced_timeout || members == 2);
@@ -358,7 +368,7 @@ fn adjust_isr(
         view.in_isr
             && (is_gone
                 || blocks_commits
-                || (view.lag_time >= manager.lag_max && !suspect_self)
+                || (view.lag_time >= manager.lag_max() && !suspect_self)
                 || (is_being_removed(view) && (members > 2 || is_verified(leader)))
                 || view.follower.is_offline.get())
             && (members > 2
@@ -395,7 +405,9 @@ fn adjust_isr(
     }
     let now = reactor::now();
     match leader.paused_for_joiner.get() {
-        Some(since) if !has_joiner || now.since(since) >= ISR_CHECK_INTERVAL / 2 => {
+        Some(since)
+            if !has_joiner || now.since(since) >= manager.shard.disk_timeout(ISR_CHECK_INTERVAL / 2) =>
+        {
             leader.paused_for_joiner.set(None);
             leader.not_before.set(now + UNREACHABLE_FOLLOWER_TIMEOUT);
             leader.advance();
@@ -491,10 +503,10 @@ fn is_catching_up_returned(
     views: &[FollowerView<'_>],
 ) -> bool {
     leader.last_alone.get().is_some_and(|(at, end)| {
-        !is_replicated_to(views, end)
+        !views.iter().any(|view| view.has_synced(end))
             && at.elapsed()
                 < if is_draining(leader) {
-                    manager.lag_max
+                    manager.lag_max()
                 } else {
                     manager.timeouts.scale(HIGH_WATERMARK_STALL_TIMEOUT)
                 }
@@ -502,17 +514,14 @@ fn is_catching_up_returned(
     })
 }
 
-fn is_replicated_to(views: &[FollowerView<'_>], end: Offset) -> bool {
-    views.iter().any(|view| view.in_isr && view.fenced_for.is_none() && view.follower.end.get() >= Some(end))
-}
-
-/// Returns whether the leader is out of space or corrupt, and has replicated what it can. It will abstain
-/// from the election, so records that `acks=1` left only here will be truncated.
+/// Returns whether the leader is corrupt, or has a write fault that a follower has not, and has replicated what it
+/// can. It will abstain from the election, so records that `acks=1` left only here will be truncated.
 fn is_unfit_to_lead(manager: &ReplicaManager, leader: &LeaderState, views: &[FollowerView<'_>]) -> bool {
     // A reassignment that makes this the only replica would re-elect it and restart its verification.
-    let is_full = manager.shard.store.is_full() && leader.verification.get() == Verification::NotNeeded;
-    (is_full
-        && (is_replicated_to(views, leader.partition.log.flushed_offset())
+    let cannot_write = manager.has_write_fault() && leader.verification.get() == Verification::NotNeeded;
+    let end = leader.partition.log.flushed_offset();
+    (cannot_write
+        && (views.iter().any(|view| view.has_synced(end) && view.writable_for().is_some())
             || is_injected(InjectedBug::FullLeaderResignsEarly)))
         || (leader.partition.retains_corrupt_records() && !is_catching_up_returned(manager, leader, views))
 }
@@ -571,6 +580,11 @@ fn hand_over(manager: &ReplicaManager, leader: &LeaderState, views: &[FollowerVi
         && is_unhealthy
         && manager.replica(log.id()).is_some_and(|replica| replica.try_step_down())
     {
+        // The commit log may still work, and would acknowledge records that the successor does not get.
+        if manager.has_write_fault() && !manager.shard.store.is_full() {
+            leader.handover_since.set(Some(now));
+            leader.status.append_mode.set(AppendMode::Paused);
+        }
         return manager.request_from_controller(log.id(), LeaderRequest::Resign(epoch));
     }
     let is_successor = |view: &&FollowerView<'_>| {
@@ -582,7 +596,10 @@ fn hand_over(manager: &ReplicaManager, leader: &LeaderState, views: &[FollowerVi
         } else {
             view.follower.log == leader.preferred.get()
                 && !view.follower.is_corrupt.get()
-                && (steady_for >= manager.leaders_return_after || leader.preferred_election_requested.get())
+                && view.writable_for().is_some_and(|writable_for| {
+                    steady_for.min(writable_for) >= manager.leaders_return_after
+                        || leader.preferred_election_requested.get()
+                })
         };
         if manager.is_stopping.get() {
             others_can_elect

@@ -29,7 +29,7 @@ use super::unique_queue::UniqueQueue;
 use super::{Peer, ReplicaManager};
 use crate::limits::{
     DIAL_BACKOFF, FOLLOWER_STARTUP_GRACE_PERIOD, PARTITIONS_PER_YIELD, PEER_FRAME_BYTES_MAX,
-    STREAM_COLD_WINDOW_DIVISOR, STREAM_WINDOW_BYTES,
+    STREAM_COLD_WINDOW_DIVISOR, STREAM_WINDOW_BYTES, WRITE_FAULT_REPORT_TTL,
 };
 
 type FollowerEntry = (Rc<LeaderState>, Rc<FollowerProgress>);
@@ -64,6 +64,8 @@ pub(super) struct LeaderStream {
     /// When the follower was last seen fenced or restarted, unless it has responded since. A node accepts
     /// connections long before it has recovered its logs.
     last_down: Cell<Option<Instant>>,
+    /// When the follower's shard last reported that it cannot store records.
+    write_fault_at: Cell<Option<Instant>>,
     /// Closes the connection when notified.
     pub(super) disconnect: Notify,
 }
@@ -87,6 +89,11 @@ impl LeaderStream {
     pub(super) fn read_stalled_for(&self, duration: Duration) -> bool {
         self.reading_since.get().is_some_and(|since| since.elapsed() >= duration)
             && !is_injected(InjectedBug::HungReadCountsAsProgress)
+    }
+
+    /// Returns for how long the follower's shard has been able to store records, or `None` if it is not.
+    pub(super) fn writable_for(&self) -> Option<Duration> {
+        self.write_fault_at.get().map_or(Duration::MAX, Instant::elapsed).checked_sub(WRITE_FAULT_REPORT_TTL)
     }
 
     pub(super) fn is_starting(&self) -> bool {
@@ -214,16 +221,23 @@ impl LeaderStream {
         loop {
             let (FollowerFrame { completed_frames, items }, _) =
                 frame::receive(connection, PEER_FRAME_BYTES_MAX).await?;
-            // Confirmations and corruption reports are no sign of progress: a follower with a hung disk sends
+            // Confirmations and fault reports are no sign of progress: a follower with a hung disk sends
             // them too.
             let only_confirms = completed_frames == 0
                 && !items.is_empty()
                 && items.iter().all(|item| {
-                    matches!(item.body, ReplicaResponse::Confirmed(_) | ReplicaResponse::Corrupt)
+                    matches!(
+                        item.body,
+                        ReplicaResponse::Confirmed(_)
+                            | ReplicaResponse::Corrupt
+                            | ReplicaResponse::WriteFault
+                    )
                 });
             let mut budget = YieldBudget::every(PARTITIONS_PER_YIELD);
             for item in items {
-                if let Some((leader, follower)) = self.follower(LogId(item.log)) {
+                if matches!(item.body, ReplicaResponse::WriteFault) {
+                    self.write_fault_at.set(Some(reactor::now()));
+                } else if let Some((leader, follower)) = self.follower(LogId(item.log)) {
                     if follower.session_id.get() == item.session_id {
                         if session::handle_response(manager, &leader, &follower, item.body)? {
                             self.schedule(follower.log);

@@ -88,4 +88,7 @@ pub(super) enum ReplicaResponse {
     /// The replica has corrupt records but keeps following, because too few others are in sync to discard it.
     /// Requires cluster version 7.
     Corrupt,
+    /// The follower's shard cannot store records, so none of its replicas should lead. This belongs to no session,
+    /// and is repeated while the fault lasts. Requires cluster version 14.
+    WriteFault,
 }

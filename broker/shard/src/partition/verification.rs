@@ -127,9 +127,6 @@ impl Partition {
                     return self.wait_until_stable().await;
                 }
                 if log_purpose == Purpose::Data && self.store.is_full() {
-                    // Wake the replication task so that this leader steps down even if no producer is
-                    // writing.
-                    self.notify_followers();
                     return Err(AppendError::Stage(StageError::NoSpace));
                 }
             }

@@ -203,6 +203,7 @@ fn records_survive_leader_stop_under_load_with_lagging_follower() {
     assert_eq!([None, Some(InjectedBug::StoppingLeaderResumesAppends)].map(keeps_records), [true, false]);
 }
 
+/// The padded frames of the quorum connections pass, so only replication stalls and no node is fenced.
 #[test]
 fn leader_eventually_steps_down_if_link_drops_large_packets() {
     let steps_down = |injected| {
@@ -213,7 +214,7 @@ fn leader_eventually_steps_down_if_link_drops_large_packets() {
             for other in [member, down] {
                 cluster
                     .apply(move |sim, machines| {
-                        sim.set_link(machines[leader_node], machines[other], Link::MtuBlackHole(4_000));
+                        sim.set_link(machines[leader_node], machines[other], Link::MtuBlackHole(32_000));
                     })
                     .await;
             }
