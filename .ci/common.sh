@@ -22,6 +22,14 @@ install_missing() {
     "${sudo[@]}" env DEBIAN_FRONTEND=noninteractive apt-get install -q -y --no-install-recommends "${wanted[@]}" >/dev/null
 }
 
+# use_conda_tool NAME VERSION: unless the command NAME is on PATH, installs conda-forge's package and adds it there.
+use_conda_tool() {
+    local prefix=$CARGO_TARGET_DIR/$1-$2
+    ! command -v "$1" >/dev/null || return 0
+    [ -x "$prefix/bin/$1" ] || micromamba create --quiet --yes --prefix "$prefix" --channel conda-forge "$1=$2"
+    PATH=$PATH:$prefix/bin
+}
+
 # require_version MINIMUM COMMAND...: fails unless COMMAND prints a version of at least MINIMUM.
 require_version() {
     local minimum=$1 found
@@ -61,6 +69,12 @@ use_release() {
 suite() {
     cargo test --locked --workspace --profile "${PROFILE:-test}" --test "$1" -- "${@:2}" 2>&1 | tee "$WORK/suite" || return
     grep -qE '^test result: ok\. [1-9]' "$WORK/suite" || { echo "no test of $1 matches: ${*:2}"; return 1; }
+}
+
+# without_io_uring COMMAND...: runs a program with io_uring blocked by seccomp, so that it falls back to epoll.
+without_io_uring() {
+    cargo build --locked --quiet --workspace --profile test --example forbid_io_uring
+    "$CARGO_TARGET_DIR/debug/examples/forbid_io_uring" "$@"
 }
 
 is_listening() { (exec 3<>"/dev/tcp/127.0.0.1/$1") 2>/dev/null; }

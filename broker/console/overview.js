@@ -59,6 +59,7 @@ export function overview() {
       "broker",
       { key: "state", show: (row) => stateLabel(row.state) },
       "address",
+      { key: "io_backend", title: "I/O backend" },
       { key: "leads", bar: true },
       { key: "records_bytes", title: "Data" },
       { key: "free_bytes", title: "Disk", show: diskUsage },

@@ -90,8 +90,10 @@ impl Machine {
     /// Returns the affinity of each shard, or nothing if shards are not pinned.
     pub(crate) fn affinities(&self, config: &BrokerConfig) -> Vec<ShardAffinity> {
         let server = &config.server;
-        let is_listed =
-            |cpu: &Cpu| server.pin_cores && server.cpus.as_ref().is_none_or(|list| list.0.contains(&cpu.id));
+        if !server.pin_cores.unwrap_or_else(|| server.cpus.is_some() || self.is_filled_by(config)) {
+            return Vec::new();
+        }
+        let is_listed = |cpu: &Cpu| server.cpus.as_ref().is_none_or(|list| list.0.contains(&cpu.id));
         let cpus: Vec<Cpu> = self.cpus.iter().copied().filter(is_listed).collect();
         let disk_nodes: Vec<_> = server
             .data_dirs
@@ -124,10 +126,17 @@ impl Machine {
         )
     }
 
+    /// Returns whether the shards take all CPUs that suit them. Otherwise other processes probably use the rest, and
+    /// only the kernel knows which CPUs are free: brokers in separate containers cannot see each other.
+    fn is_filled_by(&self, config: &BrokerConfig) -> bool {
+        let (disks, has_quota) = (config.disk_count(), (self.parallelism as usize) < self.cpus.len());
+        !has_quota && shard_count(config) / disks >= placement::preferred_shards(&self.cpus, disks) / disks
+    }
+
     fn check_cpus(&self, config: &BrokerConfig) -> Result<(), ConfigError> {
         let Some(list) = &config.server.cpus else { return Ok(()) };
         let allowed: CpuList = self.cpus.iter().map(|cpu| cpu.id).collect();
-        let reason = if !config.server.pin_cores {
+        let reason = if config.server.pin_cores == Some(false) {
             "a CPU list has no effect with cores.pin=false; remove one of the two".to_owned()
         } else if !list.0.is_subset(&allowed.0) {
             format!("this process may run only on CPUs {allowed}")

@@ -147,6 +147,9 @@ fn print_stderr(message: &str) {
 fn check(loaded: Result<LoadedConfig, ConfigError>, machine: &Machine) -> ExitCode {
     let checked = loaded.map_err(StartupFailure::from).and_then(|mut loaded| {
         logging::filter(&loaded.config.operation.log_level).map_err(StartupFailure::configuration)?;
+        // Like a start, the check opens all files of a commit log at once.
+        let _ = reactor::process::raise_descriptor_limit();
+        loaded.warnings.extend(Broker::prepare(&mut loaded.config)?);
         loaded.warnings.extend(Broker::check(&loaded.config)?);
         Ok(loaded)
     });
@@ -187,7 +190,8 @@ fn check(loaded: Result<LoadedConfig, ConfigError>, machine: &Machine) -> ExitCo
         listeners.join("; "),
         format_data_dirs(&config)
     );
-    let _ = writeln!(std::io::stdout(), "{text}\n{}", machine.describe(&config));
+    let backend = config.server.io_backend.word();
+    let _ = writeln!(std::io::stdout(), "{text}\nI/O backend: {backend}\n{}", machine.describe(&config));
     ExitCode::SUCCESS
 }
 
@@ -202,16 +206,10 @@ fn abort_on_panic() {
 }
 
 fn start(
-    loaded: LoadedConfig,
+    mut loaded: LoadedConfig,
     style: MessageStyle,
 ) -> Result<(Broker, BrokerConfig, Signals), StartupFailure> {
-    for warning in loaded.warnings.iter().chain(&Broker::warnings(&loaded.config)) {
-        match style {
-            MessageStyle::Plain if tracing::enabled!(Level::WARN) => print_stderr(warning),
-            MessageStyle::Plain => {}
-            MessageStyle::Logged => warn!(%warning, "configuration warning"),
-        }
-    }
+    log_warnings(&loaded.warnings, style);
     // Block signals before starting any thread. A thread without the mask would receive the signal and
     // terminate the process.
     signal::block()
@@ -221,9 +219,21 @@ fn start(
     if let Err(error) = reactor::process::raise_descriptor_limit() {
         warn!(%error, "failed to raise the open file limit");
     }
+    log_warnings(&Broker::prepare(&mut loaded.config)?, style);
+    info!(backend = %loaded.config.server.io_backend.word(), "I/O backend selected");
     let broker = Broker::start(loaded.config.clone())?;
     signals.serving.store(true, Ordering::SeqCst);
     Ok((broker, loaded.config, signals))
+}
+
+fn log_warnings(warnings: &[String], style: MessageStyle) {
+    for warning in warnings {
+        match style {
+            MessageStyle::Plain if tracing::enabled!(Level::WARN) => print_stderr(warning),
+            MessageStyle::Plain => {}
+            MessageStyle::Logged => warn!(%warning, "configuration warning"),
+        }
+    }
 }
 
 /// Warns about a large disk read-ahead, which makes commits queue behind the reads of lagging consumers.
@@ -279,7 +289,7 @@ fn banner_items(broker: &Broker, config: &BrokerConfig) -> Vec<String> {
         let scheme = if config.operation.admin_uses_https() { "https" } else { "http" };
         items.push(format!("console at {scheme}://{host}"));
     }
-    let direct = if config.store.o_direct { "" } else { " (storage.o_direct=false: for evaluation only)" };
+    let direct = if config.store.o_direct == Some(false) { " (without O_DIRECT)" } else { "" };
     let volatile = if config.store.volatile { " (storage.volatile=true: for evaluation only)" } else { "" };
     let new = if broker.is_new { " (new)" } else { "" };
     items.push(format!("data in {}{new}{direct}{volatile}", format_data_dirs(config)));

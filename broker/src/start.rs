@@ -1,4 +1,4 @@
-//! Starts and stops a broker: its data directory, its control thread, and one pinned shard per core.
+//! Starts and stops a broker: its data directory, its control thread, and one shard per core.
 //!
 //! Startup locks the data directory, loads the metadata and recovers every shard. The listeners open only
 //! after all shards have recovered, so clients never see a partly started broker ([`bring_up`]).
@@ -10,9 +10,11 @@
 mod backups;
 mod bring_up;
 mod check;
+mod directories;
 pub mod disk_commands;
 mod disk_watchdog;
 pub mod error;
+pub(crate) mod io_backend;
 mod joining;
 mod layout;
 mod object_storage;
@@ -63,7 +65,21 @@ pub struct Broker {
 }
 
 impl Broker {
-    /// Starts the broker and returns once clients can connect.
+    /// Adapts the configuration to the kernel and the file systems, and returns warnings about settings that exceed
+    /// this machine's resources or that secure listeners less than the operator may expect. It changes no files.
+    ///
+    /// # Errors
+    /// Fails if the I/O backend, a directory or a security setting is unusable.
+    pub fn prepare(config: &mut BrokerConfig) -> Result<Vec<String>, StartError> {
+        let mut warnings = Vec::from_iter(io_backend::select(config)?);
+        warnings.extend(directories::prepare_all(config)?);
+        warnings.extend(check::warnings(config, shard_count(config)));
+        let security = ListenerSecurity::for_all_listeners(config).map_err(StartError::Security)?;
+        warnings.extend(security.iter().flat_map(|listener| listener.warnings.clone()));
+        Ok(warnings)
+    }
+
+    /// Starts the broker with a [prepared](Self::prepare) configuration, and returns once clients can connect.
     pub fn start(config: BrokerConfig) -> Result<Broker, StartError> {
         // Wait for a port only if a killed predecessor may still hold it. A new data directory has no
         // predecessor, unless it replaces the disk of a cluster node.
@@ -75,7 +91,6 @@ impl Broker {
         });
         let shards = shard_count(&config);
         let addresses = all_addresses(&config, shards)?;
-        check::check_directories(&config)?;
         let addresses = listener::reserve(&addresses, timeout, port_probe::is_responsive)
             .map_err(|(address, error)| StartError::Listen { address, error })?;
         let admin =
@@ -103,11 +118,6 @@ impl Broker {
             heartbeats: Vec::new(),
         };
         let result = Builder::new("start").run(move || async move {
-            if config.disk_count() > 1 {
-                for warning in check::check_disks(&config).await? {
-                    tracing::warn!(%warning, "configuration warning");
-                }
-            }
             let up = bring_up(config, addresses.clone(), security, shards, &mut threads).await?;
             threads.set_phase(Phase::Serving);
             backups::listen(
@@ -124,30 +134,13 @@ impl Broker {
     /// not disturb a running broker that uses the same directories and addresses.
     pub fn check(config: &BrokerConfig) -> Result<Vec<String>, StartError> {
         let addresses = all_addresses(config, shard_count(config))?;
-        check::check_directories(config)?;
-        object_storage::open(config, 1)?;
-        let security = ListenerSecurity::for_all_listeners(config).map_err(StartError::Security)?;
-        let mut warnings = Self::warnings(config);
-        let owned_config = config.clone();
-        let inspect = move || async move {
-            Ok::<_, StartError>((
-                check::check_disks(&owned_config).await?,
-                check::check_contents(&owned_config).await?,
-                storage::has_older_format(owned_config.data_dir()).await?,
-            ))
-        };
-        let (disk_warnings, holder, is_older) =
-            Builder::new("check").run(inspect).map_err(StartError::Reactor)??;
-        warnings.extend(disk_warnings);
-        if is_older {
-            let (dir, format) = (config.data_dir().display(), storage::FORMAT_VERSION);
-            warnings.push(format!(
-                "starting will upgrade {dir} to data format {format}, which the previous version cannot \
-             read; make a backup first"
-            ));
-        }
-        Console::new(config, &addresses, &security).map_err(StartError::Security)?;
         let taken = check::addresses_in_use(&addresses, config.admin_address)?;
+        let security = ListenerSecurity::for_all_listeners(config).map_err(StartError::Security)?;
+        Console::new(config, &addresses, &security).map_err(StartError::Security)?;
+        let inspect = || check::check_contents(Arc::new(config.clone()));
+        let check::Contents { holder, mut warnings } =
+            Builder::new("check").run(inspect).map_err(StartError::Reactor)??;
+        object_storage::open(config, 1)?;
         let taken: Vec<String> = taken.iter().map(ToString::to_string).collect();
         match holder {
             Some(holder) => {
@@ -162,16 +155,6 @@ impl Broker {
             None => {}
         }
         Ok(warnings)
-    }
-
-    /// Returns warnings about settings that exceed this machine's resources or that secure listeners less
-    /// than the operator may expect.
-    pub fn warnings(config: &BrokerConfig) -> Vec<String> {
-        let security = ListenerSecurity::for_all_listeners(config).unwrap_or_default();
-        check::warnings(config, shard_count(config))
-            .into_iter()
-            .chain(security.iter().flat_map(|listener| listener.warnings.clone()))
-            .collect()
     }
 
     /// Returns each shard's recovery report and sync method.

@@ -473,6 +473,55 @@ impl Drop for LoopDisk {
 #[test]
 fn completely_full_disk_loses_nothing_and_recovers() {
     let Some(disk) = LoopDisk::mount(256 << 20) else { return };
+    fill_completely_and_recover(&disk);
+}
+
+/// ext4 supports `fallocate` only for files with extents.
+#[test]
+fn completely_full_disk_without_fallocate_loses_nothing_and_recovers() {
+    let Some(disk) = LoopDisk::mount_with(256 << 20, &["-O", "^extent,^64bit"]) else { return };
+    assert!(!reactor::fs::probe(&disk.path()).unwrap().fallocate);
+    fill_completely_and_recover(&disk);
+}
+
+#[test]
+fn new_node_on_a_small_disk_fails_check_and_start() {
+    let Some(disk) = LoopDisk::mount(8 << 20) else { return };
+    for options in [&["serve", "--check", "--data"][..], &["serve", "--data"]] {
+        let error = run(env!("CARGO_BIN_EXE_corelane"), options, &[&disk.path()]).unwrap_err();
+        assert!(error.contains("but a new node needs"), "{error}");
+    }
+}
+
+/// ramfs has neither `O_DIRECT` nor `fallocate`, and reports no free space.
+#[test]
+fn ramfs_works_with_warnings_unless_a_setting_forbids_it() {
+    // The loop device shows that mounting is allowed. Dropping the disk unmounts its replacement.
+    let Some(disk) = LoopDisk::mount(8 << 20) else { return };
+    unmount(&disk.path()).unwrap();
+    run("mount", &["-t", "ramfs", "ramfs"], &[&disk.path()]).unwrap();
+    let mut broker = Broker::spawn_in(Some(&disk.path().join("data")), &[], &["dirty.bytes=1048576"]);
+    assert!(
+        ["O_DIRECT", "fallocate"]
+            .iter()
+            .all(|name| broker.log().contains(&format!("file system without {name}")))
+    );
+    let (topic, mut acknowledged) = (Admin::new(&broker).create("kept", 1), Acknowledged::default());
+    assert_eq!(acknowledged.produce(&broker, &topic, records(&mut Rng::with_seed(1), 100, 40_000)), []);
+    broker.kill();
+    broker.restart_with_cores(1);
+    acknowledged.assert_stored(&broker, &topic);
+    broker.stop();
+    for (setting, remedy) in [
+        ("storage.o_direct=true", "storage.o_direct=false"),
+        ("storage.volatile=false", "storage.volatile=true"),
+    ] {
+        broker.set(setting);
+        assert!(broker.try_restart().unwrap_err().contains(remedy));
+    }
+}
+
+fn fill_completely_and_recover(disk: &LoopDisk) {
     let settings = [
         "free.bytes.min=33554432",
         "dirty.bytes=8388608",

@@ -51,6 +51,15 @@ impl File {
         }
     }
 
+    /// Returns the length of the file in bytes.
+    pub fn size(&self) -> io::Result<u64> {
+        match &self.backend {
+            Backend::System(file) => Ok(file.metadata()?.len()),
+            #[cfg(feature = "simulator")]
+            Backend::Simulated(handle) => crate::sim::calls::length(handle),
+        }
+    }
+
     /// Truncates or extends the file to `length` bytes.
     pub fn set_len(&self, length: u64) -> io::Result<()> {
         match &self.backend {

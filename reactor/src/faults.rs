@@ -15,7 +15,7 @@
 //! matches any characters, including `/`. The first matching rule applies.
 //!
 //! A failed write writes nothing. The write before a failed sync does take place, as on a disk that fails to
-//! flush its cache. `BUSY=N` spins for N milliseconds, like a loop that never yields, and `UNLINKED_BYTES=N` sleeps for
+//! flush its cache. `BUSY=N` spins for N milliseconds, like a loop that never yields, and `HELD=N` sleeps for
 //! N milliseconds; the operation then succeeds. Injected errors are logged to stderr.
 
 use std::io;
@@ -234,6 +234,7 @@ mod rules {
             "EDQUOT" => libc::EDQUOT,
             "EROFS" => libc::EROFS,
             "EACCES" => libc::EACCES,
+            "EOPNOTSUPP" => libc::EOPNOTSUPP,
             "EMFILE" => libc::EMFILE,
             other => panic!("unknown errno in fault rule: {other}"),
         }

@@ -2,11 +2,16 @@
 //!
 //! A volatile file system loses its data on reboot, no matter how often the data was synced.
 
-use std::io;
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::ffi::OsStr;
+use std::fs::File;
+use std::io::{self, ErrorKind};
+use std::os::fd::AsRawFd as _;
+use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use crate::driver::path::c_string;
+use crate::faults::{self, FileOp};
+use crate::file::AllocateMode;
 use crate::fs::FILE_MODE;
 use crate::sys;
 
@@ -14,6 +19,9 @@ use crate::sys;
 const TMPFS: i64 = 0x0102_1994;
 const RAMFS: i64 = 0x8584_58f6;
 const OVERLAY: i64 = 0x794c_7630;
+
+/// The start of the name of the file that [`probe`] writes.
+const PROBE_PREFIX: &str = ".corelane-check-";
 
 /// Returns a description of the file system of `path` if it loses its data on reboot, or `None` if it is
 /// durable.
@@ -94,23 +102,99 @@ pub fn nearest_existing_path(path: &Path) -> io::Result<PathBuf> {
     resolved.canonicalize()
 }
 
-/// Tests whether the current user can open files in `dir` for direct writes, using an unnamed temporary file.
+/// The optional features of a file system.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Features {
+    /// Whether files can be written with `O_DIRECT`.
+    pub direct_io: bool,
+    /// Whether `fallocate` can both extend a file and reserve space beyond its end.
+    pub fallocate: bool,
+}
+
+/// Tests that the current user can create, write and sync a file in `dir`, and returns the features of its file
+/// system. Blocks until the disk has responded.
 ///
-/// Returns `None` if the file system does not support `O_TMPFILE`.
+/// The file is unnamed if the file system allows that, and is otherwise removed at once. A full disk is not an error.
 ///
 /// # Errors
-/// Fails if no file can be created in `dir`.
-pub fn probe_direct_io(dir: &Path) -> io::Result<Option<bool>> {
-    let mut options = std::fs::OpenOptions::new();
-    options.write(true).mode(FILE_MODE).custom_flags(libc::O_TMPFILE | libc::O_DIRECT);
-    match options.open(dir) {
-        Ok(_) => Ok(Some(true)),
-        Err(error) => match error.raw_os_error() {
-            Some(libc::EINVAL) => Ok(Some(false)),
-            Some(libc::EOPNOTSUPP | libc::EISDIR | libc::ENOENT) => Ok(None),
-            _ => Err(error),
-        },
+/// Fails if a step fails, with a message that names it. The kind is `Unsupported` if the file system cannot sync.
+pub fn probe(dir: &Path) -> io::Result<Features> {
+    #[repr(align(4096))]
+    struct Block([u8; 4096]);
+
+    let id = u64::from_le_bytes(crate::blocking::random_bytes()?);
+    let path = dir.join(format!("{PROBE_PREFIX}{id:016x}"));
+    let write = |flags| {
+        let (file, block) = (create_unlinked(dir, &path, flags)?, Block([0; _]));
+        let fallocate = supports_fallocate(&file, &path);
+        unless_full(file.write_all_at(&block.0, 0))?;
+        Ok((file, Features { direct_io: flags != 0, fallocate }))
+    };
+    let written =
+        write(libc::O_DIRECT).or_else(|error| if is_unsupported(&error) { write(0) } else { Err(error) });
+    let Some((file, features)) =
+        unless_full(written).map_err(|error| probe_error("write to", dir, &error))?
+    else {
+        let existing =
+            std::fs::read_dir(dir)?.flatten().map(|entry| entry.path()).find(|path| path.is_file());
+        let error = existing
+            .and_then(|path| File::options().read(true).custom_flags(libc::O_DIRECT).open(path).err());
+        return Ok(Features { direct_io: !error.as_ref().is_some_and(is_unsupported), fallocate: true });
+    };
+    let sync = || {
+        faults::check(FileOp::Sync, &path)?;
+        file.sync_data()?;
+        File::open(dir)?.sync_all()
+    };
+    unless_full(sync()).map_err(|error| probe_error("sync files in", dir, &error))?;
+    Ok(features)
+}
+
+/// Returns whether [`probe`] may have left a directory entry with this name. FUSE and NFS keep a removed file under a
+/// hidden name until shortly after it is closed.
+pub fn is_probe_leftover(name: &OsStr) -> bool {
+    [PROBE_PREFIX, ".fuse_hidden", ".nfs"].iter().any(|prefix| name.to_string_lossy().starts_with(prefix))
+}
+
+/// Creates a file in `dir` that has no name. It briefly has the name `path` if `O_TMPFILE` is not supported.
+fn create_unlinked(dir: &Path, path: &Path, flags: i32) -> io::Result<File> {
+    let mut options = File::options();
+    options.write(true).mode(FILE_MODE);
+    options.custom_flags(flags | libc::O_TMPFILE).open(dir).or_else(|_| {
+        let opened = options.custom_flags(flags).create_new(true).open(path);
+        // The kernel creates the file before it rejects `O_DIRECT`.
+        let removed = std::fs::remove_file(path);
+        opened.and_then(|file| removed.map(|()| file))
+    })
+}
+
+fn supports_fallocate(file: &File, path: &Path) -> bool {
+    [AllocateMode::KeepSize, AllocateMode::Extend].into_iter().all(|mode| {
+        // SAFETY: No pointers are passed, and the descriptor is open.
+        let allocated = sys::check(unsafe { libc::fallocate(file.as_raw_fd(), mode.mode(), 0, 1) }.into());
+        let allocated = faults::check(FileOp::Allocate, path).and(allocated);
+        !allocated.is_err_and(|error| error.kind() == ErrorKind::Unsupported)
+    })
+}
+
+/// Turns a lack of space into `None`.
+fn unless_full<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => Ok(None),
+        result => result.map(Some),
     }
+}
+
+fn is_unsupported(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::Unsupported)
+}
+
+fn probe_error(step: &str, dir: &Path, error: &io::Error) -> io::Error {
+    // Pseudo file systems such as /proc reject new files with `NotFound`.
+    let is_unsupported = is_unsupported(error) || error.kind() == ErrorKind::NotFound;
+    let kind = if is_unsupported { ErrorKind::Unsupported } else { error.kind() };
+    let subject = if kind == ErrorKind::PermissionDenied { "the current user " } else { "" };
+    io::Error::new(kind, format!("{subject}cannot {step} {} ({error})", dir.display()))
 }
 
 fn file_system_type(path: &Path) -> io::Result<i64> {
@@ -160,16 +244,13 @@ mod tests {
     }
 
     #[test]
-    fn direct_io_probe_leaves_no_files() {
+    fn probe_leaves_no_files() {
         let dir = tempfile::tempdir().unwrap();
         let resolved = dir.path().canonicalize().unwrap();
         assert_eq!(nearest_existing_path(&resolved.join("not/there/yet")).unwrap(), resolved);
-        probe_direct_io(&resolved).unwrap();
+        probe(&resolved).unwrap();
         assert_eq!(std::fs::read_dir(&resolved).unwrap().count(), 0);
-        assert!(
-            probe_direct_io(Path::new("/proc")).is_err()
-                || probe_direct_io(Path::new("/proc")).unwrap().is_none()
-        );
+        assert!(probe(Path::new("/proc")).is_err());
     }
 
     #[test]

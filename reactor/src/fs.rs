@@ -14,8 +14,8 @@ use crate::driver::path::c_string;
 use crate::executor;
 use crate::faults::{FileOp, check};
 pub use crate::file_system::{
-    folio_bytes_max, has_online_discard, mounts_below, nearest_existing_path, probe_direct_io,
-    volatile_file_system,
+    Features, folio_bytes_max, has_online_discard, is_probe_leftover, mounts_below, nearest_existing_path,
+    probe, volatile_file_system,
 };
 use crate::limits::BUFFER_ALIGNMENT;
 pub use crate::new_files::{NewFile, create_files};
@@ -29,6 +29,8 @@ use crate::{File, OpenOptions};
 pub const FILE_MODE: u32 = 0o600;
 /// The permissions of new directories.
 pub const DIR_MODE: u32 = 0o700;
+/// The free space of a file system that reports no capacity.
+const UNREPORTED_FREE_BYTES: u64 = 1 << 50;
 
 /// An entry of a directory.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -248,7 +250,8 @@ pub fn free_space(path: &Path) -> io::Result<u64> {
 pub struct DiskSpace {
     /// Bytes available to unprivileged users.
     pub free_bytes: u64,
-    /// Total capacity in bytes.
+    /// Total capacity in bytes, or 0 if the file system does not report it, like ramfs. Its free space then counts
+    /// as 1 PiB, so that only a failed write shows that it is full.
     pub total_bytes: u64,
     /// Inodes available to unprivileged users, or `u64::MAX` if the file system has no limit.
     pub free_files: u64,
@@ -270,7 +273,7 @@ pub fn space(path: &Path) -> io::Result<DiskSpace> {
     // SAFETY: The call succeeded, so the kernel has initialized `space`.
     let space = unsafe { space.assume_init() };
     Ok(DiskSpace {
-        free_bytes: space.f_bavail * space.f_frsize,
+        free_bytes: if space.f_blocks == 0 { UNREPORTED_FREE_BYTES } else { space.f_bavail * space.f_frsize },
         total_bytes: space.f_blocks * space.f_frsize,
         free_files: if space.f_files == 0 { u64::MAX } else { space.f_favail },
     })

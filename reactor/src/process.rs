@@ -27,6 +27,35 @@ pub fn raise_descriptor_limit() -> io::Result<u64> {
     Ok(limit.rlim_cur)
 }
 
+/// Makes `io_uring_setup` fail with `EPERM`, as the default seccomp profile of a container does. This is for tests. It
+/// applies to the calling thread and to the threads and processes that it starts, and cannot be undone.
+///
+/// # Errors
+/// Fails if the kernel rejects the seccomp filter.
+pub fn forbid_io_uring() -> io::Result<()> {
+    forbid_system_call(libc::SYS_io_uring_setup)
+}
+
+/// Like [`forbid_io_uring`], for the system call with this number.
+pub fn forbid_system_call(number: libc::c_long) -> io::Result<()> {
+    const LOAD: u16 = (libc::BPF_LD | libc::BPF_W | libc::BPF_ABS) as u16;
+    const JUMP_IF_EQUAL: u16 = (libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K) as u16;
+    const RETURN: u16 = (libc::BPF_RET | libc::BPF_K) as u16;
+    let step = |code, jt, jf, k| libc::sock_filter { code, jt, jf, k };
+    let mut filter = [
+        step(LOAD, 0, 0, 0), // load the system call number
+        step(JUMP_IF_EQUAL, 0, 1, number as u32),
+        step(RETURN, 0, 0, libc::SECCOMP_RET_ERRNO | libc::EPERM as u32),
+        step(RETURN, 0, 0, libc::SECCOMP_RET_ALLOW),
+    ];
+    let program = libc::sock_fprog { len: filter.len() as u16, filter: filter.as_mut_ptr() };
+    // SAFETY: No pointers are passed.
+    sys::check(unsafe { libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1_u64, 0_u64, 0_u64, 0_u64) }.into())?;
+    let mode = u64::from(libc::SECCOMP_MODE_FILTER);
+    // SAFETY: `program` and the filter that it points to outlive the call, which copies them.
+    sys::check(unsafe { libc::prctl(libc::PR_SET_SECCOMP, mode, &raw const program) }.into()).map(drop)
+}
+
 /// Terminates the process immediately after a fatal error. As in a crash, nothing more is sent or written.
 ///
 /// In a simulation, this terminates the process on the calling reactor's machine.

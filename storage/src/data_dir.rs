@@ -212,17 +212,8 @@ impl DataDir {
         })
     }
 
-    /// Parses the `shards` file. It holds a count, or for example "0 3" while resharding from three shards.
     pub(crate) async fn layout(&self) -> Result<Layout, StorageError> {
-        let path = self.path.join("shards");
-        let Some(text) = read_text(&path).await? else { return Ok(Layout::New) };
-        let numbers: Result<Vec<u32>, _> = text.split_whitespace().map(str::parse).collect();
-        match numbers.as_deref() {
-            Ok([0]) => Ok(Layout::Resharding { before: 0 }),
-            Ok([0, before]) => Ok(Layout::Resharding { before: *before }),
-            Ok([count]) => Ok(Layout::Stable(*count)),
-            _ => Err(StorageError::corrupt(path, format!("{text:?} is not a valid shard count"))),
-        }
+        read_layout(&self.path).await
     }
 
     /// Durably records that resharding has started. Until [`Self::set_shards`] is called,
@@ -299,6 +290,19 @@ impl DataDir {
         let parent = parent.unwrap_or(Path::new("."));
         fs::sync_dir(parent).await.map_err(StorageError::io("sync", parent))?;
         replace_file(&self.path, "format", |_| self.format_file()).await
+    }
+}
+
+/// Parses the `shards` file. It holds a count, or for example "0 3" while resharding from three shards.
+pub(crate) async fn read_layout(dir: &Path) -> Result<Layout, StorageError> {
+    let path = dir.join("shards");
+    let Some(text) = read_text(&path).await? else { return Ok(Layout::New) };
+    let numbers: Result<Vec<u32>, _> = text.split_whitespace().map(str::parse).collect();
+    match numbers.as_deref() {
+        Ok([0]) => Ok(Layout::Resharding { before: 0 }),
+        Ok([0, before]) => Ok(Layout::Resharding { before: *before }),
+        Ok([count]) => Ok(Layout::Stable(*count)),
+        _ => Err(StorageError::corrupt(path, format!("{text:?} is not a valid shard count"))),
     }
 }
 

@@ -8,9 +8,13 @@ use reactor::fs;
 use crate::checkpoint::load;
 use crate::commit_log::ring;
 use crate::data_dir::owner;
-use crate::data_dir::{LOCK_FILE, check_not_data_dir, check_not_in_shard_dir, read_format};
+use crate::data_dir::{
+    LOCK_FILE, Layout, check_not_data_dir, check_not_in_shard_dir, read_format, read_layout,
+};
 use crate::error::StorageError;
-use crate::recovery::missing_commit_log;
+use crate::options::{Catalog, StoreOptions};
+use crate::recovery::{self, missing_commit_log};
+use crate::resharding::check_no_shards;
 
 /// Checks the data and commit log directories without changing them. They need not exist, and another process
 /// may be writing to them. Returns the current holder of the data directory's lock, if any. Can run on any
@@ -23,8 +27,11 @@ use crate::recovery::missing_commit_log;
 pub async fn check_dirs(data: &Path, commit_logs: &Path) -> Result<Option<String>, StorageError> {
     let resolve = |dir: &Path| fs::canonical(dir).ok();
     let (resolved_data, resolved_logs) = (resolve(data), resolve(commit_logs));
+    owner::check_not_nested(data, resolved_logs.as_deref())?;
+    if resolved_logs.is_none() {
+        owner::check_not_nested(commit_logs, resolved_data.as_deref())?;
+    }
     if resolved_data.is_some() {
-        owner::check_not_nested(data, resolved_logs.as_deref())?;
         owner::check_not_commit_log_dir(data).await?;
         read_format(data).await?;
     }
@@ -44,12 +51,29 @@ pub async fn check_dirs(data: &Path, commit_logs: &Path) -> Result<Option<String
     Ok(fs::lock_holder(data, LOCK_FILE))
 }
 
+/// Checks the checkpoints and commit logs of all shards in a data directory, without changing them. No broker may be
+/// using the directory. `options` may be those of any of its shards. Can run on any reactor.
+///
+/// # Errors
+/// As for [`Store::open`](crate::Store::open), if a file is missing, corrupt, outdated or from another directory.
+pub async fn check_shards(options: &StoreOptions, catalog: &Catalog) -> Result<(), StorageError> {
+    let shards = match read_layout(&options.data_dir).await? {
+        Layout::New if read_format(&options.data_dir).await?.is_none() => return Ok(()),
+        Layout::New => return check_no_shards(options),
+        Layout::Stable(shards) | Layout::Resharding { before: shards } => shards,
+    };
+    for shard in 0..shards {
+        recovery::check(&StoreOptions { shard, ..options.clone() }, catalog).await?;
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use std::path::PathBuf;
 
     use super::*;
-    use crate::{Catalog, DataDir, DirectIo, Store, StoreOptions};
+    use crate::{DataDir, DirectIo, Store};
 
     fn check(data: &Path, commit_logs: &Path) -> Result<Option<String>, StorageError> {
         let (data, commit_logs) = (data.to_path_buf(), commit_logs.to_path_buf());

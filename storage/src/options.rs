@@ -19,7 +19,7 @@ use crate::types::LogId;
 pub enum DirectIo {
     /// Use `O_DIRECT`, and reject file systems that do not support it.
     Required,
-    /// Write through the page cache. Intended for testing and evaluation.
+    /// Write through the page cache, with one commit in flight at a time.
     Off,
 }
 

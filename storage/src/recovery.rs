@@ -53,7 +53,9 @@ use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::sync::Notify;
 
 use crate::checkpoint::log_record::{LogRecord, RecordScope};
-use crate::checkpoint::{CheckpointSlots, RingSummary, Snapshot, load_with_bytes, rewrite_slot, write_full};
+use crate::checkpoint::{
+    CheckpointSlots, RingSummary, Snapshot, load, load_with_bytes, rewrite_slot, write_full,
+};
 use crate::commit_log::format::EntryKind;
 use crate::commit_log::ring::{self, Ring};
 use crate::commit_log::{CommitLimits, CommitLog, InitialState, RetainedCommit};
@@ -64,8 +66,8 @@ use crate::data_dir::temp_files::remove_temp_files;
 use crate::dir_listing::{DirListing, Orphans};
 use crate::error::StorageError;
 use crate::limits::{
-    BLOCK, CHECKPOINT_FRAME_BYTES, COMMIT_BYTES_MAX, COMMITS_IN_FLIGHT_MAX, RING_FILE_BYTES_MIN,
-    RING_FILES_MAX, RING_FILES_MIN,
+    BLOCK, CHECKPOINT_FRAME_BYTES, CHECKPOINT_RESERVE_BYTES, COMMIT_BYTES_MAX, COMMITS_IN_FLIGHT_MAX,
+    RING_FILE_BYTES_MIN, RING_FILES_MAX, RING_FILES_MIN,
 };
 use crate::log_state::LogCell;
 use crate::log_state::index_budget::IndexBudget;
@@ -141,14 +143,12 @@ pub(crate) async fn recover(
     // writes a checkpoint.
     let age_clock = AgeClock::load(&options.data_dir).await;
     prepare_dirs(&options).await?;
-    let (shard_dir, ring_dir) = (options.shard_dir(), options.ring_dir());
+    let shard_dir = options.shard_dir();
     let (snapshot, checkpoint_bytes) = load_with_bytes(&shard_dir).await?.unzip();
     let summary = snapshot.as_ref().map(|snapshot| snapshot.summary);
-    let mut scan = scan::scan(&ring_dir, options.direct, summary.as_ref()).await?;
+    let mut scan = scan_and_check(&options, catalog, snapshot.as_ref()).await?;
     let options = fit_existing_files(options, &scan.files);
-    check_checkpoint(&options, catalog, snapshot.as_ref(), &scan)?;
     if let (Some(loaded), Some(bytes)) = (&snapshot, checkpoint_bytes) {
-        stale_checkpoint::check_not_stale(&options, catalog, loaded).await?;
         make_checkpoint_durable(&options, loaded, &bytes).await?;
     }
     let (budget, index_memory) = budgets(&options);
@@ -205,6 +205,42 @@ pub(crate) async fn recover(
         age_clock,
     };
     Ok((recovered, report))
+}
+
+/// Runs the steps of [`recover`] that only read: it follows the chain of commits, but does not replay their entries.
+pub(crate) async fn check(options: &StoreOptions, catalog: &Catalog) -> Result<(), StorageError> {
+    let loaded = load(&options.shard_dir()).await?;
+    let snapshot = loaded.as_ref();
+    let scan = scan_and_check(options, catalog, snapshot).await?;
+    let mut records = snapshot.into_iter().flat_map(|snapshot| snapshot.logs.values());
+    let mut unknown = records
+        .find(|record| LogId(record.id) > catalog.issued_max)
+        .map(|record| (LogId(record.id), record.name.as_str()));
+    let start = Chain::new(snapshot.map_or(0, |snapshot| snapshot.summary.reclaimed));
+    let end = scan.find_end(start, |entry, _| {
+        unknown = unknown.or((entry.log > catalog.issued_max).then_some((entry.log, "unknown")));
+    });
+    let end = end.await?;
+    // A cluster node catches up on the metadata before it recovers.
+    if let Some((id, name)) = unknown.filter(|_| !options.is_clustered) {
+        return Err(StorageError::UnknownLog { id, name: name.to_owned() });
+    }
+    check_chain_complete(options, snapshot, &scan, &end).await
+}
+
+/// Scans the commit log, and checks that `snapshot` is its latest checkpoint.
+async fn scan_and_check(
+    options: &StoreOptions,
+    catalog: &Catalog,
+    snapshot: Option<&Snapshot>,
+) -> Result<Scan, StorageError> {
+    let scan =
+        scan::scan(&options.ring_dir(), options.direct, snapshot.map(|snapshot| &snapshot.summary)).await?;
+    check_checkpoint(options, catalog, snapshot, &scan)?;
+    if let Some(snapshot) = snapshot {
+        stale_checkpoint::check_not_stale(options, catalog, snapshot).await?;
+    }
+    Ok(scan)
 }
 
 /// Makes the loaded checkpoint durable, in a new file if there is space. The new file is given as much space
@@ -340,6 +376,12 @@ fn limits_for_ring(ring: &Ring, options: &StoreOptions, method: SyncMethod) -> C
 pub fn append_bytes_max(commit_log_bytes: u64) -> usize {
     let options = with_usable_ring(StoreOptions { commit_log_bytes, ..StoreOptions::new("", 0) });
     limits(&options, SyncMethod::WriteDsync, u64::MAX).append_max()
+}
+
+/// Returns the disk space that a new shard needs in order to start: that of its first ring file and its checkpoint.
+pub fn new_shard_bytes(commit_log_bytes: u64) -> u64 {
+    let options = with_usable_ring(StoreOptions { commit_log_bytes, ..StoreOptions::new("", 0) });
+    options.ring_first_file_bytes + CHECKPOINT_RESERVE_BYTES
 }
 
 fn new_ring_id() -> [u8; 16] {

@@ -143,7 +143,7 @@ async fn preallocate_slots(
     for (path, wanted) in slots {
         match space::preallocate(&path, wanted).await.map_err(StorageError::io("reserve space for", &path)) {
             Err(error) if error.is_no_space() => return Err(error),
-            // Other errors only mean that the file system does not support preallocation.
+            // If the disk is failing, writing the checkpoint reports that.
             _ => {}
         }
     }
@@ -257,11 +257,7 @@ async fn prepare_reshard(
             Ok(None)
         }
         Layout::New => {
-            let stray = existing_shards(options)?;
-            if let Some(shard) = stray.first() {
-                let reason = format!("the file is missing, but directory shard-{shard} exists");
-                return Err(StorageError::corrupt(options.data_dir.join("shards"), reason));
-            }
+            check_no_shards(options)?;
             dir.set_shards(shards).await?;
             Ok(None)
         }
@@ -276,6 +272,16 @@ async fn prepare_reshard(
             Ok(Some(old_count))
         }
     }
+}
+
+/// Checks that a data directory without a `shards` file has no shards.
+pub(crate) fn check_no_shards(options: &StoreOptions) -> Result<(), StorageError> {
+    let stray = existing_shards(options)?;
+    if let Some(shard) = stray.first() {
+        let reason = format!("the file is missing, but directory shard-{shard} exists");
+        return Err(StorageError::corrupt(options.data_dir.join("shards"), reason));
+    }
+    Ok(())
 }
 
 /// Injected bug: removes shard directories without renaming them first.

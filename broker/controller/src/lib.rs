@@ -140,7 +140,7 @@ impl LoadedMetadata {
     /// # Errors
     /// Fails if the log is corrupt, the data directory belongs to another node, or an I/O error occurs.
     pub fn open(options: &ControlOptions) -> Result<Self, ControlError> {
-        let (log, image) = replay_log(options)?;
+        let (log, image) = replay_log(options, |visit| open_log(&options.dir, visit))?;
         let (image, previous_shards, startup_records) = initial_image(options, image)?;
         Ok(Self { config: Arc::clone(&options.config), log, image, previous_shards, startup_records })
     }
@@ -172,6 +172,21 @@ impl LoadedMetadata {
     }
 }
 
+/// Checks the metadata log as a start does, without changing it. Returns the metadata that is known to be committed, or
+/// `None` for a cluster node that has never served.
+///
+/// # Errors
+/// As for [`LoadedMetadata::open`] and [`membership::Membership::start`]. [`ControlError::Log`] can also mean that a
+/// running broker replaced the files during the read.
+pub fn check_metadata(options: &ControlOptions) -> Result<Option<MetadataImage>, ControlError> {
+    if options.config.cluster.is_some() {
+        return membership::check(&options.config, &options.dir);
+    }
+    let ((), image) =
+        replay_log(options, |visit| MetadataLog::visit(&options.dir, visit).map_err(ControlError::Log))?;
+    Ok(Some(initial_image(options, image)?.0))
+}
+
 fn open_log(dir: &std::path::Path, mut visit: impl FnMut(LogItem)) -> Result<MetadataLog, ControlError> {
     let opened = MetadataLog::open_with(dir, &mut |item| {
         if let LogItem::TornTail(bytes) = item {
@@ -184,12 +199,15 @@ fn open_log(dir: &std::path::Path, mut visit: impl FnMut(LogItem)) -> Result<Met
 
 /// Opens a standalone node's log and builds its image. The decoded records are not kept, because together they
 /// take more memory than the image.
-fn replay_log(options: &ControlOptions) -> Result<(MetadataLog, MetadataImage), ControlError> {
+fn replay_log<Log>(
+    options: &ControlOptions,
+    open: impl FnOnce(&mut dyn FnMut(LogItem)) -> Result<Log, ControlError>,
+) -> Result<(Log, MetadataImage), ControlError> {
     let config = &options.config;
     let local = LocalContext { node: NodeId(config.server.node_id), settings: Arc::clone(&config.settings) };
     let mut image = MetadataImage::empty(local).map_err(ControlError::Inconsistent)?;
     let (mut replay, mut result, mut is_member) = (Replay::new(&mut image), Ok(()), false);
-    let log = open_log(&options.dir, |item| match item {
+    let log = open(&mut |item| match item {
         LogItem::Snapshot(batch) | LogItem::Batch(batch) => {
             is_member |= batch.iter().any(|record| matches!(record, Record::Local(_)));
             if result.is_ok() {

@@ -26,10 +26,11 @@ use super::{ControlError, ControlPlane, bootstrap_user, open_log};
 use crate::cluster::messages::{ClusterEvent, ClusterRequest, QuorumInit};
 use crate::cluster::{ClusterClient, DataDirOrigin};
 
-/// The opened metadata log of a cluster node, and the membership state recovered from it.
+/// The opened metadata log of a cluster node, and the membership state recovered from it. `Log` is `()`
+/// if the log was only read.
 #[derive(Debug)]
-pub struct Membership {
-    pub(super) log: MetadataLog,
+pub struct Membership<Log = MetadataLog> {
+    pub(super) log: Log,
     /// The identity of the data directory.
     pub disk: DiskInfo,
     /// How the data directory was used before.
@@ -37,7 +38,7 @@ pub struct Membership {
     /// See [`LocalRecord::Served`].
     pub has_served: bool,
     /// The number of disks at the last start, if that was as a standalone node.
-    pub standalone_disks: Option<u32>,
+    standalone_disks: Option<u32>,
     /// The metadata records of the snapshot, and its version.
     state: (Vec<MetadataBatch>, u64),
     writes: Vec<RaftWrite>,
@@ -70,12 +71,40 @@ impl MemberIdentity {
     }
 }
 
-/// Checks that a standalone node is not started on the data directory of a cluster node.
-pub fn check_data_dir(config: &BrokerConfig, contents: &LogContents) -> Result<(), ControlError> {
-    if config.cluster.is_none() && has_local_records(contents) {
-        return Err(cluster_data_dir_error(config));
+/// Implements [`check_metadata`](super::check_metadata) for a cluster node.
+pub(super) fn check(config: &BrokerConfig, dir: &Path) -> Result<Option<MetadataImage>, ControlError> {
+    let contents = MetadataLog::inspect(dir).map_err(ControlError::Log)?;
+    let mut membership = Membership::from_contents((), contents, DiskInfo { id: 0, shards: 0 })?;
+    membership.check_config(config)?;
+    let image = if matches!(membership.origin, DataDirOrigin::Member(..)) {
+        let local = LocalContext { node: membership.identity()?.member.node, ..local_context(config) };
+        let (stored, base) = membership.recover_raft_state(local)?;
+        committed_image(config, &stored, &base)?
+    } else {
+        image_from_snapshot(local_context(config), &membership.state.0, membership.state.1)
+            .map_err(ControlError::Inconsistent)?
+    };
+    Ok(membership.has_served.then_some(image))
+}
+
+/// Applies the committed entries to `base`, and checks that the node supports the resulting cluster version.
+fn committed_image(
+    config: &BrokerConfig,
+    stored: &PersistentState,
+    base: &MetadataImage,
+) -> Result<MetadataImage, ControlError> {
+    let batches = decode_entries(stored.committed()).map_err(ControlError::Inconsistent)?;
+    let image =
+        base.replay(&batches).map_err(ControlError::Inconsistent)?.refresh_topic_configs(usize::MAX).image;
+    if let Some(cluster_config) =
+        config.cluster.as_ref().filter(|cluster_config| cluster_config.version < image.cluster_version())
+    {
+        return Err(ControlError::Cluster(version::unsupported_version_message(
+            image.cluster_version(),
+            cluster_config.version,
+        )));
     }
-    Ok(())
+    Ok(image)
 }
 
 /// Returns the error for a standalone node that is started on the data directory of a cluster node.
@@ -95,18 +124,10 @@ pub(super) fn has_local_records(contents: &LogContents) -> bool {
         .any(|record| matches!(record, Record::Local(_)))
 }
 
-impl Membership {
-    /// Opens the log in `dir`. A new log is assigned a disk id and laid out for `shards` shards. A standalone
-    /// node's log is left unchanged.
-    ///
-    /// # Errors
-    /// Fails if the log is corrupt or cannot be written.
-    pub fn open(dir: &Path, shards: u32) -> Result<Self, ControlError> {
-        let mut contents = LogContents::default();
-        let log = open_log(dir, |item| contents.add(item))?;
-        let id = u64::from_le_bytes(reactor::blocking::random_bytes().map_err(ControlError::Io)?);
-        let (is_member, disk, state) =
-            (has_local_records(&contents), DiskInfo { id, shards }, (Vec::new(), contents.snapshot_version));
+impl<Log> Membership<Log> {
+    /// Recovers the state from the contents of a log. `disk` applies unless the log names one.
+    fn from_contents(log: Log, mut contents: LogContents, disk: DiskInfo) -> Result<Self, ControlError> {
+        let (is_member, state) = (has_local_records(&contents), (Vec::new(), contents.snapshot_version));
         let mut membership = Self {
             log,
             disk,
@@ -128,11 +149,6 @@ impl Membership {
                     DataDirOrigin::Standalone { cluster_id: image.cluster_id().to_string(), node: node.id };
                 (membership.state, membership.has_served) =
                     ((vec![image.snapshot_records()], image.version()), true);
-            } else {
-                membership
-                    .log
-                    .append(&[vec![local_record(LocalRecord::Disk(disk))]])
-                    .map_err(ControlError::Log)?;
             }
             return Ok(membership);
         }
@@ -159,6 +175,82 @@ impl Membership {
             }
         }
         membership.state.0 = contents.snapshot;
+        Ok(membership)
+    }
+
+    /// Checks that a cluster node with this configuration can use the data directory.
+    ///
+    /// # Errors
+    /// Fails if the directory belongs to another cluster or node, or if a rebalance of its disks is incomplete.
+    pub fn check_config(&self, config: &BrokerConfig) -> Result<(), ControlError> {
+        // Only a standalone start records where the rebalance has put the coordinator partitions.
+        if self.standalone_disks.is_some_and(|count| count != config.disk_count()) {
+            let text = "the disks were rebalanced; start the broker once without --cluster to complete that";
+            return Err(ControlError::Cluster(text.to_owned()));
+        }
+        let wanted = config.cluster.as_ref().and_then(|cluster| cluster.id.as_deref());
+        if let Some((wanted, id)) = wanted.zip(self.origin.cluster_id()).filter(|(wanted, id)| wanted != id) {
+            let text = format!("cluster.id={wanted}, but the data directory belongs to cluster {id}");
+            return Err(ControlError::Cluster(text));
+        }
+        let found = match self.origin {
+            DataDirOrigin::Empty => return Ok(()),
+            DataDirOrigin::Standalone { node, .. } => node,
+            DataDirOrigin::Member(..) => self.identity()?.member.node,
+        };
+        let started = NodeId(config.server.node_id);
+        if config.settings.explicit("node.id").is_some() && started != found {
+            return Err(ControlError::OtherNode { found, started });
+        }
+        Ok(())
+    }
+
+    pub(super) fn identity(&self) -> Result<MemberIdentity, ControlError> {
+        let DataDirOrigin::Member(registrations, bootstrap) = self.origin.clone() else {
+            return Err(ControlError::Cluster("this data directory does not belong to a cluster".to_owned()));
+        };
+        let member = registrations
+            .by_disk(self.disk.id)
+            .and_then(NodeRegistration::member)
+            .ok_or_else(|| inconsistent("this node is not registered in its cluster"))?;
+        Ok(MemberIdentity { member, disk: self.disk, bootstrap, registrations, has_served: self.has_served })
+    }
+
+    /// Rebuilds the persistent Raft state and the image of the snapshot that precedes its log.
+    pub(super) fn recover_raft_state(
+        &mut self,
+        local: LocalContext,
+    ) -> Result<(PersistentState, MetadataImage), ControlError> {
+        let mut stored = PersistentState::new(
+            self.identity()?
+                .bootstrap
+                .voters()
+                .ok_or_else(|| inconsistent("invalid list of initial nodes"))?,
+        );
+        self.writes.drain(..).try_for_each(|write| stored.apply_write(write)).map_err(inconsistent)?;
+        let (state, version) = std::mem::take(&mut self.state);
+        Ok((stored, image_from_snapshot(local, &state, version).map_err(ControlError::Inconsistent)?))
+    }
+}
+
+impl Membership {
+    /// Opens the log in `dir`. A new log is assigned a disk id and laid out for `shards` shards. A standalone
+    /// node's log is left unchanged.
+    ///
+    /// # Errors
+    /// Fails if the log is corrupt or cannot be written.
+    pub fn open(dir: &Path, shards: u32) -> Result<Self, ControlError> {
+        let mut contents = LogContents::default();
+        let log = open_log(dir, |item| contents.add(item))?;
+        let id = u64::from_le_bytes(reactor::blocking::random_bytes().map_err(ControlError::Io)?);
+        let (is_member, disk) = (has_local_records(&contents), DiskInfo { id, shards });
+        let mut membership = Self::from_contents(log, contents, disk)?;
+        if !is_member && matches!(membership.origin, DataDirOrigin::Empty) {
+            membership
+                .log
+                .append(&[vec![local_record(LocalRecord::Disk(disk))]])
+                .map_err(ControlError::Log)?;
+        }
         Ok(membership)
     }
 
@@ -221,33 +313,6 @@ impl Membership {
         Ok(())
     }
 
-    pub(super) fn identity(&self) -> Result<MemberIdentity, ControlError> {
-        let DataDirOrigin::Member(registrations, bootstrap) = self.origin.clone() else {
-            return Err(ControlError::Cluster("this data directory does not belong to a cluster".to_owned()));
-        };
-        let member = registrations
-            .by_disk(self.disk.id)
-            .and_then(NodeRegistration::member)
-            .ok_or_else(|| inconsistent("this node is not registered in its cluster"))?;
-        Ok(MemberIdentity { member, disk: self.disk, bootstrap, registrations, has_served: self.has_served })
-    }
-
-    /// Rebuilds the persistent Raft state and the image of the snapshot that precedes its log.
-    pub(super) fn recover_raft_state(
-        &mut self,
-        local: LocalContext,
-    ) -> Result<(PersistentState, MetadataImage), ControlError> {
-        let mut stored = PersistentState::new(
-            self.identity()?
-                .bootstrap
-                .voters()
-                .ok_or_else(|| inconsistent("invalid list of initial nodes"))?,
-        );
-        self.writes.drain(..).try_for_each(|write| stored.apply_write(write)).map_err(inconsistent)?;
-        let (state, version) = std::mem::take(&mut self.state);
-        Ok((stored, image_from_snapshot(local, &state, version).map_err(ControlError::Inconsistent)?))
-    }
-
     /// Starts the quorum and returns the control plane, which will register the node with `shards` shards.
     /// The returned channel yields the image version of that registration.
     ///
@@ -263,20 +328,7 @@ impl Membership {
         shards: u32,
     ) -> Result<(ControlPlane, Receiver<u64>), ControlError> {
         let (identity, (stored, base)) = (self.identity()?, self.recover_raft_state(local_context(&config))?);
-        let batches = decode_entries(stored.committed()).map_err(ControlError::Inconsistent)?;
-        let image = base
-            .replay(&batches)
-            .map_err(ControlError::Inconsistent)?
-            .refresh_topic_configs(usize::MAX)
-            .image;
-        if let Some(cluster_config) =
-            config.cluster.as_ref().filter(|cluster_config| cluster_config.version < image.cluster_version())
-        {
-            return Err(ControlError::Cluster(version::unsupported_version_message(
-                image.cluster_version(),
-                cluster_config.version,
-            )));
-        }
+        let image = committed_image(&config, &stored, &base)?;
         let base = (stored.base().last.index, Arc::new(base));
         let applied = base.0 + stored.committed().len() as u64;
         let registrations = image.registrations().unwrap_or_default();

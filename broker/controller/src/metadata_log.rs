@@ -33,6 +33,7 @@
 mod contents;
 pub mod frame;
 mod read_only;
+mod reserve;
 mod rewrite;
 
 use std::io;
@@ -50,6 +51,7 @@ use crate::limits::{
 };
 pub use contents::{LogContents, LogItem};
 use frame::{FRAME_HEADER_BYTES, FileHeader, FileKind, HEADER_BYTES};
+use read_only::LatestSnapshot;
 
 /// The records of one decision, which are written and applied atomically.
 pub type MetadataBatch = Vec<Record>;
@@ -117,23 +119,9 @@ impl MetadataLog {
         if let Some(parent) = dir.parent().filter(|parent| !parent.as_os_str().is_empty()) {
             sync_dir(parent)?;
         }
-        let (snapshots, logs) = (list_bases(dir, "snapshot")?, list_bases(dir, "log")?);
-        let base = snapshots.last().copied().unwrap_or(0);
-        if let Some(orphan) = logs.iter().find(|log| **log > base) {
-            let path = path_of(dir, *orphan, "log");
-            return Err(MetadataLogError::Corrupt(path, "its snapshot is missing".to_owned()));
-        }
-        if logs.is_empty() && !snapshots.is_empty() {
-            // The old log is removed only after the new one exists, so there must always be one.
-            let path = path_of(dir, base, "snapshot");
-            return Err(MetadataLogError::Corrupt(path, "the log that follows it is missing".to_owned()));
-        }
-        let mut snapshot_bytes = 0;
-        if !snapshots.is_empty() {
-            snapshot_bytes = read_snapshot(&path_of(dir, base, "snapshot"), base, visit)?;
-        }
+        let LatestSnapshot { base, snapshot_bytes, has_log } = read_only::read_latest_snapshot(dir, visit)?;
         let path = path_of(dir, base, "log");
-        let (mut log, unsealed) = if logs.contains(&base) {
+        let (mut log, unsealed) = if has_log {
             let (log, unsealed) = read_log(&path, base, visit)?;
             (Self { dir: dir.to_owned(), snapshot_bytes, ..log }, unsealed)
         } else {
@@ -174,13 +162,14 @@ impl MetadataLog {
         // The allocation is unknown after a restart, so probe it. On a full disk, this succeeds only if the
         // space is already allocated.
         let has_half = self.allocated_to >= self.log_bytes + half
-            || self.file.reserve_space(self.log_bytes, half).is_ok();
+            || reserve::allocate(&self.file, self.log_bytes, half).is_ok();
         if has_half { Capacity::Changes } else { Capacity::DeletionsOnly }
     }
 
     /// Sizes the reserve for a cluster with this many partitions, so that elections continue on a full disk.
     pub fn resize_reserve(&mut self, partitions: usize) {
-        let wanted = RESERVE_BYTES + partitions as u64 * RESERVE_BYTES_PER_PARTITION;
+        let wanted =
+            reserve::limit(&self.file, RESERVE_BYTES + partitions as u64 * RESERVE_BYTES_PER_PARTITION);
         // Grow the reserve only if the disk has enough free space.
         if wanted <= self.reserve_bytes
             || reactor::fs::free_space(&self.dir).is_ok_and(|free| free >= 2 * wanted)
@@ -196,11 +185,11 @@ impl MetadataLog {
     /// Fails if the disk is full.
     pub fn reserve_for(&self, batches: &[MetadataBatch]) -> Result<(), MetadataLogError> {
         let bytes = (encode_batches(batches)?.len() + 2 * FRAME_HEADER_BYTES) as u64;
-        match self.file.reserve_space(self.log_bytes, bytes) {
+        match reserve::allocate(&self.file, self.log_bytes, bytes) {
             Err(error) if is_no_space(&error) => {
                 Err(MetadataLogError::Io(path_of(&self.dir, self.header.base, "log"), error))
             }
-            // Other errors only mean that the file system does not support preallocation.
+            // If the disk is failing, the append reports that.
             _ => Ok(()),
         }
     }
@@ -260,7 +249,7 @@ impl MetadataLog {
         {
             return;
         }
-        match self.file.reserve_space(self.log_bytes, self.reserve_bytes) {
+        match reserve::allocate(&self.file, self.log_bytes, self.reserve_bytes) {
             // Another writer took the free space first.
             Err(error) if is_no_space(&error) => return,
             // Warn only once: on a failing disk this happens after every append.
@@ -560,8 +549,11 @@ fn write_empty_log(
     let file = File::open(&new, &options).map_err(io_error_at(&new))?;
     // Always preallocate before the first write: ext4 with `inline_data` (Linux 7.3) loses synced data in a
     // file that was preallocated while its content was stored in the inode.
-    let preallocated = file
-        .reserve_space(0, if policy == ReservePolicy::Always { RESERVE_BYTES } else { HEADER_BYTES as u64 });
+    let preallocated = reserve::allocate(
+        &file,
+        0,
+        if policy == ReservePolicy::Always { RESERVE_BYTES } else { HEADER_BYTES as u64 },
+    );
     preallocated
         .or_else(|error| if is_no_space(&error) { Err(error) } else { Ok(()) })
         .map_err(io_error_at(&new))?;
@@ -573,7 +565,8 @@ fn write_empty_log(
 /// snapshot was renamed.
 fn open_prepared_log(dir: &Path, base: u64) -> Option<(FileHeader, File)> {
     let new = path_of(dir, base, "log.new");
-    let bytes = blocking::read(&new).ok().filter(|bytes| bytes.len() == HEADER_BYTES)?;
+    let bytes =
+        blocking::read(&new).ok().filter(|bytes| bytes.iter().skip(HEADER_BYTES).all(|byte| *byte == 0))?;
     let header = FileHeader::decode(&bytes).ok()?;
     let matches_base = header.kind == FileKind::Log && header.base == base;
     let file = File::open(&new, &OpenOptions::new().write(true)).ok().filter(|_| matches_base)?;

@@ -40,6 +40,7 @@ pub mod remote_storage;
 pub mod resource;
 pub mod running;
 pub mod security;
+pub mod security_transition;
 pub mod server;
 pub mod share_config;
 pub mod store;
@@ -336,7 +337,9 @@ impl BrokerConfig {
             invalid_setting(&settings, "admin.listener", &operation.admin_listener, &reason)
         })?;
         check_data_dirs(&settings, &server, &store)?;
-        if let Some(bytes) = store.commit_bypass_min_bytes.filter(|bytes| *bytes > 0 && !store.o_direct) {
+        if let Some(bytes) =
+            store.commit_bypass_min_bytes.filter(|bytes| *bytes > 0 && store.o_direct == Some(false))
+        {
             let reason = "must be 0 with storage.o_direct=false";
             return Err(invalid_setting(&settings, "commit.bypass.min.bytes", &bytes.to_string(), reason));
         }
@@ -434,14 +437,19 @@ impl BrokerConfig {
 
     /// Returns whether other cluster nodes may connect on the given listener. If either that listener or the
     /// inter-broker listener uses TLS or SASL, or is reserved for nodes, only the inter-broker listener is
-    /// allowed.
+    /// allowed. The alternate inter-broker listener counts as a second one.
     pub fn accepts_peers_on(&self, listener: ListenerId) -> bool {
         let is_plain = |id: ListenerId| {
             self.listeners[id.0].protocol == Protocol::Plaintext && !self.listeners[id.0].is_peer_only
         };
         self.cluster.as_ref().is_some_and(|cluster| {
-            cluster.listener == listener || is_plain(cluster.listener) && is_plain(listener)
+            cluster.listeners().any(|id| id == listener || is_plain(id) && is_plain(listener))
         })
+    }
+
+    /// Returns whether `listener` is the inter-broker listener of a cluster node, or its alternate.
+    pub fn is_inter_node(&self, listener: ListenerId) -> bool {
+        self.cluster.as_ref().is_some_and(|cluster| cluster.listeners().any(|id| id == listener))
     }
 
     /// Returns all data directories as configured. There is at least one.

@@ -145,6 +145,24 @@ fn disk_node_is_found_through_partitions_volumes_and_subsystems() {
 }
 
 #[test]
+fn shards_are_pinned_by_default_only_if_they_fill_the_machine() {
+    let pinned =
+        |machine: &Machine, settings| machine.affinities(&adapt(machine, settings).unwrap().config).len();
+    let whole = machine(epyc(), 1 << 18);
+    assert_eq!(pinned(&whole, &[]), 45);
+    assert_eq!(pinned(&whole, &["log.dirs=/proc/a,/proc/b"]), 46);
+    assert_eq!(pinned(&whole, &["cores=1"]), 0);
+    assert_eq!(pinned(&whole, &["memory.bytes=2GiB"]), 0);
+    assert_eq!(pinned(&whole, &["cores=1", "cores.pin=true"]), 1);
+    assert_eq!(pinned(&machine(whole.cpus[4..6].to_vec(), 1 << 18), &[]), 2, "a cpuset");
+    for parallelism in [1, 48] {
+        let with_quota = Machine { parallelism, ..machine(whole.cpus.clone(), 1 << 18) };
+        assert_eq!(pinned(&with_quota, &[]), 0);
+        assert_eq!(pinned(&with_quota, &["cpus=3"]), 1);
+    }
+}
+
+#[test]
 fn cpu_list_selects_the_cpus_or_is_rejected() {
     let machine = machine(epyc(), 1 << 18);
     let affinities = |settings| machine.affinities(&adapt(&machine, settings).unwrap().config);

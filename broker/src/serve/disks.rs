@@ -7,8 +7,8 @@ use broker_cli::args::disks::LocalDisksCommand;
 use serde_json::json;
 
 use super::{StartupFailure, logging, print_stderr};
-use crate::start::disk_commands;
 use crate::start::error::StartError;
+use crate::start::{disk_commands, io_backend};
 
 /// Runs the command, prints its outcome, and returns the exit code.
 pub fn run(command: LocalDisksCommand, is_json: bool) -> ExitCode {
@@ -27,14 +27,17 @@ pub fn run(command: LocalDisksCommand, is_json: bool) -> ExitCode {
 
 fn execute(command: LocalDisksCommand) -> Result<String, StartupFailure> {
     let (LocalDisksCommand::Rebalance { node, .. } | LocalDisksCommand::Replace { node, .. }) = &command;
-    let config = node.sources().load()?.config;
+    let mut config = node.sources().load()?.config;
     logging::init(Some(&config.operation)).1.map_err(StartupFailure::configuration)?;
     // If this fails, the operation that runs out of descriptors reports it.
     let _ = reactor::process::raise_descriptor_limit();
+    io_backend::select(&mut config)?;
     let work = move || async move {
         Ok::<_, StartError>(match command {
             LocalDisksCommand::Rebalance { remove, allow_shared_file_system, .. } => {
-                disk_commands::check_access(&config, &config.data_dirs())?;
+                let existing = remove.iter().filter(|dir| dir.exists()).cloned();
+                let used: Vec<_> = config.data_dirs().into_iter().chain(existing).collect();
+                disk_commands::check_access(&mut config, &used)?;
                 if !allow_shared_file_system {
                     disk_commands::check_mounted(&config, &config.data_dirs())?;
                 }
@@ -47,7 +50,7 @@ fn execute(command: LocalDisksCommand) -> Result<String, StartupFailure> {
                 )
             }
             LocalDisksCommand::Replace { dir, allow_data_loss, allow_shared_file_system, .. } => {
-                disk_commands::check_access(&config, std::slice::from_ref(&dir))?;
+                disk_commands::check_access(&mut config, std::slice::from_ref(&dir))?;
                 if !allow_shared_file_system {
                     disk_commands::check_mounted(&config, std::slice::from_ref(&dir))?;
                 }

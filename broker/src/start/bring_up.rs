@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use async_channel::{Receiver, Sender, bounded};
 use broker_controller::cluster;
-use broker_controller::{ControlClient, ControlError, ControlOptions, ControlPlane};
+use broker_controller::{ControlClient, ControlOptions, ControlPlane};
 use broker_kafka::handlers::brokers::Brokers;
 use broker_model::config::BrokerConfig;
 use broker_model::config::broker_ids::BrokerIds;
@@ -101,11 +101,7 @@ pub(super) async fn bring_up(
     let mut disks = open_directories(&mut config).await?;
     let dir = config.data_dir().join("metadata");
     let (config, mut control, joined) = if config.cluster.is_some() {
-        if storage::has_older_format(config.data_dir()).await? {
-            let text = "the data directory has an older format; start the broker once without --cluster to \
-             upgrade it";
-            return Err(ControlError::Cluster(text.to_owned()).into());
-        }
+        check::check_format(&config).await?;
         let (config, control, joined) =
             joining::join(config, &dir, &addresses, &security, shards, |setup| spawner.start_cluster(setup))
                 .await?;

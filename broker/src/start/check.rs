@@ -1,140 +1,27 @@
 //! Preflight checks that run before startup changes anything. They reject configurations that cannot work on
 //! this machine and warn about those that would work badly.
 //!
-//! Startup begins with [`check_directories`] and [`warnings`]. `corelane serve --check` runs all checks,
-//! without disturbing a broker that is using the same directories and addresses.
+//! `corelane serve --check` runs all of them, without disturbing a broker that is using the same directories and
+//! addresses.
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;
-use std::os::unix::fs::MetadataExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
-use broker_controller::ControlError;
 use broker_controller::admin::AdminPort;
-use broker_controller::metadata_log::MetadataLog;
+use broker_controller::{ControlError, ControlOptions};
 use broker_model::config::BrokerConfig;
 use broker_model::config::listener::Addresses;
-use broker_model::ids::NodeId;
-use broker_model::metadata::records::Record;
+use broker_model::ids::ShardId;
 use broker_server::net::listener;
 use reactor::fs;
-use storage::{DiskStatus, StorageError};
+use storage::DiskStatus;
 
-use super::available_cores;
-use super::error::{StartError, is_permanent};
+use super::error::StartError;
+use super::{available_cores, layout, shard_count};
 use crate::limits;
-
-/// Rejects directories that this user cannot write to or that are on a volatile file system.
-pub(super) fn check_directories(config: &BrokerConfig) -> Result<(), StartError> {
-    let directories = [("log.dirs", config.data_dir()), ("commit.log.dir", config.commit_log_dir())];
-    directories.into_iter().try_for_each(|(setting, path)| check_directory(config, setting, path))
-}
-
-/// Like [`check_directories`], for one directory that `setting` names.
-pub(super) fn check_directory(
-    config: &BrokerConfig,
-    setting: &'static str,
-    path: &Path,
-) -> Result<(), StartError> {
-    if let Some(reason) = unusable_reason(path).or_else(|| unwritable_file(path)) {
-        return Err(StartError::Directory { setting, path: path.to_path_buf(), reason });
-    }
-    if !config.store.volatile {
-        storage::check_not_volatile(path)?;
-    }
-    Ok(())
-}
-
-/// Checks that `log.dirs` lists this node's disks, and returns warnings about them. Can run on any reactor.
-pub(super) async fn check_disks(config: &BrokerConfig) -> Result<Vec<String>, StartError> {
-    let (paths, mut warnings) = (config.data_dirs(), Vec::new());
-    let statuses =
-        storage::inspect_disks(&paths, Duration::from_millis(config.store.disk_timeout_ms)).await?;
-    let mut online = Vec::new();
-    for (path, status) in paths.iter().zip(statuses) {
-        let dir = path.display();
-        match status {
-            DiskStatus::Offline(cause) => {
-                warnings.push(format!("{dir} will be offline: {cause}"));
-                continue;
-            }
-            DiskStatus::Replacement { .. } => warnings.push(format!("{dir} will replace a lost disk")),
-            DiskStatus::New => check_directory(config, "log.dirs", path)?,
-            DiskStatus::Ready if !config.store.volatile => storage::check_not_volatile(path)?,
-            DiskStatus::Ready => {}
-        }
-        warnings.extend(
-            shared_file_system(path, &online)
-                .filter(|_| paths.len() > 1)
-                .map(|shared| format!("{dir} is on {shared}; check that all disks are mounted")),
-        );
-        online.push(path);
-    }
-    Ok(warnings)
-}
-
-/// Describes the file system of `dir` if that is not a disk of its own, as for an empty mount point. `others` are the
-/// node's other directories.
-pub(super) fn shared_file_system(dir: &Path, others: &[&PathBuf]) -> Option<String> {
-    let device_of =
-        |path: &Path| Some(fs::nearest_existing_path(path).and_then(std::fs::metadata).ok()?.dev());
-    let device = device_of(dir)?;
-    if let Some(other) = others.iter().find(|other| device_of(other) == Some(device)) {
-        return Some(format!("the same file system as {}", other.display()));
-    }
-    (device_of(Path::new("/")) == Some(device)).then(|| "the root file system".to_owned())
-}
-
-/// Returns the reason why files cannot be created in a directory or, if it does not exist, in its nearest
-/// existing ancestor.
-fn unusable_reason(path: &Path) -> Option<String> {
-    let existing = fs::nearest_existing_path(path).ok()?;
-    if !existing.is_dir() {
-        return Some(format!("{} is not a directory", existing.display()));
-    }
-    match fs::probe_direct_io(&existing) {
-        Err(error) if is_permanent(&error) => {
-            Some(format!("the current user cannot write to {} ({error})", existing.display()))
-        }
-        // A pseudo file system such as /proc.
-        Ok(None) if fs::space(&existing).is_ok_and(|space| space.total_bytes == 0) => {
-            Some(format!("the file system of {} cannot store files", existing.display()))
-        }
-        _ => None,
-    }
-}
-
-/// Describes the first file that startup must write but this user cannot. The usual cause is that the broker
-/// was once run as root.
-fn unwritable_file(dir: &Path) -> Option<String> {
-    let entries =
-        |dir: &Path| std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
-    let has_prefix = |path: &Path, prefixes: &[&str]| {
-        let name = path.file_name().unwrap_or_default().to_string_lossy();
-        prefixes.iter().any(|prefix| name.starts_with(prefix))
-    };
-    let is_denied = |path: &PathBuf| {
-        let opened = if path.is_dir() {
-            std::fs::read_dir(path).map(drop)
-        } else {
-            std::fs::File::options().read(true).write(true).open(path).map(drop)
-        };
-        opened.is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
-    };
-    // Each subdirectory may be a separate mount that also contains unrelated files.
-    let files = |dir: &Path| {
-        entries(dir).filter(|file| has_prefix(file, &["ring-", "checkpoint-", "reserve", "000"]))
-    };
-    let dirs = entries(dir).filter(|path| path.ends_with("metadata") || has_prefix(path, &["shard-"]));
-    let denied = dirs.flat_map(|dir| files(&dir).chain([dir])).find(is_denied)?;
-    let owner = std::fs::metadata(&denied).ok()?.uid();
-    Some(format!(
-        "the current user cannot write {}, which is owned by uid {owner}; use chown -R to give the \
-         whole directory to the broker's user",
-        denied.display()
-    ))
-}
 
 /// Returns warnings about settings that exceed this machine's resources.
 pub(super) fn warnings(config: &BrokerConfig, shards: u32) -> Vec<String> {
@@ -179,7 +66,7 @@ pub(super) fn warnings(config: &BrokerConfig, shards: u32) -> Vec<String> {
     let (dir, bytes) = (config.commit_log_dir(), config.store.commit_log_bytes);
     let shards = shards / disks;
     let required = bytes.min(config.commit_log_target_bytes).saturating_mul(shards.into());
-    if let Some(space) = space(dir).filter(|space| space.total_bytes < required) {
+    if let Some(space) = space(dir).filter(|space| (1..required).contains(&space.total_bytes)) {
         warnings.push(format!(
             "commit.log.bytes={bytes} for each of {shards} cores, but the disk of {} has a capacity \
              of only {} bytes; the commit logs will stay smaller but still take much of it. Lower \
@@ -216,42 +103,61 @@ pub(super) async fn check_data_origin(config: &BrokerConfig) -> Result<(), Start
     Ok(())
 }
 
-/// Validates the contents of the directories. Returns a description of the process that currently has them
-/// locked, if any. Can run on any reactor.
-pub(super) async fn check_contents(config: &BrokerConfig) -> Result<Option<String>, StartError> {
-    let (data, commit_logs) = (config.data_dir(), config.commit_log_dir());
-    check_data_origin(config).await?;
-    if config.store.o_direct {
-        for dir in [data, commit_logs] {
-            let supports_direct =
-                fs::nearest_existing_path(dir).and_then(|existing| fs::probe_direct_io(&existing));
-            if matches!(supports_direct, Ok(Some(false))) {
-                return Err(StorageError::NoDirectIo(dir.to_path_buf()).into());
+/// Returns whether startup upgrades the data directory's format, which a cluster node cannot do. Can run on any reactor.
+pub(super) async fn check_format(config: &BrokerConfig) -> Result<bool, StartError> {
+    let is_older = storage::has_older_format(config.data_dir()).await?;
+    if is_older && config.cluster.is_some() {
+        let text =
+            "the data directory has an older format; start the broker once without --cluster to upgrade it";
+        return Err(ControlError::Cluster(text.to_owned()).into());
+    }
+    Ok(is_older)
+}
+
+/// The result of [`check_contents`].
+pub(super) struct Contents {
+    /// A description of the process that has locked the data directory, if any.
+    pub(super) holder: Option<String>,
+    pub(super) warnings: Vec<String>,
+}
+
+/// Reads the directories in the order of [`bring_up`](super::bring_up::bring_up), and applies its checks without
+/// writing. It leaves out the files that a running broker keeps changing. Can run on any reactor.
+pub(super) async fn check_contents(config: Arc<BrokerConfig>) -> Result<Contents, StartError> {
+    let (data, paths, mut warnings) = (config.data_dir(), config.data_dirs(), Vec::new());
+    check_data_origin(&config).await?;
+    let statuses =
+        storage::inspect_disks(&paths, Duration::from_millis(config.store.disk_timeout_ms)).await?;
+    let holder = storage::check_dirs(data, config.commit_log_dir()).await?;
+    if check_format(&config).await? {
+        let (dir, format) = (data.display(), storage::FORMAT_VERSION);
+        warnings.push(format!(
+            "starting will upgrade {dir} to data format {format}, which the previous version cannot read; make \
+             a backup first"
+        ));
+    }
+    let options = ControlOptions {
+        config: Arc::clone(&config),
+        dir: data.join("metadata"),
+        shards: shard_count(&config),
+    };
+    let image = match broker_controller::check_metadata(&options) {
+        Err(ControlError::Log(_)) if holder.is_some() => None,
+        checked => checked?,
+    };
+    if holder.is_none() {
+        let catalog = image.as_ref().map(layout::catalog).unwrap_or_default();
+        for (path, _) in paths.iter().zip(statuses).filter(|(_, status)| matches!(status, DiskStatus::Ready))
+        {
+            match storage::check_shards(&layout::store_options(&config, path, ShardId(0)), &catalog).await {
+                Err(error) if path != data => {
+                    warnings.push(format!("{} will be offline: {error}", path.display()))
+                }
+                checked => checked?,
             }
         }
     }
-    let holder = storage::check_dirs(data, commit_logs).await?;
-    // Leave an unreadable metadata log to the real start, because a running broker may be replacing its
-    // files.
-    let metadata = MetadataLog::inspect(&data.join("metadata")).unwrap_or_default();
-    broker_controller::membership::check_data_dir(config, &metadata)?;
-    if config.cluster.is_some() {
-        return Ok(holder);
-    }
-    let records = metadata.snapshot.iter().chain(&metadata.batches).flatten();
-    let nodes: Vec<NodeId> = records
-        .filter_map(|record| match record {
-            Record::Node { node, .. } => Some(NodeId(*node)),
-            _ => None,
-        })
-        .collect();
-    let started = NodeId(config.server.node_id);
-    match nodes.first() {
-        Some(found) if !nodes.contains(&started) => {
-            Err(ControlError::OtherNode { found: *found, started }.into())
-        }
-        _ => Ok(holder),
-    }
+    Ok(Contents { holder, warnings })
 }
 
 /// Briefly binds each address, and returns those that are already in use.

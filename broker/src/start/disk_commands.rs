@@ -10,13 +10,14 @@ use storage::types::LogId;
 use storage::{Catalog, DataDir, LiveLogs, RebalanceReport};
 
 use super::error::StartError;
-use super::{check, layout};
+use super::{directories, layout};
 
-/// Checks that the node has data, and that this process may create files for it in `dirs`.
+/// Checks that the node has data, and that this process may create files for it in `dirs`. Adapts `config` to
+/// their file systems.
 ///
 /// # Errors
 /// Fails if the process runs as another user than the node, or if a directory is unusable.
-pub fn check_access(config: &BrokerConfig, dirs: &[PathBuf]) -> Result<(), StartError> {
+pub fn check_access(config: &mut BrokerConfig, dirs: &[PathBuf]) -> Result<(), StartError> {
     let first = config.data_dir();
     let format = first.join("format").metadata();
     let owner =
@@ -25,7 +26,7 @@ pub fn check_access(config: &BrokerConfig, dirs: &[PathBuf]) -> Result<(), Start
     if broker_cli::backup::current_uid().is_ok_and(|user| user != owner) {
         return Err(rejected(first, format!("it belongs to uid {owner}; run this command as that user")));
     }
-    dirs.iter().try_for_each(|dir| check::check_directory(config, "log.dirs", dir))
+    dirs.iter().try_for_each(|dir| directories::prepare(config, "log.dirs", dir).map(drop))
 }
 
 /// Checks that each of `dirs` that a command would format is a disk of its own.
@@ -37,7 +38,7 @@ pub fn check_mounted(config: &BrokerConfig, dirs: &[PathBuf]) -> Result<(), Star
     for dir in dirs.iter().filter(|dir| !dir.join("format").exists()) {
         let others: Vec<&PathBuf> =
             all.iter().filter(|other| absolute_path(other) != absolute_path(dir)).collect();
-        if let Some(shared) = check::shared_file_system(dir, &others) {
+        if let Some(shared) = directories::shared_file_system(dir, &others) {
             let reason = format!("it is on {shared}; mount its disk, or pass --allow-shared-file-system");
             return Err(rejected(dir, reason));
         }

@@ -32,15 +32,28 @@ pub enum StartError {
         /// The number of shards.
         shards: u32,
     },
-    /// Files cannot be created in a configured directory.
-    #[error("{setting}={path}: {reason}")]
+    /// Files cannot be created or synced in a configured directory.
+    #[error("{setting}={path}: {error}")]
     Directory {
         /// The setting that names the directory.
         setting: &'static str,
         /// The configured path.
         path: PathBuf,
         /// Why the directory is unusable.
-        reason: String,
+        #[source]
+        error: io::Error,
+    },
+    /// A disk is too full for the files of a new node.
+    #[error(
+        "the disk of {dir} has {free} bytes free, but a new node needs {needed}; free disk space or lower cores"
+    )]
+    NoSpace {
+        /// The directory of the commit logs.
+        dir: PathBuf,
+        /// The free space in bytes.
+        free: u64,
+        /// The required space in bytes.
+        needed: u64,
     },
     /// Two listeners, or a listener and the admin port, need the same address.
     #[error(
@@ -73,7 +86,10 @@ pub enum StartError {
     /// A certificate, key or SASL setting is unusable.
     #[error("{0}")]
     Security(broker_model::config::ConfigError),
-    /// A thread or its `io_uring` instance could not be created.
+    /// `io_uring` is required but unavailable.
+    #[error("io.backend=io_uring, but {0}; with io.backend=auto, the broker falls back to epoll")]
+    IoUring(#[source] io::Error),
+    /// A thread or its reactor could not be created.
     #[error("cannot start a shard: {0}")]
     Reactor(#[source] io::Error),
     /// The data directory, a commit log or a segment could not be opened or recovered.
@@ -116,7 +132,6 @@ impl StartError {
     pub fn is_configuration(&self) -> bool {
         match self {
             StartError::NoPorts { .. }
-            | StartError::Directory { .. }
             | StartError::KafkaDataDir(_)
             | StartError::Security(_)
             | StartError::ObjectStorage(_)
@@ -125,8 +140,8 @@ impl StartError {
             StartError::Listen { error, .. }
             | StartError::Admin { error, .. }
             | StartError::Control(ControlError::Log(MetadataLogError::Io(_, error))) => is_permanent(error),
-            // io_uring is unavailable because of an old kernel, a seccomp profile or a sysctl.
-            StartError::Reactor(error) => {
+            // The kernel, a seccomp profile or the file system does not allow what is needed.
+            StartError::IoUring(error) | StartError::Reactor(error) | StartError::Directory { error, .. } => {
                 is_permanent(error)
                     || matches!(error.kind(), ErrorKind::Unsupported | ErrorKind::InvalidInput)
             }
@@ -141,6 +156,7 @@ impl StartError {
                 _ => false,
             },
             StartError::NoData(_)
+            | StartError::NoSpace { .. }
             | StartError::Resharding { .. }
             | StartError::Control(_)
             | StartError::ShardExited => false,

@@ -49,14 +49,10 @@ pub(super) async fn join(
     };
     let (roles, max_version) = (cluster_config.traits, cluster_config.version);
     let mut membership = Membership::open(dir, shards)?;
-    // Only a standalone start records where the rebalance has put the coordinator partitions.
-    if membership.standalone_disks.is_some_and(|count| count != config.disk_count()) {
-        let text = "the disks were rebalanced; start the broker once without --cluster to complete that";
-        return Err(ControlError::Cluster(text.to_owned()).into());
-    }
+    membership.check_config(&config)?;
     let configured_id = config.settings.explicit("node.id").map(|_| NodeId(config.server.node_id));
-    let (address, incarnation) = (addresses[cluster_config.listener.0].shared, reactor::random_u64());
-    let listener_security = security[cluster_config.listener.0].clone();
+    let incarnation = reactor::random_u64();
+    let peer_addresses = cluster_config.listeners().map(|id| (id, addresses[id.0].shared)).collect();
     let dir = DataDirState {
         disk: membership.disk,
         origin: membership.origin.clone(),
@@ -64,8 +60,8 @@ pub(super) async fn join(
     };
     let (setup, ClusterHandles { client, events, inbound, bootstrapped }) = cluster::ClusterSetup::new(
         cluster_config,
-        address,
-        listener_security,
+        peer_addresses,
+        security.to_vec(),
         dir,
         configured_id,
         shards,

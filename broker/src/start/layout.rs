@@ -186,7 +186,7 @@ pub(super) fn store_options(config: &BrokerConfig, data_dir: &Path, shard: Shard
         tail_bytes: config.tail_bytes,
         free_bytes_min: config.free_bytes_min,
         producer_bytes_max: config.producer_state_bytes as usize,
-        direct: if config.o_direct { DirectIo::Required } else { DirectIo::Off },
+        direct: if config.o_direct == Some(false) { DirectIo::Off } else { DirectIo::Required },
         sync: match config.commit_sync_method {
             SyncMethodSetting::Auto => SyncMode::Auto,
             SyncMethodSetting::Fdatasync => SyncMode::Fdatasync,

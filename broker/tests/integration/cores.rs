@@ -97,14 +97,21 @@ fn shard_threads_have_priority_over_control_and_admin() {
     assert!(nice_of("control") > nice_of("shard") && nice_of("admin") > nice_of("shard"), "{nice:?}");
 }
 
-#[test]
-fn shard_is_pinned_to_the_listed_cpu() {
-    let cpu = reactor::allowed_cpus().pop().unwrap();
-    let broker = Broker::spawn(&["cores=1", &format!("cpus={cpu}")]);
+/// Returns the CPUs on which a thread of the broker may run.
+fn allowed_cpus(broker: &Broker, thread: &str) -> String {
     let tasks = std::fs::read_dir(format!("/proc/{}/task", broker.pid())).unwrap().flatten();
     let mut statuses = tasks.filter_map(|task| std::fs::read_to_string(task.path().join("status")).ok());
-    let shard = statuses.find(|status| status.starts_with("Name:\tshard-0\n")).unwrap();
-    assert!(shard.contains(&format!("Cpus_allowed_list:\t{cpu}\n")), "{shard}");
+    let status = statuses.find(|status| status.starts_with(&format!("Name:\t{thread}\n"))).unwrap();
+    status.lines().find_map(|line| line.strip_prefix("Cpus_allowed_list:\t")).unwrap().to_owned()
+}
+
+#[test]
+fn single_shard_is_pinned_only_to_a_listed_cpu() {
+    let cpu = reactor::allowed_cpus().pop().unwrap();
+    let broker = Broker::spawn(&["cores=1", &format!("cpus={cpu}")]);
+    assert_eq!(allowed_cpus(&broker, "shard-0"), cpu.to_string());
+    let broker = Broker::spawn(&["cores=1"]);
+    assert_eq!(allowed_cpus(&broker, "shard-0"), allowed_cpus(&broker, "control"));
 }
 
 #[test]

@@ -180,7 +180,8 @@ fn direct_mode_makes_no_cross_shard_calls() {
         .output()
         .unwrap();
     let status = String::from_utf8_lossy(&status.stdout).into_owned();
-    let second = format!("broker 1001 at 127.0.0.1:{}, rack node-1\n", port + 2);
+    let backend = reactor::Backend::process_default();
+    let second = format!("broker 1001 at 127.0.0.1:{}, rack node-1, {backend}\n", port + 2);
     assert!(status.contains(&second) && status.contains("1 topic, 4 partitions"), "{status}");
 
     // Each shard reports only its own groups and logs. Together they cover everything.

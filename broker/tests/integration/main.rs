@@ -17,6 +17,7 @@ mod failover;
 mod fleet;
 mod half_messages;
 mod health;
+mod hosts;
 mod kafka_setups;
 mod key_index;
 mod librdkafka;

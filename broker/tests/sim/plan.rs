@@ -138,7 +138,7 @@ fn config(random: &Random, seed: u64) -> BrokerConfig {
     if random.one_in(3) {
         config.store.producer_state_bytes = random.range(400..4_000);
     }
-    if Random::new(seed, "bypass").one_in(3) && config.store.o_direct {
+    if Random::new(seed, "bypass").one_in(3) && config.store.o_direct != Some(false) {
         config.store.commit_bypass_min_bytes = Some(1);
     }
     if Random::new(seed, "folders").one_in(3) {

@@ -63,7 +63,7 @@ impl ClientError {
 
     /// Creates the error for a reactor that could not start or that failed.
     pub(crate) fn reactor_failed(cause: io::Error) -> Self {
-        Self::Local { context: "cannot run a reactor (check that io_uring is enabled)".to_owned(), cause }
+        Self::Local { context: "cannot run a reactor".to_owned(), cause }
     }
 
     /// Wraps the error with the name of the part in which it occurred.

@@ -113,7 +113,10 @@ async fn benchmark_disk(
     reactor::fs::remove_file(&path).await?;
     let blocks = (settings.file_bytes / PROFILE_BLOCK_BYTES as u64).max(1);
     // Preallocate the file, as a log does.
-    file.allocate(0, blocks * PROFILE_BLOCK_BYTES as u64).await?;
+    match file.allocate(0, blocks * PROFILE_BLOCK_BYTES as u64).await {
+        Err(error) if error.kind() == io::ErrorKind::Unsupported => {}
+        allocated => allocated?,
+    }
     let mut results = DiskResults {
         syncs: Histogram::new(),
         syncs_per_s: 0.0,

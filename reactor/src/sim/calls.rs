@@ -5,6 +5,7 @@
 
 use std::io;
 use std::path::Path;
+use std::time::Duration;
 
 use super::disk::Handle;
 use super::{MachineDisk, clock, current, current_disk, world::World};
@@ -46,6 +47,10 @@ pub(crate) fn write(handle: &Handle, bytes: &[u8], position: u64) -> io::Result<
     with_handle(handle, |disk, number| disk.borrow_mut().write(number, position, bytes, 1).map(drop))
 }
 
+pub(crate) fn length(handle: &Handle) -> io::Result<u64> {
+    with_handle(handle, |disk, number| disk.borrow().length(number))
+}
+
 pub(crate) fn set_length(handle: &Handle, length: u64) -> io::Result<()> {
     with_handle(handle, |disk, number| disk.borrow_mut().set_length(number, length))
 }
@@ -56,9 +61,16 @@ pub(crate) fn reserve_space(handle: &Handle, up_to: u64) -> io::Result<()> {
 
 pub(crate) fn sync(handle: &Handle) -> io::Result<()> {
     with_handle(handle, |disk, number| {
+        disk.0.blocked_ns.update(|ns| ns + disk.0.sync_delay_ns.get());
         let up_to = disk.borrow().last_sequence();
         disk.borrow_mut().sync(number, up_to)
     })
+}
+
+/// Returns the time that [`Simulation::delay_syncs`](super::Simulation::delay_syncs) has added to the machine's
+/// blocking syncs since the last call. Those cannot wait themselves, because all machines share one thread.
+pub fn take_blocked_time() -> Duration {
+    Duration::from_nanos(current_disk().map_or(0, |disk| disk.0.blocked_ns.take()))
 }
 
 pub(crate) fn read(path: &Path) -> Option<io::Result<Vec<u8>>> {

@@ -39,6 +39,7 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 
+pub use calls::take_blocked_time;
 pub use disk::{DiskStats, Fault, FaultOp};
 pub(crate) use driver::Driver;
 pub use links::Link;
@@ -365,6 +366,11 @@ impl Simulation {
     /// systems that track unwritten extents can behave this way.
     pub fn set_loses_new_blocks(&self, machine: MachineId, loses: bool) {
         self.disk(machine, |disk| disk.loses_new_blocks = loses);
+    }
+
+    /// Sets whether the machine's file system supports `fallocate`, as it does by default.
+    pub fn set_fallocate(&self, machine: MachineId, is_supported: bool) {
+        self.disk(machine, |disk| disk.has_fallocate = is_supported);
     }
 
     /// Returns the bytes in use on a machine's disk.

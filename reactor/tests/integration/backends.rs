@@ -95,7 +95,7 @@ fn blocked_reads_do_not_delay_commits() {
 #[test]
 fn commit_fails_if_its_sync_fails() {
     let thread = std::thread::spawn(|| {
-        forbid(libc::SYS_fdatasync);
+        reactor::process::forbid_system_call(libc::SYS_fdatasync).unwrap();
         on_epoll(async {
             let dir = tempfile::tempdir().unwrap();
             let options = OpenOptions::new().write(true).create(true);
@@ -111,7 +111,7 @@ fn commit_fails_if_its_sync_fails() {
 fn epoll_works_without_threads_and_precise_timeouts() {
     let thread = std::thread::spawn(|| {
         for call in [libc::SYS_io_uring_setup, libc::SYS_epoll_pwait2, libc::SYS_clone, libc::SYS_clone3] {
-            forbid(call);
+            reactor::process::forbid_system_call(call).unwrap();
         }
         on_epoll(async {
             reactor::sleep(Duration::from_micros(1500)).await;
@@ -158,32 +158,11 @@ fn reactors_on_different_backends_wake_each_other() {
 #[test]
 fn forbidden_io_uring_gives_actionable_error() {
     let thread = std::thread::spawn(|| {
-        forbid(libc::SYS_io_uring_setup);
+        reactor::process::forbid_system_call(libc::SYS_io_uring_setup).unwrap();
         assert!(Backend::probe_io_uring().is_err());
         Builder::new("forbidden").backend(Backend::IoUring).run(|| async {}).unwrap_err()
     });
     let error = thread.join().unwrap();
     assert_eq!(error.kind(), std::io::ErrorKind::PermissionDenied);
     assert!(error.to_string().starts_with("io_uring is forbidden here: allow io_uring_setup"), "{error}");
-}
-
-/// Blocks a system call for the calling thread, as a container's seccomp profile does.
-#[allow(clippy::undocumented_unsafe_blocks, clippy::multiple_unsafe_ops_per_block)]
-fn forbid(system_call: libc::c_long) {
-    const LOAD: u16 = (libc::BPF_LD | libc::BPF_W | libc::BPF_ABS) as u16;
-    const JUMP_IF_EQUAL: u16 = (libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K) as u16;
-    const RETURN: u16 = (libc::BPF_RET | libc::BPF_K) as u16;
-    let step = |code, jt, jf, k| libc::sock_filter { code, jt, jf, k };
-    let mut filter = [
-        step(LOAD, 0, 0, 0), // load the system call number
-        step(JUMP_IF_EQUAL, 0, 1, system_call as u32),
-        step(RETURN, 0, 0, libc::SECCOMP_RET_ERRNO | libc::EPERM as u32),
-        step(RETURN, 0, 0, libc::SECCOMP_RET_ALLOW),
-    ];
-    let program = libc::sock_fprog { len: filter.len() as u16, filter: filter.as_mut_ptr() };
-    unsafe {
-        assert_eq!(libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0), 0);
-        let mode = libc::SECCOMP_MODE_FILTER;
-        assert_eq!(libc::prctl(libc::PR_SET_SECCOMP, mode, &raw const program), 0);
-    }
 }

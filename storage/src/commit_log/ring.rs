@@ -97,13 +97,17 @@ async fn fill_and_rename(
     let file = File::open(temp, &options).await.map_err(failed("create"))?;
     // Disable copy-on-write, so that commits never need newly allocated space.
     file.disable_copy_on_write();
-    file.allocate(0, bytes).await.map_err(failed("reserve space for"))?;
+    let is_allocated = match file.allocate(0, bytes).await {
+        Err(error) if error.kind() == std::io::ErrorKind::Unsupported => false,
+        allocated => allocated.map(|()| true).map_err(failed("reserve space for"))?,
+    };
     let mut zeros = reactor::aligned(RING_FILL_BYTES);
     zeros.resize(RING_FILL_BYTES, 0);
     let zeros = Bytes::from(zeros);
     let mut position = 0;
     while position < bytes {
-        let step = if is_urgent() {
+        // Without `fallocate`, the space still counts as free until it is written.
+        let step = if !is_allocated || is_urgent() {
             RING_FILL_BYTES
         } else {
             reactor::sleep(RING_FILL_PAUSE).await;

@@ -167,12 +167,17 @@ pub(crate) async fn check_not_commit_log_dir(data: &Path) -> Result<(), StorageE
 /// other directory, which is exempt.
 pub(crate) fn check_not_nested(dir: &Path, own: Option<&Path>) -> Result<(), StorageError> {
     let canonical = |dir: &Path| fs::canonical(dir).map_err(StorageError::io("stat", dir));
-    let (resolved, own) = (canonical(dir)?, own.map(canonical).transpose()?);
+    let (resolved, is_new) = match fs::canonical(dir) {
+        // Only the ancestors of a directory that is yet to be created matter.
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => (fs::nearest_existing_path(dir), true),
+        resolved => (resolved, false),
+    };
+    let (resolved, own) = (resolved.map_err(StorageError::io("stat", dir))?, own.map(canonical).transpose()?);
     let holder = |other: &Path| {
         let foreign = own.as_deref() != Some(other);
         foreign.then(|| fs::lock_holder(other, LOCK_FILE)).flatten()
     };
-    for ancestor in resolved.ancestors().skip(1) {
+    for ancestor in resolved.ancestors().skip(usize::from(!is_new)) {
         if let Some(holder) = holder(ancestor) {
             let reason = format!(
                 "it is inside {}, which another broker uses ({holder}); choose a directory outside it",
@@ -180,6 +185,9 @@ pub(crate) fn check_not_nested(dir: &Path, own: Option<&Path>) -> Result<(), Sto
             );
             return Err(StorageError::foreign_dir(dir, reason));
         }
+    }
+    if is_new {
+        return Ok(());
     }
     let entries = fs::read_dir(&resolved).map_err(StorageError::io("read directory", dir))?;
     for entry in entries.iter().filter(|entry| entry.is_dir) {

@@ -162,6 +162,7 @@ pub(super) fn check_empty(dir: &Path) -> Result<(), StorageError> {
     };
     match entries
         .iter()
+        .filter(|entry| !fs::is_probe_leftover(&entry.name))
         .find(|entry| ["lost+found", LOCK_FILE, "format.new"].iter().all(|name| entry.name != *name))
     {
         Some(entry) => {

@@ -133,7 +133,10 @@ pub(crate) async fn scan(
         advertised_checkpoint: 0,
         unconfirmed: Vec::new(),
     };
-    let names = reactor::fs::read_dir(dir).map_err(StorageError::io("read directory", dir))?;
+    let names = match reactor::fs::read_dir(dir) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Vec::new(),
+        names => names.map_err(StorageError::io("read directory", dir))?,
+    };
     for entry in names {
         let name = entry.name.to_string_lossy().into_owned();
         let Some(number) = file_number(&name).filter(|number| *number != downgrade_guard::FILE_NUMBER) else {

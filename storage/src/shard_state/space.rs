@@ -20,6 +20,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use bytes::Bytes;
 use reactor::{File, Instant, OpenOptions};
 
 use crate::commit_log::ring::Ring;
@@ -30,8 +31,8 @@ use crate::error::StorageError;
 use crate::limits::{
     CHECKPOINT_BYTES_PER_LOG, CHECKPOINT_BYTES_PER_SEGMENT, CHECKPOINT_HEADROOM_DIVISOR,
     CHECKPOINT_RESERVE_BYTES, CHECKPOINT_SHRINK_FACTOR, COMPACTION_RESERVE_DIVISOR, FREE_SPACE_CACHE_TTL,
-    HYSTERESIS_DIVISOR, INODE_RESERVE, INODES_PER_LOG, INODES_PER_SEGMENT, SEGMENT_ROLL_BYTES_MIN,
-    SEGMENTS_ON_DISK_MIN,
+    HYSTERESIS_DIVISOR, INODE_RESERVE, INODES_PER_LOG, INODES_PER_SEGMENT, RING_FILL_STEP_BYTES,
+    SEGMENT_ROLL_BYTES_MIN, SEGMENTS_ON_DISK_MIN,
 };
 use crate::log_state::NewSegmentKind;
 use crate::options::{Purpose, StoreOptions};
@@ -352,12 +353,7 @@ impl StoreInner {
                 Ok(()) => current.set(bytes),
                 Err(error) => {
                     tracing::warn!(%error, "failed to preallocate space for checkpoints; will retry");
-                    // The file system does not support preallocation, so do not retry every second.
-                    if error.kind() == std::io::ErrorKind::Unsupported {
-                        current.set(bytes);
-                    } else {
-                        deficit += more;
-                    }
+                    deficit += more;
                 }
             }
         }
@@ -515,14 +511,12 @@ pub(crate) async fn create_replacement_slot(
     let replacement = temp_path(slot);
     let _ = reactor::fs::remove_file(&replacement).await;
     // The allocation is synced together with the checkpoint that is written to the file.
-    match open_and_allocate(&replacement, bytes).await {
-        Err(error) if error.kind() != std::io::ErrorKind::Unsupported => {
-            tracing::info!(%error, path = %slot.display(), "failed to recreate a checkpoint file; reusing the old one");
-            remove_temp_files(&options.shard_dir()).await?;
-            Ok(None)
-        }
-        _ => Ok(Some(replacement)),
+    if let Err(error) = open_and_allocate(&replacement, bytes).await {
+        tracing::info!(%error, path = %slot.display(), "failed to recreate a checkpoint file; reusing the old one");
+        remove_temp_files(&options.shard_dir()).await?;
+        return Ok(None);
     }
+    Ok(Some(replacement))
 }
 
 /// Returns the disk space allocated to a file, or 0 if it does not exist.
@@ -530,7 +524,8 @@ async fn allocated(path: &Path) -> u64 {
     reactor::fs::metadata(path).await.map_or(0, |file| file.allocated)
 }
 
-/// Durably preallocates at least `bytes` for a file, without changing its content.
+/// Durably preallocates at least `bytes` for a checkpoint file, without changing its frames. Nothing else may
+/// write to the file meanwhile.
 pub(crate) async fn preallocate(path: &Path, bytes: u64) -> std::io::Result<()> {
     if allocated(path).await >= bytes {
         return Ok(());
@@ -544,6 +539,27 @@ async fn open_and_allocate(path: &Path, bytes: u64) -> std::io::Result<File> {
     if file.size().await? == 0 {
         file.disable_copy_on_write();
     }
-    file.reserve_space(bytes).await?;
+    match file.reserve_space(bytes).await {
+        Err(error) if error.kind() == std::io::ErrorKind::Unsupported => append_zeros(&file, bytes).await?,
+        reserved => reserved?,
+    }
     Ok(file)
+}
+
+/// Reserves space without `fallocate`, by durably extending a checkpoint file to `bytes` with zeros. Recovery ignores
+/// everything after the last frame.
+async fn append_zeros(file: &File, bytes: u64) -> std::io::Result<()> {
+    let (length, zeros) = (file.size().await?, Bytes::from(vec![0; RING_FILL_STEP_BYTES]));
+    let append = async {
+        for position in (length..bytes).step_by(zeros.len()) {
+            file.write_at(zeros.slice(..zeros.len().min((bytes - position) as usize)), position).await?;
+        }
+        file.sync_all().await
+    };
+    let appended = append.await;
+    if appended.is_err() {
+        // Blocks whose first sync has failed may lose later writes.
+        file.set_len(length).await?;
+    }
+    appended
 }

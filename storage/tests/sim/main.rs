@@ -119,7 +119,9 @@ fn nothing_acknowledged_is_lost_and_nothing_unflushed_is_shown() {
     let started = Instant::now();
     let mut total: Option<Coverage> = None;
     let mut count = 0;
-    for seed in REGRESSION_SEEDS.into_iter().chain(first..) {
+    let fresh =
+        (first..).map(|seed| if seed.is_multiple_of(3) { seed | run::WITHOUT_FALLOCATE } else { seed });
+    for seed in REGRESSION_SEEDS.into_iter().chain(fresh) {
         let coverage = run_seed(seed).coverage;
         match &mut total {
             Some(total) => total.add_all(&coverage),

@@ -150,6 +150,9 @@ struct Run {
     must_start: Cell<bool>,
 }
 
+/// The bit of a seed that selects a file system without `fallocate`.
+pub(crate) const WITHOUT_FALLOCATE: u64 = 1 << 48;
+
 /// Runs one seed. If an invariant is violated, prints the last events and panics.
 pub(crate) fn run(seed: u64, injected_bug: Option<InjectedBug>) -> Outcome {
     let plan = Plan::new(seed);
@@ -158,6 +161,7 @@ pub(crate) fn run(seed: u64, injected_bug: Option<InjectedBug>) -> Outcome {
         simulation.inject_bug(bug);
     }
     let machine = simulation.machine(u64::MAX, plan.fua);
+    simulation.set_fallocate(machine, seed & WITHOUT_FALLOCATE == 0);
     simulation.set_sector(machine, plan.sector);
     simulation.set_loses_new_blocks(machine, !Random::new(seed, "new blocks").one_in(4));
     let coverage = Rc::new(RefCell::new(Coverage::new(plan.options.clone(), plan.active_logs)));

@@ -57,6 +57,8 @@ messages! {
         core_loads: Vec<Float64> [0+],
         /// The settings that must be the same on all nodes. They require `DescribeConfigs` on the cluster.
         settings: Vec<SharedSetting> [0+],
+        /// The I/O backend: `io_uring` or `epoll`. It requires Describe on the cluster, and older nodes omit it.
+        io_backend: Str [0+ tag 10010],
     }
 
     /// A setting that must be the same on all nodes.

@@ -75,6 +75,15 @@ pub(super) const FAMILIES: &[Family] = &[
     Family {
         metric: Metric {
             section: Section::Node,
+            name: "corelane_io_backend_info",
+            help: "the I/O backend in use, as `backend`: `io_uring` or `epoll`",
+            alert_hint: "",
+        },
+        read: Reader::Info(|| vec![("backend", reactor::Backend::process_default().to_string())]),
+    },
+    Family {
+        metric: Metric {
+            section: Section::Node,
             name: "corelane_uptime_seconds",
             help: "time since the broker started",
             alert_hint: "decreases: the broker restarted",

@@ -47,11 +47,6 @@ pub(super) async fn bootstrap_or_join(
 ) -> Result<(Registrations, ClusterBootstrap), String> {
     let (started, mut purpose) = (reactor::now(), Purpose::Probe);
     let origin = local.identity.borrow().origin.clone();
-    if let Some((wanted, id)) =
-        local.config.id.as_deref().zip(origin.cluster_id()).filter(|(wanted, id)| wanted != id)
-    {
-        return Err(format!("cluster.id={wanted}, but the data directory belongs to cluster {id}"));
-    }
     if let DataDirOrigin::Member(registrations, bootstrap) = origin {
         return Ok((registrations, bootstrap));
     }
@@ -98,7 +93,8 @@ async fn probe(
 ) -> Result<Identity, String> {
     local.resolver.refresh(entry, LOOKUP_INTERVAL);
     let connect = async |address| {
-        local.connect(&DialTarget { entry: entry.to_owned(), address }, purpose, handshake_timeout).await
+        let target = DialTarget { entry: entry.to_owned(), address, listener: local.config.listener };
+        local.connect(&target, purpose, handshake_timeout).await
     };
     let mut attempts: FuturesUnordered<_> =
         local.resolver.addresses(entry).into_iter().map(connect).collect();
@@ -292,6 +288,7 @@ mod tests {
     use crate::cluster::handshake::Capabilities;
     use broker_model::config::BrokerConfig;
     use broker_model::config::cluster_timeouts::ClusterTimeouts;
+    use broker_model::config::security_transition::SecurityTransition;
     use broker_model::metadata::version::{NEWEST, NodeRoles};
 
     fn empty_node(disk: u64) -> Identity {
@@ -321,6 +318,7 @@ mod tests {
             nodes: list,
             listener,
             secret: None,
+            transition: SecurityTransition::default(),
             id,
             replace_lost_disk: false,
             voters: 3,

@@ -10,6 +10,9 @@
 //! Without a secret, the initiator must connect from an address in the seed list, in a node registration, or
 //! in the seed list of a member that this node is trying to reach.
 //!
+//! The initiator always uses its own secret. While the secret is being changed, the acceptor also accepts an
+//! alternate one or none, and responds with whichever the initiator used (decision 0084).
+//!
 //! On a TLS listener the handshake runs inside TLS, and the proofs are bound to that session. Otherwise
 //! nothing is encrypted, and an attacker who can listen at a node's address can relay the handshake to
 //! another node and take over the connection.
@@ -22,7 +25,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker_model::config::cluster::ClusterConfig;
+use broker_model::config::cluster::{ClusterConfig, Secret};
+use broker_model::config::listener::ListenerId;
 use broker_model::ids::NodeId;
 use broker_model::metadata::records::local::{ClusterBootstrap, DiskInfo};
 use broker_model::metadata::records::registration::{DiskProgress, NodeRegistration, Registrations};
@@ -103,7 +107,7 @@ pub enum DataDirOrigin {
 }
 
 impl DataDirOrigin {
-    pub(super) fn cluster_id(&self) -> Option<&str> {
+    pub(crate) fn cluster_id(&self) -> Option<&str> {
         match self {
             Self::Empty => None,
             Self::Standalone { cluster_id, .. } | Self::Member(_, ClusterBootstrap { cluster_id, .. }) => {
@@ -167,7 +171,8 @@ type Welcome = Result<(Identity, Vec<u8>), String>;
 /// The local node's identity and handshake state.
 pub(super) struct LocalNode {
     pub(super) config: Arc<ClusterConfig>,
-    security: Arc<ListenerSecurity>,
+    /// The security settings of all listeners, indexed by [`ListenerId`].
+    security: Vec<Arc<ListenerSecurity>>,
     blocking_pool: CryptoPool,
     pub(super) identity: RefCell<Identity>,
     /// The last index of the Raft log at startup.
@@ -186,7 +191,7 @@ pub(super) struct LocalNode {
 impl LocalNode {
     pub(super) fn new(
         config: Arc<ClusterConfig>,
-        security: Arc<ListenerSecurity>,
+        security: Vec<Arc<ListenerSecurity>>,
         identity: RefCell<Identity>,
         last_index: Index,
     ) -> Self {
@@ -329,7 +334,7 @@ impl LocalNode {
             .map_err(|_| io::ErrorKind::TimedOut)??;
         let handshake = async {
             let start_tls = |certificates: &Certificates| certificates.client_connection(&target.entry);
-            let stream = self.wrap_transport(Rc::new(socket), start_tls).await?;
+            let stream = self.wrap_transport(Rc::new(socket), target.listener, start_tls).await?;
             let other = self.initiate_handshake(&stream, purpose).await.map_err(explain_io_error)?;
             Ok((stream, other))
         };
@@ -343,10 +348,13 @@ impl LocalNode {
     pub(super) async fn wrap_transport(
         &self,
         socket: Rc<TcpStream>,
+        listener: ListenerId,
         start_tls: impl FnOnce(&Certificates) -> io::Result<rustls::Connection>,
     ) -> io::Result<Transport> {
         socket.set_nodelay(true)?;
-        let Some(certificates) = &self.security.certificates else { return Ok(Transport::plain(socket)) };
+        let Some(certificates) = &self.security[listener.0].certificates else {
+            return Ok(Transport::plain(socket));
+        };
         Ok(tls_handshake(socket, start_tls(certificates)?, &self.blocking_pool).await?.0)
     }
 
@@ -359,20 +367,19 @@ impl LocalNode {
                 greeting[0]
             )));
         }
-        let (theirs, challenge) =
-            (&[&greeting[1..], &stream.channel_binding()?].concat(), reactor::blocking::random_bytes()?);
-        let proof =
-            self.proof(b"hello", theirs, &challenge).map(|proof| proof.finalize().into_bytes().to_vec());
+        let (secret, challenge): (_, Challenge) =
+            (self.config.secret.as_ref(), reactor::blocking::random_bytes()?);
+        let challenges = [&greeting[1..], &stream.channel_binding()?[..], &challenge[..]].concat();
         let hello = Hello {
             identity: self.identity.borrow().clone(),
             purpose,
             challenge,
-            proof: proof.unwrap_or_default(),
+            proof: prove(secret, b"hello", &challenges),
         };
         frame::send(stream, &hello, hello.identity.capabilities.encode()).await?;
         let (welcome, body) = frame::receive::<Welcome>(stream, HANDSHAKE_BYTES_MAX).await?;
         let ((other, proof), capabilities) = (welcome.map_err(denied)?, Capabilities::decode(&body));
-        verify_proof(self.proof(b"welcome", theirs, &challenge), &proof)
+        verify_proof(secret, b"welcome", &challenges, &proof)
             .and_then(|()| self.check_version(capabilities))
             .map_err(denied)?;
         Ok(Identity { capabilities, ..other })
@@ -395,28 +402,38 @@ impl LocalNode {
     ) -> io::Result<T> {
         let challenge: Challenge = reactor::blocking::random_bytes()?;
         stream.send(vec![[&[PROTOCOL_VERSION], &challenge[..]].concat().into()]).await?;
-        let challenge = [&challenge[..], &stream.channel_binding()?].concat();
         let (mut hello, body) = frame::receive::<Hello>(stream, HANDSHAKE_BYTES_MAX).await?;
         hello.identity.capabilities = Capabilities::decode(&body);
         let from = stream.socket().peer_addr()?.ip().to_canonical();
-        let verdict = verify_proof(self.proof(b"hello", &challenge, &hello.challenge), &hello.proof)
-            .and_then(|()| self.check_address(from))
-            .and_then(|()| self.check_version(hello.identity.capabilities))
-            .and_then(|()| authorize(&hello.identity, hello.purpose));
-        let proof = self
-            .proof(b"welcome", &challenge, &hello.challenge)
-            .map(|proof| proof.finalize().into_bytes().to_vec());
+        let challenges = [&challenge[..], &stream.channel_binding()?[..], &hello.challenge[..]].concat();
+        let verdict = self.authenticate(from, &challenges, &hello.proof).and_then(|secret| {
+            self.check_version(hello.identity.capabilities)?;
+            Ok((secret, authorize(&hello.identity, hello.purpose)?))
+        });
         let welcome: Welcome = match &verdict {
-            Ok(_) => Ok((self.identity.borrow().clone(), proof.unwrap_or_default())),
+            Ok((secret, _)) => Ok((self.identity.borrow().clone(), prove(*secret, b"welcome", &challenges))),
             Err(reason) => Err(reason.clone()),
         };
         let body = self.identity.borrow().capabilities.encode();
         frame::send(stream, &welcome, body).await?;
-        verdict.map_err(denied)
+        verdict.map(|(_, granted)| granted).map_err(denied)
+    }
+
+    /// Checks an initiator's proof. Returns the secret that it used, or `None` if its address vouches for it.
+    fn authenticate(&self, from: IpAddr, challenges: &[u8], proof: &[u8]) -> Result<Option<&Secret>, String> {
+        let (own, transition) = (self.config.secret.as_ref(), &self.config.transition);
+        if proof.is_empty() && (own.is_none() || transition.is_secret_optional) {
+            return self.check_address(from).map(|()| None);
+        }
+        let verify = |secret| verify_proof(secret, b"hello", challenges, proof).map(|()| secret);
+        match (verify(own), &transition.alternate_secret) {
+            (Err(_), Some(alternate)) => verify(Some(alternate)),
+            (outcome, _) => outcome,
+        }
     }
 
     fn check_address(&self, from: IpAddr) -> Result<(), String> {
-        if self.config.secret.is_some() || self.resolver.contains(from) {
+        if self.resolver.contains(from) {
             return Ok(());
         }
         Err(format!(
@@ -424,15 +441,22 @@ impl LocalNode {
          other addresses"
         ))
     }
-
-    fn proof(&self, role: &[u8], first: &[u8], second: &[u8]) -> Option<Hmac<Sha256>> {
-        let proof = Hmac::<Sha256>::new_from_slice(&self.config.secret.as_ref()?.0).ok()?;
-        Some(proof.chain_update(role).chain_update(first).chain_update(second))
-    }
 }
 
-fn verify_proof(expected: Option<Hmac<Sha256>>, proof: &[u8]) -> Result<(), String> {
-    match expected {
+/// Returns the HMAC of a handshake, or `None` without a secret. `challenges` is the acceptor's challenge, the
+/// channel binding and the initiator's challenge, in that order.
+fn handshake_hmac(secret: Option<&Secret>, role: &[u8], challenges: &[u8]) -> Option<Hmac<Sha256>> {
+    Some(Hmac::<Sha256>::new_from_slice(&secret?.0).ok()?.chain_update(role).chain_update(challenges))
+}
+
+/// Returns the proof to send, which is empty without a secret.
+fn prove(secret: Option<&Secret>, role: &[u8], challenges: &[u8]) -> Vec<u8> {
+    handshake_hmac(secret, role, challenges)
+        .map_or_else(Vec::new, |hmac| hmac.finalize().into_bytes().to_vec())
+}
+
+fn verify_proof(secret: Option<&Secret>, role: &[u8], challenges: &[u8], proof: &[u8]) -> Result<(), String> {
+    match handshake_hmac(secret, role, challenges) {
         None if proof.is_empty() => Ok(()),
         Some(expected) if !proof.is_empty() => {
             expected.verify_slice(proof).map_err(|_| "the cluster secrets differ".to_owned())

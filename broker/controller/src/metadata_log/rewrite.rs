@@ -3,7 +3,7 @@
 //! On ext4 in Linux 6.18, a block whose first sync failed accepts later writes and reports their syncs as
 //! successful, but reads as zeros after a power loss. At startup it is unknown whether a sync failed earlier,
 //! and such blocks cannot be truncated, because their frame may have been acknowledged. The log is therefore
-//! copied whenever its unsealed tail starts a new block, which is rare.
+//! copied whenever its unsealed tail starts a new block, which is rare unless the reserve consists of zeros.
 //!
 //! Write order: write and sync `<base>.log.new`, rename it over the log, then sync the directory (done by the
 //! caller). Both files have the same content.
@@ -15,7 +15,9 @@ use reactor::OpenOptions;
 use reactor::blocking::{self, BackupLink, File};
 use reactor::injected_bugs::{InjectedBug, is_injected};
 
-use super::{MetadataLogError, RESERVE_BYTES, UnsealedTail, io_error_at, is_no_space, path_of, rename};
+use super::{
+    MetadataLogError, RESERVE_BYTES, UnsealedTail, io_error_at, is_no_space, path_of, rename, reserve,
+};
 
 /// The smallest ext4 block size.
 const BLOCK_BYTES_MIN: u64 = 1024;
@@ -53,7 +55,9 @@ pub(super) fn copy_if_suspect(
 /// Writes the copy, with the same reserve for deletions as the old file.
 fn write(new: &Path, bytes: &[u8]) -> io::Result<File> {
     let file = File::open(new, &OpenOptions::new().write(true).create(true).truncate(true))?;
-    if let Some(full) = file.reserve_space(0, bytes.len() as u64 + RESERVE_BYTES).err().filter(is_no_space) {
+    if let Some(full) =
+        reserve::allocate(&file, 0, bytes.len() as u64 + RESERVE_BYTES).err().filter(is_no_space)
+    {
         return Err(full);
     }
     file.write_all_at(bytes, 0)?;

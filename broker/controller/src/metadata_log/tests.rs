@@ -261,6 +261,7 @@ fn log_appends_and_opens_on_full_disk() {
     for seed in 0..20 {
         let simulation = Simulation::new(Options::new(seed));
         let machine = simulation.machine(u64::MAX, None);
+        simulation.set_fallocate(machine, seed > 1);
         assert!(run_process(&simulation, machine, move || {
             let mut log = MetadataLog::open(Path::new(DIR)).unwrap().0;
             append_many(&mut log) && log.snapshot(1, batch(1)).is_ok() && append_many(&mut log)
@@ -286,9 +287,16 @@ fn log_appends_and_opens_on_full_disk() {
 
 #[test]
 fn config_changes_leave_space_for_deletions_on_full_disk() {
+    for has_fallocate in [true, false] {
+        fill_with_config_changes(has_fallocate);
+    }
+}
+
+fn fill_with_config_changes(has_fallocate: bool) {
     const DIR: &str = "/metadata";
     let simulation = Simulation::new(Options::new(1));
     let machine = simulation.machine(u64::MAX, None);
+    simulation.set_fallocate(machine, has_fallocate);
     assert_eq!(
         run_process(&simulation, machine, || MetadataLog::open(Path::new(DIR)).unwrap().0.capacity()),
         Capacity::Unrestricted

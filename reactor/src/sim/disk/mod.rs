@@ -90,6 +90,8 @@ pub(crate) struct Disk {
     pub(crate) noisy_neighbor: bool,
     /// Whether a block stays lost after its first sync failed, regardless of later writes.
     pub(crate) loses_new_blocks: bool,
+    /// Whether the file system supports `fallocate`.
+    pub(crate) has_fallocate: bool,
     fua: Option<bool>,
     /// The alignment that direct writes require. A power cut may tear writes in smaller units.
     pub(crate) sector: u64,
@@ -121,6 +123,7 @@ impl Disk {
             files_max: u64::MAX,
             noisy_neighbor: false,
             loses_new_blocks: false,
+            has_fallocate: true,
             fua,
             sector: content::SECTOR as u64,
             in_cache: Vec::new(),
@@ -134,7 +137,12 @@ impl Disk {
     /// Returns an empty disk with the same properties.
     pub(crate) fn empty_like(&self) -> Self {
         let (sector, loses_new_blocks) = (self.sector, self.loses_new_blocks);
-        Self { loses_new_blocks, sector, ..Self::new(self.capacity, self.fua) }
+        Self {
+            loses_new_blocks,
+            has_fallocate: self.has_fallocate,
+            sector,
+            ..Self::new(self.capacity, self.fua)
+        }
     }
 
     fn tick(&mut self) -> u64 {
@@ -428,6 +436,9 @@ impl Disk {
     }
 
     pub(crate) fn allocate(&mut self, handle: u32, end: u64, mode: AllocateMode) -> io::Result<()> {
+        if !self.has_fallocate {
+            return Err(errno(libc::EOPNOTSUPP));
+        }
         let path = self.path_of(handle);
         self.faults.check(FaultOp::Allocate, &path, &mut self.stats)?;
         if let Err(error) = self.check_free_space(handle, end) {

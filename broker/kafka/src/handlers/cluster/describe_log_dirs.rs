@@ -101,7 +101,7 @@ async fn describe_dir(
         described.push(DescribeLogDirsTopic { name, partitions });
         yield_budget.step().await;
     }
-    let space = reactor::fs::space(dir).ok();
+    let space = reactor::fs::space(dir).ok().filter(|space| space.total_bytes > 0);
     let result = DescribeLogDirsResult {
         error_code: if rejects_appends.contains(&true) { ErrorCode::KafkaStorageError as i16 } else { 0 },
         log_dir: Str::from(absolute_path(dir).display().to_string()),

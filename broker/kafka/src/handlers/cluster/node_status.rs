@@ -39,6 +39,9 @@ pub(super) async fn describe(context: &Rc<Context>, request: &IncomingRequest) -
         status.bytes_out_rate = Float64(activity.rates.bytes_out.into());
         status.core_loads = activity.core_loads.into_iter().map(|load| Float64(load.into())).collect();
     }
+    if may(Access::Describe) {
+        status.io_backend = Str::from_static(context.config.server.io_backend.word());
+    }
     if may(Access::DescribeConfigs) {
         let setting =
             |(name, value): (String, String)| SharedSetting { name: name.into(), value: value.into() };

@@ -82,7 +82,7 @@ fn later_sources_take_precedence() {
     assert_eq!(loaded.config.server.node_id, 3);
     assert_eq!(loaded.config.server.data_dirs, ["/set"]);
     assert_eq!(loaded.config.server.cores, Some(4));
-    assert!(!loaded.config.store.o_direct);
+    assert_eq!(loaded.config.store.o_direct, Some(false));
     assert!(loaded.warnings.is_empty());
     assert_eq!(loaded.config.settings.source("cores"), Some(&Source::Flag("--cores")));
 }

@@ -1,0 +1,32 @@
+//! Selects the I/O backend of all reactors in the process (decision 0079).
+
+use broker_model::config::BrokerConfig;
+use broker_model::config::server::IoBackend;
+use reactor::Backend;
+
+use super::error::StartError;
+
+/// Applies `io.backend`, and replaces `auto` in `config` with the selected backend. Returns a warning if it had to fall
+/// back to epoll. Call this before starting any reactor.
+///
+/// # Errors
+/// Fails if `io_uring` is required but unavailable.
+pub(crate) fn select(config: &mut BrokerConfig) -> Result<Option<String>, StartError> {
+    let (setting, mut warning) = (&mut config.server.io_backend, None);
+    if *setting != IoBackend::Epoll {
+        *setting = match Backend::probe_io_uring() {
+            Ok(()) => IoBackend::IoUring,
+            Err(error) if *setting == IoBackend::IoUring => return Err(StartError::IoUring(error)),
+            Err(error) => {
+                warning = Some(format!(
+                    "using the epoll I/O backend, which is equally durable but can be slower, because {error}; \
+                     set io.backend=epoll to silence this warning"
+                ));
+                IoBackend::Epoll
+            }
+        };
+    }
+    let backend = if *setting == IoBackend::Epoll { Backend::Epoll } else { Backend::IoUring };
+    backend.set_default();
+    Ok(warning)
+}
