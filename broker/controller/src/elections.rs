@@ -287,7 +287,9 @@ impl Elections {
         let count = partition.replicas.len();
         let rank = |log: LogId| match partition.replicas.iter().position(|replica| replica.log == log) {
             Some(position) if partition.is_removing(&partition.replicas[position]) => 2 * count,
-            Some(position) if self.reports.get(&log).is_some_and(|it| it.report.has_write_fault) => count + position,
+            Some(position) if self.reports.get(&log).is_some_and(|it| it.report.has_write_fault) => {
+                count + position
+            }
             Some(0) | None => 0,
             Some(position) => 1 + (position + rotation(partition)) % (count - 1),
         };
