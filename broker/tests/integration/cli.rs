@@ -409,6 +409,7 @@ fn check_and_start_report_the_same_errors() {
         (vec![format!("log.dirs={used}"), "node.id=2".to_owned()], "belongs to node 1"),
         (vec![format!("commit.log.dir={used}")], "it is a broker's data directory"),
         (vec!["admin.listener=127.0.0.1:25999".to_owned()], "both need 127.0.0.1:25999"),
+        (vec!["zookeeper.connect=localhost:2181".to_owned()], "to form a cluster, set cluster"),
         (vec!["listeners=PLAINTEXT://192.0.2.1:25999".to_owned()], "does not have that address"),
     ];
     if std::fs::read_to_string("/proc/self/mountinfo").unwrap().contains(" /dev/shm rw") {

@@ -51,6 +51,7 @@ const BROKER_PREFIXES: &[&str] = &[
     "KAFKA_SSL_CLIENT_AUTH",
     "KAFKA_SUPER_USERS",
     "KAFKA_UNCLEAN_LEADER_ELECTION_",
+    "KAFKA_ZOOKEEPER_CONNECT",
 ];
 
 /// The directory in which the images of Apache Kafka and Confluent expect keystores and password files.

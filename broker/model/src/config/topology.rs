@@ -119,19 +119,12 @@ impl Topology<'_> {
         };
         let replicated: Vec<&str> = REPLICATION_SETTINGS.into_iter().filter(is_above_one).collect();
         if let Some(zookeeper) = self.zookeeper {
-            // Kafka's default for the offsets topic needs three brokers, so a single broker usually lowers it.
-            let may_have_peers = settings.explicit("offsets.topic.replication.factor").is_none()
-                && (is_above_one(&"node.id") || elements(&zookeeper.value).count() > 1);
-            if !replicated.is_empty() || may_have_peers {
-                return Err(zookeeper.error(&format!(
-                    "this configuration is for one of several brokers, but Corelane does not find the \
-                     others through ZooKeeper; {SET_CLUSTER}, or remove this setting to run a standalone node"
-                )));
-            }
-            warnings.push(format!(
-                "Corelane does not use {ZOOKEEPER}, so this node runs standalone; if there are other \
-                 brokers, {SET_CLUSTER}"
-            ));
+            // The configuration of one of several brokers can be identical to that of a single broker.
+            return Err(zookeeper.error(&format!(
+                "Corelane does not use ZooKeeper, so it cannot tell whether there are other brokers; to form \
+                 a cluster, {SET_CLUSTER}; to run a standalone node, remove this setting or set it to an \
+                 empty value"
+            )));
         }
         match replicated.first() {
             Some(&name @ "default.replication.factor") => {

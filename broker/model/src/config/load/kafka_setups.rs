@@ -101,9 +101,21 @@ fn member_of_a_larger_cluster_never_runs_alone() {
         let error = error_of(&format!("{COMBINED_NODE}{extra}"));
         assert!(error.starts_with(key) && error.contains(remedy), "{extra}: {error}");
     }
-    for text in ["zookeeper.connect=a:2181,b:2181,c:2181/kafka", "zookeeper.connect=a:2181\nbroker.id=2"] {
-        assert!(error_of(text).contains("set cluster"), "{text}");
-        Setup::file(&format!("{text}\noffsets.topic.replication.factor=1")).load();
+}
+
+#[test]
+fn zookeeper_configuration_must_state_whether_it_is_a_cluster() {
+    let setups: [fn() -> Setup; 4] = [
+        || Setup::file("zookeeper.connect=a:2181\nbroker.id=0\noffsets.topic.replication.factor=1"),
+        || Setup::file("zookeeper.connect=a:2181,b:2181,c:2181/kafka"),
+        || Setup::default().env("KAFKA_ZOOKEEPER_CONNECT=a:2181"),
+        || Setup::default().env("KAFKA_CFG_ZOOKEEPER_CONNECT=a:2181"),
+    ];
+    for setup in setups {
+        let error = setup().error();
+        assert!(error.contains("set cluster") && error.contains("standalone node, remove"), "{error}");
+        assert!(setup().env("CORELANE_CLUSTER=a,b,c").load().config.cluster.is_some());
+        assert!(setup().env("CORELANE_ZOOKEEPER_CONNECT=").load().config.cluster.is_none());
     }
 }
 
@@ -111,7 +123,6 @@ fn member_of_a_larger_cluster_never_runs_alone() {
 fn confluent_environment_with_only_advertised_listeners_binds_all_interfaces() {
     let variables = "
         KAFKA_BROKER_ID=7
-        KAFKA_ZOOKEEPER_CONNECT=zookeeper:2181
         KAFKA_ADVERTISED_LISTENERS=PLAINTEXT://broker:29092,PLAINTEXT_HOST://localhost:9092
         KAFKA_LISTENER_SECURITY_PROTOCOL_MAP=PLAINTEXT:PLAINTEXT,PLAINTEXT_HOST:PLAINTEXT
         KAFKA_OFFSETS_TOPIC_REPLICATION_FACTOR=1
@@ -126,8 +137,7 @@ fn confluent_environment_with_only_advertised_listeners_binds_all_interfaces() {
             listeners(&loaded.config),
             ["PLAINTEXT [::]:29092 broker:29092", "PLAINTEXT_HOST [::]:9092 localhost:9092"]
         );
-        let [standalone, _ignored] = loaded.warnings.as_slice() else { panic!("{:?}", loaded.warnings) };
-        assert!(standalone.contains("this node runs standalone"), "{standalone}");
+        let [_ignored] = loaded.warnings.as_slice() else { panic!("{:?}", loaded.warnings) };
     }
 }
 
