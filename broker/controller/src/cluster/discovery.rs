@@ -8,11 +8,15 @@
 //!   its new address there, and cannot register that address until its peers respond to it.
 //! - The IP address from which such a member connected, in case its name resolves to an old address or not at
 //!   all.
+//!
+//! A node's own seeds are addresses of its inter-broker listener. While it has an alternate listener, any other
+//! address may belong to either, so the node dials it with the settings of each (decision 0084).
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
 use broker_model::config::cluster::{NODES_MAX, normalize_address};
+use broker_model::config::listener::ListenerId;
 use reactor::Instant;
 
 use crate::limits::ANNOUNCED_ADDRESS_DELAY;
@@ -23,6 +27,8 @@ pub(super) struct DialTarget {
     /// The `host:port` that the address stands for. With TLS, the peer's certificate must match it.
     pub(super) entry: String,
     pub(super) address: SocketAddr,
+    /// The local listener whose TLS settings the connection uses.
+    pub(super) listener: ListenerId,
 }
 
 /// What a member's newest incoming connection revealed about its address.
@@ -53,9 +59,10 @@ impl Announcement {
 
     /// Returns the source address combined with the port of the member's `registered` address, or `None` if
     /// the member has not registered one.
-    pub(super) fn source_target(&self, registered: &str) -> Option<DialTarget> {
+    pub(super) fn source_target(&self, registered: &str, listener: ListenerId) -> Option<DialTarget> {
         let address = SocketAddr::new(self.source, registered.rsplit_once(':')?.1.parse().ok()?);
         let is_name = registered.parse::<SocketAddr>().is_err();
-        Some(DialTarget { entry: if is_name { registered.to_owned() } else { address.to_string() }, address })
+        let entry = if is_name { registered.to_owned() } else { address.to_string() };
+        Some(DialTarget { entry, address, listener })
     }
 }

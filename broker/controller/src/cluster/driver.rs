@@ -29,7 +29,8 @@ use super::messages::{
     ClusterEvent, ClusterRequest, ControllerState, DeferredResponse, NodeStatus, NodeSummary, PeerMessage,
     QuorumInit, QuorumStatus,
 };
-use super::voters;
+use super::slow_disks::DiskLatencies;
+use super::{ClusterClient, voters};
 use crate::limits::{
     CLOCK_REPORT_INTERVAL, CONTROLLER_STEADY_MARGIN, ELECTION_EVENTS_MAX, METADATA_COMPACTION_DELAY_MAX,
     METADATA_LAG_TIMEOUT, METADATA_LOCK_HOLD_MAX, METADATA_PROPAGATION_TIMEOUT, METADATA_WRITE_TIMEOUT,
@@ -45,8 +46,9 @@ pub(super) struct QuorumDriver {
     /// The registrations as of their last change.
     registrations: Registrations,
     links: Rc<PeerLinks>,
+    client: ClusterClient,
     events: Sender<ClusterEvent>,
-    listener: Rc<TcpListener>,
+    listeners: Vec<Rc<TcpListener>>,
     /// The last committed index that was passed to the control thread.
     delivered_index: Index,
     /// The index and state of a received snapshot, held until it is written.
@@ -55,6 +57,9 @@ pub(super) struct QuorumDriver {
     compaction: Option<(Index, Instant)>,
     /// When the write in flight was issued.
     writing_since: Option<Instant>,
+    /// Whether that write has failed, so that its duration says nothing about the speed of the disk.
+    has_write_failed: bool,
+    disks: DiskLatencies,
     /// The controller and term that were last logged.
     controller: Option<(NodeId, Term)>,
     leases: Leases,
@@ -97,8 +102,9 @@ impl QuorumDriver {
         QuorumInit { member, registrations, stored }: QuorumInit,
         local: Rc<LocalNode>,
         links: Rc<PeerLinks>,
+        client: ClusterClient,
         events: Sender<ClusterEvent>,
-        listener: Rc<TcpListener>,
+        listeners: Vec<Rc<TcpListener>>,
     ) -> Self {
         let (raft, now) = (Raft::new(member, stored), reactor::now());
         #[cfg(feature = "simulator")]
@@ -113,11 +119,14 @@ impl QuorumDriver {
             local,
             registrations: Registrations::default(),
             links,
+            client,
             events,
-            listener,
+            listeners,
             received_snapshot: None,
             compaction: None,
             writing_since: None,
+            has_write_failed: false,
+            disks: DiskLatencies::default(),
             controller: None,
             leases: Leases::default(),
             wants_lease: false,
@@ -198,12 +207,14 @@ impl QuorumDriver {
         match request {
             ClusterRequest::Start(_) => unreachable!("the quorum is started only once"),
             ClusterRequest::Listening(reply) => {
-                self.listener.close();
+                for listener in &self.listeners {
+                    listener.close();
+                }
                 self.emit(ClusterEvent::ShardsStarted);
                 let _ = reply.send(());
             }
-            ClusterRequest::AdmitPeer { stream, has_magic } => {
-                self.links.admit(Transport::attach(stream), has_magic);
+            ClusterRequest::AdmitPeer { stream, listener, has_magic } => {
+                self.links.admit(Transport::attach(stream), listener, has_magic);
             }
             ClusterRequest::Dial { from, to: (node, shard), kind, reply } => {
                 self.links.dial(from, node, shard, kind, reply);
@@ -217,9 +228,12 @@ impl QuorumDriver {
             }
             ClusterRequest::Status(reply) => drop(reply.send(self.status())),
             ClusterRequest::Synced => {
-                self.writing_since = None;
+                self.measure_write();
+                (self.writing_since, self.has_write_failed) = (None, false);
                 self.timed.raft.on_synced();
             }
+            ClusterRequest::WriteFailed => self.has_write_failed = true,
+            ClusterRequest::DiskLatency(latency) => self.disks.record_local(latency, now),
             ClusterRequest::RequestLease => {
                 self.wants_lease = true;
                 self.send_to_controller(PeerMessage::RequestLease);
@@ -275,7 +289,7 @@ impl QuorumDriver {
         }
     }
 
-    fn handle_peer_message(&mut self, from: Member, payload: PeerMessage, body: Bytes) {
+    fn handle_peer_message(&mut self, from: Member, payload: PeerMessage, mut body: Bytes) {
         let now = reactor::now();
         match payload {
             PeerMessage::Raft(message) if message.is_valid() => {
@@ -299,10 +313,11 @@ impl QuorumDriver {
                 self.peer_progress.insert(from.node, (now, progress.index));
                 self.local.record_progress(from, progress);
                 if let Some(ahead_ms) =
-                    self.clocks.record(from.node, body).filter(|_| self.local.should_log("clocks"))
+                    self.clocks.record(from.node, &mut body).filter(|_| self.local.should_log("clocks"))
                 {
                     warn!(node = %from.node, ahead_ms, "clock skew detected between this node and a peer");
                 }
+                self.disks.record_peer(from.node, &mut body, now);
             }
             PeerMessage::Registrations(registrations) => self.local.merge_registrations(&registrations),
             _ if !self.timed.raft.is_leader() => {}
@@ -337,6 +352,8 @@ impl QuorumDriver {
             *index == self.delivered_index && now.since(self.tick_at) < QUORUM_TIMER_LAG_MAX
         });
         self.lagging = still_lagging.or(Some((now, self.delivered_index))).filter(|_| is_behind);
+        self.measure_write();
+        self.update_disk_allowance();
         self.timed.tick(now, reactor::random_u64());
         if now.since(self.status_sent_at) >= CLOCK_REPORT_INTERVAL {
             self.status_sent_at = now;
@@ -350,6 +367,33 @@ impl QuorumDriver {
                 self.timed.raft.is_active_leader().then(|| self.controller_state(Vec::new())),
             ));
         }
+    }
+
+    fn measure_write(&mut self) {
+        if let Some(since) = self.writing_since.filter(|_| !self.has_write_failed) {
+            self.disks.record_local(since.elapsed(), reactor::now());
+        }
+    }
+
+    fn update_disk_allowance(&mut self) {
+        let of = |nodes: Vec<NodeId>| self.disks.allowance(self.node_id, &nodes, reactor::now());
+        // Slow voters delay every metadata change, even if they are a minority of the nodes.
+        let voters = self.timed.raft.voters().members().iter().map(|voter| voter.node).collect();
+        let allowance = of(self.registrations.members().map(|member| member.node).collect()).max(of(voters));
+        let before = std::mem::replace(&mut self.timed.disk_allowance, allowance);
+        if allowance != before {
+            self.client.set_disk_allowance(allowance);
+            if before.is_zero() {
+                warn!("the disks of most nodes are slow; extending the timeouts");
+            } else if allowance.is_zero() {
+                info!("the timeouts are no longer extended for slow disks");
+            }
+        }
+    }
+
+    /// Returns the effective value of a deadline that waits for a disk.
+    fn disk_timeout(&self, deadline: Duration) -> Duration {
+        self.timeouts.scale(deadline) + self.timed.disk_allowance
     }
 
     /// Acts on the current state: sends messages, issues writes, delivers committed entries and releases
@@ -402,7 +446,7 @@ impl QuorumDriver {
             self.emit(ClusterEvent::Write(write, state.map(|(_, state)| state)));
         }
         while let Some((version, since, _)) = self.deferred.front()
-            && (since.elapsed() >= self.timeouts.scale(METADATA_PROPAGATION_TIMEOUT)
+            && (since.elapsed() >= self.disk_timeout(METADATA_PROPAGATION_TIMEOUT)
                 || self
                     .nodes
                     .live
@@ -479,7 +523,7 @@ impl QuorumDriver {
     fn grant_lease(&mut self) {
         let (now, raft) = (reactor::now(), &self.timed.raft);
         let is_held = |(node, since): &(NodeId, Instant)| {
-            now.since(*since) < self.timeouts.scale(METADATA_LOCK_HOLD_MAX) && !self.down.contains(node)
+            now.since(*since) < self.disk_timeout(METADATA_LOCK_HOLD_MAX) && !self.down.contains(node)
         };
         if !raft.is_active_leader() || self.leases.holder.as_ref().is_some_and(is_held) {
             return;
@@ -580,10 +624,12 @@ impl QuorumDriver {
             index: self.delivered_index,
             incarnation: self.local.identity.borrow().incarnation,
         };
+        let mut body = ClockSkew::encode_now();
+        self.disks.encode(&mut body, reactor::now());
         self.links.send(
             node,
             PeerMessage::Status(self.applied_versions.get(&self.node_id).copied().unwrap_or(0), progress),
-            ClockSkew::encode_now(),
+            body.into(),
         );
     }
 
@@ -593,7 +639,7 @@ impl QuorumDriver {
 
     fn is_write_stalled(&self) -> bool {
         self.writing_since.is_some_and(|since| {
-            since.elapsed() >= self.timeouts.scale(METADATA_WRITE_TIMEOUT) + self.nodes.pass_allowance
+            since.elapsed() >= self.disk_timeout(METADATA_WRITE_TIMEOUT) + self.nodes.pass_allowance
         })
     }
 
@@ -611,7 +657,7 @@ impl QuorumDriver {
             clock_skew_ms: self.clocks.excessive_skew_ms(),
             is_stalled: self.is_write_stalled()
                 || self.lagging.is_some_and(|(since, _)| {
-                    since.elapsed() >= self.timeouts.scale(METADATA_LAG_TIMEOUT) + self.nodes.pass_allowance
+                    since.elapsed() >= self.disk_timeout(METADATA_LAG_TIMEOUT) + self.nodes.pass_allowance
                 }),
             term: raft.term(),
             version: applied_version(self.node_id),

@@ -17,6 +17,7 @@ pub mod messages;
 mod resolver;
 #[cfg(feature = "simulator")]
 pub mod simulated_dns;
+mod slow_disks;
 #[cfg(feature = "simulator")]
 pub mod vote_checker;
 mod voters;
@@ -26,9 +27,11 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI32, AtomicU64, Ordering};
+use std::time::Duration;
 
 use async_channel::{Receiver, Sender};
 use broker_model::config::cluster::ClusterConfig;
+use broker_model::config::listener::ListenerId;
 use broker_model::ids::{NodeId, ShardId};
 use broker_model::metadata::records::local::{ClusterBootstrap, DiskInfo};
 use broker_model::metadata::records::registration::Registrations;
@@ -73,9 +76,10 @@ pub struct ClusterSetup {
     config: ClusterConfig,
     identity: Identity,
     last_index: Index,
-    /// The address on which the reactor listens until the shards take over.
-    address: SocketAddr,
-    security: Arc<ListenerSecurity>,
+    /// The listeners for nodes, on which the reactor listens until the shards take over.
+    addresses: Vec<(ListenerId, SocketAddr)>,
+    /// The security settings of all listeners, indexed by [`ListenerId`].
+    security: Vec<Arc<ListenerSecurity>>,
     requests: Receiver<ClusterRequest>,
     client: ClusterClient,
     events: Sender<ClusterEvent>,
@@ -99,7 +103,14 @@ pub struct ClusterHandles {
 
 /// A handle for sending requests to the cluster reactor from any thread.
 #[derive(Debug, Clone)]
-pub struct ClusterClient(Sender<ClusterRequest>, Arc<LastDisconnect>);
+pub struct ClusterClient(Sender<ClusterRequest>, Arc<Published>);
+
+/// The state that the cluster reactor publishes to the other threads.
+#[derive(Debug, Default)]
+struct Published {
+    disconnect: LastDisconnect,
+    disk_allowance_ms: AtomicU64,
+}
 
 /// The node whose connection was lost most recently, and when. Shards read this on every `Metadata` request;
 /// writes are rare.
@@ -115,8 +126,8 @@ impl ClusterSetup {
     /// is a random id generated at each startup.
     pub fn new(
         config: ClusterConfig,
-        address: SocketAddr,
-        security: Arc<ListenerSecurity>,
+        addresses: Vec<(ListenerId, SocketAddr)>,
+        security: Vec<Arc<ListenerSecurity>>,
         DataDirState { disk, origin, last_index }: DataDirState,
         node: Option<NodeId>,
         shards: u32,
@@ -143,7 +154,7 @@ impl ClusterSetup {
                 config,
                 identity,
                 last_index,
-                address,
+                addresses,
                 security,
                 requests,
                 client,
@@ -177,9 +188,9 @@ impl ClusterClient {
     ///
     /// If `has_magic` is set, [`MAGIC`] and nothing else has been read. Otherwise nothing has been read, and
     /// the listener has capacity left only for peers.
-    pub fn admit_peer(&self, stream: DetachedTransport, has_magic: bool) {
+    pub fn admit_peer(&self, stream: DetachedTransport, listener: ListenerId, has_magic: bool) {
         if self.0.len() < limits::HANDSHAKES_MAX {
-            self.request(ClusterRequest::AdmitPeer { stream, has_magic });
+            self.request(ClusterRequest::AdmitPeer { stream, listener, has_magic });
         }
     }
 
@@ -210,21 +221,31 @@ impl ClusterClient {
     /// Returns a node whose connection was lost a moment ago. It may have been killed, but it is not yet
     /// known everywhere whether it will be fenced.
     pub fn recently_disconnected(&self) -> Option<NodeId> {
-        let at_ns = self.1.at_ns.load(Ordering::Acquire);
+        let at_ns = self.1.disconnect.at_ns.load(Ordering::Acquire);
         let is_recent = u128::from(reactor::now().as_ns().saturating_sub(at_ns))
             < limits::FAILOVER_WAIT_TIMEOUT.as_nanos();
-        (at_ns > 0 && is_recent).then(|| NodeId(self.1.node.load(Ordering::Relaxed)))
+        (at_ns > 0 && is_recent).then(|| NodeId(self.1.disconnect.node.load(Ordering::Relaxed)))
     }
 
     fn record_disconnect(&self, node: NodeId) {
-        self.1.node.store(node.0, Ordering::Relaxed);
-        self.1.at_ns.store(reactor::now().as_ns(), Ordering::Release);
+        self.1.disconnect.node.store(node.0, Ordering::Relaxed);
+        self.1.disconnect.at_ns.store(reactor::now().as_ns(), Ordering::Release);
     }
 
     fn record_reconnect(&self, node: NodeId) {
         if self.recently_disconnected() == Some(node) {
-            self.1.at_ns.store(0, Ordering::Release);
+            self.1.disconnect.at_ns.store(0, Ordering::Release);
         }
+    }
+
+    /// Returns the time to add to a deadline that waits for a disk. It is zero unless the disks of most nodes are
+    /// slow (decision 0083).
+    pub fn disk_allowance(&self) -> Duration {
+        Duration::from_millis(self.1.disk_allowance_ms.load(Ordering::Relaxed))
+    }
+
+    fn set_disk_allowance(&self, allowance: Duration) {
+        self.1.disk_allowance_ms.store(allowance.as_millis() as u64, Ordering::Relaxed);
     }
 
     /// Stops the cluster reactor.
@@ -239,7 +260,7 @@ pub async fn run(setup: ClusterSetup) {
         config,
         identity,
         last_index,
-        address,
+        addresses,
         security,
         requests,
         client,
@@ -248,19 +269,24 @@ pub async fn run(setup: ClusterSetup) {
         bootstrapped,
     } = setup;
     let options = reactor::ListenOptions { reuse_port: true, backlog: limits::LISTEN_BACKLOG };
-    let listener = match TcpListener::bind(address, &options) {
-        Ok(listener) => Rc::new(listener),
-        Err(error) => return drop(bootstrapped.send(Err(format!("cannot listen on {address}: {error}")))),
-    };
     let local = Rc::new(LocalNode::new(Arc::new(config), security, RefCell::new(identity), last_index));
-    let links = Rc::new(PeerLinks::new(Rc::clone(&local), client, inbound));
-    reactor::spawn(Priority::Latency, "peers-accept", Rc::clone(&links).accept(Rc::clone(&listener)))
-        .detach();
+    let links = Rc::new(PeerLinks::new(Rc::clone(&local), client.clone(), inbound));
+    let mut listeners = Vec::new();
+    for (id, address) in addresses {
+        let listener = match TcpListener::bind(address, &options) {
+            Ok(listener) => Rc::new(listener),
+            Err(error) => {
+                return drop(bootstrapped.send(Err(format!("cannot listen on {address}: {error}"))));
+            }
+        };
+        listeners.push(Rc::clone(&listener));
+        reactor::spawn(Priority::Latency, "peers-accept", Rc::clone(&links).accept(id, listener)).detach();
+    }
     let bootstrap_node = Rc::clone(&local);
     let bootstrap_task =
         async move { drop(bootstrapped.send(bootstrap::bootstrap_or_join(&bootstrap_node).await)) };
     reactor::spawn(Priority::Latency, "bootstrap", bootstrap_task).detach();
     let Ok(ClusterRequest::Start(init)) = requests.recv().await else { return };
     links.activate(init.member);
-    QuorumDriver::new(*init, local, links, events, listener).run(&requests).await;
+    QuorumDriver::new(*init, local, links, client, events, listeners).run(&requests).await;
 }

@@ -231,14 +231,15 @@ impl<'a> ReaderTask<'a> {
         let (&FrameError::Length(length), false) = (error, self.queue.has_read_frame.get()) else {
             return report_frame_error(context, peer, error);
         };
-        if length != cluster::MAGIC || !context.config.accepts_peers_on(peer.session.borrow().listener) {
+        let listener = peer.session.borrow().listener;
+        if length != cluster::MAGIC || !context.config.accepts_peers_on(listener) {
             report_frame_error(context, peer, error);
             Box::pin(WrongProtocol::detect(length).send_hint(stream)).await;
         } else if let Some((replica_manager, transport)) =
             context.replica_manager.as_ref().zip(stream.detach().ok())
         {
             // The peer is another node. It waits for a response before it sends more.
-            replica_manager.cluster().admit_peer(transport, true);
+            replica_manager.cluster().admit_peer(transport, listener, true);
         }
     }
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::node_roles::{NEWEST, NodeRoles};
 use crate::config::cluster_timeouts::ClusterTimeouts;
 use crate::config::listener::{Listener, ListenerId, Protocol};
+use crate::config::security_transition::SecurityTransition;
 use crate::config::server::{ListenMode, ReplicaHosting, ServerSettings};
 use crate::limits::AUTO_UPGRADE_DELAY;
 
@@ -23,6 +24,8 @@ pub struct ClusterConfig {
     pub listener: ListenerId,
     /// The shared secret with which nodes authenticate each other.
     pub secret: Option<Secret>,
+    /// What else the node accepts while the secret or the inter-broker listener is being changed.
+    pub transition: SecurityTransition,
     /// If set, the node joins only the cluster with this ID.
     pub id: Option<String>,
     /// Whether a node that starts with an empty data directory declares its previous disk lost and replaces
@@ -53,6 +56,11 @@ impl fmt::Debug for Secret {
 }
 
 impl ClusterConfig {
+    /// Returns the inter-broker listener, followed by its alternate if there is one.
+    pub fn listeners(&self) -> impl Iterator<Item = ListenerId> {
+        std::iter::once(self.listener).chain(self.transition.alternate_listener)
+    }
+
     /// Builds the cluster configuration, or returns `None` for a standalone node. The error holds the name of
     /// the invalid setting and the reason.
     pub(super) fn from_settings(
@@ -107,6 +115,7 @@ impl ClusterConfig {
             nodes: list,
             listener,
             secret: secret.map_err(|reason| ("cluster.secret.file", reason))?,
+            transition: SecurityTransition::from_settings(server, listeners, listener)?,
             id: server.cluster_id.clone(),
             replace_lost_disk: server.replaces_lost_disk,
             voters: server.cluster_voters as usize,
@@ -137,7 +146,7 @@ pub fn normalize_address(entry: &str, port: u16) -> Option<String> {
     (is_name && port > 0).then(|| format!("{}:{port}", host.to_ascii_lowercase()))
 }
 
-fn read_secret(path: &str) -> Result<Secret, String> {
+pub(super) fn read_secret(path: &str) -> Result<Secret, String> {
     use std::io::Read as _;
 
     let (mut bytes, (min_len, max_len)) = (Vec::new(), SECRET_BYTES.into_inner());

@@ -200,7 +200,7 @@ struct Endpoint {
 }
 
 /// Builds the node's listeners from its settings. Kafka listeners come first. Controller listeners are
-/// skipped, except that one is the last Kafka listener if it is the inter-broker listener.
+/// skipped, except for the inter-broker listener and its alternate, which are then the last Kafka listeners.
 ///
 /// # Errors
 /// Fails if an address cannot be parsed or resolved, a name is duplicated, a security protocol is unknown, or
@@ -253,11 +253,9 @@ pub fn listeners(settings: &ServerSettings) -> Result<Vec<Listener>, ListenerErr
     if listeners.is_empty() {
         return Err(listener_error("listeners", "", "at least one listener for Kafka clients is required"));
     }
-    if let Some(name) = &settings.inter_broker_listener
-        && controllers.first().is_some_and(|controller| controller.eq_ignore_ascii_case(name))
-        && !settings.cluster.is_empty()
-    {
-        listeners.extend(controller_listener(settings));
+    if !settings.cluster.is_empty() {
+        let for_nodes = settings.inter_broker_listener.iter().chain(&settings.alternate_listener);
+        listeners.extend(for_nodes.filter_map(|name| named_controller_listener(settings, name)));
     }
     if let Some(name) = &settings.inter_broker_listener
         && !listeners.iter().any(|known| known.name.eq_ignore_ascii_case(name))
@@ -297,7 +295,12 @@ fn add_enabled_listeners(listeners: &mut Vec<Listener>, enabled: &[String]) -> R
 
 /// Returns the first of the controller listeners, or `None` if there is none or it is invalid.
 pub(super) fn controller_listener(settings: &ServerSettings) -> Option<Listener> {
-    let name = settings.controller_listener_names.first()?;
+    named_controller_listener(settings, settings.controller_listener_names.first()?)
+}
+
+/// Returns the listener `name`, or `None` unless it is a valid controller listener.
+fn named_controller_listener(settings: &ServerSettings, name: &str) -> Option<Listener> {
+    let name = settings.controller_listener_names.iter().find(|listed| listed.eq_ignore_ascii_case(name))?;
     let mut endpoints = settings.listeners.iter().filter_map(|text| parse_endpoint(text));
     let endpoint = endpoints.find(|endpoint| endpoint.name.eq_ignore_ascii_case(name))?;
     let protocol = match mapped_protocol(&endpoint, &settings.protocol_map) {

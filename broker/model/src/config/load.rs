@@ -84,6 +84,8 @@ impl Sources {
         warnings.extend(super::authorizer::warning(&settings).map(str::to_owned));
         let config = BrokerConfig::new(settings)?;
         warnings.extend(super::amqp::warning(&config.settings, &config.listeners));
+        let transitional = config.cluster.iter().flat_map(|cluster| cluster.transition.active_settings());
+        warnings.extend(transitional.map(|name| super::security_transition::reminder(name, "this node")));
         Ok(LoadedConfig { config, warnings })
     }
 
@@ -349,5 +351,7 @@ fn has_data(dir: &str) -> bool {
 
 #[cfg(test)]
 mod kafka_setups;
+#[cfg(test)]
+mod security_transitions;
 #[cfg(test)]
 mod tests;

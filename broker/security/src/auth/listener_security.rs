@@ -150,7 +150,7 @@ impl ListenerSecurity {
             warnings.push(format!("passwords or tokens are sent to {address} unencrypted; use SASL_SSL"));
         }
         let failure_delay = Duration::from_millis(settings.failure_delay_ms.into());
-        let is_inter_node = config.cluster.as_ref().is_some_and(|cluster| cluster.listener == id);
+        let is_inter_node = config.is_inter_node(id);
         let open = || open_certificates(&format!("listener {name}"), settings, is_inter_node, &mut warnings);
         let certificates =
             protocol.has_tls().then(open).transpose().map_err(|fault| scoped.config_error(fault))?;

@@ -200,7 +200,7 @@ async fn admit(
     let connections = &context.connections;
     // Never block the accept loop of the inter-node listener, because another node may be next in the
     // backlog.
-    let is_inter_node = context.config.cluster.as_ref().is_some_and(|cluster| cluster.listener == listener);
+    let is_inter_node = context.config.is_inter_node(listener);
     let mut wait = Duration::ZERO;
     match rate_limiter {
         Some(rate_limiter) if is_inter_node => wait = rate_limiter.reserve(reactor::now())?,
@@ -231,7 +231,7 @@ fn pass_to_cluster(context: &Context, listener: ListenerId, stream: Rc<TcpStream
         && context.config.accepts_peers_on(listener)
         && let Ok(transport) = Transport::plain(stream).detach()
     {
-        replica_manager.cluster().admit_peer(transport, false);
+        replica_manager.cluster().admit_peer(transport, listener, false);
     }
 }
 
