@@ -247,7 +247,10 @@ impl GroupRuntime {
         let response = self.submit(step)?;
         // Bound the wait: the request holds memory, and replicas may never return.
         let response = if self.partition.log.is_replicated() {
-            let timed = Box::pin(reactor::timeout(crate::limits::OFFSET_COMMIT_TIMEOUT, response));
+            let timed = Box::pin(reactor::timeout(
+                shard.disk_timeout(crate::limits::OFFSET_COMMIT_TIMEOUT),
+                response,
+            ));
             timed.await.map_err(|_| ErrorCode::CoordinatorNotAvailable)?
         } else {
             response.await

@@ -6,6 +6,7 @@ mod on_demand;
 use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use broker_bucket::Bucket;
 use broker_filter::Filter;
@@ -72,6 +73,8 @@ pub struct Shard {
     pub log_limiter: LogRateLimiter,
     /// The rejected batches of idempotent producers, which later batches must not overtake.
     pub rejected_batches: RejectedBatches,
+    /// The extra time that [`Self::disk_timeout`] grants. It is zero unless most nodes of a cluster have slow disks.
+    pub disk_allowance: Cell<Duration>,
     /// The bytes of flagged batches that were appended since the disk became full. See [`Self::append_flagged`].
     reserve_used: Cell<usize>,
     image: RefCell<Arc<MetadataImage>>,
@@ -125,6 +128,7 @@ impl Shard {
             fetch_backoff: FetchBackoff::default(),
             log_limiter: LogRateLimiter::default(),
             rejected_batches: RejectedBatches::default(),
+            disk_allowance: Cell::default(),
             reserve_used: Cell::new(0),
             image: RefCell::new(image),
             image_changed: Notify::new(),
@@ -133,6 +137,11 @@ impl Shard {
             remote_reader: OnceCell::new(),
             store,
         }
+    }
+
+    /// Extends a timeout for something that waits for disks, such as a commit, while they are slow (decision 0083).
+    pub fn disk_timeout(&self, timeout: Duration) -> Duration {
+        timeout + self.disk_allowance.get()
     }
 
     /// Connects the shard to the node's object storage, with a cache of `cache_bytes` bytes for tiered records.

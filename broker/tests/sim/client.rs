@@ -18,6 +18,7 @@ pub(crate) struct Disconnected;
 
 pub(crate) struct Client {
     pub(crate) address: SocketAddr,
+    pub(crate) response_timeout: Duration,
     name: Str,
     stream: Option<TcpStream>,
     next_correlation_id: i32,
@@ -25,7 +26,13 @@ pub(crate) struct Client {
 
 impl Client {
     pub(crate) fn new(address: SocketAddr, name: &str) -> Self {
-        Self { address, name: Str::from(name.to_owned()), stream: None, next_correlation_id: 1 }
+        Self {
+            address,
+            response_timeout: RESPONSE_TIMEOUT,
+            name: Str::from(name.to_owned()),
+            stream: None,
+            next_correlation_id: 1,
+        }
     }
 
     pub(crate) fn is_connected(&self) -> bool {
@@ -91,7 +98,7 @@ impl Client {
     async fn read_exact(&mut self, count: usize) -> Result<Bytes, Disconnected> {
         let stream = self.stream.as_ref().ok_or(Disconnected)?;
         let receiving = stream.recv_into(BytesMut::with_capacity(count), count);
-        let received = match reactor::timeout(RESPONSE_TIMEOUT, receiving).await {
+        let received = match reactor::timeout(self.response_timeout, receiving).await {
             Ok((Ok(len), bytes)) if len == count => Ok(bytes.freeze()),
             Ok(_) | Err(_) => Err(Disconnected),
         };

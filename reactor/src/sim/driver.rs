@@ -50,7 +50,14 @@ impl Driver {
     /// Starts an operation that completes after a simulated disk latency.
     fn on_disk(&self, resources: OpResources, event: impl FnOnce(OpId) -> Event) -> Op {
         let id = self.begin(resources);
-        self.world.schedule_after_disk_latency(self.machine.disk_delay_ns.get(), event(id));
+        let event = event(id);
+        let sync_delay_ns = match event {
+            Event::Sync { .. } | Event::SyncFileSystem { .. } | Event::Write { is_dsync: true, .. } => {
+                self.machine.sync_delay_ns.get()
+            }
+            _ => 0,
+        };
+        self.world.schedule_after_disk_latency(self.machine.disk_delay_ns.get() + sync_delay_ns, event);
         Op::new(id)
     }
 

@@ -68,6 +68,12 @@ impl Simulation {
         self.world.machine(machine.0).disk_delay_ns.set(delay.as_nanos() as u64);
     }
 
+    /// Adds `delay` to every later sync on a machine's disk. For blocking syncs, see
+    /// [`take_blocked_time`](super::take_blocked_time).
+    pub fn delay_syncs(&self, machine: MachineId, delay: Duration) {
+        self.world.machine(machine.0).sync_delay_ns.set(delay.as_nanos() as u64);
+    }
+
     /// Steps a machine's wall clock to `skew_ms` ahead of the others, and makes it gain `drift_ppm`
     /// microseconds per second from now on.
     ///

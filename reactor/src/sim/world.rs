@@ -88,6 +88,10 @@ pub(crate) struct Machine {
     pub(super) is_paused: Cell<bool>,
     /// The extra latency of each disk operation.
     pub(super) disk_delay_ns: Cell<u64>,
+    /// The extra latency of each sync.
+    pub(super) sync_delay_ns: Cell<u64>,
+    /// The extra latency of the blocking syncs that their caller has not waited for yet.
+    pub(super) blocked_ns: Cell<u64>,
     pub(super) wall_clock: Cell<WallClock>,
 }
 
@@ -103,6 +107,8 @@ impl Machine {
             is_off: Cell::new(false),
             is_paused: Cell::new(false),
             disk_delay_ns: Cell::new(0),
+            sync_delay_ns: Cell::new(0),
+            blocked_ns: Cell::new(0),
             wall_clock: Cell::default(),
         }
     }
@@ -365,7 +371,8 @@ impl World {
         match (pair.1, &result) {
             // The linked sync starts when the write has completed.
             (Some(op), Ok(())) => {
-                self.schedule_after_disk_latency(0, Event::Sync { reactor: key, op, handle, up_to });
+                let sync = Event::Sync { reactor: key, op, handle, up_to };
+                self.schedule_after_disk_latency(machine.sync_delay_ns.get(), sync);
             }
             (Some(op), Err(_)) => {
                 self.schedule_soon(Event::Finish { reactor: key, op, result: -libc::ECANCELED });

@@ -133,11 +133,16 @@ impl GroupRuntime {
         QueueStamp { epoch: self.epoch.0, offset: self.partition.high_watermark() - 1 }
     }
 
+    /// See [`Shard::disk_timeout`](broker_shard::shard::Shard::disk_timeout).
+    pub(super) fn disk_timeout(&self, timeout: std::time::Duration) -> std::time::Duration {
+        self.shared.shard.as_ref().map_or(timeout, |shard| shard.disk_timeout(timeout))
+    }
+
     async fn change_queues(
         self: &Rc<Self>,
         step: impl FnOnce(&mut GroupCoordinator<Token>, Token, Now) -> Outputs<Token>,
     ) -> Result<(), GroupError> {
-        let reply = reactor::timeout(limits::OFFSET_COMMIT_TIMEOUT, self.call(step)).await;
+        let reply = reactor::timeout(self.disk_timeout(limits::OFFSET_COMMIT_TIMEOUT), self.call(step)).await;
         match reply.map_err(|_| ErrorCode::CoordinatorNotAvailable)?? {
             Reply::Queues(outcome) => outcome,
             _ => Err(ErrorCode::UnknownServerError.into()),
@@ -149,7 +154,7 @@ impl GroupRuntime {
         &self,
         condition: impl Fn(&GroupCoordinator<Token>) -> bool,
     ) -> Result<bool, ErrorCode> {
-        let deadline = reactor::now() + limits::QUEUE_CHANGE_TIMEOUT;
+        let deadline = reactor::now() + self.disk_timeout(limits::QUEUE_CHANGE_TIMEOUT);
         poll(|| match self.check_serving().map(|()| condition(&self.coordinator.borrow())) {
             Ok(false) if reactor::now() < deadline => None,
             outcome => Some(outcome),

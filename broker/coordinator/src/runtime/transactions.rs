@@ -120,7 +120,7 @@ impl GroupRuntime {
             }
             Ok(Reply::OffsetCommit(response))
         };
-        reactor::timeout(OFFSET_COMMIT_TIMEOUT, self.run_exclusive(writer, commit))
+        reactor::timeout(self.disk_timeout(OFFSET_COMMIT_TIMEOUT), self.run_exclusive(writer, commit))
             .await
             .unwrap_or(Err(ErrorCode::CoordinatorNotAvailable))
     }

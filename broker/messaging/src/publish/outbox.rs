@@ -120,7 +120,8 @@ impl Outbox {
         let next = || self.waiting.borrow_mut().pop_front();
         while let Some(PendingBatch { records, claims, client, created }) = next() {
             // A batch that waits behind others does not time out while the target makes progress.
-            let deadline = created.max(self.last_response.get()) + PUBLISH_TIMEOUT;
+            let deadline =
+                created.max(self.last_response.get()) + messaging.context.shard.disk_timeout(PUBLISH_TIMEOUT);
             let result = self.deliver(&messaging, records, client, deadline).await;
             self.in_flight_bytes.set(0);
 

@@ -21,6 +21,8 @@ use crate::limits::{QUORUM_CANDIDACY_STAGGER, QUORUM_HEARTBEAT_INTERVAL, QUORUM_
 pub struct TimedRaft {
     /// The state machine. Pass incoming messages to [`Self::receive`] rather than to it directly.
     pub raft: Raft,
+    /// The extra time that an election gets because the disks are slow (decision 0083).
+    pub disk_allowance: Duration,
     timeouts: ClusterTimeouts,
     /// When the election timer was last reset. See [`Self::election_due`].
     timer_start: Instant,
@@ -47,6 +49,7 @@ impl TimedRaft {
         Self {
             leaderless_terms: (raft.term(), 0),
             raft,
+            disk_allowance: Duration::ZERO,
             timeouts,
             timer_start: now,
             jitter: random,
@@ -143,12 +146,13 @@ impl TimedRaft {
 
     /// Returns when this member gives up on its leader or on the election in progress.
     fn election_due(&self) -> Instant {
-        let timeout = match self.raft.leader() {
-            Some(_) => self.timeouts.fetch,
-            None => self.timeouts.election_attempt(self.leaderless_terms.1),
+        let (timeout, allowance) = match self.raft.leader() {
+            // Heartbeats do not wait for a disk.
+            Some(_) => (self.timeouts.fetch, Duration::ZERO),
+            None => (self.timeouts.election_attempt(self.leaderless_terms.1), self.disk_allowance),
         };
         let jitter = Duration::from_micros(self.jitter % timeout.as_micros() as u64);
-        self.timer_start + self.candidacy_delay.unwrap_or(timeout + jitter)
+        self.timer_start + self.candidacy_delay.unwrap_or(timeout + allowance + jitter)
     }
 
     /// Updates `leaderless_terms`. A jump over several terms counts as one, because a member that was away

@@ -98,7 +98,11 @@ impl Mqtt {
         match request {
             Request::Sessions(index, request) => Box::pin(async move {
                 let coordinator = self.coordinators.get(index)?;
-                let response = reactor::timeout(REQUEST_TIMEOUT, coordinator.serve(request)).await;
+                let response = reactor::timeout(
+                    self.messaging.context.shard.disk_timeout(REQUEST_TIMEOUT),
+                    coordinator.serve(request),
+                )
+                .await;
                 response.ok()?.map(Response::Sessions)
             }),
             Request::Retained(request) => {

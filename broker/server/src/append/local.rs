@@ -60,7 +60,7 @@ pub async fn append(
         Ok(staged)
     };
     let timed_out = Err(LocalAppendError::Other(ErrorCode::RequestTimedOut));
-    reactor::timeout(APPEND_TIMEOUT, attempt).await.unwrap_or(timed_out)
+    reactor::timeout(context.shard.disk_timeout(APPEND_TIMEOUT), attempt).await.unwrap_or(timed_out)
 }
 
 /// Returns the options for a batch of `batch_bytes` bytes that the broker has built.

@@ -87,7 +87,7 @@ pub(super) async fn serve(
             let owner = Owner::load(context, partition.into()).await?;
             apply(context, &owner, group, command).await
         };
-        let result = reactor::timeout(COMMAND_TIMEOUT, applied).await;
+        let result = reactor::timeout(context.shard.disk_timeout(COMMAND_TIMEOUT), applied).await;
         result.unwrap_or(Err(ErrorCode::RequestTimedOut)).map_err(i16::from)
     };
     join_all(commands.into_iter().map(run)).await

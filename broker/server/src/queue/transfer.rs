@@ -41,7 +41,9 @@ pub(crate) async fn append_once(
 /// Serves [`append_once`] on the shard that leads the target.
 pub(super) async fn serve(context: &Context, target: PartitionId, batch: Bytes) -> Result<(), ErrorCode> {
     let partition = context.shard.partition(target).ok_or(ErrorCode::NotLeaderOrFollower)?;
-    let appended = reactor::timeout(APPEND_TIMEOUT, append(context, &partition, batch)).await;
+    let appended =
+        reactor::timeout(context.shard.disk_timeout(APPEND_TIMEOUT), append(context, &partition, batch))
+            .await;
     appended.unwrap_or(Err(ErrorCode::RequestTimedOut))
 }
 

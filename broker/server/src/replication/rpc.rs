@@ -208,7 +208,7 @@ impl ReplicaManager {
     }
 
     async fn run_channel(self: Rc<Self>, to: Peer, channel: Rc<OutgoingChannel>) {
-        let timeout = self.timeouts.scale(HEARTBEAT_TIMEOUT);
+        let timeout = self.timeouts.configured.scale(HEARTBEAT_TIMEOUT);
         let mut dial = pin!(self.cluster.dial(self.shard.index, to, ConnectionKind::Rpc));
         // Let the callers retry through a relay, but do not abandon a slow dial: the next would be no faster.
         let stream = loop {

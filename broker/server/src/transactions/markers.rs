@@ -107,7 +107,8 @@ pub async fn write(
                 .await
         })
     };
-    let (mut outcomes, mut timeout) = (Vec::with_capacity(partitions.len()), MARKER_TIMEOUT);
+    let (mut outcomes, mut timeout) =
+        (Vec::with_capacity(partitions.len()), owner.shard.disk_timeout(MARKER_TIMEOUT));
     for chunk in partitions.chunks(CONCURRENT_MARKERS_MAX) {
         let results = join_all(chunk.iter().map(|target| reactor::timeout(timeout, mark(target)))).await;
         if results.iter().any(Result::is_err) {

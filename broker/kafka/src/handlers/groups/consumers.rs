@@ -91,7 +91,10 @@ async fn forward_heartbeat(
         groups.heartbeat_as(group_type, &caller, &session, &body, token, now)
     };
     // Bound the wait, because replicas may never return. The client retries and stays a member.
-    let call = reactor::timeout(limits::OFFSET_COMMIT_TIMEOUT, call_and_park(context, request, &group, step));
+    let call = reactor::timeout(
+        context.shard.disk_timeout(limits::OFFSET_COMMIT_TIMEOUT),
+        call_and_park(context, request, &group, step),
+    );
     match call.await.map_err(|_| ErrorCode::CoordinatorNotAvailable)?? {
         Reply::ConsumerHeartbeat(response) => Ok(response),
         _ => Err(ErrorCode::UnknownServerError.into()),

@@ -327,7 +327,11 @@ pub async fn leave(
     }
     // A consumer group responds only once the change is durable, and the client's own load can delay that.
     let is_parked = request.park(context, request.frame_bytes + 2 * request.body.heap_bytes());
-    let timeout = if is_parked { limits::OFFSET_COMMIT_TIMEOUT } else { limits::PARK_FAILED_READ_TIMEOUT };
+    let timeout = if is_parked {
+        context.shard.disk_timeout(limits::OFFSET_COMMIT_TIMEOUT)
+    } else {
+        limits::PARK_FAILED_READ_TIMEOUT
+    };
     let mut members = VecDeque::from(std::mem::take(&mut body.members));
     let mut results = Vec::with_capacity(members.len());
     loop {

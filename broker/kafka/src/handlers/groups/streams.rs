@@ -58,7 +58,10 @@ async fn forward_heartbeat(
         groups.streams_heartbeat(&caller, &body, token, now)
     };
     // Bound the wait, because replicas may never return. The client retries and stays a member.
-    let call = reactor::timeout(limits::OFFSET_COMMIT_TIMEOUT, call_and_park(context, request, &group, step));
+    let call = reactor::timeout(
+        context.shard.disk_timeout(limits::OFFSET_COMMIT_TIMEOUT),
+        call_and_park(context, request, &group, step),
+    );
     let Reply::StreamsHeartbeat(reply) = call.await.map_err(|_| ErrorCode::CoordinatorNotAvailable)?? else {
         return Err(ErrorCode::UnknownServerError.into());
     };
@@ -119,10 +122,13 @@ async fn create_internal_topics(
     };
     let (control, commands) = (request.control(context), topics.iter().map(command).collect());
     // The member must get its response even if the controller is unavailable. Its next heartbeat retries.
-    let outcomes = reactor::timeout(limits::OFFSET_COMMIT_TIMEOUT, control.propose(commands, Mode::Apply))
-        .await
-        .map_err(|_| "Creating them timed out.".to_owned())?
-        .map_err(|error| format!("Creating them failed: {}", error.message))?;
+    let outcomes = reactor::timeout(
+        context.shard.disk_timeout(limits::OFFSET_COMMIT_TIMEOUT),
+        control.propose(commands, Mode::Apply),
+    )
+    .await
+    .map_err(|_| "Creating them timed out.".to_owned())?
+    .map_err(|error| format!("Creating them failed: {}", error.message))?;
     for (topic, outcome) in topics.iter().zip(outcomes) {
         if let Some(error) = outcome.err().filter(|error| error.code != ErrorCode::TopicAlreadyExists) {
             if context.shard.log_limiter.allows() {

@@ -67,7 +67,7 @@ impl Acknowledgements {
         let timeout = if request.permit.has_working_memory() {
             limits::PARK_FAILED_PRODUCE_TIMEOUT
         } else {
-            limits::ACKNOWLEDGEMENT_TIMEOUT
+            context.shard.disk_timeout(limits::ACKNOWLEDGEMENT_TIMEOUT)
         };
         let (caller, consumer) = (request.caller(context), &session.consumer);
         let results =

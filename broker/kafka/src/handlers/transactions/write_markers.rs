@@ -35,7 +35,10 @@ pub async fn handle(
             .authorize_cluster(Access::ClusterAction)
             .or_else(|_| view.authorize_cluster(Access::Alter))
     });
-    let (allowed, deadline) = (allowed.map_err(|denied| denied.code), reactor::now() + OFFSET_COMMIT_TIMEOUT);
+    let (allowed, deadline) = (
+        allowed.map_err(|denied| denied.code),
+        reactor::now() + context.shard.disk_timeout(OFFSET_COMMIT_TIMEOUT),
+    );
     let mut markers = Vec::with_capacity(body.markers.len());
     for requested in body.markers {
         let allowed =
