@@ -220,8 +220,8 @@ fn start(
         warn!(%error, "failed to raise the open file limit");
     }
     log_warnings(&Broker::prepare(&mut loaded.config)?, style);
-    info!(backend = %loaded.config.server.io_backend.word(), "I/O backend selected");
     let broker = Broker::start(loaded.config.clone())?;
+    info!(backend = %loaded.config.server.io_backend.word(), "I/O backend selected");
     signals.serving.store(true, Ordering::SeqCst);
     Ok((broker, loaded.config, signals))
 }

@@ -654,9 +654,8 @@ fn wait_for_address_ends_on_live_broker_or_signal() {
     // This port is bound but never responds, like that of a process that was just killed.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let mut waiting = start(&silent.local_addr().unwrap().to_string());
-    let mut line = String::new();
-    BufReader::new(waiting.stderr.take().unwrap()).read_line(&mut line).unwrap();
-    assert!(line.contains("listener address is in use; waiting for it"), "{line}");
+    let mut lines = BufReader::new(waiting.stderr.take().unwrap()).lines();
+    assert!(lines.any(|line| line.unwrap().contains("listener address is in use; waiting for it")));
     send_signal("TERM", &waiting);
     assert!(waiting.wait().unwrap().success());
 }

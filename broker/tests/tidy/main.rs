@@ -169,11 +169,11 @@ const STORAGE_LAYERS: [&[&str]; 13] = [
     &["segments", "cache_files"],
     &["read", "writeback"],
     &["checkpointer", "incremental_free", "deletion", "sweep", "lost_segments"],
-    &["maintenance", "freeze", "recovery", "dir_check"],
+    &["maintenance", "freeze", "recovery"],
     &["append", "truncate", "log_start", "retention", "log", "skip_corrupt"],
     &["compaction", "verify", "scrub", "flagged", "tiered", "memory_logs"],
     &["store"],
-    &["resharding", "disks", "hold"],
+    &["resharding", "disks", "hold", "dir_check"],
 ];
 
 fn check_layers(crate_name: &str, layers: &[&[&str]], all: &[(String, String)]) {
