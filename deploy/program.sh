@@ -18,3 +18,9 @@ need() {
         command -v "$command" >/dev/null || { echo "$0 requires $command; see deploy/README.md" >&2; exit 1; }
     done
 }
+
+# Copies the shared libraries of the given programs into a root file system. A static binary has none.
+# Usage: copy_libraries ROOT_DIR PROGRAM...
+copy_libraries() {
+    { ldd "${@:2}" || true; } | sed -n 's|^\s[^/]*\(/[^ ]*\).*|\1|p' | sort -u | xargs -r cp --parents -t "$1"
+}
