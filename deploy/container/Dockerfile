@@ -1,7 +1,6 @@
 # Builds the Corelane image: docker build -f deploy/container/Dockerfile -t corelane .
 #
-# The container needs a seccomp profile that allows io_uring, and a data volume whose file system supports
-# O_DIRECT. See deploy/README.md.
+# The container needs no security options: the broker uses epoll where io_uring is blocked. See deploy/README.md.
 
 # Selects the stage that provides the binary. "compiled" builds it from source. "prebuilt" takes the file
 # `corelane` from the build context, where deploy/container/build puts it.
@@ -30,7 +29,7 @@ RUN apt-get update \
     && rm -rf /var/lib/apt/lists/* \
     && useradd --uid 9092 --home-dir /var/lib/corelane --create-home corelane
 COPY --from=binary /corelane /usr/local/bin/corelane
-# The Helm chart's init container copies this profile to the Kubernetes node.
+# With ioUring.enabled, the Helm chart copies this profile to the Kubernetes node.
 COPY deploy/container/seccomp.json /usr/share/corelane/seccomp.json
 USER 9092:9092
 WORKDIR /var/lib/corelane

@@ -7,7 +7,7 @@ x-node: &node
   pull_policy: never
   restart: unless-stopped
   stop_grace_period: 60s
-  security_opt: ["seccomp=seccomp.json", no-new-privileges]
+  security_opt: [no-new-privileges]
   cap_drop: [ALL]
   read_only: true
   tmpfs: [/tmp]
@@ -17,7 +17,6 @@ x-settings: &settings
   CORELANE_CLUSTER: node-1,node-2,node-3
   CORELANE_CONSOLE: open
   CORELANE_CORES: "1"
-  CORELANE_CORES_PIN: "false"
   CORELANE_MIN_INSYNC_REPLICAS: "2"
   CORELANE_LISTENERS: INSIDE://:9092,HOST://:19092
   CORELANE_LISTENER_SECURITY_PROTOCOL_MAP: INSIDE:PLAINTEXT,HOST:PLAINTEXT

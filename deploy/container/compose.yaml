@@ -10,7 +10,7 @@ services:
     build: {context: ../.., dockerfile: deploy/container/Dockerfile}
     restart: unless-stopped
     stop_grace_period: 60s
-    security_opt: ["seccomp=seccomp.json", no-new-privileges]
+    security_opt: [no-new-privileges]
     cap_drop: [ALL]
     read_only: true
     tmpfs: [/tmp]
@@ -18,7 +18,6 @@ services:
     environment:
       CORELANE_CONSOLE: open
       CORELANE_CORES: "1"
-      CORELANE_CORES_PIN: "false"
       CORELANE_LISTENERS: HOST://:9092,INSIDE://:19092
       CORELANE_ADVERTISED_LISTENERS: HOST://localhost:9092,INSIDE://corelane:19092
       CORELANE_LISTENER_SECURITY_PROTOCOL_MAP: HOST:PLAINTEXT,INSIDE:PLAINTEXT

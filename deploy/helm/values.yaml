@@ -7,15 +7,17 @@ imagePullSecrets: []
 nodes: 3
 # Number of shards per node. Request the same number of CPUs below.
 cores: 2
+# The memory limit defaults to the request. The broker derives its memory budgets from that limit.
 resources:
   requests: {cpu: "2", memory: 4Gi}
 storage:
   size: 100Gi
-  # Storage class, or empty for the default class. The file system must support O_DIRECT.
+  # Storage class, or empty for the default class. Prefer block storage with ext4 or XFS.
   className: ""
 
 # Broker settings (see docs/reference/configuration.md), which override the chart's defaults.
-# $(POD) expands to the pod name. Add cluster.id here once the cluster has formed.
+# $(POD) expands to the pod name, and $(ZONE) to its topology.kubernetes.io/zone label, if it has one.
+# Add cluster.id here once the cluster has formed.
 settings: {}
 # Sources of CORELANE_* environment variables, for example [{secretRef: {name: ...}}]. Use them for settings
 # that contain passwords, and for the credentials of the `corelane` CLI inside the pod.
@@ -26,19 +28,34 @@ mountSecrets: []
 # If empty, the chart generates one and keeps it across `helm upgrade`. Set this when you use `helm template`
 # or Argo CD, which would generate a new secret on every run.
 clusterSecret: ""
+# Name of a second such Secret, which the nodes also accept. Set it only while you rotate the secret.
+alternateClusterSecret: ""
+# Name of an existing ServiceAccount for the brokers, for example one that has access to a bucket.
+serviceAccountName: ""
 
 # The first administrator, and the name of a Secret whose "password" key holds its password. The user is created only
 # if the cluster has no users. AMQP, MQTT and STOMP clients always need a user.
 admin:
   user: admin
   secret: ""
+  # Set to false to enable those protocols without admin.secret, if you create their users in another way.
+  required: true
 
 tls:
   # Name of a Secret with the keys tls.crt, tls.key and ca.crt, as cert-manager creates it. If set, every protocol and
   # the traffic between nodes use TLS, all clients need a password, and ACLs apply. This requires admin.secret, which
-  # must stay current, because terminating pods log in with it. Set it at the first install: nodes with and without
-  # TLS cannot reach each other. The certificate must cover *.RELEASE-nodes.NAMESPACE.svc and the names that clients use.
+  # must stay current, because terminating pods log in with it. The certificate must cover
+  # *.RELEASE-nodes.NAMESPACE.svc and the names that clients use. To add or remove it later, reinstall the release.
   secret: ""
+
+nodeTls:
+  # Name of a Secret like tls.secret. If set, the nodes have their own TLS listener on port 9192, whatever clients use.
+  secret: ""
+  # In a running cluster, go through all three modes, with one `helm upgrade` each:
+  #   accept   nodes accept each other on both ports, and connect to the client port
+  #   prefer   nodes accept each other on both ports, and connect to port 9192
+  #   require  nodes use only port 9192
+  mode: require
 
 # Further protocols for the pods and the client service. Without tls.secret or an authorizer in `settings`, Kafka and
 # HTTP clients can read and write every queue. Set a port only to match listeners that you define in `settings`.
@@ -65,18 +82,49 @@ http:
   # Further options, for example [--allow-origin=https://shop.example].
   args: []
 
-seccomp:
-  # If true, an init container that runs as root installs the seccomp profile through a hostPath volume.
-  # If false, install deploy/container/seccomp.json yourself as corelane/seccomp.json in the directory below.
-  # The pods then meet the "restricted" Pod Security Standard.
-  install: true
+# Access from outside Kubernetes. The service RELEASE always stays internal.
+service:
+  # LoadBalancer or NodePort adds the service RELEASE-external.
+  type: ClusterIP
+  # The protocols of that service, as far as they are enabled. You can add "management". Without tls.secret,
+  # passwords cross the network unencrypted.
+  protocols: [amqp, mqtt, stomp]
+  # If set, Kafka is exposed too, on port 9094. This requires tls.secret and the type LoadBalancer. Each pod gets a
+  # service POD-external and advertises the name POD.DOMAIN, which must resolve to that service.
+  kafkaDomain: ""
+  # Annotations of the external services. $(NAME) expands to RELEASE or POD, for example in a name for ExternalDNS.
+  annotations: {}
+  loadBalancerSourceRanges: []
+  # Local preserves the addresses of clients, which connection limits and ACLs use.
+  externalTrafficPolicy: Local
+
+serviceMonitor:
+  # If true, a ServiceMonitor tells the Prometheus Operator to scrape every broker.
+  enabled: false
+  # The labels by which your Prometheus selects ServiceMonitors.
+  labels: {}
+  interval: 15s
+  # For an admin.listener that uses HTTPS.
+  tlsConfig: {}
+
+ioUring:
+  # If false, the pods use the runtime's default seccomp profile, and the broker uses epoll if that blocks io_uring.
+  # If true, they use Corelane's profile, and the broker requires io_uring.
+  enabled: false
+  # If true, an init container that runs as root installs that profile through a hostPath volume, which only the
+  # "privileged" Pod Security Standard allows. If false, install deploy/container/seccomp.json on every machine
+  # yourself, as corelane/seccomp.json in the directory below.
+  installProfile: true
   # The kubelet's seccomp profile directory.
-  folder: /var/lib/kubelet/seccomp
+  profileDirectory: /var/lib/kubelet/seccomp
 
 # Schedules each pod on a different Kubernetes node. Disable this only for testing.
 spread: true
+# Spreads the pods evenly over zones: preferred, required or none. With "required", a pod stays pending otherwise.
+zoneSpread: preferred
 # Maximum time that a terminating pod waits until `corelane cluster may-stop` reports that it is safe to stop.
 terminationGracePeriodSeconds: 900
 podAnnotations: {}
+podLabels: {}
 nodeSelector: {}
 tolerations: []

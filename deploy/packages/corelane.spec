@@ -14,7 +14,7 @@ Provides: user(corelane) group(corelane)
 
 %description
 Corelane syncs every record to disk before acknowledging it.
-It requires Linux 6.1 or later with io_uring.
+It requires Linux 6.1 or later.
 
 %install
 cp -a "%{tree}/." "%{buildroot}"

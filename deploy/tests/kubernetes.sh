@@ -46,7 +46,8 @@ start_control_plane() {
     daemon etcd --data-dir /run/etcd
     daemon kube-apiserver --etcd-servers http://127.0.0.1:2379 --cert-dir certificates --token-auth-file tokens \
         --service-account-{key,signing-key}-file=accounts.key --service-account-issuer test --advertise-address $NODE_IP \
-        --service-cluster-ip-range 10.20.0.0/24 --kubelet-preferred-address-types InternalIP
+        --service-cluster-ip-range 10.20.0.0/24 --kubelet-preferred-address-types InternalIP \
+        --feature-gates PodTopologyLabelsAdmission=true
     retry kubectl get --raw /readyz
     daemon kube-controller-manager --kubeconfig "$KUBECONFIG" --leader-elect=false --secure-port 0
     daemon kube-scheduler --kubeconfig "$KUBECONFIG" --leader-elect=false --secure-port 0
@@ -96,7 +97,8 @@ evictionHard: {memory.available: 1Mi}
 imageGCHighThresholdPercent: 100
 volumePluginDir: /run/volume-plugins
 END
-    daemon kubelet --config kubelet.yaml --kubeconfig "$KUBECONFIG" --node-ip $NODE_IP
+    daemon kubelet --config kubelet.yaml --kubeconfig "$KUBECONFIG" --node-ip $NODE_IP \
+        --node-labels topology.kubernetes.io/zone=zone-a
 }
 
 # Keeps the hosts file of dnsmasq in sync with the service endpoints. Usage: sync_dns_records DNSMASQ_PID

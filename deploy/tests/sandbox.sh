@@ -83,6 +83,29 @@ must_fail() { if "$@"; then echo "expected a failure: $*"; return 1; fi; }
 write_records() { seq 1000 | "$@" produce durable; }
 has_records() { "$@" consume durable --exit | sort -n >received && seq 1000 | cmp - received; }
 
+# Usage: uses_backend BACKEND COMMAND_PREFIX...
+uses_backend() { "${@:2}" status >status && grep -w "$1" status; }
+
+# Docker 25 and containerd 2 removed io_uring from their default seccomp profiles. To test that with older versions too,
+# this wraps runc and removes it from their long list of allowed calls. Corelane's profile has a separate rule for it.
+block_io_uring_by_default() {
+    need jq runc
+    cp "$(command -v runc)" /run/real-runc
+    cat >/run/wrapped-runc <<'END'
+#!/bin/sh
+for argument; do
+    if [ "${previous-}" = --bundle ]; then
+        jq '(.linux.seccomp.syscalls[]?.names | select(length > 3)) |= map(select(startswith("io_uring") | not))' \
+            "$argument/config.json" >"$argument/new.json" && mv "$argument/new.json" "$argument/config.json"
+    fi
+    previous=$argument
+done
+exec /run/real-runc "$@"
+END
+    chmod +x /run/wrapped-runc
+    mount --bind /run/wrapped-runc "$(command -v runc)"
+}
+
 daemon() { "$@" >"/var/log/$1.log" 2>&1 & }
 
 # Retries a command for up to 240 seconds, and prints the end of the daemon logs on timeout.
@@ -98,6 +121,7 @@ retry() {
 # $DEBIAN replaces the base image, so the test needs no registry.
 build_image() {
     need docker dockerd
+    block_io_uring_by_default
     # Prefer the Docker client that was installed with this daemon.
     PATH=$(dirname "$(command -v dockerd)")/../bin:$PATH
     echo '{}' >docker.json

@@ -3,30 +3,46 @@
 {{- if eq $nodes 2 }}{{ fail "nodes: a two-node cluster cannot fail over; use 1 node, or at least 3" }}{{ end }}
 {{- $image := required "image is required: build one as described in deploy/README.md" .Values.image }}
 {{- $domain := printf "%s-nodes.%s.svc" $name .Release.Namespace }}
-{{- $settings := dict "cores" .Values.cores "cores.pin" false "advertised.listeners" (printf "PLAINTEXT://$(POD).%s:9092" $domain) }}
+{{- $settings := dict "cores" .Values.cores "cores.pin" false }}
+{{- $settings = merge $settings (include "corelane.listenerSettings" . | fromYaml) }}
+{{- if .Values.ioUring.enabled }}{{ $_ := set $settings "io.backend" "io_uring" }}{{ end }}
+{{- $installsProfile := and .Values.ioUring.enabled .Values.ioUring.installProfile }}
 {{- if gt $nodes 1 }}
   {{- $hosts := list }}
   {{- range until $nodes }}{{ $hosts = append $hosts (printf "%s-%d.%s" $name . $domain) }}{{ end }}
   {{- $_ := set $settings "cluster" (join "," $hosts) }}
   {{- $_ := set $settings "cluster.secret.file" "/etc/corelane-cluster/secret" }}
+  {{- if .Values.alternateClusterSecret }}
+    {{- $_ := set $settings "cluster.secret.alternate.file" "/etc/corelane-alternate/secret" }}
+  {{- end }}
   {{- $_ := set $settings "min.insync.replicas" 2 }}
+{{- else if or .Values.alternateClusterSecret .Values.nodeTls.secret }}
+  {{- fail "alternateClusterSecret and nodeTls.secret require at least 3 nodes" }}
 {{- end }}
 {{- $protocols := list }}
 {{- range list "amqp" "mqtt" "stomp" }}
   {{- if (index $.Values .).enabled }}{{ $protocols = append $protocols . }}{{ end }}
 {{- end }}
 {{- if $protocols }}{{ $_ := set $settings "enable" (join "," $protocols) }}{{ end }}
-{{- if .Values.amqp.adminSecret }}{{ fail "amqp.adminSecret and amqp.adminUser are now admin.secret and admin.user" }}{{ end }}
 {{- $adminSecret := .Values.admin.secret }}
+{{- if and $protocols .Values.admin.required (not $adminSecret) }}
+  {{- fail (printf "%s clients need a user: set admin.secret, or admin.required=false if you create users yourself" (first $protocols)) }}
+{{- end }}
 {{- if .Values.tls.secret }}
   {{- if not $adminSecret }}{{ fail "tls.secret requires admin.secret, because every client must then log in" }}{{ end }}
-  {{- $_ := set $settings "listeners" "SASL_SSL://:9092" }}
-  {{- $_ := set $settings "advertised.listeners" (printf "SASL_SSL://$(POD).%s:9092" $domain) }}
   {{- $_ := set $settings "ssl.keystore.location" "/etc/corelane-tls/tls.crt" }}
   {{- $_ := set $settings "ssl.key.location" "/etc/corelane-tls/tls.key" }}
   {{- $_ := set $settings "ssl.truststore.location" "/etc/corelane-tls/ca.crt" }}
   {{- $_ := set $settings "authorizer.class.name" "StandardAuthorizer" }}
   {{- $_ := set $settings "super.users" (print "User:" .Values.admin.user) }}
+{{- end }}
+{{- /* The preStop hook asks the other pods on the client port, so it would stall a restart that changes its protocol. */}}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+  {{- $wasPlain := true }}
+  {{- range .spec.template.spec.volumes }}{{ if eq .name "tls" }}{{ $wasPlain = false }}{{ end }}{{ end }}
+  {{- if and (gt $nodes 1) (ne $wasPlain (empty $.Values.tls.secret)) }}
+    {{- fail "to add or remove tls.secret, uninstall the release and install it again, which keeps the data; nodeTls needs no downtime" }}
+  {{- end }}
 {{- end }}
 {{- if $adminSecret }}
   {{- $_ := set $settings "bootstrap.user.name" .Values.admin.user }}
@@ -36,7 +52,14 @@
   {{- if kindIs "map" $value }}{{ fail (printf "settings.%s: when using --set, escape each dot in a setting name as \\." $key) }}{{ end }}
   {{- $_ := set $settings $key (kindIs "slice" $value | ternary (join "," $value) $value) }}
 {{- end }}
-{{- $scheme := get $settings "admin.listener" | toString | hasPrefix "https://" | ternary "HTTPS" "HTTP" }}
+{{- $scheme := include "corelane.adminScheme" . | upper }}
+{{- $resources := .Values.resources | default dict | deepCopy }}
+{{- with ($resources.requests).memory }}{{ $resources = merge $resources (dict "limits" (dict "memory" .)) }}{{ end }}
+{{- /* Each of these Secrets that is set is mounted at /etc/corelane-KEY. */}}
+{{- $secrets := dict "admin" $adminSecret "tls" .Values.tls.secret "node-tls" .Values.nodeTls.secret }}
+{{- $_ := set $secrets "cluster" (.Values.clusterSecret | default (print $name "-cluster")) }}
+{{- $_ := set $secrets "alternate" .Values.alternateClusterSecret }}
+{{- range $key, $secret := $secrets }}{{ if not $secret }}{{ $_ := unset $secrets $key }}{{ end }}{{ end }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -51,12 +74,15 @@ spec:
     matchLabels: {{ include "corelane.labels" . }}
   template:
     metadata:
-      labels: {{ include "corelane.labels" . }}
+      labels: {{ merge (include "corelane.labels" . | fromYaml) .Values.podLabels | toJson }}
       annotations: {{ merge (dict "kubectl.kubernetes.io/default-container" "corelane") .Values.podAnnotations | toJson }}
     spec:
       # Service links would inject CORELANE_* variables, which the broker would read as settings.
       enableServiceLinks: false
       automountServiceAccountToken: false
+      {{- with .Values.serviceAccountName }}
+      serviceAccountName: {{ quote . }}
+      {{- end }}
       terminationGracePeriodSeconds: {{ int .Values.terminationGracePeriodSeconds }}
       imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
       nodeSelector: {{ toJson .Values.nodeSelector }}
@@ -69,15 +95,23 @@ spec:
               labelSelector:
                 matchLabels: {{ include "corelane.labels" . }}
       {{- end }}
+      {{- if ne .Values.zoneSpread "none" }}
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: {{ eq .Values.zoneSpread "required" | ternary "DoNotSchedule" "ScheduleAnyway" }}
+          labelSelector:
+            matchLabels: {{ include "corelane.labels" . }}
+      {{- end }}
       securityContext: {fsGroup: 9092, fsGroupChangePolicy: OnRootMismatch, seccompProfile: {type: RuntimeDefault}}
-      {{- if .Values.seccomp.install }}
+      {{- if $installsProfile }}
       initContainers:
         - name: seccomp
           image: {{ quote $image }}
           imagePullPolicy: {{ .Values.imagePullPolicy }}
           # Replace the file atomically, because another pod on the same host may be reading it.
           command: [sh, -ec, 'new=`mktemp -p /host`; cp /usr/share/corelane/seccomp.json "$new"; mv "$new" /host/seccomp.json']
-          resources: {{ toJson .Values.resources }}
+          resources: {{ toJson $resources }}
           securityContext: {runAsUser: 0, allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
           volumeMounts: [{name: seccomp, mountPath: /host}]
       {{- end }}
@@ -93,6 +127,7 @@ spec:
             {{- end }}
           env:
             - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+            - {name: ZONE, valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}}
             - {name: CORELANE_NODE_ID, valueFrom: {fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}}}
             {{- if .Values.tls.secret }}
             # These are for the `corelane` command inside the pod, which the preStop hook uses.
@@ -102,27 +137,31 @@ spec:
             - {name: CORELANE_SASL_PASSWORD_FILE, value: /etc/corelane-admin/password}
             {{- end }}
           envFrom: {{ toJson .Values.envFrom }}
-          resources: {{ toJson .Values.resources }}
+          resources: {{ toJson $resources }}
           securityContext:
             runAsNonRoot: true
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
+            {{- if .Values.ioUring.enabled }}
             seccompProfile: {type: Localhost, localhostProfile: corelane/seccomp.json}
+            {{- end }}
           ports:
             - {name: admin, containerPort: 9644}
             {{- range $protocol, $port := include "corelane.ports" . | fromYaml }}
             - {name: {{ $protocol }}, containerPort: {{ int $port }}}
             {{- end }}
+            {{- if .Values.service.kafkaDomain }}
+            - {name: kafka-external, containerPort: 9094}
+            {{- end }}
+            {{- if .Values.nodeTls.secret }}
+            - {name: nodes, containerPort: 9192}
+            {{- end }}
           volumeMounts:
             - {name: data, mountPath: /var/lib/corelane/data}
             - {name: tmp, mountPath: /tmp}
-            - {name: cluster, mountPath: /etc/corelane-cluster, readOnly: true}
-            {{- if $adminSecret }}
-            - {name: admin, mountPath: /etc/corelane-admin, readOnly: true}
-            {{- end }}
-            {{- if .Values.tls.secret }}
-            - {name: tls, mountPath: /etc/corelane-tls, readOnly: true}
+            {{- range $key, $secret := $secrets }}
+            - {name: {{ $key }}, mountPath: /etc/corelane-{{ $key }}, readOnly: true}
             {{- end }}
             {{- range $index, $secret := .Values.mountSecrets }}
             - {name: secret-{{ $index }}, mountPath: /etc/corelane/{{ $secret }}, readOnly: true}
@@ -151,23 +190,17 @@ spec:
           {{- end }}
       volumes:
         - {name: tmp, emptyDir: {}}
-        - name: cluster
-          secret: {secretName: {{ .Values.clusterSecret | default (print $name "-cluster") }}, defaultMode: 0440}
-        {{- if $adminSecret }}
-        - name: admin
-          secret: {secretName: {{ $adminSecret }}, defaultMode: 0440}
-        {{- end }}
-        {{- with .Values.tls.secret }}
-        - name: tls
-          secret: {secretName: {{ . }}, defaultMode: 0440}
+        {{- range $key, $secret := $secrets }}
+        - name: {{ $key }}
+          secret: {secretName: {{ quote $secret }}, defaultMode: 0440}
         {{- end }}
         {{- range $index, $secret := .Values.mountSecrets }}
         - name: secret-{{ $index }}
-          secret: {secretName: {{ $secret }}, defaultMode: 0440}
+          secret: {secretName: {{ quote $secret }}, defaultMode: 0440}
         {{- end }}
-        {{- if .Values.seccomp.install }}
+        {{- if $installsProfile }}
         - name: seccomp
-          hostPath: {path: {{ .Values.seccomp.folder }}/corelane, type: DirectoryOrCreate}
+          hostPath: {path: {{ .Values.ioUring.profileDirectory }}/corelane, type: DirectoryOrCreate}
         {{- end }}
   volumeClaimTemplates:
     - metadata: {name: data}
