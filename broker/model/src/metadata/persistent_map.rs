@@ -50,7 +50,18 @@ impl<K: Ord + Clone, V: Clone> PersistentMap<K, V> {
     }
 
     pub(super) fn get(&self, key: &K) -> Option<&V> {
-        self.root.seek(key).leaf.next().filter(|(found, _)| found == key).map(|(_, value)| value)
+        // Nodes are scanned linearly. They are rarely cached, and a binary search waits for each cache miss in turn.
+        let mut node = &*self.root;
+        loop {
+            match node {
+                Node::Leaf(entries) => {
+                    return entries.iter().find(|(found, _)| found == key).map(|(_, value)| value);
+                }
+                Node::Branch(children) => {
+                    node = &children[children[1..].iter().take_while(|(bound, _)| bound <= key).count()].1;
+                }
+            }
+        }
     }
 
     /// Returns the entries whose keys are at or above `key`.

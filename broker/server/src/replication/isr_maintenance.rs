@@ -362,8 +362,11 @@ fn adjust_isr(
     let stall_timeout = manager.timeouts.scale(stall_timeout);
     let fenced_timeout = manager.timeouts.configured.scale(FENCED_FOLLOWER_TIMEOUT);
     let should_remove = |view: &&FollowerView<'_>| {
-        // In an ISR of two, every commit needs both, so remove a fenced member at once.
-        let is_gone = view.fenced_for.is_some_and(|fenced_for| fenced_for >= fenced_timeout || members == 2);
+        // In an ISR of two, every commit needs both, so remove a fenced member at once. Otherwise the removal
+        // can wait until the elections of a large failover are done.
+        let is_gone = view.fenced_for.is_some_and(|fenced_for| {
+            members == 2 || (fenced_for >= fenced_timeout && backlog(manager) < WAITING_LEADERS_PER_CHECK)
+        });
         let blocks_commits = stalled_for.min(view.lag_time) >= stall_timeout && !view.is_replicating;
         view.in_isr
             && (is_gone

@@ -429,12 +429,23 @@ pub(super) fn handle_response(
         (_, SessionState::Closed(_)) => return Ok(false),
         (ReplicaResponse::LogState { start, end, epochs }, SessionState::Opening) => {
             check_for_lost_records(manager, leader, follower, Offset(end));
+            // If the marker is the next thing to send, it replaces an empty last epoch without a truncation.
+            let is_marker_next = {
+                let tracker = leader.tracker.borrow();
+                tracker.epoch_start().0 == end
+                    && epochs.last().is_none_or(|(last, _)| *last < tracker.epoch().0)
+            };
             match plan_truncation(leader, follower, start, end, &epochs)? {
                 Divergence::Truncate(at)
                     if at.0 == end
-                        && (epochs.last().is_none_or(|(_, epoch_start)| *epoch_start < end)
+                        && (is_marker_next
+                            || epochs.last().is_none_or(|(_, epoch_start)| *epoch_start < end)
                             || is_injected(InjectedBug::UnknownEpochStays)) =>
                 {
+                    start_replicating(leader, follower, start, end);
+                }
+                // Logs that were never written to have no epoch in common, but also nothing to discard.
+                Divergence::Reset(Offset::ZERO) if end == 0 && is_marker_next => {
                     start_replicating(leader, follower, start, end);
                 }
                 divergence => follower.state.set(SessionState::Diverged(divergence)),
