@@ -350,10 +350,10 @@ fn stale_coordinator_does_not_return_old_offset() {
                 .ok_or(response.error_code)
         })
     };
-    assert_eq!(
-        [None, Some(InjectedBug::OffsetFetchWithoutLeadershipCheck)].map(fetched_offset),
-        [Err(ErrorCode::NotCoordinator.code()), Ok(1)]
-    );
+    // The error depends on whether the node learns of its successor before its leadership check times out.
+    let errors = [ErrorCode::NotCoordinator, ErrorCode::CoordinatorLoadInProgress].map(ErrorCode::code);
+    assert!(errors.contains(&fetched_offset(None).unwrap_err()));
+    assert_eq!(fetched_offset(Some(InjectedBug::OffsetFetchWithoutLeadershipCheck)), Ok(1));
 }
 
 /// librdkafka retries only after `COORDINATOR_LOAD_IN_PROGRESS` or a closed connection.
