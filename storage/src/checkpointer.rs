@@ -199,6 +199,7 @@ async fn write_with_reserve(
     cells: &[Rc<LogCell>],
     reclaim_to: u64,
 ) -> Result<(), StorageError> {
+    let _files = inner.checkpoint_files.acquire(1).await;
     let removed = std::mem::take(&mut *inner.removed.borrow_mut());
     let slot = inner.slots.borrow().next_slot();
     let is_full_checkpoint = inner.slots.borrow().next_kind() == CheckpointKind::Full;

@@ -102,6 +102,9 @@ pub(crate) struct StoreInner {
     pub(crate) tasks: RefCell<Vec<Task<()>>>,
     /// The maintenance lock, which serializes writeback, checkpoints and deletion.
     pub(crate) maintenance: Semaphore,
+    /// Held while checkpoint files are preallocated or written, so that zeros never overwrite a frame. The maintenance
+    /// lock does not suffice: a canceled checkpoint releases it while its writeback tasks, which preallocate, still run.
+    pub(crate) checkpoint_files: Semaphore,
     /// The number of iterations of the maintenance loop, which runs at least once a second when it is idle.
     pub(crate) maintenance_rounds: Cell<u64>,
     /// Whether the last of those iterations failed.

@@ -195,6 +195,7 @@ impl Store {
             truncation_done: Notify::new(),
             tasks: RefCell::default(),
             maintenance: Semaphore::new(1),
+            checkpoint_files: Semaphore::new(1),
             counters: Counters::default(),
             summary: Cell::new(recovered.summary),
             unsynced_dirs: RefCell::default(),

@@ -315,12 +315,13 @@ impl StoreInner {
         self.estimated_checkpoint_bytes() > self.space.preallocated_for.get()
     }
 
-    /// Preallocates the checkpoint slots and reserve files, as far as there is space. The caller must hold
-    /// the maintenance lock, because a checkpoint on a full disk may be writing to a reserve file.
+    /// Preallocates the checkpoint slots and reserve files, as far as there is space. This is not cancel
+    /// safe, because a write of zeros could remain in flight.
     pub(crate) async fn preallocate_checkpoint_files(&self) {
         let dir = self.options.shard_dir();
         let checkpoint_bytes = self.estimated_checkpoint_bytes();
         self.space.preallocated_for.set(checkpoint_bytes);
+        let _files = self.checkpoint_files.acquire(1).await;
         let mut deficit = 0;
         for (file, current) in CheckpointFile::ALL.into_iter().zip(&self.space.preallocated) {
             let bytes = file.bytes(checkpoint_bytes);
