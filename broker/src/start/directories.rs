@@ -124,6 +124,10 @@ fn check_space(config: &BrokerConfig, dir: &Path) -> Result<(), StartError> {
 /// Returns the features that a directory and its subdirectories, which may be separate mounts, have in common. If it
 /// does not exist, its nearest existing ancestor is probed.
 fn probe(path: &Path) -> io::Result<Features> {
+    if let Some(link) = path.ancestors().find(|link| link.is_symlink() && !link.exists()) {
+        let reason = format!("{} is a broken symbolic link", link.display());
+        return Err(io::Error::new(ErrorKind::NotFound, reason));
+    }
     let existing = fs::nearest_existing_path(path)?;
     if !existing.is_dir() {
         return Err(io::Error::new(

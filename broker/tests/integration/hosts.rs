@@ -184,3 +184,11 @@ fn other_cluster_identity_fails_check_and_start() {
     assert_both_fail(|| with("cluster.id=AAAAAAAAAAAAAAAAAAAAAQ"), 78, "belongs to cluster");
     assert_both_fail(|| serve(&nodes[0].data_dir(), &[]), 78, "belongs to a cluster node");
 }
+
+#[test]
+fn broken_symbolic_link_fails_check_and_start() {
+    let dir = tempfile::tempdir().unwrap();
+    let link = dir.path().join("data");
+    std::os::unix::fs::symlink("unmounted/data", &link).unwrap();
+    assert_both_fail(|| serve(&link, &[]), 1, "broken symbolic link");
+}
