@@ -132,7 +132,7 @@ tune_kernel() {
     ensure_at_least "$PROC/sys/fs/nr_open" 1000000 "each connection needs a file descriptor"
     ensure_at_least "$PROC/sys/net/core/somaxconn" 4096 "lets the accept queue absorb connection bursts"
     ensure_at_least "$PROC/sys/net/ipv4/tcp_max_syn_backlog" 4096 "avoids dropping SYNs when many clients connect at once"
-    ensure "$PROC/sys/kernel/io_uring_disabled" 0 "the broker requires io_uring"
+    ensure "$PROC/sys/kernel/io_uring_disabled" 0 "without io_uring, the broker falls back to epoll"
     ensure "$PROC/sys/vm/swappiness" 1 "a page fault on swapped memory stalls a whole shard"
     ensure "$SYS/kernel/mm/transparent_hugepage/enabled" madvise "allocating unrequested huge pages stalls a shard"
 }
