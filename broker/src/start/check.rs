@@ -151,7 +151,7 @@ pub(super) async fn check_contents(config: Arc<BrokerConfig>) -> Result<Contents
         {
             match storage::check_shards(&layout::store_options(&config, path, ShardId(0)), &catalog).await {
                 Err(error) if path != data => {
-                    warnings.push(format!("{} will be offline: {error}", path.display()))
+                    warnings.push(format!("{} will be offline: {error}", path.display()));
                 }
                 checked => checked?,
             }

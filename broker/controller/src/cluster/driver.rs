@@ -384,7 +384,10 @@ impl QuorumDriver {
         if allowance != before {
             self.client.set_disk_allowance(allowance);
             if before.is_zero() {
-                warn!("the disks of most nodes are slow; extending the timeouts");
+                warn!(
+                    allowance_ms = allowance.as_millis(),
+                    "the disks of most nodes are slow; extending the timeouts"
+                );
             } else if allowance.is_zero() {
                 info!("the timeouts are no longer extended for slow disks");
             }
