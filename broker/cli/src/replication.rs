@@ -100,6 +100,12 @@ pub(super) fn list_losses() -> Result<(), CliError> {
         note(&format!("{} not listed; see the nodes' logs", pluralize(total - listed.len(), "report")));
     }
     if total > 0 && !output::is_json() {
+        if listed.iter().any(|report| count(&report["known_committed"]) == 0) {
+            note(
+                "a report without known committed records is normal after a power cut: unless a disk lost \
+                 data or an election was unclean, it contains no write that was acknowledged with acks=all",
+            );
+        }
         note(
             "recover the records (docs/operations/disaster-recovery.md), then run `corelane cluster clear-losses`",
         );
