@@ -36,14 +36,16 @@ impl DiskLatencies {
 
     /// Appends the local latency to the body of a status message, unless the disks have been idle. Older programs
     /// neither read nor send it.
+    ///
+    /// The value is never zero, so that it differs from the padding that a link may append to the body.
     pub(super) fn encode(&self, body: &mut Vec<u8>, now: Instant) {
-        body.extend(self.local_ms(now).into_iter().flat_map(u32::to_le_bytes));
+        body.extend(self.local_ms(now).into_iter().flat_map(|latency_ms| latency_ms.max(1).to_le_bytes()));
     }
 
     /// Records what [`Self::encode`] has appended on `node`.
     pub(super) fn record_peer(&mut self, node: NodeId, body: &mut Bytes, now: Instant) {
         self.peers.retain(|peer, (_, expires_at)| *peer != node && now < *expires_at);
-        if let Ok(latency_ms) = body.try_get_u32_le() {
+        if let Ok(latency_ms @ 1..) = body.try_get_u32_le() {
             self.peers.insert(node, (latency_ms, now + DISK_LATENCY_TTL));
         }
     }
@@ -86,6 +88,8 @@ mod tests {
                 peer.record_local(*secs * SECOND, now);
             }
             peer.encode(&mut body, now);
+            // Padding must not make an idle node count as a fast one.
+            body.extend_from_slice(&[0; 8]);
             observer.record_peer(*node, &mut body.into(), now);
         }
         assert!(observer.allowance(NodeId(0), &nodes, now + DISK_LATENCY_TTL).is_zero(), "reports expire");
