@@ -259,9 +259,14 @@ fn direct_read_does_not_vouch_for_the_next_read() {
     });
 }
 
-/// Returns the bytes that this thread has requested from the disk.
+/// Returns the bytes that this thread has requested from the disk. On epoll, workers make the requests, so
+/// this counts the whole process, including concurrent tests.
 fn disk_read_bytes() -> usize {
-    let counters = std::fs::read_to_string("/proc/thread-self/io").unwrap();
+    let path = match reactor::Backend::process_default() {
+        reactor::Backend::IoUring => "/proc/thread-self/io",
+        reactor::Backend::Epoll => "/proc/self/io",
+    };
+    let counters = std::fs::read_to_string(path).unwrap();
     counters.lines().find_map(|line| line.strip_prefix("read_bytes: ")).unwrap().parse().unwrap()
 }
 
