@@ -337,12 +337,7 @@ impl BrokerConfig {
             invalid_setting(&settings, "admin.listener", &operation.admin_listener, &reason)
         })?;
         check_data_dirs(&settings, &server, &store)?;
-        if let Some(bytes) =
-            store.commit_bypass_min_bytes.filter(|bytes| *bytes > 0 && store.o_direct == Some(false))
-        {
-            let reason = "must be 0 with storage.o_direct=false";
-            return Err(invalid_setting(&settings, "commit.bypass.min.bytes", &bytes.to_string(), reason));
-        }
+        check_commit_bypass(&settings, &store)?;
         if group.min_session_timeout_ms > group.max_session_timeout_ms {
             let value = group.min_session_timeout_ms.to_string();
             let reason = "must not exceed group.max.session.timeout.ms";
@@ -492,6 +487,16 @@ pub struct StartupDisks {
     pub offline: crate::ids::DiskSet,
     /// The position of each empty disk that replaces a lost one, and whether the operator allows data loss for it.
     pub replacements: Vec<(u32, bool)>,
+}
+
+fn check_commit_bypass(settings: &Settings, store: &StoreSettings) -> Result<(), ConfigError> {
+    if let Some(bytes) =
+        store.commit_bypass_min_bytes.filter(|bytes| *bytes > 0 && store.o_direct == Some(false))
+    {
+        let reason = "must be 0 with storage.o_direct=false";
+        return Err(invalid_setting(settings, "commit.bypass.min.bytes", &bytes.to_string(), reason));
+    }
+    Ok(())
 }
 
 fn check_data_dirs(

@@ -142,9 +142,9 @@ fn imports_of(crate_name: &str, all: &[(String, String)]) -> Imports {
 /// The layers of the model crate's top-level modules, lowest first. A module must not import from a higher
 /// layer. Between crates, Cargo enforces the layering.
 const MODEL_LAYERS: [&[&str]; 4] = [
-    &["lib", "ids", "metrics"],
+    &["lib", "ids"],
     &["config", "limits"],
-    &["session", "quorum", "isr", "health", "activity"],
+    &["session", "quorum", "isr", "health", "activity", "metrics"],
     &["metadata", "quota_buckets"],
 ];
 

@@ -96,6 +96,7 @@ fn stored_filter_is_exempt_from_newer_limits() {
     assert!(Filter::parse(&source).is_err() && Filter::parse_stored(&source).is_ok());
 }
 
+#[allow(clippy::unwrap_used, reason = "the lists of choices are not empty")]
 fn random_expression(rng: &mut fastrand::Rng, depth: u32) -> String {
     let mut expression = String::new();
     for _ in 0..rng.u32(1..4) {

@@ -70,7 +70,7 @@ impl ReplicaManager {
                 for stream in streams {
                     stream
                         .for_each(|leader, _| {
-                            self.check_after_stream_change(&stream, leader.partition.log.id())
+                            self.check_after_stream_change(&stream, leader.partition.log.id());
                         })
                         .await;
                 }

@@ -147,7 +147,7 @@ fn unclean_elections_are_marked_once_all_nodes_support_it() {
     let forced: [fn(&mut Cluster); 2] = [
         |cluster| cluster.lose_disk(3),
         |cluster| {
-            cluster.change(|partition| partition.with_unclean_isr(9, |replica| replica.node.0 == 1).unwrap())
+            cluster.change(|partition| partition.with_unclean_isr(9, |replica| replica.node.0 == 1).unwrap());
         },
     ];
     for version in [WITH_SELF_RECOVERY - 1, WITH_SELF_RECOVERY] {
