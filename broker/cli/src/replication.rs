@@ -1,4 +1,4 @@
-//! What Kafka's APIs do not tell about replication: what elections wait for, which replicas are catching up, and
+//! Replication state that Kafka's APIs omit: what elections wait for, which replicas are catching up, and
 //! which records were lost. Also `corelane cluster losses` and `clear-losses`.
 
 use std::collections::BTreeMap;

@@ -33,7 +33,7 @@ pub(super) struct SocketOp {
     interest: i32,
 }
 
-/// What the driver knows about a registered socket.
+/// The readiness and the waiting operations of a registered socket.
 #[derive(Default)]
 pub(super) struct SocketState {
     waiting: Vec<SocketOp>,

@@ -1,4 +1,4 @@
-//! What is specific to one I/O backend. The other tests run on whichever backend the host allows.
+//! Tests of a specific I/O backend. The other tests run on whichever backend the host allows.
 
 use std::io::Write as _;
 use std::time::Duration;

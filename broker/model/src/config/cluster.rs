@@ -24,7 +24,7 @@ pub struct ClusterConfig {
     pub listener: ListenerId,
     /// The shared secret with which nodes authenticate each other.
     pub secret: Option<Secret>,
-    /// What else the node accepts while the secret or the inter-broker listener is being changed.
+    /// The additional secret and listener that the node accepts during a rolling change of either.
     pub transition: SecurityTransition,
     /// If set, the node joins only the cluster with this ID.
     pub id: Option<String>,

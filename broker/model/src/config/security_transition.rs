@@ -16,7 +16,7 @@ const ALTERNATE_LISTENER: &str = "inter.broker.alternate.listener.name";
 /// The names of the transitional settings.
 pub const SETTINGS: [&str; 3] = [ALTERNATE_SECRET, OPTIONAL_SECRET, ALTERNATE_LISTENER];
 
-/// What a node accepts from its peers besides its own secret and inter-broker listener. The default is nothing.
+/// The alternate credentials and listener with which peers may connect. By default there are none.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SecurityTransition {
     /// A second secret with which a peer may connect.
