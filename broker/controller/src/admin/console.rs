@@ -1,7 +1,7 @@
 //! The web console: its static files and one endpoint that runs a `corelane` command (decision 0030).
 //!
 //! Each command runs in its own process as an ordinary client, so the console has no privileges and
-//! cannot crash the broker. `broker/cli/src/console_call.rs` decides which commands may run. This
+//! cannot crash the broker. `broker/tools/cli/src/console_call.rs` decides which commands may run. This
 //! module controls who may call, and limits time and output size.
 //!
 //! `POST /console/call` takes `{"words":[…],"login":{"mechanism","user","password"},"input":"…","id":7}`. The
@@ -53,11 +53,11 @@ use crate::limits::{
 
 macro_rules! files {
     ($($kind:literal: $($name:literal),+;)+) => {
-        &[$($((concat!("/console/", $name), $kind, include_str!(concat!("../../../console/", $name))),)+)+]
+        &[$($((concat!("/console/", $name), $kind, include_str!(concat!("../../../tools/console/", $name))),)+)+]
     };
 }
 
-const PAGE: &str = include_str!("../../../console/index.html");
+const PAGE: &str = include_str!("../../../tools/console/index.html");
 const FILES: &[(&str, &str, &str)] = files! {
     "image/svg+xml": "icon.svg";
     "text/css": "style.css";
