@@ -73,7 +73,7 @@ mount --make-rshared /
 ip link set lo up
 unset ENGINE "${!DOCKER_@}" "${!COMPOSE_@}" "${!HELM_@}"
 export HOME=$SANDBOX TMPDIR=$SANDBOX
-. "$ROOT/broker/tests/clients/checks.sh"
+. "$ROOT/broker/tests/e2e/testkit/checks.sh"
 
 # Asserts that a command fails. `! command` cannot do this, because `set -e` ignores its status.
 must_fail() { if "$@"; then echo "expected a failure: $*"; return 1; fi; }

@@ -1,4 +1,4 @@
-//! Streams groups (KIP-1071) through raw requests. `broker/tests/programs` runs Kafka Streams itself.
+//! Streams groups (KIP-1071) through raw requests. `broker/tests/e2e/kafka/ecosystem` runs Kafka Streams itself.
 
 use std::process::Command;
 

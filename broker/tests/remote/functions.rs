@@ -1,4 +1,4 @@
-//! `corelane function` with programs that need only a POSIX shell. `broker/tests/functions/run` covers crashes,
+//! `corelane function` with programs that need only a POSIX shell. `broker/tests/e2e/run functions` covers crashes,
 //! pauses and rebalances.
 
 use serde_json::{Value, json};

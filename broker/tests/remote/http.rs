@@ -1,4 +1,4 @@
-//! A round trip through the HTTP proxy. `broker/tests/http/` covers formats, security and faults.
+//! A round trip through the HTTP proxy. `broker/tests/e2e/http/` covers formats, security and faults.
 
 use std::io::{BufRead as _, BufReader};
 use std::process::{Child, Command, Stdio};

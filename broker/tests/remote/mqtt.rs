@@ -1,4 +1,4 @@
-//! MQTT on one node, with `corelane mqtt`. The suite in `broker/tests/mqtt` covers the protocol with real clients.
+//! MQTT on one node, with `corelane mqtt`. The suite in `broker/tests/e2e/mqtt` covers the protocol with real clients.
 
 #[path = "../support/mqtt_packet.rs"]
 mod packet;

@@ -1,4 +1,4 @@
-//! Namespaces as Kafka clients and the CLI see them. `broker/tests/amqp/pika/test_namespaces.py` covers AMQP clients
+//! Namespaces as Kafka clients and the CLI see them. `broker/tests/e2e/amqp/pika/test_namespaces.py` covers AMQP clients
 //! and the rate quotas.
 
 use serde_json::{Value, json};

@@ -1,4 +1,4 @@
-//! Tests of unusual schemas and hostile payloads. `broker/tests/schemas/` tests real serializers and a real registry.
+//! Tests of unusual schemas and hostile payloads. `broker/tests/e2e/schemas/` tests real serializers and a real registry.
 
 use prost_reflect::prost::encoding::encode_varint;
 

@@ -1,4 +1,4 @@
-//! Tests of the consumer group protocol. `broker/tests/programs` also compares its responses with a live
+//! Tests of the consumer group protocol. `broker/tests/e2e/kafka/ecosystem` also compares its responses with a live
 //! Kafka.
 
 mod assignors;
