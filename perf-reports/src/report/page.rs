@@ -10,7 +10,7 @@ use crate::number::{fixed, significant};
 
 /// The CPU steal time, in percent, above which a run is flagged. Such a run reflects the host as much as the
 /// broker.
-pub(super) const STOLEN_PERCENT_MAX: f64 = 1.0;
+const STOLEN_PERCENT_MAX: f64 = 1.0;
 
 const HOW_TO_READ: &str = "Each cell shows the median of the runs and their [min–max] range. Brokers ran in alternation, and \
  ratios compare runs of the same round. † marks runs affected by CPU steal time \

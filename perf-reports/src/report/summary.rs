@@ -1,8 +1,8 @@
 //! The measurements in which another broker beat Corelane, and the summary for the project's README.
 
-use super::page::{STOLEN_PERCENT_MAX, is_higher_better};
-use super::{Report, Row, arithmetic_median, result};
-use crate::document::{Block, Document, Table};
+use super::page::is_higher_better;
+use super::{Report, Row, arithmetic_median};
+use crate::document::{Block, Table};
 use crate::number::significant;
 
 /// The minimum number of rounds of a published report.
@@ -61,40 +61,18 @@ impl Report {
         if self.setup["scale"].as_f64().is_some_and(|scale| scale < 1.0) {
             return Err("the report is from a trial run".to_owned());
         }
-        let mut matchups = self.matchups();
+        let matchups = self.matchups();
         let (total, rounds) =
             (matchups.len(), matchups.iter().map(|matchup| matchup.rounds).min().unwrap_or(0));
         if rounds < ROUNDS_MIN {
             return Err(format!("every comparison needs {ROUNDS_MIN} rounds, but one has {rounds}"));
         }
-        matchups.retain(|matchup| matchup.is_lost);
-        let is_same = |a: &Matchup<'_>, b: &Matchup<'_>| {
-            (&a.row.name, a.heading, a.baseline) == (&b.row.name, b.heading, b.baseline)
-        };
-        let mut table = Table::new(["Workload", "Metric", "Corelane", "Better"]);
-        for losses in matchups.chunk_by(is_same) {
-            let Matchup { row, heading, baseline, ours, .. } = losses[0];
-            let peers: Vec<String> =
-                losses.iter().map(|loss| format!("{} {}", loss.peer, significant(loss.theirs))).collect();
-            table.row([
-                row.title.clone(),
-                heading.to_owned(),
-                format!("{baseline} {}", significant(ours)),
-                peers.join(", "),
-            ]);
-        }
-        let page = Document { title: String::new(), blocks: vec![Block::Table(table)] }.markdown();
-        let table = page.trim_start_matches('#').trim();
-        let stolen =
-            self.runs.iter().filter(|run| result(run, "stolen_percent") > Some(STOLEN_PERCENT_MAX)).count();
-        let (title, samples, lost) = (&self.title, self.runs.len(), matchups.len());
+        let (title, lost) = (&self.title, matchups.iter().filter(|matchup| matchup.is_lost).count());
         Ok(format!(
             "{before}{BEGIN}\n\n![{title}]({link}/chart.svg)\n\n\
-             Dots are medians and whiskers are the range of {rounds} interleaved rounds. Corelane always syncs \
-             before it acknowledges, and each other broker ran both with and without that guarantee. Corelane is \
-             level or ahead in {} of {total} comparisons, and behind in these {lost}:\n\n{table}\n\n\
-             The [full report]({link}/README.md) has all results, versions and commands. It marks the {stolen} of \
-             {samples} samples in which the hypervisor took more than {STOLEN_PERCENT_MAX}% of the CPU time.\n\n{END}{after}",
+             Dots are medians and whiskers are the range of {rounds} interleaved rounds. In the \
+             [full report]({link}/README.md), Corelane is level or ahead in {} of {total} comparisons, and \
+             [behind in {lost}]({link}/README.md#where-corelane-loses).\n\n{END}{after}",
             total - lost
         ))
     }
@@ -162,9 +140,7 @@ mod tests {
     fn readme_is_updated_between_its_markers_and_only_from_a_complete_report() {
         let readme = format!("above\n{BEGIN}\nstale\n{END}\nbelow\n");
         let updated = report(5).update_readme(&readme, "dir").unwrap();
-        for part in
-            ["above\n", "(dir/chart.svg)", "2 of 4", "| Produce | p99 | ours 5.00 | kafka 3.00 |", "below\n"]
-        {
+        for part in ["above\n", "(dir/chart.svg)", "2 of 4", "[behind in 2](dir/README.md#", "below\n"] {
             assert!(updated.contains(part) && !updated.contains("stale"), "{part} in {updated}");
         }
         assert_eq!(report(5).update_readme(&updated, "dir").unwrap(), updated);
