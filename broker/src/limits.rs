@@ -89,7 +89,7 @@ pub const OFFSET_RESERVATION_INTERVAL: Duration = Duration::from_secs(1);
 #[cfg(test)]
 mod tests {
 
-    use broker_model::config::BrokerConfig;
+    use broker_config::BrokerConfig;
     use broker_server::limits::{CONNECTION_BYTES, CONNECTION_SHARD_BYTES};
     use broker_shard::limits::Budgets;
 

@@ -10,9 +10,9 @@ mod topology;
 
 use std::path::Path;
 
-use broker_model::config::cpu_list::CpuList;
-use broker_model::config::memory::MemoryScale;
-use broker_model::config::{BrokerConfig, ConfigError, LoadedConfig};
+use broker_config::cpu_list::CpuList;
+use broker_config::memory::MemoryScale;
+use broker_config::{BrokerConfig, ConfigError, LoadedConfig};
 
 pub(crate) use budgets::cleaner_buffer_bytes;
 use topology::Cpu;

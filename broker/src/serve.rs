@@ -19,9 +19,9 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::time::{Duration, Instant};
 
 use broker_cli::args::ServeArgs;
-use broker_model::config::listener::{Addresses, Listener, Service};
-use broker_model::config::operation::ConsoleAccess;
-use broker_model::config::{BrokerConfig, ConfigError, LoadedConfig, absolute_path};
+use broker_config::listener::{Addresses, Listener, Service};
+use broker_config::operation::ConsoleAccess;
+use broker_config::{BrokerConfig, ConfigError, LoadedConfig, absolute_path};
 use reactor::{SyncMethod, signal};
 use tracing::{Level, error, info, warn};
 

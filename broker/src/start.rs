@@ -32,13 +32,13 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use broker_config::BrokerConfig;
+use broker_config::broker_ids::IDS_PER_NODE;
+use broker_config::listener::{Addresses, Listener, ListenerId, Service, find_conflict};
+use broker_config::server::ListenMode;
 use broker_controller::admin::{AdminPort, Console, Phase};
 use broker_controller::{ControlPlane, ControlThread};
 use broker_kafka::net::port_probe;
-use broker_model::config::BrokerConfig;
-use broker_model::config::broker_ids::IDS_PER_NODE;
-use broker_model::config::listener::{Addresses, Listener, ListenerId, Service, find_conflict};
-use broker_model::config::server::ListenMode;
 use broker_security::auth::listener_security::ListenerSecurity;
 use broker_server::net::listener;
 use reactor::{Builder, JoinHandle, Priority};

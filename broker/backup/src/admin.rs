@@ -3,9 +3,9 @@
 use std::rc::Rc;
 
 use broker_bucket::Bucket;
-use broker_model::config::topic_config::Overrides;
-use broker_model::metadata::image::MetadataImage;
-use broker_model::metadata::records::backup::{Operation, OperationKind, Phase};
+use broker_config::topic_config::Overrides;
+use broker_metadata::image::MetadataImage;
+use broker_metadata::records::backup::{Operation, OperationKind, Phase};
 use broker_server::context::Context;
 use broker_server::operations::{Feature, Reply, Request};
 use futures_util::future::LocalBoxFuture;

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 
 use broker_bucket::{Bucket, Manifest, sequence_of};
-use broker_model::metadata::records::backup::Phase;
+use broker_metadata::records::backup::Phase;
 use broker_server::context::Context;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use serde_json::{Value, json};

@@ -8,9 +8,9 @@ use std::pin::pin;
 use std::rc::Rc;
 
 use broker_bucket::Bucket;
-use broker_model::ids::{NodeId, ShardId};
-use broker_model::metadata::image::MetadataImage;
-use broker_model::metadata::records::backup::{BackupState, Operation, OperationKind, Phase};
+use broker_config::ids::{NodeId, ShardId};
+use broker_metadata::image::MetadataImage;
+use broker_metadata::records::backup::{BackupState, Operation, OperationKind, Phase};
 use broker_server::context::Context;
 use broker_server::operations;
 use futures_util::future::{Either, select, try_join_all};

@@ -10,7 +10,7 @@
 //! of earlier backups of its cluster, but to nothing outside its cluster's data directory.
 
 use broker_bucket::{Bucket, BucketError, new_key, seal, unseal};
-use broker_model::config::topic_config::Overrides;
+use broker_config::topic_config::Overrides;
 use serde::de::DeserializeOwned;
 use serde_derive::{Deserialize, Serialize};
 

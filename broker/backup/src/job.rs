@@ -7,7 +7,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use broker_model::metadata::records::backup::{Operation, OperationKind, Phase};
+use broker_metadata::records::backup::{Operation, OperationKind, Phase};
 use broker_server::context::Context;
 use broker_shard::PartitionId;
 use futures_util::{StreamExt as _, stream};

@@ -23,7 +23,7 @@ mod state;
 
 use std::rc::Rc;
 
-use broker_model::ids::ShardId;
+use broker_config::ids::ShardId;
 use broker_server::context::Context;
 use reactor::Priority;
 

@@ -1,9 +1,9 @@
 //! Changes the [`BackupState`] in the metadata.
 
 use broker_controller::command::{Command, CommandContext, Decision, DecisionResult, Mode};
-use broker_model::metadata::records::Record;
-use broker_model::metadata::records::backup::{BackupState, Operation, OperationKind, Phase};
-use broker_model::metadata::version::WITH_REMOTE;
+use broker_metadata::records::Record;
+use broker_metadata::records::backup::{BackupState, Operation, OperationKind, Phase};
+use broker_metadata::version::WITH_REMOTE;
 use broker_server::context::Context;
 
 use crate::error::{Error, Result, failed};

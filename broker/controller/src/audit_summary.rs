@@ -3,9 +3,9 @@
 //! The descriptions are derived from the records, so no command can omit them. They name changed settings and
 //! credentials but never include their values.
 
-use broker_model::metadata::image::MetadataImage;
-use broker_model::metadata::records::Record;
-use broker_model::metadata::records::loss::LossRecord;
+use broker_metadata::image::MetadataImage;
+use broker_metadata::records::Record;
+use broker_metadata::records::loss::LossRecord;
 use wire::kafka::Uuid;
 
 /// Returns one description per audit line for `records`, which are about to be applied to `image`.

@@ -2,10 +2,10 @@
 
 use std::io;
 
-use broker_model::config::BrokerConfig;
-use broker_model::metadata::image::MetadataImage;
-use broker_model::metadata::records::Record;
-use broker_model::metadata::users::Users;
+use broker_config::BrokerConfig;
+use broker_metadata::image::MetadataImage;
+use broker_metadata::records::Record;
+use broker_metadata::users::Users;
 use reactor::blocking::random_bytes;
 use tracing::warn;
 use wire::scram::{Credential, Hash, ITERATIONS_MIN, SALT_BYTES, to_alphanumeric};

@@ -3,9 +3,9 @@
 //! The node that receives a request checks it against its own configuration. The limits only reject changes, so
 //! metadata that exceeds them still loads.
 
-use broker_model::config::BrokerConfig;
-use broker_model::metadata::image::MetadataImage;
-use broker_model::metadata::version::WITH_COMPACT_TOPICS;
+use broker_config::BrokerConfig;
+use broker_metadata::image::MetadataImage;
+use broker_metadata::version::WITH_COMPACT_TOPICS;
 
 use crate::limits::{
     ASSUMED_REPLICATION_FACTOR, CLUSTER_PARTITIONS_MAX, MEMORY_BYTES_PER_PARTITION, MEMORY_BYTES_PER_REPLICA,
@@ -72,8 +72,8 @@ fn may_have_older_nodes(image: &MetadataImage, config: &BrokerConfig) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use broker_model::config::Settings;
-    use broker_model::metadata::records::{PartitionRecord, Record};
+    use broker_config::Settings;
+    use broker_metadata::records::{PartitionRecord, Record};
 
     use super::*;
     use crate::membership::local_context;

@@ -5,17 +5,17 @@
 //! together with the [`Record`]s that make it true. The controller commits the records and waits for every
 //! shard to apply them before the response is sent.
 //!
-//! How a record changes the image is defined in `broker/model/src/metadata/apply.rs`, because every reader of
+//! How a record changes the image is defined in `broker/metadata/src/apply.rs`, because every reader of
 //! the log applies records, with or without a controller.
 
 use std::hash::Hash;
 
-use broker_model::config::BrokerConfig;
-use broker_model::metadata::image::MetadataImage;
-use broker_model::metadata::records::Record;
-use broker_model::metadata::version::WITH_SELF_RECOVERY;
-use broker_model::metadata::view::{AccessError, View};
-use broker_model::session::Session;
+use broker_config::BrokerConfig;
+use broker_metadata::image::MetadataImage;
+use broker_metadata::records::Record;
+use broker_metadata::session::Session;
+use broker_metadata::version::WITH_SELF_RECOVERY;
+use broker_metadata::view::{AccessError, View};
 use wire::kafka::{ErrorCode, Str};
 
 use super::limits::{PARTITIONS_PER_REQUEST_MAX, TEXT_BYTES_PER_UNIT};

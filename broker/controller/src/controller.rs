@@ -17,13 +17,13 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use async_channel::{Receiver, Sender};
-use broker_model::config::BrokerConfig;
-use broker_model::metadata::acls::audit;
-use broker_model::metadata::image::{MetadataImage, TopicChange};
-use broker_model::metadata::records::Record;
-use broker_model::metadata::topic_name;
-use broker_model::quota_buckets::QuotaBuckets;
-use broker_model::session::Session;
+use broker_config::BrokerConfig;
+use broker_metadata::acls::audit;
+use broker_metadata::image::{MetadataImage, TopicChange};
+use broker_metadata::quota_buckets::QuotaBuckets;
+use broker_metadata::records::Record;
+use broker_metadata::session::Session;
+use broker_metadata::topic_name;
 use futures_util::future::{Either, select};
 use reactor::resource::ClientKey;
 use tokio::sync::watch;
@@ -436,10 +436,9 @@ impl Round {
     /// Returns a round with the default configuration and no topics.
     #[cfg(test)]
     pub(super) fn empty() -> Self {
-        let config = Arc::new(BrokerConfig::new(broker_model::config::Settings::default()).unwrap());
-        let node = broker_model::ids::NodeId(config.server.node_id);
-        let local =
-            broker_model::metadata::image::LocalContext { node, settings: Arc::clone(&config.settings) };
+        let config = Arc::new(BrokerConfig::new(broker_config::Settings::default()).unwrap());
+        let node = broker_config::ids::NodeId(config.server.node_id);
+        let local = broker_metadata::image::LocalContext { node, settings: Arc::clone(&config.settings) };
         Self::new(&config, &MetadataImage::empty(local).unwrap(), Capacity::Unrestricted)
     }
 

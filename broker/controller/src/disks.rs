@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use broker_model::config::BrokerConfig;
-use broker_model::ids::DiskSet;
-use broker_model::metadata::disks::NodeDisks;
-use broker_model::metadata::image::{LocalContext, MetadataImage};
-use broker_model::metadata::records::Record;
-use broker_model::metadata::version::WITH_DISKS;
+use broker_config::BrokerConfig;
+use broker_config::ids::DiskSet;
+use broker_metadata::disks::NodeDisks;
+use broker_metadata::image::{LocalContext, MetadataImage};
+use broker_metadata::records::Record;
+use broker_metadata::version::WITH_DISKS;
 
 use crate::command::{Command, CommandContext, Decision, DecisionResult};
 use crate::membership::{self, Membership};

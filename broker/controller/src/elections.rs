@@ -13,12 +13,12 @@ mod wait;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use broker_model::ids::NodeId;
-use broker_model::isr::election::{Election, ElectionReport, ElectionResult};
-use broker_model::isr::leader::DurableState;
-use broker_model::metadata::image::{MetadataImage, Topic};
-use broker_model::metadata::partition::{Partition, Replica};
-use broker_model::metadata::records::Record;
+use broker_config::ids::NodeId;
+use broker_consensus::isr::election::{Election, ElectionReport, ElectionResult};
+use broker_consensus::isr::leader::DurableState;
+use broker_metadata::image::{MetadataImage, Topic};
+use broker_metadata::partition::{Partition, Replica};
+use broker_metadata::records::Record;
 use reactor::Instant;
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use storage::types::{LeaderEpoch, LogId, Offset};

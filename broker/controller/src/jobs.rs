@@ -10,7 +10,7 @@
 use std::collections::HashMap;
 use std::hash::Hash;
 
-use broker_model::quota_buckets::QuotaBuckets;
+use broker_metadata::quota_buckets::QuotaBuckets;
 use reactor::resource::ClientKey;
 use reactor::resource::FairQueue;
 

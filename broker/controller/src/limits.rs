@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-pub(crate) use broker_model::limits::{
-    QUORUM_HEARTBEAT_INTERVAL, QUORUM_TIMER_LAG_MAX, SESSION_TIMEOUT_MIN, USER_BYTES_MAX,
-};
+pub(crate) use broker_config::limits::{SESSION_TIMEOUT_MIN, USER_BYTES_MAX};
+pub(crate) use broker_consensus::limits::{QUORUM_HEARTBEAT_INTERVAL, QUORUM_TIMER_LAG_MAX};
 use reactor::Knob;
 
 /// The capacity of the control thread's request channel. Further requests wait on their shard.
@@ -66,7 +65,7 @@ pub const CONFIG_VALUE_BYTES_MAX: usize = 32_767;
 /// value.
 pub const LIST_ELEMENTS_MAX: usize = 4_096;
 /// The memory limit for names, configuration overrides and quotas, as counted by
-/// `broker/model/src/metadata/accounting.rs`. Internal topics are exempt.
+/// `broker/metadata/src/accounting.rs`. Internal topics are exempt.
 pub const METADATA_BYTES_MAX: u64 = 256 << 20;
 /// How much each topic raises [`METADATA_BYTES_MAX`] on a standalone node. This covers a name and a few settings.
 pub const METADATA_BYTES_PER_TOPIC: u64 = 512;

@@ -9,16 +9,16 @@ use std::path::Path;
 use std::sync::Arc;
 
 use async_channel::{Receiver, bounded};
-use broker_model::config::BrokerConfig;
-use broker_model::ids::NodeId;
-use broker_model::metadata::image::{InconsistentMetadata, LocalContext, MetadataImage};
-use broker_model::metadata::records::Record;
-use broker_model::metadata::records::local::{ClusterBootstrap, DiskInfo, LocalRecord};
-use broker_model::metadata::records::registration::{NodeRegistration, Registrations};
-use broker_model::metadata::version;
-use broker_model::quorum::{
+use broker_config::BrokerConfig;
+use broker_config::ids::NodeId;
+use broker_consensus::quorum::{
     Entry, EntryBody, Index, LogPosition, Member, PersistentState, RaftWrite, SnapshotMeta, Vote, Voters,
 };
+use broker_metadata::image::{InconsistentMetadata, LocalContext, MetadataImage};
+use broker_metadata::records::Record;
+use broker_metadata::records::local::{ClusterBootstrap, DiskInfo, LocalRecord};
+use broker_metadata::records::registration::{NodeRegistration, Registrations};
+use broker_metadata::version;
 
 use super::controller::{ClusterState, RecoveredState};
 use super::metadata_log::{LogContents, MetadataBatch, MetadataLog, decode_batches};

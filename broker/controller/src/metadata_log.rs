@@ -39,7 +39,7 @@ mod rewrite;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use broker_model::metadata::records::{self, Record};
+use broker_metadata::records::{self, Record};
 use reactor::OpenOptions;
 use reactor::blocking::{self, File};
 use reactor::injected_bugs::{InjectedBug, is_injected};

@@ -8,8 +8,8 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use broker_model::metadata::client_quotas::{EffectiveQuota, Quota};
-use broker_model::quota_buckets::QuotaBuckets;
+use broker_metadata::client_quotas::{EffectiveQuota, Quota};
+use broker_metadata::quota_buckets::QuotaBuckets;
 use reactor::Instant;
 use wire::kafka::ErrorCode;
 

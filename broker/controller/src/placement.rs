@@ -10,10 +10,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use broker_model::ids::{NodeId, ShardId, ShardSlot};
-use broker_model::metadata::image::{MetadataImage, Topic};
-use broker_model::metadata::records::Record;
-use broker_model::metadata::topic_name::COORDINATOR_TOPICS;
+use broker_config::ids::{NodeId, ShardId, ShardSlot};
+use broker_metadata::image::{MetadataImage, Topic};
+use broker_metadata::records::Record;
+use broker_metadata::topic_name::COORDINATOR_TOPICS;
 use wire::kafka::Uuid;
 
 use crate::limits::IMBALANCE_TOLERANCE_DIVISOR;
@@ -160,9 +160,9 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use broker_model::config::Settings;
-    use broker_model::metadata::image::LocalContext;
-    use broker_model::metadata::records::PartitionRecord;
+    use broker_config::Settings;
+    use broker_metadata::image::LocalContext;
+    use broker_metadata::records::PartitionRecord;
 
     fn node_with_shards(shards: u32) -> MetadataImage {
         let local = LocalContext { node: NodeId(1), settings: Arc::new(Settings::default()) };

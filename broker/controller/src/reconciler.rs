@@ -9,13 +9,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use broker_model::config::BrokerConfig;
-use broker_model::ids::NodeId;
-use broker_model::metadata::image::{MetadataImage, Node, Topic, TopicChange};
-use broker_model::metadata::internal_topic;
-use broker_model::metadata::partition::Partition;
-use broker_model::metadata::reassignment::PartitionChanges;
-use broker_model::metadata::records::Record;
+use broker_config::BrokerConfig;
+use broker_config::ids::NodeId;
+use broker_metadata::image::{MetadataImage, Node, Topic, TopicChange};
+use broker_metadata::internal_topic;
+use broker_metadata::partition::Partition;
+use broker_metadata::reassignment::PartitionChanges;
+use broker_metadata::records::Record;
 use reactor::Instant;
 use tracing::{info, warn};
 use wire::kafka::Str;

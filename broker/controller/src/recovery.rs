@@ -7,12 +7,12 @@
 
 use std::path::Path;
 
-use broker_model::ids::NodeId;
-use broker_model::metadata::image::{InconsistentMetadata, MetadataImage};
-use broker_model::metadata::partition::Partition;
-use broker_model::metadata::records::Record;
-use broker_model::metadata::records::remote::RemoteRecord;
-use broker_model::quorum::LogPosition;
+use broker_config::ids::NodeId;
+use broker_consensus::quorum::LogPosition;
+use broker_metadata::image::{InconsistentMetadata, MetadataImage};
+use broker_metadata::partition::Partition;
+use broker_metadata::records::Record;
+use broker_metadata::records::remote::RemoteRecord;
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use storage::types::LeaderEpoch;
 

@@ -3,14 +3,14 @@
 
 use std::collections::BTreeMap;
 
-use broker_model::config::cluster::NODES_MAX;
-use broker_model::metadata::image::MetadataImage;
-use broker_model::metadata::records::Record;
-use broker_model::metadata::records::registration::{
+use broker_config::cluster::NODES_MAX;
+use broker_consensus::quorum::{Index, Member};
+use broker_metadata::image::MetadataImage;
+use broker_metadata::records::Record;
+use broker_metadata::records::registration::{
     DiskProgress, NodeJoinRequest, NodeRegistration, Registrations,
 };
-use broker_model::metadata::version::{NEWEST, NodeRoles, WITH_NODE_ROLES};
-use broker_model::quorum::{Index, Member};
+use broker_metadata::version::{NEWEST, NodeRoles, WITH_NODE_ROLES};
 use reactor::Instant;
 use tracing::{info, warn};
 

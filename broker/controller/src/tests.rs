@@ -8,10 +8,10 @@ use std::future::Future;
 use std::path::Path;
 use std::sync::Arc;
 
-use broker_model::config::{BrokerConfig, Settings};
-use broker_model::ids::{NodeId, ShardId};
-use broker_model::metadata::image::{LogStatus, MetadataImage, Owner, TopicChange};
-use broker_model::metadata::version::WITH_NODE_ROLES;
+use broker_config::ids::{NodeId, ShardId};
+use broker_config::{BrokerConfig, Settings};
+use broker_metadata::image::{LogStatus, MetadataImage, Owner, TopicChange};
+use broker_metadata::version::WITH_NODE_ROLES;
 use wire::kafka::{ErrorCode, Str};
 
 use super::command::{CommandError, Mode};

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use broker_filter::regex::LinearRegex;
-use broker_model::session::Session;
+use broker_metadata::session::Session;
 use broker_shard::shard::Shard;
 use reactor::BlockingThread;
 use reactor::resource::ClientKey;

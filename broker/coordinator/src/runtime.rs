@@ -24,7 +24,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker_model::metadata::image::MetadataImage;
+use broker_metadata::image::MetadataImage;
 use broker_shard::Acks;
 use broker_shard::codec_yield::CodecYield;
 use broker_shard::partition::{AppendHandle, AppendOptions, Partition, Role};

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use async_channel::{Receiver, Sender};
-use broker_model::metadata::image::MetadataImage;
+use broker_metadata::image::MetadataImage;
 use broker_shard::partition::Partition;
 use broker_shard::shard::Shard;
 use reactor::resource::FairSemaphore;

@@ -4,12 +4,12 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use broker_model::config::Settings;
-use broker_model::config::memory::MemoryScale;
-use broker_model::config::topic_config::{Layers, Overrides};
-use broker_model::ids::{NodeId, ShardId};
-use broker_model::metadata::image::{LocalContext, MetadataImage};
-use broker_model::metadata::records;
+use broker_config::Settings;
+use broker_config::ids::{NodeId, ShardId};
+use broker_config::memory::MemoryScale;
+use broker_config::topic_config::{Layers, Overrides};
+use broker_metadata::image::{LocalContext, MetadataImage};
+use broker_metadata::records;
 use broker_shard::PartitionId;
 use broker_shard::partition::{Leadership, Partition, Role};
 use broker_shard::shard::Shard;

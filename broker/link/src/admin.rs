@@ -3,8 +3,8 @@
 use std::rc::Rc;
 
 use broker_controller::command::CommandError;
-use broker_model::metadata::records::link::{LinkDefinition, LinkState};
-use broker_model::metadata::topic_name;
+use broker_metadata::records::link::{LinkDefinition, LinkState};
+use broker_metadata::topic_name;
 use broker_server::operations::{
     Feature, Reply, Request, call, coordinator, gather_nodes, gather_shards, invalid,
 };

@@ -3,13 +3,13 @@
 
 use std::sync::Arc;
 
+use broker_config::topic_config::MIRROR_SOURCE;
 use broker_controller::command::{Command, CommandContext, CommandError, Decision, DecisionResult, Mode};
-use broker_model::config::topic_config::MIRROR_SOURCE;
-use broker_model::metadata::image::{MetadataImage, Topic};
-use broker_model::metadata::links::Link;
-use broker_model::metadata::records::Record;
-use broker_model::metadata::records::link::{LinkChange, LinkDefinition, LinkState, Mirror};
-use broker_model::metadata::version::WITH_REMOTE;
+use broker_metadata::image::{MetadataImage, Topic};
+use broker_metadata::links::Link;
+use broker_metadata::records::Record;
+use broker_metadata::records::link::{LinkChange, LinkDefinition, LinkState, Mirror};
+use broker_metadata::version::WITH_REMOTE;
 use broker_server::context::Context;
 use broker_server::operations::invalid;
 use wire::kafka::Uuid;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use broker_model::config::topic_config::TopicConfig;
+use broker_config::topic_config::TopicConfig;
 use broker_server::context::Context;
 
 /// The maximum number of links in a cluster.

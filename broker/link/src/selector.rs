@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use broker_controller::command::CommandError;
 use broker_filter::regex::NameRegex;
-use broker_model::metadata::records::link::LinkDefinition;
+use broker_metadata::records::link::LinkDefinition;
 use broker_server::operations::invalid;
 
 /// A regular expression that must match a whole name, as in Kafka.

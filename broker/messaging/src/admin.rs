@@ -8,9 +8,9 @@ use std::rc::Rc;
 
 use broker_controller::commands::alter_user::SaltedPassword;
 use broker_controller::commands::messaging::{ChangeDefinitions, Effect, PasswordChange, VhostChange};
-use broker_model::metadata::messaging::policy::Policy;
-use broker_model::metadata::messaging::topic_permissions::TopicPermissions;
-use broker_model::metadata::messaging::vhost::VhostAttributes;
+use broker_metadata::messaging::policy::Policy;
+use broker_metadata::messaging::topic_permissions::TopicPermissions;
+use broker_metadata::messaging::vhost::VhostAttributes;
 use wire::amqp::{Exception, ReplyCode};
 use wire::scram::{Hash, ITERATIONS_MIN, SALT_BYTES, to_alphanumeric};
 

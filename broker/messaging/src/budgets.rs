@@ -1,6 +1,6 @@
 //! The memory that messages may occupy on one shard.
 
-use broker_model::config::memory::MemoryScale;
+use broker_config::memory::MemoryScale;
 
 use crate::limits;
 

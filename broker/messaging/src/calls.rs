@@ -8,7 +8,7 @@
 use std::pin::pin;
 use std::rc::Rc;
 
-use broker_model::ids::{NodeId, ShardId};
+use broker_config::ids::{NodeId, ShardId};
 use broker_server::context::Context;
 use broker_server::service::{self, Service};
 use bytes::Bytes;

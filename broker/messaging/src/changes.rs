@@ -10,9 +10,9 @@ use std::cell::Cell;
 use std::pin::pin;
 use std::rc::Rc;
 
+use broker_config::ids::{NodeId, ShardId};
 use broker_controller::command::{CommandError, Mode};
 use broker_controller::commands::messaging::{ChangeDefinitions, Effect};
-use broker_model::ids::{NodeId, ShardId};
 use futures_util::future::{join, join_all, select};
 use reactor::Priority;
 use reactor::sync::Notify;

@@ -5,7 +5,7 @@
 
 use std::rc::Rc;
 
-use broker_model::metadata::messaging::queue::QueueDefinition;
+use broker_metadata::messaging::queue::QueueDefinition;
 use bytes::Bytes;
 use wire::amqp::properties::Properties;
 use wire::amqp::{Table, Value};

@@ -7,16 +7,16 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use broker_config::ids::NodeId;
 use broker_controller::commands::messaging::{ChangeDefinitions, Effect, VhostChange, find_vhost};
-use broker_model::ids::NodeId;
-use broker_model::metadata::messaging::arguments::{
+use broker_metadata::messaging::arguments::{
     ALTERNATE_EXCHANGE, DEAD_LETTER_EXCHANGE, Subject, check_table, precondition_failed,
 };
-use broker_model::metadata::messaging::bindings::{Binding, Destination};
-use broker_model::metadata::messaging::declaration::{ExchangeDeclaration, QueueDeclaration};
-use broker_model::metadata::messaging::queue::{QueueDefinition, QueueStorage, QueueType};
-use broker_model::metadata::messaging::vhost::Permission;
-use broker_model::metadata::view::Operation;
+use broker_metadata::messaging::bindings::{Binding, Destination};
+use broker_metadata::messaging::declaration::{ExchangeDeclaration, QueueDeclaration};
+use broker_metadata::messaging::queue::{QueueDefinition, QueueStorage, QueueType};
+use broker_metadata::messaging::vhost::Permission;
+use broker_metadata::view::Operation;
 use wire::amqp::method::{ExchangeDeclare, ExchangeDelete, QueueDeclare, QueueDeclareOk, QueueDelete};
 use wire::amqp::{Exception, ReplyCode, Value};
 use wire::kafka::{Str, Uuid};

@@ -30,7 +30,7 @@ pub(crate) mod tests;
 use std::fmt::{self, Write as _};
 use std::ops::Range;
 
-use broker_model::metadata::messaging::queue::QueueDefinition;
+use broker_metadata::messaging::queue::QueueDefinition;
 use bytes::Bytes;
 use rkyv::{Archive, Deserialize, Serialize};
 use smallvec::SmallVec;

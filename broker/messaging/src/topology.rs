@@ -5,11 +5,11 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use broker_model::metadata::image::MetadataImage;
-use broker_model::metadata::messaging::bindings::Bindings;
-use broker_model::metadata::messaging::exchange::Exchange;
-use broker_model::metadata::messaging::queue::{QueueDefinition, QueueStorage};
-use broker_model::metadata::messaging::vhost::Vhost;
+use broker_metadata::image::MetadataImage;
+use broker_metadata::messaging::bindings::Bindings;
+use broker_metadata::messaging::exchange::Exchange;
+use broker_metadata::messaging::queue::{QueueDefinition, QueueStorage};
+use broker_metadata::messaging::vhost::Vhost;
 use futures_util::future::select;
 use rkyv::{Archive, Deserialize, Serialize};
 use wire::kafka::Uuid;

@@ -18,11 +18,11 @@ mod result;
 
 use std::rc::Rc;
 
-use broker_model::activity::Traffic;
-use broker_model::config::store::RecordValidation;
-use broker_model::ids::ShardId;
-use broker_model::metadata::client_quotas::Quota;
-use broker_model::metadata::view::{AccessError, Operation, PartitionAccess, TopicRef};
+use broker_config::ids::ShardId;
+use broker_config::store::RecordValidation;
+use broker_metadata::client_quotas::Quota;
+use broker_metadata::view::{AccessError, Operation, PartitionAccess, TopicRef};
+use broker_metrics::activity::Traffic;
 use broker_shard::budgets::permit::RequestPermit;
 use broker_shard::budgets::producer_rate::ProducerRate;
 use broker_shard::budgets::validation_limiter::{Overloaded, ValidationBudget, WorkSize};

@@ -8,7 +8,7 @@ mod exchange;
 
 use std::time::Duration;
 
-use broker_model::session::Principal;
+use broker_metadata::session::Principal;
 use broker_security::auth::listener_security::{EnabledMechanism, Mechanism};
 use bytes::Bytes;
 use reactor::Instant;

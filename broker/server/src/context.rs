@@ -7,14 +7,14 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use async_channel::Receiver;
+use broker_config::BrokerConfig;
+use broker_config::ids::ShardId;
 use broker_controller::ControlClient;
 use broker_coordinator::runtimes::GroupRuntimes;
 use broker_coordinator::share::runtimes::ShareRuntimes;
 use broker_coordinator::transaction::runtimes::TransactionRuntimes;
-use broker_model::config::BrokerConfig;
-use broker_model::ids::ShardId;
-use broker_model::metadata::partition::Partition;
-use broker_model::quota_buckets::QuotaBuckets;
+use broker_metadata::partition::Partition;
+use broker_metadata::quota_buckets::QuotaBuckets;
 use broker_security::auth::crypto_pool::CryptoPool;
 use broker_security::auth::listener_security::ListenerSecurity;
 use broker_shard::budgets::connection_counts::ConnectionCounts;

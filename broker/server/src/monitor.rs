@@ -11,12 +11,12 @@ use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use broker_config::ids::{NodeId, ShardId};
 use broker_controller::cluster::messages::QuorumStatus;
-use broker_model::activity::{ClusterReport, HistorySample, NodeReport, PartitionScan};
-use broker_model::health::{Facts, NodeFacts, NodeState, PartitionFacts, PartitionTallies};
-use broker_model::ids::{NodeId, ShardId};
-use broker_model::metadata::image::{MetadataImage, Node};
-use broker_model::metadata::version::WITH_NODE_REPORTS;
+use broker_metadata::image::{MetadataImage, Node};
+use broker_metadata::version::WITH_NODE_REPORTS;
+use broker_metrics::activity::{ClusterReport, HistorySample, NodeReport, PartitionScan};
+use broker_metrics::health::{Facts, NodeFacts, NodeState, PartitionFacts, PartitionTallies};
 use broker_shard::traffic::PartitionScanner;
 use broker_shard::transactions::{ShardRequest, ShardResponse};
 use futures_util::future::join_all;

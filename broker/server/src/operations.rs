@@ -9,11 +9,11 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use broker_config::ids::{NodeId, ShardId};
 use broker_controller::command::{Command, CommandError, Mode};
-use broker_model::ids::{NodeId, ShardId};
-use broker_model::metadata::version::WITH_REMOTE;
-use broker_model::metadata::view::Access;
-use broker_model::session::Session;
+use broker_metadata::session::Session;
+use broker_metadata::version::WITH_REMOTE;
+use broker_metadata::view::Access;
 use broker_shard::transactions::{ShardRequest, ShardResponse};
 use bytes::Bytes;
 use futures_util::future::{LocalBoxFuture, join_all};

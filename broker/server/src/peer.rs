@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::pin::pin;
 use std::time::Duration;
 
-use broker_model::session::Session;
+use broker_metadata::session::Session;
 use futures_channel::oneshot;
 use futures_util::future::{Either, select};
 use reactor::Instant;

@@ -18,10 +18,10 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
-use broker_model::ids::ShardId;
-use broker_model::metadata::client_quotas::Quota;
-use broker_model::metadata::view::{AccessError, Operation, PartitionAccess, TopicRef};
-use broker_model::session::Session;
+use broker_config::ids::ShardId;
+use broker_metadata::client_quotas::Quota;
+use broker_metadata::session::Session;
+use broker_metadata::view::{AccessError, Operation, PartitionAccess, TopicRef};
 use broker_shard::budgets::permit::RequestPermit;
 use broker_shard::fetching::{FetchLimits, FetchProgress, ReadAllowance};
 use broker_shard::partition::{Isolation, RackReplica, ReadOutcome, ReadSpec};

@@ -1,8 +1,8 @@
 //! Finds the shard or node that leads a partition, after authorizing the client's access to it.
 
-use broker_model::ids::{NodeId, ShardId};
-use broker_model::metadata::view::PartitionAccess;
-use broker_model::session::Session;
+use broker_config::ids::{NodeId, ShardId};
+use broker_metadata::session::Session;
+use broker_metadata::view::PartitionAccess;
 use broker_shard::shard::ResolvedPartition;
 use storage::types::LeaderEpoch;
 use wire::kafka::ErrorCode;

@@ -4,7 +4,7 @@ use std::any::Any;
 use std::cell::OnceCell;
 use std::rc::{Rc, Weak};
 
-use broker_model::ids::{NodeId, ShardId};
+use broker_config::ids::{NodeId, ShardId};
 use broker_shard::transactions::{ShardRequest, ShardResponse};
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;

@@ -8,8 +8,8 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use broker_model::metadata::client_quotas::{EffectiveQuota, Quota};
-use broker_model::quota_buckets::QuotaBuckets;
+use broker_metadata::client_quotas::{EffectiveQuota, Quota};
+use broker_metadata::quota_buckets::QuotaBuckets;
 use reactor::resource::CpuMeter;
 
 use crate::context::Context;

@@ -15,8 +15,8 @@ use std::task::Poll;
 use std::time::Duration;
 
 use async_channel::Sender;
-use broker_model::activity::Traffic;
-use broker_model::ids::ShardId;
+use broker_config::ids::ShardId;
+use broker_metrics::activity::Traffic;
 use futures_channel::oneshot;
 use futures_util::future::{Either, select};
 use reactor::resource::ClientKey;

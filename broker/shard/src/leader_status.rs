@@ -5,7 +5,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use broker_model::ids::NodeId;
+use broker_config::ids::NodeId;
 use reactor::sync::Notify;
 use storage::types::{LogId, Offset};
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use broker_model::config::memory::MemoryScale;
+use broker_config::memory::MemoryScale;
 pub(crate) use broker_security::limits::SEND_CHUNK_BYTES;
 use reactor::Knob;
 use reactor::resource::SizeClass;

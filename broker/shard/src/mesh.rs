@@ -16,7 +16,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use async_channel::{Receiver, Sender, TrySendError};
-use broker_model::ids::ShardId;
+use broker_config::ids::ShardId;
 use reactor::resource::ClientKey;
 use reactor::resource::{FairQueue, QueueTicket};
 use reactor::{Priority, SchedulingGroup, sync};

@@ -24,7 +24,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker_model::config::topic_config::TopicConfig;
+use broker_config::topic_config::TopicConfig;
 use futures_util::future::{Either, select};
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::resource::ClientKey;

@@ -20,9 +20,9 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use broker_model::ids::ShardId;
-use broker_model::metadata::view::{PartitionAccess, TopicRef};
-use broker_model::session::ClientSoftware;
+use broker_config::ids::ShardId;
+use broker_metadata::session::ClientSoftware;
+use broker_metadata::view::{PartitionAccess, TopicRef};
 use reactor::Instant;
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::resource::ClientKey;
@@ -370,7 +370,7 @@ mod tests {
     fn deleting_a_topic_unblocks_only_that_topic() {
         let rejected = RejectedBatches::default();
         let source = |name| {
-            let operation = broker_model::metadata::view::Operation::Write;
+            let operation = broker_metadata::view::Operation::Write;
             let partition = PartitionAccess { topic: TopicRef::Name(name), index: 0, operation };
             (stream(1).0, ProduceStream::by_name(partition, (ShardId(0), 1)))
         };

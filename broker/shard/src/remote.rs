@@ -16,7 +16,7 @@ use std::rc::{Rc, Weak};
 
 use broker_bucket::limits::{BLOCK_BYTES_MAX, BLOCKS_PER_GET};
 use broker_bucket::{Aborted, Block, Bucket, BucketError, Footer};
-use broker_model::metrics::Metrics;
+use broker_metrics::Metrics;
 use bytes::Bytes;
 use reactor::Priority;
 use reactor::injected_bugs::{InjectedBug, is_injected};

@@ -8,7 +8,7 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use broker_model::activity::{PartitionScan, Rates, Traffic};
+use broker_metrics::activity::{PartitionScan, Rates, Traffic};
 use reactor::YieldBudget;
 use wire::kafka::Uuid;
 

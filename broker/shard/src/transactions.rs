@@ -9,7 +9,7 @@
 // The rkyv derives generate undocumented types.
 #![allow(missing_docs)]
 
-use broker_model::activity::NodeReport;
+use broker_metrics::activity::NodeReport;
 use bytes::Bytes;
 use rkyv::{Archive, Deserialize, Serialize};
 use wire::kafka::record_batch::BatchHeader;

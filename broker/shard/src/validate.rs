@@ -6,8 +6,8 @@
 
 use std::fmt;
 
-use broker_model::config::log::{self, CompressionType};
-use broker_model::config::topic_config::TopicConfig;
+use broker_config::log::{self, CompressionType};
+use broker_config::topic_config::TopicConfig;
 use bytes::Bytes;
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use storage::ClockBounds;
@@ -558,8 +558,8 @@ mod tests {
     use wire::kafka::batch_builder::{BatchBuilder, NewRecord};
 
     use super::*;
-    use broker_model::config::Settings;
-    use broker_model::config::topic_config::{Layers, Overrides};
+    use broker_config::Settings;
+    use broker_config::topic_config::{Layers, Overrides};
 
     const DAY_MS: i64 = 86_400_000;
     const TODAY: i64 = 20_000 * DAY_MS;

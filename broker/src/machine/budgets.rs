@@ -1,8 +1,8 @@
 //! Fits the budgets of all shards into `memory.bytes`. See docs/reference/memory.md.
 
-use broker_model::config::BrokerConfig;
-use broker_model::config::listener::Service;
-use broker_model::config::memory::MemoryScale;
+use broker_config::BrokerConfig;
+use broker_config::listener::Service;
+use broker_config::memory::MemoryScale;
 use broker_server::limits::{MESSAGE_ID_BYTES, MESSAGE_IDS_PER_SHARD_MAX};
 use broker_shard::limits::{Budgets, PINNED_RECORDS_BYTES_MAX};
 use storage::limits::{COLD_INDEX_BYTES_MAX, OPEN_INDEX_BYTES_MAX};

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::os::unix::fs::symlink;
 
-use broker_model::config::Sources;
+use broker_config::Sources;
 
 use super::placement::{place, preferred_shards};
 use super::*;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use broker_model::config::cpu_list::CpuList;
+use broker_config::cpu_list::CpuList;
 
 /// A logical CPU, that is, one hardware thread.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -6,7 +6,7 @@ use std::io::{self, IsTerminal as _, Write};
 use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt as _;
 
-use broker_model::config::operation::{LogFormat, OperationSettings};
+use broker_config::operation::{LogFormat, OperationSettings};
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::field::RecordFields;

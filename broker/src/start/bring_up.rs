@@ -7,13 +7,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_channel::{Receiver, Sender, bounded};
+use broker_config::BrokerConfig;
+use broker_config::broker_ids::BrokerIds;
+use broker_config::ids::ShardId;
+use broker_config::listener::{Addresses, ListenerId};
 use broker_controller::cluster;
 use broker_controller::{ControlClient, ControlOptions, ControlPlane};
 use broker_kafka::handlers::brokers::Brokers;
-use broker_model::config::BrokerConfig;
-use broker_model::config::broker_ids::BrokerIds;
-use broker_model::config::listener::{Addresses, ListenerId};
-use broker_model::ids::ShardId;
 use broker_security::auth::listener_security::ListenerSecurity;
 use broker_server::append::call::ProduceCall;
 use broker_server::client_keys::ClientKeyHasher;

@@ -10,11 +10,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use broker_config::BrokerConfig;
+use broker_config::ids::ShardId;
+use broker_config::listener::Addresses;
 use broker_controller::admin::AdminPort;
 use broker_controller::{ControlError, ControlOptions};
-use broker_model::config::BrokerConfig;
-use broker_model::config::listener::Addresses;
-use broker_model::ids::ShardId;
 use broker_server::net::listener;
 use reactor::fs;
 use storage::DiskStatus;

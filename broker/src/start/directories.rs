@@ -7,7 +7,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use broker_model::config::BrokerConfig;
+use broker_config::BrokerConfig;
 use reactor::Builder;
 use reactor::fs::{self, Features};
 use storage::{DiskStatus, StorageError};

@@ -3,9 +3,9 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use broker_model::config::{BrokerConfig, absolute_path};
-use broker_model::ids::ShardId;
-use broker_model::metadata::image::MetadataImage;
+use broker_config::ids::ShardId;
+use broker_config::{BrokerConfig, absolute_path};
+use broker_metadata::image::MetadataImage;
 use storage::types::LogId;
 use storage::{Catalog, DataDir, LiveLogs, RebalanceReport};
 

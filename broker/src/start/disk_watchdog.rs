@@ -13,9 +13,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use broker_config::BrokerConfig;
 use broker_controller::command::Mode;
 use broker_controller::disks::FailDisk;
-use broker_model::config::BrokerConfig;
 use broker_server::context::Context;
 use futures_util::future::select;
 use reactor::Priority;

@@ -85,7 +85,7 @@ pub enum StartError {
     ObjectStorage(#[from] broker_bucket::BucketError),
     /// A certificate, key or SASL setting is unusable.
     #[error("{0}")]
-    Security(broker_model::config::ConfigError),
+    Security(broker_config::ConfigError),
     /// `io_uring` is required but unavailable.
     #[error("io.backend=io_uring, but {0}; with io.backend=auto, the broker falls back to epoll")]
     IoUring(#[source] io::Error),

@@ -1,7 +1,7 @@
 //! Selects the I/O backend of all reactors in the process (decision 0079).
 
-use broker_model::config::BrokerConfig;
-use broker_model::config::server::IoBackend;
+use broker_config::BrokerConfig;
+use broker_config::server::IoBackend;
 use reactor::Backend;
 
 use super::error::StartError;

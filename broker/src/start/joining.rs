@@ -8,15 +8,15 @@ use std::path::Path;
 use std::sync::Arc;
 
 use async_channel::Receiver;
+use broker_config::BrokerConfig;
+use broker_config::ids::NodeId;
+use broker_config::listener::Addresses;
 use broker_controller::cluster::{self, ClusterHandles, DataDirState, InboundConnection};
 use broker_controller::membership::Membership;
 use broker_controller::{ControlError, ControlPlane};
-use broker_model::config::BrokerConfig;
-use broker_model::config::listener::Addresses;
-use broker_model::ids::NodeId;
-use broker_model::metadata::image::MetadataImage;
-use broker_model::metadata::records::{EndpointRecord, Record};
-use broker_model::metadata::version::NodeRoles;
+use broker_metadata::image::MetadataImage;
+use broker_metadata::records::{EndpointRecord, Record};
+use broker_metadata::version::NodeRoles;
 use broker_security::auth::listener_security::ListenerSecurity;
 use tracing::warn;
 

@@ -5,17 +5,17 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use broker_config::BrokerConfig;
+use broker_config::ids::ShardId;
+use broker_config::memory::MemoryScale;
+use broker_config::running::DynamicSettings;
+use broker_config::server::ListenMode;
+use broker_config::store::SyncMethodSetting;
 use broker_controller::{ControlOptions, LoadedMetadata};
-use broker_model::config::BrokerConfig;
-use broker_model::config::memory::MemoryScale;
-use broker_model::config::running::DynamicSettings;
-use broker_model::config::server::ListenMode;
-use broker_model::config::store::SyncMethodSetting;
-use broker_model::health::Tally;
-use broker_model::ids::ShardId;
-use broker_model::metadata::image::{MetadataImage, Topic};
-use broker_model::metadata::partition::Partition;
-use broker_model::metadata::topic_name;
+use broker_metadata::image::{MetadataImage, Topic};
+use broker_metadata::partition::Partition;
+use broker_metadata::topic_name;
+use broker_metrics::health::Tally;
 use storage::types::LogId;
 use storage::{
     Catalog, CleanerConfig, Compaction, DirectIo, Disks, LiveLogs, LogConfig, LogSpec, Replicas, Retention,
@@ -287,8 +287,8 @@ pub(super) fn log_config(topic: &Topic, partition: &Partition) -> LogConfig {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use broker_model::config::Settings;
-    use broker_model::config::topic_config::{self, Layers, Overrides};
+    use broker_config::Settings;
+    use broker_config::topic_config::{self, Layers, Overrides};
 
     /// Returns the time (ms) and size (bytes) retention limits that storage gets for a topic with these
     /// settings.
@@ -308,8 +308,7 @@ mod tests {
             config,
         };
         let partition =
-            Partition::from_record(0, &broker_model::metadata::records::PartitionRecord::new([(1, 1)], 0))
-                .unwrap();
+            Partition::from_record(0, &broker_metadata::records::PartitionRecord::new([(1, 1)], 0)).unwrap();
         let config = log_config(&topic, &partition);
         assert_eq!(
             config.retention,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use broker_bucket::{Bucket, BucketError, BucketOptions};
-use broker_model::config::BrokerConfig;
+use broker_config::BrokerConfig;
 
 use crate::limits::SHARDS_PER_BUCKET_THREAD;
 

@@ -7,9 +7,7 @@ use std::sync::Arc;
 use async_channel::Receiver;
 use broker_messaging::Messaging;
 use broker_messaging::stats::metrics as amqp_metrics;
-use broker_model::metrics::{
-    BudgetSnapshot, ConsumerLags, MemoryUse, Metrics, ShardSnapshot, SnapshotRequest,
-};
+use broker_metrics::{BudgetSnapshot, ConsumerLags, MemoryUse, Metrics, ShardSnapshot, SnapshotRequest};
 use broker_mqtt_sessions::Mqtt;
 use broker_server::context::Context;
 use broker_server::transactions::lag;

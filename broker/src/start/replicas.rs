@@ -11,9 +11,9 @@ use broker_coordinator::PartitionsAdded;
 use broker_coordinator::runtimes::GroupRuntimes;
 use broker_coordinator::share::runtimes::ShareRuntimes;
 use broker_coordinator::transaction::runtimes::TransactionRuntimes;
-use broker_model::metadata::image::{MetadataImage, Topic, TopicChange};
-use broker_model::metadata::partition::{self as described, Replica};
-use broker_model::metadata::topic_name::{OFFSETS_TOPIC, SHARE_TOPIC, TRANSACTIONS_TOPIC, has_coordinator};
+use broker_metadata::image::{MetadataImage, Topic, TopicChange};
+use broker_metadata::partition::{self as described, Replica};
+use broker_metadata::topic_name::{OFFSETS_TOPIC, SHARE_TOPIC, TRANSACTIONS_TOPIC, has_coordinator};
 use broker_server::context::Context;
 use broker_server::replication::ReplicaManager;
 use broker_server::{key_index, tiering, timers};
@@ -336,7 +336,7 @@ mod tests {
     use broker_coordinator::GroupPolicy;
     use broker_coordinator::runtimes::Shared;
     use broker_coordinator::test_support::{image, shard_with};
-    use broker_model::metadata::records::{PartitionRecord, Record};
+    use broker_metadata::records::{PartitionRecord, Record};
 
     const ID: PartitionId = PartitionId { topic: Uuid([1; 16]), index: 0 };
 
@@ -389,8 +389,7 @@ mod tests {
         let path = dir.path().to_path_buf();
         let run = move || async move {
             let shard = Rc::new(shard_with(&path, image(&[(OFFSETS_TOPIC, 1)])).await);
-            let config =
-                broker_model::config::BrokerConfig::new((**shard.image().settings()).clone()).unwrap();
+            let config = broker_config::BrokerConfig::new((**shard.image().settings()).clone()).unwrap();
             let groups = GroupRuntimes::new(Shared::new(GroupPolicy::default(), 1 << 20, 0, None));
             let transactions = &TransactionRuntimes::new(Rc::clone(&shard), &config.transaction);
             let parts = ShardParts {

@@ -3,7 +3,7 @@
 //! A replica's shard is its slot modulo the shard count of its node, and each pair of shards with a common
 //! partition has a connection. Two nodes therefore need up to the least common multiple of their counts.
 
-use broker_model::metadata::image::MetadataImage;
+use broker_metadata::image::MetadataImage;
 use tracing::warn;
 
 use crate::limits::REPLICATION_STREAMS_WARNING;

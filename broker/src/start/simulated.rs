@@ -11,8 +11,8 @@ use reactor::sync::Notify;
 use super::bring_up::{Spawner, Started, bring_up, load_security};
 use super::error::StartError;
 use super::shard_lifecycle::{self, ShardRecovery, ShardSetup};
+use broker_config::BrokerConfig;
 pub use broker_controller::cluster::vote_checker::{reset_votes, take_voter};
-use broker_model::config::BrokerConfig;
 use broker_server::context::Context;
 use broker_shard::shard::Shard;
 
@@ -76,7 +76,7 @@ pub fn leaks_transaction_memory() -> bool {
 }
 
 /// Returns the controller according to the first shard that knows one.
-pub fn controller() -> Option<broker_model::ids::NodeId> {
+pub fn controller() -> Option<broker_config::ids::NodeId> {
     SHARDS.with_borrow(|shards| {
         shards
             .iter()

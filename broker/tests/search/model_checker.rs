@@ -34,7 +34,7 @@ fn fingerprint(state: &impl Hash) -> u64 {
 fn search<W: Model>(bug: Option<InjectedBug>, initial: &W) -> Result<usize, String> {
     let simulation = Simulation::new(Options::new(0));
     // Send each entry in its own message.
-    simulation.set_knob(&broker_model::limits::QUORUM_APPEND_BYTES, 1);
+    simulation.set_knob(&broker_consensus::limits::QUORUM_APPEND_BYTES, 1);
     if let Some(bug) = bug {
         simulation.inject_bug(bug);
     }

@@ -6,11 +6,11 @@
 
 mod timed;
 
-use broker_model::isr::divergence::{Divergence, EpochHistory, find_divergence};
-use broker_model::isr::election::{Election, ElectionReport, ElectionResult};
-use broker_model::isr::in_sync::{Isr, IsrChange};
-use broker_model::isr::leader::{DurableState, IsrTracker};
-use broker_model::isr::send_cursor::{SendCursor, SendItem};
+use broker_consensus::isr::divergence::{Divergence, EpochHistory, find_divergence};
+use broker_consensus::isr::election::{Election, ElectionReport, ElectionResult};
+use broker_consensus::isr::in_sync::{Isr, IsrChange};
+use broker_consensus::isr::leader::{DurableState, IsrTracker};
+use broker_consensus::isr::send_cursor::{SendCursor, SendItem};
 use reactor::injected_bugs::InjectedBug;
 use storage::types::{LeaderEpoch, LogId, Offset};
 

@@ -1,8 +1,8 @@
 //! A model of the metadata quorum. A message arrives immediately or never; [`randomized`](crate::randomized)
 //! covers delays and duplicates.
 
-use broker_model::ids::NodeId;
-use broker_model::quorum::{Entry, Member, PersistentState, Raft, Voters};
+use broker_config::ids::NodeId;
+use broker_consensus::quorum::{Entry, Member, PersistentState, Raft, Voters};
 use bytes::Bytes;
 use reactor::injected_bugs::InjectedBug;
 

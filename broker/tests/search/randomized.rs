@@ -7,9 +7,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use broker_model::config::BrokerConfig;
-use broker_model::config::cluster_timeouts::ClusterTimeouts;
-use broker_model::quorum::{
+use broker_config::BrokerConfig;
+use broker_config::cluster_timeouts::ClusterTimeouts;
+use broker_consensus::quorum::{
     Entry, EntryBody, Index, Member, Message, MessageBody, PersistentState, Raft, RaftWrite, Term, TimedRaft,
     Voters,
 };

@@ -9,7 +9,7 @@ use std::time::Duration;
 use async_channel::{Receiver, Sender};
 use broker::start::ShardRecovery;
 use broker::start::simulated::{self, Broker};
-use broker_model::config::BrokerConfig;
+use broker_config::BrokerConfig;
 use reactor::Instant;
 use reactor::sim::{Fault, FaultOp, MachineId, Options, Random, Simulation};
 use storage::StoreStats;

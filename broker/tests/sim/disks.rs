@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use broker::start::disk_commands;
 use broker::start::simulated::{self, Broker};
-use broker_model::config::{BrokerConfig, Settings};
+use broker_config::{BrokerConfig, Settings};
 use bytes::Bytes;
 use reactor::injected_bugs::InjectedBug;
 use reactor::sim::{Fault, FaultOp, MachineId, Options, Random, Simulation};

@@ -9,7 +9,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use broker::start::simulated::Broker;
-use broker_model::config::BrokerConfig;
+use broker_config::BrokerConfig;
 use bytes::Bytes;
 use reactor::sim::{Link, MachineId, Options, Random, Simulation};
 use wire::kafka::batch_builder::{BatchBuilder, NewRecord};

@@ -1,7 +1,7 @@
 //! Derives the plan of a run from its seed: sizes, the broker's incarnations, how each one ends, and which
 //! faults occur.
 
-use broker_model::config::{BrokerConfig, Settings};
+use broker_config::{BrokerConfig, Settings};
 use reactor::sim::Random;
 
 /// How an incarnation ends.

@@ -9,9 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use broker_model::config;
-use broker_model::config::definition::{Definition, Scope};
-use broker_model::config::topic_config::TOPIC;
+use broker_config::definition::{Definition, Scope};
+use broker_config::topic_config::TOPIC;
 
 use imports::{Imports, top_level_module};
 
@@ -139,15 +138,6 @@ fn imports_of(crate_name: &str, all: &[(String, String)]) -> Imports {
     Imports::from_files(&own.collect::<Vec<_>>())
 }
 
-/// The layers of the model crate's top-level modules, lowest first. A module must not import from a higher
-/// layer. Between crates, Cargo enforces the layering.
-const MODEL_LAYERS: [&[&str]; 4] = [
-    &["lib", "ids"],
-    &["config", "limits"],
-    &["session", "quorum", "isr", "health", "activity", "metrics"],
-    &["metadata", "quota_buckets"],
-];
-
 /// The layers of the storage crate's top-level modules, lowest first.
 const STORAGE_LAYERS: [&[&str]; 13] = [
     &[
@@ -192,7 +182,6 @@ fn modules_do_not_import_from_higher_layers() {
     let mut all = crate_sources();
     all.retain(|(path, _)| !path.contains("/tests"));
     check_layers("storage", &STORAGE_LAYERS, &all);
-    check_layers("broker/model", &MODEL_LAYERS, &all);
 }
 
 #[test]
@@ -393,7 +382,7 @@ const RATE_LIMIT_EXEMPT_MESSAGES: [&str; 34] = [
 /// Only constants and the operator's configuration may bypass the limits of `broker_filter::regex`.
 #[test]
 fn regular_expressions_of_clients_are_bounded() {
-    let exempt = ["filter/src/regex/", "model/src/config/", "security/src/auth/", "tools/cli/src/debug.rs"];
+    let exempt = ["filter/src/regex/", "config/src/", "security/src/auth/", "tools/cli/src/debug.rs"];
     for (path, text) in crate_sources() {
         let compiles = [" Regex::new", "(Regex::new", "::Regex::new", "RegexBuilder"]
             .iter()
@@ -476,7 +465,7 @@ fn every_setting_is_read_or_documented_as_ignored() {
         let allowed = setting.allowed();
         allowed == "false" || allowed.starts_with("one of ") && !allowed.contains(',')
     };
-    let all = config::sections().into_iter().flat_map(|(_, table)| table).chain(TOPIC);
+    let all = broker_config::sections().into_iter().flat_map(|(_, table)| table).chain(TOPIC);
     let ignored: Vec<&str> = all
         .filter(|setting| {
             !takes_one_value(setting) && !NO_EFFECT_MARKERS.iter().any(|marker| setting.doc.contains(marker))
@@ -496,11 +485,11 @@ fn dynamic_settings_are_not_read_from_startup_config() {
     });
     let lines = all
         .iter()
-        .filter(|(path, _)| path.starts_with("broker/model/src/config/"))
+        .filter(|(path, _)| path.starts_with("broker/config/src/"))
         .flat_map(|(_, text)| code_lines(text));
     let fields = lines.filter_map(|line| {
         let (name, rest) = line.strip_prefix('"')?.split_once("\" => ")?;
-        config::find(name).filter(|setting| setting.scope == Scope::ClusterWide)?;
+        broker_config::find(name).filter(|setting| setting.scope == Scope::ClusterWide)?;
         Some(rest.split_once(": ")?.0)
     });
     let fields: Vec<&str> = fields.collect();

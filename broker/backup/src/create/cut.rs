@@ -10,9 +10,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker_model::metadata::image::{MetadataImage, Topic};
-use broker_model::metadata::records::remote::RemotePointer;
-use broker_model::metadata::topic_name::{OFFSETS_TOPIC, SHARE_TOPIC, TRANSACTIONS_TOPIC};
+use broker_metadata::image::{MetadataImage, Topic};
+use broker_metadata::records::remote::RemotePointer;
+use broker_metadata::topic_name::{OFFSETS_TOPIC, SHARE_TOPIC, TRANSACTIONS_TOPIC};
 use broker_server::context::Context;
 use broker_shard::PartitionId;
 use broker_shard::partition::Partition;

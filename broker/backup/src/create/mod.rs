@@ -6,8 +6,8 @@
 pub(crate) mod cut;
 pub(crate) mod upload;
 
-use broker_model::metadata::image::MetadataImage;
-use broker_model::metadata::records::backup::Phase;
+use broker_metadata::image::MetadataImage;
+use broker_metadata::records::backup::Phase;
 
 use crate::catalog;
 use crate::definitions::export::{self, Purpose};

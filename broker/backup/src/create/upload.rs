@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use broker_bucket::{Bucket, Manifest, ObjectBuilder, ObjectEntry};
-use broker_model::metadata::records::remote::RemotePointer;
-use broker_model::metadata::topic_name;
+use broker_metadata::records::remote::RemotePointer;
+use broker_metadata::topic_name;
 use broker_server::context::Context;
 use broker_shard::PartitionId;
 use bytes::Bytes;

@@ -1,13 +1,13 @@
 //! Lists the definitions in a metadata image.
 
 use base64::prelude::{BASE64_STANDARD as BASE64, Engine as _};
+use broker_config::topic_config::{self, MIRROR_SOURCE, Overrides};
 use broker_controller::commands::alter_client_quotas::{CLIENT_ID, USER};
-use broker_model::config::topic_config::{self, MIRROR_SOURCE, Overrides};
-use broker_model::metadata::client_quotas::EntityPart;
-use broker_model::metadata::image::{MetadataImage, Topic};
-use broker_model::metadata::records::acl::Acl;
-use broker_model::metadata::records::messaging::MessagingRecord;
-use broker_model::metadata::topic_name::TRANSACTIONS_TOPIC;
+use broker_metadata::client_quotas::EntityPart;
+use broker_metadata::image::{MetadataImage, Topic};
+use broker_metadata::records::acl::Acl;
+use broker_metadata::records::messaging::MessagingRecord;
+use broker_metadata::topic_name::TRANSACTIONS_TOPIC;
 use serde_json::Value;
 
 use super::{

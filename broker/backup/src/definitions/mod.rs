@@ -9,7 +9,7 @@ pub(crate) mod import;
 use std::num::NonZeroU32;
 
 use broker_bucket::Bucket;
-use broker_model::config::topic_config::Overrides;
+use broker_config::topic_config::Overrides;
 use serde_derive::{Deserialize, Serialize};
 
 use crate::error::Result;

@@ -14,10 +14,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use broker_bucket::Bucket;
+use broker_config::topic_config::MIRROR_SOURCE;
 use broker_controller::command::Decision;
-use broker_model::config::topic_config::MIRROR_SOURCE;
-use broker_model::metadata::records::backup::Phase;
-use broker_model::metadata::records::{Record, TopicIdBytes};
+use broker_metadata::records::backup::Phase;
+use broker_metadata::records::{Record, TopicIdBytes};
 use tracing::warn;
 
 use crate::admin;

@@ -1,13 +1,13 @@
 //! Decides what a restore includes, and how its topics are created.
 
 use broker_bucket::Bucket;
+use broker_config::topic_config::{self, MIRROR_SOURCE};
 use broker_controller::command::{CommandContext, Decision, Mode};
 use broker_filter::regex::NameRegex;
-use broker_model::config::topic_config::{self, MIRROR_SOURCE};
-use broker_model::metadata::image::MetadataImage;
-use broker_model::metadata::records::Record;
-use broker_model::metadata::topic_name;
-use broker_model::session::Session;
+use broker_metadata::image::MetadataImage;
+use broker_metadata::records::Record;
+use broker_metadata::session::Session;
+use broker_metadata::topic_name;
 use broker_server::context::Context;
 use wire::kafka::Uuid;
 

@@ -4,7 +4,7 @@
 
 use broker_bucket::{Bucket, Manifest, ObjectEntry, new_key};
 use broker_controller::command::Decision;
-use broker_model::metadata::records::remote::{PartitionKey, PointerStage, RemotePointer, RemoteRecord};
+use broker_metadata::records::remote::{PartitionKey, PointerStage, RemotePointer, RemoteRecord};
 use broker_server::tiering::partition_dir;
 use wire::kafka::Uuid;
 

@@ -1,7 +1,7 @@
 //! The metrics of AMQP: the totals of a node, and series with a `vhost` and a `queue` label.
 
-use broker_model::metrics::amqp::AmqpSnapshot;
-use broker_model::metrics::queues::{QueueEvent, QueueEvents, QueueGauges, QueueSeries};
+use broker_metrics::amqp::AmqpSnapshot;
+use broker_metrics::queues::{QueueEvent, QueueEvents, QueueGauges, QueueSeries};
 use reactor::metrics::{Metric, Section};
 
 use super::families::{Family, Reader, Scrape, Series, escape, sum, unlabeled};

@@ -1,6 +1,6 @@
 //! The metrics of cluster backups (decision 0069). They come from the metadata, so all nodes report the same values.
 
-use broker_model::metadata::records::backup::BackupState;
+use broker_metadata::records::backup::BackupState;
 use reactor::metrics::{Metric, Section};
 
 use super::families::{Family, Reader, Scrape, unlabeled};

@@ -3,9 +3,9 @@
 use std::cmp::Reverse;
 use std::collections::HashMap;
 
-use broker_model::activity::{ClusterReport, Traffic};
-use broker_model::health::{NodeState, PartitionTallies, ProblemKind, Tally, Verdict};
-use broker_model::metadata::image::MetadataImage;
+use broker_metadata::image::MetadataImage;
+use broker_metrics::activity::{ClusterReport, Traffic};
+use broker_metrics::health::{NodeState, PartitionTallies, ProblemKind, Tally, Verdict};
 use reactor::metrics::{Metric, Section};
 use wire::kafka::{Str, Uuid};
 

@@ -1,7 +1,7 @@
 //! The admin port, which serves metrics and health checks over HTTP or HTTPS. It has its own thread, so
 //! health checks work even while the control thread is busy.
 //!
-//! The data path never waits for it. For each HTTP request it sends an [`SnapshotRequest`](broker_model::metrics::SnapshotRequest) to every
+//! The data path never waits for it. For each HTTP request it sends an [`SnapshotRequest`](broker_metrics::SnapshotRequest) to every
 //! shard and waits at most [`ADMIN_SHARD_TIMEOUT`]. A stuck shard is reported as such, with its last known
 //! values. Connections are few and short-lived, so no client can lock out the others.
 //!
@@ -42,10 +42,10 @@ use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use broker_model::config::BrokerConfig;
-use broker_model::config::operation::OperationSettings;
-use broker_model::metadata::image::MetadataImage;
-use broker_model::metrics::{ConsumerLags, SnapshotRequest};
+use broker_config::BrokerConfig;
+use broker_config::operation::OperationSettings;
+use broker_metadata::image::MetadataImage;
+use broker_metrics::{ConsumerLags, SnapshotRequest};
 use broker_security::auth::listener_security::ListenerSecurity;
 use futures_util::future::select;
 use tokio::sync::watch;

@@ -2,7 +2,7 @@
 //!
 //! The label is `tenant`, because Prometheus on Kubernetes adds a label `namespace` to every series.
 
-use broker_model::metadata::namespaces::{Namespace, NamespaceQuota};
+use broker_metadata::namespaces::{Namespace, NamespaceQuota};
 use reactor::metrics::{Metric, Section};
 
 use super::families::{Family, Reader, Scrape, Series, escape};

@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use async_channel::Sender;
-use broker_model::activity::ClusterReport;
-use broker_model::metrics::{ShardSnapshot, SnapshotRequest};
+use broker_metrics::activity::ClusterReport;
+use broker_metrics::{ShardSnapshot, SnapshotRequest};
 use futures_util::future::join_all;
 use tokio::sync::Mutex;
 use tokio::time::timeout;

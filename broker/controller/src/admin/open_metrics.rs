@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use broker_model::metrics::{CountersSnapshot, HISTOGRAM_BUCKETS, HistogramSnapshot, ShardSnapshot};
+use broker_metrics::{CountersSnapshot, HISTOGRAM_BUCKETS, HistogramSnapshot, ShardSnapshot};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{
     DescriptorEncoder, EncodeCounterValue, EncodeGaugeValue, MetricEncoder, NoLabelSet, text,

@@ -1,6 +1,6 @@
 //! The metrics of queues, which have a `group` and a `topic` label.
 
-use broker_model::metrics::queues::{QueueEvent, QueueEvents, QueueGauges, QueueSeries};
+use broker_metrics::queues::{QueueEvent, QueueEvents, QueueGauges, QueueSeries};
 use reactor::metrics::{Metric, Section};
 
 use super::families::{Family, Reader, Scrape, Series, group_and_topic, unlabeled};

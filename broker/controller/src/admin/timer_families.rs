@@ -1,7 +1,7 @@
 //! The metrics of delayed records and half messages that have a `topic` label.
 
-use broker_model::metadata::image::MetadataImage;
-use broker_model::metrics::timers::{TimerGauges, TimersByTopic};
+use broker_metadata::image::MetadataImage;
+use broker_metrics::timers::{TimerGauges, TimersByTopic};
 use reactor::metrics::{Metric, Section};
 use wire::kafka::Str;
 

@@ -12,11 +12,11 @@ use std::cell::Cell;
 use std::io;
 use std::time::Duration;
 
-use broker_model::config::cluster::ClusterConfig;
-use broker_model::ids::NodeId;
-use broker_model::metadata::records::local::{ClusterBootstrap, DiskInfo, InitialNode};
-use broker_model::metadata::records::registration::{NodeJoinRequest, Registrations};
-use broker_model::metadata::version::WITH_NODE_ROLES;
+use broker_config::cluster::ClusterConfig;
+use broker_config::ids::NodeId;
+use broker_metadata::records::local::{ClusterBootstrap, DiskInfo, InitialNode};
+use broker_metadata::records::registration::{NodeJoinRequest, Registrations};
+use broker_metadata::version::WITH_NODE_ROLES;
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
@@ -286,10 +286,10 @@ fn cluster_id(initial_nodes: &[InitialNode]) -> String {
 mod tests {
     use super::*;
     use crate::cluster::handshake::Capabilities;
-    use broker_model::config::BrokerConfig;
-    use broker_model::config::cluster_timeouts::ClusterTimeouts;
-    use broker_model::config::security_transition::SecurityTransition;
-    use broker_model::metadata::version::{NEWEST, NodeRoles};
+    use broker_config::BrokerConfig;
+    use broker_config::cluster_timeouts::ClusterTimeouts;
+    use broker_config::security_transition::SecurityTransition;
+    use broker_metadata::version::{NEWEST, NodeRoles};
 
     fn empty_node(disk: u64) -> Identity {
         let list = ["a:1", "b:1", "c:1"].map(str::to_owned).to_vec();
@@ -313,7 +313,7 @@ mod tests {
 
     fn config(id: Option<&str>) -> ClusterConfig {
         let (list, listener, id) =
-            (Vec::new(), broker_model::config::listener::ListenerId::FIRST, id.map(str::to_owned));
+            (Vec::new(), broker_config::listener::ListenerId::FIRST, id.map(str::to_owned));
         ClusterConfig {
             nodes: list,
             listener,

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use broker_model::ids::NodeId;
+use broker_config::ids::NodeId;
 use bytes::{Buf as _, Bytes};
 
 use crate::limits::{CLOCK_SKEW_MAX_MS, CLOCK_SKEW_WARNING_MS};

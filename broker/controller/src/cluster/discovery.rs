@@ -15,8 +15,8 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
-use broker_model::config::cluster::{NODES_MAX, normalize_address};
-use broker_model::config::listener::ListenerId;
+use broker_config::cluster::{NODES_MAX, normalize_address};
+use broker_config::listener::ListenerId;
 use reactor::Instant;
 
 use crate::limits::ANNOUNCED_ADDRESS_DELAY;

@@ -11,12 +11,12 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use async_channel::{Receiver, Sender};
-use broker_model::config::cluster::NODES_MAX;
-use broker_model::config::cluster_timeouts::ClusterTimeouts;
-use broker_model::ids::NodeId;
-use broker_model::metadata::records::registration::{DiskProgress, Registrations};
-use broker_model::metadata::version::WITH_REPLICA_CONFIRMATION;
-use broker_model::quorum::{self, Index, LogPosition, Member, Message, Raft, Term, TimedRaft};
+use broker_config::cluster::NODES_MAX;
+use broker_config::cluster_timeouts::ClusterTimeouts;
+use broker_config::ids::NodeId;
+use broker_consensus::quorum::{self, Index, LogPosition, Member, Message, Raft, Term, TimedRaft};
+use broker_metadata::records::registration::{DiskProgress, Registrations};
+use broker_metadata::version::WITH_REPLICA_CONFIRMATION;
 use broker_security::transport::Transport;
 use bytes::Bytes;
 use reactor::{Instant, TcpListener};

@@ -17,11 +17,11 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use async_channel::{Receiver, Sender};
-use broker_model::config::cluster::normalize_address;
-use broker_model::config::listener::ListenerId;
-use broker_model::ids::{NodeId, ShardId};
-use broker_model::metadata::records::registration::{NodeJoinRequest, NodeRegistration};
-use broker_model::quorum::Member;
+use broker_config::cluster::normalize_address;
+use broker_config::ids::{NodeId, ShardId};
+use broker_config::listener::ListenerId;
+use broker_consensus::quorum::Member;
+use broker_metadata::records::registration::{NodeJoinRequest, NodeRegistration};
 use broker_security::auth::certificates::Certificates;
 use broker_security::transport::{DetachedTransport, Transport};
 use bytes::Bytes;

@@ -8,11 +8,13 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use broker_model::config::listener::ListenerId;
-use broker_model::ids::{NodeId, ShardId};
-use broker_model::metadata::records::registration::{DiskProgress, NodeJoinRequest, Registrations};
-use broker_model::metadata::version::NodeRoles;
-use broker_model::quorum::{Entry, Index, LogPosition, Member, Message, PersistentState, RaftWrite, Term};
+use broker_config::ids::{NodeId, ShardId};
+use broker_config::listener::ListenerId;
+use broker_consensus::quorum::{
+    Entry, Index, LogPosition, Member, Message, PersistentState, RaftWrite, Term,
+};
+use broker_metadata::records::registration::{DiskProgress, NodeJoinRequest, Registrations};
+use broker_metadata::version::NodeRoles;
 use broker_security::transport::DetachedTransport;
 use bytes::Bytes;
 use futures_channel::oneshot;

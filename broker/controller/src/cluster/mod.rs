@@ -30,12 +30,12 @@ use std::sync::atomic::{AtomicI32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use async_channel::{Receiver, Sender};
-use broker_model::config::cluster::ClusterConfig;
-use broker_model::config::listener::ListenerId;
-use broker_model::ids::{NodeId, ShardId};
-use broker_model::metadata::records::local::{ClusterBootstrap, DiskInfo};
-use broker_model::metadata::records::registration::Registrations;
-use broker_model::quorum::Index;
+use broker_config::cluster::ClusterConfig;
+use broker_config::ids::{NodeId, ShardId};
+use broker_config::listener::ListenerId;
+use broker_consensus::quorum::Index;
+use broker_metadata::records::local::{ClusterBootstrap, DiskInfo};
+use broker_metadata::records::registration::Registrations;
 use broker_security::auth::listener_security::ListenerSecurity;
 use broker_security::transport::DetachedTransport;
 use futures_channel::oneshot;

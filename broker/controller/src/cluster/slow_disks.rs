@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use broker_model::ids::NodeId;
+use broker_config::ids::NodeId;
 use bytes::{Buf as _, Bytes};
 use reactor::Instant;
 

@@ -3,7 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 
-use broker_model::quorum::{Member, Vote};
+use broker_consensus::quorum::{Member, Vote};
 
 thread_local! {
     /// The last vote that each disk has sent, and the most recent voter since [`take_voter`] was last called.

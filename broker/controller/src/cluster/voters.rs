@@ -6,10 +6,10 @@
 
 use std::collections::BTreeMap;
 
-use broker_model::ids::NodeId;
-use broker_model::metadata::records::registration::{NodeRegistration, Registrations};
-use broker_model::metadata::version::NodeRoles;
-use broker_model::quorum::{Member, Voters};
+use broker_config::ids::NodeId;
+use broker_consensus::quorum::{Member, Voters};
+use broker_metadata::records::registration::{NodeRegistration, Registrations};
+use broker_metadata::version::NodeRoles;
 
 use crate::limits::VOTERS_FOR_FAILOVER;
 

@@ -5,13 +5,13 @@
 
 use std::sync::Arc;
 
-use broker_model::config::authorizer::USER_PREFIX;
-use broker_model::metadata::acls::filter::AclFilter;
-use broker_model::metadata::acls::host::Host;
-use broker_model::metadata::records::Record;
-use broker_model::metadata::records::acl::{Access, Acl, CLUSTER, Pattern, Permission, Resource, WILDCARD};
-use broker_model::metadata::topic_name;
-use broker_model::metadata::version::{WITH_ACLS, WITH_SUBNET_ACLS};
+use broker_config::authorizer::USER_PREFIX;
+use broker_metadata::acls::filter::AclFilter;
+use broker_metadata::acls::host::Host;
+use broker_metadata::records::Record;
+use broker_metadata::records::acl::{Access, Acl, CLUSTER, Pattern, Permission, Resource, WILDCARD};
+use broker_metadata::topic_name;
+use broker_metadata::version::{WITH_ACLS, WITH_SUBNET_ACLS};
 use wire::kafka::ErrorCode;
 use wire::kafka::create_acls::AclCreation;
 use wire::kafka::delete_acls::DeleteAclsFilter;

@@ -5,8 +5,8 @@
 
 use std::hash::Hash;
 
-use broker_model::metadata::client_quotas::{EntityPart, Quota, QuotaEntity};
-use broker_model::metadata::records::Record;
+use broker_metadata::client_quotas::{EntityPart, Quota, QuotaEntity};
+use broker_metadata::records::Record;
 use wire::kafka::{ErrorCode, Str};
 
 use crate::command::{Command, CommandContext, CommandError, Decision, DecisionResult};

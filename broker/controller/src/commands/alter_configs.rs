@@ -3,18 +3,18 @@
 use std::collections::HashSet;
 use std::hash::Hash;
 
-use broker_model::config::definition::{Definition, Kind, Scope};
-use broker_model::config::resource::ResourceType;
-use broker_model::config::share_config::{self, DEAD_LETTER_TOPIC};
-use broker_model::config::topic_config::{self, Overrides};
-use broker_model::config::{self, definition, group_config, kafka_settings};
-use broker_model::ids::NodeId;
-use broker_model::metadata::describe;
-use broker_model::metadata::image::{MetadataImage, Topic};
-use broker_model::metadata::records::Record;
-use broker_model::metadata::version::min_version_of_setting;
-use broker_model::metadata::view::{Access, AccessError, Operation, TopicRef};
-use broker_model::metadata::{internal_topic, topic_name};
+use broker_config::definition::{Definition, Kind, Scope};
+use broker_config::ids::NodeId;
+use broker_config::resource::ResourceType;
+use broker_config::share_config::{self, DEAD_LETTER_TOPIC};
+use broker_config::topic_config::{self, Overrides};
+use broker_config::{definition, group_config, kafka_settings};
+use broker_metadata::describe;
+use broker_metadata::image::{MetadataImage, Topic};
+use broker_metadata::records::Record;
+use broker_metadata::version::min_version_of_setting;
+use broker_metadata::view::{Access, AccessError, Operation, TopicRef};
+use broker_metadata::{internal_topic, topic_name};
 use wire::kafka::{ErrorCode, Str};
 
 use super::messaging::topics as queue_topics;
@@ -227,7 +227,7 @@ fn find_resource<'a>(
 
 /// Rejects a backup schedule that could not take effect.
 fn check_backup_schedule(context: &CommandContext<'_>, name: &str, value: &str) -> Result<(), CommandError> {
-    if config::backup::enables_schedule(name, value) && context.config.remote_storage.url().is_none() {
+    if broker_config::backup::enables_schedule(name, value) && context.config.remote_storage.url().is_none() {
         let text = format!("{name} requires an object store. Set remote.log.storage.url on all nodes first.");
         return Err(CommandError::new(ErrorCode::InvalidConfig, text));
     }
@@ -284,7 +284,9 @@ impl Resource<'_> {
         }
         let (kind, found) = match self {
             Self::Topic(_) => ("topic", topic_config::find(name)),
-            Self::Broker(_) => ("broker", config::find(name).or_else(|| kafka_settings::find_tuning(name))),
+            Self::Broker(_) => {
+                ("broker", broker_config::find(name).or_else(|| kafka_settings::find_tuning(name)))
+            }
             Self::Group(_) => ("group", group_config::find(name)),
         };
         found.ok_or_else(|| {
@@ -295,7 +297,7 @@ impl Resource<'_> {
     /// Returns whether `name` is a read-only broker setting that already has this value, so that there is
     /// nothing to change. Only this node's settings are known, and secrets cannot be guessed this way.
     fn has_read_only_value(&self, context: &CommandContext<'_>, name: &str, value: &str) -> bool {
-        let (Self::Broker(node), Some(definition)) = (self, config::find(name)) else { return false };
+        let (Self::Broker(node), Some(definition)) = (self, broker_config::find(name)) else { return false };
         let settings = context.image.settings();
         node.map_or(context.config.cluster.is_none(), |node| node == context.image.local_node())
             && definition.scope == Scope::ReadOnly

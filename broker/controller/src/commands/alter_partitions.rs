@@ -3,9 +3,9 @@
 //! There is no response. A leader repeats its request until its image reflects it, and only requests that can
 //! never become valid again are rejected.
 
-use broker_model::isr::in_sync::IsrChangeRequest;
-use broker_model::metadata::partition::{Partition, Replica};
-use broker_model::metadata::reassignment::PartitionChanges;
+use broker_consensus::isr::in_sync::IsrChangeRequest;
+use broker_metadata::partition::{Partition, Replica};
+use broker_metadata::reassignment::PartitionChanges;
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use storage::types::{LeaderEpoch, LogId};
 

@@ -3,8 +3,8 @@
 
 use std::num::NonZeroU32;
 
-use broker_model::metadata::records::Record;
-use broker_model::metadata::version::WITH_USERS;
+use broker_metadata::records::Record;
+use broker_metadata::version::WITH_USERS;
 use bytes::Bytes;
 use wire::kafka::{ErrorCode, Str};
 use wire::scram::{Credential, Hash, ITERATIONS_MAX, ITERATIONS_MIN, SALT_BYTES_MAX};

@@ -1,10 +1,10 @@
 //! Raises the cluster version (`UpdateFeatures`) or sets whether a node should vote (`AddRaftVoter`,
 //! `RemoveRaftVoter`). The controller then adjusts the voter set one step at a time.
 
-use broker_model::ids::NodeId;
-use broker_model::metadata::image::{MetadataImage, Node};
-use broker_model::metadata::records::Record;
-use broker_model::metadata::version::{NodeRoles, WITH_NODE_ROLES};
+use broker_config::ids::NodeId;
+use broker_metadata::image::{MetadataImage, Node};
+use broker_metadata::records::Record;
+use broker_metadata::version::{NodeRoles, WITH_NODE_ROLES};
 use wire::kafka::ErrorCode;
 
 use crate::command::{Command, CommandContext, CommandError, Decision, DecisionResult, Mode};

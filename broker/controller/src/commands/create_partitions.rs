@@ -2,9 +2,9 @@
 
 use std::hash::Hash;
 
-use broker_model::metadata::image::MetadataImage;
-use broker_model::metadata::view::{Operation, TopicRef};
-use broker_model::session::Principal;
+use broker_metadata::image::MetadataImage;
+use broker_metadata::session::Principal;
+use broker_metadata::view::{Operation, TopicRef};
 use wire::kafka::{ErrorCode, Str};
 
 use super::messaging::topics as queue_topics;

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::hash::Hash;
 use std::sync::Arc;
 
-use broker_model::config::topic_config::{self, Overrides};
-use broker_model::metadata::image::MetadataImage;
-use broker_model::metadata::records::Record;
-use broker_model::metadata::version::{
+use broker_config::topic_config::{self, Overrides};
+use broker_metadata::image::MetadataImage;
+use broker_metadata::records::Record;
+use broker_metadata::version::{
     WITH_HIDDEN_RECORDS, WITH_MEMORY_TOPICS, WITH_MQTT, WITH_SHARE_GROUPS, min_version_of_setting,
 };
-use broker_model::metadata::view::Operation;
-use broker_model::metadata::{internal_topic, topic_name};
+use broker_metadata::view::Operation;
+use broker_metadata::{internal_topic, topic_name};
 use wire::kafka::{ErrorCode, Str, Uuid};
 
 use super::alter_configs::check_size;

@@ -1,11 +1,11 @@
 //! Decommissions a node or declares its disk lost (`UnregisterBroker`). The controller's reconciliation
 //! carries out the consequences.
 
-use broker_model::ids::NodeId;
-use broker_model::metadata::image::{MetadataImage, Topic};
-use broker_model::metadata::partition::Partition;
-use broker_model::metadata::records::Record;
-use broker_model::metadata::records::registration::NodeRegistration;
+use broker_config::ids::NodeId;
+use broker_metadata::image::{MetadataImage, Topic};
+use broker_metadata::partition::Partition;
+use broker_metadata::records::Record;
+use broker_metadata::records::registration::NodeRegistration;
 use tracing::warn;
 use wire::kafka::ErrorCode;
 

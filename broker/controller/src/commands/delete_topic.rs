@@ -2,8 +2,8 @@
 
 use std::hash::Hash;
 
-use broker_model::metadata::records::Record;
-use broker_model::metadata::view::{Access, Operation, TopicRef};
+use broker_metadata::records::Record;
+use broker_metadata::view::{Access, Operation, TopicRef};
 use wire::kafka::{ErrorCode, Str, Uuid};
 
 use super::messaging::topics as queue_topics;

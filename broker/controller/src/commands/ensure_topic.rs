@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use broker_model::config::BrokerConfig;
-use broker_model::metadata::image::{MetadataImage, Topic};
-use broker_model::metadata::internal_topic;
-use broker_model::metadata::view::{Operation, TopicRef};
+use broker_config::BrokerConfig;
+use broker_metadata::image::{MetadataImage, Topic};
+use broker_metadata::internal_topic;
+use broker_metadata::view::{Operation, TopicRef};
 use wire::kafka::Str;
 
 use super::create_topic::{CreateTopic, CreatedTopic, create};

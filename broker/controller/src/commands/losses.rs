@@ -1,7 +1,7 @@
-//! Adds and clears [loss reports](broker_model::metadata::losses).
+//! Adds and clears [loss reports](broker_metadata::losses).
 
-use broker_model::metadata::records::Record;
-use broker_model::metadata::records::loss::{LossRecord, LossReport};
+use broker_metadata::records::Record;
+use broker_metadata::records::loss::{LossRecord, LossReport};
 use wire::kafka::ErrorCode;
 
 use crate::command::{Command, CommandContext, CommandError, Decision, DecisionResult};

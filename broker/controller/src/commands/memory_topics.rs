@@ -3,11 +3,11 @@
 //! A memory partition always has one replica. Its offsets derive from its leader epoch, so the epoch must be bumped
 //! before the partition is opened again, and before it runs out of offsets.
 
-use broker_model::config::topic_config::{self, Overrides};
-use broker_model::metadata::image::{MetadataImage, Topic};
-use broker_model::metadata::partition::Partition;
-use broker_model::metadata::reassignment::PartitionChanges;
-use broker_model::metadata::topic_name;
+use broker_config::topic_config::{self, Overrides};
+use broker_metadata::image::{MetadataImage, Topic};
+use broker_metadata::partition::Partition;
+use broker_metadata::reassignment::PartitionChanges;
+use broker_metadata::topic_name;
 use storage::types::{LeaderEpoch, LogId};
 use wire::kafka::ErrorCode;
 

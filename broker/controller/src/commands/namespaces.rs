@@ -1,22 +1,22 @@
-//! Creates, changes and deletes [namespaces](broker_model::metadata::namespaces), and applies their rules to other
+//! Creates, changes and deletes [namespaces](broker_metadata::namespaces), and applies their rules to other
 //! commands.
 
 use std::borrow::Cow;
 
-use broker_model::config::authorizer::USER_PREFIX;
-use broker_model::config::topic_config::selects_memory;
-use broker_model::limits::NAMESPACE_STEM_BYTES_MAX;
-use broker_model::metadata::image::{MetadataImage, TopicChange};
-use broker_model::metadata::messaging::vhost::{DEFAULT_VHOST, Permission, Vhost};
-use broker_model::metadata::namespaces::role::{Role, is_grant};
-use broker_model::metadata::namespaces::{
+use broker_config::authorizer::USER_PREFIX;
+use broker_config::topic_config::selects_memory;
+use broker_metadata::image::{MetadataImage, TopicChange};
+use broker_metadata::limits::NAMESPACE_STEM_BYTES_MAX;
+use broker_metadata::messaging::vhost::{DEFAULT_VHOST, Permission, Vhost};
+use broker_metadata::namespaces::role::{Role, is_grant};
+use broker_metadata::namespaces::{
     DEPTH_MAX, Namespace, NamespaceQuota, NamespaceSettings, Namespaces, charged_vhost,
 };
-use broker_model::metadata::records::Record;
-use broker_model::metadata::records::acl::{Acl, WILDCARD};
-use broker_model::metadata::records::messaging::MessagingRecord;
-use broker_model::metadata::version::WITH_REMOTE;
-use broker_model::metadata::view::Access;
+use broker_metadata::records::Record;
+use broker_metadata::records::acl::{Acl, WILDCARD};
+use broker_metadata::records::messaging::MessagingRecord;
+use broker_metadata::version::WITH_REMOTE;
+use broker_metadata::view::Access;
 use wire::kafka::ErrorCode;
 
 use super::alter_user::check_user_name;

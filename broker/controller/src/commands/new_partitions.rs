@@ -3,10 +3,10 @@
 
 use std::collections::BTreeSet;
 
-use broker_model::ids::{NodeId, ShardId, ShardSlot};
-use broker_model::metadata::image::{MetadataImage, Node, Topic};
-use broker_model::metadata::records::{PartitionRecord, Record, ReplicaRecord};
-use broker_model::metadata::topic_name;
+use broker_config::ids::{NodeId, ShardId, ShardSlot};
+use broker_metadata::image::{MetadataImage, Node, Topic};
+use broker_metadata::records::{PartitionRecord, Record, ReplicaRecord};
+use broker_metadata::topic_name;
 use wire::kafka::{ErrorCode, Uuid};
 
 use crate::capacity::{PartitionLimit, partition_limit};

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeSet;
 
-use broker_model::metadata::image::MetadataImage;
-use broker_model::metadata::partition::Partition;
-use broker_model::metadata::reassignment::PartitionChanges;
-use broker_model::metadata::view::{Operation, PartitionAccess, TopicRef};
+use broker_metadata::image::MetadataImage;
+use broker_metadata::partition::Partition;
+use broker_metadata::reassignment::PartitionChanges;
+use broker_metadata::view::{Operation, PartitionAccess, TopicRef};
 use tracing::warn;
 use wire::kafka::{ErrorCode, Uuid};
 
@@ -152,13 +152,13 @@ pub(crate) fn elect_unclean(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use broker_model::config::listener::ListenerId;
-    use broker_model::config::{BrokerConfig, Settings};
-    use broker_model::ids::NodeId;
-    use broker_model::metadata::image::LocalContext;
-    use broker_model::metadata::records::registration::NodeRegistration;
-    use broker_model::metadata::records::{PartitionRecord, Record};
-    use broker_model::session::Session;
+    use broker_config::ids::NodeId;
+    use broker_config::listener::ListenerId;
+    use broker_config::{BrokerConfig, Settings};
+    use broker_metadata::image::LocalContext;
+    use broker_metadata::records::registration::NodeRegistration;
+    use broker_metadata::records::{PartitionRecord, Record};
+    use broker_metadata::session::Session;
 
     const TOPIC: Uuid = Uuid([1; 16]);
     const EPOCH_BUMP_VERSION: u64 = 2;

@@ -1,15 +1,15 @@
 //! The commands of tiered storage (decision 0067), and the validation of its topic settings.
 
-use broker_model::config::topic_config::{Overrides, TopicConfig};
-use broker_model::ids::NodeId;
-use broker_model::metadata::image::MetadataImage;
-use broker_model::metadata::partition::Partition;
-use broker_model::metadata::records::Record;
-use broker_model::metadata::records::remote::{
+use broker_config::ids::NodeId;
+use broker_config::topic_config::{Overrides, TopicConfig};
+use broker_metadata::image::MetadataImage;
+use broker_metadata::partition::Partition;
+use broker_metadata::records::Record;
+use broker_metadata::records::remote::{
     ClaimId, NodeIdentity, Offer, OfferState, PartitionKey, PointerStage, RemotePointer, RemoteRecord,
 };
-use broker_model::metadata::topic_name;
-use broker_model::metadata::version::WITH_REMOTE;
+use broker_metadata::topic_name;
+use broker_metadata::version::WITH_REMOTE;
 use storage::types::{LeaderEpoch, LogId};
 use wire::kafka::{ErrorCode, Uuid};
 

@@ -1,9 +1,9 @@
-//! The rules for creating and changing [views](broker_model::metadata::view_topic), and for changing their sources.
+//! The rules for creating and changing [views](broker_metadata::view_topic), and for changing their sources.
 
-use broker_model::config::topic_config::Overrides;
-use broker_model::metadata::image::Topic;
-use broker_model::metadata::view::{AccessError, Operation, TopicRef};
-use broker_model::metadata::view_topic::{VIEW_FILTER, VIEW_SOURCE};
+use broker_config::topic_config::Overrides;
+use broker_metadata::image::Topic;
+use broker_metadata::view::{AccessError, Operation, TopicRef};
+use broker_metadata::view_topic::{VIEW_FILTER, VIEW_SOURCE};
 use wire::kafka::{ErrorCode, Str};
 
 use super::create_topic::CreateTopic;

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use broker_model::config::Settings;
+use broker_config::Settings;
 use reactor::sim::{Fault, FaultOp, MachineId, Options, Simulation};
 use wire::kafka::Str;
 

@@ -6,10 +6,10 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use broker_model::ids::NodeId;
-use broker_model::metadata::image::MetadataImage;
-use broker_model::metadata::partition::{Partition, Replica};
-use broker_model::metadata::version::WITH_SELF_RECOVERY;
+use broker_config::ids::NodeId;
+use broker_metadata::image::MetadataImage;
+use broker_metadata::partition::{Partition, Replica};
+use broker_metadata::version::WITH_SELF_RECOVERY;
 use reactor::Instant;
 
 use crate::limits::ELECTION_WAIT_STEPS;

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use broker_model::metadata::records::Record;
-use broker_model::metadata::records::remote::RemoteRecord;
+use broker_metadata::records::Record;
+use broker_metadata::records::remote::RemoteRecord;
 
 use super::{
     LogContents, LogItem, MetadataLog, MetadataLogError, list_bases, path_of, read_log, read_snapshot,

@@ -4,8 +4,8 @@ use std::cell::Cell;
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
-use broker_model::metadata::records::Record;
-use broker_model::session::Session;
+use broker_metadata::records::Record;
+use broker_metadata::session::Session;
 use futures_util::future::{Either, join, join_all, select};
 use reactor::resource::ClientKey;
 

@@ -1,8 +1,8 @@
 //! Tests which admin requests are accepted because they are harmless, and which are rejected because they
 //! could never take effect.
 
-use broker_model::metadata::records::acl::{Access, Pattern, Permission, Resource};
-use broker_model::metadata::version::{OLDEST, WITH_ACLS, WITH_SHARE_GROUPS, WITH_SUBNET_ACLS};
+use broker_metadata::records::acl::{Access, Pattern, Permission, Resource};
+use broker_metadata::version::{OLDEST, WITH_ACLS, WITH_SHARE_GROUPS, WITH_SUBNET_ACLS};
 use bytes::Bytes;
 use wire::kafka::create_acls::AclCreation;
 
@@ -156,7 +156,7 @@ fn broker_config_change_succeeds_if_it_is_harmless() {
     }
     control.stop();
     let reopened = LoadedMetadata::open(&options(dir.path(), 1, &settings)).unwrap();
-    let dynamic = broker_model::metadata::describe::broker(reopened.image(), Some(NodeId(1)));
+    let dynamic = broker_metadata::describe::broker(reopened.image(), Some(NodeId(1)));
     let dynamic: Vec<_> =
         dynamic.iter().filter(|entry| entry.source as i8 == 2).map(|entry| entry.name).collect();
     assert_eq!(dynamic, ["num.replica.fetchers"]);

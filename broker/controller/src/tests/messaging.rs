@@ -1,9 +1,9 @@
 //! Tests the topics of AMQP queues, and what a restart or the deletion of a user removes.
 
-use broker_model::metadata::messaging::declaration::QueueDeclaration;
-use broker_model::metadata::messaging::policy::Policy;
-use broker_model::metadata::messaging::vhost::VhostAttributes;
-use broker_model::metadata::version::{OLDEST, WITH_MESSAGING, WITH_SELF_RECOVERY};
+use broker_metadata::messaging::declaration::QueueDeclaration;
+use broker_metadata::messaging::policy::Policy;
+use broker_metadata::messaging::vhost::VhostAttributes;
+use broker_metadata::version::{OLDEST, WITH_MESSAGING, WITH_SELF_RECOVERY};
 use bytes::Bytes;
 use wire::amqp::{Exception, Table};
 

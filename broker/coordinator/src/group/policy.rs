@@ -1,6 +1,6 @@
 //! Configuration of the group coordinator.
 
-use broker_model::config::group::GroupSettings;
+use broker_config::group::GroupSettings;
 
 use super::consumer::streams::StreamsPolicy;
 use super::consumer::{ConsumerPolicy, GroupType};

@@ -9,7 +9,7 @@
 use std::ops::Bound;
 use std::sync::Arc;
 
-use broker_model::config::group::{FUNCTION_GROUP_SUFFIX, REDRIVE_GROUP_PREFIX};
+use broker_config::group::{FUNCTION_GROUP_SUFFIX, REDRIVE_GROUP_PREFIX};
 use reactor::resource::ClientKey;
 use wire::kafka::consumer_offsets::OffsetCommitValue;
 use wire::kafka::{Str, Uuid};

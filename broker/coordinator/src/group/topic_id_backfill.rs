@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use broker_model::metadata::image::MetadataImage;
+use broker_metadata::image::MetadataImage;
 use reactor::injected_bugs::{InjectedBug, is_injected};
 
 use super::records::{OffsetKey, Record};

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use broker_model::metadata::image::MetadataImage;
+use broker_metadata::image::MetadataImage;
 use broker_shard::partition::{Leadership, Partition, Role};
 use futures_channel::oneshot;
 use futures_util::future::join;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use async_channel::{Receiver, Sender};
-use broker_model::config::transaction::TransactionSettings;
+use broker_config::transaction::TransactionSettings;
 use broker_shard::partition::Partition;
 use broker_shard::shard::Shard;
 use reactor::resource::ClientUsage;

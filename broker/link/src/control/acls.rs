@@ -6,11 +6,11 @@ use std::collections::BTreeSet;
 
 use broker_controller::command::Command as _;
 use broker_controller::commands::alter_acls::CreateAcl;
-use broker_model::metadata::acls::Acls;
-use broker_model::metadata::links::Link;
-use broker_model::metadata::records::Record;
-use broker_model::metadata::records::acl::{Access, Acl, Pattern, Permission, Resource, WILDCARD};
-use broker_model::metadata::records::link::{LinkChange, LinkState};
+use broker_metadata::acls::Acls;
+use broker_metadata::links::Link;
+use broker_metadata::records::Record;
+use broker_metadata::records::acl::{Access, Acl, Pattern, Permission, Resource, WILDCARD};
+use broker_metadata::records::link::{LinkChange, LinkState};
 use broker_server::context::Context;
 use wire::kafka::create_acls::AclCreation;
 use wire::kafka::describe_acls::DescribeAclsRequest;

@@ -9,7 +9,7 @@ use std::rc::Rc;
 use broker_controller::command::{CommandError, Mode};
 use broker_controller::commands::ensure_topic::EnsureTopic;
 use broker_coordinator::{Caller, MIRRORED_LEADER_EPOCH, Reply, partition_for};
-use broker_model::metadata::topic_name::OFFSETS_TOPIC;
+use broker_metadata::topic_name::OFFSETS_TOPIC;
 use broker_server::context::Context;
 use broker_server::operations::{self, Request, invalid};
 use futures_util::future::join_all;

@@ -11,8 +11,8 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use broker_model::metadata::links::Link;
-use broker_model::metadata::records::link::{LinkDefinition, LinkState};
+use broker_metadata::links::Link;
+use broker_metadata::records::link::{LinkDefinition, LinkState};
 use broker_server::context::Context;
 use broker_server::operations::{Reply, coordinator};
 use futures_util::lock::Mutex;

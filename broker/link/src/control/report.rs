@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use broker_model::metadata::image::{MetadataImage, Topic};
-use broker_model::metadata::links::Link;
-use broker_model::metadata::records::link::{LinkState, Mirror};
+use broker_metadata::image::{MetadataImage, Topic};
+use broker_metadata::links::Link;
+use broker_metadata::records::link::{LinkState, Mirror};
 use reactor::Instant;
 use serde_json::{Value, json};
 use wire::kafka::Str;

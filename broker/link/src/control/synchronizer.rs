@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use broker_controller::command::CommandError;
-use broker_model::metadata::links::Link;
-use broker_model::metadata::records::link::LinkState;
+use broker_metadata::links::Link;
+use broker_metadata::records::link::LinkState;
 use broker_server::context::Context;
 use broker_server::operations::{Reply, gather_shards, invalid};
 use reactor::Instant;

@@ -2,17 +2,17 @@
 
 use std::collections::BTreeMap;
 
+use broker_config::topic_config::{self, DURABILITY, MIRROR_SOURCE, Overrides};
 use broker_controller::command::Command as _;
 use broker_controller::commands::alter_configs::{
     AlterConfigs, ConfigChange, ConfigOperation, RESOURCE_TOPIC,
 };
 use broker_controller::commands::create_partitions::CreatePartitions;
 use broker_controller::commands::create_topic::CreateTopic;
-use broker_model::config::topic_config::{self, DURABILITY, MIRROR_SOURCE, Overrides};
-use broker_model::metadata::image::Topic;
-use broker_model::metadata::links::Link;
-use broker_model::metadata::records::Record;
-use broker_model::metadata::records::link::{LinkChange, LinkState, Mirror};
+use broker_metadata::image::Topic;
+use broker_metadata::links::Link;
+use broker_metadata::records::Record;
+use broker_metadata::records::link::{LinkChange, LinkState, Mirror};
 use broker_server::context::Context;
 use broker_server::operations::invalid;
 use wire::kafka::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResult};
@@ -122,7 +122,7 @@ pub(super) async fn synchronize(
 
 /// Removes the read-only mirrors whose topic an operator has deleted, so that they are copied again.
 async fn forget_deleted(context: &Context, name: &str) -> Result<(), LinkError> {
-    let records = |image: &broker_model::metadata::image::MetadataImage, link: &Link| -> Vec<Record> {
+    let records = |image: &broker_metadata::image::MetadataImage, link: &Link| -> Vec<Record> {
         let is_deleted =
             |mirror: &Mirror| mirror.state.is_read_only() && !image.has_topic_id(&Uuid(mirror.topic));
         let deleted = link.mirrors.iter().filter(|(_, mirror)| is_deleted(mirror));

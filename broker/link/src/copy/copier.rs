@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::rc::Rc;
 
-use broker_model::metadata::records::link::{LinkDefinition, Mirror};
+use broker_metadata::records::link::{LinkDefinition, Mirror};
 use broker_server::context::Context;
 use broker_server::tiering::raise_log_start;
 use broker_shard::PartitionId;

@@ -7,8 +7,8 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use broker_model::activity::Traffic;
-use broker_model::metadata::records::link::Mirror;
+use broker_metadata::records::link::Mirror;
+use broker_metrics::activity::Traffic;
 use broker_server::context::Context;
 use broker_shard::error_codes::AppendError;
 use broker_shard::partition::{AbortedBatches, MirrorError, MirrorWriter, Partition};

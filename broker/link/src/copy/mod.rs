@@ -11,9 +11,9 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use broker_model::metadata::image::{MetadataImage, Owner};
-use broker_model::metadata::links::Link;
-use broker_model::metadata::records::link::LinkState;
+use broker_metadata::image::{MetadataImage, Owner};
+use broker_metadata::links::Link;
+use broker_metadata::records::link::LinkState;
 use broker_server::context::Context;
 use broker_shard::PartitionId;
 use broker_shard::partition::{Leadership, Role};

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
-use broker_model::metadata::records::link::LinkDefinition;
+use broker_metadata::records::link::LinkDefinition;
 use broker_security::transport::Transport;
 use broker_security::transport::handshake::tls_handshake;
 use broker_server::context::Context;

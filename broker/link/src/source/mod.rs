@@ -6,7 +6,7 @@ mod properties;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use broker_model::metadata::records::link::LinkDefinition;
+use broker_metadata::records::link::LinkDefinition;
 use broker_server::context::Context;
 use wire::kafka::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 use wire::kafka::metadata::{MetadataRequest, MetadataRequestTopic, MetadataResponseTopic};

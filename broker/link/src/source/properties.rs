@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use broker_model::config::properties;
-use broker_model::config::security::{self, SecuritySettings, SettingError};
+use broker_config::properties;
+use broker_config::security::{self, SecuritySettings, SettingError};
 use broker_security::auth::jaas::JaasEntry;
 use broker_security::auth::tls_settings;
 use rustls::ClientConfig;

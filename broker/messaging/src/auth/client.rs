@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use broker_model::metadata::messaging::arguments::Subject;
-use broker_model::metadata::messaging::queue::{QueueDefinition, QueueStorage};
-use broker_model::metadata::messaging::vhost::{Permission, Permissions};
-use broker_model::metadata::view::{Operation, TopicRef};
+use broker_metadata::messaging::arguments::Subject;
+use broker_metadata::messaging::queue::{QueueDefinition, QueueStorage};
+use broker_metadata::messaging::vhost::{Permission, Permissions};
+use broker_metadata::view::{Operation, TopicRef};
 use wire::amqp::{Exception, ReplyCode};
 use wire::kafka::Str;
 

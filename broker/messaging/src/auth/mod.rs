@@ -9,10 +9,10 @@ mod topics;
 
 use std::net::SocketAddr;
 
-use broker_model::config::listener::Service;
-use broker_model::metadata::image::MetadataImage;
-use broker_model::metrics::CloseReason;
-use broker_model::session::{Principal, Session};
+use broker_config::listener::Service;
+use broker_metadata::image::MetadataImage;
+use broker_metadata::session::{Principal, Session};
+use broker_metrics::CloseReason;
 use broker_server::net::handshake::report_rejection;
 use broker_server::peer::Peer;
 use reactor::resource::ClientKey;

@@ -85,7 +85,7 @@ pub(super) fn matches_imported_hash(algorithm: &str, hash: &[u8], password: &[u8
 mod tests {
     use std::num::NonZeroU32;
 
-    use broker_model::ids::ShardId;
+    use broker_config::ids::ShardId;
     use wire::scram::Hash;
 
     use super::*;

@@ -3,9 +3,7 @@
 
 use std::sync::Arc;
 
-use broker_model::metadata::messaging::topic_permissions::{
-    Identity, MQTT_EXCHANGE, OTHER_USERS, TopicPermissions,
-};
+use broker_metadata::messaging::topic_permissions::{Identity, MQTT_EXCHANGE, OTHER_USERS, TopicPermissions};
 use wire::amqp::Exception;
 
 use super::Client;

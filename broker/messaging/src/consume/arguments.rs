@@ -1,7 +1,7 @@
 //! RabbitMQ's rules for consuming from each type of queue.
 
-use broker_model::metadata::messaging::arguments;
-use broker_model::metadata::messaging::queue::{QueueDefinition, QueueType};
+use broker_metadata::messaging::arguments;
+use broker_metadata::messaging::queue::{QueueDefinition, QueueType};
 use wire::amqp::{Exception, ReplyCode};
 
 use super::ConsumeOptions;

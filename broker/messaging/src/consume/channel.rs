@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use broker_model::metadata::messaging::queue::QueueDefinition;
+use broker_metadata::messaging::queue::QueueDefinition;
 use futures_util::future::join_all;
 use reactor::Task;
 use reactor::injected_bugs::{InjectedBug, is_injected};

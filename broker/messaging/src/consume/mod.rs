@@ -20,9 +20,9 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::{Rc, Weak};
 
-use broker_model::metadata::messaging::queue::QueueDefinition;
-use broker_model::metadata::messaging::vhost::Permission;
-use broker_model::metadata::view::Operation;
+use broker_metadata::messaging::queue::QueueDefinition;
+use broker_metadata::messaging::vhost::Permission;
+use broker_metadata::view::Operation;
 use futures_util::future::join_all;
 use reactor::sync::Notify;
 use wire::amqp::{Exception, Table};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use broker_model::metadata::messaging::queue::QueueDefinition;
+use broker_metadata::messaging::queue::QueueDefinition;
 use wire::amqp::{Exception, ReplyCode};
 
 use crate::Messaging;

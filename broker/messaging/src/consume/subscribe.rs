@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use broker_model::metadata::messaging::queue::{QueueDefinition, QueueStorage};
-use broker_model::metadata::messaging::vhost::Permission;
-use broker_model::metadata::view::Operation;
+use broker_metadata::messaging::queue::{QueueDefinition, QueueStorage};
+use broker_metadata::messaging::vhost::Permission;
+use broker_metadata::view::Operation;
 use futures_util::future::join_all;
 use reactor::resource::Reservation;
 use wire::amqp::{Exception, ReplyCode, Value};

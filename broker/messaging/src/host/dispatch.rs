@@ -6,7 +6,7 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
-use broker_model::metadata::messaging::queue::QueueType;
+use broker_metadata::messaging::queue::QueueType;
 use futures_util::future::select;
 use reactor::Instant;
 use reactor::resource::ClientKey;

@@ -2,8 +2,8 @@
 
 use std::rc::Rc;
 
-use broker_model::metadata::messaging::queue::QueueType;
-use broker_model::metrics::queues::{QueueEvent, QueueEvents, QueueGauges, QueueReport};
+use broker_metadata::messaging::queue::QueueType;
+use broker_metrics::queues::{QueueEvent, QueueEvents, QueueGauges, QueueReport};
 
 use super::StoreCounters;
 use super::queue::Host;

@@ -14,7 +14,7 @@ mod session;
 
 use std::rc::Rc;
 
-use broker_model::metadata::messaging::queue::{QueueDefinition, QueueType};
+use broker_metadata::messaging::queue::{QueueDefinition, QueueType};
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use reactor::resource::ClientKey;

@@ -6,8 +6,8 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use broker_model::metadata::messaging::queue::{QueueDefinition, QueueType};
-use broker_model::metrics::queues::QueueEvents;
+use broker_metadata::messaging::queue::{QueueDefinition, QueueType};
+use broker_metrics::queues::QueueEvents;
 use reactor::Instant;
 use reactor::resource::ClientKey;
 use reactor::sync::{Notify, Permit};

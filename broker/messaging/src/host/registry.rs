@@ -9,7 +9,7 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker_model::metadata::messaging::queue::QueueDefinition;
+use broker_metadata::messaging::queue::QueueDefinition;
 use reactor::sync::Notify;
 use wire::kafka::Uuid;
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::pin::pin;
 use std::rc::{Rc, Weak};
 
-use broker_model::ids::NodeId;
+use broker_config::ids::NodeId;
 use futures_util::future::select;
 use reactor::Instant;
 use reactor::sync::Semaphore;

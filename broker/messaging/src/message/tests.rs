@@ -1,4 +1,4 @@
-use broker_model::metadata::messaging::queue::{QueueSettings, QueueStorage, QueueType};
+use broker_metadata::messaging::queue::{QueueSettings, QueueStorage, QueueType};
 use wire::kafka::Uuid;
 use wire::kafka::compression::Codec;
 use wire::kafka::record_batch::{Batches, HEADER_LEN};

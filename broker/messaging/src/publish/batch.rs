@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use broker_model::metadata::messaging::queue::QueueDefinition;
+use broker_metadata::messaging::queue::QueueDefinition;
 use bytes::Bytes;
 use reactor::Instant;
 use reactor::resource::ClientKey;

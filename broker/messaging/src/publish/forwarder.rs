@@ -3,9 +3,9 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use broker_model::metadata::messaging::queue::{QueueDefinition, QueueStorage};
-use broker_model::metadata::view::Operation;
-use broker_model::session::{Principal, Session};
+use broker_metadata::messaging::queue::{QueueDefinition, QueueStorage};
+use broker_metadata::session::{Principal, Session};
+use broker_metadata::view::Operation;
 use reactor::resource::ClientKey;
 use tracing::warn;
 use wire::amqp::{Exception, ReplyCode};

@@ -27,9 +27,9 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::rc::{Rc, Weak};
 
-use broker_model::metadata::client_quotas::{EffectiveQuota, Quota};
-use broker_model::metadata::messaging::vhost::Permission;
-use broker_model::metadata::view::Operation;
+use broker_metadata::client_quotas::{EffectiveQuota, Quota};
+use broker_metadata::messaging::vhost::Permission;
+use broker_metadata::view::Operation;
 use broker_server::throttle;
 use reactor::Instant;
 use reactor::sync::{Notify, Semaphore};

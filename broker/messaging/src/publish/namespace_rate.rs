@@ -6,7 +6,7 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
-use broker_model::metadata::client_quotas::Quota;
+use broker_metadata::client_quotas::Quota;
 use broker_server::context::Context;
 use broker_server::namespaces::{self, Charges, Subject};
 use reactor::{Instant, Priority};

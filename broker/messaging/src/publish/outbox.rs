@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
 use broker_coordinator::producer_ids;
-use broker_model::metadata::messaging::queue::{Overflow, QueueStorage};
+use broker_metadata::messaging::queue::{Overflow, QueueStorage};
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::resource::ClientKey;
 use reactor::{Instant, Priority};

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use broker_model::metadata::messaging::bindings::Destination;
-use broker_model::metadata::messaging::exchange::{Exchange, ExchangeKind};
-use broker_model::metadata::messaging::queue::QueueDefinition;
-use broker_model::metadata::messaging::vhost::Vhost;
+use broker_metadata::messaging::bindings::Destination;
+use broker_metadata::messaging::exchange::{Exchange, ExchangeKind};
+use broker_metadata::messaging::queue::QueueDefinition;
+use broker_metadata::messaging::vhost::Vhost;
 use smallvec::{SmallVec, smallvec};
 use wire::amqp::table::{self, ValueView};
 use wire::kafka::Uuid;

@@ -9,9 +9,9 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use broker_model::metadata::messaging::queue::{QueueDefinition, QueueStorage};
-use broker_model::metadata::messaging::vhost::Vhost;
-use broker_model::metadata::topic_name::MQTT_SESSIONS_TOPIC;
+use broker_metadata::messaging::queue::{QueueDefinition, QueueStorage};
+use broker_metadata::messaging::vhost::Vhost;
+use broker_metadata::topic_name::MQTT_SESSIONS_TOPIC;
 use bytes::Bytes;
 use reactor::resource::ClientKey;
 use smallvec::SmallVec;

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use broker_model::metadata::messaging::queue::QueueDefinition;
+use broker_metadata::messaging::queue::QueueDefinition;
 use broker_server::yielding;
 use futures_util::future::join_all;
 

@@ -4,10 +4,10 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use broker_model::ids::ShardId;
-use broker_model::metrics::MemoryUse;
-use broker_model::metrics::amqp::AmqpSnapshot;
-use broker_model::metrics::queues::QueueTotals;
+use broker_config::ids::ShardId;
+use broker_metrics::MemoryUse;
+use broker_metrics::amqp::AmqpSnapshot;
+use broker_metrics::queues::QueueTotals;
 use broker_server::monitor::MONITOR_SHARD;
 use broker_server::queue::metrics::pause;
 use broker_server::yielding;

@@ -14,7 +14,7 @@ use std::ops::Bound;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use broker_model::metrics::queues::QueueSeries;
+use broker_metrics::queues::QueueSeries;
 use broker_server::peer::Peer;
 use reactor::Priority;
 use reactor::sync::Notify;

@@ -4,7 +4,7 @@
 use std::net::SocketAddr;
 use std::rc::Rc;
 
-use broker_model::config::listener::{Listener, Service};
+use broker_config::listener::{Listener, Service};
 use futures_util::{StreamExt as _, stream};
 use rkyv::{Archive, Deserialize, Serialize};
 

@@ -15,7 +15,7 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker_model::metadata::messaging::queue::QueueDefinition;
+use broker_metadata::messaging::queue::QueueDefinition;
 use bytes::Bytes;
 use futures_util::future::{LocalBoxFuture, ready};
 use reactor::resource::ClientKey;

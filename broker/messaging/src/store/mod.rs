@@ -14,7 +14,7 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use broker_model::metadata::messaging::queue::{QueueDefinition, QueueStorage, QueueType};
+use broker_metadata::messaging::queue::{QueueDefinition, QueueStorage, QueueType};
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use reactor::resource::ClientKey;

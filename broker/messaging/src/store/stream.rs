@@ -12,7 +12,7 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
 use broker_filter::Filter;
-use broker_model::metadata::messaging::queue::QueueDefinition;
+use broker_metadata::messaging::queue::QueueDefinition;
 use broker_server::context::Context;
 use broker_server::queue::reader::Reader;
 use broker_shard::PartitionId;

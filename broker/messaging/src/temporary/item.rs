@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use broker_model::ids::{NodeId, ShardId};
-use broker_model::metadata::messaging::bindings::{Binding, Destination};
-use broker_model::metadata::messaging::exchange::ExchangeKind;
-use broker_model::metadata::messaging::queue::{QueueDefinition, QueueSettings, QueueStorage, QueueType};
+use broker_config::ids::{NodeId, ShardId};
+use broker_metadata::messaging::bindings::{Binding, Destination};
+use broker_metadata::messaging::exchange::ExchangeKind;
+use broker_metadata::messaging::queue::{QueueDefinition, QueueSettings, QueueStorage, QueueType};
 use rkyv::{Archive, Deserialize, Serialize};
 use wire::amqp::Table;
 use wire::kafka::{Str, Uuid};

@@ -6,10 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use broker_model::ids::NodeId;
-use broker_model::metadata::messaging::bindings::Bindings;
-use broker_model::metadata::messaging::queue::{QueueDefinition, QueueSettings};
-use broker_model::metadata::messaging::vhost::Definitions;
+use broker_config::ids::NodeId;
+use broker_metadata::messaging::bindings::Bindings;
+use broker_metadata::messaging::queue::{QueueDefinition, QueueSettings};
+use broker_metadata::messaging::vhost::Definitions;
 use rpds::RedBlackTreeMapSync;
 use smallvec::SmallVec;
 use wire::kafka::{Str, Uuid};

@@ -25,9 +25,9 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use broker_model::ids::ShardId;
-use broker_model::metadata::messaging::bindings::Binding;
-use broker_model::metadata::messaging::queue::{QueueDefinition, QueueStorage};
+use broker_config::ids::ShardId;
+use broker_metadata::messaging::bindings::Binding;
+use broker_metadata::messaging::queue::{QueueDefinition, QueueStorage};
 use reactor::sync::Notify;
 use rkyv::{Archive, Deserialize, Serialize};
 use wire::amqp::{Exception, ReplyCode};

@@ -13,8 +13,8 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use broker_model::ids::{NodeId, ShardId};
-use broker_model::metadata::messaging::queue::QueueDefinition;
+use broker_config::ids::{NodeId, ShardId};
+use broker_metadata::messaging::queue::QueueDefinition;
 use futures_util::future::{join_all, select};
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::sync::{Notify, Semaphore};

@@ -8,7 +8,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
-use broker_model::ids::NodeId;
+use broker_config::ids::NodeId;
 use rkyv::{Archive, Deserialize, Serialize};
 use wire::kafka::Str;
 

@@ -12,7 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use broker_model::ids::NodeId;
+use broker_config::ids::NodeId;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use super::item::{Item, QueueId};

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use broker_model::ids::{NodeId, ShardId};
-use broker_model::metadata::messaging::bindings::{Binding, Destination};
-use broker_model::metadata::messaging::exchange::ExchangeKind;
-use broker_model::metadata::messaging::queue::QueueDefinition;
-use broker_model::metadata::messaging::vhost::Definitions;
+use broker_config::ids::{NodeId, ShardId};
+use broker_metadata::messaging::bindings::{Binding, Destination};
+use broker_metadata::messaging::exchange::ExchangeKind;
+use broker_metadata::messaging::queue::QueueDefinition;
+use broker_metadata::messaging::vhost::Definitions;
 use fastrand::Rng;
 use wire::amqp::Table;
 use wire::kafka::Uuid;

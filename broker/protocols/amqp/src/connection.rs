@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use broker_gateway::ByteStream;
 use broker_messaging::{publish, temporary};
-use broker_model::metrics::CloseReason;
+use broker_metrics::CloseReason;
 use broker_server::net::connection::Connection;
 use broker_server::net::frame_reader::{FrameError, FrameReader};
 use broker_server::net::protocol::Protocol;

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use broker_messaging::auth::{self, Client, User};
 use broker_messaging::stats::ConnectionInfo;
 use broker_messaging::{Messaging, temporary};
-use broker_model::metrics::CloseReason;
+use broker_metrics::CloseReason;
 use broker_server::limits::AUTH_TIMEOUT;
 use broker_server::net::connection::Connection;
 use broker_server::net::frame_reader::{FrameError, FrameReader};

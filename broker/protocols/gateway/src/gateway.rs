@@ -4,10 +4,10 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
 
+use broker_config::ids::ShardId;
+use broker_config::listener::ListenerId;
 use broker_messaging::auth::Client;
 use broker_messaging::{Messaging, temporary};
-use broker_model::config::listener::ListenerId;
-use broker_model::ids::ShardId;
 use broker_server::context::Context;
 use broker_server::net::admission::AcceptRateLimiter;
 use broker_server::net::listener;

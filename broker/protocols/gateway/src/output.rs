@@ -12,7 +12,7 @@ use broker_messaging::Messaging;
 use broker_messaging::auth::Client;
 use broker_messaging::consume::Inbox;
 use broker_messaging::stats::ConnectionInfo;
-use broker_model::metadata::client_quotas::Quota;
+use broker_metadata::client_quotas::Quota;
 use broker_server::namespaces::{self, Charges, Subject};
 use broker_server::peer::Caller;
 use broker_server::throttle;

@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use broker_messaging::Messaging;
 use broker_messaging::auth::{self, GUEST, User};
-use broker_model::metrics::CloseReason;
+use broker_metrics::CloseReason;
 use broker_server::net::connection::Connection;
 use broker_server::net::handshake::report_rejection;
 use broker_server::net::outgoing::OutgoingFrame;

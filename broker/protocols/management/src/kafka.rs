@@ -3,8 +3,8 @@
 use std::rc::Rc;
 
 use broker_messaging::auth::User;
-use broker_model::metadata::view::Access;
-use broker_model::session::Session;
+use broker_metadata::session::Session;
+use broker_metadata::view::Access;
 use broker_server::operations;
 use futures_util::future::LocalBoxFuture;
 use reactor::resource::ClientKey;

@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use broker_messaging::Messaging;
 use broker_messaging::auth::{Client, Resource};
-use broker_model::metadata::messaging::topic_permissions::{MQTT_EXCHANGE, TopicPermissions};
-use broker_model::metadata::messaging::vhost::Permission;
+use broker_metadata::messaging::topic_permissions::{MQTT_EXCHANGE, TopicPermissions};
+use broker_metadata::messaging::vhost::Permission;
 use wire_mqtt::topic;
 
 /// The permissions of one connection.

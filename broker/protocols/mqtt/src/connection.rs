@@ -14,7 +14,7 @@ use broker_gateway::limits::{CLOSE_TIMEOUT, DRAIN_TIMEOUT};
 use broker_gateway::{ByteStream, ForcedClose, Gateway, Input, OpenConnection, Output};
 use broker_messaging::auth::Client;
 use broker_messaging::stats::ConnectionInfo;
-use broker_model::metrics::CloseReason;
+use broker_metrics::CloseReason;
 use broker_mqtt_sessions::{Mqtt, Session, SessionError, SessionKey};
 use futures_util::future::{Either, select};
 use reactor::{Instant, Priority, Shutdown, Task};

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use broker_gateway::{ByteStream, Gateway, Input, InputError};
 use broker_messaging::publish;
-use broker_model::metrics::CloseReason;
+use broker_metrics::CloseReason;
 use broker_server::net::connection::Connection;
 use broker_server::net::frame_reader::{FrameError, FrameHead};
 use broker_server::net::protocol::Protocol;

@@ -8,7 +8,7 @@ use broker_gateway::{ByteStream, Input, InputError};
 use broker_messaging::auth::Client;
 use broker_messaging::stats::ConnectionInfo;
 use broker_messaging::{Messaging, temporary};
-use broker_model::metrics::CloseReason;
+use broker_metrics::CloseReason;
 use broker_server::limits::AUTH_TIMEOUT;
 use broker_server::net::connection::Connection;
 use broker_server::net::handshake::{TIMED_OUT, report_rejection};

@@ -7,7 +7,7 @@ use std::io;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, Once, PoisonError};
 
-use broker_model::config::security::{ClientAuth, SecuritySettings, SettingError};
+use broker_config::security::{ClientAuth, SecuritySettings, SettingError};
 use rustls::pki_types::CertificateDer;
 use rustls::server::NoServerSessionStorage;
 use rustls::{ClientConfig, ClientConnection, Connection, ServerConfig, ServerConnection};

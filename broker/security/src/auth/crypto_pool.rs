@@ -7,7 +7,7 @@
 use std::io;
 use std::rc::Rc;
 
-use broker_model::ids::ShardId;
+use broker_config::ids::ShardId;
 use futures_channel::oneshot;
 use reactor::resource::ClientKey;
 use reactor::resource::FairSemaphore;

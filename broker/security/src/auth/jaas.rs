@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use broker_model::config::security::{Password, SettingError};
+use broker_config::security::{Password, SettingError};
 
 const SETTING: &str = "sasl.jaas.config";
 const CONTROL_FLAGS: [&str; 4] = ["required", "requisite", "sufficient", "optional"];

@@ -5,9 +5,9 @@ use std::io;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use broker_model::config::listener::{Listener, ListenerId, Service};
-use broker_model::config::security::{self, ADMIN_PORT, ClientAuth, SecuritySettings, SettingError};
-use broker_model::config::{BrokerConfig, ConfigError};
+use broker_config::listener::{Listener, ListenerId, Service};
+use broker_config::security::{self, ADMIN_PORT, ClientAuth, SecuritySettings, SettingError};
+use broker_config::{BrokerConfig, ConfigError};
 use tracing::{info, warn};
 use wire::scram::Hash;
 

@@ -43,7 +43,7 @@ pub fn parse(message: &[u8]) -> Result<(&str, &str), &'static str> {
 
 #[cfg(test)]
 mod tests {
-    use broker_model::config::security::Password;
+    use broker_config::security::Password;
 
     use super::*;
 

@@ -8,8 +8,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use broker_model::config::properties;
-use broker_model::config::security::{self, SecuritySettings};
+use broker_config::properties;
+use broker_config::security::{self, SecuritySettings};
 use rustls::ClientConfig;
 use ureq::http::Uri;
 use wire_tls::keystore;

@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use broker_model::config::security::{Password, SecuritySettings, SettingError};
+use broker_config::security::{Password, SecuritySettings, SettingError};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::CertificateDer;
 use rustls::sign::SingleCertAndKey;

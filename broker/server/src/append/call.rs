@@ -1,6 +1,6 @@
 //! The message with which one shard sends batches to another.
 
-use broker_model::ids::ShardId;
+use broker_config::ids::ShardId;
 use broker_shard::rejected_batches::OversizePolicy;
 use broker_shard::validate::PreparedBatch;
 use broker_shard::{Acks, PartitionId};

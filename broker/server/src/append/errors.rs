@@ -3,7 +3,7 @@
 //! Many responses can queue behind one that is not being read, and a small request can cause many errors.
 //! Errors are therefore stored compactly and their messages are formatted only on demand.
 
-use broker_model::metadata::view::AccessError;
+use broker_metadata::view::AccessError;
 use broker_shard::error_codes::AppendError;
 use broker_shard::validate::{Rejection, RejectionReason};
 use wire::kafka::error_code::ErrorCode;

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use broker_model::config::log::{CompressionType, TimestampType};
+use broker_config::log::{CompressionType, TimestampType};
 use broker_shard::Acks;
 use broker_shard::error_codes::AppendError;
 use broker_shard::partition::{AppendHandle, AppendOptions, Partition};

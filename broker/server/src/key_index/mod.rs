@@ -25,8 +25,8 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use broker_model::metadata::image::{MetadataImage, Topic};
-use broker_model::metadata::topic_name::is_internal;
+use broker_metadata::image::{MetadataImage, Topic};
+use broker_metadata::topic_name::is_internal;
 use broker_shard::PartitionId;
 use broker_shard::partition::{Partition, Role};
 use futures_util::future::select;

@@ -2,10 +2,10 @@
 
 use std::rc::Rc;
 
-use broker_model::activity::{Activity, LatencyBuckets, NodeReport, Traffic};
-use broker_model::health::StorageFaults;
-use broker_model::ids::ShardId;
-use broker_model::metadata::shared_settings::shared_settings;
+use broker_config::ids::ShardId;
+use broker_metadata::shared_settings::shared_settings;
+use broker_metrics::activity::{Activity, LatencyBuckets, NodeReport, Traffic};
+use broker_metrics::health::StorageFaults;
 use futures_util::future::join_all;
 use reactor::Instant;
 use wire::kafka::ApiKey;

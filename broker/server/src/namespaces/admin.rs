@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
+use broker_config::authorizer::USER_PREFIX;
 use broker_controller::command::CommandError;
 use broker_controller::commands::namespaces::{ChangeNamespace, NamespaceChange, SettingChanges, not_found};
-use broker_model::config::authorizer::USER_PREFIX;
-use broker_model::metadata::image::MetadataImage;
-use broker_model::metadata::messaging::vhost::Permission;
-use broker_model::metadata::namespaces::role::{Role, is_grant};
-use broker_model::metadata::namespaces::{Namespace, NamespaceQuota};
-use broker_model::metadata::view::{Access, Operation, View};
+use broker_metadata::image::MetadataImage;
+use broker_metadata::messaging::vhost::Permission;
+use broker_metadata::namespaces::role::{Role, is_grant};
+use broker_metadata::namespaces::{Namespace, NamespaceQuota};
+use broker_metadata::view::{Access, Operation, View};
 use futures_util::future::LocalBoxFuture;
 use serde_json::{Value, json};
 use wire::kafka::Str;

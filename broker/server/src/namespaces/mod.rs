@@ -1,4 +1,4 @@
-//! Enforces the storage and rate quotas of [namespaces](broker_model::metadata::namespaces) for all protocols, and
+//! Enforces the storage and rate quotas of [namespaces](broker_metadata::namespaces) for all protocols, and
 //! serves `corelane namespace` (decision 0070).
 
 mod admin;
@@ -7,8 +7,8 @@ mod usage;
 
 use std::rc::Rc;
 
-use broker_model::metadata::namespaces::Namespace;
-use broker_model::metadata::view::TopicRef;
+use broker_metadata::namespaces::Namespace;
+use broker_metadata::view::TopicRef;
 use reactor::Priority;
 
 use crate::context::Context;

@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use broker_model::metadata::client_quotas::Quota;
-use broker_model::metadata::namespaces::{Namespace, NamespaceQuota};
-use broker_model::quota_buckets::QuotaBuckets;
+use broker_metadata::client_quotas::Quota;
+use broker_metadata::namespaces::{Namespace, NamespaceQuota};
+use broker_metadata::quota_buckets::QuotaBuckets;
 use wire::kafka::Str;
 
 use super::{Subject, for_each};

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use broker_model::ids::{NodeId, ShardId};
-use broker_model::metadata::namespaces::NamespaceQuota;
+use broker_config::ids::{NodeId, ShardId};
+use broker_metadata::namespaces::NamespaceQuota;
 use broker_shard::partition::Role;
 use futures_util::future::join_all;
 use reactor::YieldBudget;

@@ -4,7 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
 
-use broker_model::config::listener::ListenerId;
+use broker_config::listener::ListenerId;
 use broker_security::transport::Transport;
 use reactor::{Shutdown, TcpStream};
 

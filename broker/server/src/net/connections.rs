@@ -8,9 +8,9 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
-use broker_model::config::listener::ListenerId;
-use broker_model::metrics::CloseReason;
-use broker_model::session::Session;
+use broker_config::listener::ListenerId;
+use broker_metadata::session::Session;
+use broker_metrics::CloseReason;
 use broker_shard::budgets::network::network;
 use futures_util::future::{Either, select};
 use reactor::sync::Notify;

@@ -6,8 +6,8 @@
 use std::io;
 use std::rc::Rc;
 
-use broker_model::metrics::CloseReason;
-use broker_model::session::Principal;
+use broker_metadata::session::Principal;
+use broker_metrics::CloseReason;
 use broker_security::transport::Transport;
 use broker_security::transport::handshake::tls_handshake;
 use reactor::TcpStream;

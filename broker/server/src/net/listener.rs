@@ -5,9 +5,9 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::rc::Rc;
 use std::time::Duration;
 
-use broker_model::config::listener::{Addresses, ListenerId};
-use broker_model::ids::ShardId;
-use broker_model::metrics::CloseReason;
+use broker_config::ids::ShardId;
+use broker_config::listener::{Addresses, ListenerId};
+use broker_metrics::CloseReason;
 use broker_security::transport::Transport;
 use broker_shard::budgets::connection_counts::ConnectionPriority;
 use futures_util::future::join_all;

@@ -4,7 +4,7 @@
 use std::io;
 use std::ops::Range;
 
-use broker_model::ids::ShardId;
+use broker_config::ids::ShardId;
 use broker_shard::PartitionId;
 use broker_shard::budgets::permit::RequestPermit;
 use broker_shard::shard::Shard;

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use broker_model::metrics::CloseReason;
+use broker_metrics::CloseReason;
 use tracing::info;
 
 use crate::context::Context;

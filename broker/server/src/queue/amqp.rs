@@ -8,7 +8,7 @@ use std::cell::Ref;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use broker_model::metadata::messaging::queue::{QueueDefinition, QueueType};
+use broker_metadata::messaging::queue::{QueueDefinition, QueueType};
 use broker_queue::{Horizon, Policy, Stamp, Tombstone};
 use broker_shard::PartitionId;
 use broker_shard::partition::Partition;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use broker_model::config::share_config::OffsetReset;
+use broker_config::share_config::OffsetReset;
 use broker_queue::{Policy, Stamp, Tombstone};
 use broker_shard::PartitionId;
 use broker_shard::partition::{Isolation, LogBoundary, OffsetQuery, Partition};

@@ -5,9 +5,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker_model::ids::ShardId;
-use broker_model::metadata::image;
-use broker_model::metadata::view::{Operation, PartitionAccess, TopicRef};
+use broker_config::ids::ShardId;
+use broker_metadata::image;
+use broker_metadata::view::{Operation, PartitionAccess, TopicRef};
 use broker_shard::PartitionId;
 use futures_util::future::join_all;
 use reactor::{Instant, YieldBudget};

@@ -10,10 +10,10 @@
 use std::ops::Range;
 use std::rc::Rc;
 
+use broker_config::share_config::check_dead_letter_topic;
 use broker_controller::command::Mode;
 use broker_controller::commands::create_topic::CreateTopic;
 use broker_coordinator::producer_ids;
-use broker_model::config::share_config::check_dead_letter_topic;
 use broker_queue::{DeadLetter, DeadReason, Transfer};
 use broker_shard::PartitionId;
 use broker_shard::partition::Isolation;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use broker_model::config::share_config::SharePriority;
+use broker_config::share_config::SharePriority;
 use broker_queue::{AcquiredRange, Acquisition, Horizon, Readiness, Step};
 use bytes::Bytes;
 use reactor::resource::ClientKey;

@@ -11,10 +11,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker_model::activity::Traffic;
-use broker_model::ids::ShardId;
-use broker_model::metadata::client_quotas::Quota;
-use broker_model::metadata::view::Access;
+use broker_config::ids::ShardId;
+use broker_metadata::client_quotas::Quota;
+use broker_metadata::view::Access;
+use broker_metrics::activity::Traffic;
 use broker_shard::PartitionId;
 use broker_shard::limits::COPIES_UNCHARGED_BYTES;
 use bytes::Bytes;

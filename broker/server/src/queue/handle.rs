@@ -3,10 +3,10 @@
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
+use broker_config::ids::ShardId;
+use broker_config::share_config::{ShareConfig, SharePriority};
 use broker_filter::Filter;
-use broker_model::config::share_config::{ShareConfig, SharePriority};
-use broker_model::ids::ShardId;
-use broker_model::metadata::messaging::queue::GROUP_PREFIX;
+use broker_metadata::messaging::queue::GROUP_PREFIX;
 use broker_queue::{Acknowledgement, AcquiredRange, DeliveryOrder, Departure, Horizon, Policy};
 use broker_shard::partition::{Isolation, Partition};
 use broker_shard::queues::QueueStats;

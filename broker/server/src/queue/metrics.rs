@@ -9,8 +9,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker_model::ids::ShardId;
-use broker_model::metrics::queues::{QueueEvent, QueueEvents, QueueGauges, QueueReport, QueueTotals};
+use broker_config::ids::ShardId;
+use broker_metrics::queues::{QueueEvent, QueueEvents, QueueGauges, QueueReport, QueueTotals};
 use broker_queue::Counters;
 use reactor::{Instant, Priority};
 use wire::kafka::{Str, Uuid};

@@ -37,7 +37,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use broker_model::metrics::queues::QueueSeries;
+use broker_metrics::queues::QueueSeries;
 use broker_shard::PartitionId;
 use broker_shard::queues::{QueueRequest, QueueResponse};
 use wire::kafka::{ErrorCode, Str};

@@ -9,7 +9,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use broker_model::metadata::messaging::queue::QueueStorage;
+use broker_metadata::messaging::queue::QueueStorage;
 use broker_shard::partition::Role;
 use broker_shard::queues::{QueueRequest, UnfinishedOffsets};
 use broker_shard::transactions::ShardRequest;

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use broker_model::metadata::topic_name::SHARE_TOPIC;
+use broker_metadata::topic_name::SHARE_TOPIC;
 use broker_queue::RecordStatus;
 use broker_shard::PartitionId;
 use wire::kafka::describe_record::{DeliveryState, DescribedDelivery};

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use broker_model::ids::ShardId;
+use broker_config::ids::ShardId;
 use broker_shard::PartitionId;
 use futures_util::future::join_all;
 use reactor::resource::Reservation;

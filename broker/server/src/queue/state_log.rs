@@ -10,7 +10,7 @@ use broker_controller::command::Mode;
 use broker_controller::commands::ensure_topic::EnsureTopic;
 use broker_coordinator::share::limits::PART_BYTES_MAX;
 use broker_coordinator::share::partition_for;
-use broker_model::metadata::topic_name::SHARE_TOPIC;
+use broker_metadata::topic_name::SHARE_TOPIC;
 use broker_shard::PartitionId;
 use broker_shard::queues::{QueueRequest, QueueResponse};
 use broker_shard::share_state::{ChainId, ChainPart, StateRequest, StateResponse};

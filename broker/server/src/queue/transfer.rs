@@ -6,7 +6,7 @@
 
 use std::rc::Rc;
 
-use broker_model::config::topic_config::TopicConfig;
+use broker_config::topic_config::TopicConfig;
 use broker_shard::PartitionId;
 use broker_shard::partition::Partition;
 use broker_shard::queues::{QueueRequest, QueueResponse};

@@ -1,9 +1,9 @@
 //! Follower fetching (KIP-392). A leader in another rack redirects a consumer to an ISR member in the
 //! consumer's rack, which then serves its fetches.
 
-use broker_model::ids::{NodeId, ShardId};
-use broker_model::metadata::view::PartitionAccess;
-use broker_model::session::Session;
+use broker_config::ids::{NodeId, ShardId};
+use broker_metadata::session::Session;
+use broker_metadata::view::PartitionAccess;
 use broker_shard::PartitionId;
 use broker_shard::partition::RackReplica;
 use wire::kafka::Str;

@@ -15,7 +15,7 @@ use std::pin::pin;
 use std::rc::{Rc, Weak};
 use std::task::{self, Poll};
 
-use broker_model::ids::ShardId;
+use broker_config::ids::ShardId;
 use broker_shard::fetching::{FetchLimits, ReadAllowance, completes_fetch};
 use broker_shard::partition::{Isolation, ReadOutcome, ReadSpec};
 use broker_shard::shard::Shard;

@@ -11,13 +11,13 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use broker_config::ids::ShardId;
 use broker_controller::command::CommandError;
 use broker_controller::commands::losses::ClearLosses;
-use broker_model::ids::ShardId;
-use broker_model::metadata::image::MetadataImage;
-use broker_model::metadata::partition::{Partition, Replica};
-use broker_model::metadata::version::WITH_SELF_RECOVERY;
-use broker_model::metadata::view::{Access, Operation};
+use broker_metadata::image::MetadataImage;
+use broker_metadata::partition::{Partition, Replica};
+use broker_metadata::version::WITH_SELF_RECOVERY;
+use broker_metadata::view::{Access, Operation};
 use futures_util::future::{LocalBoxFuture, join_all};
 use reactor::YieldBudget;
 use serde_json::{Value, json};

@@ -6,7 +6,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 
-use broker_model::metadata::partition::Partition;
+use broker_metadata::partition::Partition;
 use broker_shard::PartitionId;
 use reactor::Instant;
 

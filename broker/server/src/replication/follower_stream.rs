@@ -12,7 +12,7 @@ use std::rc::Rc;
 use async_channel::Receiver;
 use broker_controller::cluster::messages::ConnectionKind;
 use broker_controller::cluster::{InboundConnection, frame};
-use broker_model::metadata::version::{WITH_CORRUPTION_REPORTS, WITH_SELF_RECOVERY};
+use broker_metadata::version::{WITH_CORRUPTION_REPORTS, WITH_SELF_RECOVERY};
 use broker_security::transport::Transport;
 use broker_shard::partition::Role;
 use broker_shard::shard::Shard;

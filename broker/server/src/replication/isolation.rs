@@ -8,9 +8,9 @@
 use std::cell::{Cell, RefCell};
 use std::ops::Bound;
 
+use broker_config::ids::NodeId;
 use broker_controller::cluster::messages::QuorumStatus;
-use broker_model::ids::NodeId;
-use broker_model::metadata::partition::Partition;
+use broker_metadata::partition::Partition;
 use reactor::sync::Notify;
 use reactor::{Instant, YieldBudget};
 

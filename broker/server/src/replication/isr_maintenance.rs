@@ -5,16 +5,16 @@
 //! therefore checked at every interval, and the others at a bounded rate. See [`Activity`].
 //!
 //! Requests to the controller are repeated until the metadata image reflects them. Timers only decide when a
-//! change is requested; the [ISR tracker](broker_model::isr::leader) decides whether it is safe.
+//! change is requested; the [ISR tracker](broker_consensus::isr::leader) decides whether it is safe.
 
 use std::ops::Bound;
 use std::rc::Rc;
 use std::time::Duration;
 
+use broker_consensus::isr::in_sync::IsrChange;
+use broker_consensus::isr::leader::{IsrChangeError, IsrTracker};
 use broker_controller::command::Mode;
 use broker_controller::commands::alter_partitions::{AlterPartitions, LeaderRequest};
-use broker_model::isr::in_sync::IsrChange;
-use broker_model::isr::leader::{IsrChangeError, IsrTracker};
 use broker_shard::leader_status::{AppendMode, IsrHealth};
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::{Instant, YieldBudget};

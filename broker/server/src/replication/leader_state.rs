@@ -6,11 +6,11 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
+use broker_consensus::isr::divergence::Divergence;
+use broker_consensus::isr::in_sync::Isr;
+use broker_consensus::isr::leader::{DurableState, IsrTracker};
+use broker_consensus::isr::send_cursor::SendCursor;
 use broker_controller::commands::alter_partitions::LeaderRequest;
-use broker_model::isr::divergence::Divergence;
-use broker_model::isr::in_sync::Isr;
-use broker_model::isr::leader::{DurableState, IsrTracker};
-use broker_model::isr::send_cursor::SendCursor;
 use broker_shard::leader_status::{AppendMode, IsrHealth, LeaderStatus};
 use broker_shard::partition::{Leadership, Partition, Role};
 use reactor::injected_bugs::{InjectedBug, is_injected};

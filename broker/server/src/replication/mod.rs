@@ -1,5 +1,5 @@
 //! Partition replication on one shard: pushes the partitions that it leads to their followers, and appends
-//! those that it follows (decision 0023). The safety rules are in [`broker_model::isr`].
+//! those that it follows (decision 0023). The safety rules are in [`broker_consensus::isr`].
 //!
 //! Each leader shard has one connection, a *stream*, to each shard that follows it. The leader sends a
 //! commit's batches as soon as the commit is sealed, so all disks write in parallel. An idle partition costs
@@ -40,17 +40,17 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use async_channel::Receiver;
+use broker_config::BrokerConfig;
+use broker_config::cluster_timeouts::ClusterTimeouts;
+use broker_config::ids::{NodeId, ShardId};
 use broker_controller::ControlClient;
 use broker_controller::cluster::messages::ClusterRequest;
 use broker_controller::cluster::{self, InboundConnection};
 use broker_controller::commands::alter_partitions::LeaderRequest;
-use broker_model::config::BrokerConfig;
-use broker_model::config::cluster_timeouts::ClusterTimeouts;
-use broker_model::ids::{NodeId, ShardId};
-use broker_model::metadata::image::{MetadataImage, Topic};
-use broker_model::metadata::partition as described;
-use broker_model::metadata::topic_name;
-use broker_model::metadata::version::WITH_REPLICA_CONFIRMATION;
+use broker_metadata::image::{MetadataImage, Topic};
+use broker_metadata::partition as described;
+use broker_metadata::topic_name;
+use broker_metadata::version::WITH_REPLICA_CONFIRMATION;
 use broker_shard::leader_status::{ChangedLogs, CorruptLogs};
 use broker_shard::partition::{Leadership, Partition, Role};
 use broker_shard::shard::Shard;
@@ -166,7 +166,7 @@ impl HostedReplica {
     }
 
     /// Returns whether the replica is known to have everything that it ever acknowledged. See
-    /// [`broker_model::isr::election`].
+    /// [`broker_consensus::isr::election`].
     fn is_confirmed(&self) -> bool {
         let marker_epoch = self.partition.log.latest_marked_epoch().unwrap_or(LeaderEpoch::NONE);
         self.confirming_epoch.get().is_some_and(|epoch| marker_epoch >= epoch)

@@ -6,7 +6,7 @@
 
 use std::cell::{Cell, RefCell};
 
-use broker_model::ids::NodeId;
+use broker_config::ids::NodeId;
 use reactor::Instant;
 
 use super::ReplicaManager;

@@ -14,9 +14,9 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
+use broker_config::ids::{NodeId, ShardId};
 use broker_controller::cluster::frame;
 use broker_controller::cluster::messages::ConnectionKind;
-use broker_model::ids::{NodeId, ShardId};
 use broker_security::transport::Transport;
 use broker_shard::transactions::{ShardRequest, ShardResponse};
 use futures_channel::oneshot;

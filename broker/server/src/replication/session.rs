@@ -5,11 +5,11 @@ use std::io;
 use std::ops::Range;
 use std::time::Duration;
 
+use broker_consensus::isr::divergence::{Divergence, EpochHistory, find_divergence};
+use broker_consensus::isr::in_sync::IsrChange;
+use broker_consensus::isr::send_cursor::{SendCursor, SendItem};
 use broker_controller::cluster::frame::malformed;
-use broker_model::isr::divergence::{Divergence, EpochHistory, find_divergence};
-use broker_model::isr::in_sync::IsrChange;
-use broker_model::isr::send_cursor::{SendCursor, SendItem};
-use broker_model::metadata::version::WITH_REPLICA_CONFIRMATION;
+use broker_metadata::version::WITH_REPLICA_CONFIRMATION;
 use bytes::Bytes;
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use storage::ReadError;

@@ -4,7 +4,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use broker_model::config::cluster_timeouts::ClusterTimeouts;
+use broker_config::cluster_timeouts::ClusterTimeouts;
 use broker_shard::shard::Shard;
 use reactor::Instant;
 use storage::Store;

@@ -8,7 +8,7 @@
 //! truncated. The broker never reads it. Saving is best effort: the truncation proceeds even if it fails.
 //!
 //! If the records were committed, or precede a timed or unclean election, the truncation also waits until the
-//! metadata has a [loss report](broker_model::metadata::losses), so that a crash cannot hide it (decision 0081).
+//! metadata has a [loss report](broker_metadata::losses), so that a crash cannot hide it (decision 0081).
 //!
 //! ```text
 //! <data>/truncated/shard-<n>/<first offset>.<topic>-<partition>.<time in milliseconds>.log
@@ -22,12 +22,12 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 
+use broker_config::ids::ShardId;
+use broker_consensus::isr::election::may_be_lost;
 use broker_controller::command::Mode;
 use broker_controller::commands::losses::ReportLoss;
-use broker_model::ids::ShardId;
-use broker_model::isr::election::may_be_lost;
-use broker_model::metadata::records::loss::LossReport;
-use broker_model::metadata::version::WITH_SELF_RECOVERY;
+use broker_metadata::records::loss::LossReport;
+use broker_metadata::version::WITH_SELF_RECOVERY;
 use reactor::sync::Semaphore;
 use reactor::{File, Instant, OpenOptions, Priority, fs};
 use storage::Log;

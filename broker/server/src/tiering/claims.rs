@@ -10,10 +10,10 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use broker_bucket::{Bucket, BucketError, seal, unseal};
+use broker_config::ids::ShardId;
 use broker_controller::commands::tiering::ChangeOwnership;
-use broker_model::ids::ShardId;
-use broker_model::metadata::records::remote::{ClaimId, NodeIdentity, PartitionKey, RemotePointer};
-use broker_model::metadata::remote::RemoteState;
+use broker_metadata::records::remote::{ClaimId, NodeIdentity, PartitionKey, RemotePointer};
+use broker_metadata::remote::RemoteState;
 use bytes::Bytes;
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use rkyv::util::AlignedVec;

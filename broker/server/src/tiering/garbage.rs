@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use broker_bucket::{Manifest, sequence_of};
 use broker_controller::commands::tiering::ChangeOwnership;
-use broker_model::metadata::records::backup::OperationKind;
-use broker_model::metadata::records::remote::{PartitionKey, RemotePointer};
+use broker_metadata::records::backup::OperationKind;
+use broker_metadata::records::remote::{PartitionKey, RemotePointer};
 use futures_util::future::try_join_all;
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use tracing::warn;

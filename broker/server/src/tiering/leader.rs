@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use broker_bucket::{Manifest, ObjectEntry, new_key};
 use broker_controller::commands::tiering::{ChangePointer, PointerChange};
-use broker_model::metadata::records::remote::{Offer, PartitionKey, RemotePointer};
+use broker_metadata::records::remote::{Offer, PartitionKey, RemotePointer};
 use broker_shard::partition::{Leadership, Partition, Role};
 use storage::types::LeaderEpoch;
 use tracing::warn;

@@ -9,7 +9,7 @@ use std::rc::Rc;
 
 use broker_bucket::{Bucket, Manifest, ObjectBuilder, ObjectEntry};
 use broker_controller::commands::tiering::PointerChange;
-use broker_model::metadata::records::remote::{Offer, OfferState, RemotePointer};
+use broker_metadata::records::remote::{Offer, OfferState, RemotePointer};
 use futures_util::{StreamExt as _, stream};
 use storage::types::Offset;
 use storage::{Append, AppendSource, LogConfig, Replicas};

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use broker_bucket::{Aborted, EpochStart, Manifest, ObjectBuilder, ObjectEntry};
 use broker_controller::commands::tiering::PointerChange;
-use broker_model::metadata::records::remote::RemotePointer;
+use broker_metadata::records::remote::RemotePointer;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use reactor::injected_bugs::{InjectedBug, is_injected};

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use broker_controller::command::Mode;
 use broker_controller::commands::ensure_topic::EnsureTopic;
-use broker_model::metadata::topic_name::HALF_CHECKS_TOPIC;
+use broker_metadata::topic_name::HALF_CHECKS_TOPIC;
 use broker_shard::batch_codec::RECORDS_PER_YIELD;
 use broker_shard::error_codes::AppendError;
 use broker_shard::partition::{AppendOptions, Leadership};

@@ -3,7 +3,7 @@
 use std::io::{Cursor, Write as _};
 use std::time::Duration;
 
-use broker_model::config::log;
+use broker_config::log;
 use broker_shard::Acks;
 use broker_shard::batch_codec::{self, RECORDS_PER_YIELD};
 use broker_shard::error_codes::AppendError;

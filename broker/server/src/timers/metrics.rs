@@ -7,8 +7,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker_model::metrics::Metrics;
-use broker_model::metrics::timers::{TimerGauges, TimersByTopic};
+use broker_metrics::Metrics;
+use broker_metrics::timers::{TimerGauges, TimersByTopic};
 use reactor::Priority;
 use tracing::warn;
 use wire::kafka::hidden::{Decision, Mark};

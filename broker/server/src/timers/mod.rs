@@ -31,8 +31,8 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use broker_model::metadata::image::Topic;
-use broker_model::metrics::timers::TimersByTopic;
+use broker_metadata::image::Topic;
+use broker_metrics::timers::TimersByTopic;
 use broker_shard::PartitionId;
 use broker_shard::partition::{Partition, Role};
 use futures_util::future::select;

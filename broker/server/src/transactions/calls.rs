@@ -3,10 +3,10 @@
 
 use std::rc::Rc;
 
+use broker_config::ids::{NodeId, ShardId};
 use broker_coordinator::transaction::limits::VERIFICATION_TIMEOUT;
-use broker_model::ids::{NodeId, ShardId};
-use broker_model::metadata::image::MetadataImage;
-use broker_model::metadata::partition::Partition;
+use broker_metadata::image::MetadataImage;
+use broker_metadata::partition::Partition;
 use broker_shard::transactions::{ShardRequest, ShardResponse};
 use reactor::Priority;
 

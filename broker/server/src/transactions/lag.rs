@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use broker_coordinator::group::records::OffsetKey;
-use broker_model::metadata::view::{Operation, TopicRef};
-use broker_model::metrics::ConsumerLags;
+use broker_metadata::view::{Operation, TopicRef};
+use broker_metrics::ConsumerLags;
 use broker_shard::PartitionId;
 use broker_shard::transactions::{ShardRequest, ShardResponse};
 use reactor::resource::ClientKey;

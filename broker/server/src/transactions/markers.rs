@@ -14,9 +14,9 @@ use broker_coordinator::transaction::limits::{
     STUCK_MARKER_LOG_INTERVAL, WIDE_TRANSACTION_PARTITIONS,
 };
 use broker_coordinator::transaction::runtimes::PreparedTransaction;
-use broker_model::metadata::image::MetadataImage;
-use broker_model::metadata::view::{Operation, PartitionAccess, TopicRef};
-use broker_model::session::Session;
+use broker_metadata::image::MetadataImage;
+use broker_metadata::session::Session;
+use broker_metadata::view::{Operation, PartitionAccess, TopicRef};
 use broker_shard::PartitionId;
 use broker_shard::transactions::{
     Marker, MarkerRequest, MarkerResult, ObservedTxnState, ShardRequest, ShardResponse,

@@ -11,10 +11,10 @@ pub mod verification;
 
 use broker_coordinator::partition_for;
 use broker_coordinator::transaction::limits::ID_BYTES_MAX;
-use broker_model::metadata::image::MetadataImage;
-use broker_model::metadata::partition::Partition;
-use broker_model::metadata::view::Access;
-use broker_model::session::Session;
+use broker_metadata::image::MetadataImage;
+use broker_metadata::partition::Partition;
+use broker_metadata::session::Session;
+use broker_metadata::view::Access;
 use wire::kafka::ErrorCode;
 
 use crate::context::Context;

@@ -8,12 +8,12 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use broker_config::ids::ShardId;
 use broker_coordinator::producer_ids;
 use broker_coordinator::transaction::limits::{PARTITION_BYTES, TRANSACTION_BYTES_MAX, VERIFICATION_TIMEOUT};
 use broker_coordinator::transaction::state::{Partitions, TxnRequest};
-use broker_model::ids::ShardId;
-use broker_model::metadata::view::{Access, Operation, PartitionAccess, TopicRef};
-use broker_model::session::Session;
+use broker_metadata::session::Session;
+use broker_metadata::view::{Access, Operation, PartitionAccess, TopicRef};
 use broker_shard::PartitionId;
 use broker_shard::transactions::{
     ShardRequest, ShardResponse, Stamp, TxnContext, TxnProducer, TxnProtocol, VerifyRequest,

@@ -8,7 +8,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::net::IpAddr;
 
-use broker_model::ids::ShardId;
+use broker_config::ids::ShardId;
 use reactor::Instant;
 
 use crate::limits::CONNECTION_SLOT_RESERVATION;

@@ -8,7 +8,7 @@
 
 use std::rc::Rc;
 
-use broker_model::metrics::MemoryUse;
+use broker_metrics::MemoryUse;
 use reactor::resource::{ClientKey, MemoryPool, Reservation};
 
 use super::part_lists::PartLists;

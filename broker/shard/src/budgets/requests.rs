@@ -20,7 +20,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
-use broker_model::metrics::{BudgetSnapshot, MemoryUse};
+use broker_metrics::{BudgetSnapshot, MemoryUse};
 use reactor::metrics::{Counter, Gauge, GaugeGuard};
 use reactor::resource::{ClientKey, Holding, MemoryPool, Reservation, SizeClass};
 use reactor::{Instant, Priority, SchedulingGroup, Shutdown, TcpStream};

@@ -1,7 +1,7 @@
 //! Reads from a single partition for a fetch.
 
+use broker_config::ids::NodeId;
 use broker_filter::Filter;
-use broker_model::ids::NodeId;
 use reactor::Priority;
 use reactor::resource::ClientKey;
 use storage::types::Offset;

@@ -3,8 +3,8 @@
 
 use std::pin::pin;
 
-use broker_model::config::Settings;
-use broker_model::config::topic_config::{Layers, Overrides};
+use broker_config::Settings;
+use broker_config::topic_config::{Layers, Overrides};
 use futures_util::FutureExt as _;
 use storage::types::LogId;
 use storage::{Catalog, DirectIo, LogSpec, Replicas, StoreOptions};

@@ -6,8 +6,8 @@
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 
-use broker_model::metadata::image::MetadataImage;
-use broker_model::metadata::records::remote::{OfferState, RemotePointer};
+use broker_metadata::image::MetadataImage;
+use broker_metadata::records::remote::{OfferState, RemotePointer};
 use storage::types::Offset;
 
 use super::Partition;

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use broker_model::activity::Rates;
+use broker_metrics::activity::Rates;
 use reactor::YieldBudget;
 use wire::kafka::Uuid;
 

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use broker_model::metadata::image::{Topic, TopicChange};
-use broker_model::metadata::partition as described;
+use broker_metadata::image::{Topic, TopicChange};
+use broker_metadata::partition as described;
 use wire::kafka::Uuid;
 
 use super::Shard;

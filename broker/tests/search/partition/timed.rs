@@ -1,6 +1,6 @@
 //! Checks timed elections (decision 0081). The model has no clock, so a wait can end at any moment.
 
-use broker_model::isr::election::{Election, ElectionReport, may_be_lost};
+use broker_consensus::isr::election::{Election, ElectionReport, may_be_lost};
 use storage::types::{LeaderEpoch, Offset};
 
 use super::{Bounds, CheckResult, Fault, Partition, RESTORED, Replica, SMALL};

@@ -1,7 +1,7 @@
 //! Checks that no shard exceeds its budgets for the commit log, dirty bytes and client memory, and that all
 //! client memory is released once the clients have disconnected.
 
-use broker_model::config::BrokerConfig;
+use broker_config::BrokerConfig;
 use broker_shard::shard::Shard;
 
 use super::Verdict;

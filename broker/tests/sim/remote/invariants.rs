@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use broker::start::simulated;
 use broker_bucket::{Manifest, SimulatedStore};
-use broker_model::metadata::image::MetadataImage;
-use broker_model::metadata::records::remote::{ClaimId, RemotePointer};
+use broker_metadata::image::MetadataImage;
+use broker_metadata::records::remote::{ClaimId, RemotePointer};
 use broker_shard::partition::Partition;
 use broker_shard::shard::Shard;
 

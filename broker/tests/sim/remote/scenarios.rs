@@ -4,8 +4,8 @@ use std::path::Path;
 use std::rc::Rc;
 
 use broker::start::simulated;
+use broker_config::ids::NodeId;
 use broker_controller::recovery;
-use broker_model::ids::NodeId;
 use reactor::sim::Link;
 use serde_json::{Value, json};
 

@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use broker_model::ids::NodeId;
-use broker_model::metadata::image::MetadataImage;
+use broker_config::ids::NodeId;
+use broker_metadata::image::MetadataImage;
 use broker_shard::PartitionId;
 use broker_shard::partition::Role;
 use broker_shard::shard::Shard;

@@ -11,11 +11,11 @@ use std::time::Duration;
 
 use async_channel::Sender;
 use broker::start::simulated::{self, Broker};
-use broker_model::config::BrokerConfig;
-use broker_model::config::cluster::Secret;
-use broker_model::ids::NodeId;
-use broker_model::metadata::image::MetadataImage;
-use broker_model::metadata::version::{NEWEST, OLDEST};
+use broker_config::BrokerConfig;
+use broker_config::cluster::Secret;
+use broker_config::ids::NodeId;
+use broker_metadata::image::MetadataImage;
+use broker_metadata::version::{NEWEST, OLDEST};
 use reactor::injected_bugs::InjectedBug;
 use reactor::sim::{Fault, FaultOp, Link, MachineId, Options, Random, Simulation};
 use wire::kafka::unregister_broker::{REMOVE, REPLACE_AND_LOSE};

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use broker_model::metadata::image::MetadataImage;
+use broker_metadata::image::MetadataImage;
 use reactor::sim::Random;
 use wire::kafka::add_raft_voter::AddRaftVoterRequest;
 use wire::kafka::alter_partition_reassignments::{

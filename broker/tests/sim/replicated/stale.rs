@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use broker::start::simulated::connectivity_states;
-use broker_model::ids::NodeId;
+use broker_config::ids::NodeId;
 use reactor::Instant;
 
 use crate::checkers::Verdict;

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeSet;
 
-use broker_model::config::authorizer::USER_PREFIX;
-use broker_model::metadata::acls::filter::{ANY, MATCH};
-use broker_model::metadata::acls::host::Host;
-use broker_model::metadata::records::acl::{Access, Acl, CLUSTER, Pattern, Permission, Resource, WILDCARD};
+use broker_config::authorizer::USER_PREFIX;
+use broker_metadata::acls::filter::{ANY, MATCH};
+use broker_metadata::acls::host::Host;
+use broker_metadata::records::acl::{Access, Acl, CLUSTER, Pattern, Permission, Resource, WILDCARD};
 use wire::kafka::create_acls::{AclCreation, CreateAclsRequest};
 use wire::kafka::delete_acls::{DeleteAclsFilter, DeleteAclsRequest};
 use wire::kafka::describe_acls::DescribeAclsRequest;

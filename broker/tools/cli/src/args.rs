@@ -24,8 +24,8 @@ pub mod settings;
 use std::path::PathBuf;
 use std::sync::LazyLock;
 
-use broker_model::config::Sources;
-use broker_model::config::node_roles::NEWEST;
+use broker_config::Sources;
+use broker_config::node_roles::NEWEST;
 use clap::{Args as ClapArgs, Parser, Subcommand};
 
 use records::{ConsumeArgs, ProduceArgs, SearchArgs};

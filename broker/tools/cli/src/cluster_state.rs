@@ -7,10 +7,10 @@ use std::panic::resume_unwind;
 use std::thread;
 use std::time::Duration;
 
-use broker_model::config::broker_ids::IDS_PER_NODE;
-use broker_model::config::topic_config::{self, DURABILITY, Overrides};
-use broker_model::health::{Facts, NodeFacts, NodeState, PartitionFacts, PartitionTallies, StorageFaults};
-use broker_model::metadata::version;
+use broker_config::broker_ids::IDS_PER_NODE;
+use broker_config::topic_config::{self, DURABILITY, Overrides};
+use broker_metadata::version;
+use broker_metrics::health::{Facts, NodeFacts, NodeState, PartitionFacts, PartitionTallies, StorageFaults};
 use serde_json::{Value, json};
 use wire::kafka::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
 use wire::kafka::describe_log_dirs::DescribeLogDirsRequest;

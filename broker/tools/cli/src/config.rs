@@ -1,8 +1,8 @@
 //! `corelane config`: shows and changes broker, topic and group settings (KIP-226, KIP-339).
 
-use broker_model::config::definition::{Check, Kind};
-use broker_model::config::units::bytes_per_unit;
-use broker_model::config::{group_config, topic_config};
+use broker_config::definition::{Check, Kind};
+use broker_config::units::bytes_per_unit;
+use broker_config::{group_config, topic_config};
 use serde_json::{Value, json};
 use wire::kafka::describe_configs::{
     DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult as Setting,
@@ -85,7 +85,7 @@ pub(super) fn row(setting: &Setting) -> Value {
     };
     let definition = topic_config::find(&setting.name)
         .or_else(|| group_config::find(&setting.name))
-        .or_else(|| broker_model::config::find(&setting.name));
+        .or_else(|| broker_config::find(&setting.name));
     let choices = definition.and_then(|definition| match (definition.kind, definition.check) {
         (Kind::Boolean, _) => Some(&["true", "false"][..]),
         (_, Check::OneOf(words)) => Some(words),

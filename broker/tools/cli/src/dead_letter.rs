@@ -3,7 +3,7 @@
 use std::fmt;
 
 use broker_filter::Filter;
-use broker_model::metadata::topic_name;
+use broker_metadata::topic_name;
 use wire::kafka::record::Record;
 
 use super::error::CliError;

@@ -3,10 +3,10 @@
 
 use std::path::Path;
 
+use broker_config::ids::NodeId;
+use broker_consensus::quorum::LogPosition;
 use broker_controller::recovery::{self, RecoveryPlan};
-use broker_model::ids::NodeId;
-use broker_model::metadata::topic_name::OFFSETS_TOPIC;
-use broker_model::quorum::LogPosition;
+use broker_metadata::topic_name::OFFSETS_TOPIC;
 use wire::kafka::ErrorCode;
 use wire::kafka::elect_leaders::ElectLeadersRequest;
 use wire::kafka::unregister_broker::{KEEP, REMOVE, REPLACE, REPLACE_AND_LOSE, UnregisterBrokerRequest};

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use broker_model::health::Verdict;
+use broker_metrics::health::Verdict;
 use wire::kafka::{DecodeError, ErrorCode};
 
 use super::interrupt;

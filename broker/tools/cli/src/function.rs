@@ -18,7 +18,7 @@ mod sink;
 mod source;
 mod status;
 
-use broker_model::config::group::FUNCTION_GROUP_SUFFIX;
+use broker_config::group::FUNCTION_GROUP_SUFFIX;
 
 use super::error::CliError;
 use crate::args::functions::FunctionCommand;

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use broker_model::metadata::topic_name;
+use broker_metadata::topic_name;
 use serde_json::{Value, json};
 use wire::kafka::consumer_group_describe::{ConsumerGroupDescribeRequest, DescribedConsumerGroup};
 use wire::kafka::delete_groups::DeleteGroupsRequest;
@@ -303,7 +303,7 @@ pub(super) fn delete(cluster: &mut Cluster, id: &str) -> Result<(), CliError> {
         );
         CliError::check(|| format!("cannot delete group {id}"), code, hint)
     })?;
-    output::print_message(&match id.strip_suffix(broker_model::config::group::FUNCTION_GROUP_SUFFIX) {
+    output::print_message(&match id.strip_suffix(broker_config::group::FUNCTION_GROUP_SUFFIX) {
         Some(name) => format!("deleted function {name}"),
         None => format!("deleted group {id}"),
     })

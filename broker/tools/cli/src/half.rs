@@ -1,6 +1,6 @@
 //! `corelane half`: lists and decides half messages, and shows their check-backs.
 
-use broker_model::metadata::topic_name::HALF_CHECKS_TOPIC;
+use broker_metadata::topic_name::HALF_CHECKS_TOPIC;
 use serde_json::{Value, json};
 use wire::kafka::record::Record;
 use wire::kafka::reserved_headers::{

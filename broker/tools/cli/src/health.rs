@@ -4,7 +4,7 @@
 use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
-use broker_model::config::operation::strip_https;
+use broker_config::operation::strip_https;
 use wire_tls::https;
 
 use super::client_properties::ClientProperties;

@@ -32,7 +32,7 @@ use std::net::TcpListener;
 use std::path::PathBuf;
 use std::rc::Rc;
 
-use broker_model::config::security::SecuritySettings;
+use broker_config::security::SecuritySettings;
 use broker_security::auth::certificates::Certificates;
 use reactor::signal;
 use tokio::sync::watch;

@@ -174,7 +174,7 @@ fn execute(command: &Command) -> Result<(), CliError> {
             written.map_err(CliError::for_file(dir))?;
             output::print_message(&format!("wrote man pages to {}", dir.display()))
         }
-        Command::ConfigDocs => output::write(broker_model::config::document::markdown().as_bytes()),
+        Command::ConfigDocs => output::write(broker_config::document::markdown().as_bytes()),
     }
 }
 

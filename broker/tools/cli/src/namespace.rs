@@ -1,6 +1,6 @@
 //! `corelane namespace`: manages the namespaces of tenants (decision 0070).
 
-use broker_model::metadata::namespaces::NamespaceQuota;
+use broker_metadata::namespaces::NamespaceQuota;
 use serde_json::{Map, Value, json};
 
 use crate::args::namespaces::{NamespaceCommand, NamespaceSettingArgs};

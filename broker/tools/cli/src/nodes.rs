@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use broker_model::metadata::version;
+use broker_metadata::version;
 use wire::kafka::add_raft_voter::AddRaftVoterRequest;
 use wire::kafka::remove_raft_voter::RemoveRaftVoterRequest;
 use wire::kafka::update_features::{FeatureUpdateKey, UpdateFeaturesRequest};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use broker_model::activity::Rates;
+use broker_metrics::activity::Rates;
 use serde_json::Value;
 use wire::kafka::Str;
 use wire::kafka::describe_log_dirs::{

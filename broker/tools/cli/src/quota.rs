@@ -1,6 +1,6 @@
 //! `corelane quota`: manages quotas for users and client IDs (KIP-546).
 
-use broker_model::metadata::client_quotas::Quota;
+use broker_metadata::client_quotas::Quota;
 use serde_json::{Value, json};
 use wire::kafka::alter_client_quotas::{AlterClientQuotasRequest, EntityData, EntryData, OpData};
 use wire::kafka::describe_client_quotas::DescribeClientQuotasRequest;

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use broker_model::metadata::topic_name;
+use broker_metadata::topic_name;
 
 /// The topic, partition and offset of a record.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::io::Write;
 
-use broker_model::activity::Rates;
+use broker_metrics::activity::Rates;
 use serde_json::{Value, json};
 use wire::kafka::describe_cluster::NodeStatus;
 use wire::kafka::describe_log_dirs::DescribeLogDirsResult;

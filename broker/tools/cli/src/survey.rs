@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use broker_model::health::{BUCKET_REASON, LOSS_REASON, NodeState, RESTORE_REASON, StorageFaults, Verdict};
+use broker_metrics::health::{BUCKET_REASON, LOSS_REASON, NodeState, RESTORE_REASON, StorageFaults, Verdict};
 use serde_json::Value;
 use wire::kafka::Str;
 use wire::kafka::describe_cluster::NodeStatus;
@@ -229,7 +229,7 @@ fn rejection_reason(dir: &DescribeLogDirsResult, settings: &BrokerSettings) -> S
 
 #[cfg(test)]
 mod tests {
-    use broker_model::health::{Facts, NodeFacts};
+    use broker_metrics::health::{Facts, NodeFacts};
     use wire::kafka::describe_log_dirs::{DescribeLogDirsPartition, DescribeLogDirsTopic};
 
     use super::*;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::io::IsTerminal as _;
 use std::time::Duration;
 
-use broker_model::metadata::view_topic::{VIEW_FILTER, VIEW_SOURCE};
+use broker_metadata::view_topic::{VIEW_FILTER, VIEW_SOURCE};
 use serde_json::{Value, json};
 use wire::kafka::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
 use wire::kafka::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};

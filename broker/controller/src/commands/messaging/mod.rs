@@ -1,4 +1,4 @@
-//! Changes the [AMQP definitions](broker_model::metadata::messaging), atomically with the topics of their queues.
+//! Changes the [AMQP definitions](broker_metadata::messaging), atomically with the topics of their queues.
 //!
 //! The sender checks the permissions in the virtual host. Kafka ACLs are checked here. Every change can be repeated
 //! after a timeout.
@@ -8,16 +8,16 @@ pub(super) mod topics;
 pub(super) mod users;
 mod vhosts;
 
-use broker_model::metadata::image::MetadataImage;
-use broker_model::metadata::messaging::arguments::check_name;
-use broker_model::metadata::messaging::bindings::Binding;
-use broker_model::metadata::messaging::declaration::{ExchangeDeclaration, QueueDeclaration};
-use broker_model::metadata::messaging::policy::Policy;
-use broker_model::metadata::messaging::topic_permissions::TopicPermissions;
-use broker_model::metadata::messaging::vhost::{Vhost, VhostAttributes};
-use broker_model::metadata::records::Record;
-use broker_model::metadata::records::messaging::MessagingRecord;
-use broker_model::metadata::version::{WITH_MESSAGING, WITH_MQTT};
+use broker_metadata::image::MetadataImage;
+use broker_metadata::messaging::arguments::check_name;
+use broker_metadata::messaging::bindings::Binding;
+use broker_metadata::messaging::declaration::{ExchangeDeclaration, QueueDeclaration};
+use broker_metadata::messaging::policy::Policy;
+use broker_metadata::messaging::topic_permissions::TopicPermissions;
+use broker_metadata::messaging::vhost::{Vhost, VhostAttributes};
+use broker_metadata::records::Record;
+use broker_metadata::records::messaging::MessagingRecord;
+use broker_metadata::version::{WITH_MESSAGING, WITH_MQTT};
 use wire::amqp::{Exception, ReplyCode};
 use wire::kafka::{Str, Uuid};
 

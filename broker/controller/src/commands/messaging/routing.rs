@@ -1,13 +1,13 @@
 //! Creates and deletes exchanges, queues and bindings.
 
-use broker_model::metadata::image::MetadataImage;
-use broker_model::metadata::messaging::arguments::{Subject, check_table};
-use broker_model::metadata::messaging::bindings::Binding;
-use broker_model::metadata::messaging::declaration::{ExchangeDeclaration, QueueDeclaration};
-use broker_model::metadata::messaging::exchange::{Exchange, is_reserved_name};
-use broker_model::metadata::messaging::vhost::Vhost;
-use broker_model::metadata::records::Record;
-use broker_model::metadata::records::messaging::{ExchangeRecord, MessagingRecord, QueueRecord};
+use broker_metadata::image::MetadataImage;
+use broker_metadata::messaging::arguments::{Subject, check_table};
+use broker_metadata::messaging::bindings::Binding;
+use broker_metadata::messaging::declaration::{ExchangeDeclaration, QueueDeclaration};
+use broker_metadata::messaging::exchange::{Exchange, is_reserved_name};
+use broker_metadata::messaging::vhost::Vhost;
+use broker_metadata::records::Record;
+use broker_metadata::records::messaging::{ExchangeRecord, MessagingRecord, QueueRecord};
 use wire::amqp::ReplyCode;
 use wire::kafka::{ErrorCode, Uuid};
 

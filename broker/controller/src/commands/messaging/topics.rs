@@ -1,14 +1,14 @@
 //! The topics of queues: their names and settings, and the Kafka requests that they reject.
 
-use broker_model::config::topic_config::Overrides;
-use broker_model::metadata::image::{MetadataImage, Topic};
-use broker_model::metadata::messaging::arguments::{SOURCE, Subject};
-use broker_model::metadata::messaging::queue::{QueueDefinition, QueueStorage, QueueType, StreamRetention};
-use broker_model::metadata::messaging::vhost::Vhost;
-use broker_model::metadata::records::Record;
-use broker_model::metadata::records::messaging::MessagingRecord;
-use broker_model::metadata::topic_name;
-use broker_model::metadata::view::{AccessError, Operation, TopicRef};
+use broker_config::topic_config::Overrides;
+use broker_metadata::image::{MetadataImage, Topic};
+use broker_metadata::messaging::arguments::{SOURCE, Subject};
+use broker_metadata::messaging::queue::{QueueDefinition, QueueStorage, QueueType, StreamRetention};
+use broker_metadata::messaging::vhost::Vhost;
+use broker_metadata::records::Record;
+use broker_metadata::records::messaging::MessagingRecord;
+use broker_metadata::topic_name;
+use broker_metadata::view::{AccessError, Operation, TopicRef};
 use wire::amqp::{Exception, ReplyCode};
 use wire::kafka::{ErrorCode, Str, Uuid};
 

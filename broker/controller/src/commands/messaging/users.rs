@@ -1,11 +1,11 @@
 //! Changes users and their permissions. A user exists while it has SCRAM credentials or attributes.
 
-use broker_model::metadata::image::MetadataImage;
-use broker_model::metadata::messaging::arguments::precondition_failed;
-use broker_model::metadata::messaging::topic_permissions::{OTHER_USERS, TopicPermissions};
-use broker_model::metadata::messaging::vhost::{Permissions, UserAttributes, Vhost};
-use broker_model::metadata::records::Record;
-use broker_model::metadata::records::messaging::MessagingRecord;
+use broker_metadata::image::MetadataImage;
+use broker_metadata::messaging::arguments::precondition_failed;
+use broker_metadata::messaging::topic_permissions::{OTHER_USERS, TopicPermissions};
+use broker_metadata::messaging::vhost::{Permissions, UserAttributes, Vhost};
+use broker_metadata::records::Record;
+use broker_metadata::records::messaging::MessagingRecord;
 use wire::amqp::{Exception, ReplyCode};
 use wire::kafka::Str;
 use wire::scram::Hash;

@@ -1,11 +1,11 @@
 //! Creates and deletes virtual hosts and their policies.
 
-use broker_model::metadata::image::MetadataImage;
-use broker_model::metadata::messaging::arguments::{check_name, precondition_failed};
-use broker_model::metadata::messaging::policy::Policy;
-use broker_model::metadata::messaging::vhost::{Vhost, VhostAttributes};
-use broker_model::metadata::records::Record;
-use broker_model::metadata::records::messaging::MessagingRecord;
+use broker_metadata::image::MetadataImage;
+use broker_metadata::messaging::arguments::{check_name, precondition_failed};
+use broker_metadata::messaging::policy::Policy;
+use broker_metadata::messaging::vhost::{Vhost, VhostAttributes};
+use broker_metadata::records::Record;
+use broker_metadata::records::messaging::MessagingRecord;
 use wire::amqp::{Exception, ReplyCode};
 
 use super::{Effect, Planned, topics};

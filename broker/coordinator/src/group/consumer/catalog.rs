@@ -1,6 +1,6 @@
 //! The view of cluster metadata that consumer groups need.
 
-use broker_model::metadata::image::MetadataImage;
+use broker_metadata::image::MetadataImage;
 use wire::kafka::{Str, Uuid};
 
 /// An immutable snapshot of the topics and group configurations.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use broker_model::session::Session;
+use broker_metadata::session::Session;
 use wire::kafka::consumer_group_heartbeat::{
     Assignment, ConsumerGroupHeartbeatRequest as Request, ConsumerGroupHeartbeatResponse as Response,
     OwnedPartitions,

@@ -1,6 +1,6 @@
 //! Configuration of consumer groups.
 
-use broker_model::config::group::{CONSUMER_TIMINGS, GroupSettings, SHARE_TIMINGS, Timing, assignor_name};
+use broker_config::group::{CONSUMER_TIMINGS, GroupSettings, SHARE_TIMINGS, Timing, assignor_name};
 
 use crate::group::assignor::Assignor;
 use crate::limits;

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use broker_model::session::Session;
+use broker_metadata::session::Session;
 use tracing::info;
 use wire::kafka::{ErrorCode, Str};
 

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use broker_model::config::group::Timing;
-use broker_model::session::Session;
+use broker_config::group::Timing;
+use broker_metadata::session::Session;
 use reactor::resource::ClientKey;
 use tracing::info;
 use wire::kafka::consumer_group_records::{GroupValue, TargetEpochValue};

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use broker_model::session::Session;
+use broker_metadata::session::Session;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use wire::kafka::consumer_group_describe::DescribedConsumerGroup;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use broker_model::session::Session;
+use broker_metadata::session::Session;
 use broker_shard::PartitionId;
 use broker_shard::queues::{QueueCommand, QueueStamp, QueueStart};
 use wire::kafka::consumer_group_heartbeat::ConsumerGroupHeartbeatResponse as Response;

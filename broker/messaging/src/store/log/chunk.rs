@@ -5,7 +5,7 @@
 
 use std::ops::Range;
 
-use broker_model::metadata::messaging::queue::QueueDefinition;
+use broker_metadata::messaging::queue::QueueDefinition;
 use broker_shard::batch_codec::{DecodedBatch, RECORDS_PER_YIELD};
 use bytes::Bytes;
 use reactor::YieldBudget;

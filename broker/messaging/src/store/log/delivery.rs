@@ -1,6 +1,6 @@
 //! Hands ready messages to holders, and shows them to administrators.
 
-use broker_model::metadata::messaging::queue::{QueueDefinition, QueueType};
+use broker_metadata::messaging::queue::{QueueDefinition, QueueType};
 use broker_queue::{DeadReason, Horizon, Queue};
 use wire::amqp::Value;
 

@@ -1,6 +1,6 @@
 //! Appends batches, and enforces `x-max-length` and `x-max-length-bytes`.
 
-use broker_model::metadata::messaging::queue::{Overflow, QueueSettings};
+use broker_metadata::messaging::queue::{Overflow, QueueSettings};
 use broker_queue::{DeadReason, Queue};
 use broker_server::append::local::APPEND_TIMEOUT;
 use bytes::Bytes;

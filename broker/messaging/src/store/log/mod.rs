@@ -19,7 +19,7 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use broker_model::metadata::messaging::queue::{QueueDefinition, QueueStorage};
+use broker_metadata::messaging::queue::{QueueDefinition, QueueStorage};
 use broker_queue::{AcquiredRange, DeliveryOrder, Departure, Outcome, Policy};
 use broker_server::context::Context;
 use broker_server::queue::amqp::SharePartition;

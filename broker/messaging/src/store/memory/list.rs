@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
-use broker_model::metadata::messaging::queue::{Overflow, QueueDefinition, QueueSettings};
+use broker_metadata::messaging::queue::{Overflow, QueueDefinition, QueueSettings};
 
 use crate::Message;
 use crate::dead_letter::DeathReason;

@@ -1,4 +1,4 @@
-use broker_model::metadata::messaging::queue::Overflow;
+use broker_metadata::messaging::queue::Overflow;
 use wire::amqp::properties::Properties;
 use wire::kafka::batch_builder::{BatchBuilder, NewRecord, Producer};
 use wire::kafka::compression::Codec;

@@ -1,7 +1,7 @@
 //! The arguments of a stream's consumer.
 
-use broker_model::metadata::messaging::arguments::parse_age_ms;
-use broker_model::metadata::messaging::queue::QueueDefinition;
+use broker_metadata::messaging::arguments::parse_age_ms;
+use broker_metadata::messaging::queue::QueueDefinition;
 use bytes::Bytes;
 use wire::amqp::table::ValueView;
 use wire::amqp::{Exception, ReplyCode, Table, Value};

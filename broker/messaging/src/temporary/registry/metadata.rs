@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use broker_model::metadata::image::MetadataImage;
-use broker_model::metadata::messaging::exchange::Exchange;
-use broker_model::metadata::messaging::vhost::Vhost;
+use broker_metadata::image::MetadataImage;
+use broker_metadata::messaging::exchange::Exchange;
+use broker_metadata::messaging::vhost::Vhost;
 use wire::kafka::Str;
 
 use super::{Registry, spawn};

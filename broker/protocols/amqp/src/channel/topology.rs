@@ -1,7 +1,7 @@
 //! The methods of the `exchange` and `queue` classes.
 
 use broker_messaging::declare;
-use broker_model::metadata::messaging::bindings::{Binding, Destination};
+use broker_metadata::messaging::bindings::{Binding, Destination};
 use wire::amqp::method::{
     ExchangeBind, ExchangeBindOk, ExchangeDeclareOk, ExchangeDeleteOk, ExchangeUnbind, ExchangeUnbindOk,
     Method, QueueBind, QueueBindOk, QueueDeleteOk, QueuePurgeOk, QueueUnbind, QueueUnbindOk,

@@ -10,7 +10,7 @@ mod upgrade;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
-use broker_model::metrics::CloseReason;
+use broker_metrics::CloseReason;
 use broker_server::net::connection::Connection;
 use broker_server::net::handshake::report_rejection;
 use bytes::{Bytes, BytesMut};

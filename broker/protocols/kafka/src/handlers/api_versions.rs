@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use broker_model::session::ClientSoftware;
+use broker_metadata::session::ClientSoftware;
 use wire::kafka::api_versions::{ApiVersion, ApiVersionsRequest, ApiVersionsResponse, CORELANE_CLIENT_NAME};
 use wire::kafka::error_code::ErrorCode;
 

@@ -2,14 +2,14 @@
 //!
 //! A node appears as one broker, or as one broker per shard with `listen=direct`.
 
-use broker_model::config::broker_ids::BrokerIds;
-use broker_model::config::listener::{Addresses, Listener};
-use broker_model::config::server::ListenMode;
-use broker_model::ids::{NodeId, ShardId};
-use broker_model::metadata::image::{MetadataImage, Node, Owner};
-use broker_model::metadata::partition::{Partition, Replica};
-use broker_model::metadata::view::PartitionAccess;
-use broker_model::session::Session;
+use broker_config::broker_ids::BrokerIds;
+use broker_config::ids::{NodeId, ShardId};
+use broker_config::listener::{Addresses, Listener};
+use broker_config::server::ListenMode;
+use broker_metadata::image::{MetadataImage, Node, Owner};
+use broker_metadata::partition::{Partition, Replica};
+use broker_metadata::session::Session;
+use broker_metadata::view::PartitionAccess;
 use broker_server::route::{self, Leader, Reach, RoutingError};
 use broker_shard::shard::ResolvedPartition;
 use wire::kafka::Str;
@@ -256,7 +256,7 @@ mod tests {
             let listener = Listener {
                 is_peer_only: false,
                 name: "PLAINTEXT".to_owned(),
-                protocol: broker_model::config::listener::Protocol::Plaintext,
+                protocol: broker_config::listener::Protocol::Plaintext,
                 address: bound.shared,
                 advertised_host: "broker.example".to_owned(),
                 advertised_port,

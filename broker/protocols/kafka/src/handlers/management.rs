@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use broker_model::session::Session;
+use broker_metadata::session::Session;
 use futures_util::future::LocalBoxFuture;
 use reactor::resource::ClientKey;
 use wire::kafka::management::{ManagementRequest, ManagementResponse};

@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use broker_model::config::listener::ListenerId;
+use broker_config::listener::ListenerId;
 use broker_server::net::admission::AcceptRateLimiter;
 use broker_server::net::listener;
 use reactor::{Priority, TcpListener};

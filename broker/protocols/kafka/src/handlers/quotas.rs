@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use broker_controller::mutation_quota::{Enforcement, MutationQuota};
-use broker_model::metadata::client_quotas::Quota;
+use broker_metadata::client_quotas::Quota;
 use broker_server::throttle;
 use wire::kafka::ApiKey;
 

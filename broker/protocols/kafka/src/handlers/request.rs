@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use broker_controller::ControlClient;
 use broker_controller::mutation_quota::MutationQuota;
-use broker_model::metadata::view::Access;
-use broker_model::session::Session;
+use broker_metadata::session::Session;
+use broker_metadata::view::Access;
 use broker_server::peer::Caller;
 use broker_shard::budgets::permit::RequestPermit;
 use broker_shard::codec_yield::CodecYield;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use broker_model::metrics::ErrorCounts;
+use broker_metrics::ErrorCounts;
 use broker_server::net::outgoing::{OutgoingFrame, Records, StreamedBody};
 use broker_shard::codec_yield::CodecYield;
 use bytes::Bytes;

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use broker_model::metrics::CloseReason;
+use broker_metrics::CloseReason;
 use broker_server::auth::SaslSession;
 use broker_server::net::connection::Connection;
 use broker_server::net::frame_reader::{FrameError, FrameReader};

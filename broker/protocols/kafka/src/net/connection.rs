@@ -20,7 +20,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use broker_controller::cluster;
-use broker_model::metrics::CloseReason;
+use broker_metrics::CloseReason;
 use broker_security::transport::Transport;
 use broker_server::append::Backlog;
 use broker_server::auth::SaslSession;

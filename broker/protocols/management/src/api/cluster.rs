@@ -4,7 +4,7 @@ use broker_messaging::admin;
 use broker_messaging::auth::Role;
 use broker_messaging::stats::gather;
 use broker_messaging::stats::report::{ConnectionFilter, NodeReport, Totals};
-use broker_model::metadata::image::Node;
+use broker_metadata::image::Node;
 use serde_json::{Value, json};
 
 use super::{CORELANE_VERSION, Call, RABBITMQ_VERSION, connections, node_name, queues};

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use broker_messaging::declare;
 use broker_messaging::stats::{Count, gather};
-use broker_model::metadata::messaging::exchange::Exchange;
-use broker_model::metadata::messaging::vhost::Vhost;
+use broker_metadata::messaging::exchange::Exchange;
+use broker_metadata::messaging::vhost::Vhost;
 use serde_json::{Value, json};
 use wire::amqp::method::{ExchangeDeclare, ExchangeDelete};
 

@@ -2,7 +2,7 @@
 
 use broker_messaging::stats::gather;
 use broker_messaging::stats::report::{self, NodeReport};
-use broker_model::metadata::messaging::queue::QueueDefinition;
+use broker_metadata::messaging::queue::QueueDefinition;
 use broker_server::yielding;
 use serde_json::{Value, json};
 
@@ -35,7 +35,7 @@ pub(super) async fn check(call: &Call<'_>, check: &[&str]) -> Result {
         }
         ["below-node-connection-limit"] => {
             let mut connections = 0;
-            for shard in (0..context.mesh.shards()).map(broker_model::ids::ShardId) {
+            for shard in (0..context.mesh.shards()).map(broker_config::ids::ShardId) {
                 connections += context
                     .on_shard_uncounted(shard, |it| async move { it.connections.count() })
                     .await

@@ -10,9 +10,9 @@ use broker_messaging::consume::{ConsumerId, Delivery, DeliverySink, Inbox, Settl
 use broker_messaging::publish::{ConfirmSink, Publisher};
 use broker_messaging::stats::{ChannelInfo, Event};
 use broker_messaging::{Message, declare, host};
-use broker_model::metadata::client_quotas::Quota;
-use broker_model::metadata::messaging::vhost::Permission;
-use broker_model::metadata::view::Operation;
+use broker_metadata::client_quotas::Quota;
+use broker_metadata::messaging::vhost::Permission;
+use broker_metadata::view::Operation;
 use broker_server::namespaces::{self, Charges, Subject};
 use bytes::Bytes;
 use serde_json::{Map, Value, json};

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use broker_messaging::auth::{Client, Role, User};
 use broker_messaging::stats::Count;
 use broker_messaging::{Messaging, Topology};
-use broker_model::metadata::messaging::vhost::Vhost;
+use broker_metadata::messaging::vhost::Vhost;
 use serde_json::{Map, Value, json};
 
 use crate::document::Object;

@@ -2,8 +2,8 @@
 
 use broker_messaging::admin;
 use broker_messaging::auth::Role;
-use broker_model::metadata::messaging::policy::Policy;
-use broker_model::metadata::messaging::vhost::Vhost;
+use broker_metadata::messaging::policy::Policy;
+use broker_metadata::messaging::vhost::Vhost;
 use serde_json::{Value, json};
 
 use super::{Call, vhost_not_found};

@@ -1,8 +1,8 @@
 //! The MQTT topic permissions of users, under `/api/mqtt-permissions`. RabbitMQ has no such endpoint.
 
 use broker_messaging::admin;
-use broker_model::metadata::messaging::topic_permissions::TopicPermissions;
-use broker_model::metadata::messaging::vhost::Vhost;
+use broker_metadata::messaging::topic_permissions::TopicPermissions;
+use broker_metadata::messaging::vhost::Vhost;
 use serde_json::{Value, json};
 
 use super::{Call, users};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use broker_messaging::admin;
 use broker_messaging::stats::gather;
-use broker_model::metadata::messaging::vhost::{Vhost, VhostAttributes};
+use broker_metadata::messaging::vhost::{Vhost, VhostAttributes};
 use serde_json::{Value, json};
 
 use super::{Call, node_name, queues};

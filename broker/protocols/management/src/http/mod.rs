@@ -12,8 +12,8 @@ use std::rc::Rc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use broker_config::listener::ListenerId;
 use broker_messaging::auth::{self, Role, User};
-use broker_model::config::listener::ListenerId;
 use broker_server::net::admission::AcceptRateLimiter;
 use broker_server::net::connection::Connection;
 use broker_server::net::frame_reader::{FrameError, FrameHead};

@@ -6,9 +6,9 @@
 use std::rc::{Rc, Weak};
 
 use broker_controller::command::CommandError;
-use broker_model::metadata::topic_name::MQTT_RETAINED_TOPIC;
-use broker_model::metadata::view::Access;
-use broker_model::metrics::mqtt::MqttSnapshot;
+use broker_metadata::topic_name::MQTT_RETAINED_TOPIC;
+use broker_metadata::view::Access;
+use broker_metrics::mqtt::MqttSnapshot;
 use broker_server::operations::{Feature, Reply, Request, invalid};
 use futures_channel::oneshot;
 use futures_util::future::{LocalBoxFuture, join_all};

@@ -6,11 +6,11 @@
 use std::pin::pin;
 use std::rc::Rc;
 
+use broker_config::ids::ShardId;
 use broker_messaging::Messaging;
 use broker_messaging::calls::{ShardAddress, aligned};
 use broker_messaging::topology::HostLocation;
-use broker_model::ids::ShardId;
-use broker_model::metadata::topic_name::MQTT_SESSIONS_TOPIC;
+use broker_metadata::topic_name::MQTT_SESSIONS_TOPIC;
 use broker_server::service::Service;
 use bytes::Bytes;
 use futures_util::future::{Either, LocalBoxFuture, select};

@@ -34,8 +34,8 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 use broker_messaging::Messaging;
-use broker_model::metadata::topic_name::MQTT_SESSIONS_TOPIC;
-use broker_model::metrics::mqtt::MqttTraffic;
+use broker_metadata::topic_name::MQTT_SESSIONS_TOPIC;
+use broker_metrics::mqtt::MqttTraffic;
 use reactor::{Priority, SchedulingGroup};
 
 use self::coordinator::SessionCoordinator;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use broker_config::memory::MemoryScale;
 use broker_messaging::budgets::LARGEST_MESSAGE_BYTES;
-use broker_model::config::memory::MemoryScale;
-use broker_model::metadata::internal_topic::MQTT_SESSION_PARTITIONS;
+use broker_metadata::internal_topic::MQTT_SESSION_PARTITIONS;
 
 // Memory estimates.
 

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use broker_messaging::Message;
 use broker_messaging::limits::{CONVERTED_HEADERS_BYTES_MAX, EXPIRATION_MS_MAX};
 use broker_messaging::message::{put_header, short_string};
-use broker_model::metadata::messaging::topic_permissions::MQTT_EXCHANGE;
+use broker_metadata::messaging::topic_permissions::MQTT_EXCHANGE;
 use bytes::Bytes;
 use wire::amqp::Value;
 use wire::amqp::properties::{PERSISTENT, Properties};

@@ -2,7 +2,7 @@
 
 use broker_messaging::consume::{ConsumeOptions, ConsumerId};
 use broker_messaging::declare::{self, DELETE_WHEN_FULL};
-use broker_model::metadata::messaging::bindings::{self, Binding};
+use broker_metadata::messaging::bindings::{self, Binding};
 use wire::amqp::Table;
 use wire::amqp::method::{QueueDeclare, QueueDelete};
 use wire::kafka::Str;

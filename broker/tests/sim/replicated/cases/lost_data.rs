@@ -7,7 +7,7 @@
 use std::path::Path;
 
 use broker::start::simulated::shards;
-use broker_model::metadata::partition::Partition;
+use broker_metadata::partition::Partition;
 use broker_server::limits::TRUNCATED_BYTES_MAX;
 use reactor::injected_bugs::InjectedBug;
 use reactor::{blocking, sleep};

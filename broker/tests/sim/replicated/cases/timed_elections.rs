@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use broker::start::simulated::{contexts, controller};
-use broker_model::health::ProblemKind;
+use broker_metrics::health::ProblemKind;
 use reactor::sim::{Link, Simulation};
 use reactor::sleep;
 use serde_json::{Value, json};

@@ -1,7 +1,7 @@
 //! Scripted regression cases for transactions.
 
 use broker_coordinator::partition_for;
-use broker_model::metadata::topic_name::TRANSACTIONS_TOPIC;
+use broker_metadata::topic_name::TRANSACTIONS_TOPIC;
 use reactor::injected_bugs::InjectedBug;
 use reactor::sim::Link;
 use reactor::sleep;

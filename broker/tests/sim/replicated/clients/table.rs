@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use broker_model::metadata::partition::Replica;
+use broker_metadata::partition::Replica;
 use wire::kafka::ErrorCode;
 use wire::kafka::batch_builder::{BatchBuilder, NewRecord, Producer};
 use wire::kafka::compression::Codec;

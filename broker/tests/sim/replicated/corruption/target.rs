@@ -3,8 +3,8 @@
 use std::cell::RefCell;
 
 use broker_coordinator::limits::SNAPSHOT_APPENDED_MIN;
-use broker_model::metadata::partition::Partition;
-use broker_model::metadata::topic_name::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
+use broker_metadata::partition::Partition;
+use broker_metadata::topic_name::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 use reactor::sleep;
 use storage::limits::IDLE_LOG_WRITES_MAX;
 use wire::kafka::alter_partition_reassignments::{

@@ -6,9 +6,9 @@ use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
+use broker_config::ids::NodeId;
 use broker_controller::recovery;
-use broker_model::ids::NodeId;
-use broker_model::metadata::version::WITH_SELF_RECOVERY;
+use broker_metadata::version::WITH_SELF_RECOVERY;
 use reactor::sim::{Link, Simulation};
 
 use super::super::{AVAILABILITY_TIMEOUT, CONVERGENCE_TIMEOUT, inspect};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use broker::start::simulated::{self, shards};
-use broker_model::ids::NodeId;
+use broker_config::ids::NodeId;
 use broker_shard::partition::Role;
 use reactor::sim::{Link, Simulation};
 

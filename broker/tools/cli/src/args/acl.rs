@@ -2,8 +2,8 @@
 
 use std::net::Ipv6Addr;
 
-use broker_model::metadata::acls::host::{Host, InvalidHost};
-use broker_model::metadata::records::acl::Access;
+use broker_metadata::acls::host::{Host, InvalidHost};
+use broker_metadata::records::acl::Access;
 use clap::{Args, Subcommand};
 
 const OPERATIONS: &str = "read, write, create, delete, alter, describe, describe-configs, alter-configs, \

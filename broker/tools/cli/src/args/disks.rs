@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use broker_model::config::Sources;
+use broker_config::Sources;
 use clap::{Args, Subcommand};
 
 use super::{ServeArgs, ServerArgs};

@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 use std::time::Duration;
 
-use broker_model::metadata::topic_name;
+use broker_metadata::topic_name;
 use clap::{Args, Subcommand};
 
 use crate::config::parse_duration_ms;

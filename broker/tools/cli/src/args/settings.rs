@@ -1,6 +1,6 @@
 //! Arguments of `corelane config` and `corelane quota`.
 
-use broker_model::config::units::bytes_per_unit;
+use broker_config::units::bytes_per_unit;
 use clap::{Args, Subcommand};
 
 /// Subcommands of `corelane config`.

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 
-use broker_model::config::group::FUNCTION_GROUP_SUFFIX;
+use broker_config::group::FUNCTION_GROUP_SUFFIX;
 use serde_json::{Value, json};
 
 use super::group_for;

@@ -6,8 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use broker_config::group::REDRIVE_GROUP_PREFIX;
 use broker_filter::Filter;
-use broker_model::config::group::REDRIVE_GROUP_PREFIX;
 use wire::kafka::record::Record;
 use wire::kafka::txn_offset_commit::{
     TxnOffsetCommitRequest, TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,

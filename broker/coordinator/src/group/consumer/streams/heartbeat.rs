@@ -3,7 +3,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use broker_model::session::Session;
+use broker_metadata::session::Session;
 use reactor::resource::ClientKey;
 use wire::kafka::consumer_group_heartbeat::{ConsumerGroupHeartbeatRequest, OwnedPartitions};
 use wire::kafka::consumer_group_records::{GroupValue, StreamsMember};

@@ -1,6 +1,6 @@
 //! Configuration of streams groups.
 
-use broker_model::config::group::{GroupSettings, STREAMS_TIMINGS, Timing};
+use broker_config::group::{GroupSettings, STREAMS_TIMINGS, Timing};
 
 use crate::group::consumer::ConsumerPolicy;
 use crate::limits;

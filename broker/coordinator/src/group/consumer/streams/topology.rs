@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use broker_model::metadata::topic_name;
+use broker_metadata::topic_name;
 use wire::kafka::streams_group_heartbeat::{Status, StatusCode, Subtopology, TopicInfo, Topology};
 use wire::kafka::{ErrorCode, Str};
 

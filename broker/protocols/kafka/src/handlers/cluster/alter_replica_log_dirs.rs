@@ -4,8 +4,8 @@
 use std::path::Path;
 use std::rc::Rc;
 
-use broker_model::config::absolute_path;
-use broker_model::metadata::view::{Operation, PartitionAccess, TopicRef};
+use broker_config::absolute_path;
+use broker_metadata::view::{Operation, PartitionAccess, TopicRef};
 use wire::kafka::ErrorCode;
 use wire::kafka::alter_replica_log_dirs::{
     AlterReplicaLogDirPartitionResult, AlterReplicaLogDirTopicResult, AlterReplicaLogDirsRequest,

@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use broker_controller::command::Mode;
 use broker_controller::commands::alter_client_quotas::{AlterClientQuotas, CLIENT_ID, IP, USER};
-use broker_model::metadata::client_quotas::{EntityPart, Quota, QuotaEntity, Quotas};
+use broker_metadata::client_quotas::{EntityPart, Quota, QuotaEntity, Quotas};
 use wire::kafka::alter_client_quotas::{AlterClientQuotasRequest, AlterClientQuotasResponse, EntryOutcome};
 use wire::kafka::describe_client_quotas::{
     ComponentData, DescribeClientQuotasRequest, DescribeClientQuotasResponse, EntityData, EntryData,

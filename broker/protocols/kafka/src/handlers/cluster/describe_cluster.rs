@@ -2,9 +2,9 @@
 
 use std::rc::Rc;
 
-use broker_model::config::server::ListenMode;
-use broker_model::ids::ShardId;
-use broker_model::metadata::view::Access;
+use broker_config::ids::ShardId;
+use broker_config::server::ListenMode;
+use broker_metadata::view::Access;
 use broker_server::net::connections::ConnectionInfo;
 use wire::kafka::Str;
 use wire::kafka::describe_cluster::{

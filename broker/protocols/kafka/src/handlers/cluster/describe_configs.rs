@@ -9,15 +9,15 @@ use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use broker_model::config::listener::ListenerId;
-use broker_model::config::resource::ResourceType;
-use broker_model::config::topic_config::Overrides;
-use broker_model::metadata::describe::{self, DescribedConfig};
-use broker_model::metadata::image::{MetadataImage, Topic};
-use broker_model::metadata::topic_name;
-use broker_model::metadata::view::{Access, Operation, TopicRef, View};
-use broker_model::metrics::ErrorCounts;
-use broker_model::session::Session;
+use broker_config::listener::ListenerId;
+use broker_config::resource::ResourceType;
+use broker_config::topic_config::Overrides;
+use broker_metadata::describe::{self, DescribedConfig};
+use broker_metadata::image::{MetadataImage, Topic};
+use broker_metadata::session::Session;
+use broker_metadata::topic_name;
+use broker_metadata::view::{Access, Operation, TopicRef, View};
+use broker_metrics::ErrorCounts;
 use bytes::Bytes;
 use reactor::YieldBudget;
 use wire::kafka::describe_configs::{
@@ -328,9 +328,9 @@ pub(super) mod tests {
     use futures_util::FutureExt as _;
 
     use super::*;
-    use broker_model::ids::NodeId;
-    use broker_model::metadata::image::LocalContext;
-    use broker_model::metadata::records::Record;
+    use broker_config::ids::NodeId;
+    use broker_metadata::image::LocalContext;
+    use broker_metadata::records::Record;
 
     /// Returns an image with topics `t0` to `t39`. The odd ones override `retention.ms` with `retention_ms`.
     pub(in crate::handlers) fn image(retention_ms: &str) -> MetadataImage {

@@ -15,10 +15,10 @@ use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use broker_model::activity::Rates;
-use broker_model::config::absolute_path;
-use broker_model::ids::ShardId;
-use broker_model::metadata::view::{Operation, TopicRef};
+use broker_config::absolute_path;
+use broker_config::ids::ShardId;
+use broker_metadata::view::{Operation, TopicRef};
+use broker_metrics::activity::Rates;
 use broker_shard::PartitionId;
 use broker_shard::shard::{LogSelection, OTHER_LOGS};
 use futures_util::future::join_all;

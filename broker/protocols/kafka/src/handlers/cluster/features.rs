@@ -10,8 +10,8 @@ use broker_controller::cluster::messages::QuorumStatus;
 use broker_controller::command::Mode;
 use broker_controller::commands::change_cluster::ChangeCluster;
 use broker_coordinator::group::consumer::GroupType;
-use broker_model::metadata::image::MetadataImage;
-use broker_model::metadata::version;
+use broker_metadata::image::MetadataImage;
+use broker_metadata::version;
 use wire::kafka::api_versions::{FinalizedFeatureKey, SupportedFeatureKey};
 use wire::kafka::update_features::{
     FeatureUpdateKey, UpdatableFeatureResult, UpdateFeaturesRequest, UpdateFeaturesResponse,

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use broker_model::config::resource::ResourceType;
+use broker_config::resource::ResourceType;
 use wire::kafka::list_config_resources::{
     ConfigResource, ListConfigResourcesRequest, ListConfigResourcesResponse,
 };

@@ -3,9 +3,9 @@
 
 use std::rc::Rc;
 
-use broker_model::health::{Health, ProblemKind, Verdict};
-use broker_model::metadata::shared_settings::shared_settings;
-use broker_model::metadata::view::Access;
+use broker_metadata::shared_settings::shared_settings;
+use broker_metadata::view::Access;
+use broker_metrics::health::{Health, ProblemKind, Verdict};
 use broker_server::monitor::MONITOR_SHARD;
 use wire::kafka::Str;
 use wire::kafka::describe_cluster::{NodeStatus, SharedSetting};

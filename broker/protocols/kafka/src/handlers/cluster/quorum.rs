@@ -5,10 +5,10 @@
 
 use std::rc::Rc;
 
+use broker_config::ids::NodeId;
 use broker_controller::cluster::messages::{NodeStatus, QuorumStatus};
 use broker_controller::command::{self, Mode};
 use broker_controller::commands::decommission_node::{DecommissionAction, DecommissionNode};
-use broker_model::ids::NodeId;
 use wire::kafka::describe_quorum::{
     DescribeQuorumRequest, DescribeQuorumResponse, Listener, Node, QuorumPartition, QuorumPartitionResult,
     QuorumTopicResult, ReplicaState,

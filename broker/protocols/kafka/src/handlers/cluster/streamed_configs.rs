@@ -9,7 +9,7 @@ use std::io;
 use std::sync::Arc;
 use std::vec::IntoIter;
 
-use broker_model::metadata::image::MetadataImage;
+use broker_metadata::image::MetadataImage;
 use broker_server::net::outgoing::StreamedBody;
 use broker_shard::shard::Shard;
 use bytes::Bytes;

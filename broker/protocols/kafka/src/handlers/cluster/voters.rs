@@ -3,11 +3,11 @@
 
 use std::rc::Rc;
 
+use broker_config::ids::NodeId;
 use broker_controller::cluster::messages::QuorumStatus;
 use broker_controller::command::{self, Mode};
 use broker_controller::commands::change_cluster::ChangeCluster;
-use broker_model::ids::NodeId;
-use broker_model::metadata::image::MetadataImage;
+use broker_metadata::image::MetadataImage;
 use wire::kafka::add_raft_voter::{AddRaftVoterRequest, AddRaftVoterResponse};
 use wire::kafka::remove_raft_voter::{RemoveRaftVoterRequest, RemoveRaftVoterResponse};
 use wire::kafka::{ErrorCode, Str, Uuid};

@@ -5,9 +5,9 @@
 use std::rc::Rc;
 
 use broker_coordinator::partition_for;
-use broker_model::metadata::topic_name::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
-use broker_model::metadata::view::{Access, View};
-use broker_model::session::ClientSoftware;
+use broker_metadata::session::ClientSoftware;
+use broker_metadata::topic_name::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
+use broker_metadata::view::{Access, View};
 use wire::kafka::Str;
 use wire::kafka::error_code::ErrorCode;
 use wire::kafka::find_coordinator::{Coordinator, FindCoordinatorRequest, FindCoordinatorResponse};

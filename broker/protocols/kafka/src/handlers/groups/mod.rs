@@ -17,14 +17,14 @@ use std::collections::{BTreeMap, HashSet};
 use std::pin::pin;
 use std::rc::Rc;
 
+use broker_config::ids::ShardId;
 use broker_coordinator::group::consumer;
 use broker_coordinator::runtime::{GroupRuntime, Token};
 use broker_coordinator::{
     Caller, GroupCoordinator, GroupState, Now, Outputs, Reply, join_error_response, partition_for,
 };
-use broker_model::ids::ShardId;
-use broker_model::metadata::image::Owner;
-use broker_model::metadata::view::{Access, Resource};
+use broker_metadata::image::Owner;
+use broker_metadata::view::{Access, Resource};
 use futures_channel::oneshot;
 use futures_util::future::{Either, join_all, select};
 use reactor::YieldBudget;

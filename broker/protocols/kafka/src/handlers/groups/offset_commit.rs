@@ -6,8 +6,8 @@ use std::rc::Rc;
 
 use broker_coordinator::runtime::OffsetCommitTask;
 use broker_coordinator::{Reply, commit_record_bytes};
-use broker_model::metadata::view::{Access, Operation, TopicRef};
-use broker_model::session::Session;
+use broker_metadata::session::Session;
+use broker_metadata::view::{Access, Operation, TopicRef};
 use broker_shard::transactions::TxnContext;
 use futures_channel::oneshot;
 use reactor::YieldBudget;

@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use broker_coordinator::runtime::Token;
 use broker_coordinator::{GroupCoordinator, Reply};
-use broker_model::metadata::view::{Access, Operation, Resource, TopicRef, View};
+use broker_metadata::view::{Access, Operation, Resource, TopicRef, View};
 use reactor::YieldBudget;
 use wire::kafka::offset_delete::{
     OffsetDeleteRequest, OffsetDeleteRequestTopic, OffsetDeleteResponse, OffsetDeleteResponsePartition,

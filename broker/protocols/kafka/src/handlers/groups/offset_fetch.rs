@@ -5,8 +5,8 @@ use std::rc::Rc;
 
 use broker_coordinator::runtime::GroupRuntime;
 use broker_coordinator::{fetch_groups, fetch_response};
-use broker_model::metadata::view::{Access, AccessError, Operation, TopicRef, View};
-use broker_model::session::{ClientSoftware, Session};
+use broker_metadata::session::{ClientSoftware, Session};
+use broker_metadata::view::{Access, AccessError, Operation, TopicRef, View};
 use broker_shard::partition::Isolation;
 use broker_shard::shard::Shard;
 use reactor::YieldBudget;
@@ -318,7 +318,7 @@ mod tests {
     use super::*;
     use broker_coordinator::Caller;
     use broker_coordinator::test_support::{commit_request, image, open, partitions, shard_with};
-    use broker_model::metadata::image::MetadataImage;
+    use broker_metadata::image::MetadataImage;
 
     #[test]
     fn fetch_uses_owner_metadata_at_least_as_new_as_callers() {

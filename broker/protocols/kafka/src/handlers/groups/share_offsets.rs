@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use broker_coordinator::group::consumer::{GroupError, GroupQueues, GroupType};
-use broker_model::metadata::view::{Access, AccessError, Operation, Resource, TopicRef};
+use broker_metadata::view::{Access, AccessError, Operation, Resource, TopicRef};
 use broker_server::queue::commands::{self, CommandResult};
 use broker_shard::PartitionId;
 use broker_shard::queues::{QueueCommand, QueueStats};

@@ -11,8 +11,8 @@ use broker_coordinator::group::consumer::{GroupError, GroupType};
 use broker_coordinator::limits::FAST_HEARTBEAT_INTERVAL_MS;
 use broker_coordinator::runtime::Token;
 use broker_coordinator::{GroupCoordinator, Reply};
-use broker_model::metadata::view::{Access, Resource};
-use broker_model::session::Session;
+use broker_metadata::session::Session;
+use broker_metadata::view::{Access, Resource};
 use broker_shard::codec_yield::CodecYield;
 use tracing::info;
 use wire::kafka::streams_group_describe::{

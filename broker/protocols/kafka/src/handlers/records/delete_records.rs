@@ -6,7 +6,7 @@
 
 use std::rc::Rc;
 
-use broker_model::metadata::view::{Operation, PartitionAccess, Resource, TopicRef};
+use broker_metadata::view::{Operation, PartitionAccess, Resource, TopicRef};
 use tracing::info;
 use wire::kafka::Str;
 use wire::kafka::delete_records::{

@@ -6,9 +6,9 @@
 use std::collections::{BTreeMap, HashSet};
 use std::rc::Rc;
 
-use broker_model::ids::ShardId;
-use broker_model::metadata::topic_name;
-use broker_model::metadata::view::{AccessError, Operation, PartitionAccess, TopicRef};
+use broker_config::ids::ShardId;
+use broker_metadata::topic_name;
+use broker_metadata::view::{AccessError, Operation, PartitionAccess, TopicRef};
 use broker_shard::PartitionId;
 use broker_shard::partition::Partition;
 use futures_util::future::join_all;

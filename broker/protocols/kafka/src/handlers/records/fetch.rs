@@ -9,8 +9,8 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use broker_model::metadata::client_quotas::Quota;
-use broker_model::metadata::view::TopicRef;
+use broker_metadata::client_quotas::Quota;
+use broker_metadata::view::TopicRef;
 use broker_server::net::outgoing::Records;
 use broker_server::read::{PartitionRead, Rack, ReadItem, ReadRequest, ReadResult, read};
 use broker_server::route::Leader;

@@ -15,7 +15,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use broker_model::metadata::topic_name::TOPIC_NAME_BYTES_MAX;
+use broker_metadata::topic_name::TOPIC_NAME_BYTES_MAX;
 use indexmap::IndexMap;
 use reactor::resource::ClientKey;
 use reactor::resource::{MemoryPool, Reservation};

@@ -6,7 +6,7 @@ use std::collections::HashSet;
 use std::pin::pin;
 use std::rc::Rc;
 
-use broker_model::metadata::view::{Operation, PartitionAccess, TopicRef};
+use broker_metadata::view::{Operation, PartitionAccess, TopicRef};
 use broker_shard::partition::{Isolation, LogBoundary, OffsetQuery, Partition, TimestampAndOffset};
 use futures_channel::oneshot;
 use futures_util::future::{Either, select};

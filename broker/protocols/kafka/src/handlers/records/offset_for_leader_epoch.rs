@@ -3,8 +3,8 @@
 
 use std::rc::Rc;
 
-use broker_model::metadata::view::{Access, Operation, PartitionAccess, TopicRef};
-use broker_model::session::Session;
+use broker_metadata::session::Session;
+use broker_metadata::view::{Access, Operation, PartitionAccess, TopicRef};
 use broker_shard::partition::Partition;
 use reactor::YieldBudget;
 use wire::kafka::Str;

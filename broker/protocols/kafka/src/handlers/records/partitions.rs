@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, HashMap};
 use std::future::Future;
 use std::rc::Rc;
 
-use broker_model::ids::ShardId;
-use broker_model::metadata::view::PartitionAccess;
-use broker_model::session::Session;
+use broker_config::ids::ShardId;
+use broker_metadata::session::Session;
+use broker_metadata::view::PartitionAccess;
 use broker_shard::PartitionId;
 use broker_shard::partition::Partition;
 use broker_shard::shard::ResolvedPartition;

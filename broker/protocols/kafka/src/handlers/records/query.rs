@@ -5,8 +5,8 @@
 
 use std::rc::Rc;
 
-use broker_model::metadata::client_quotas::Quota;
-use broker_model::metadata::view::{Access, AccessError, Operation, PartitionAccess, TopicRef, View};
+use broker_metadata::client_quotas::Quota;
+use broker_metadata::view::{Access, AccessError, Operation, PartitionAccess, TopicRef, View};
 use broker_server::namespaces::{Charges, Subject};
 use broker_server::query::{self, Query};
 use broker_server::throttle;

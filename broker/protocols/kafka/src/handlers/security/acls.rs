@@ -11,9 +11,9 @@ use std::sync::Arc;
 
 use broker_controller::command::Mode;
 use broker_controller::commands::alter_acls::{CreateAcl, DeleteAcls};
-use broker_model::metadata::acls::filter::AclFilter;
-use broker_model::metadata::records::acl::Acl;
-use broker_model::metadata::view::AccessError;
+use broker_metadata::acls::filter::AclFilter;
+use broker_metadata::records::acl::Acl;
+use broker_metadata::view::AccessError;
 use wire::kafka::create_acls::{AclCreationResult, CreateAclsRequest, CreateAclsResponse};
 use wire::kafka::delete_acls::{
     DeleteAclsFilter, DeleteAclsFilterResult, DeleteAclsMatchingAcl, DeleteAclsRequest, DeleteAclsResponse,

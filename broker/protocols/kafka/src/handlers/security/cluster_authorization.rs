@@ -1,10 +1,10 @@
 //! Authorizes requests that need a single permission on the cluster resource and no other.
 //!
 //! The check runs before the handler, which then [sees all
-//! topics](broker_model::metadata::image::MetadataImage::operator_view). If it fails, the response is built here,
+//! topics](broker_metadata::image::MetadataImage::operator_view). If it fails, the response is built here,
 //! with the error code in every field where clients look for it.
 
-use broker_model::metadata::view::{Access, AccessError};
+use broker_metadata::view::{Access, AccessError};
 use wire::kafka::{
     ApiKey, Str, add_raft_voter, alter_client_quotas, alter_partition_reassignments,
     alter_replica_log_dirs as log_dirs, alter_user_scram_credentials as users, describe_acls,

@@ -9,7 +9,7 @@
 
 use std::rc::Rc;
 
-use broker_model::metrics::ErrorCounts;
+use broker_metrics::ErrorCounts;
 use broker_server::auth::{Authenticator, Failure, SaslSession};
 use broker_server::net::connection::Connection;
 use broker_shard::budgets::permit::RequestPermit;

@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use broker_model::config::share_config::SharePriority;
-use broker_model::metadata::client_quotas::Quota;
-use broker_model::metadata::view::TopicRef;
+use broker_config::share_config::SharePriority;
+use broker_metadata::client_quotas::Quota;
+use broker_metadata::view::TopicRef;
 use broker_server::namespaces::{self, Charges, Subject};
 use broker_server::net::outgoing::{self, Part};
 use broker_server::queue::fetch::{FetchRequest, Fetched, fetch};

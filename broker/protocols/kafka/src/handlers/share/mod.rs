@@ -9,7 +9,7 @@ pub mod fetch;
 
 use std::collections::BTreeMap;
 
-use broker_model::metadata::view::Access;
+use broker_metadata::view::Access;
 use broker_server::queue::consumer::{self, Consumer};
 use broker_shard::PartitionId;
 use wire::kafka::share_fetch::{LeaderIdAndEpoch, NodeEndpoint, ShareTopic};

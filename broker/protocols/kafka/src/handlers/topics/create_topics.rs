@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use broker_config::topic_config::Overrides;
 use broker_controller::command::{self, Mode};
 use broker_controller::commands::create_topic::{Assignment, CreateTopic, CreatedTopic};
-use broker_model::config::topic_config::Overrides;
-use broker_model::metadata::describe;
-use broker_model::metadata::view::Operation;
+use broker_metadata::describe;
+use broker_metadata::view::Operation;
 use wire::kafka::Str;
 use wire::kafka::create_topics::{
     CreatableTopic, CreatableTopicConfigs, CreatableTopicResult, CreateTopicsRequest, CreateTopicsResponse,

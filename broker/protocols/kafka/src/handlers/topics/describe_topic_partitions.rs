@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use broker_model::metadata::image::{MetadataImage, Topic};
-use broker_model::metadata::partition::Partition;
-use broker_model::metadata::view::{AccessError, Operation, Resource, TopicRef, View};
+use broker_metadata::image::{MetadataImage, Topic};
+use broker_metadata::partition::Partition;
+use broker_metadata::view::{AccessError, Operation, Resource, TopicRef, View};
 use reactor::YieldBudget;
 use wire::kafka::describe_topic_partitions::{
     Cursor, DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse,
@@ -98,7 +98,7 @@ async fn requested_names(view: View<'_>, body: &DescribeTopicPartitionsRequest) 
 }
 
 fn unknown_topic(name: Str) -> DescribeTopicPartitionsResponseTopic {
-    let code = match broker_model::metadata::topic_name::check(&name) {
+    let code = match broker_metadata::topic_name::check(&name) {
         Ok(()) => ErrorCode::UnknownTopicOrPartition,
         Err(_) => ErrorCode::InvalidTopicException,
     };

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use broker_controller::command;
 use broker_controller::commands::reassign_partitions::PartitionAction;
-use broker_model::metadata::image::MetadataImage;
-use broker_model::metadata::partition::Partition;
-use broker_model::metadata::view::{Operation, PartitionAccess, TopicRef};
+use broker_metadata::image::MetadataImage;
+use broker_metadata::partition::Partition;
+use broker_metadata::view::{Operation, PartitionAccess, TopicRef};
 use wire::kafka::elect_leaders::{
     ElectLeadersRequest, ElectLeadersResponse, PartitionResult, ReplicaElectionResult, TopicPartitions,
 };

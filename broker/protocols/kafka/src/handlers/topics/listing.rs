@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use broker_model::metadata::image::MetadataImage;
-use broker_model::metadata::topic_name::TOPIC_NAME_BYTES_MAX;
-use broker_model::metadata::view::{Access, View};
+use broker_metadata::image::MetadataImage;
+use broker_metadata::topic_name::TOPIC_NAME_BYTES_MAX;
+use broker_metadata::view::{Access, View};
 use reactor::YieldBudget;
 use wire::kafka::Str;
 use wire::kafka::metadata::{ListingRequest, ListingResult, MetadataResponseTopic};

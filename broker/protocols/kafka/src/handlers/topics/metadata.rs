@@ -5,11 +5,11 @@ use std::collections::HashSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use broker_model::metadata::image::{MetadataImage, Topic};
-use broker_model::metadata::partition::Partition;
-use broker_model::metadata::view::{AccessError, Operation, Resource, TopicRef, View};
-use broker_model::session::ClientSoftware;
-use broker_model::session::Session;
+use broker_metadata::image::{MetadataImage, Topic};
+use broker_metadata::partition::Partition;
+use broker_metadata::session::ClientSoftware;
+use broker_metadata::session::Session;
+use broker_metadata::view::{AccessError, Operation, Resource, TopicRef, View};
 use broker_shard::PartitionId;
 use reactor::YieldBudget;
 use wire::kafka::Str;
@@ -272,7 +272,7 @@ fn missing_topic(
 }
 
 fn unknown_topic_code(name: &str) -> ErrorCode {
-    match broker_model::metadata::topic_name::check(name) {
+    match broker_metadata::topic_name::check(name) {
         Ok(()) => ErrorCode::UnknownTopicOrPartition,
         Err(_) => ErrorCode::InvalidTopicException,
     }

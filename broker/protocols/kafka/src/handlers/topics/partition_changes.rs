@@ -2,7 +2,7 @@
 
 use broker_controller::command::{self, Mode};
 use broker_controller::commands::reassign_partitions::{PartitionAction, ReassignPartitions};
-use broker_model::metadata::view::AccessError;
+use broker_metadata::view::AccessError;
 use wire::kafka::{ErrorCode, Str, Uuid};
 
 use crate::handlers::error_messages::ErrorMessages;

@@ -8,9 +8,9 @@ use std::rc::Rc;
 use broker_controller::command;
 use broker_controller::commands::new_partitions::check_assignment;
 use broker_controller::commands::reassign_partitions::PartitionAction;
-use broker_model::metadata::image::{MetadataImage, Topic};
-use broker_model::metadata::partition::Partition;
-use broker_model::metadata::view::{Operation, TopicRef};
+use broker_metadata::image::{MetadataImage, Topic};
+use broker_metadata::partition::Partition;
+use broker_metadata::view::{Operation, TopicRef};
 use wire::kafka::alter_partition_reassignments::{
     AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse, ReassignablePartition,
     ReassignablePartitionResponse, ReassignableTopicResponse,

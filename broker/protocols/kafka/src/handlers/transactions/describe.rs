@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use broker_config::ids::ShardId;
 use broker_coordinator::transaction::limits::FILTERS_WITH_PATTERN_MAX;
 use broker_coordinator::transaction::state::{Status, Transaction};
-use broker_model::ids::ShardId;
-use broker_model::metadata::image::Owner;
-use broker_model::metadata::view::{Access, Operation};
+use broker_metadata::image::Owner;
+use broker_metadata::view::{Access, Operation};
 use broker_server::transactions::coordinator_partition;
 use futures_util::future::join_all;
 use indexmap::IndexSet;

@@ -12,8 +12,8 @@ pub mod write_markers;
 use std::rc::Rc;
 
 use broker_coordinator::transaction::runtime::TransactionRuntime;
-use broker_model::metadata::image::Owner;
-use broker_model::metadata::view::Access;
+use broker_metadata::image::Owner;
+use broker_metadata::view::Access;
 use broker_server::transactions::coordinator_partition;
 use wire::kafka::ErrorCode;
 

@@ -6,7 +6,7 @@ use std::rc::Rc;
 
 use broker_coordinator::runtime::{GroupRuntime, OffsetCommitTask};
 use broker_coordinator::{Caller, Reply};
-use broker_model::metadata::view::Access;
+use broker_metadata::view::Access;
 use broker_server::transactions::verification;
 use broker_shard::transactions::{TxnContext, TxnProducer, TxnProtocol};
 use wire::kafka::ErrorCode;

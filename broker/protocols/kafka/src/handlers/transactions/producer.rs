@@ -4,8 +4,8 @@ use std::rc::Rc;
 
 use broker_coordinator::transaction::state::{Partitions, TxnRequest};
 use broker_coordinator::{partition_for, producer_ids};
-use broker_model::metadata::topic_name::OFFSETS_TOPIC;
-use broker_model::metadata::view::{Access, Operation, PartitionAccess, TopicRef};
+use broker_metadata::topic_name::OFFSETS_TOPIC;
+use broker_metadata::view::{Access, Operation, PartitionAccess, TopicRef};
 use broker_shard::transactions::{TxnProducer, TxnProtocol};
 use wire::kafka::add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
 use wire::kafka::add_partitions_to_txn::{

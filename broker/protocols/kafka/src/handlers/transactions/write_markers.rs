@@ -6,8 +6,8 @@
 
 use std::rc::Rc;
 
-use broker_model::metadata::view::{Access, Operation, PartitionAccess, TopicRef};
-use broker_model::session::Session;
+use broker_metadata::session::Session;
+use broker_metadata::view::{Access, Operation, PartitionAccess, TopicRef};
 use broker_server::transactions::markers;
 use broker_shard::PartitionId;
 use broker_shard::transactions::{Marker, MarkerRequest, MarkerResult, Stamp, TxnProducer};

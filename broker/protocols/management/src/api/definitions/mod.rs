@@ -3,7 +3,7 @@
 mod import;
 mod plan;
 
-use broker_model::metadata::messaging::exchange::is_reserved_name;
+use broker_metadata::messaging::exchange::is_reserved_name;
 use serde_json::{Value, json};
 
 pub(super) use self::import::import;

@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use broker_messaging::admin::Password;
-use broker_model::metadata::messaging::bindings::{Binding, Destination};
-use broker_model::metadata::messaging::declaration::{ExchangeDeclaration, QueueDeclaration};
-use broker_model::metadata::messaging::exchange::{ExchangeKind, is_reserved_name};
-use broker_model::metadata::messaging::policy::Policy;
-use broker_model::metadata::messaging::topic_permissions::TopicPermissions;
-use broker_model::metadata::messaging::vhost::{Permissions, Vhost, VhostAttributes};
+use broker_metadata::messaging::bindings::{Binding, Destination};
+use broker_metadata::messaging::declaration::{ExchangeDeclaration, QueueDeclaration};
+use broker_metadata::messaging::exchange::{ExchangeKind, is_reserved_name};
+use broker_metadata::messaging::policy::Policy;
+use broker_metadata::messaging::topic_permissions::TopicPermissions;
+use broker_metadata::messaging::vhost::{Permissions, Vhost, VhostAttributes};
 use serde_json::Value;
 use wire::amqp::method::{ExchangeDeclare, QueueDeclare};
 use wire::kafka::Str;

@@ -1,6 +1,6 @@
 //! Runs the timers of a coordinator, follows the metadata, and sends its relays.
 
-use broker_model::ids::NodeId;
+use broker_config::ids::NodeId;
 use futures_util::future::join_all;
 use tracing::warn;
 

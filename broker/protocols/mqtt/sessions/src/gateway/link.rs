@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
-use broker_model::metadata::topic_name::MQTT_SESSIONS_TOPIC;
+use broker_metadata::topic_name::MQTT_SESSIONS_TOPIC;
 use futures_channel::oneshot;
 use reactor::YieldBudget;
 use reactor::sync::Notify;

@@ -23,7 +23,7 @@ use broker_controller::command::Mode;
 use broker_controller::commands::ensure_topic::EnsureTopic;
 use broker_messaging::Message;
 use broker_messaging::mqtt::{MqttService, PendingCopy};
-use broker_model::metadata::topic_name::{MQTT_RETAINED_TOPIC, MQTT_SESSIONS_TOPIC};
+use broker_metadata::topic_name::{MQTT_RETAINED_TOPIC, MQTT_SESSIONS_TOPIC};
 use reactor::sync::{Notify, Semaphore};
 use tracing::warn;
 use wire::kafka::{ErrorCode, Str};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use broker_model::config::memory::MemoryScale;
+use broker_config::memory::MemoryScale;
 
 /// The memory limit for the retained messages of all virtual hosts, before [`MemoryScale`] is applied.
 const BYTES_MAX: usize = 256 << 20;

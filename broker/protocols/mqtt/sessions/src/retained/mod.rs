@@ -15,7 +15,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use broker_messaging::calls::ShardAddress;
-use broker_model::metadata::topic_name::MQTT_RETAINED_TOPIC;
+use broker_metadata::topic_name::MQTT_RETAINED_TOPIC;
 use reactor::Instant;
 use rkyv::{Archive, Deserialize, Serialize};
 

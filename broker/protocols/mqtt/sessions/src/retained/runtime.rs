@@ -11,8 +11,8 @@ use std::sync::Arc;
 
 use broker_coordinator::log_runtime::{Coordinator, CoordinatorLog};
 use broker_messaging::calls::ShardAddress;
-use broker_model::metadata::image::MetadataImage;
-use broker_model::metadata::namespaces::NamespaceQuota;
+use broker_metadata::image::MetadataImage;
+use broker_metadata::namespaces::NamespaceQuota;
 use bytes::Bytes;
 use futures_util::future::select;
 use reactor::resource::ClientKey;

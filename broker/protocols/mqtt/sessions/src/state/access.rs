@@ -7,9 +7,9 @@
 use std::collections::BTreeMap;
 
 use broker_messaging::auth::GUEST;
-use broker_model::metadata::image::MetadataImage;
-use broker_model::metadata::messaging::topic_permissions::{Identity, MQTT_EXCHANGE, OTHER_USERS};
-use broker_model::metadata::messaging::vhost::Permission;
+use broker_metadata::image::MetadataImage;
+use broker_metadata::messaging::topic_permissions::{Identity, MQTT_EXCHANGE, OTHER_USERS};
+use broker_metadata::messaging::vhost::Permission;
 
 use super::records::SessionMetadata;
 

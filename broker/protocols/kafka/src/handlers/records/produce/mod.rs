@@ -8,7 +8,7 @@ mod response;
 use std::rc::Rc;
 use std::time::Duration;
 
-use broker_model::metadata::view::{Operation, PartitionAccess, TopicRef};
+use broker_metadata::view::{Operation, PartitionAccess, TopicRef};
 use broker_server::append::{AppendRequest, Pending, TopicKey, append};
 use broker_server::transactions::verification::TxnVerification;
 use broker_shard::Acks;

@@ -1,0 +1,65 @@
+//! The bootstrap user: a SCRAM user that is created before any client can connect, so that a node requires
+//! authentication from its first start (decision 0039).
+
+use std::borrow::Cow;
+use std::path::Path;
+
+use crate::authorizer::{Authorizer, AuthorizerSettings, USER_PREFIX};
+use crate::limits::USER_BYTES_MAX;
+use crate::security::{Password, SettingError};
+use crate::{Settings, properties};
+
+const NAME: &str = "bootstrap.user.name";
+const PASSWORD: &str = "bootstrap.user.password";
+const PASSWORD_FILE: &str = "bootstrap.user.password.file";
+
+/// The user to create if the cluster has no SCRAM users.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BootstrapUser {
+    /// The user name.
+    pub name: String,
+    /// The password, which is never empty.
+    pub password: Password,
+}
+
+impl BootstrapUser {
+    /// Reads the settings and the password file. Returns `None` if no bootstrap user is configured.
+    pub(crate) fn from_settings(settings: &Settings) -> Result<Option<Self>, SettingError> {
+        let parsed = AuthorizerSettings::read(|name| settings.text(name).map(Cow::Borrowed))
+            .map_err(|invalid| (invalid.name, invalid.reason))?;
+        let (name, password) =
+            match (parsed.bootstrap_user, parsed.bootstrap_password, parsed.bootstrap_password_file) {
+                (None, None, None) => return Ok(None),
+                (None, ..) => return Err((NAME, "required when a bootstrap password is set".to_owned())),
+                (Some(name), Some(password), None) => (name, password),
+                (Some(name), None, Some(file)) => {
+                    (name, read_password(&file).map_err(|reason| (PASSWORD_FILE, reason))?)
+                }
+                (Some(_), ..) => {
+                    return Err((NAME, format!("set exactly one of {PASSWORD_FILE} and {PASSWORD}")));
+                }
+            };
+        if name.len() > USER_BYTES_MAX || name.contains(char::is_control) {
+            return Err((
+                NAME,
+                format!("must be at most {USER_BYTES_MAX} bytes, without control characters"),
+            ));
+        }
+        if Authorizer::from_settings(settings)?
+            .is_some_and(|authorizer| !authorizer.super_users.contains(&name))
+        {
+            return Err((
+                NAME,
+                format!("this user could not create any ACLs; add {USER_PREFIX}{name} to super.users"),
+            ));
+        }
+        Ok(Some(Self { name, password }))
+    }
+}
+
+/// Reads the first line of a file, as the CLI's `--sasl-password-file` does.
+fn read_password(file: &str) -> Result<Password, String> {
+    let text = properties::read_secret(Path::new(file))?;
+    let line = text.lines().next().filter(|line| !line.is_empty());
+    Ok(Password(line.ok_or("the first line must contain the password")?.to_owned()))
+}

@@ -1,0 +1,700 @@
+//! Broker configuration: Kafka's properties plus Corelane-specific ones.
+//!
+//! Sources in increasing order of precedence: defaults, the `--config` file, environment variables, `--set`,
+//! and dedicated flags such as `--cores`. As in Kafka, an unknown key only causes a warning, unless it looks
+//! like a security or durability setting ([`kafka_settings`]). An invalid value aborts startup with an error
+//! that names the key, the value, its source and the allowed values. Values that select an unimplemented
+//! feature are rejected explicitly, so that operators never rely on a guarantee that the broker does not
+//! provide.
+//!
+//! [`Settings`] stores the raw strings and their sources, for `DescribeConfigs` and for topic defaults.
+//! [`BrokerConfig`] holds the typed startup values, and [`running`] holds the values that can be updated
+//! dynamically.
+#![forbid(unsafe_code)]
+
+pub mod amqp;
+pub mod authorizer;
+pub mod backup;
+pub mod bootstrap_user;
+pub mod broker_ids;
+pub mod cluster;
+pub mod cluster_timeouts;
+pub mod cpu_list;
+pub mod definition;
+pub mod document;
+mod environment;
+pub mod group;
+pub mod group_config;
+pub mod ids;
+mod jaas_file;
+pub mod kafka_settings;
+pub mod limits;
+pub mod listener;
+pub mod load;
+pub mod log;
+pub mod memory;
+pub mod network;
+pub mod node_roles;
+pub mod operation;
+pub mod properties;
+mod providers;
+pub mod queue;
+pub mod remote_storage;
+pub mod resource;
+pub mod running;
+pub mod security;
+pub mod security_transition;
+pub mod server;
+pub mod share_config;
+pub mod store;
+pub mod tiering;
+pub mod topic_config;
+mod topology;
+pub mod transaction;
+pub mod units;
+pub mod websocket;
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::net::{IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use amqp::Administrators;
+use bootstrap_user::BootstrapUser;
+use broker_ids::DIRECT_NODE_MAX;
+use definition::{Definition, InvalidValue, Kind, elements};
+use group::GroupSettings;
+use listener::{Listener, ListenerId, Protocol, Service};
+use log::LogSettings;
+use network::NetworkSettings;
+use operation::OperationSettings;
+use queue::QueueSettings;
+use server::{ListenMode, ServerSettings};
+use store::StoreSettings;
+use transaction::TransactionSettings;
+
+pub use load::{LoadedConfig, Sources};
+
+/// Returns the broker setting tables with their titles, in documentation order.
+pub fn sections() -> [(&'static str, &'static [Definition]); 15] {
+    [
+        ("Node", server::SERVER),
+        ("Connections, requests and fetches", network::NETWORK),
+        ("TLS and authentication", security::SECURITY),
+        ("Authorization (ACLs)", authorizer::AUTHORIZER),
+        ("Topic creation and topic defaults", log::LOG),
+        ("Consumer groups", group::GROUP),
+        ("Queues and share groups", queue::QUEUE),
+        ("AMQP", amqp::AMQP),
+        ("WebSocket", websocket::WEBSOCKET),
+        ("Transactions", transaction::TRANSACTION),
+        ("Tiered storage", tiering::TIERING),
+        ("Storage", store::STORE),
+        ("Object storage", remote_storage::REMOTE_STORAGE),
+        ("Cluster backups", backup::BACKUP),
+        ("Monitoring, console and logging", operation::OPERATION),
+    ]
+}
+
+/// Looks up the definition of a broker setting by name.
+pub fn find(name: &str) -> Option<&'static Definition> {
+    sections().into_iter().flat_map(|(_, table)| table).find(|definition| definition.name == name)
+}
+
+/// The origin of a configured value.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Source {
+    /// A line of a properties file.
+    File {
+        /// Path of the properties file.
+        path: PathBuf,
+        /// One-based line number.
+        line: usize,
+    },
+    /// An environment variable.
+    Environment(String),
+    /// The `--set` option.
+    Set,
+    /// A dedicated flag, such as `--cores`.
+    Flag(&'static str),
+    /// A value that a config provider or a secret file supplied, at the request of the inner source. It may
+    /// be a secret, so error messages do not show it.
+    Provider(Box<Source>),
+}
+
+impl Source {
+    fn through_provider(self) -> Self {
+        Self::Provider(Box::new(self))
+    }
+
+    fn is_provider(&self) -> bool {
+        matches!(self, Self::Provider(_))
+    }
+
+    fn is_environment(&self) -> bool {
+        match self {
+            Self::Provider(inner) => inner.is_environment(),
+            other => matches!(other, Self::Environment(_)),
+        }
+    }
+}
+
+impl fmt::Display for Source {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::File { path, line } => write!(f, "{} line {line}", path.display()),
+            Self::Environment(name) => write!(f, "environment variable {name}"),
+            Self::Set => f.write_str("--set"),
+            Self::Flag(flag) => f.write_str(flag),
+            Self::Provider(inner) => inner.fmt(f),
+        }
+    }
+}
+
+/// A key and its value as a source gives them. The key need not be a known setting.
+#[derive(Clone)]
+struct Entry {
+    key: String,
+    value: String,
+    source: Source,
+}
+
+impl Entry {
+    /// Builds an error that names the key and its source, but not the value.
+    fn error(&self, reason: &str) -> ConfigError {
+        ConfigError(format!("{} (from {}): {reason}", self.key, self.source))
+    }
+}
+
+/// The settings given explicitly at startup, stored as validated strings.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct Settings {
+    values: BTreeMap<&'static str, (String, Option<Source>)>,
+    /// Per-listener overrides, keyed by the prefix (the part between `listener.name.` and the setting name)
+    /// and the setting name.
+    listener_overrides: BTreeMap<(String, &'static str), (String, Option<Source>)>,
+    /// The `rsm.config.*` settings, without that prefix and with underscores for dots.
+    remote_properties: BTreeMap<String, String>,
+}
+
+/// Prints only the keys, because some values are secrets.
+impl fmt::Debug for Settings {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_set().entries(self.values.keys()).entries(self.listener_overrides.keys()).finish()
+    }
+}
+
+impl Settings {
+    /// Returns the value of a setting if it was set explicitly at startup.
+    pub fn explicit(&self, name: &str) -> Option<&str> {
+        self.values.get(name).map(|(text, _)| text.as_str())
+    }
+
+    /// Returns the effective startup value of a setting: the explicit value, or else the default.
+    pub fn text(&self, name: &str) -> Option<&str> {
+        self.explicit(name).or_else(|| find(name).and_then(|definition| definition.default))
+    }
+
+    /// Returns the source of a setting that was set explicitly at startup.
+    pub fn source(&self, name: &str) -> Option<&Source> {
+        self.values.get(name).and_then(|(_, source)| source.as_ref())
+    }
+
+    /// Returns whether a setting's value must not be shown to clients: it is a password, or a config provider
+    /// supplied it for a TLS or SASL setting that takes free text, such as a URL with credentials.
+    pub fn is_sensitive(&self, definition: &Definition) -> bool {
+        definition.kind == Kind::Password
+            || self.source(definition.name).is_some_and(Source::is_provider)
+                && matches!(definition.kind, Kind::String | Kind::List)
+                && security::SECURITY.iter().any(|other| other.name == definition.name)
+    }
+
+    /// Validates and stores a value. Unknown keys are silently ignored. Used by tests and flags;
+    /// configuration files go through [`load`].
+    ///
+    /// # Errors
+    /// Fails if the value is invalid for the setting.
+    pub fn set(&mut self, name: &str, text: &str, source: Option<Source>) -> Result<(), InvalidValue> {
+        if let Some(definition) = find(name) {
+            let size = units::expand_size(definition, text);
+            let text = size.as_deref().unwrap_or(text);
+            definition.check(text)?;
+            self.values.insert(definition.name, (text.trim().to_owned(), source));
+        } else if let Some((prefix, definition)) = security::parse_listener_override(name) {
+            definition.check(text)?;
+            self.listener_overrides.insert((prefix, definition.name), (text.trim().to_owned(), source));
+        } else if let Some(property) = name.strip_prefix(remote_storage::PROPERTY_PREFIX) {
+            // The name of an environment variable does not distinguish dots from underscores.
+            self.remote_properties.insert(property.replace('.', "_"), text.trim().to_owned());
+        }
+        Ok(())
+    }
+}
+
+/// A configuration error that prevents startup. The message names the key, the value, its source and the
+/// allowed values.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct ConfigError(pub String);
+
+impl ConfigError {
+    /// Returns whether the same configuration may work later, because a host name failed to resolve.
+    pub fn is_transient(&self) -> bool {
+        self.0.contains(listener::UNRESOLVED_HOST)
+    }
+
+    /// Builds the error for an invalid value. `source` is `None` for a default.
+    fn invalid(name: &str, value: &str, source: Option<&Source>, reason: &str) -> Self {
+        let (value, reason) = redact(value, source, reason);
+        let source = source.map_or_else(|| "default".to_owned(), ToString::to_string);
+        Self(format!("{name}={value} (from {source}): {reason}"))
+    }
+}
+
+/// Returns a value and the reason why it is invalid as they may be shown. A value that a config provider
+/// supplied is hidden, also where the reason quotes it or one of its elements.
+fn redact<'a>(value: &'a str, source: Option<&Source>, reason: &str) -> (&'a str, String) {
+    if !source.is_some_and(Source::is_provider) {
+        return (value, reason.to_owned());
+    }
+    // A shorter text is no secret, and would match unrelated parts of the reason.
+    let secrets = elements(value).filter(|element| element.len() >= 4);
+    (
+        security::HIDDEN,
+        secrets.fold(reason.to_owned(), |reason, secret| reason.replace(secret, security::HIDDEN)),
+    )
+}
+
+/// The validated, typed broker configuration.
+#[derive(Debug, Clone, PartialEq)]
+pub struct BrokerConfig {
+    /// Node identity, listeners and data directory.
+    pub server: ServerSettings,
+    /// Connection, request and fetch limits.
+    pub network: NetworkSettings,
+    /// Topic creation and topic defaults.
+    pub log: LogSettings,
+    /// Consumer group settings.
+    pub group: GroupSettings,
+    /// Queue and share group settings.
+    pub queue: QueueSettings,
+    /// WebSocket settings.
+    pub websocket: websocket::WebSocketSettings,
+    /// Transaction settings.
+    pub transaction: TransactionSettings,
+    /// Tiered storage settings.
+    pub tiering: tiering::TieringSettings,
+    /// Storage engine settings.
+    pub store: StoreSettings,
+    /// Object storage settings.
+    pub remote_storage: remote_storage::RemoteStorageSettings,
+    /// Admin port, console and logging settings.
+    pub operation: OperationSettings,
+    /// Address of the admin port that serves metrics and health checks, or `None` if it is disabled.
+    pub admin_address: Option<SocketAddr>,
+    /// Per-address connection limits from `max.connections.per.ip.overrides`.
+    connections_max_by_address: BTreeMap<IpAddr, i32>,
+    /// The listeners with their bind and advertised addresses. The [Kafka listeners](Self::kafka_listeners) come
+    /// first, and there is at least one.
+    pub listeners: Vec<Listener>,
+    /// The users who may administer the broker over AMQP and the management API without any permissions.
+    pub administrators: Administrators,
+    /// Cluster membership settings, or `None` for a standalone node.
+    pub cluster: Option<cluster::ClusterConfig>,
+    /// The SCRAM user to create at startup if the cluster has none.
+    pub bootstrap_user: Option<BootstrapUser>,
+    /// `false` from a node's first start in a cluster until its shards have created their files. The cluster
+    /// may already have topics during that time.
+    pub has_served: bool,
+    /// The factor by which `memory.bytes` reduces each shard's budgets.
+    pub memory_scale: memory::MemoryScale,
+    /// The size beyond which a shard's commit log grows only for a batch that needs it.
+    pub commit_log_target_bytes: u64,
+    /// The condition of the disks, once startup has opened them.
+    pub startup_disks: StartupDisks,
+    /// The raw strings that the typed values were parsed from, with their sources.
+    pub settings: Arc<Settings>,
+}
+
+impl BrokerConfig {
+    /// Parses the typed values and validates constraints that span several settings.
+    ///
+    /// # Errors
+    /// Fails with a message that names the invalid setting.
+    pub fn new(settings: Settings) -> Result<Self, ConfigError> {
+        let lookup = |name: &'static str| settings.text(name).map(Cow::Borrowed);
+        let to_error =
+            |invalid: InvalidValue| invalid_setting(&settings, invalid.name, &invalid.value, &invalid.reason);
+        let server = ServerSettings::read(lookup).map_err(to_error)?;
+        let network = NetworkSettings::read(lookup).map_err(to_error)?;
+        let log = LogSettings::read(lookup).map_err(to_error)?;
+        let transaction = TransactionSettings::read(lookup).map_err(to_error)?;
+        let tiering = tiering::TieringSettings::read(lookup).map_err(to_error)?;
+        let group = GroupSettings::read(lookup).map_err(to_error)?;
+        let queue = QueueSettings::read(lookup).map_err(to_error)?;
+        let store = StoreSettings::read(lookup).map_err(to_error)?;
+        let operation = OperationSettings::read(lookup).map_err(to_error)?;
+        let admin_address = operation.admin_address().map_err(|reason| {
+            invalid_setting(&settings, "admin.listener", &operation.admin_listener, &reason)
+        })?;
+        check_data_dirs(&settings, &server, &store)?;
+        check_commit_bypass(&settings, &store)?;
+        if group.min_session_timeout_ms > group.max_session_timeout_ms {
+            let value = group.min_session_timeout_ms.to_string();
+            let reason = "must not exceed group.max.session.timeout.ms";
+            return Err(invalid_setting(&settings, "group.min.session.timeout.ms", &value, reason));
+        }
+        if let Err((name, reason)) =
+            group.check_consumer_protocol().and_then(|()| queue.check_bounds(|_| None))
+        {
+            let name = find(&format!("group.{name}")).map_or(name, |definition| definition.name);
+            return Err(invalid_setting(&settings, name, settings.text(name).unwrap_or_default(), &reason));
+        }
+        if !group.has_protocol(group::CLASSIC) {
+            let reason = "the classic protocol must be enabled";
+            return Err(invalid_setting(&settings, "group.coordinator.rebalance.protocols", "", reason));
+        }
+        let overrides = &network.max_connections_per_ip_overrides;
+        let connections_max_by_address =
+            network::resolve_connection_overrides(overrides).map_err(|(value, reason)| {
+                invalid_setting(&settings, "max.connections.per.ip.overrides", &value, &reason)
+            })?;
+        let listeners = listener::listeners(&server)
+            .map_err(|bad| invalid_setting(&settings, bad.setting, &bad.value, &bad.reason))?;
+        settings.check_prefixes(
+            listeners.iter().map(|listener| &listener.name).chain(&server.controller_listener_names),
+        )?;
+        if server.listen == ListenMode::Direct && server.node_id > DIRECT_NODE_MAX {
+            let reason = format!(
+                "must be at most {DIRECT_NODE_MAX} with listen=direct, which derives broker IDs from the \
+             node ID"
+            );
+            return Err(invalid_setting(&settings, "node.id", &server.node_id.to_string(), &reason));
+        }
+        let setting_error = |(name, reason): security::SettingError| {
+            invalid_setting(&settings, name, settings.text(name).unwrap_or(""), &reason)
+        };
+        authorizer::Authorizer::from_settings(&settings).map_err(setting_error)?;
+        let websocket = websocket::WebSocketSettings::read(lookup).map_err(to_error)?;
+        websocket.check().map_err(setting_error)?;
+        let bootstrap_user = BootstrapUser::from_settings(&settings).map_err(setting_error)?;
+        let cluster = cluster::ClusterConfig::from_settings(&server, &listeners).map_err(setting_error)?;
+        Ok(Self {
+            cluster,
+            bootstrap_user,
+            administrators: Administrators::from_settings(&settings, &listeners).map_err(to_error)?,
+            remote_storage: remote_storage::RemoteStorageSettings::from_settings(&settings)?,
+            has_served: true,
+            memory_scale: memory::MemoryScale::FULL,
+            commit_log_target_bytes: u64::MAX,
+            startup_disks: StartupDisks::default(),
+            server,
+            network,
+            log,
+            group,
+            queue,
+            websocket,
+            transaction,
+            tiering,
+            store,
+            operation,
+            admin_address,
+            connections_max_by_address,
+            listeners,
+            settings: Arc::new(settings),
+        })
+    }
+
+    /// Returns the default configuration.
+    ///
+    /// # Errors
+    /// Does not fail in practice, because the defaults in this crate's tables are valid.
+    pub fn defaults() -> Result<Self, ConfigError> {
+        Self::new(Settings::default())
+    }
+
+    /// Returns the error for a setting whose value is valid in itself, but not on this machine.
+    pub fn reject(&self, name: &str, reason: &str) -> ConfigError {
+        invalid_setting(&self.settings, name, self.settings.text(name).unwrap_or_default(), reason)
+    }
+
+    /// Returns the maximum number of open connections allowed from `address`.
+    pub fn max_connections_for(&self, address: IpAddr) -> i32 {
+        let overridden = self.connections_max_by_address.get(&address).copied();
+        overridden.unwrap_or(self.network.max_connections_per_ip)
+    }
+
+    /// Returns the listeners for Kafka clients and other nodes, which are the only ones that may be advertised.
+    /// The index of each listener is its [`ListenerId`].
+    pub fn kafka_listeners(&self) -> &[Listener] {
+        let count = self.listeners.partition_point(|listener| listener.protocol.service() == Service::Kafka);
+        &self.listeners[..count]
+    }
+
+    /// Returns whether other cluster nodes may connect on the given listener. If either that listener or the
+    /// inter-broker listener uses TLS or SASL, or is reserved for nodes, only the inter-broker listener is
+    /// allowed. The alternate inter-broker listener counts as a second one.
+    pub fn accepts_peers_on(&self, listener: ListenerId) -> bool {
+        let is_plain = |id: ListenerId| {
+            self.listeners[id.0].protocol == Protocol::Plaintext && !self.listeners[id.0].is_peer_only
+        };
+        self.cluster.as_ref().is_some_and(|cluster| {
+            cluster.listeners().any(|id| id == listener || is_plain(id) && is_plain(listener))
+        })
+    }
+
+    /// Returns whether `listener` is the inter-broker listener of a cluster node, or its alternate.
+    pub fn is_inter_node(&self, listener: ListenerId) -> bool {
+        self.cluster.as_ref().is_some_and(|cluster| cluster.listeners().any(|id| id == listener))
+    }
+
+    /// Returns all data directories as configured. There is at least one.
+    pub fn data_dirs(&self) -> Vec<PathBuf> {
+        let others = self.server.data_dirs.iter().skip(1).map(PathBuf::from);
+        std::iter::once(self.data_dir().to_path_buf()).chain(others).collect()
+    }
+
+    /// Returns the number of data directories. The shard count is a multiple of it.
+    pub fn disk_count(&self) -> u32 {
+        self.server.data_dirs.len().max(1) as u32
+    }
+
+    /// Returns the position in `log.dirs` of the directory that a shard uses.
+    pub fn disk_of(&self, shard: crate::ids::ShardId) -> usize {
+        (shard.0 % self.disk_count()) as usize
+    }
+
+    /// Returns the first data directory, which holds the metadata, as configured.
+    pub fn data_dir(&self) -> &Path {
+        Path::new(self.server.data_dirs.first().map_or("./data", String::as_str))
+    }
+
+    /// Returns the absolute path of the data directory, for use in messages where `./data` would be
+    /// ambiguous.
+    pub fn absolute_data_dir(&self) -> PathBuf {
+        absolute_path(self.data_dir())
+    }
+
+    /// Returns the directory that holds the commit logs.
+    pub fn commit_log_dir(&self) -> &Path {
+        self.store.commit_log_dir.as_deref().map_or(self.data_dir(), Path::new)
+    }
+}
+
+/// The condition in which a starting node has found its disks, which it records in the metadata.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct StartupDisks {
+    /// The disks that are missing or have failed.
+    pub offline: crate::ids::DiskSet,
+    /// The position of each empty disk that replaces a lost one, and whether the operator allows data loss for it.
+    pub replacements: Vec<(u32, bool)>,
+}
+
+fn check_commit_bypass(settings: &Settings, store: &StoreSettings) -> Result<(), ConfigError> {
+    if let Some(bytes) =
+        store.commit_bypass_min_bytes.filter(|bytes| *bytes > 0 && store.o_direct == Some(false))
+    {
+        let reason = "must be 0 with storage.o_direct=false";
+        return Err(invalid_setting(settings, "commit.bypass.min.bytes", &bytes.to_string(), reason));
+    }
+    Ok(())
+}
+
+fn check_data_dirs(
+    settings: &Settings,
+    server: &ServerSettings,
+    store: &StoreSettings,
+) -> Result<(), ConfigError> {
+    let reason = if server.data_dirs.len() > reactor::limits::DISKS_MAX {
+        format!("at most {} directories are supported", reactor::limits::DISKS_MAX)
+    } else if server.data_dirs.len() > 1 && store.commit_log_dir.is_some() {
+        "each of several directories holds its own commit logs; unset commit.log.dir".to_owned()
+    } else {
+        return Ok(());
+    };
+    Err(invalid_setting(settings, "log.dirs", &server.data_dirs.join(","), &reason))
+}
+
+/// Makes `path` absolute using the working directory, without accessing the file system. Returns `path`
+/// unchanged on failure.
+pub fn absolute_path(path: &Path) -> PathBuf {
+    std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
+}
+
+/// Builds the error for an invalid setting, including where its value came from.
+fn invalid_setting(settings: &Settings, name: &str, value: &str, reason: &str) -> ConfigError {
+    ConfigError::invalid(name, value, settings.source(name), reason)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn config_with(pairs: &[(&str, &str)]) -> Result<BrokerConfig, ConfigError> {
+        let mut settings = Settings::default();
+        for (name, text) in pairs {
+            settings
+                .set(name, text, Some(Source::Set))
+                .map_err(|invalid| ConfigError(invalid.to_string()))?;
+        }
+        BrokerConfig::new(settings)
+    }
+
+    fn describe_listeners(pairs: &[(&str, &str)]) -> Vec<String> {
+        let describe = |listener: &Listener| {
+            format!("{} {} {}", listener.name, listener.protocol.word(), listener.address)
+        };
+        config_with(pairs).unwrap().listeners.iter().map(describe).collect()
+    }
+
+    #[test]
+    fn amqp_listeners_follow_the_kafka_listeners_and_accept_no_peers() {
+        let pairs = [
+            ("listeners", "AMQP://0.0.0.0:1,WEB://[::1]:2,PLAINTEXT://127.0.0.1:3"),
+            ("listener.security.protocol.map", "WEB:MANAGEMENTS,PLAINTEXT:PLAINTEXT"),
+            ("cluster", "127.0.0.1,127.0.0.2"),
+        ];
+        assert_eq!(
+            describe_listeners(&pairs),
+            ["PLAINTEXT PLAINTEXT 127.0.0.1:3", "AMQP AMQP 0.0.0.0:1", "WEB MANAGEMENTS [::1]:2"]
+        );
+        let config = config_with(&pairs).unwrap();
+        assert_eq!(config.kafka_listeners().len(), 1);
+        assert_eq!([0, 1, 2].map(|index| config.accepts_peers_on(ListenerId(index))), [true, false, false]);
+        assert!(config_with(&[pairs[0], pairs[1], ("inter.broker.listener.name", "AMQP")]).is_err());
+        assert!(config_with(&[("listeners", "AMQP://127.0.0.1:1")]).is_err());
+    }
+
+    #[test]
+    fn enable_adds_the_missing_listeners_like_the_first_kafka_listener() {
+        let enabled = |listeners| describe_listeners(&[("listeners", listeners), ("enable", "amqp")]);
+        assert_eq!(
+            enabled("PLAINTEXT://127.0.0.2:1")[1..],
+            ["AMQP AMQP 127.0.0.2:5672", "MANAGEMENT MANAGEMENT 127.0.0.2:15672"]
+        );
+        assert_eq!(
+            enabled("SASL_SSL://:1,PLAINTEXT://127.0.0.1:2")[2..],
+            ["AMQPS AMQPS [::]:5671", "MANAGEMENTS MANAGEMENTS [::]:15671"]
+        );
+        assert_eq!(
+            enabled("AMQPS://[::1]:2,PLAINTEXT://127.0.0.1:1")[1..],
+            ["AMQPS AMQPS [::1]:2", "MANAGEMENT MANAGEMENT 127.0.0.1:15672"]
+        );
+        let map = ("listener.security.protocol.map", "MANAGEMENT:PLAINTEXT");
+        let taken = [("listeners", "MANAGEMENT://127.0.0.1:1"), map];
+        assert_eq!(describe_listeners(&taken), ["MANAGEMENT PLAINTEXT 127.0.0.1:1"]);
+        assert!(config_with(&[taken[0], map, ("enable", "amqp")]).is_err());
+        assert!(config_with(&[("enable", "smtp")]).is_err());
+    }
+
+    #[test]
+    fn mqtt_and_stomp_are_enabled_without_amqp() {
+        let enabled = |listeners| describe_listeners(&[("listeners", listeners), ("enable", "mqtt,stomp")]);
+        assert_eq!(enabled("PLAINTEXT://:1")[1..], ["MQTT MQTT [::]:1883", "STOMP STOMP [::]:61613"]);
+        assert_eq!(enabled("SSL://:1")[1..], ["MQTTS MQTTS [::]:8883", "STOMPS STOMPS [::]:61614"]);
+    }
+
+    #[test]
+    fn origins_that_cannot_match_are_rejected() {
+        let is_valid = |origins| config_with(&[("websocket.allowed.origins", origins)]).is_ok();
+        assert!(is_valid("https://a.example,http://[::1]:8080"));
+        assert_eq!(
+            ["*", "a.example", "https://a.example/", "https://a.example:443"].map(is_valid),
+            [false; 4]
+        );
+    }
+
+    #[test]
+    fn all_defaults_are_valid() {
+        for definition in sections().into_iter().flat_map(|(_, table)| table) {
+            definition.default.map_or(Ok(()), |text| definition.check(text)).unwrap();
+            assert!(
+                definition.doc.trim().ends_with('.'),
+                "the description of {} must end with a period",
+                definition.name
+            );
+        }
+        let config = BrokerConfig::defaults().unwrap();
+        assert_eq!(config.listeners[0].address.to_string(), "127.0.0.1:9092");
+        assert_eq!(config.data_dir(), Path::new("./data"));
+        assert_eq!(config.commit_log_dir(), Path::new("./data"));
+    }
+
+    #[test]
+    fn setting_names_are_unique() {
+        let mut names: Vec<_> =
+            sections().into_iter().flat_map(|(_, t)| t).map(|definition| definition.name).collect();
+        let total = names.len();
+        names.sort_unstable();
+        names.dedup();
+        assert_eq!(names.len(), total);
+    }
+
+    #[test]
+    fn mechanism_override_beats_listener_override_and_global_value() {
+        let config = config_with(&[
+            ("listeners", "SASL_SSL://127.0.0.1:9093,SSL://127.0.0.1:9094"),
+            ("connections.max.reauth.ms", "1"),
+            ("listener.name.sasl_ssl.connections.max.reauth.ms", "2"),
+            ("listener.name.sasl_ssl.scram-sha-256.connections.max.reauth.ms", "3"),
+        ]);
+        let settings = config.unwrap().settings;
+        let reauth_ms = |(name, mechanism)| settings.for_listener(name, mechanism).read().unwrap().reauth_ms;
+        assert_eq!(
+            [("SSL", None), ("SASL_SSL", Some("PLAIN")), ("SASL_SSL", Some("SCRAM-SHA-256"))].map(reauth_ms),
+            [1, 2, 3]
+        );
+        let error =
+            config_with(&[("listener.name.sssl.ssl.client.auth", "required")]).unwrap_err().to_string();
+        assert!(error.ends_with("no listener with this name is defined in listeners"), "{error}");
+    }
+
+    #[test]
+    fn parses_listener_names_and_bind_and_advertised_addresses() {
+        let config = config_with(&[
+            ("listeners", "inside://127.0.0.1:1, OUT://[::1]:2, CONTROLLER://:9093"),
+            ("advertised.listeners", "OUT://broker.example:3,CONTROLLER://h:9093"),
+            ("listener.security.protocol.map", "INSIDE:PLAINTEXT,OUT:PLAINTEXT,CONTROLLER:PLAINTEXT"),
+            ("controller.listener.names", "controller"),
+        ])
+        .unwrap();
+        let advertised: Vec<_> = config
+            .listeners
+            .iter()
+            .map(|listener| (listener.advertised_host.as_str(), listener.advertised_port))
+            .collect();
+        assert_eq!(advertised, [("127.0.0.1", 1), ("broker.example", 3)]);
+        assert_eq!(config.listeners[1].address.to_string(), "[::1]:2");
+        for bad in ["x", "A://h", "A://h:99999", "://h:1", "A://::1:9", "PLAINTEXT://0.0.0.0:9092"] {
+            assert!(config_with(&[("listeners", bad)]).is_err(), "{bad}");
+        }
+        let unmatched = config_with(&[("advertised.listeners", "OTHER://h:1")]).unwrap_err();
+        assert!(unmatched.to_string().contains("no listener with this name"));
+        // An empty host binds to all interfaces and is advertised as the machine's host name.
+        let config =
+            config_with(&[("advertised.listeners", "PLAINTEXT://:7"), ("admin.listener", ":9644")]).unwrap();
+        assert!(!config.listeners[0].advertised_host.is_empty());
+        assert_eq!(config.admin_address.unwrap().to_string(), "[::]:9644");
+        let unroutable =
+            config_with(&[("advertised.listeners", "PLAINTEXT://0.0.0.0:7")]).unwrap_err().to_string();
+        assert!(
+            unroutable.starts_with("advertised.listeners=PLAINTEXT://0.0.0.0:7 (from --set): "),
+            "{unroutable}"
+        );
+    }
+
+    #[test]
+    fn classic_group_protocol_is_required() {
+        let error = config_with(&[("group.coordinator.rebalance.protocols", "")]).unwrap_err().to_string();
+        assert!(error.ends_with("the classic protocol must be enabled"), "{error}");
+    }
+
+    #[test]
+    fn several_data_directories_exclude_a_commit_log_directory() {
+        assert_eq!(config_with(&[("log.dirs", "/a,/b")]).unwrap().disk_count(), 2);
+        let error = config_with(&[("log.dirs", "/a,/b"), ("commit.log.dir", "/c")]).unwrap_err().to_string();
+        assert!(error.starts_with("log.dirs=/a,/b") && error.ends_with("unset commit.log.dir"), "{error}");
+    }
+}

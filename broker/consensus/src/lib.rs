@@ -1,0 +1,9 @@
+//! The two protocols by which nodes agree, as pure state machines (decision 0022).
+//!
+//! [`quorum`] is Raft, which replicates the metadata log. [`isr`] holds the commit and election rules of
+//! partitions, whose records do not go through Raft.
+#![forbid(unsafe_code)]
+
+pub mod isr;
+pub mod limits;
+pub mod quorum;

@@ -1,0 +1,123 @@
+//! The audit log: log lines with target `audit` for denied requests and for changes made by clients.
+//!
+//! A client can be denied a million times per second. Each thread therefore logs the first occurrence of an
+//! event immediately and the number of repeats at the end of each [`AUDIT_PERIOD`]. Limits apply per user, so
+//! one user cannot crowd out another's lines.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use tracing::info;
+
+use crate::limits::{AUDIT_EVENTS_PER_USER, AUDIT_NAME_BYTES, AUDIT_PERIOD, AUDIT_USERS_MAX};
+use crate::records::acl::{Access, Resource};
+use crate::session::Session;
+
+/// The outcome of an audited operation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Outcome {
+    /// The ACLs denied the operation.
+    Denied,
+    /// The operation succeeded and is not a metadata change. Holds a short description.
+    Done(&'static str),
+}
+
+struct AuditEvent {
+    key: (Outcome, IpAddr, Access, Resource),
+    name: String,
+    repeats: u64,
+}
+
+#[derive(Default)]
+struct UserEvents {
+    events: Vec<AuditEvent>,
+    suppressed: u64,
+}
+
+#[derive(Default)]
+struct Period {
+    users: BTreeMap<String, UserEvents>,
+    suppressed: u64,
+}
+
+thread_local! {
+    static PERIOD: RefCell<Period> = RefCell::default();
+}
+
+/// Logs an event, or counts it if it is a repeat or over the limit.
+#[cold]
+pub fn record(session: &Session, outcome: Outcome, access: Access, resource: Resource, name: &str) {
+    let Some(user) = session.principal.user() else { return };
+    let name =
+        (0..=name.len().min(AUDIT_NAME_BYTES)).rev().find_map(|end| name.get(..end)).unwrap_or_default();
+    let key = (outcome, session.address.ip().to_canonical(), access, resource);
+    PERIOD.with_borrow_mut(|period| {
+        if period.users.len() < AUDIT_USERS_MAX && !period.users.contains_key(user) {
+            period.users.insert(user.to_owned(), UserEvents::default());
+        }
+        let Some(user_events) = period.users.get_mut(user) else {
+            period.suppressed += 1;
+            return;
+        };
+        if let Some(existing) =
+            user_events.events.iter_mut().find(|event| event.key == key && event.name == name)
+        {
+            existing.repeats += 1;
+        // Each outcome has its own limit, so that a user cannot hide a deletion behind a flood of denials.
+        } else if user_events.events.iter().filter(|event| event.key.0 == outcome).count()
+            < AUDIT_EVENTS_PER_USER
+        {
+            let event = AuditEvent { key, name: name.to_owned(), repeats: 0 };
+            event.write(user, 1);
+            user_events.events.push(event);
+        } else {
+            user_events.suppressed += 1;
+        }
+    });
+}
+
+/// Logs a durable metadata change. These lines are never suppressed, because each change costs more disk I/O
+/// than its line.
+pub fn log_change(session: &Session, change: &str) {
+    info!(target: "audit", user = session.principal.user(), client = %session.address.ip().to_canonical(), change, "changed");
+}
+
+/// Flushes this thread's counts once per period, forever. The caller supplies `sleep` and `yield_now` for its
+/// executor.
+pub async fn flush_periodically<S: Future, R: Future>(
+    sleep: impl Fn(Duration) -> S,
+    yield_now: impl Fn() -> R,
+) {
+    loop {
+        sleep(AUDIT_PERIOD).await;
+        flush_period(&yield_now).await;
+    }
+}
+
+/// Logs this thread's repeat counts, yielding after each line, and starts a new period.
+pub async fn flush_period<F: Future>(yield_now: impl Fn() -> F) {
+    let Period { users, suppressed } = PERIOD.take();
+    for (user, user_events) in users {
+        for event in user_events.events.iter().filter(|event| event.repeats > 0) {
+            event.write(&user, event.repeats);
+            yield_now().await;
+        }
+        if user_events.suppressed > 0 {
+            info!(target: "audit", user, times = user_events.suppressed, "left out");
+            yield_now().await;
+        }
+    }
+    if suppressed > 0 {
+        info!(target: "audit", times = suppressed, "left out");
+    }
+}
+
+impl AuditEvent {
+    fn write(&self, user: &str, times: u64) {
+        let (outcome, client, operation, resource) = self.key;
+        let message = if let Outcome::Done(description) = outcome { description } else { "refused" };
+        info!(target: "audit", user, %client, ?operation, ?resource, name = self.name, times, "{message}");
+    }
+}

@@ -1,0 +1,180 @@
+//! Queues and their settings.
+
+use broker_config::ids::{NodeId, ShardId};
+use wire::amqp::Table;
+use wire::kafka::{Str, Uuid};
+
+/// The prefix of the share groups that hold the state of AMQP queues. Kafka clients cannot use these groups.
+pub const GROUP_PREFIX: &str = "__amqp";
+
+/// The highest priority level of a stored queue.
+const PRIORITY_LEVEL_MAX: u8 = 31;
+/// The highest `priority` property that a quorum queue treats as normal.
+const QUORUM_NORMAL_PRIORITY_MAX: u8 = 4;
+
+/// The value of `x-queue-type`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum QueueType {
+    /// A queue with the argument rules of RabbitMQ's classic queues.
+    #[default]
+    Classic,
+    /// A queue with the argument rules and defaults of RabbitMQ's quorum queues.
+    Quorum,
+    /// A log that each consumer reads from its own offset.
+    Stream,
+}
+
+/// Where a queue keeps its messages.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum QueueStorage {
+    /// In the only partition of this topic, which is created and deleted with the queue.
+    Topic(Uuid),
+    /// In the partitions of this existing topic, which `x-source` names.
+    Source(Uuid),
+    /// In the memory of one shard.
+    Temporary {
+        /// The node that declared the queue.
+        node: NodeId,
+        /// The shard that declared the queue.
+        shard: ShardId,
+        /// For an exclusive queue, the ID of its connection on that shard.
+        owner: Option<u64>,
+    },
+}
+
+/// A queue.
+#[derive(Debug, Clone, PartialEq)]
+pub struct QueueDefinition {
+    /// A random ID, which distinguishes the queue from earlier ones with its name.
+    pub id: Uuid,
+    /// The name of the virtual host.
+    pub vhost: Str,
+    /// The name. A delay queue has the name of its exchange.
+    pub name: Str,
+    /// The type, from the arguments or the default of the virtual host.
+    pub kind: QueueType,
+    /// Whether it was declared as durable.
+    pub is_durable: bool,
+    /// Whether it is deleted when its last consumer leaves.
+    pub is_auto_delete: bool,
+    /// Whether it is the internal queue of an `x-delayed-message` exchange.
+    pub is_delay_queue: bool,
+    /// The arguments, as declared.
+    pub arguments: Table,
+    /// Where the messages are.
+    pub storage: QueueStorage,
+    /// The result of the arguments and the current policy.
+    pub settings: QueueSettings,
+}
+
+/// The treatment of a message that is published to a full queue.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Overflow {
+    /// The oldest messages are dropped or dead-lettered.
+    #[default]
+    DropHead,
+    /// The new message is rejected.
+    RejectPublish,
+    /// The new message is rejected and dead-lettered.
+    RejectPublishDlx,
+}
+
+/// The effective settings of a queue. Each is documented with its argument.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct QueueSettings {
+    /// The name of the policy that applies.
+    pub policy: Option<Str>,
+    /// `x-message-ttl`.
+    pub message_ttl_ms: Option<i64>,
+    /// `x-expires`.
+    pub expires_ms: Option<i64>,
+    /// `x-max-length`, in ready messages.
+    pub length_max: Option<u64>,
+    /// `x-max-length-bytes`, in bytes of the bodies of ready messages.
+    pub bytes_max: Option<u64>,
+    /// `x-overflow`.
+    pub overflow: Overflow,
+    /// `x-dead-letter-exchange`.
+    pub dead_letter_exchange: Option<Str>,
+    /// `x-dead-letter-routing-key`.
+    pub dead_letter_routing_key: Option<Str>,
+    /// `x-max-priority`, or 0 for a queue without priorities. It is 1 for a quorum queue, which has two levels.
+    pub priority_max: u8,
+    /// `x-delivery-limit`: how often a message may be redelivered.
+    pub delivery_limit: Option<u16>,
+    /// `x-single-active-consumer`.
+    pub has_single_active_consumer: bool,
+    /// `x-consumer-timeout`.
+    pub consumer_timeout_ms: Option<i64>,
+    /// `x-filter`, for a queue with `x-source`. It is a valid [`broker_filter::Filter`].
+    pub filter: Option<String>,
+    /// The retention of a stream, which the controller copies into the settings of its topic.
+    pub retention: StreamRetention,
+}
+
+/// The limits on the data that a stream keeps.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct StreamRetention {
+    /// `x-max-age`.
+    pub age_ms: Option<i64>,
+    /// `x-max-length-bytes`.
+    pub bytes: Option<i64>,
+    /// `x-stream-max-segment-size-bytes`.
+    pub segment_bytes: Option<i64>,
+}
+
+impl QueueDefinition {
+    /// Returns the share group that holds the state of a stored queue.
+    pub fn group(&self) -> Str {
+        format!("{GROUP_PREFIX}.{}", self.id).into()
+    }
+
+    /// Returns the topic of a stored queue.
+    pub fn topic(&self) -> Option<Uuid> {
+        match self.storage {
+            QueueStorage::Topic(topic) | QueueStorage::Source(topic) => Some(topic),
+            QueueStorage::Temporary { .. } => None,
+        }
+    }
+
+    /// Returns the priority level, below 32, at which the queue keeps a message with this `priority` property.
+    pub fn priority_level(&self, priority: Option<u8>) -> u8 {
+        let (priority, max) = (priority.unwrap_or(0), self.settings.priority_max);
+        if self.kind == QueueType::Quorum {
+            u8::from(priority > QUORUM_NORMAL_PRIORITY_MAX)
+        } else if max <= PRIORITY_LEVEL_MAX {
+            priority.min(max)
+        } else {
+            // Rounding up keeps every explicit priority ahead of messages without one.
+            (u16::from(priority.min(max)) * u16::from(PRIORITY_LEVEL_MAX)).div_ceil(max.into()) as u8
+        }
+    }
+}
+
+impl QueueType {
+    /// Returns the value of `x-queue-type`.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Classic => "classic",
+            Self::Quorum => "quorum",
+            Self::Stream => "stream",
+        }
+    }
+
+    /// Returns the type with this name.
+    pub fn from_name(name: &str) -> Option<Self> {
+        [Self::Classic, Self::Quorum, Self::Stream].into_iter().find(|kind| kind.name() == name)
+    }
+}
+
+impl Overflow {
+    /// Returns the behaviour for a value of `x-overflow`.
+    pub fn from_name(name: &str) -> Option<Self> {
+        match name {
+            "drop-head" => Some(Self::DropHead),
+            "reject-publish" => Some(Self::RejectPublish),
+            "reject-publish-dlx" => Some(Self::RejectPublishDlx),
+            _ => None,
+        }
+    }
+}

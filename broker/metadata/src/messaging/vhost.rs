@@ -1,0 +1,344 @@
+//! Virtual hosts, and the users who may access them.
+
+use std::sync::Arc;
+
+use broker_config::topic_config::Overrides;
+use broker_filter::regex::NameRegex;
+use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
+use wire::amqp::{Exception, Table, Value};
+use wire::kafka::{Str, Uuid};
+
+use super::arguments::{ALTERNATE_EXCHANGE, Subject};
+use super::bindings::{Binding, Bindings, Destination};
+use super::exchange::{Exchange, ExchangeKind, PREDECLARED};
+use super::pattern::Pattern;
+use super::policy::Policy;
+use super::queue::{QueueDefinition, QueueStorage, QueueType};
+use super::topic_permissions::TopicPermissions;
+use crate::limits::NAMESPACE_STEM_BYTES_MAX;
+use crate::namespaces::Namespaces;
+use crate::topic_name;
+
+/// The name of the virtual host that exists without being created.
+pub const DEFAULT_VHOST: &str = "/";
+
+// The settings of a namespace that hold its `VhostAttributes`.
+const DESCRIPTION: &str = "description";
+const TAGS: &str = "tags";
+const DEFAULT_QUEUE_TYPE: &str = "default.queue.type";
+
+/// All virtual hosts, and the AMQP attributes of users.
+#[derive(Debug, Clone)]
+pub struct Definitions {
+    pub(super) vhosts: RedBlackTreeMapSync<Str, Arc<Vhost>>,
+    /// The prefixes of all virtual hosts, [normalized](topic_name::normalized).
+    pub(super) prefixes: RedBlackTreeSetSync<String>,
+    /// The stored queues and the delay queues, by ID.
+    pub(super) queues: RedBlackTreeMapSync<Uuid, Arc<QueueDefinition>>,
+    /// The topic and the ID of each entry of `queues`.
+    pub(super) topic_queues: RedBlackTreeSetSync<(Uuid, Uuid)>,
+    pub(super) users: RedBlackTreeMapSync<Str, Arc<UserAttributes>>,
+    pub(super) cluster_name: Option<Str>,
+    /// The virtual hosts that are namespaces.
+    pub(crate) namespaces: Namespaces,
+    /// The estimated memory of all definitions.
+    pub(crate) bytes: u64,
+}
+
+impl Default for Definitions {
+    fn default() -> Self {
+        let vhost = Arc::new(Vhost::new(DEFAULT_VHOST, ""));
+        Self {
+            vhosts: RedBlackTreeMapSync::new_sync().insert(vhost.name.clone(), vhost),
+            prefixes: RedBlackTreeSetSync::new_sync().insert(String::new()),
+            queues: RedBlackTreeMapSync::new_sync(),
+            topic_queues: RedBlackTreeSetSync::new_sync(),
+            users: RedBlackTreeMapSync::new_sync(),
+            cluster_name: None,
+            namespaces: Namespaces::default(),
+            bytes: 0,
+        }
+    }
+}
+
+impl Definitions {
+    /// Returns the virtual host with this name.
+    pub fn vhost(&self, name: &str) -> Option<&Arc<Vhost>> {
+        self.vhosts.get(name)
+    }
+
+    /// Returns all virtual hosts in name order.
+    pub fn vhosts(&self) -> impl ExactSizeIterator<Item = &Arc<Vhost>> {
+        self.vhosts.values()
+    }
+
+    /// Returns a stored queue, or the delay queue of an exchange.
+    pub fn queue_by_id(&self, id: &Uuid) -> Option<&Arc<QueueDefinition>> {
+        self.queues.get(id)
+    }
+
+    /// Returns the queues that keep their messages in a topic, including those with `x-source` and delay queues.
+    pub fn queues_of_topic(&self, topic: &Uuid) -> impl Iterator<Item = &Arc<QueueDefinition>> + use<'_> {
+        let pairs = self.topic_queues.range((*topic, Uuid::ZERO)..=(*topic, Uuid([u8::MAX; 16])));
+        pairs.filter_map(|(_, id)| self.queues.get(id))
+    }
+
+    /// Returns the queue with which a topic was created, and with which it will be deleted.
+    pub fn owner_of_topic(&self, topic: &Uuid) -> Option<&Arc<QueueDefinition>> {
+        // Such a topic cannot be the source of other queues.
+        self.queues_of_topic(topic).next().filter(|queue| queue.storage == QueueStorage::Topic(*topic))
+    }
+
+    /// Returns the attributes of a user, if any were set.
+    pub fn user(&self, name: &str) -> Option<&Arc<UserAttributes>> {
+        self.users.get(name)
+    }
+
+    /// Returns the users that have attributes, in name order.
+    pub fn users(&self) -> impl ExactSizeIterator<Item = (&Str, &Arc<UserAttributes>)> {
+        self.users.iter()
+    }
+
+    /// Returns whether a user has attributes, or permissions in any virtual host.
+    pub fn mentions_user(&self, name: &str) -> bool {
+        self.users.contains_key(name) || self.vhosts().any(|vhost| vhost.mentions_user(name))
+    }
+
+    /// Returns the name that an administrator has given to the cluster.
+    pub fn cluster_name(&self) -> Option<&Str> {
+        self.cluster_name.as_ref()
+    }
+
+    /// Returns an unused topic prefix for a new virtual host. It is the name and a dot if possible, and is otherwise
+    /// derived from the name.
+    pub fn new_prefix(&self, name: &str) -> String {
+        if name == DEFAULT_VHOST {
+            return String::new();
+        }
+        // Namespaces nest one level deep.
+        let keeps_dot = name.matches('.').count() == 1;
+        let is_legal = |c: char| c.is_ascii_alphanumeric() || c == '_' || (c == '.' && keeps_dot);
+        let stem: String =
+            name.chars().map(|c| if is_legal(c) { c } else { '-' }).take(NAMESPACE_STEM_BYTES_MAX).collect();
+        let stem =
+            Some(stem.trim_matches(['-', '.', '_'])).filter(|stem| !stem.is_empty()).unwrap_or("vhost");
+        let (mut prefix, mut number) = (format!("{stem}."), 1);
+        while self.prefixes.contains(&topic_name::normalized(&prefix)) {
+            number += 1;
+            prefix = format!("{stem}-{number}.");
+        }
+        prefix
+    }
+
+    /// Returns whether a topic name that starts with the prefix of `vhost` falls into a nested namespace.
+    pub fn is_in_other_namespace(&self, vhost: &Vhost, topic: &str) -> bool {
+        let name = topic_name::normalized(topic);
+        name.match_indices('_')
+            .any(|(at, _)| at >= vhost.prefix.len() && self.prefixes.contains(&name[..=at]))
+    }
+}
+
+/// A virtual host: a namespace as AMQP clients see it.
+#[derive(Debug, Clone)]
+pub struct Vhost {
+    /// The name that clients use.
+    pub name: Str,
+    /// The prefix of its topics, including the final dot. It is empty for [`DEFAULT_VHOST`].
+    pub prefix: Str,
+    /// The attributes that an administrator can change.
+    pub attributes: VhostAttributes,
+    /// The exchanges by name, including the predeclared ones and the default exchange, whose name is empty.
+    pub exchanges: RedBlackTreeMapSync<Str, Arc<Exchange>>,
+    /// The stored queues by name.
+    pub queues: RedBlackTreeMapSync<Str, Arc<QueueDefinition>>,
+    /// The bindings to exchanges and stored queues.
+    pub bindings: Bindings,
+    /// The policies by name.
+    pub policies: RedBlackTreeMapSync<Str, Arc<Policy>>,
+    /// The permissions by user name.
+    pub permissions: RedBlackTreeMapSync<Str, Arc<Permissions>>,
+    /// The MQTT topic permissions by user name.
+    pub topic_permissions: RedBlackTreeMapSync<Str, Arc<TopicPermissions>>,
+    /// All settings of the namespace, including the attributes.
+    pub(super) settings: Arc<Overrides>,
+    /// The compiled pattern of each policy.
+    pub(super) policy_patterns: RedBlackTreeMapSync<Str, Arc<Pattern>>,
+}
+
+impl Vhost {
+    /// Creates a virtual host that has only the predeclared exchanges.
+    pub fn new(name: &str, prefix: &str) -> Self {
+        let predeclared = |(name, kind, is_internal)| {
+            let name = Str::from_static(name);
+            let exchange = Exchange {
+                name: name.clone(),
+                kind,
+                is_durable: true,
+                is_auto_delete: false,
+                is_internal,
+                arguments: Table::default(),
+                alternate: None,
+                delay_queue: None,
+            };
+            (name, Arc::new(exchange))
+        };
+        Self {
+            name: name.into(),
+            prefix: prefix.into(),
+            attributes: VhostAttributes::default(),
+            exchanges: PREDECLARED.into_iter().map(predeclared).collect(),
+            queues: RedBlackTreeMapSync::new_sync(),
+            bindings: Bindings::default(),
+            policies: RedBlackTreeMapSync::new_sync(),
+            permissions: RedBlackTreeMapSync::new_sync(),
+            topic_permissions: RedBlackTreeMapSync::new_sync(),
+            settings: Arc::default(),
+            policy_patterns: RedBlackTreeMapSync::new_sync(),
+        }
+    }
+
+    /// Returns the policy that applies to a queue.
+    pub fn queue_policy(&self, name: &str, kind: QueueType) -> Option<&Arc<Policy>> {
+        self.best_policy(name, Some(kind))
+    }
+
+    /// Returns the policy that applies to an exchange. The default exchange never has one.
+    pub fn exchange_policy(&self, name: &str) -> Option<&Arc<Policy>> {
+        self.best_policy(name, None).filter(|_| !name.is_empty())
+    }
+
+    /// Checks that the source and the destination of a stored binding exist, and returns the kind of the source.
+    pub fn check_ends(&self, binding: &Binding) -> Result<ExchangeKind, Exception> {
+        let exchange = |name: &Str| {
+            self.exchanges.get(name).ok_or_else(|| Subject::exchange(&self.name, name).not_found())
+        };
+        let kind = exchange(&binding.source)?.kind;
+        match &binding.destination {
+            Destination::Exchange(name) => exchange(name).map(|_| kind),
+            Destination::Queue(name) if self.queues.contains_key(name) => Ok(kind),
+            Destination::Queue(name) => Err(Subject::queue(&self.name, name).not_found()),
+        }
+    }
+
+    /// Returns the bytes charged for the compiled patterns of all policies.
+    pub(crate) fn policy_pattern_bytes(&self) -> u64 {
+        self.policy_patterns.values().map(|pattern| pattern.compiled_bytes()).sum()
+    }
+
+    pub(super) fn mentions_user(&self, name: &str) -> bool {
+        self.permissions.contains_key(name) || self.topic_permissions.contains_key(name)
+    }
+
+    /// Returns the alternate exchange from the arguments of an exchange, or else from its policy.
+    pub(super) fn alternate_exchange(&self, name: &str, arguments: &Table) -> Option<Str> {
+        let from_policy = || self.exchange_policy(name)?.definition.get(ALTERNATE_EXCHANGE);
+        arguments.get(ALTERNATE_EXCHANGE).or_else(from_policy).and_then(Value::as_str).map(Str::from)
+    }
+
+    /// Returns the matching policy with the highest priority. Among equals, the last name wins.
+    fn best_policy(&self, name: &str, kind: Option<QueueType>) -> Option<&Arc<Policy>> {
+        let all = self.policies.values().zip(self.policy_patterns.values());
+        let matching = all.filter(|(policy, pattern)| policy.applies_to(kind) && pattern.matches(name));
+        matching.map(|(policy, _)| policy).max_by_key(|policy| policy.priority)
+    }
+}
+
+/// The changeable attributes of a virtual host.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct VhostAttributes {
+    /// Free text.
+    pub description: String,
+    /// Free labels.
+    pub tags: Vec<String>,
+    /// The type of a durable queue that is declared without `x-queue-type`. `None` means classic.
+    pub default_queue_type: Option<QueueType>,
+}
+
+impl VhostAttributes {
+    pub(super) fn from_settings(settings: &Overrides) -> Self {
+        Self {
+            description: settings.get(DESCRIPTION).cloned().unwrap_or_default(),
+            tags: settings
+                .get(TAGS)
+                .into_iter()
+                .flat_map(|tags| tags.split(','))
+                .map(str::to_owned)
+                .collect(),
+            default_queue_type: settings.get(DEFAULT_QUEUE_TYPE).and_then(|name| QueueType::from_name(name)),
+        }
+    }
+
+    pub(super) fn write_to(&self, settings: &mut Overrides) {
+        let queue_type = self.default_queue_type.map_or("", QueueType::name).to_owned();
+        for (name, value) in [
+            (DESCRIPTION, self.description.clone()),
+            (TAGS, self.tags.join(",")),
+            (DEFAULT_QUEUE_TYPE, queue_type),
+        ] {
+            if value.is_empty() {
+                settings.remove(name);
+            } else {
+                settings.insert(name.to_owned(), value);
+            }
+        }
+    }
+}
+
+/// The attributes of a RabbitMQ user, in addition to the SCRAM credentials that all protocols share.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct UserAttributes {
+    /// Tags such as `administrator`, which grant access to the management API.
+    pub tags: Vec<String>,
+    /// A salted hash imported from RabbitMQ, with the name of its algorithm, such as
+    /// `rabbit_password_hashing_sha256`. Setting a password removes it.
+    pub password_hash: Option<(String, Vec<u8>)>,
+}
+
+/// An operation on a queue or an exchange.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Permission {
+    /// Declaring and deleting.
+    Configure,
+    /// Publishing, and being the destination of a binding.
+    Write,
+    /// Consuming, purging, and being the source of a binding.
+    Read,
+}
+
+/// The permissions of one user in one virtual host: a regular expression on names for each [`Permission`].
+#[derive(Debug, Clone)]
+pub struct Permissions(pub(super) [Pattern; 3]);
+
+impl Permissions {
+    /// Compiles the `configure`, `write` and `read` patterns.
+    ///
+    /// # Errors
+    /// Returns a message that names the invalid pattern.
+    pub fn new(patterns: &[String; 3]) -> Result<Self, String> {
+        for source in patterns {
+            NameRegex::validate(source).map_err(|reason| format!("invalid_regexp '{source}': {reason}"))?;
+        }
+        Ok(Self::stored(patterns))
+    }
+
+    /// Compiles patterns that were accepted earlier. One that is now refused grants nothing.
+    pub(super) fn stored(patterns: &[String; 3]) -> Self {
+        Self(patterns.each_ref().map(|source| Pattern::new(source)))
+    }
+
+    /// Returns the bytes charged for the compiled patterns.
+    pub(super) fn compiled_bytes(&self) -> u64 {
+        self.0.iter().map(Pattern::compiled_bytes).sum()
+    }
+
+    /// Returns the regular expression for a permission.
+    pub fn pattern(&self, permission: Permission) -> &str {
+        self.0[permission as usize].as_str()
+    }
+
+    /// Returns whether the user has a permission on the queue or exchange with this name. An empty pattern grants
+    /// nothing.
+    pub fn allows(&self, permission: Permission, name: &str) -> bool {
+        !self.pattern(permission).is_empty() && self.0[permission as usize].matches(name)
+    }
+}

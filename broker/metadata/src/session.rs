@@ -1,0 +1,87 @@
+//! The identity of a connection's client. A session is a small value that accompanies calls to other shards
+//! and to the control thread.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+
+use broker_config::limits::USER_BYTES_MAX;
+use broker_config::listener::ListenerId;
+
+/// A client's listener, address, principal and software.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Session {
+    /// The listener that the client connected to, which determines the addresses that are advertised to it.
+    pub listener: ListenerId,
+    /// The client's socket address.
+    pub address: SocketAddr,
+    /// The principal whose permissions apply.
+    pub principal: Principal,
+    /// The client library, as reported in `ApiVersions`.
+    pub software: ClientSoftware,
+}
+
+/// The identity against which requests are authorized.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Principal {
+    /// An unauthenticated client, which Kafka calls `User:ANONYMOUS`.
+    Anonymous,
+    /// An authenticated user.
+    User(Arc<str>),
+    /// The broker itself, for internal operations.
+    Broker,
+}
+
+/// The client libraries that the broker treats differently.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ClientSoftware {
+    /// The Apache Kafka Java client.
+    Java,
+    /// librdkafka, including Confluent's bindings for it.
+    Librdkafka,
+    /// Any other client, or one that has not identified itself.
+    #[default]
+    Other,
+}
+
+impl Session {
+    /// The session for the broker's internal operations.
+    pub const INTERNAL: Session = Session {
+        listener: ListenerId::FIRST,
+        address: SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0),
+        principal: Principal::Broker,
+        software: ClientSoftware::Other,
+    };
+
+    /// Creates the anonymous session of a client that has just connected.
+    pub fn new(listener: ListenerId, address: SocketAddr) -> Self {
+        Self { listener, address, principal: Principal::Anonymous, software: ClientSoftware::Other }
+    }
+}
+
+impl Principal {
+    /// Creates a user principal. Fails if the name is empty or too long.
+    pub fn from_user_name(name: &str) -> Result<Self, &'static str> {
+        let is_valid = (1..=USER_BYTES_MAX).contains(&name.len());
+        is_valid.then(|| Self::User(name.into())).ok_or("user name is empty or too long")
+    }
+
+    /// Returns the user name under which quotas apply, or `None` for the broker itself.
+    pub fn user(&self) -> Option<&str> {
+        match self {
+            Self::Anonymous => Some("ANONYMOUS"),
+            Self::User(name) => Some(name),
+            Self::Broker => None,
+        }
+    }
+}
+
+impl ClientSoftware {
+    /// Identifies the client library from the software name in `ApiVersions` (KIP-511).
+    pub fn from_name(name: &str) -> Self {
+        match name {
+            "apache-kafka-java" => Self::Java,
+            _ if name.contains("rdkafka") || name.starts_with("confluent-kafka-") => Self::Librdkafka,
+            _ => Self::Other,
+        }
+    }
+}

@@ -1,0 +1,550 @@
+//! A shard's metrics and their snapshots, and the [`activity`] and [`health`] of the cluster.
+//!
+//! Counters are plain thread-local cells, so counting is an addition and nothing is shared. To read them,
+//! another thread sends a [`SnapshotRequest`] to the shard, which responds with a [`ShardSnapshot`].
+//! Cardinality does not grow with the number of partitions, connections or clients: series are per API, per
+//! error code and per task name.
+#![forbid(unsafe_code)]
+
+pub mod activity;
+pub mod amqp;
+pub mod health;
+pub mod mqtt;
+pub mod queues;
+pub mod timers;
+
+use std::cell::{OnceCell, RefCell};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use reactor::metrics::{Counter, Gauge};
+use storage::StoreStats;
+use wire::kafka::ApiKey;
+use wire::kafka::Str;
+
+use crate::activity::{ClusterReport, PartitionScan};
+
+/// The number of histogram buckets. Bucket `n` counts the values below `2^n` that no lower bucket counts, and
+/// the last bucket counts the rest.
+pub const HISTOGRAM_BUCKETS: usize = 24;
+
+/// The length of the longest group ID that is exported as a label.
+const GROUP_LABEL_BYTES_MAX: usize = 255;
+
+/// A histogram of durations in microseconds, with power-of-two buckets.
+#[derive(Debug, Default)]
+struct Histogram {
+    sum_us: Counter,
+    buckets: [Counter; HISTOGRAM_BUCKETS],
+}
+
+impl Histogram {
+    fn observe(&self, time: Duration) {
+        let us = u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
+        self.sum_us.add(us);
+        self.buckets[bucket(us)].add(1);
+    }
+
+    fn snapshot(&self) -> HistogramSnapshot {
+        HistogramSnapshot {
+            sum: self.sum_us.get(),
+            buckets: std::array::from_fn(|index| self.buckets[index].get()),
+        }
+    }
+}
+
+/// Returns the index of the bucket that counts `value`.
+fn bucket(value: u64) -> usize {
+    (u64::BITS - value.leading_zeros()).min(HISTOGRAM_BUCKETS as u32 - 1) as usize
+}
+
+/// A point-in-time copy of a histogram.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct HistogramSnapshot {
+    /// The sum of all observed values.
+    pub sum: u64,
+    /// The count for each bucket. See [`HISTOGRAM_BUCKETS`].
+    pub buckets: [u64; HISTOGRAM_BUCKETS],
+}
+
+impl HistogramSnapshot {
+    /// Merges another shard's histogram into this one.
+    pub fn add(&mut self, other: &HistogramSnapshot) {
+        self.sum = self.sum.wrapping_add(other.sum);
+        for (count, other_count) in self.buckets.iter_mut().zip(other.buckets) {
+            *count = count.wrapping_add(other_count);
+        }
+    }
+}
+
+/// The reason why the broker rejected or closed a connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum CloseReason {
+    /// `max.connections.per.ip` was reached.
+    ConnectionsPerIpMax,
+    /// The connection was idle for `connections.max.idle.ms`.
+    Idle,
+    /// The client stalled in the middle of a request.
+    Stuck,
+    /// The client sent an invalid frame or request.
+    Malformed,
+    /// The connection was evicted to free a file descriptor or a connection slot.
+    Evicted,
+    /// The TLS handshake failed.
+    Handshake,
+    /// SASL authentication failed.
+    Authentication,
+    /// The SASL session expired without re-authentication.
+    Expired,
+    /// The connection's produce requests waited for replicas while holding memory that others needed.
+    Backlog,
+}
+
+impl CloseReason {
+    /// All close reasons.
+    pub const ALL: [CloseReason; 9] = [
+        CloseReason::ConnectionsPerIpMax,
+        CloseReason::Idle,
+        CloseReason::Stuck,
+        CloseReason::Malformed,
+        CloseReason::Evicted,
+        CloseReason::Handshake,
+        CloseReason::Authentication,
+        CloseReason::Expired,
+        CloseReason::Backlog,
+    ];
+
+    /// Returns the metric label for this reason.
+    pub fn name(self) -> &'static str {
+        match self {
+            CloseReason::ConnectionsPerIpMax => "max_connections_per_ip",
+            CloseReason::Idle => "idle",
+            CloseReason::Stuck => "stuck",
+            CloseReason::Malformed => "malformed",
+            CloseReason::Evicted => "crowd",
+            CloseReason::Handshake => "tls",
+            CloseReason::Authentication => "login",
+            CloseReason::Expired => "login_expired",
+            CloseReason::Backlog => "backlog",
+        }
+    }
+}
+
+reactor::metrics! {
+    /// The metrics of one shard.
+    #[derive(Debug, Default)]
+    pub struct Metrics {
+        hops: Counter => Requests ByShard "corelane_mesh_calls_total"
+            "calls that a `shard` sent to other shards on behalf of its clients, for partitions, \
+             groups or counters that they own"
+            "stays constant with `listen=direct`, unless connection limits are set ([two ways to \
+             listen](../operations/hardware-and-sizing.md#choose-a-listen-mode))";
+        metadata_stale: Gauge => Node Summed "corelane_shards_stale"
+            "shards that have no controller, stale metadata or a clock that is far ahead; retention \
+             and compaction are paused on them"
+            "above 0 for ten seconds: page the on-call engineer. A majority of the voters is down, or \
+             this node is isolated";
+        leader_elections: Counter => Node Summed "corelane_leader_elections_total"
+            "times that a replica on this node was elected leader, including each step of a reassignment"
+            "grows while no node joins or leaves: check the controller's log for fenced nodes";
+        elections_us: Counter => Node Summed "corelane_elections_seconds_total"
+            "time that partitions were leaderless before these elections, measured from when this \
+             node learned of it; divide by the election count for the average"
+            "above one second per election: an ISR member's disk is slow, or the election is waiting \
+             for a node";
+        followers_lag: Gauge => Node Summed "corelane_followers_lag_records"
+            "records by which followers lag on the partitions that this node leads, including \
+             followers that are down or being rebuilt"
+            "grows while all nodes are up: a follower's disk or network is too slow";
+        replicated_bytes: Counter => Node Summed "corelane_replication_sent_bytes_total"
+            "bytes of record batches sent to followers"
+            "";
+        frames_acknowledged: Counter => Node Summed "corelane_replication_frames_total"
+            "replication frames that followers have acknowledged"
+            "";
+        frames_waited_us: Counter => Node Summed "corelane_replication_frames_seconds_total"
+            "time spent waiting for those acknowledgements; divided by the frame count, it is the \
+             round trip plus the follower's sync"
+            "far above this node's own sync time: a follower's disk or the network is slow";
+        replication_waits: Counter => Node Summed "corelane_replication_window_waits_total"
+            "times that a replication stream filled its window and waited for the follower"
+            "grows while no follower is catching up: a follower's disk or network is the bottleneck";
+        replication_reopenings: Counter => Node Summed "corelane_replication_reopenings_total"
+            "times that a replication session was reopened because the follower rejected the next \
+             records or the leader could not read them"
+            "grows steadily: check the follower's log for replication errors, and this node's log for \
+             read errors";
+        committed_records_truncated: Counter => Node Summed "corelane_committed_records_truncated_total"
+            "committed records that replicas on this node truncated because their leader lacks them"
+            "above 0: acknowledged records were lost; [recover \
+             them](../operations/disaster-recovery.md#recover-truncated-records)";
+        transactions_open: Gauge => Requests Summed "corelane_transactions_open"
+            "open transactions that this node coordinates"
+            "stays above the number of producers: transaction markers are not being delivered \
+             ([transactions.md](../guides/transactions.md))";
+        transactions_committed: Counter => Requests Summed "corelane_transactions_committed_total"
+            "transactions committed, with all their markers written"
+            "";
+        transactions_aborted: Counter => Requests Summed "corelane_transactions_aborted_total"
+            "transactions aborted"
+            "";
+        transactions_timed_out: Counter => Requests Summed "corelane_transactions_timed_out_total"
+            "transactions aborted because they timed out; they blocked `read_committed` consumers \
+             until then"
+            "grows: producers are crashing, or `transaction.timeout.ms` is too short";
+        transactions_bytes: Gauge => Requests ByShard "corelane_transactions_bytes"
+            "memory used by the transactional IDs of a `shard`"
+            "above a fifth of `transactions.bytes`: idle IDs are expired early";
+        half_checks: Counter => Timers Summed "corelane_half_checks_total"
+            "check-backs written to `__half_checks` for undecided half messages"
+            "grows steadily: producers crash before they decide, or take longer than `half.check.after.ms`";
+        half_unanswered_rollbacks: Counter => Timers Summed "corelane_half_unanswered_rollbacks_total"
+            "half messages that the broker rolled back after `half.check.max` unanswered check-backs"
+            "above 0: no checker is running, and messages of committed local transactions may have been \
+             dropped ([half messages](../guides/half-messages.md#when-nobody-answers))";
+        fetches_parked: Gauge => Requests Summed "corelane_fetches_parked"
+            "fetch requests that are waiting for records"
+            "";
+        connections_accepted: Counter => Connections Summed "corelane_connections_accepted_total"
+            "connections accepted by the listeners"
+            "thousands per second: clients are reconnecting for every request";
+        logins: Counter => Connections Summed "corelane_logins_total"
+            "successful SASL authentications, including re-authentications"
+            "";
+        open_listeners: Gauge => Connections Summed "corelane_listeners_open"
+            "non-loopback listeners that require neither SASL nor a client certificate"
+            "above 0 on an untrusted network: see [security.md](../operations/security.md)";
+        certificate_us: Gauge => Connections Summed "corelane_certificate_expiry_seconds"
+            "time until the first listener certificate expires; 1 if it has expired, 0 without TLS"
+            "below 14 days with TLS: replace the certificate file";
+        accept_throttle_us: Counter => Connections Summed "corelane_accept_throttle_seconds_total"
+            "time that new connections waited because of `max.connections` or \
+             `max.connection.creation.rate`"
+            "grows unexpectedly: one of these limits is being reached";
+        client_throttle_us: Counter => Connections Summed "corelane_client_throttle_seconds_total"
+            "time that clients were throttled for exceeding their byte rate quotas"
+            "grows unexpectedly: `corelane quota list` shows the configured quotas";
+        request_throttle_us: Counter => Connections Summed "corelane_request_throttle_seconds_total"
+            "time that clients were throttled for exceeding `request_percentage`"
+            "grows unexpectedly: `corelane quota list` shows the configured quotas";
+        mutation_throttle_us: Counter => Connections Summed "corelane_mutation_throttle_seconds_total"
+            "time that clients were throttled for exceeding `controller_mutation_rate`"
+            "grows unexpectedly: `corelane quota list` shows the configured quotas";
+        key_index_bytes: Gauge => Storage Summed "corelane_key_index_bytes"
+            "size of the files of the key indexes of this node's replicas"
+            "";
+        key_index_backlog: Gauge => Storage Summed "corelane_key_index_backlog_records"
+            "committed records on this node that are not in their key index yet; queries scan them"
+            "stays high: the shards are saturated, the disk is full, or a log cannot be read";
+        key_scanned_records: Counter => Storage Summed "corelane_key_lookup_scanned_records_total"
+            "records that queries by key or message ID read because no key index covered them"
+            "grows quickly: set `index.keys=true` on the queried topics, or check the backlog";
+        key_index_rebuilds: Counter => Storage Summed "corelane_key_index_rebuilds_total"
+            "times that a key index was discarded because a file was missing or corrupt, or committed \
+             records were truncated"
+            "grows: the warning in the log names the partition and the cause";
+        received_bytes: Counter => Traffic Summed "corelane_received_bytes_total"
+            "request bytes received"
+            "";
+        sent_bytes: Counter => Traffic Summed "corelane_sent_bytes_total"
+            "response bytes sent"
+            "";
+        appended_batches: Counter => Traffic Summed "corelane_appended_batches_total"
+            "record batches appended by clients"
+            "";
+        appended_records: Counter => Traffic Summed "corelane_appended_records_total"
+            "records appended by clients; divide by the batch count for the average batch size"
+            "few records per batch at a high rate: raise the clients' `linger.ms`";
+        appended_bytes: Counter => Traffic Summed "corelane_appended_bytes_total"
+            "bytes appended by clients"
+            "";
+        timers_scheduled: Counter => Timers Summed "corelane_timers_scheduled_total"
+            "delayed records that were appended, and half messages that were committed"
+            "";
+        timers_delivered: Counter => Timers Summed "corelane_timers_delivered_total"
+            "delayed records and committed half messages that were delivered"
+            "";
+        timers_canceled: Counter => Timers Summed "corelane_timers_canceled_total"
+            "delayed records that were canceled by a command"
+            "";
+        timers_deleted: Counter => Timers Summed "corelane_timers_deleted_total"
+            "delayed records and half messages that were deleted before their delivery"
+            "any increase: a topic was trimmed, or corrupt records were skipped. The log names the partition";
+        timer_index_rebuilds: Counter => Timers Summed "corelane_timer_index_rebuilds_total"
+            "times that a replica discarded a damaged or outdated timer index and rebuilt it from its log"
+            "grows: check the disk. The log gives the cause";
+        ignored_delay_batches: Counter => Timers Summed "corelane_ignored_delay_batches_total"
+            "produced batches with a delay header that was ignored, because their topic lacks `delay.enable`"
+            "any increase: records were delivered at once. The log names the topic";
+        invalid_header_batches: Counter => Timers Summed "corelane_invalid_header_batches_total"
+            "produced batches that were rejected because of an invalid delay, half message or command"
+            "grows: the producer's error names the [header](headers.md). Late cancellations count too";
+        duplicate_records: Counter => Timers Summed "corelane_dedup_duplicate_records_total"
+            "records that were acknowledged but not delivered, because they repeat a message ID"
+            "a large part of all records: a producer may be using one ID for different records";
+        link_fetched_bytes: Counter => Links Summed "corelane_link_fetched_bytes_total"
+            "record bytes that links have fetched from their sources" "";
+        link_lag: Gauge => Links Summed "corelane_link_lag_records"
+            "offsets that the mirrors of all links lacked at the last contact with their sources"
+            "keeps growing: see [A link is behind](../operations/troubleshooting.md#a-link-is-behind-or-failing)";
+        links_failing: Gauge => Links Summed "corelane_links_failing"
+            "links that cannot reach their source, or cannot copy some topic, group or ACL"
+            "above 0 for minutes: run `corelane link status`";
+        link_stopped_partitions: Gauge => Links Summed "corelane_link_stopped_partitions"
+            "mirror partitions that have stopped and need an operator"
+            "above 0: see [A mirror has stopped](../operations/troubleshooting.md#a-mirror-has-stopped)";
+        link_written_topics: Gauge => Links Summed "corelane_link_written_source_topics"
+            "promoted topics whose source has received records since the promotion"
+            "above 0: a producer still uses the old cluster";
+        message_ids: Gauge => Timers ByShard "corelane_dedup_message_ids"
+            "message IDs that a `shard` holds in memory for deduplication"
+            "near 4194304: windows are about to be [shortened](../guides/deduplication.md#limits)";
+        dedup_windows_shortened: Counter => Timers Summed "corelane_dedup_windows_shortened_total"
+            "times that a partition forgot message IDs early, because there were too many to hold or to load"
+            "any increase: duplicates may be delivered. Lower `dedup.window.ms`, or spread the topic over more shards";
+        tiered_bytes: Gauge => Storage Summed "corelane_tiering_remote_bytes"
+            "size of the objects of the tiered partitions that this node leads" "";
+        tiering_backlog_bytes: Gauge => Storage Summed "corelane_tiering_backlog_bytes"
+            "approximate size of the records that this node has yet to upload"
+            "keeps growing: the bucket is too slow, or a transaction stays open";
+        tiering_uploaded_bytes: Counter => Storage Summed "corelane_tiering_uploaded_bytes_total"
+            "size of the objects that were uploaded for tiered partitions" "";
+        tiering_deleted_objects: Counter => Storage Summed "corelane_tiering_deleted_objects_total"
+            "unreferenced objects and manifests that were deleted from the bucket" "";
+        tiering_stalled: Gauge => Storage Summed "corelane_tiering_stalled_partitions"
+            "tiered partitions that this node leads and whose last upload or other step failed"
+            "above 0 for ten minutes: `corelane remote status` shows the reason";
+        tiering_unavailable: Gauge => Storage Summed "corelane_tiering_bucket_unavailable"
+            "1 if this node cannot verify the claim of its cluster in the bucket"
+            "1 for ten minutes: tiered topics fill the local disks. `corelane remote status` shows the reason";
+        tiering_fenced: Gauge => Storage Summed "corelane_tiering_fenced"
+            "1 if this node may not write to the bucket, because another copy of the cluster may own it"
+            "1 for five minutes: [adopt the bucket](../guides/tiered-storage.md#adopt-the-bucket), unless this is a trial copy";
+        tiering_divergences: Counter => Storage Summed "corelane_tiering_divergences_total"
+            "times that a leader and the bucket had different records at the same offsets"
+            "any increase: see [unclean elections](../guides/tiered-storage.md#unclean-elections)";
+        filter_scanned_bytes: Counter => Timers Summed "corelane_filtered_read_scanned_bytes_total"
+            "stored bytes that were read through memory in order to apply a filter or to remove hidden records"
+            "far above the returned bytes on a busy node: give the records that consumers select their own topic";
+        filter_returned_bytes: Counter => Timers Summed "corelane_filtered_read_returned_bytes_total"
+            "bytes that remained of those reads"
+            "";
+        remote_read_bytes: Counter => Node Summed "corelane_remote_read_bytes_total"
+            "bytes of tiered records that were read for consumers and queues"
+            "";
+        remote_downloads: Counter => Node Summed "corelane_remote_downloads_total"
+            "requests that downloaded tiered records into the cache"
+            "";
+        remote_downloaded_bytes: Counter => Node Summed "corelane_remote_downloaded_bytes_total"
+            "bytes of tiered records that were downloaded into the cache"
+            "far above the bytes that were read: raise `remote.log.cache.bytes`";
+        remote_cache_bytes: Gauge => Node Summed "corelane_remote_cache_bytes"
+            "memory that cached tiered records use"
+            "";
+        remote_read_errors: Counter => Node Summed "corelane_remote_read_errors_total"
+            "failed reads from object storage"
+            "grows for five minutes: consumers of old records are stalled. The log has the cause";
+        remote_corrupt_reads: Counter => Node Summed "corelane_remote_corrupt_reads_total"
+            "reads that found a missing or corrupt object"
+            "any increase: run `corelane remote check`, and restore an earlier version of the object";
+        /// The bytes returned to fetches from memory.
+        read_memory_bytes: Counter;
+        /// The bytes returned to fetches from segment files.
+        read_file_bytes: Counter;
+        /// The partition reads that were served entirely from memory.
+        reads_memory: Counter;
+        /// The partition reads that needed a segment file.
+        reads_file: Counter;
+    }
+    also {
+        latencies: Latencies,
+        errors: RefCell<BTreeMap<(ApiKey, i16), u64>>,
+        closed: [Counter; CloseReason::ALL.len()],
+    }
+    /// A point-in-time copy of [`Metrics`].
+    #[derive(Debug, Clone, Default)]
+    pub struct CountersSnapshot of (metrics: &Metrics) counted in *metrics, {
+        /// The request latencies of the APIs that have been used.
+        latencies: Vec<(ApiKey, HistogramSnapshot)> = metrics.latencies.snapshot();
+        /// The number of occurrences of each error code in responses, per API.
+        errors: Vec<(ApiKey, i16, u64)> =
+            metrics.errors.borrow().iter().map(|((key, code), count)| (*key, *code, *count)).collect();
+        /// The number of closed connections, indexed by [`CloseReason`].
+        closed: [u64; CloseReason::ALL.len()] = metrics.closed.each_ref().map(Counter::get);
+    }
+}
+
+/// Latency histograms, indexed by [`ApiKey::index`]. Each is allocated on first use.
+#[derive(Debug)]
+struct Latencies(Vec<OnceCell<Box<Histogram>>>);
+
+impl Default for Latencies {
+    fn default() -> Self {
+        Latencies(ApiKey::ALL.iter().map(|_| OnceCell::new()).collect())
+    }
+}
+
+impl Latencies {
+    fn snapshot(&self) -> Vec<(ApiKey, HistogramSnapshot)> {
+        ApiKey::ALL.iter().filter_map(|key| Some((*key, self.0[key.index()].get()?.snapshot()))).collect()
+    }
+}
+
+/// The number of occurrences of each error code in one response, which can have a million errors but only a
+/// few distinct codes.
+#[derive(Debug, Default)]
+pub struct ErrorCounts(Vec<(i16, u64)>);
+
+impl ErrorCounts {
+    /// Counts one occurrence of `code`. Code 0 is ignored.
+    pub fn record(&mut self, code: i16) {
+        match self.0.iter_mut().find(|(existing, _)| *existing == code) {
+            Some((_, count)) => *count += 1,
+            None if code != 0 => self.0.push((code, 1)),
+            None => {}
+        }
+    }
+}
+
+impl Metrics {
+    /// Records a completed request. `time` is measured from the arrival of its last byte.
+    pub fn record_request(&self, key: ApiKey, time: Duration, errors: Option<&ErrorCounts>) {
+        self.latencies.0[key.index()].get_or_init(Box::default).observe(time);
+        for (code, count) in errors.iter().flat_map(|errors| &errors.0) {
+            *self.errors.borrow_mut().entry((key, *code)).or_default() += count;
+        }
+    }
+
+    /// Records that the broker rejected or closed a connection.
+    pub fn record_close(&self, reason: CloseReason) {
+        self.closed[reason as usize].add(1);
+    }
+
+    /// Returns a snapshot of the counters.
+    pub fn snapshot(&self) -> CountersSnapshot {
+        CountersSnapshot::of(self)
+    }
+}
+
+/// The usage of a shard's request frame memory.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct BudgetSnapshot {
+    /// The total capacity in bytes.
+    pub limit_bytes: u64,
+    /// The bytes in use.
+    pub used_bytes: u64,
+    /// The number of requests that are waiting for memory.
+    pub waiters: u64,
+    /// The number of connections that were closed because their frames stalled while others waited.
+    pub evicted: u64,
+}
+
+/// The usage of one of a shard's memory accounts.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct MemoryUse {
+    /// The account's name, which is used as the metric label.
+    pub kind: &'static str,
+    /// The bytes in use.
+    pub used_bytes: u64,
+    /// The account's limit in bytes.
+    pub limit_bytes: u64,
+}
+
+/// The largest consumer lags, per group and topic.
+#[derive(Debug, Default)]
+pub struct ConsumerLags {
+    /// The reported entries, as lag in offsets, group ID and topic.
+    pub largest: std::collections::BTreeSet<(u64, Str, Str)>,
+    /// The number of entries that were omitted because their lag is smaller or unknown, or their group ID is
+    /// too long.
+    pub omitted: u64,
+}
+
+impl ConsumerLags {
+    /// Adds `entry`, if there is one, keeping only the `limit` largest lags.
+    pub fn add(&mut self, entry: Option<(Option<u64>, Str, Str)>, limit: usize) {
+        let Some((lag, group, topic)) = entry else { return };
+        match lag.filter(|_| group.len() <= GROUP_LABEL_BYTES_MAX) {
+            Some(lag) => _ = self.largest.insert((lag, group, topic)),
+            None => self.omitted += 1,
+        }
+        if self.largest.len() > limit {
+            self.largest.pop_first();
+            self.omitted += 1;
+        }
+    }
+}
+
+/// A snapshot of one shard's metrics and state.
+#[derive(Debug, Clone, Default)]
+pub struct ShardSnapshot {
+    /// The shard's own counters.
+    pub counters: CountersSnapshot,
+    /// The statistics of the shard's reactor.
+    pub reactor: reactor::Stats,
+    /// The statistics of the shard's storage.
+    pub store: StoreStats,
+    /// The error that poisoned the shard's commit log, if any.
+    pub poisoned: Option<String>,
+    /// The position of the shard's directory in `log.dirs`.
+    pub disk: usize,
+    /// Whether other nodes may have newer metadata that this node is not receiving.
+    pub is_isolated: bool,
+    /// The number of open connections.
+    pub connections: u64,
+    /// The number of calls from other shards that are queued here.
+    pub mesh_queued: u64,
+    /// The usage of request frame memory.
+    pub requests: BudgetSnapshot,
+    /// The usage of the other memory accounts.
+    pub memory: Vec<MemoryUse>,
+    /// The number of partitions on the shard.
+    pub partitions: u64,
+    /// The number of consumer groups that the shard coordinates.
+    pub groups: u64,
+    /// The lags of those groups, as computed a few seconds ago.
+    pub lags: std::sync::Arc<ConsumerLags>,
+    /// The series of all queues on the node, as computed a few seconds ago. Only one shard has them.
+    pub queues: Option<std::sync::Arc<queues::QueueSeries>>,
+    /// The AMQP connections and queues.
+    pub amqp: amqp::AmqpSnapshot,
+    /// The MQTT sessions and retained messages.
+    pub mqtt: mqtt::MqttSnapshot,
+    /// The timers of the partitions that the shard leads, as measured a few seconds ago.
+    pub timers: std::sync::Arc<timers::TimersByTopic>,
+    /// The bytes that each namespace stores in the cluster, by prefix.
+    pub namespace_storage: std::sync::Arc<std::collections::BTreeMap<String, u64>>,
+    /// The sizes and traffic of the shard's partitions, as scanned a few seconds ago.
+    pub partition_scan: std::sync::Arc<PartitionScan>,
+    /// The node's view of the cluster. Only one shard has it.
+    pub cluster: Option<std::sync::Arc<ClusterReport>>,
+}
+
+/// A request for a shard's snapshot: the channel on which to send it.
+pub type SnapshotRequest = async_channel::Sender<Box<ShardSnapshot>>;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn values_are_bucketed_by_power_of_two() {
+        assert_eq!([0, 1, 2, 3, 4, 1023, 1024].map(bucket), [0, 1, 2, 2, 3, 10, 11]);
+        assert_eq!(bucket(u64::MAX), HISTOGRAM_BUCKETS - 1);
+    }
+
+    #[test]
+    fn requests_are_counted_by_api_and_error_code() {
+        let metrics = Metrics::default();
+        metrics.record_request(ApiKey::Produce, Duration::from_micros(100), None);
+        let mut errors = ErrorCounts::default();
+        for code in [3, 0, 6, 3] {
+            errors.record(code);
+        }
+        metrics.record_request(ApiKey::Produce, Duration::from_micros(300), Some(&errors));
+        let snapshot = metrics.snapshot();
+        assert_eq!(snapshot.errors, [(ApiKey::Produce, 3, 2), (ApiKey::Produce, 6, 1)]);
+        let [(ApiKey::Produce, latency)] = snapshot.latencies[..] else { panic!("{snapshot:?}") };
+        assert_eq!((latency.sum, latency.buckets[7], latency.buckets[9]), (400, 1, 1));
+    }
+}
