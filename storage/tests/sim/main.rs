@@ -24,6 +24,7 @@ pub(crate) mod run;
 pub(crate) mod shutdown;
 pub(crate) mod unsynced;
 pub(crate) mod workload;
+pub(crate) mod zero_fill;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Instant;
