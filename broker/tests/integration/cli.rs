@@ -5,8 +5,8 @@ mod delays;
 mod filters;
 mod query;
 mod queues;
+mod record_state;
 mod redrive;
-mod whereabouts;
 
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
@@ -17,10 +17,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::support::Broker;
-use crate::support::records::{TIMEOUT, client_config};
-
-const PROGRAM: &str = env!("CARGO_BIN_EXE_corelane");
+use testkit::records::{TIMEOUT, client_config};
+use testkit::{Broker, program};
 
 /// Runs the binary as a client of a broker.
 trait Client {
@@ -42,7 +40,7 @@ trait Client {
 
 impl Client for str {
     fn run(&self, arguments: &[&str], input: &str) -> Output {
-        let mut child = Command::new(PROGRAM)
+        let mut child = Command::new(program())
             .args(arguments)
             .env("CORELANE_BOOTSTRAP", self)
             .stdin(Stdio::piped())
@@ -71,7 +69,7 @@ impl BackgroundCommand {
     fn start(server: &str, arguments: &[&str]) -> Self {
         let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
         let file = |name: &str| std::fs::File::create(dir.path().join(name)).unwrap();
-        let child = Command::new(PROGRAM)
+        let child = Command::new(program())
             .args(arguments)
             .env("CORELANE_BOOTSTRAP", server)
             .stdin(Stdio::piped())
@@ -228,7 +226,7 @@ fn health_uses_admin_port_and_swapped_ports_are_diagnosed() {
     let mut broker = Broker::spawn(&["advertised.listeners=PLAINTEXT://nowhere.invalid:9092"]);
     let admin = broker.admin_address();
     let run = |arguments: &[&str]| {
-        let output = Command::new(PROGRAM).args(arguments).output().unwrap();
+        let output = Command::new(program()).args(arguments).output().unwrap();
         let text = String::from_utf8(output.stdout).unwrap() + &String::from_utf8_lossy(&output.stderr);
         (output.status.code().unwrap(), text)
     };
@@ -336,7 +334,7 @@ fn failures_print_one_message_and_set_exit_code() {
 
 #[test]
 fn invalid_setting_fails_startup_with_message() {
-    let start = |set: &str| Command::new(PROGRAM).args(["--set", set]).output().unwrap();
+    let start = |set: &str| Command::new(program()).args(["--set", set]).output().unwrap();
     let output = start("num.partitions=none");
     // The systemd unit lists this exit code to prevent a restart.
     assert_eq!(output.status.code(), Some(78));
@@ -346,7 +344,8 @@ fn invalid_setting_fails_startup_with_message() {
     assert!(message.starts_with(expected), "{message}");
     let message = String::from_utf8(start("durability=memory").stderr).unwrap();
     assert!(message.contains("memory is not supported yet"), "{message}");
-    let json = Command::new(PROGRAM).args(["--set", "num.partitions=0", "--set", "log.format=json"]).output();
+    let json =
+        Command::new(program()).args(["--set", "num.partitions=0", "--set", "log.format=json"]).output();
     let line = String::from_utf8(json.unwrap().stderr).unwrap();
     assert!(line.starts_with('{') && line.contains(r#""reason":"num.partitions=0 (from --set)"#), "{line}");
 }
@@ -358,7 +357,7 @@ fn check_validates_configuration_without_starting() {
     let check = |text: &str| {
         std::fs::write(&file, format!("log.dirs={}/data\n{text}\n", dir.path().display())).unwrap();
         let output =
-            Command::new(PROGRAM).args(["serve", "--check", "--config"]).arg(&file).output().unwrap();
+            Command::new(program()).args(["serve", "--check", "--config"]).arg(&file).output().unwrap();
         let printed = String::from_utf8(output.stdout).unwrap() + &String::from_utf8_lossy(&output.stderr);
         (output.status.code().unwrap(), printed)
     };
@@ -417,7 +416,7 @@ fn check_and_start_report_the_same_errors() {
     }
     for (settings, reason) in cases {
         let run = |check: &[&str]| {
-            let mut command = Command::new(PROGRAM);
+            let mut command = Command::new(program());
             command.arg("serve").args(check).args([
                 "--cores",
                 "1",
@@ -581,7 +580,7 @@ fn notifies_systemd_and_survives_closed_output() {
         let length = socket.recv(&mut state).unwrap();
         String::from_utf8(state[..length].to_vec()).unwrap()
     };
-    let mut child = Command::new(PROGRAM)
+    let mut child = Command::new(program())
         .args(["--cores", "1", "--listen", "127.0.0.1:0", "--set", "admin.listener=none", "--data"])
         .arg(dir.path().join("data"))
         .env("NOTIFY_SOCKET", dir.path().join("notify"))
@@ -599,7 +598,7 @@ fn notifies_systemd_and_survives_closed_output() {
 
 #[test]
 fn startup_fails_if_address_is_taken_during_recovery() {
-    let faults = crate::support::faults::Faults::none();
+    let faults = testkit::faults::Faults::none();
     let mut first = Broker::spawn_in(None, &faults.env(), &["cores=1"]);
     first.stop();
     faults.set(&["open */shard-0/ring-0.log BUSY=3000 times=1"]);
@@ -607,7 +606,7 @@ fn startup_fails_if_address_is_taken_during_recovery() {
     first.await_log("metadata loaded");
     first.pause();
     let dir = tempfile::tempdir().unwrap();
-    let mut second = Command::new(PROGRAM)
+    let mut second = Command::new(program())
         .args([
             "--listen",
             first.bootstrap(),
@@ -637,7 +636,7 @@ fn wait_for_address_ends_on_live_broker_or_signal() {
     let broker = Broker::spawn(&[]);
     let data = broker.data_dir();
     let start = |address: &str| {
-        Command::new(PROGRAM)
+        Command::new(program())
             .args(["--listen", address, "--set", "admin.listener=none", "--set", "storage.volatile=true"])
             .arg("--data")
             .arg(&data)

@@ -9,11 +9,10 @@ use rdkafka::admin::{AlterConfig, NewTopic, ResourceSpecifier, TopicReplication}
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::{Offset, TopicPartitionList};
-
-use crate::support::Broker;
-use crate::support::admin::{Admin, eventually};
-use crate::support::metrics::sum;
-use crate::support::records::{Record, TIMEOUT, client_config, is_transient, random_bytes, send, send_all};
+use testkit::admin::Admin;
+use testkit::metrics::sum;
+use testkit::records::{Record, TIMEOUT, client_config, is_transient, random_bytes, send, send_all};
+use testkit::{Broker, eventually};
 
 const TOPIC: &str = "table";
 const REMOVED_RECORDS_METRIC: &str = "corelane_compaction_removed_records_total";

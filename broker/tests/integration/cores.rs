@@ -10,10 +10,9 @@ use rdkafka::error::RDKafkaErrorCode::{AllBrokersDown, BrokerTransportFailure};
 use rdkafka::message::Message as _;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
 use rdkafka::{Offset, TopicPartitionList};
-
-use crate::support::admin::Admin;
-use crate::support::records::{Record, assert_topic_contains, send_all};
-use crate::support::{Broker, metrics};
+use testkit::admin::Admin;
+use testkit::records::{Record, assert_topic_contains, send_all};
+use testkit::{Broker, metrics};
 
 const PARTITIONS: i32 = 5;
 const TIMEOUT: Duration = Duration::from_secs(30);

@@ -17,13 +17,10 @@ use std::time::{Duration, Instant};
 use fastrand::Rng;
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer as _};
 use rdkafka::{Offset, TopicPartitionList};
-
-use crate::support::Broker;
-use crate::support::admin::{Admin, eventually};
-use crate::support::metrics::{sum, wait_for};
-use crate::support::records::{
-    Record, TIMEOUT, client_config, is_transient, now_ms, random_bytes, send, send_all,
-};
+use testkit::admin::Admin;
+use testkit::metrics::{sum, wait_for};
+use testkit::records::{Record, TIMEOUT, client_config, is_transient, now_ms, random_bytes, send, send_all};
+use testkit::{Broker, eventually, program};
 
 const SETTINGS: [&str; 6] = [
     "cores=1",
@@ -379,7 +376,7 @@ fn produce_one(broker: &Broker, partition: i32) -> bool {
 }
 
 fn corelane(broker: &Broker, arguments: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_corelane"));
+    let mut command = Command::new(program());
     command.args(arguments).env("CORELANE_BOOTSTRAP", broker.bootstrap());
     command
 }
@@ -407,9 +404,7 @@ fn partition_is_offline_until_missing_segment_is_restored() {
     let output = String::from_utf8(status.stderr).unwrap();
     assert!(!status.status.success() && output.contains(&format!("partition {TOPIC}-0")), "{output}");
     assert!(status.status.code() == Some(1) && output.contains("disaster-recovery.md"), "{output}");
-    crate::support::admin::eventually("the metric is degraded", || {
-        sum(broker, "corelane_cluster_health") as i32 == 1
-    });
+    testkit::eventually("the metric is degraded", || sum(broker, "corelane_cluster_health") as i32 == 1);
     // A read that failed on the missing file must not keep `status` failing after the repair.
     let mut consumer = corelane(broker, &["consume", TOPIC, "--partition", "0", "--exit"]);
     let mut consumer = consumer.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();

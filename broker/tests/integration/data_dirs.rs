@@ -7,9 +7,8 @@ use std::path::Path;
 use std::process::Command;
 
 use tempfile::TempDir;
-
-use crate::support::records::{Record, poll, reader, send_all};
-use crate::support::{Broker, run_to_exit};
+use testkit::records::{Record, poll, reader, send_all};
+use testkit::{Broker, program, run_to_exit};
 
 fn temp_dir() -> TempDir {
     tempfile::Builder::new().prefix("corelane-test-").tempdir().unwrap()
@@ -17,7 +16,7 @@ fn temp_dir() -> TempDir {
 
 /// Starts a broker, asserts that startup fails, and returns its stderr.
 fn startup_error(data: &Path, settings: &[String]) -> String {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_corelane"));
+    let mut command = Command::new(program());
     command
         .args(["--cores", "1", "--listen", "127.0.0.1:0", "--set", "admin.listener=none", "--data"])
         .arg(data);
@@ -225,7 +224,7 @@ fn file_owned_by_another_user_fails_check_and_startup() {
     let is_root = std::fs::metadata(&foreign_file).unwrap().uid() == 0;
     // Copy in a subprocess. A binary cannot be executed while a child forked by another test holds it open
     // for writing.
-    copy(Path::new(env!("CARGO_BIN_EXE_corelane")), &program);
+    copy(Path::new(testkit::program()), &program);
     if is_root {
         assert!(
             Command::new("chown")

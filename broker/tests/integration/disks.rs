@@ -8,20 +8,19 @@ use std::time::Duration;
 
 use rdkafka::admin::{NewTopic, TopicReplication};
 use tempfile::TempDir;
+use testkit::admin::Admin;
+use testkit::disks::{
+    SMALL_COMMIT_LOG, await_states, corelane, join, partitions_where, placement, produce, replace,
+};
+use testkit::faults::Faults;
+use testkit::metrics::{get, samples};
+use testkit::records::{Record, assert_topic_contains};
+use testkit::{Broker, eventually, free_port};
 use wire::amqp::frame;
 use wire::amqp::method::{
     BasicPublish, ChannelOpen, ConnectionClose, ConnectionCloseOk, ConnectionOpen, ConnectionStartOk,
     ConnectionTuneOk,
 };
-
-use crate::support::admin::{Admin, eventually};
-use crate::support::disks::{
-    SMALL_COMMIT_LOG, await_states, corelane, join, partitions_where, placement, produce, replace,
-};
-use crate::support::faults::Faults;
-use crate::support::metrics::{get, samples};
-use crate::support::records::{Record, assert_topic_contains};
-use crate::support::{Broker, free_port};
 
 const TOPIC: &str = "orders";
 const PARTITIONS: i32 = 6;

@@ -13,11 +13,10 @@ use std::time::{Duration, Instant};
 
 use fastrand::Rng;
 use rdkafka::error::RDKafkaErrorCode::KafkaStorageError;
-
-use crate::support::Broker;
-use crate::support::admin::Admin;
-use crate::support::faults::Faults;
-use crate::support::records::{Record, assert_topic_contains, poll, random_bytes, reader, send, send_all};
+use testkit::Broker;
+use testkit::admin::Admin;
+use testkit::faults::Faults;
+use testkit::records::{Record, assert_topic_contains, poll, random_bytes, reader, send, send_all};
 
 const NO_RETRIES: [(&str, &str); 3] = [("acks", "all"), ("retries", "0"), ("linger.ms", "0")];
 /// One shard, so that the partitions share a commit log, which is small enough to wrap around.

@@ -1,10 +1,9 @@
 //! A quick check of replication. The `cluster` suite covers it in depth.
 
 use rdkafka::admin::{NewTopic, TopicReplication};
-
-use crate::support::Broker;
-use crate::support::admin::{Admin, eventually};
-use crate::support::records::{Record, assert_topic_contains, random_bytes, send_all};
+use testkit::admin::Admin;
+use testkit::records::{Record, assert_topic_contains, random_bytes, send_all};
+use testkit::{Broker, eventually};
 
 const TOPIC: &str = "orders";
 /// With one partition per node, the killed node is the leader of one.

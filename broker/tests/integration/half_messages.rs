@@ -6,16 +6,14 @@ mod decisions;
 use std::process::Command;
 
 use serde_json::Value;
+use testkit::client::Client;
+use testkit::share::{TOPIC_RESOURCE, build_batch, code, create_topic, new_record, set_configs};
+use testkit::{Broker, eventually, program};
 use wire::kafka::ErrorCode;
 use wire::kafka::batch_builder::NewRecord;
 use wire::kafka::compression::Codec;
 use wire::kafka::metadata::{MetadataRequest, MetadataRequestTopic};
 use wire::kafka::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
-
-use crate::support::Broker;
-use crate::support::admin::eventually;
-use crate::support::client::Client;
-use crate::support::share::{TOPIC_RESOURCE, build_batch, code, create_topic, new_record, set_configs};
 
 const TOPIC: &str = "paid-orders";
 const CHECKS: &str = "__half_checks";
@@ -95,7 +93,7 @@ impl Shop {
 
     /// Runs `corelane`, and returns its standard output, or its standard error if it fails.
     fn cli(&self, arguments: &str) -> Result<String, String> {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_corelane"));
+        let mut command = Command::new(program());
         let output =
             command.args(arguments.split(' ')).env("CORELANE_BOOTSTRAP", &self.bootstrap).output().unwrap();
         let text = |bytes| String::from_utf8(bytes).unwrap();

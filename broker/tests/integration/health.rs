@@ -6,11 +6,10 @@ use std::time::Duration;
 
 use rdkafka::admin::{NewTopic, TopicReplication};
 use serde_json::{Value, json};
-
-use crate::support::admin::{Admin, eventually};
-use crate::support::metrics::{get, samples, sum};
-use crate::support::records::{Record, assert_topic_contains, send_all};
-use crate::support::{Broker, run_to_exit};
+use testkit::admin::Admin;
+use testkit::metrics::{get, samples, sum};
+use testkit::records::{Record, assert_topic_contains, send_all};
+use testkit::{Broker, eventually, program, run_to_exit};
 
 /// The name of each verdict and its exit code, indexed by the value of the metric.
 const VERDICTS: [(&str, i32); 3] = [("healthy", 0), ("degraded", 1), ("unavailable", 4)];
@@ -18,7 +17,7 @@ const ACLS: [&str; 2] = ["authorizer.class.name=StandardAuthorizer", "allow.ever
 
 /// Runs a command with `--json`, and returns its exit code, its output and its standard error.
 fn run(node: &Broker, line: &str) -> (i32, Value, String) {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_corelane"));
+    let mut command = Command::new(program());
     let output = run_to_exit(command.args(line.split(' ')).args(["--json", "-s", node.bootstrap()]));
     let json = serde_json::from_slice(&output.stdout).unwrap_or_default();
     (output.status.code().unwrap(), json, String::from_utf8(output.stderr).unwrap())
@@ -181,7 +180,7 @@ fn topic_rates_respect_acls() {
         include_rates: true,
         summarize: false,
     };
-    let response = crate::support::client::Client::connect(broker.bootstrap()).call(4, &request);
+    let response = testkit::client::Client::connect(broker.bootstrap()).call(4, &request);
     let topics = response.results[0].topics.iter().filter(|topic| topic.partitions[0].bytes_in_rate.0 > 0.0);
     assert_eq!(topics.map(|topic| &*topic.name).collect::<Vec<_>>(), ["open"]);
     assert!(!format!("{:?}", ["status", "topic list"].map(|line| run(&broker, line))).contains("secret"));

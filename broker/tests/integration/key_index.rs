@@ -7,17 +7,15 @@ use std::ops::Range;
 use std::path::PathBuf;
 
 use bytes::Bytes;
+use testkit::client::Client;
+use testkit::metrics::sum;
+use testkit::share::{TOPIC_RESOURCE, code, create_topic, new_record, set_configs};
+use testkit::{Broker, eventually};
 use wire::kafka::ErrorCode;
 use wire::kafka::batch_builder::{BatchBuilder, NewRecord};
 use wire::kafka::compression::Codec;
 use wire::kafka::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use wire::kafka::query_records::{QueryPartition, QueryRecordsRequest, QueryScope};
-
-use crate::support::Broker;
-use crate::support::admin::eventually;
-use crate::support::client::Client;
-use crate::support::metrics::sum;
-use crate::support::share::{TOPIC_RESOURCE, code, create_topic, new_record, set_configs};
 
 const TOPIC: &str = "orders";
 const INDEXED: (&str, &str) = ("index.keys", "true");

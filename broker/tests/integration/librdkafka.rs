@@ -12,13 +12,12 @@ use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
 use rdkafka::error::RDKafkaErrorCode;
 use rdkafka::producer::Producer as _;
 use rdkafka::{Offset, TopicPartitionList};
-
-use crate::support::Broker;
-use crate::support::admin::{Admin, eventually, unique};
-use crate::support::records::{
-    Record, TIMEOUT, assert_same, assert_topic_contains, client_config, random_bytes,
+use testkit::admin::{Admin, unique};
+use testkit::records::{
+    Record, TIMEOUT, assert_same, assert_topic_contains, client_config, now_ms, poll, producer, random_bytes,
+    reader, send, send_all, send_with, varied_records,
 };
-use crate::support::records::{now_ms, poll, producer, reader, send, send_all, send_with, varied_records};
+use testkit::{Broker, eventually};
 
 #[test]
 fn records_round_trip_in_order_with_every_codec_and_acks_level() {
@@ -267,7 +266,7 @@ fn topic_recreated_under_load_keeps_all_later_acked_records() {
     let stored = end() as usize;
     assert!((1_000..sent.len()).contains(&stored), "the recreated topic has {stored} records");
     let values = |records: &[Record]| records.iter().map(|record| record.value.clone()).collect::<Vec<_>>();
-    let read = poll(&crate::support::records::reader(broker.bootstrap(), &topic, 1), stored);
+    let read = poll(&testkit::records::reader(broker.bootstrap(), &topic, 1), stored);
     assert!(
         values(&read) == values(&sent[sent.len() - stored..]),
         "expected the most recently sent records, each exactly once"

@@ -1,5 +1,5 @@
 //! Runs each load generator command against the broker binary and checks the results in its run file.
-//! Profiles are tested in `loadgen.rs`.
+//! Profiles are tested in `loadgen_profile.rs`.
 
 use std::fs;
 use std::path::PathBuf;
@@ -8,12 +8,11 @@ use std::process::Command;
 use rdkafka::admin::{NewTopic, TopicReplication};
 use serde_json::Value;
 use tempfile::TempDir;
-
-use crate::support::Broker;
-use crate::support::admin::{Admin, eventually};
-use crate::support::metrics::sum;
-use crate::support::programs::build_binary;
-use crate::support::share::create_topic;
+use testkit::admin::Admin;
+use testkit::metrics::sum;
+use testkit::programs::build_binary;
+use testkit::share::create_topic;
+use testkit::{Broker, eventually, program};
 
 /// The load generator binary and a working directory for its files.
 struct Loadgen {
@@ -102,7 +101,7 @@ fn consume_passes_hidden_records_to_the_end() {
     create_topic(broker.bootstrap(), "t", 1, &[("delay.enable", "true")]);
     let delay_records = || {
         let args = ["produce", "t", "--delay", "1h", "--server", broker.bootstrap(), "lines"];
-        let mut command = Command::new(env!("CARGO_BIN_EXE_corelane"));
+        let mut command = Command::new(program());
         assert!(command.args(args).current_dir(loadgen.dir.path()).output().unwrap().status.success());
     };
     loadgen.write("lines", "a\nb\n");

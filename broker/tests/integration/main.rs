@@ -3,9 +3,8 @@
 //! The slower suites are separate targets, which `broker/Cargo.toml` lists and `.ci/long` runs.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests should panic on unexpected errors")]
 
-#[path = "../support/mod.rs"]
-mod support;
-
+mod backup;
+mod bucket;
 mod cli;
 mod compaction;
 mod cores;
@@ -14,23 +13,30 @@ mod data_dirs;
 mod disks;
 mod failing_disk;
 mod failover;
-mod fleet;
+mod functions;
 mod half_messages;
 mod health;
-mod hosts;
-mod kafka_setups;
+mod host_requirements;
+mod http_proxy;
+mod initial_config;
 mod key_index;
 mod librdkafka;
-mod listen;
-mod loadgen;
+mod links;
+mod listen_modes;
 mod loadgen_commands;
+mod loadgen_profile;
 mod many_topics;
+mod memory_topics;
 mod metrics;
+mod mqtt;
+mod namespaces;
 mod old_formats;
 mod protocol;
 mod queues;
 mod quotas;
+mod shared_address;
 mod shutdown;
 mod streams_groups;
+mod tiering;
 mod timers;
 mod views;

@@ -3,17 +3,15 @@
 use std::process::Command;
 
 use serde_json::{Value, json};
+use testkit::client::Client;
+use testkit::share::create_topic;
+use testkit::{Broker, eventually, program, run_to_exit};
 use wire::kafka::describe_log_dirs::DescribeLogDirsRequest;
 use wire::kafka::metadata::{ListingRequest, MetadataRequest};
 
-use crate::support::admin::eventually;
-use crate::support::client::Client;
-use crate::support::share::create_topic;
-use crate::support::{Broker, run_to_exit};
-
 /// Runs a command and returns its output, even if it fails.
 fn run(node: &Broker, line: &str) -> String {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_corelane"));
+    let mut command = Command::new(program());
     let output = command.args(line.split(' ')).args(["-s", node.bootstrap()]).output().unwrap();
     eprint!("{}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).unwrap()
@@ -27,7 +25,7 @@ fn run_json(node: &Broker, line: &str) -> Value {
 fn produce(node: &Broker, topic: &str) {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, "hello").unwrap();
-    let mut command = Command::new(env!("CARGO_BIN_EXE_corelane"));
+    let mut command = Command::new(program());
     command.args(["produce", topic, "--partition", "0", "-s", node.bootstrap()]).arg(file.path());
     let output = run_to_exit(&mut command);
     assert!(output.status.success(), "{output:?}");

@@ -10,12 +10,11 @@ use std::time::{Duration, Instant};
 
 use fastrand::Rng;
 use rdkafka::admin::{AlterConfig, ResourceSpecifier};
-
-use crate::support::admin::Admin;
-use crate::support::faults::Faults;
-use crate::support::metrics::get;
-use crate::support::records::{Record, assert_topic_contains, random_bytes, send};
-use crate::support::{Broker, run_to_exit};
+use testkit::admin::Admin;
+use testkit::faults::Faults;
+use testkit::metrics::get;
+use testkit::records::{Record, assert_topic_contains, random_bytes, send};
+use testkit::{Broker, program, run_to_exit};
 
 /// Scraped samples, keyed by name and labels as they appear in the output.
 struct Scrape(BTreeMap<String, f64>);
@@ -231,7 +230,7 @@ fn admin_port_in_use_fails_startup_and_none_disables_it() {
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap().to_string();
     let data = tempfile::tempdir().unwrap();
-    let mut command = Command::new(env!("CARGO_BIN_EXE_corelane"));
+    let mut command = Command::new(program());
     command.args(["--listen", "127.0.0.1:0", "--data"]).arg(data.path());
     let output = run_to_exit(command.args(["--set", &format!("admin.listener={address}")]));
     assert!(!output.status.success());

@@ -14,10 +14,9 @@ use std::time::Duration;
 use rdkafka::admin::{NewTopic, ResourceSpecifier, TopicReplication};
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer as _};
 use rdkafka::{Offset, TopicPartitionList};
-
-use crate::support::Broker;
-use crate::support::admin::{Admin, eventually};
-use crate::support::records::{Record, TIMEOUT, assert_same, client_config, poll, reader, send_all};
+use testkit::admin::Admin;
+use testkit::records::{Record, TIMEOUT, assert_same, client_config, poll, reader, send_all};
+use testkit::{Broker, eventually, program};
 
 const TOPIC: &str = "orders";
 const PARTITIONS: i32 = 2;
@@ -141,7 +140,7 @@ fn check_fixture(name: &str) {
     tar(&["-xzf", archive(name).to_str().unwrap(), "-C", dir.path().to_str().unwrap()]);
     let format = || std::fs::read_to_string(dir.path().join("data/format")).unwrap();
     let before = format();
-    let mut checked = Command::new(env!("CARGO_BIN_EXE_corelane"));
+    let mut checked = Command::new(program());
     let checked = checked.args(["serve", "--check", "--data"]).arg(dir.path().join("data")).output().unwrap();
     let output = String::from_utf8([checked.stdout, checked.stderr].concat()).unwrap();
     assert_eq!(output.contains("make a backup first"), name.starts_with("v1"), "{output}");
@@ -149,7 +148,7 @@ fn check_fixture(name: &str) {
     mistyped
         .args([
             "60",
-            env!("CARGO_BIN_EXE_corelane"),
+            program(),
             "--cores",
             "2",
             "--listen",

@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use testkit::Broker;
 use wire::kafka::api_versions::{ApiVersionsRequest, ApiVersionsResponse};
 use wire::kafka::batch_builder::{BatchBuilder, NewRecord, Producer};
 use wire::kafka::compression::{Codec, Decompressor, compress};
@@ -33,8 +34,6 @@ use wire::kafka::produce::{
 };
 use wire::kafka::record_batch::{BatchHeader, Batches, HEADER_LEN, set_crc};
 use wire::kafka::{Reader, Records, Request, Str, Uuid, frame};
-
-use crate::support::Broker;
 
 /// Returns the broker that the tests in this file share, each with its own topic names. The broker stops when
 /// the last reference is dropped.

@@ -1,13 +1,13 @@
 //! Tests queues with raw `ShareFetch` and `ShareAcknowledge` requests.
 //!
-//! The tests in the `as_in_kafka` module also pass against Kafka 4.4 (`BOOTSTRAP`), if that allows locks of one
+//! The tests in the `kafka_parity` module also pass against Kafka 4.4 (`BOOTSTRAP`), if that allows locks of one
 //! second.
 
-mod as_in_kafka;
 mod dead_letters;
 mod delivery;
 mod filters;
 mod groups;
+mod kafka_parity;
 mod lifecycle;
 mod metrics;
 mod sessions;
@@ -16,11 +16,9 @@ mod state_log;
 use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
+use testkit::records::TIMEOUT;
+use testkit::{Broker, eventually};
 use wire::kafka::metadata::MetadataRequest;
-
-use crate::support::Broker;
-use crate::support::admin::eventually;
-use crate::support::records::TIMEOUT;
 
 /// Returns the broker that these tests share, each with its own topics and groups. The broker stops when the
 /// last reference is dropped.

@@ -7,6 +7,8 @@ mod requests;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use testkit::Broker;
+use testkit::admin::Admin;
 use wire::kafka::alter_client_quotas::{AlterClientQuotasRequest, EntityData, EntryData, OpData};
 use wire::kafka::batch_builder::{BatchBuilder, NewRecord};
 use wire::kafka::compression::Codec;
@@ -15,9 +17,6 @@ use wire::kafka::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use wire::kafka::metadata::MetadataRequest;
 use wire::kafka::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use wire::kafka::{Float64, Records, Request, Str};
-
-use crate::support::Broker;
-use crate::support::admin::Admin;
 
 const PRODUCER_RATE: &str = "producer_byte_rate";
 const CONSUMER_RATE: &str = "consumer_byte_rate";

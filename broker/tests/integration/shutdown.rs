@@ -10,10 +10,9 @@ use rdkafka::consumer::{BaseConsumer, Consumer as _};
 use rdkafka::message::DeliveryResult;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _, ProducerContext, ThreadedProducer};
 use rdkafka::{ClientConfig, TopicPartitionList};
+use testkit::{Broker, SetOnDrop};
 use wire::kafka::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use wire::kafka::{Str, frame};
-
-use crate::support::{Broker, SetOnDrop};
 
 /// Counts acknowledged records.
 struct AckCounter(&'static AtomicUsize);

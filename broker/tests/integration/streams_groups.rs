@@ -3,16 +3,15 @@
 use std::process::Command;
 
 use rdkafka::admin::{NewTopic, TopicReplication};
+use testkit::admin::Admin;
+use testkit::client::Client;
+use testkit::{Broker, eventually, program};
 use wire::kafka::ErrorCode;
 use wire::kafka::find_coordinator::FindCoordinatorRequest;
 use wire::kafka::streams_group_heartbeat::{
     KeyValue, StatusCode, StreamsGroupHeartbeatRequest as Request, StreamsGroupHeartbeatResponse as Response,
     Subtopology, TopicInfo, Topology,
 };
-
-use crate::support::Broker;
-use crate::support::admin::{Admin, eventually};
-use crate::support::client::Client;
 
 const SETTINGS: [&str; 2] = ["group.streams.initial.rebalance.delay.ms=0", "offsets.topic.num.partitions=1"];
 
@@ -67,7 +66,7 @@ fn has_tasks(response: &Response) -> bool {
 }
 
 fn cli(broker: &Broker, arguments: &str) -> String {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_corelane"));
+    let mut command = Command::new(program());
     let output =
         command.args(arguments.split(' ')).env("CORELANE_BOOTSTRAP", broker.bootstrap()).output().unwrap();
     assert!(output.status.success(), "{arguments}: {}", String::from_utf8_lossy(&output.stderr));

@@ -7,6 +7,10 @@ mod recovery;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use testkit::Broker;
+use testkit::client::Client;
+use testkit::records::TIMEOUT;
+use testkit::share::{TOPIC_RESOURCE, code, create_topic, new_record, set_configs, unique_name};
 use wire::kafka::ErrorCode;
 use wire::kafka::batch_builder::{BatchBuilder, NewRecord};
 use wire::kafka::compression::Codec;
@@ -14,11 +18,6 @@ use wire::kafka::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData
 use wire::kafka::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use wire::kafka::record::{Record, Records};
 use wire::kafka::record_batch::{Batch, Batches};
-
-use crate::support::Broker;
-use crate::support::client::Client;
-use crate::support::records::TIMEOUT;
-use crate::support::share::{TOPIC_RESOURCE, code, create_topic, new_record, set_configs, unique_name};
 
 const DELAY_ENABLED: (&str, &str) = ("delay.enable", "true");
 /// A delay that does not end during a test.

@@ -8,6 +8,9 @@ mod reading;
 use std::time::Duration;
 
 use bytes::Bytes;
+use testkit::Broker;
+use testkit::client::Client;
+use testkit::share::{build_batch, code, create_topic, new_record};
 use wire::kafka::batch_builder::NewRecord;
 use wire::kafka::compression::Codec;
 use wire::kafka::create_topics::{
@@ -20,10 +23,6 @@ use wire::kafka::produce::{
 use wire::kafka::record::Records;
 use wire::kafka::record_batch::Batches;
 use wire::kafka::{ErrorCode, Uuid};
-
-use crate::support::Broker;
-use crate::support::client::Client;
-use crate::support::share::{build_batch, code, create_topic, new_record};
 
 const SOURCE: &str = "orders";
 const VIEW: &str = "paid";

@@ -2,10 +2,6 @@
 //!
 //! Directories on one simulated device stand in for the disks. `DISK_SEEDS` sets the number of seeds, and `SEED`
 //! selects one.
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests should panic on unexpected errors")]
-
-#[allow(dead_code, reason = "the other simulations use the rest")]
-mod client;
 
 use std::cell::RefCell;
 use std::net::SocketAddr;
@@ -28,7 +24,7 @@ use wire::kafka::produce::{PartitionProduceData, ProduceRequest, TopicProduceDat
 use wire::kafka::record_batch::Batches;
 use wire::kafka::{Records, record};
 
-use client::Client;
+use crate::client::Client;
 
 const TOPIC: &str = "orders";
 const PARTITIONS: i32 = 6;

@@ -1,18 +1,12 @@
 //! Checks that the simulator can fail: each injected bug must be detected within a bounded number of seeds.
 //!
-//! Run it with `cargo test --profile sim -p broker --test injected_bugs -- --skip sim::`.
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests should panic on unexpected errors")]
-
-// The simulator itself. Its modules refer to each other through the crate root.
-#[path = "main.rs"]
-mod sim;
+//! Run it with `cargo test --profile sim -p broker --test sim injected_bugs::`.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use reactor::injected_bugs::InjectedBug;
 
-#[allow(clippy::wildcard_imports, reason = "makes the simulator's root items available as `crate::*`")]
-use sim::*;
+use crate::{env_number, replicated, run};
 
 /// Number of seeds within which an injected bug must be detected.
 const MAX_SEEDS_PER_BUG: u64 = 200;

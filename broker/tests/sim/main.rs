@@ -11,17 +11,22 @@
 //!   Add `RUST_LOG=info` to see the broker's log.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests should panic on unexpected errors")]
 
-pub(crate) mod checkers;
-pub(crate) mod client;
-pub(crate) mod cluster;
-pub(crate) mod history;
-pub(crate) mod nodes;
+mod checkers;
+mod client;
+mod cluster;
+mod disks;
+mod history;
+mod injected_bugs;
+mod model_check;
+mod nodes;
 mod other_protocol;
-pub(crate) mod plan;
-pub(crate) mod replicated;
-pub(crate) mod run;
-pub(crate) mod scenarios;
-pub(crate) mod workload;
+mod plan;
+mod regression_seeds;
+mod remote;
+mod replicated;
+mod run;
+mod scenarios;
+mod workload;
 
 use std::time::SystemTime;
 

@@ -2,18 +2,8 @@
 //!
 //! What a seed does changes with the plan and the workload, so these may no longer reproduce their bugs.
 //! [`scenarios`](crate::scenarios) recreates the same situations deliberately.
-//!
-//! This is the part of the simulator that `cargo test` runs by default. It is built without the test harness,
-//! which leaves out the simulator's other tests.
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests should panic on unexpected errors")]
 
-// The simulator itself. Its modules refer to each other through the crate root.
-#[allow(dead_code, unused_imports, reason = "its tests are not part of this binary")]
-#[path = "main.rs"]
-mod sim;
-
-#[allow(clippy::wildcard_imports, reason = "makes the simulator's root items available as `crate::*`")]
-use sim::*;
+use crate::{replicated, run};
 
 const SEEDS: [(u64, &str); 5] = [
     (
@@ -50,42 +40,38 @@ const AMQP_SEEDS: [u64; 2] = [1, 2];
 /// Seeds of the MQTT workload, for one node and for three.
 const MQTT_SEEDS: [u64; 2] = [1, 2];
 
-fn main() {
-    // Follow the harness in running nothing if the command line filters for other tests.
-    let mut filters = std::env::args().skip(1).filter(|argument| !argument.starts_with('-')).peekable();
-    if filters.peek().is_some() && !filters.any(|filter| "regression_seeds".contains(&filter)) {
-        return;
+#[test]
+fn seeds_that_found_bugs_pass() {
+    for (seed, description) in SEEDS {
+        println!("seed {seed}: {description}");
+        run::run(seed, None);
     }
-    std::thread::scope(|scope| {
-        for (seed, description) in SEEDS {
-            scope.spawn(move || {
-                run::run(seed, None);
-                println!("seed {seed} passes: {description}");
-            });
-        }
-        for seed in QUEUE_SEEDS {
-            scope.spawn(move || {
-                replicated::queues::run(seed, None);
-                println!("queue seed {seed} passes");
-            });
-        }
-        for seed in HIDDEN_RECORD_SEEDS {
-            scope.spawn(move || {
-                replicated::hidden_records::run(seed, None);
-                println!("hidden record seed {seed} passes");
-            });
-        }
-        for seed in MQTT_SEEDS {
-            scope.spawn(move || {
-                replicated::mqtt::run(seed, None);
-                println!("MQTT seed {seed} passes");
-            });
-        }
-        for seed in AMQP_SEEDS {
-            scope.spawn(move || {
-                replicated::amqp::run(seed, None);
-                println!("AMQP seed {seed} passes");
-            });
-        }
-    });
+}
+
+#[test]
+fn queue_seeds_pass() {
+    for seed in QUEUE_SEEDS {
+        replicated::queues::run(seed, None);
+    }
+}
+
+#[test]
+fn hidden_record_seeds_pass() {
+    for seed in HIDDEN_RECORD_SEEDS {
+        replicated::hidden_records::run(seed, None);
+    }
+}
+
+#[test]
+fn amqp_seeds_pass() {
+    for seed in AMQP_SEEDS {
+        replicated::amqp::run(seed, None);
+    }
+}
+
+#[test]
+fn mqtt_seeds_pass() {
+    for seed in MQTT_SEEDS {
+        replicated::mqtt::run(seed, None);
+    }
 }

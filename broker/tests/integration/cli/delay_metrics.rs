@@ -1,9 +1,9 @@
 //! The metrics of delayed records, half messages, deduplication and filtered reads, for records from the CLI.
 
+use testkit::{Broker, eventually, metrics};
+
 use super::Client as _;
 use super::queues::{Shell as _, words};
-use crate::support::admin::eventually;
-use crate::support::{Broker, metrics};
 
 /// Returns the value of a topic's series, or `None` if the node does not export it.
 fn topic_value(broker: &Broker, name: &str, topic: &str) -> Option<f64> {

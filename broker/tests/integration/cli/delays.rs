@@ -3,11 +3,11 @@
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
+use testkit::Broker;
+use testkit::records::now_ms;
 
 use super::Client as _;
 use super::queues::{Shell as _, words};
-use crate::support::Broker;
-use crate::support::records::now_ms;
 
 #[test]
 fn delayed_records_are_delivered_later_and_canceled_by_their_printed_ids() {

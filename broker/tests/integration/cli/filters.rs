@@ -1,10 +1,10 @@
 //! Tests of the `--filter` option of `consume`, `search`, `queue create` and `redrive`.
 
 use serde_json::{Value, json};
+use testkit::Broker;
 
 use super::Client as _;
 use super::queues::{Shell as _, words};
-use crate::support::Broker;
 
 /// Starts a broker with the topic `orders`, whose values are `0` to `5`. The even ones have the tag `paid`.
 fn start_with_orders() -> Broker {

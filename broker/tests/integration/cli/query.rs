@@ -4,16 +4,16 @@ use std::collections::BTreeSet;
 
 use rdkafka::producer::Producer as _;
 use serde_json::{Value, json};
+use testkit::client::Client;
+use testkit::records::{self, Record, TIMEOUT};
+use testkit::share::code;
+use testkit::{Broker, free_port};
 use wire::kafka::api_versions::{ApiVersionsRequest, CORELANE_CLIENT_NAME};
 use wire::kafka::query_records::{QueryPartition, QueryRecordsRequest};
 use wire::kafka::{ApiKey, ErrorCode};
 
 use super::Client as _;
 use super::queues::{Shell, words};
-use crate::support::client::Client;
-use crate::support::records::{self, Record, TIMEOUT};
-use crate::support::share::code;
-use crate::support::{Broker, free_port};
 
 const START_MS: i64 = 1_700_000_000_000;
 

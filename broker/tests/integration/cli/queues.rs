@@ -4,10 +4,9 @@ use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Stdio};
 
 use serde_json::{Value, json};
+use testkit::{Broker, eventually, program};
 
-use super::{BackgroundCommand, Client, PROGRAM};
-use crate::support::Broker;
-use crate::support::admin::eventually;
+use super::{BackgroundCommand, Client};
 
 /// Runs command lines whose words are separated by spaces.
 pub(super) trait Shell: Client {
@@ -120,7 +119,7 @@ fn expired_locks_are_logged_and_described() {
     broker.produce("orders", &format!("k:{}\n", "x".repeat(100_000)));
     broker.text("queue create workers --topic orders --lock-duration 1s");
     assert_eq!(broker.json("queue describe workers")["problems"], json!([]));
-    let mut command = Command::new(PROGRAM);
+    let mut command = Command::new(program());
     command.args(words("consume orders --share-group workers -s")).arg(broker.bootstrap());
     let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
     broker.await_figure("expired_locks", 1);
@@ -191,7 +190,7 @@ fn closed_pipe_leaves_the_group_and_releases_unwritten_records() {
     // Each record is larger than a pipe's buffer, so the second cannot be written completely.
     broker.produce("orders", &format!("k:{}\n", "x".repeat(100_000)).repeat(4));
     broker.text("queue create workers --topic orders");
-    let mut command = Command::new(PROGRAM);
+    let mut command = Command::new(program());
     command.args(words("consume orders --share-group workers -s")).arg(broker.bootstrap());
     let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
     BufReader::new(child.stdout.take().unwrap()).read_line(&mut String::new()).unwrap();
@@ -226,6 +225,7 @@ fn describe_explains_waiting_dead_letters_and_names_the_blocking_key() {
             && described.contains("until the record at offset 1 with key \"hot\" is accepted")
     });
     broker.assert_fails("queue dead-letters workers", 1, "1 dead letter waiting");
-    let listed = Command::new(PROGRAM).args(words("queue list -s")).arg(broker.bootstrap()).output().unwrap();
+    let listed =
+        Command::new(program()).args(words("queue list -s")).arg(broker.bootstrap()).output().unwrap();
     assert!(String::from_utf8_lossy(&listed.stderr).contains("1 dead letter waiting"));
 }

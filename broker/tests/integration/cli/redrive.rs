@@ -4,11 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
+use testkit::{Broker, eventually};
 
 use super::queues::{Shell as _, numbered, words};
 use super::{BackgroundCommand, Client as _};
-use crate::support::Broker;
-use crate::support::admin::eventually;
 
 /// Returns the committed records of a topic, in the given format and in offset order within each partition.
 fn committed(broker: &Broker, topic: &str, format: &str) -> Vec<String> {

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use testkit::metrics;
+use testkit::records::now_ms;
+use testkit::share::{GROUP_RESOURCE, try_set_configs};
 use wire::kafka::create_acls::{AclCreation, CreateAclsRequest};
 
 use super::*;
-use crate::support::metrics;
-use crate::support::records::now_ms;
-use crate::support::share::{GROUP_RESOURCE, try_set_configs};
 
 const CHECKS_METRIC: &str = "corelane_half_checks_total";
 const ROLLBACKS_METRIC: &str = "corelane_half_unanswered_rollbacks_total";

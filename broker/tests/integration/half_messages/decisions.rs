@@ -2,9 +2,9 @@
 
 use rdkafka::error::RDKafkaErrorCode;
 use rdkafka::producer::Producer as _;
+use testkit::records::{Record, TIMEOUT, producer, send_with};
 
 use super::*;
-use crate::support::records::{Record, TIMEOUT, producer, send_with};
 
 #[test]
 fn first_decision_wins_across_a_restart() {

@@ -1,9 +1,9 @@
 //! Commands that name their record by its message ID.
 
 use rdkafka::admin::{NewTopic, TopicReplication};
+use testkit::admin::Admin;
 
 use super::*;
-use crate::support::admin::Admin;
 
 const DELAY_ENABLED: (&str, &str) = ("delay.enable", "true");
 

@@ -3,11 +3,11 @@
 use std::process::Command;
 
 use rdkafka::admin::{NewTopic, TopicReplication};
+use testkit::admin::Admin;
+use testkit::records::TIMEOUT;
+use testkit::{program, run_to_exit};
 
 use super::*;
-use crate::support::admin::Admin;
-use crate::support::records::TIMEOUT;
-use crate::support::run_to_exit;
 
 /// Checks lookups in a log that [`fill`] has written with the prefix `k`, and that now has `offsets`.
 #[track_caller]
@@ -116,7 +116,7 @@ fn backup_leaves_the_index_out_and_topic_deletion_removes_it() {
     await_runs(&broker, 1);
     let (data, backup) = (broker.data_dir(), tempfile::tempdir().unwrap());
     let run_backup = |action: &str| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_corelane"));
+        let mut command = Command::new(program());
         command.args(["backup", action]).arg(backup.path().join("backup")).arg("--data").arg(&data);
         let output = run_to_exit(&mut command);
         assert!(output.status.success(), "{output:?}");
@@ -184,7 +184,7 @@ fn follower_has_an_index_and_a_truncated_replica_rebuilds_its_own() {
     third.stop();
     second.restart();
     eventually("the stale replica is elected", || {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_corelane"));
+        let mut command = Command::new(program());
         let output =
             run_to_exit(command.args(["cluster", "elect-unclean", "--yes", "-s", first.bootstrap()]));
         String::from_utf8_lossy(&output.stdout).contains("elected a leader for 1 partition")

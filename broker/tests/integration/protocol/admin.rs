@@ -4,6 +4,7 @@
 use std::fmt::Debug;
 
 use bytes::Bytes;
+use testkit::eventually;
 use wire::kafka::add_raft_voter::AddRaftVoterRequest;
 use wire::kafka::alter_partition_reassignments::{
     AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
@@ -44,7 +45,6 @@ use wire::kafka::update_features::UpdateFeaturesRequest;
 use wire::kafka::{Message, Reader, Request, Str};
 
 use super::{Client, build, produce_request};
-use crate::support::admin::eventually;
 
 const TOPIC: &str = "golden-admin";
 /// The timestamp of the records that [`build`] creates.

@@ -1,5 +1,6 @@
 //! Tests dynamic broker and group configuration.
 
+use testkit::eventually;
 use wire::kafka::batch_builder::{BatchBuilder, Producer};
 use wire::kafka::compression::Codec;
 use wire::kafka::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResult};
@@ -10,7 +11,6 @@ use wire::kafka::incremental_alter_configs::{
 use wire::kafka::list_config_resources::ListConfigResourcesRequest;
 
 use super::{Client, batch, build};
-use crate::support::admin::eventually;
 
 const TOPIC: i8 = 2;
 const BROKER: i8 = 4;

@@ -1,8 +1,8 @@
 //! Tests of consecutive fetches that span several shards, and so reuse subscriptions.
 
+use testkit::{eventually, metrics};
+
 use super::*;
-use crate::support::admin::eventually;
-use crate::support::metrics;
 
 const TOPIC: &str = "tailed";
 const PARTITIONS: usize = 6;

@@ -1,12 +1,12 @@
 //! The transfer of rejected, failing and expired records to a dead-letter topic.
 
+use testkit::eventually;
+use testkit::share::*;
 use wire::kafka::ErrorCode;
 use wire::kafka::batch_builder::NewRecord;
 use wire::kafka::compression::Codec;
 
 use super::shared_broker;
-use crate::support::admin::eventually;
-use crate::support::share::*;
 
 const TOPIC: &str = "errors.deadletterqueue.topic.name";
 pub(super) const COPY: (&str, &str) = ("errors.deadletterqueue.copy.record.enable", "true");

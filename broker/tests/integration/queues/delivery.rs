@@ -3,16 +3,15 @@
 use std::time::{Duration, Instant};
 
 use rdkafka::producer::Producer as _;
+use testkit::records::{self, Record, TIMEOUT, now_ms};
+use testkit::share::*;
+use testkit::{Broker, eventually, metrics};
 use wire::kafka::ErrorCode;
 use wire::kafka::batch_builder::NewRecord;
 use wire::kafka::compression::Codec;
 use wire::kafka::share_fetch::ShareFetchRequest;
 
 use super::{attempt, shared_broker};
-use crate::support::admin::eventually;
-use crate::support::records::{self, Record, TIMEOUT, now_ms};
-use crate::support::share::*;
-use crate::support::{Broker, metrics};
 
 fn keyed(key: &str) -> NewRecord<'_> {
     NewRecord { key: Some(key.as_bytes()), ..new_record(b"job") }

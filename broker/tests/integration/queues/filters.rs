@@ -2,15 +2,15 @@
 
 use bytes::Bytes;
 use rdkafka::producer::Producer as _;
+use testkit::eventually;
+use testkit::records::{self, Record, TIMEOUT, now_ms};
+use testkit::share::*;
 use wire::kafka::ErrorCode;
 use wire::kafka::batch_builder::NewRecord;
 use wire::kafka::compression::Codec;
 
 use super::dead_letters::{COPY, ENABLE, create_target};
 use super::{shared_broker, start_cluster};
-use crate::support::admin::eventually;
-use crate::support::records::{self, Record, TIMEOUT, now_ms};
-use crate::support::share::*;
 
 const FILTER: &str = "share.filter";
 

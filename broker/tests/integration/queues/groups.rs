@@ -4,6 +4,10 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use testkit::client::Client;
+use testkit::records::TIMEOUT;
+use testkit::share::*;
+use testkit::{Broker, eventually};
 use wire::kafka::ErrorCode;
 use wire::kafka::alter_share_group_offsets::{
     AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsRequestPartition,
@@ -21,11 +25,6 @@ use wire::kafka::share_group_describe::ShareGroupDescribeRequest;
 use wire::kafka::share_group_heartbeat::{ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse};
 
 use super::{attempt, shared_broker};
-use crate::support::Broker;
-use crate::support::admin::eventually;
-use crate::support::client::Client;
-use crate::support::records::TIMEOUT;
-use crate::support::share::*;
 
 /// Creates a topic, and returns a group that does not exist yet.
 fn new_group(broker: &Broker, partitions: i32) -> ShareGroup {

@@ -1,5 +1,10 @@
 //! Queues through restarts, failovers, resets and the deletion of records, topics and groups.
 
+use testkit::admin::Admin;
+use testkit::client::Client;
+use testkit::records::TIMEOUT;
+use testkit::share::*;
+use testkit::{Broker, eventually};
 use wire::kafka::ErrorCode;
 use wire::kafka::alter_share_group_offsets::{
     AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsRequestPartition, AlterShareGroupOffsetsRequestTopic,
@@ -10,11 +15,6 @@ use wire::kafka::delete_groups::DeleteGroupsRequest;
 use wire::kafka::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 
 use super::{attempt, shared_broker, start_cluster};
-use crate::support::Broker;
-use crate::support::admin::{Admin, eventually};
-use crate::support::client::Client;
-use crate::support::records::TIMEOUT;
-use crate::support::share::*;
 
 fn log_start_offset(group: &ShareGroup) -> i64 {
     let partitions = vec![ListOffsetsPartition { timestamp: -2, ..Default::default() }];

@@ -3,18 +3,16 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use testkit::client::Client;
+use testkit::records::{TIMEOUT, now_ms};
+use testkit::share::*;
+use testkit::{Broker, eventually, metrics};
 use wire::kafka::ErrorCode;
 use wire::kafka::alter_share_group_offsets::{
     AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsRequestPartition, AlterShareGroupOffsetsRequestTopic,
 };
 use wire::kafka::batch_builder::NewRecord;
 use wire::kafka::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
-
-use crate::support::admin::eventually;
-use crate::support::client::Client;
-use crate::support::records::{TIMEOUT, now_ms};
-use crate::support::share::*;
-use crate::support::{Broker, metrics};
 
 const DEAD_LETTER_TOPIC: &str = "errors.deadletterqueue.topic.name";
 

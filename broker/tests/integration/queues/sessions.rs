@@ -4,16 +4,15 @@ use std::collections::BTreeSet;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use testkit::client::Client;
+use testkit::records::TIMEOUT;
+use testkit::share::*;
+use testkit::{Broker, eventually, metrics};
 use wire::kafka::alter_client_quotas::{AlterClientQuotasRequest, EntityData, EntryData, OpData};
 use wire::kafka::create_acls::{AclCreation, CreateAclsRequest};
 use wire::kafka::{ErrorCode, Float64};
 
 use super::{attempt, shared_broker, start_cluster};
-use crate::support::admin::eventually;
-use crate::support::client::Client;
-use crate::support::records::TIMEOUT;
-use crate::support::share::*;
-use crate::support::{Broker, metrics};
 
 fn await_waiting(group: &ShareGroup, fetches: i32) {
     eventually("the fetches wait", || group.stats().waiting_consumers == fetches);

@@ -4,6 +4,10 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use rdkafka::admin::{NewTopic, TopicReplication};
+use testkit::admin::Admin;
+use testkit::client::Client;
+use testkit::share::*;
+use testkit::{Broker, eventually, program, run_to_exit};
 use wire::kafka::ErrorCode;
 use wire::kafka::batch_builder::NewRecord;
 use wire::kafka::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
@@ -11,10 +15,6 @@ use wire::kafka::metadata::{MetadataRequest, MetadataRequestTopic};
 use wire::kafka::record_batch::TimestampType;
 
 use super::shared_broker;
-use crate::support::admin::{Admin, eventually};
-use crate::support::client::Client;
-use crate::support::share::*;
-use crate::support::{Broker, run_to_exit};
 
 const STATE_TOPIC: &str = "__share_group_state";
 const COPY: (&str, &str) = ("errors.deadletterqueue.copy.record.enable", "true");
@@ -64,7 +64,7 @@ fn restored_backup_has_the_acknowledgements_from_before_it() {
     group.produce(0, 4);
     let (data, backup) = (broker.data_dir(), tempfile::tempdir().unwrap());
     let run_backup = |action: &str| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_corelane"));
+        let mut command = Command::new(program());
         command.args(["backup", action]).arg(backup.path().join("backup")).arg("--data").arg(&data);
         let output = run_to_exit(&mut command);
         assert!(output.status.success(), "{output:?}");

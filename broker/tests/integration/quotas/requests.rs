@@ -4,6 +4,8 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use testkit::admin::Admin;
+use testkit::{Broker, eventually, metrics, program, run_to_exit};
 use wire::kafka::api_versions::ApiVersionsRequest;
 use wire::kafka::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
 use wire::kafka::create_topics::{CreatableTopic, CreateTopicsRequest};
@@ -14,8 +16,6 @@ use wire::kafka::metadata::{MetadataRequest, MetadataRequestTopic};
 use wire::kafka::{ErrorCode, Str};
 
 use super::{Client, PRODUCER_RATE, fetch};
-use crate::support::admin::{Admin, eventually};
-use crate::support::{Broker, metrics, run_to_exit};
 
 const REQUEST_PERCENTAGE: &str = "request_percentage";
 const MUTATION_RATE: &str = "controller_mutation_rate";
@@ -27,7 +27,7 @@ const TINY_RATE: f64 = 0.01;
 
 /// Runs `corelane` against `broker`. Returns whether it succeeded, and its combined output.
 fn cli(broker: &Broker, args: &str) -> (bool, String) {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_corelane"));
+    let mut command = Command::new(program());
     let output = run_to_exit(command.args(args.split(' ')).args(["-s", broker.bootstrap()]));
     (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
 }

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use testkit::Broker;
+use testkit::records::now_ms;
+use testkit::share::{build_batch, new_record};
 use wire::kafka::batch_builder::{BatchBuilder, NewRecord, Producer};
 use wire::kafka::compression::Codec;
 
 use super::{DELAY_ENABLED, Topic, records};
-use crate::support::Broker;
-use crate::support::records::now_ms;
-use crate::support::share::{build_batch, new_record};
 
 const ONE_HOUR: (&str, &str) = ("dedup.window.ms", "3600000");
 

@@ -3,16 +3,16 @@
 use std::time::{Duration, Instant};
 
 use rdkafka::producer::Producer as _;
+use testkit::admin::Admin;
+use testkit::records::{self as client, Record, TIMEOUT, now_ms};
+use testkit::share::{ACCEPT, ShareGroup, TOPIC_RESOURCE, try_set_configs};
+use testkit::{Broker, eventually};
 use wire::kafka::ErrorCode;
 use wire::kafka::batch_builder::{BatchBuilder, Producer};
 use wire::kafka::compression::Codec;
 use wire::kafka::record_batch::{HEADER_LEN, set_crc};
 
 use super::{DELAY_ENABLED, NEXT_HOUR, Topic, batches, records};
-use crate::support::Broker;
-use crate::support::admin::{Admin, eventually};
-use crate::support::records::{self as client, Record, TIMEOUT, now_ms};
-use crate::support::share::{ACCEPT, ShareGroup, TOPIC_RESOURCE, try_set_configs};
 
 #[test]
 fn records_arrive_once_in_the_order_of_their_due_times_in_every_codec() {

@@ -3,14 +3,13 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use testkit::records::now_ms;
+use testkit::{Broker, eventually};
 use wire::kafka::ErrorCode;
 use wire::kafka::batch_builder::BatchBuilder;
 use wire::kafka::compression::Codec;
 
 use super::{DELAY_ENABLED, NEXT_HOUR, Topic, records};
-use crate::support::Broker;
-use crate::support::admin::eventually;
-use crate::support::records::now_ms;
 
 /// Returns the files of the timer index of a topic whose names end with `suffix`.
 fn index_files(broker: &Broker, topic: &Topic, suffix: &str) -> Vec<PathBuf> {

@@ -2,6 +2,8 @@
 
 use std::process::Command;
 
+use testkit::share::{ShareGroup, set_configs, try_set_configs};
+use testkit::{program, run_to_exit};
 use wire::kafka::add_partitions_to_txn::{AddPartitionsToTxnRequest, AddPartitionsToTxnTopic};
 use wire::kafka::alter_partition_reassignments::{
     AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
@@ -13,14 +15,10 @@ use wire::kafka::elect_leaders::{ElectLeadersRequest, TopicPartitions};
 use wire::kafka::share_group_heartbeat::ShareGroupHeartbeatRequest;
 
 use super::*;
-use crate::support::run_to_exit;
-use crate::support::share::{ShareGroup, set_configs, try_set_configs};
 
 /// Runs a command, and returns its standard output or, if it fails, its standard error.
 pub(super) fn corelane(broker: &Broker, arguments: &[&str]) -> Result<String, String> {
-    let output = run_to_exit(
-        Command::new(env!("CARGO_BIN_EXE_corelane")).args(arguments).args(["-s", broker.bootstrap()]),
-    );
+    let output = run_to_exit(Command::new(program()).args(arguments).args(["-s", broker.bootstrap()]));
     let text = |bytes| String::from_utf8(bytes).unwrap();
     if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
 }

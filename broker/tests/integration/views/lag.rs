@@ -1,13 +1,12 @@
 //! How consumers get past the records that they cannot see, and how those records count as lag.
 
 use rdkafka::producer::Producer as _;
+use testkit::records::{Record, TIMEOUT, producer, send_with};
+use testkit::{eventually, metrics};
 use wire::kafka::marker::TransactionResult;
 
 use super::admin::corelane;
 use super::*;
-use crate::support::admin::eventually;
-use crate::support::metrics;
-use crate::support::records::{Record, TIMEOUT, producer, send_with};
 
 #[test]
 fn filler_is_a_commit_marker_that_old_clients_do_not_get() {

@@ -1,8 +1,8 @@
 //! The memory of filtered reads, which copy their records.
 
+use testkit::{eventually, metrics};
+
 use super::*;
-use crate::support::admin::eventually;
-use crate::support::metrics;
 
 const PARTITIONS: usize = 8;
 const BATCHES_PER_PARTITION: usize = 16;

@@ -5,6 +5,9 @@ use std::time::Instant;
 
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer as _};
 use rdkafka::producer::Producer as _;
+use testkit::records::{Record, TIMEOUT, client_config, poll, producer, send_with};
+use testkit::share::{set_configs, try_set_configs};
+use testkit::{eventually, metrics};
 use wire::kafka::create_acls::{AclCreation, CreateAclsRequest};
 use wire::kafka::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
 use wire::kafka::describe_topic_partitions::{DescribeTopicPartitionsRequest, TopicRequest};
@@ -18,10 +21,6 @@ use wire::kafka::offset_for_leader_epoch::{
 };
 
 use super::*;
-use crate::support::admin::eventually;
-use crate::support::metrics;
-use crate::support::records::{Record, TIMEOUT, client_config, poll, producer, send_with};
-use crate::support::share::{set_configs, try_set_configs};
 
 fn await_parked_fetch(broker: &Broker) {
     metrics::wait_for(broker, "corelane_fetches_parked", 1.0);
@@ -207,7 +206,7 @@ fn read_committed_consumer_sees_only_committed_matching_records() {
             producer.abort_transaction(TIMEOUT).unwrap();
         }
     }
-    assert_eq!(poll(&crate::support::records::reader(broker.bootstrap(), VIEW, 1), 3), expected);
+    assert_eq!(poll(&testkit::records::reader(broker.bootstrap(), VIEW, 1), 3), expected);
 }
 
 #[test]
@@ -244,7 +243,7 @@ fn readers_need_permission_on_the_view_and_creators_on_the_source() {
         [0]
     );
     assert_eq!(code(fetch(&broker, SOURCE, 0).error_code), denied);
-    assert_eq!(poll_positions(&crate::support::records::reader(broker.bootstrap(), VIEW, 1), 1), [(0, 0)]);
+    assert_eq!(poll_positions(&testkit::records::reader(broker.bootstrap(), VIEW, 1), 1), [(0, 0)]);
 
     let everything = ("view.filter", "tag IS NOT NULL");
     let created = try_create(&broker, new_topic("all", &[("view.source", SOURCE), everything]));
@@ -291,10 +290,10 @@ fn view_of_half_checks_shows_one_groups_check_backs() {
 fn fetch_below_the_log_start_of_a_view_continues_there() {
     let (broker, _) = start(1, &[]);
     produce(&broker, 0, &["paid", "new", "new", "paid"]);
-    crate::support::admin::Admin::new(&broker).delete_records(SOURCE, 0, 2).unwrap();
+    testkit::admin::Admin::new(&broker).delete_records(SOURCE, 0, 2).unwrap();
     assert_eq!(offsets(&fetch(&broker, VIEW, 1)), [3]);
     assert_eq!(code(fetch(&broker, SOURCE, 1).error_code), ErrorCode::OffsetOutOfRange);
-    crate::support::admin::Admin::new(&broker).delete_records(SOURCE, 0, 4).unwrap();
+    testkit::admin::Admin::new(&broker).delete_records(SOURCE, 0, 4).unwrap();
     let ends: Vec<_> = batches(&fetch(&broker, VIEW, 1)).map(|batch| batch.header.next_offset()).collect();
     assert_eq!(ends, [4], "a filler moves the consumer to the end of an empty log");
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use broker_bucket::{Fate, Faults, Operation};
 use reactor::sim::Link;
 
-use crate::world::{Cluster, SECOND, World};
+use super::world::{Cluster, SECOND, World};
 
 /// The longest time after which a bucket call takes effect.
 pub(crate) const BUCKET_DELAY_MAX: Duration = Duration::from_secs(2);

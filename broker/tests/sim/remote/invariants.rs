@@ -11,8 +11,8 @@ use broker_metadata::records::remote::{ClaimId, RemotePointer};
 use broker_shard::partition::Partition;
 use broker_shard::shard::Shard;
 
-use crate::ledger::{PARTITIONS, TOPIC};
-use crate::world::Cluster;
+use super::ledger::{PARTITIONS, TOPIC};
+use super::world::Cluster;
 
 /// The state that the checks keep across crashes.
 #[derive(Default)]

@@ -9,9 +9,9 @@ use broker_controller::recovery;
 use reactor::sim::Link;
 use serde_json::{Value, json};
 
-use crate::faults::BUCKET_DELAY_MAX;
-use crate::ledger::{Dump, Ledger, Outcome, PARTITIONS, TOPIC};
-use crate::world::{Cluster, SECOND, World};
+use super::faults::BUCKET_DELAY_MAX;
+use super::ledger::{Dump, Ledger, Outcome, PARTITIONS, TOPIC};
+use super::world::{Cluster, SECOND, World};
 
 const TIERED: [(&str, &str); 3] =
     [("remote.storage.enable", "true"), ("local.retention.ms", "100"), ("segment.ms", "300")];

@@ -22,9 +22,9 @@ use wire::kafka::record::ControlRecord;
 use wire::kafka::record_batch::Batches;
 use wire::kafka::{ErrorCode, Records, Request, Str, record};
 
+use super::ledger::{Dump, Outcome, PARTITIONS, TOPIC};
+use super::world::{Cluster, SECOND, World};
 use crate::client::Client;
-use crate::ledger::{Dump, Outcome, PARTITIONS, TOPIC};
-use crate::world::{Cluster, SECOND, World};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(1_500);
 const RETRY_DELAY: Duration = Duration::from_millis(60);

@@ -14,8 +14,8 @@ use reactor::sim::{MachineId, Options, Random, Simulation};
 use storage::limits::{SEGMENT_OPEN_MS_MIN, SEGMENT_ROLL_BYTES_MIN};
 use tracing_subscriber::EnvFilter;
 
-use crate::invariants::Observed;
-use crate::ledger::Ledger;
+use super::invariants::Observed;
+use super::ledger::Ledger;
 
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
 /// The time allowed for a step that must finish because there are no faults.

@@ -7,12 +7,12 @@ use std::time::Duration;
 use bytes::BytesMut;
 use reactor::TcpStream;
 use reactor::sim::Random;
+use testkit::mqtt_packet::{
+    CONNACK, DUP, PINGREQ, PINGRESP, PUBACK, PUBCOMP, PUBREC, PUBREL, Packet, QOS_2, SUBACK,
+};
 
 use super::super::faults::mqtt_address;
 use super::super::harness::RunPlan as _;
-use super::packet::{
-    CONNACK, DUP, PINGREQ, PINGRESP, PUBACK, PUBCOMP, PUBREC, PUBREL, Packet, QOS_2, SUBACK,
-};
 use super::{PUBLISHERS, Workload};
 use crate::client::Disconnected;
 use crate::workload::pause;

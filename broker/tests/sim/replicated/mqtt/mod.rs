@@ -11,15 +11,13 @@
 //!   faults and the brokers' logs, or `RUST_LOG=info,sim::replicated::mqtt=debug` to see every packet too.
 
 mod clients;
-#[path = "../../../support/mqtt_packet.rs"]
-mod packet;
 
 use futures_util::FutureExt as _;
 use reactor::injected_bugs::InjectedBug;
 use reactor::sim::Simulation;
+use testkit::mqtt_packet::{QOS_1, QOS_2, RETAIN};
 
 use self::clients::Device;
-use self::packet::{QOS_1, QOS_2, RETAIN};
 use super::fault_injector::FaultProfile;
 use super::faults::NodeOptions;
 use super::harness::{self, RunPlan};

@@ -1,0 +1,149 @@
+//! Tests of what a new node or cluster makes of its configuration: Kafka's quorum settings, config providers,
+//! the bootstrap user and the replication defaults.
+
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use testkit::{Broker, eventually, free_port, program};
+use wire::kafka::api_versions::ApiVersionsRequest;
+
+/// Runs a CLI command against `node`. Returns its standard output, or its standard error if it fails.
+fn cli(node: &Broker, command: &str) -> Result<String, String> {
+    let output = Command::new(program())
+        .args(command.split(' '))
+        .env("CORELANE_BOOTSTRAP", node.bootstrap())
+        .output()
+        .unwrap();
+    let text = |bytes| String::from_utf8(bytes).unwrap();
+    if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
+}
+
+/// Returns the value that `DescribeConfigs` reports. `target` holds the arguments of `corelane config get`.
+fn described(node: &Broker, target: &str) -> String {
+    let table = cli(node, &format!("config get {target}")).unwrap();
+    table.lines().last().unwrap().split_whitespace().nth(1).unwrap().to_owned()
+}
+
+fn launch(port: u16, env: &[(&'static str, &Path)], settings: &[String]) -> Broker {
+    let settings: Vec<&str> = settings.iter().map(String::as_str).chain(["cores=1"]).collect();
+    Broker::launch(port, None, env, &settings)
+}
+
+#[test]
+fn kraft_configuration_forms_one_cluster_with_safe_defaults() {
+    let ports = [0; 3].map(|_| free_port());
+    let voters: Vec<_> =
+        ports.iter().zip(5..).map(|(port, id)| format!("{id}@127.0.0.1:{}", port + 1)).collect();
+    let mut nodes = [0, 1, 2].map(|index| {
+        let port = ports[index];
+        let settings = [
+            format!("node.id={}", index + 5),
+            "process.roles=broker,controller".to_owned(),
+            format!("controller.quorum.voters={}", voters.join(",")),
+            "controller.listener.names=CONTROLLER".to_owned(),
+            format!("listeners=CONTROLLER://127.0.0.1:{},PLAINTEXT://127.0.0.1:{port}", port + 1),
+            "offsets.topic.num.partitions=1".to_owned(),
+        ];
+        launch(port, &[], &settings)
+    });
+    nodes.iter().for_each(Broker::wait_ready);
+    cli(&nodes[0], "cluster wait").unwrap();
+
+    let controller = format!("127.0.0.1:{}", ports[0] + 1);
+    let mut client = wire_client::Client::connect(&controller, "test", Duration::from_secs(10)).unwrap();
+    assert!(
+        client.call(0, &ApiVersionsRequest::default()).is_err(),
+        "the controller listener served a client"
+    );
+
+    for command in ["three", "two --replicas 2", "one --replicas 1", "__consumer_offsets"] {
+        cli(&nodes[0], &format!("topic create {command}")).unwrap();
+    }
+    assert_eq!(described(&nodes[0], "default.replication.factor"), "3");
+    assert_eq!(described(&nodes[0], "min.insync.replicas"), "2");
+    let min_isr = |node: &Broker| {
+        ["three", "two", "one", "__consumer_offsets"]
+            .map(|topic| described(node, &format!("min.insync.replicas --topic {topic}")))
+    };
+    assert_eq!(min_isr(&nodes[0]), ["2", "1", "1", "2"]);
+
+    // A node rejoins through the controller listeners, and recovers the default from its metadata.
+    nodes[0].kill();
+    nodes[0].restart();
+    cli(&nodes[0], "cluster wait").unwrap();
+    assert_eq!(min_isr(&nodes[0]), ["2", "1", "1", "2"]);
+}
+
+#[test]
+fn upgraded_cluster_keeps_its_min_isr_default_and_gains_subnet_acls() {
+    let settings =
+        ["cluster.version.max=6", "authorizer.class.name=StandardAuthorizer", "super.users=User:ANONYMOUS"];
+    let mut nodes: [Broker; 3] = Broker::launch_cluster(|_| settings.map(str::to_owned).to_vec());
+    nodes.iter().for_each(Broker::wait_ready);
+    let deny = "acl deny ann all --topic t --host 10.0.0.0/8";
+    assert!(cli(&nodes[0], deny).unwrap_err().contains("require cluster version 7"));
+    let create_queue = "topic create jobs --config retention.consumed=true";
+    for rejected in [create_queue, "topic create __share_group_state"] {
+        let error = cli(&nodes[0], rejected).unwrap_err();
+        assert!(error.contains("requires cluster version 8") && error.contains("cluster upgrade"), "{error}");
+    }
+    for node in &mut nodes {
+        node.stop();
+        node.unset("cluster.version.max");
+        node.restart();
+    }
+    eventually("the cluster is upgraded", || cli(&nodes[0], "cluster upgrade").is_ok());
+    eventually("the subnet ACL is accepted", || cli(&nodes[0], deny).is_ok());
+    cli(&nodes[0], create_queue).unwrap();
+    cli(&nodes[0], "topic create t").unwrap();
+    assert_eq!(described(&nodes[0], "min.insync.replicas --topic t"), "1");
+}
+
+#[test]
+fn bootstrap_user_secures_the_first_start_and_never_resets_a_password() {
+    const INITIAL: &str = "initial-secret";
+    let dir = tempfile::tempdir().unwrap();
+    let [initial, changed, secret] = [INITIAL, "changed-secret", "cluster-secret-of-the-nodes"].map(|text| {
+        let path = dir.path().join(text.len().to_string() + &text[..2]);
+        std::fs::write(&path, text).unwrap();
+        path.display().to_string()
+    });
+    for count in [1, 3] {
+        let ports: Vec<u16> = (0..count).map(|_| free_port()).collect();
+        let addresses: Vec<String> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
+        let start = |port: &u16| {
+            let settings = [
+                format!("listeners=SASL_PLAINTEXT://127.0.0.1:{port}"),
+                format!("cluster={}", if count == 1 { String::new() } else { addresses.join(",") }),
+                format!("cluster.secret.file={secret}"),
+                "authorizer.class.name=StandardAuthorizer".to_owned(),
+                "super.users=User:admin".to_owned(),
+                "config.providers=env".to_owned(),
+                "config.providers.env.class=EnvVarConfigProvider".to_owned(),
+                "bootstrap.user.name=admin".to_owned(),
+                "bootstrap.user.password=${env:ADMIN_PASSWORD}".to_owned(),
+                "log.level=debug".to_owned(),
+            ];
+            launch(*port, &[("ADMIN_PASSWORD", Path::new(INITIAL))], &settings)
+        };
+        let mut nodes: Vec<Broker> = ports.iter().map(start).collect();
+        nodes.iter().for_each(Broker::wait_ready);
+        let as_admin = |node: &Broker, password_file: &str, command: &str| {
+            cli(node, &format!("{command} --sasl-user admin --sasl-password-file {password_file}"))
+        };
+        for node in &nodes {
+            let settings = as_admin(node, &initial, "config get --all").unwrap();
+            assert!(
+                settings.contains("bootstrap.user.password") && !settings.contains(INITIAL),
+                "{settings}"
+            );
+            assert!(!node.log().contains(INITIAL));
+        }
+        as_admin(&nodes[0], &initial, &format!("user password admin --password-file {changed}")).unwrap();
+        nodes[0].kill();
+        nodes[0].restart();
+        as_admin(&nodes[0], &changed, "acl allow ann read --topic t").unwrap();
+        as_admin(&nodes[0], &initial, "acl list").unwrap_err();
+    }
+}

@@ -1,0 +1,506 @@
+//! Links between two clusters: what they copy, and how mirrors become writable.
+
+mod faults;
+
+use std::fs;
+use std::time::{Duration, Instant};
+
+use rdkafka::consumer::{BaseConsumer, Consumer as _};
+use rdkafka::error::{KafkaError, RDKafkaErrorCode};
+use rdkafka::producer::{BaseProducer, Producer as _};
+use rdkafka::{Offset, TopicPartitionList};
+use serde_json::Value;
+use testkit::client::Client;
+use testkit::records::{self, DeliveryCollector, Record, TIMEOUT};
+use testkit::{Cli, Cluster, PASSWORD, eventually, files_under};
+use wire::kafka::Records;
+use wire::kafka::fetch::{FetchPartition, FetchRequest, FetchTopic};
+use wire::kafka::offset_fetch::OffsetFetchRequest;
+use wire::kafka::record_batch::BatchHeader;
+
+/// Settings that make links and coordinators quick.
+pub(crate) const QUICK: [&str; 5] = [
+    "link.sync.interval.ms=200",
+    "offsets.topic.num.partitions=2",
+    "transaction.state.log.num.partitions=1",
+    "group.initial.rebalance.delay.ms=0",
+    "num.partitions=1",
+];
+
+/// A source and a target cluster, with a command line for each.
+pub(crate) struct Pair {
+    pub(crate) source: Cluster,
+    pub(crate) target: Cluster,
+    pub(crate) old: Cli,
+    pub(crate) new: Cli,
+}
+
+impl Pair {
+    pub(crate) fn start(source: &[&str], target: &[&str]) -> Self {
+        Self::of(Cluster::start(1, &[&QUICK, source].concat()), Cluster::start(1, &[&QUICK, target].concat()))
+    }
+
+    fn of(source: Cluster, target: Cluster) -> Self {
+        Self { old: source.cli(), new: target.cli(), source, target }
+    }
+
+    /// Creates the link `old`.
+    pub(crate) fn link(&self, options: &str) {
+        self.new.ok(&format!("link create old --from {} {options}", self.source.bootstrap()));
+    }
+
+    /// Waits until the link's status satisfies `condition`, and returns it.
+    #[track_caller]
+    pub(crate) fn await_status(&self, condition: impl Fn(&Value) -> bool) -> Value {
+        let deadline = Instant::now() + 2 * TIMEOUT;
+        loop {
+            let output = self.new.attempt("link status old --json");
+            if let Some(status) =
+                output.as_ref().ok().map(|text| serde_json::from_str(text).unwrap()).filter(&condition)
+            {
+                return status;
+            }
+            assert!(Instant::now() < deadline, "unexpected status: {output:?}");
+            std::thread::sleep(Duration::from_millis(100));
+        }
+    }
+
+    #[track_caller]
+    pub(crate) fn catch_up(&self) -> Value {
+        self.await_status(|status| status["lag"] == 0 && status["error"].is_null())
+    }
+
+    /// Asserts that a mirror shows the source's `count` committed records in both isolation levels.
+    #[track_caller]
+    fn assert_identical(&self, topic: &str, count: usize) {
+        let expected = dump(&self.source, topic, "read_committed");
+        assert_eq!(expected.len(), count);
+        for isolation in ["read_committed", "read_uncommitted"] {
+            assert_eq!(dump(&self.target, topic, isolation), expected, "{isolation}");
+        }
+    }
+}
+
+/// Returns the records of partition 0 as `OFFSET:VALUE`, separated by spaces.
+pub(crate) fn contents(cli: &Cli, topic: &str) -> String {
+    cli.ok(&format!("consume {topic} -p 0 --exit --format %o:%v\\n")).trim().replace('\n', " ")
+}
+
+/// Reads partition 0 to its end with librdkafka.
+fn dump(cluster: &Cluster, topic: &str, isolation: &str) -> Vec<Record> {
+    let settings = [
+        ("group.id", "dump"),
+        ("enable.auto.commit", "false"),
+        ("enable.partition.eof", "true"),
+        ("check.crcs", "true"),
+        ("fetch.wait.max.ms", "10"),
+        ("isolation.level", isolation),
+    ];
+    let consumer: BaseConsumer = records::client_config(&cluster.bootstrap(), &settings).create().unwrap();
+    let (mut partitions, mut found) = (TopicPartitionList::new(), Vec::new());
+    partitions.add_partition_offset(topic, 0, Offset::Beginning).unwrap();
+    consumer.assign(&partitions).unwrap();
+    loop {
+        match consumer.poll(TIMEOUT).expect("the consumer did not reach the end") {
+            Ok(message) => found.push(Record::from_message(&message)),
+            Err(KafkaError::PartitionEOF(_)) => return found,
+            Err(error) => assert!(records::is_transient(&error), "{error}"),
+        }
+    }
+}
+
+/// Starts a transaction that has written `value`.
+fn begin(cluster: &Cluster, topic: &str, value: &str) -> BaseProducer<DeliveryCollector> {
+    let producer = records::producer(&cluster.bootstrap(), &[("transactional.id", value)]);
+    producer.init_transactions(TIMEOUT).unwrap();
+    producer.begin_transaction().unwrap();
+    records::send_with(&producer, topic, &mut [Record::new(0, value.into())]);
+    producer
+}
+
+/// Returns the offset and leader epoch that a group has committed on a standalone node.
+fn committed(cluster: &Cluster, group: &str) -> Option<(i64, i32)> {
+    let request = OffsetFetchRequest { group_id: group.into(), topics: None, ..Default::default() };
+    let partition = Client::connect(&cluster.bootstrap()).call(7, &request).topics.pop()?.partitions.pop()?;
+    Some((partition.committed_offset, partition.committed_leader_epoch))
+}
+
+#[test]
+fn mirror_keeps_offsets_through_codecs_transactions_and_restarts() {
+    let mut pair = Pair::start(&[], &["cores=2"]);
+    pair.old.ok_with_input("produce t", "trimmed\ntrimmed\nkept\n");
+    pair.old.ok("topic trim t --before 2 --yes");
+    pair.link("");
+    for codec in ["none", "gzip", "snappy", "lz4", "zstd"] {
+        pair.old
+            .ok_with_input(&format!("produce t --compression {codec} -H a=b --key k"), &"value\n".repeat(20));
+    }
+    let (aborted, kept) = (begin(&pair.source, "t", "aborted"), begin(&pair.source, "t", "committed"));
+    kept.commit_transaction(TIMEOUT).unwrap();
+    aborted.abort_transaction(TIMEOUT).unwrap();
+    for _ in 0..2 {
+        eventually("the mirror has the last marker", || pair.catch_up()["topics"][0]["reason"].is_null());
+        eventually("the log start follows", || contents(&pair.new, "t").starts_with("2:kept"));
+        pair.assert_identical("t", 102);
+        pair.target.kill_all();
+        pair.target.restart_all();
+    }
+    pair.source.kill_all();
+    pair.source.restart_all();
+    pair.old.ok("topic add-partitions t 2");
+    pair.old.ok_with_input("produce t -p 0", "last");
+    assert_eq!(pair.catch_up()["topics"][0]["partitions"], 3);
+    pair.assert_identical("t", 103);
+}
+
+#[test]
+fn mirror_advances_past_aborted_batches_at_the_last_stable_offset() {
+    let pair = Pair::start(&[], &[]);
+    pair.old.ok("topic create t");
+    let (aborted, open) = (begin(&pair.source, "t", "aborted"), begin(&pair.source, "t", "open"));
+    aborted.abort_transaction(TIMEOUT).unwrap();
+    pair.link("");
+    eventually("the source has the marker", || {
+        pair.old.ok("transactions describe aborted").contains("CompleteAbort")
+    });
+    pair.await_status(|status| status["lag"] == 2);
+    open.abort_transaction(TIMEOUT).unwrap();
+    pair.catch_up();
+    pair.assert_identical("t", 0);
+}
+
+#[test]
+fn fetch_returns_a_marker_for_a_hole_at_the_high_watermark() {
+    let pair = Pair::start(&["commit.log.bytes=33554432", "message.max.bytes=8000000"], &[]);
+    pair.old.ok("topic create t -c delay.enable=true");
+    pair.old.ok_with_input("produce t --delay 1d", "hidden");
+    // The mirror stores the hole for the hidden record, and then rejects this batch.
+    records::send_all(&pair.source.bootstrap(), "t", &[], &mut [Record::new(0, vec![7; 5_000_000])]);
+    pair.link("");
+    pair.await_status(|status| status["stopped"] == 1 && status["lag"] == 1);
+    let partitions = vec![FetchPartition { partition_max_bytes: 1_000, ..Default::default() }];
+    let topics = vec![FetchTopic { topic: "t".into(), partitions, ..Default::default() }];
+    let response =
+        Client::connect(&pair.target.bootstrap()).call(11, &FetchRequest { topics, ..Default::default() });
+    let Records::Bytes(parts) = &response.responses[0].partitions[0].records else { panic!("{response:?}") };
+    assert!(BatchHeader::parse(&parts[0]).unwrap().attributes.is_control());
+}
+
+#[test]
+fn mirror_rejects_every_kind_of_write() {
+    let pair = Pair::start(&[], &[]);
+    pair.old.ok("topic create t -c delay.enable=true -c dedup.window.ms=60000");
+    pair.old.ok("topic create dlq.jobs -c errors.deadletterqueue.group.enable=true");
+    pair.old.ok_with_input("produce t --msg-id one", "visible");
+    pair.old.ok_with_input("produce t --delay 1d", "pending");
+    pair.old.ok_with_input("produce t --half g", "undecided");
+    pair.link("");
+    pair.catch_up();
+    let outcomes = records::send(&pair.target.bootstrap(), "t", &[], &mut [Record::new(0, vec![1])]);
+    assert!(
+        format!("{outcomes:?}").contains(&format!("{:?}", RDKafkaErrorCode::PolicyViolation)),
+        "{outcomes:?}"
+    );
+    for options in [&["--delay", "1s"], &["--half", "g"], &["--msg-id", "two"]] {
+        let output = pair.new.run(&[&["produce", "t"][..], options].concat(), "x");
+        assert!(String::from_utf8_lossy(&output.stderr).contains("read-only mirror"), "{output:?}");
+    }
+    pair.new.fails("topic trim t --before end --yes");
+    for line in [
+        "topic add-partitions t 1",
+        "config unset --topic t mirror.source",
+        "topic create u -c mirror.source=x",
+        "link delete old",
+    ] {
+        assert!(pair.new.fails(line).contains("mirror"), "{line}");
+    }
+    pair.new.ok("amqp queue declare q --source t");
+    pair.new.fails("amqp publish --key q message");
+    pair.new.ok_with_input("produce jobs", "dead");
+    pair.new.ok("queue create workers --topic jobs --dead-letter-topic dlq.jobs");
+    pair.new.ok("consume jobs --share-group workers --ack reject --count 1");
+    std::thread::sleep(Duration::from_millis(500));
+    assert_eq!([contents(&pair.new, "t"), contents(&pair.new, "dlq.jobs")], ["0:visible", ""]);
+
+    pair.old.ok_with_input("produce t --msg-id late", "late");
+    pair.catch_up();
+    pair.new.ok("link failover old");
+    pair.new.ok_with_input("produce t --msg-id late", "duplicate");
+    pair.new.ok_with_input("produce t --delay 10ms --msg-id two", "later");
+    eventually("the delayed record is delivered", || contents(&pair.new, "t") == "0:visible 3:late 6:later");
+    eventually("the dead letter is written", || contents(&pair.new, "dlq.jobs") == "0:dead");
+}
+
+#[test]
+fn transaction_that_tried_to_write_to_a_replicated_mirror_can_abort() {
+    let pair = Pair::of(Cluster::start(1, &QUICK), Cluster::start(3, &QUICK));
+    pair.old.ok_with_input("produce t", "a\nb\n");
+    pair.old.ok("topic trim t --before 1 --yes");
+    pair.link("");
+    pair.catch_up();
+    eventually("the log start follows", || contents(&pair.new, "t") == "1:b");
+    begin(&pair.target, "t", "rejected").abort_transaction(TIMEOUT).unwrap();
+    eventually("the abort completes", || {
+        pair.new.ok("transactions describe rejected").contains("CompleteAbort")
+    });
+    pair.old.ok_with_input("produce t", "c");
+    pair.catch_up();
+    assert_eq!(contents(&pair.new, "t"), "1:b 2:c");
+}
+
+#[test]
+fn promotion_waits_for_an_idle_source_and_keeps_its_retention() {
+    let pair = Pair::start(&["log.retention.ms=-1"], &[]);
+    let mut ancient = [Record { timestamp_ms: 1_000, ..Record::new(0, "ancient".into()) }];
+    records::send_all(&pair.source.bootstrap(), "archive", &[], &mut ancient);
+    pair.old.ok_with_input("produce t", "a\nb\n");
+    pair.old.ok("group reset g -t t --to 1 --yes");
+    let settings = [("group.id", "g"), ("enable.auto.commit", "false")];
+    let member: BaseConsumer = records::client_config(&pair.source.bootstrap(), &settings).create().unwrap();
+    member.subscribe(&["t"]).unwrap();
+    records::poll(&member, 1);
+    let open = begin(&pair.source, "t", "open");
+    pair.link("");
+    pair.await_status(|status| status["lag"] == 1);
+    let message = pair.new.fails("link promote old --wait 0");
+    assert!(message.contains("open transaction") && message.contains("'g' has members"), "{message}");
+    drop(member);
+    open.commit_transaction(TIMEOUT).unwrap();
+    pair.catch_up();
+    assert!(pair.new.fails("link promote old --wait 0").contains("idle"));
+    pair.old.ok("group reset g -t t --to 2 --yes");
+    assert_eq!(pair.new.json("link promote old --topics archive")["state"], "active");
+    assert_eq!(pair.new.json("link promote old")["state"], "promoted");
+    assert_eq!(committed(&pair.target, "g"), Some((2, -1)));
+    pair.new.ok_with_input("produce t", "new");
+    pair.old.ok_with_input("produce t", "straggler");
+    eventually("the late write is noticed", || {
+        pair.target.metric("corelane_link_written_source_topics") > 0.0
+    });
+    pair.new.fails("link resume old");
+    pair.new.ok("link delete old --topics t");
+    eventually("the topic is detached", || pair.target.metric("corelane_link_written_source_topics") < 1.0);
+    pair.new.ok("link delete old");
+    assert_eq!(contents(&pair.new, "t"), "0:a 1:b 2:open 4:new");
+    assert!(pair.new.ok("config get --topic archive retention.ms").contains("-1"));
+    assert_eq!(contents(&pair.new, "archive"), "0:ancient");
+}
+
+#[test]
+fn failover_keeps_a_committed_transaction_whose_marker_is_not_stable() {
+    let pair = Pair::start(&[], &[]);
+    pair.old.ok("topic create t");
+    let (first, _open) = (begin(&pair.source, "t", "committed"), begin(&pair.source, "t", "open"));
+    first.commit_transaction(TIMEOUT).unwrap();
+    pair.link("");
+    pair.await_status(|status| status["lag"] == 2);
+    pair.source.nodes[0].pause();
+    assert_eq!(pair.new.json("link failover old")["topics"][0]["lag"], 2);
+    pair.source.nodes[0].resume();
+    begin(&pair.target, "t", "next").commit_transaction(TIMEOUT).unwrap();
+    eventually("both transactions are visible", || dump(&pair.target, "t", "read_committed").len() == 2);
+    assert_eq!(contents(&pair.new, "t"), "0:committed 1:next");
+}
+
+#[test]
+fn offsets_wait_for_all_mirrors_and_spare_local_groups() {
+    let mut pair = Pair::start(&[], &[]);
+    pair.old.ok_with_input("produce input", "a\nb\nc\n");
+    pair.old.ok("topic create output");
+    for group in ["pipeline", "moved", "unselected"] {
+        pair.old.ok(&format!("group reset {group} -t input --to 1 --yes"));
+    }
+    pair.link("--groups pipeline|moved");
+    eventually("offsets are copied", || {
+        ["pipeline", "moved"].map(|group| committed(&pair.target, group)) == [Some((1, -1)); 2]
+    });
+    pair.new.ok("group reset moved -t input --to 0 --yes");
+    pair.new.ok("link pause old --topics output");
+    pair.old.ok_with_input("produce output", "result");
+    pair.old.ok("group reset pipeline -t input --to 3 --yes");
+    for _ in 0..3 {
+        pair.await_status(|status| status["lag"] == 1);
+        assert_eq!(committed(&pair.target, "pipeline"), Some((1, -1)));
+    }
+    pair.await_status(|status| status["groups"][1]["state"] == "stale");
+    eventually("the gauge counts the failing link", || pair.target.metric("corelane_links_failing") > 0.0);
+    pair.target.kill_all();
+    pair.target.restart_all();
+    pair.new.ok("link resume old");
+    eventually("the offset follows the output", || committed(&pair.target, "pipeline") == Some((3, -1)));
+    pair.await_status(|status| status["groups"][0]["state"] == "local");
+    assert_eq!(committed(&pair.target, "moved").unwrap().0, 0);
+    assert_eq!(committed(&pair.target, "unselected"), None);
+    eventually("the local group blocks a promotion", || {
+        pair.new.fails("link promote old --wait 0").contains("'moved' is used")
+    });
+    pair.new.ok("group delete moved");
+    pair.new.ok("link promote old");
+    assert_eq!(committed(&pair.target, "moved"), Some((1, -1)));
+}
+
+#[test]
+fn links_in_both_directions_do_not_copy_mirrors() {
+    let pair = Pair::start(&[], &[]);
+    pair.old.ok_with_input("produce t", "west");
+    pair.new.ok_with_input("produce t", "east");
+    pair.link("");
+    assert_eq!(pair.catch_up()["topics"][0]["state"], "skipped");
+    assert_eq!(pair.new.json("link list")[0]["skipped"], 1);
+    assert!(pair.new.fails("link promote old --wait 0").contains("already exists"));
+    pair.new.ok("link delete old");
+    pair.link("--prefix west.");
+    pair.catch_up();
+    pair.old.ok(&format!("link create back --from {} --prefix east.", pair.target.bootstrap()));
+    eventually("the second link catches up", || pair.old.json("link status back")["lag"] == 0);
+    assert_eq!(
+        (&pair.catch_up()["mirrors"], &pair.old.json("link status back")["mirrors"]),
+        (&1.into(), &1.into())
+    );
+    assert_eq!([contents(&pair.new, "west.t"), contents(&pair.old, "east.t")], ["0:west", "0:east"]);
+    pair.new.ok("link failover old");
+    assert_eq!(pair.old.json("link status back")["mirrors"], 1);
+}
+
+#[test]
+fn rate_limits_the_copy() {
+    let pair = Pair::start(&[], &[]);
+    let mut sent = vec![Record::new(0, vec![7; 10_000]); 60];
+    records::send_all(&pair.source.bootstrap(), "t", &[("batch.size", "15000")], &mut sent);
+    let started = Instant::now();
+    pair.link("--rate 200kB/s");
+    pair.catch_up();
+    assert!(started.elapsed() > Duration::from_secs(2), "{:?}", started.elapsed());
+    pair.assert_identical("t", 60);
+}
+
+#[test]
+fn secure_link_copies_acls_and_reveals_no_password() {
+    let directory = tempfile::tempdir().unwrap();
+    let setting = format!("link.config.dir={}", directory.path().display());
+    let target = Cluster::secure(1, &[&QUICK[..], &[setting.as_str(), "log.level=debug"]].concat());
+    let pair = Pair::of(Cluster::secure(1, &QUICK), target);
+    let write = |name: &str, text: String| fs::write(directory.path().join(name), text).unwrap();
+    let properties = |user, mechanism| pair.source.client_properties(user, mechanism);
+    write("plain.properties", properties("bob", "PLAIN"));
+    write("scram", properties("admin", "SCRAM-SHA-512"));
+    write("wrong", properties("admin", "SCRAM-SHA-256").replace(PASSWORD, &format!("{PASSWORD}2")));
+    write("malformed", properties("admin", "PLAIN").replace("\";", ""));
+    write("untrusted", pair.target.client_properties("admin", "PLAIN"));
+    write("pinned", properties("admin", "PLAIN") + "bootstrap.servers=elsewhere:9092");
+    let create = |rest: &str| format!("link create --from {} {rest}", pair.source.secure_bootstrap());
+    let mut output = String::new();
+    for (options, expected) in [
+        ("", "TLS"),
+        ("--config wrong", "authenticate"),
+        ("--config malformed", "sasl.jaas.config"),
+        ("--config untrusted", "certificate"),
+        ("--config pinned", "bootstrap.servers"),
+        ("--config ../scram", "link.config.dir"),
+        ("--config plain --acls", "read the ACLs"),
+    ] {
+        let error = pair.new.fails(&create(&format!("old {options}")));
+        assert!(error.contains(expected), "{options}: {error}");
+        output += &error;
+    }
+    pair.old.ok_with_input("produce t", "secret");
+    pair.old.ok("acl allow bob read,describe-configs --topic t");
+    pair.old.ok("acl allow bob describe --cluster --group *");
+    pair.old.ok("acl allow alice read --topic t");
+    pair.old.ok("acl allow alice alter --cluster");
+    pair.new.ok("acl allow alice write --topic own");
+    pair.target.cli_as("admin").ok(&create("old --config plain --acls --prefix old."));
+    pair.new.ok(&create("second --config scram"));
+    output += &pair.catch_up().to_string();
+    let alice = pair.target.cli_as("alice");
+    assert_eq!(contents(&alice, "old.t"), "0:secret");
+    eventually("the SCRAM link catches up", || pair.new.json("link status second")["lag"] == 0);
+    assert_eq!(contents(&pair.new, "t"), "0:secret");
+    for line in ["consume t --exit", "link status old", "link failover old", &create("third --config scram")]
+    {
+        assert!(alice.fails(line).to_lowercase().contains("authoriz"), "{line}");
+    }
+    pair.old.ok("acl delete alice");
+    eventually("the ACL is revoked", || alice.attempt("consume old.t --exit").is_err());
+    assert!(pair.new.ok("acl list alice").contains("own"));
+    output += &(pair.target.logs() + &pair.new.ok("config get") + &pair.new.ok("config get --topic t"));
+    for file in files_under(&pair.target.nodes[0].data_dir())
+        .iter()
+        .filter(|file| file.to_string_lossy().contains("meta"))
+    {
+        output += &String::from_utf8_lossy(&fs::read(file).unwrap());
+    }
+    assert!(!output.contains(PASSWORD));
+}
+
+#[test]
+fn acls_are_copied_in_one_direction_and_only_for_mirrors() {
+    let pair = Pair::of(Cluster::secure(1, &QUICK), Cluster::secure(1, &QUICK));
+    pair.new.ok("topic create payroll");
+    for topic in ["payroll", "moved", "mirrored"] {
+        pair.old.ok(&format!("topic create {topic}"));
+        pair.old.ok(&format!("acl allow alice read --topic {topic} --topic absent"));
+    }
+    pair.old.ok("acl allow bob read --topic * --group *");
+    pair.old.ok("acl deny bob read --prefix --topic secret-");
+    pair.old.ok("acl deny bob read --group private");
+    pair.link("--acls --topics [a-z]+ --groups app");
+    pair.catch_up();
+    assert_eq!(pair.new.ok("acl list bob"), pair.old.ok("acl list bob"));
+    let copied = || {
+        let acls = pair.new.ok("acl list alice");
+        ["payroll", "absent", "moved", "mirrored"].map(|topic| acls.contains(topic))
+    };
+    assert_eq!(copied(), [false, false, true, true]);
+    let back = format!("link create back --from {} --prefix east. --topics none", pair.target.bootstrap());
+    assert!(pair.old.fails(&format!("{back} --acls")).contains("one direction"));
+    pair.old.ok(&back);
+    eventually("the empty link is refused", || {
+        pair.old.fails("link promote back --wait 0").contains("no mirrors")
+    });
+    pair.new.ok("link failover old --topics moved");
+    pair.old.ok("acl delete alice");
+    eventually("the ACL of the mirror is revoked", || !copied()[3]);
+    pair.catch_up();
+    assert_eq!(copied(), [false, false, true, false]);
+}
+
+#[test]
+#[ignore = "waits for a throttle that exceeds the response timeout"]
+fn link_outwaits_a_long_throttle() {
+    let pair = Pair::start(&[], &[]);
+    pair.old.ok("namespace create acme --consume 20KiB/s");
+    pair.old.ok("topic create acme.t");
+    pair.link("");
+    for _ in 0..2 {
+        records::send_all(&pair.source.bootstrap(), "acme.t", &[], &mut [Record::new(0, vec![7; 900_000])]);
+        eventually("the record is copied", || pair.new.json("link status old")["lag"] == 0);
+    }
+    assert_eq!(dump(&pair.target, "acme.t", "read_committed").len(), 2);
+}
+
+#[test]
+#[ignore = "starts six nodes"]
+fn link_between_clusters_survives_the_loss_of_any_node() {
+    let mut pair = Pair::of(Cluster::start(3, &QUICK), Cluster::start(3, &QUICK));
+    pair.old.ok("topic create t -p 3 -r 3");
+    pair.link("");
+    pair.catch_up();
+    for node in 0..3 {
+        pair.source.nodes[node].kill();
+        pair.target.nodes[node].kill();
+        for partition in 0..3 {
+            pair.old.ok_with_input(&format!("produce t -p {partition}"), &"value\n".repeat(100));
+        }
+        pair.catch_up();
+        pair.source.nodes[node].restart();
+        pair.target.nodes[node].restart();
+        pair.old.ok("cluster wait");
+        pair.new.ok("cluster wait");
+    }
+    pair.old.ok("group reset g -t t --to end --yes");
+    pair.new.ok("link promote old");
+    pair.assert_identical("t", 300);
+    pair.new.ok_with_input("produce t", "new");
+    assert_eq!(pair.new.ok("consume t --group g --exit"), "new\n");
+}

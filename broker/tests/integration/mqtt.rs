@@ -1,0 +1,135 @@
+//! MQTT on one node, with `corelane mqtt`. The suite in `broker/tests/e2e/mqtt` covers the protocol with real clients.
+
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+use std::time::Duration;
+
+use bytes::BytesMut;
+use testkit::mqtt_packet::{
+    CONNACK, DUP, PUBACK, PUBCOMP, PUBREC, PUBREL, Packet, QOS_1, QOS_2, RETAIN, SUBACK,
+};
+use testkit::{Broker, Bucket, Cli, eventually, free_port};
+
+struct Node {
+    broker: Broker,
+    mqtt_port: u16,
+    cli: Cli,
+}
+
+struct Client {
+    stream: TcpStream,
+    input: BytesMut,
+}
+
+impl Node {
+    fn start(settings: &[&str]) -> Self {
+        let (port, mqtt_port) = (free_port(), free_port());
+        let listeners = format!("listeners=PLAINTEXT://127.0.0.1:{port},MQTT://127.0.0.1:{mqtt_port}");
+        let broker = Broker::launch(
+            port,
+            None,
+            &[],
+            &[&[listeners.as_str(), "commit.log.bytes=8388608"], settings].concat(),
+        );
+        broker.wait_ready();
+        Self { cli: Cli::new(broker.bootstrap()), broker, mqtt_port }
+    }
+
+    fn crash_and_restart(&mut self) {
+        self.broker.kill();
+        self.broker.relaunch(Duration::ZERO);
+        self.broker.wait_ready();
+    }
+
+    #[track_caller]
+    fn connect(&self, client_id: &str, expects_session: bool) -> Client {
+        let stream = TcpStream::connect(("127.0.0.1", self.mqtt_port)).unwrap();
+        stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+        let mut client = Client { stream, input: BytesMut::new() };
+        assert_eq!(client.call(&Packet::connect(client_id), CONNACK).body, [u8::from(expects_session), 0]);
+        client
+    }
+}
+
+impl Client {
+    #[track_caller]
+    fn call(&mut self, request: &Packet, response_type: u8) -> Packet {
+        self.stream.write_all(&request.encode()).unwrap();
+        let response = self.receive();
+        assert_eq!(response.first_byte, response_type, "{response:?}");
+        response
+    }
+
+    #[track_caller]
+    fn receive(&mut self) -> Packet {
+        loop {
+            if let Some(packet) = Packet::decode(&mut self.input) {
+                return packet;
+            }
+            let mut buffer = [0; 4096];
+            let bytes = self.stream.read(&mut buffer).unwrap();
+            assert!(bytes > 0, "the broker has closed the connection");
+            self.input.extend_from_slice(&buffer[..bytes]);
+        }
+    }
+
+    fn retain(&mut self, topic: &str, payload: &str) {
+        self.call(&Packet::publish(QOS_1 | RETAIN, 1, topic, payload), PUBACK);
+    }
+}
+
+#[test]
+fn qos_2_message_that_is_repeated_after_a_crash_is_delivered_once() {
+    let mut node = Node::start(&[]);
+    node.connect("reader", false).call(&Packet::subscribe("meters/+"), SUBACK);
+    node.connect("meter", false).call(&Packet::publish(QOS_2, 7, "meters/1", "first"), PUBREC);
+    node.crash_and_restart();
+
+    let mut meter = node.connect("meter", true);
+    meter.call(&Packet::publish(QOS_2 | DUP, 7, "meters/1", "first"), PUBREC);
+    meter.call(&Packet::acknowledgement(PUBREL, 7), PUBCOMP);
+    meter.call(&Packet::publish(QOS_2, 7, "meters/1", "second"), PUBREC);
+    let mut reader = node.connect("reader", true);
+    assert_eq!([reader.receive().payload(), reader.receive().payload()], ["first", "second"]);
+
+    assert_eq!(node.cli.json("mqtt session describe reader")["queued"], 2);
+    node.cli.ok("mqtt session delete reader --yes");
+    node.connect("reader", false);
+}
+
+#[test]
+fn retained_messages_survive_the_trimming_of_their_log_and_a_crash() {
+    let mut node = Node::start(&[]);
+    assert_eq!(node.cli.ok("mqtt retained list --json").trim(), "[]");
+    let mut device = node.connect("device", false);
+    device.retain("home/cleared", "old");
+    device.retain("home/kept", "21.5");
+    let large = "x".repeat(1 << 20);
+    eventually("the log is trimmed", || {
+        (0..4).for_each(|_| device.retain("camera", &large));
+        node.cli.json("topic describe __mqtt_retained")["partitions"][0]["start"].as_i64().unwrap() > 2
+    });
+    assert_eq!(node.cli.ok("mqtt retained clear +/cleared --yes"), "cleared 1 retained message\n");
+    node.crash_and_restart();
+
+    let mut reader = node.connect("reader", false);
+    reader.call(&Packet::subscribe("home/#"), SUBACK);
+    let message = reader.receive();
+    assert_eq!(message, Packet::publish(QOS_1 | RETAIN, message.packet_id(), "home/kept", "21.5"));
+    assert_eq!(node.cli.json("mqtt retained list").as_array().unwrap().len(), 2);
+}
+
+#[test]
+fn restore_recovers_sessions_and_retained_messages_but_never_replaces_them() {
+    let bucket = Bucket::new();
+    let [original, empty, used] = [(); 3].map(|()| Node::start(&[&bucket.settings()[1], "cores=1"]));
+    original.connect("reader", false).call(&Packet::subscribe("home/#"), SUBACK);
+    original.connect("device", false).retain("home/kept", "21.5");
+    original.cli.ok("backup create --cluster");
+
+    used.connect("device", false);
+    assert!(used.cli.fails("backup restore --cluster").contains("__mqtt_sessions"));
+    empty.cli.ok("backup restore --cluster");
+    assert_eq!(empty.connect("reader", true).receive().payload(), "21.5");
+    assert_eq!(empty.cli.json("mqtt retained list")[0]["preview"], "21.5");
+}

@@ -1,0 +1,267 @@
+//! Uploads, local trimming, retention and deletion of tiered topics.
+
+mod copies;
+mod failover;
+mod reads;
+
+use std::ops::Range;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use serde_json::Value;
+use testkit::{Bucket, Cli, Cluster, eventually};
+
+/// Broker settings with which every step of tiering takes a fraction of a second.
+pub(crate) const FAST: [&str; 6] = [
+    "remote.log.object.bytes=1024",
+    "remote.log.manager.task.interval.ms=50",
+    "remote.log.claim.interval.ms=100",
+    "remote.log.delete.delay.ms=200",
+    "replica.lag.time.max.ms=2000",
+    "offsets.topic.num.partitions=1",
+];
+/// The options of a topic that keeps nothing locally once it is claimed.
+pub(crate) const TIERED: &str = "-c remote.storage.enable=true -c local.retention.ms=1";
+
+/// Returns one line of about 200 bytes per number.
+pub(crate) fn lines(numbers: Range<i64>) -> String {
+    numbers.map(|number| number.to_string() + &".".repeat(200) + "\n").collect()
+}
+
+pub(crate) fn produce(cli: &Cli, topic: &str, numbers: Range<i64>) {
+    cli.ok_with_input(&format!("produce {topic}"), &lines(numbers));
+}
+
+/// Asserts that a topic has exactly the given [`lines`].
+#[track_caller]
+pub(crate) fn assert_records(cli: &Cli, topic: &str, expected: impl Iterator<Item = i64>) {
+    let text = cli.ok(&format!("consume {topic} --exit"));
+    let numbers: Vec<i64> = text.lines().map(|line| line.trim_end_matches('.').parse().unwrap()).collect();
+    assert_eq!(numbers, expected.collect::<Vec<_>>());
+}
+
+/// Returns the status of a topic's first partition.
+pub(crate) fn status(cli: &Cli, topic: &str) -> Value {
+    let text = cli.attempt(&format!("remote status {topic} --json")).unwrap_or_default();
+    serde_json::from_str::<Value>(&text).unwrap_or_default()["partitions"][0].clone()
+}
+
+#[track_caller]
+pub(crate) fn wait_for(cli: &Cli, topic: &str, field: &str, offset: i64) {
+    let mut last = Value::Null;
+    eventually(&format!("{field} of {topic} is {offset}"), || {
+        let current = status(cli, topic);
+        if current != last {
+            println!("{current}");
+            last = current;
+        }
+        last[field] == offset
+    });
+}
+
+/// Waits until `count` nodes report a state that starts with `state`.
+#[track_caller]
+pub(crate) fn wait_for_nodes(cli: &Cli, count: usize, state: &str) {
+    eventually(&format!("{count} nodes report '{state}'"), || {
+        cli.attempt("remote status").unwrap_or_default().matches(&format!(": {state}")).count() == count
+    });
+}
+
+pub(crate) fn objects(bucket: &Bucket, extension: &str) -> Vec<PathBuf> {
+    bucket
+        .files()
+        .into_iter()
+        .filter(|path| path.extension().is_some_and(|found| found == extension))
+        .collect()
+}
+
+/// Waits long enough for an upload, a claim and a deletion, before a test asserts that none has happened.
+pub(crate) fn let_tiering_run() {
+    std::thread::sleep(Duration::from_secs(1));
+}
+
+/// Starts a cluster whose topic `t` has the offsets 0 to 29 only in the bucket, in three objects.
+pub(crate) fn start_tiered(nodes: usize, bucket: &Bucket) -> (Cluster, Cli) {
+    let cluster = Cluster::with_bucket(nodes, bucket, &FAST);
+    let cli = cluster.cli();
+    cli.ok(&format!("topic create t {TIERED}"));
+    for first in [0, 10, 20] {
+        produce(&cli, "t", first..first + 10);
+    }
+    wait_for(&cli, "t", "local_start", 30);
+    (cluster, cli)
+}
+
+#[test]
+fn delete_records_retention_and_topic_deletion_reach_the_bucket() {
+    let bucket = Bucket::new();
+    let (mut cluster, cli) = start_tiered(1, &bucket);
+    assert_records(&cli, "t", 0..30);
+    cli.ok("topic trim t --before 15 --yes");
+    cluster.kill_all();
+    cluster.restart_all();
+    assert_records(&cli, "t", 15..30);
+    eventually("the first object is deleted", || objects(&bucket, "data").len() == 2);
+
+    cli.ok("topic alter t -c retention.bytes=1000");
+    wait_for(&cli, "t", "start", 20);
+    assert_records(&cli, "t", 20..30);
+    cli.ok("topic alter t -c retention.ms=1");
+    wait_for(&cli, "t", "start", 30);
+    eventually("the expired objects are deleted", || objects(&bucket, "data").is_empty());
+
+    cli.ok("topic alter t -c retention.ms=-1");
+    produce(&cli, "t", 30..40);
+    wait_for(&cli, "t", "local_start", 40);
+    cli.ok("topic delete t");
+    eventually("the topic's prefix is empty", || {
+        objects(&bucket, "data").len() + objects(&bucket, "manifest").len() == 0
+    });
+}
+
+#[test]
+fn tiering_can_be_paused_disabled_and_enabled_again() {
+    let bucket = Bucket::new();
+    let (_cluster, cli) = start_tiered(1, &bucket);
+    assert!(cli.fails("topic alter t -c cleanup.policy=compact").contains("compaction"));
+    assert!(cli.fails("topic alter t -c local.retention.ms=-1").contains("must not exceed"));
+    assert!(cli.fails("topic alter t -c remote.storage.enable=false").contains("delete.on.disable"));
+    assert!(cli.fails("topic alter t -c remote.log.copy.disable=true").contains("local.retention.ms=-2"));
+    cli.ok("topic alter t -c remote.log.copy.disable=true -c local.retention.ms=-2");
+    produce(&cli, "t", 30..40);
+    let_tiering_run();
+    assert_eq!(status(&cli, "t")["remote_end"], 30);
+    assert_records(&cli, "t", 0..40);
+
+    cli.ok("topic alter t -c remote.storage.enable=false -c remote.log.delete.on.disable=true");
+    assert_records(&cli, "t", 30..40);
+    eventually("the objects are deleted", || objects(&bucket, "data").is_empty());
+    cli.ok(&format!("topic alter t {TIERED} -c remote.log.copy.disable=false"));
+    wait_for(&cli, "t", "local_start", 40);
+    assert_records(&cli, "t", 30..40);
+
+    cli.ok("topic alter t -c remote.log.copy.disable=true -c local.retention.ms=-2 -c retention.ms=1");
+    produce(&cli, "t", 40..50);
+    wait_for(&cli, "t", "local_start", 50);
+}
+
+#[test]
+fn consumed_records_are_deleted_from_the_bucket() {
+    let bucket = Bucket::new();
+    let cluster = Cluster::with_bucket(1, &bucket, &FAST);
+    let cli = cluster.cli();
+    cli.ok(&format!("topic create t {TIERED} -c retention.consumed=true"));
+    cli.ok("queue create workers --topic t");
+    produce(&cli, "t", 0..10);
+    wait_for(&cli, "t", "local_start", 10);
+    assert_eq!(cli.ok("consume t --share-group workers --count 10"), lines(0..10));
+    eventually("the consumed object is deleted", || objects(&bucket, "data").is_empty());
+}
+
+#[test]
+fn nothing_is_trimmed_while_the_bucket_is_unavailable_or_another_one() {
+    let (bucket, other) = (Bucket::new(), Bucket::new());
+    let (mut cluster, cli) = start_tiered(1, &bucket);
+    bucket.disconnect();
+    produce(&cli, "t", 30..40);
+    cli.ok("topic trim t --before 5 --yes");
+    let_tiering_run();
+    eventually("the gauge shows the outage", || cluster.metric("corelane_tiering_bucket_unavailable") > 0.0);
+    cli.wait_for_problem("corelane remote status");
+    cluster.kill_all();
+    cluster.nodes[0].unset("remote.log.storage.system.enable");
+    cluster.nodes[0].unset("remote.log.storage.url");
+    cluster.restart_all();
+    cli.wait_for_problem("corelane remote status");
+    assert!(cluster.metric("corelane_cluster_health") > 0.0);
+    let error = cli.fails("consume t --exit");
+    assert!(error.contains("corelane remote status") && !error.contains("skip"), "{error}");
+    cluster.nodes[0].set(&bucket.settings()[0]);
+    let mut restart_with = |bucket: &Bucket| {
+        cluster.kill_all();
+        cluster.nodes[0].unset("remote.log.storage.url");
+        cluster.nodes[0].set(&bucket.settings()[1]);
+        cluster.restart_all();
+    };
+    restart_with(&other);
+    wait_for_nodes(&cli, 1, "the bucket lacks claim");
+    assert!(cli.fails("remote adopt --yes").contains("no claim of this cluster"));
+    assert_eq!((status(&cli, "t")["local_start"].as_i64(), objects(&other, "data").len()), (Some(30), 0));
+    bucket.reconnect();
+    restart_with(&bucket);
+    wait_for(&cli, "t", "local_start", 40);
+    assert_records(&cli, "t", 5..40);
+    eventually("the cluster is healthy", || cli.attempt("status").is_ok());
+}
+
+#[test]
+fn cleanup_spares_uploads_in_flight_and_check_finds_damage() {
+    let bucket = Bucket::new();
+    let (_cluster, cli) = start_tiered(1, &bucket);
+    let data = objects(&bucket, "data");
+    let plant = |name: String| {
+        let path = data[0].with_file_name(name + "-0000000000000000.data");
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+        std::fs::write(&path, "x").unwrap();
+        path
+    };
+    // The next upload has sequence 5.
+    let [orphan, in_flight] = [5, 6].map(|sequence| plant(format!("{sequence:020}")));
+    let unknown = plant(format!("../../unknown-topic/0/{:020}", 1));
+    produce(&cli, "t", 30..40);
+    eventually("the orphan is deleted", || !orphan.exists());
+    assert!(cli.ok("remote check --full").contains("unknown-topic belongs to no topic"));
+    assert!(in_flight.exists() && unknown.exists());
+
+    let mut bytes = std::fs::read(&data[0]).unwrap();
+    bytes[100] ^= 1;
+    std::fs::write(&data[0], bytes).unwrap();
+    assert!(cli.fails("remote check --full").contains("t-0: offsets 0 to 9"));
+    assert!(cli.fails("backup create --cluster").contains(data[0].file_name().unwrap().to_str().unwrap()));
+    std::fs::remove_file(&data[1]).unwrap();
+    assert!(cli.fails("remote check t").contains("t-0: offsets 10 to 19"));
+}
+
+#[test]
+fn commands_need_a_bucket_and_permissions() {
+    let plain = Cluster::start(1, &[]);
+    assert!(plain.cli().fails(&format!("topic create t {TIERED}")).contains("remote.log.storage.url"));
+    let bucket = Bucket::new();
+    let [enable, url] = bucket.settings();
+    let cluster = Cluster::secure(1, &[&FAST[..], &[&enable, &url, "cores=2"]].concat());
+    let (admin, alice) = (cluster.cli_as("admin"), cluster.cli_as("alice"));
+    admin.ok(&format!("topic create t --partitions 2 {TIERED}"));
+    eventually("both shards tier", || admin.json("remote status")["partitions"][1]["local_start"] == 0);
+    alice.fails("remote status");
+    admin.ok("acl allow alice describe --cluster");
+    assert_eq!(alice.json("remote status")["partitions"], serde_json::json!([]));
+    for line in ["remote status t", "remote check", "remote adopt --yes"] {
+        alice.fails(line);
+        admin.ok(line);
+    }
+}
+
+#[test]
+fn topic_describe_shows_the_size_in_the_bucket() {
+    let bucket = Bucket::new();
+    let (_cluster, cli) = start_tiered(1, &bucket);
+    assert!(cli.json("topic describe t")["partitions"][0]["remote_bytes"].as_u64().unwrap() > 6000);
+}
+
+#[test]
+#[ignore = "restarts a cluster"]
+fn tiering_waits_for_cluster_version_12() {
+    let bucket = Bucket::new();
+    let mut cluster = Cluster::with_bucket(3, &bucket, &[&FAST[..], &["cluster.version.max=11"]].concat());
+    let cli = cluster.cli();
+    assert!(cli.fails(&format!("topic create t {TIERED}")).contains("cluster version 12"));
+    for node in &mut cluster.nodes {
+        node.stop();
+        node.unset("cluster.version.max");
+        node.restart();
+    }
+    eventually("the cluster is upgraded", || cli.attempt("cluster upgrade").is_ok());
+    cli.ok(&format!("topic create t {TIERED}"));
+    produce(&cli, "t", 0..10);
+    wait_for(&cli, "t", "local_start", 10);
+}

@@ -1,0 +1,38 @@
+//! The kit for Rust tests that treat `corelane` as a black box.
+//!
+//! [`Broker`] is the only code that starts a node, and [`Cluster`] combines several of them. [`eventually`] waits
+//! for a condition. Tests act through the command line ([`Cli`]), librdkafka ([`admin`], [`records`]) or raw
+//! requests ([`client`], [`share`], [`mqtt_packet`]). Functions panic on errors that a test does not expect.
+#![cfg(feature = "test-support")]
+#![forbid(unsafe_code)]
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests should panic on unexpected errors")]
+#![allow(
+    missing_docs,
+    clippy::new_without_default,
+    clippy::return_self_not_must_use,
+    reason = "only tests use this crate"
+)]
+
+pub mod admin;
+mod broker;
+mod bucket;
+mod cli;
+pub mod client;
+mod cluster;
+pub mod disks;
+pub mod faults;
+pub mod metrics;
+pub mod mounts;
+pub mod mqtt_packet;
+pub mod programs;
+pub mod queue_workload;
+pub mod records;
+pub mod share;
+mod wait;
+
+pub use broker::{Broker, SetOnDrop, free_port, run_to_exit};
+pub use bucket::{Bucket, files_under};
+pub use cli::Cli;
+pub use cluster::{Cluster, PASSWORD};
+pub use programs::program;
+pub use wait::{eventually, eventually_within, poll_for};

@@ -1,0 +1,171 @@
+//! Tests of clusters whose nodes differ in software version, listen mode, roles or settings.
+
+use rdkafka::admin::{NewTopic, TopicReplication};
+use rdkafka::consumer::{BaseConsumer, Consumer as _};
+use testkit::admin::Admin;
+use testkit::records::{TIMEOUT, assert_topic_contains, client_config};
+use testkit::{Broker, eventually};
+
+use crate::membership::{cluster_command_ok, create_and_fill_topic, produce};
+use crate::{PARTITIONS, TOPIC, cluster_command};
+
+fn ready_with(settings: [&[&str]; 3]) -> [Broker; 3] {
+    let nodes =
+        Broker::launch_cluster(|node| settings[node].iter().map(|setting| (*setting).to_owned()).collect());
+    nodes.iter().for_each(Broker::wait_ready);
+    nodes
+}
+
+/// `CORELANE_BEFORE` names the old binary. If it is unset, the current binary stands in, capped at an older
+/// cluster version.
+#[test]
+fn rolling_upgrade_can_be_rolled_back_until_finalized() {
+    let old_binary = std::env::var_os("CORELANE_BEFORE").map(std::path::PathBuf::from);
+    let install = |node: &mut Broker, is_old| {
+        node.stop();
+        node.unset("cluster.version.max");
+        node.set_program(old_binary.clone().filter(|_| is_old));
+        if is_old && old_binary.is_none() {
+            node.set("cluster.version.max=2");
+        }
+        node.try_restart()
+    };
+    let (mut nodes, mut sent) = (ready_with([&["cluster.version.max=2"]; 3]), Vec::new());
+    let steps = [(0, true), (1, true), (2, true), (0, false), (1, false), (0, true), (2, false), (0, false)];
+    for (step, (node, is_old)) in steps.into_iter().enumerate() {
+        if step == 3 {
+            sent = create_and_fill_topic(&nodes[0]);
+        }
+        if step == 7 {
+            let (code, output) = cluster_command(&nodes[1], &["upgrade"]);
+            assert!(code == 1 && output.contains("Node 1 only supports versions up to"), "{output}");
+            assert!(
+                cluster_command(&nodes[1], &["vote", "3", "--stop"]).1.contains("corelane cluster upgrade")
+            );
+        }
+        install(&mut nodes[node], is_old).unwrap();
+        cluster_command_ok(&nodes[node], &["wait"]);
+        if step >= 3 {
+            produce(&nodes[node], TOPIC, PARTITIONS, 12, &mut sent);
+        }
+    }
+    let status = cluster_command_ok(&nodes[0], &["status"]);
+    assert!(
+        status.contains("nodes, cluster version 2")
+            && status.matches("supports cluster version 14").count() == 3,
+        "{status}"
+    );
+    assert!(cluster_command_ok(&nodes[2], &["upgrade"]).contains("cluster version 14"));
+    assert!(cluster_command_ok(&nodes[0], &["upgrade"]).contains("nothing to upgrade"));
+    let error = install(&mut nodes[1], true).unwrap_err();
+    assert!(old_binary.is_some() || error.contains("upgrade the node"), "{error}");
+    let new_node = Broker::launch_joining(&[&nodes[0]], &["cluster.version.max=2"]);
+    nodes[0].await_log("upgrade the node");
+    new_node.await_log("upgrade the node");
+    assert_topic_contains(nodes[0].bootstrap(), TOPIC, PARTITIONS, &sent);
+}
+
+#[test]
+fn witness_node_enables_failover_between_two_data_nodes() {
+    let [mut first, second, witness] = ready_with([&[], &[], &["replicas=none"]]);
+    let mut sent = create_and_fill_topic(&witness);
+    assert!(cluster_command_ok(&first, &["status"]).contains("leader of 0, in ISR of 0; voter only"));
+    assert!(cluster_command_ok(&first, &["balance", "--dry-run"]).contains("0 partitions"));
+    assert!(Admin::new(&first).try_create(&NewTopic::new("three", 1, TopicReplication::Fixed(3))).is_err());
+
+    assert!(cluster_command(&second, &["vote", "3", "--stop"]).1.contains("no failure"));
+    cluster_command_ok(&second, &["vote", "1"]);
+    first.kill();
+    produce(&second, TOPIC, PARTITIONS, 60, &mut sent);
+    assert_topic_contains(witness.bootstrap(), TOPIC, PARTITIONS, &sent);
+}
+
+#[test]
+fn direct_and_shared_listen_modes_can_be_mixed() {
+    let direct = &["listen=direct", "cores=2"][..];
+    let [mut first, mut second, third] = ready_with([direct, &[], direct]);
+    let brokers = |node: &Broker| {
+        let client: BaseConsumer = client_config(node.bootstrap(), &[]).create().unwrap();
+        let mut all: Vec<i32> = client
+            .fetch_metadata(None, TIMEOUT)
+            .unwrap()
+            .brokers()
+            .iter()
+            .map(rdkafka::metadata::MetadataBroker::id)
+            .collect();
+        all.sort_unstable();
+        all
+    };
+    let mut sent = create_and_fill_topic(&second);
+    assert_eq!([brokers(&first), brokers(&second)], [[2, 1000, 1001, 3000, 3001]; 2]);
+    assert_eq!(cluster_command_ok(&third, &["status"]).matches("leader of 2, in ISR of 6").count(), 3);
+    first.kill();
+    produce(&second, TOPIC, PARTITIONS, 60, &mut sent);
+    first.unset("listen");
+    first.restart();
+    cluster_command_ok(&second, &["wait"]);
+    second.stop();
+    second.set("listen=direct");
+    second.restart();
+    cluster_command_ok(&second, &["wait"]);
+    cluster_command_ok(&first, &["balance"]);
+    assert_eq!(brokers(&third), [1, 2000, 3000, 3001]);
+    produce(&first, TOPIC, PARTITIONS, 60, &mut sent);
+    assert_topic_contains(third.bootstrap(), TOPIC, PARTITIONS, &sent);
+}
+
+#[test]
+fn follower_ignores_its_own_retention_setting() {
+    let eager = &["log.retention.ms=1", "log.retention.check.interval.ms=50"][..];
+    let [mut first, second, third] = ready_with([&[], &[], eager]);
+    Admin::new(&first)
+        .try_create(&NewTopic::new(TOPIC, 1, TopicReplication::Variable(&[&[1, 3, 2]])))
+        .unwrap();
+    Admin::new(&first).try_create(&NewTopic::new("own", 1, TopicReplication::Variable(&[&[3]]))).unwrap();
+    let mut sent = Vec::new();
+    produce(&first, TOPIC, 1, 10, &mut sent);
+    produce(&first, "own", 1, 1, &mut Vec::new());
+    eventually("retention runs on the partition that node 3 leads", || {
+        third.log().contains("retention deleted segments")
+    });
+    cluster_command_ok(&first, &["wait"]);
+    // Node 3 takes over, and node 2, the last in the replica list, follows it.
+    first.stop();
+    assert_topic_contains(second.bootstrap(), TOPIC, 1, &sent);
+}
+
+#[test]
+fn voters_can_be_chosen_manually_but_keep_fault_tolerance() {
+    let nodes: [Broker; 4] = crate::start_cluster(&[]);
+    let observers = || {
+        let status = cluster_command(&nodes[1], &["status"]).1;
+        status
+            .lines()
+            .filter(|line| line.contains("observer"))
+            .map(|line| line.trim()[..1].to_owned())
+            .collect::<String>()
+    };
+    cluster_command_ok(&nodes[1], &["vote", "4"]);
+    cluster_command_ok(&nodes[1], &["vote", "1", "--stop"]);
+    eventually("node 1 is an observer", || observers() == "1");
+    assert!(cluster_command(&nodes[1], &["vote", "2", "--stop"]).1.contains("no failure"));
+    cluster_command_ok(&nodes[1], &["remove", "3"]);
+    eventually("node 1 is promoted to voter again", || observers().is_empty());
+}
+
+#[test]
+fn node_that_cannot_serve_leads_no_partitions() {
+    let mut nodes = ready_with([&["cluster.version.max=2"]; 3]);
+    let mut sent = create_and_fill_topic(&nodes[0]);
+    nodes.iter_mut().for_each(Broker::kill);
+    for node in &mut nodes {
+        node.unset("cluster.version.max");
+    }
+    nodes[2].set("listen=direct");
+    for node in &mut nodes {
+        node.relaunch(std::time::Duration::ZERO);
+    }
+    nodes[..2].iter().for_each(Broker::wait_ready);
+    produce(&nodes[0], TOPIC, PARTITIONS, 60, &mut sent);
+    assert_topic_contains(nodes[0].bootstrap(), TOPIC, PARTITIONS, &sent);
+}
