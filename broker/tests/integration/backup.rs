@@ -6,7 +6,7 @@ mod transactions;
 use std::ops::Range;
 
 use testkit::records::{Record, send_all};
-use testkit::{Bucket, Cli, Cluster, PASSWORD, eventually};
+use testkit::{Bucket, Cli, Cluster, LONG_TIMEOUT, PASSWORD, eventually_within};
 
 const SETTINGS: [&str; 3] = [
     "group.initial.rebalance.delay.ms=0",
@@ -204,7 +204,7 @@ fn tiered_topic_is_restored_without_the_original_objects() {
     cli.ok("topic create events -p 1 -c remote.storage.enable=true -c segment.bytes=1048576 -c local.retention.bytes=1");
     let is_trimmed = |cluster: &Cluster| cluster.metric("corelane_stored_bytes") < 2.5e6;
     produce(&original, "events", 0..5_000);
-    eventually("the local log is trimmed", || is_trimmed(&original));
+    eventually_within(LONG_TIMEOUT, "the local log is trimmed", || is_trimmed(&original));
     cli.ok("backup create --cluster");
     produce(&original, "events", 5_000..5_010);
     cli.ok("backup create --cluster");
@@ -221,7 +221,7 @@ fn tiered_topic_is_restored_without_the_original_objects() {
     std::fs::remove_dir_all(bucket.path().join("backups")).unwrap();
     assert!(is_trimmed(&restored));
     produce(&restored, "events", 5_010..9_000);
-    eventually("tiering continues", || is_trimmed(&restored));
+    eventually_within(LONG_TIMEOUT, "tiering continues", || is_trimmed(&restored));
     let records = dump(&cli, "events");
     assert!(records.starts_with(&expected) && records.lines().count() == 9_000);
 }

@@ -11,7 +11,7 @@ use broker_bucket::limits::{LIST_KEYS_MAX, PAGE_OBJECTS_MAX};
 use broker_bucket::{Bucket, BucketError, BucketOptions, Manifest, Object, ObjectBuilder};
 use bytes::Bytes;
 use testkit::share::{build_batch, new_record};
-use testkit::{Bucket as Directory, Cli, Cluster, PASSWORD};
+use testkit::{Bucket as Directory, Cluster, PASSWORD, run_to_exit, serve_command};
 use wire::kafka::compression::Codec;
 use wire::kafka::record_batch::set_base_offset;
 
@@ -235,15 +235,14 @@ fn unusable_setting_stops_start_without_showing_its_value() {
     for (settings, reason) in [
         (format!("s3://user:{PASSWORD}@bucket"), "must not contain a user"),
         (format!("az://container?sig={PASSWORD}"), "must not contain a user"),
-        (format!("s3://bucket --set rsm.config.encrypt={PASSWORD}"), "rsm.config.encrypt is not a setting"),
-        (format!("file:///bucket --set rsm.config.sse_kms_key_id={PASSWORD}"), "do not apply"),
+        (format!("s3://bucket rsm.config.encrypt={PASSWORD}"), "rsm.config.encrypt is not a setting"),
+        (format!("file:///bucket rsm.config.sse_kms_key_id={PASSWORD}"), "do not apply"),
         ("file://relative/path".to_owned(), "the URL must be"),
     ] {
-        let (data, port) = (data.path().display(), testkit::free_port());
-        let error = Cli::new("").fails(&format!(
-            "--data {data} --cores 1 --listen 127.0.0.1:{port} --set admin.listener=none \
-             --set remote.log.storage.url={settings}"
-        ));
+        let settings = format!("remote.log.storage.url={settings}");
+        let output = run_to_exit(&mut serve_command(data.path(), &settings.split(' ').collect::<Vec<_>>()));
+        assert!(!output.status.success());
+        let error = String::from_utf8([output.stderr, output.stdout].concat()).unwrap();
         assert!(error.contains(reason) && !error.contains(PASSWORD), "{error}");
     }
 }

@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use testkit::records::{TIMEOUT, client_config};
-use testkit::{Broker, program};
+use testkit::{Broker, LONG_TIMEOUT, eventually_within, program, retry, serve_command, signal};
 
 /// Runs the binary as a client of a broker.
 trait Client {
@@ -85,20 +85,13 @@ impl BackgroundCommand {
     }
 
     fn wait_for_output(&self, name: &str, text: &str) {
-        let started = Instant::now();
-        while !self.output(name).contains(text) {
-            assert!(
-                started.elapsed() < Duration::from_secs(60),
-                "timed out waiting for {text:?} in {:?}",
-                self.output(name)
-            );
-            std::thread::sleep(Duration::from_millis(10));
-        }
+        let found = retry(LONG_TIMEOUT, || self.output(name).find(text).ok_or(()));
+        assert!(found.is_ok(), "timed out waiting for {text:?} in {:?}", self.output(name));
     }
 
     /// Sends a signal, waits for the command to exit, and returns its exit code.
-    fn stop_with(&mut self, signal: &str) -> Option<i32> {
-        send_signal(signal, &self.child);
+    fn stop_with(&mut self, name: &str) -> Option<i32> {
+        signal(name, self.child.id());
         self.child.wait().unwrap().code()
     }
 }
@@ -108,11 +101,6 @@ impl Drop for BackgroundCommand {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
-}
-
-fn send_signal(signal: &str, child: &Child) {
-    let kill = format!("kill -{signal} {}", child.id());
-    assert!(Command::new("sh").args(["-c", &kill]).status().unwrap().success());
 }
 
 #[test]
@@ -300,11 +288,9 @@ fn interrupted_producer_reports_sent_count() {
     // partial last line.
     let mut input = producer.child.stdin.take().unwrap();
     input.write_all(b"1\n2\nhalf").unwrap();
-    let started = Instant::now();
-    while broker.run(&["consume", "t", "--exit"], "").stdout != b"1\n2\n" {
-        assert!(started.elapsed() < Duration::from_secs(60), "timed out waiting for both complete lines");
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    eventually_within(LONG_TIMEOUT, "both complete lines arrive", || {
+        broker.run(&["consume", "t", "--exit"], "").stdout == b"1\n2\n"
+    });
     assert_eq!(producer.stop_with("INT"), Some(130));
     drop(input);
     assert_eq!(producer.output("stderr"), "sent 2 records to t\n");
@@ -334,7 +320,8 @@ fn failures_print_one_message_and_set_exit_code() {
 
 #[test]
 fn invalid_setting_fails_startup_with_message() {
-    let start = |set: &str| Command::new(program()).args(["--set", set]).output().unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let start = |set: &str| serve_command(dir.path(), &[set]).output().unwrap();
     let output = start("num.partitions=none");
     // The systemd unit lists this exit code to prevent a restart.
     assert_eq!(output.status.code(), Some(78));
@@ -344,8 +331,7 @@ fn invalid_setting_fails_startup_with_message() {
     assert!(message.starts_with(expected), "{message}");
     let message = String::from_utf8(start("durability=memory").stderr).unwrap();
     assert!(message.contains("memory is not supported yet"), "{message}");
-    let json =
-        Command::new(program()).args(["--set", "num.partitions=0", "--set", "log.format=json"]).output();
+    let json = serve_command(dir.path(), &["num.partitions=0", "log.format=json"]).output();
     let line = String::from_utf8(json.unwrap().stderr).unwrap();
     assert!(line.starts_with('{') && line.contains(r#""reason":"num.partitions=0 (from --set)"#), "{line}");
 }
@@ -416,16 +402,10 @@ fn check_and_start_report_the_same_errors() {
     }
     for (settings, reason) in cases {
         let run = |check: &[&str]| {
-            let mut command = Command::new(program());
-            command.arg("serve").args(check).args([
-                "--cores",
-                "1",
-                "--set",
-                "listeners=PLAINTEXT://127.0.0.1:25999",
-            ]);
-            command.args(["--set", "admin.listener=none", "--set", &format!("log.dirs={}", path_of("new"))]);
-            command.args(settings.iter().flat_map(|setting| ["--set", setting]));
-            let output = command.env("RUST_LOG", "off").output().unwrap();
+            let mut all = vec!["listeners=PLAINTEXT://127.0.0.1:25999"];
+            all.extend(settings.iter().map(String::as_str));
+            let mut command = serve_command(&dir.path().join("new"), &all);
+            let output = command.args(check).env("RUST_LOG", "off").output().unwrap();
             (output.status.code(), String::from_utf8(output.stderr).unwrap())
         };
         let checked = run(&["--check"]);
@@ -580,9 +560,7 @@ fn notifies_systemd_and_survives_closed_output() {
         let length = socket.recv(&mut state).unwrap();
         String::from_utf8(state[..length].to_vec()).unwrap()
     };
-    let mut child = Command::new(program())
-        .args(["--cores", "1", "--listen", "127.0.0.1:0", "--set", "admin.listener=none", "--data"])
-        .arg(dir.path().join("data"))
+    let mut child = serve_command(&dir.path().join("data"), &[])
         .env("NOTIFY_SOCKET", dir.path().join("notify"))
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
@@ -591,7 +569,7 @@ fn notifies_systemd_and_survives_closed_output() {
     // As with `| head -1`, every write to standard output or standard error fails from now on.
     drop((child.stdout.take(), child.stderr.take()));
     assert!(next_notification().starts_with("READY=1\n"));
-    send_signal("TERM", &child);
+    signal("TERM", child.id());
     assert!(next_notification().starts_with("STOPPING=1\n"));
     assert!(child.wait().unwrap().success());
 }
@@ -605,30 +583,11 @@ fn startup_fails_if_address_is_taken_during_recovery() {
     first.relaunch(Duration::ZERO);
     first.await_log("metadata loaded");
     first.pause();
-    let dir = tempfile::tempdir().unwrap();
-    let mut second = Command::new(program())
-        .args([
-            "--listen",
-            first.bootstrap(),
-            "--set",
-            "admin.listener=none",
-            "--set",
-            "storage.volatile=true",
-        ])
-        .arg("--data")
-        .arg(dir.path())
-        .stdout(Stdio::piped())
-        .spawn()
-        .unwrap();
-    let mut line = String::new();
-    BufReader::new(second.stdout.take().unwrap()).read_line(&mut line).unwrap();
-    assert!(Command::new("kill").args(["-CONT", &first.pid().to_string()]).status().unwrap().success());
-    let rejected = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-        first.await_log("the address is already in use");
-    }));
-    second.kill().unwrap();
-    second.wait().unwrap();
-    assert!(line.contains("is ready on") && rejected.is_ok(), "{line}");
+    let port = first.bootstrap().rsplit_once(':').unwrap().1.parse().unwrap();
+    let second = Broker::launch(port, None, &[], &["cores=1"]);
+    second.wait_ready();
+    first.resume();
+    first.await_log("the address is already in use");
 }
 
 #[test]
@@ -636,10 +595,8 @@ fn wait_for_address_ends_on_live_broker_or_signal() {
     let broker = Broker::spawn(&[]);
     let data = broker.data_dir();
     let start = |address: &str| {
-        Command::new(program())
-            .args(["--listen", address, "--set", "admin.listener=none", "--set", "storage.volatile=true"])
-            .arg("--data")
-            .arg(&data)
+        serve_command(&data, &["storage.volatile=true"])
+            .args(["--listen", address])
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .spawn()
@@ -655,7 +612,7 @@ fn wait_for_address_ends_on_live_broker_or_signal() {
     let mut waiting = start(&silent.local_addr().unwrap().to_string());
     let mut lines = BufReader::new(waiting.stderr.take().unwrap()).lines();
     assert!(lines.any(|line| line.unwrap().contains("listener address is in use; waiting for it")));
-    send_signal("TERM", &waiting);
+    signal("TERM", waiting.id());
     assert!(waiting.wait().unwrap().success());
 }
 

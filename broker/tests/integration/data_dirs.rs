@@ -8,7 +8,7 @@ use std::process::Command;
 
 use tempfile::TempDir;
 use testkit::records::{Record, poll, reader, send_all};
-use testkit::{Broker, program, run_to_exit};
+use testkit::{Broker, run_to_exit, serve_command};
 
 fn temp_dir() -> TempDir {
     tempfile::Builder::new().prefix("corelane-test-").tempdir().unwrap()
@@ -16,14 +16,8 @@ fn temp_dir() -> TempDir {
 
 /// Starts a broker, asserts that startup fails, and returns its stderr.
 fn startup_error(data: &Path, settings: &[String]) -> String {
-    let mut command = Command::new(program());
-    command
-        .args(["--cores", "1", "--listen", "127.0.0.1:0", "--set", "admin.listener=none", "--data"])
-        .arg(data);
-    for setting in settings {
-        command.args(["--set", setting]);
-    }
-    let output = run_to_exit(&mut command);
+    let settings: Vec<&str> = settings.iter().map(String::as_str).collect();
+    let output = run_to_exit(&mut serve_command(data, &settings));
     assert!(!output.status.success());
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
@@ -240,7 +234,7 @@ fn file_owned_by_another_user_fails_check_and_startup() {
     }
     let serve = |check: &[&str]| {
         let mut command = Command::new(&program);
-        command.arg("serve").args(check).args(["--set", "storage.volatile=true", "--data"]).arg(&data);
+        command.args(serve_command(&data, &["storage.volatile=true"]).get_args()).args(check);
         if is_root {
             command.uid(NOBODY);
         }

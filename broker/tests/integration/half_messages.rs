@@ -3,12 +3,10 @@
 mod checks;
 mod decisions;
 
-use std::process::Command;
-
 use serde_json::Value;
 use testkit::client::Client;
 use testkit::share::{TOPIC_RESOURCE, build_batch, code, create_topic, new_record, set_configs};
-use testkit::{Broker, eventually, program};
+use testkit::{Broker, Cli, eventually};
 use wire::kafka::ErrorCode;
 use wire::kafka::batch_builder::NewRecord;
 use wire::kafka::compression::Codec;
@@ -93,11 +91,7 @@ impl Shop {
 
     /// Runs `corelane`, and returns its standard output, or its standard error if it fails.
     fn cli(&self, arguments: &str) -> Result<String, String> {
-        let mut command = Command::new(program());
-        let output =
-            command.args(arguments.split(' ')).env("CORELANE_BOOTSTRAP", &self.bootstrap).output().unwrap();
-        let text = |bytes| String::from_utf8(bytes).unwrap();
-        if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
+        Cli::new(&self.bootstrap).attempt(arguments)
     }
 
     /// Returns all visible records of a topic.

@@ -7,7 +7,7 @@ use std::process::Command;
 use testkit::admin::Admin;
 use testkit::faults::Faults;
 use testkit::records::{Record, assert_topic_contains, send};
-use testkit::{Broker, eventually, free_port, metrics, mounts, program, run_to_exit};
+use testkit::{Broker, eventually, free_port, metrics, mounts, program, run_to_exit, serve_command};
 
 const FALLBACK_WARNING: &str = "using the epoll I/O backend";
 const SMALL: [&str; 2] = ["cores=1", "commit.log.bytes=8388608"];
@@ -48,13 +48,10 @@ fn assert_records_survive_a_kill(broker: &mut Broker) {
 }
 
 fn serve(data: &Path, settings: &[&str]) -> Command {
-    let mut command = Command::new(program());
-    command.args(["serve", "--cores", "1", "--data"]).arg(data).env("RUST_LOG", "off");
     let listeners = format!("listeners=PLAINTEXT://127.0.0.1:{}", free_port());
-    for setting in [listeners.as_str(), "admin.listener=none", "storage.volatile=true"].iter().chain(settings)
-    {
-        command.args(["--set", setting]);
-    }
+    let mut command =
+        serve_command(data, &[&[listeners.as_str(), "storage.volatile=true"], settings].concat());
+    command.env("RUST_LOG", "off");
     command
 }
 

@@ -1,24 +1,16 @@
 //! A round trip through the HTTP proxy. `broker/tests/e2e/http/` covers formats, security and faults.
 
 use std::io::{BufRead as _, BufReader};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
-use testkit::{Cluster, program};
-
-struct Proxy(Child);
-
-impl Drop for Proxy {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
+use testkit::{Cluster, KillOnDrop, program};
 
 #[test]
 fn kafka_consumer_resumes_where_http_consumer_committed() {
     let cluster = Cluster::start(1, &["group.initial.rebalance.delay.ms=0"]);
     let arguments = ["http", "--listen", "127.0.0.1:0", "--server", &cluster.bootstrap()];
-    let mut proxy = Proxy(Command::new(program()).args(arguments).stderr(Stdio::piped()).spawn().unwrap());
+    let mut proxy =
+        KillOnDrop(Command::new(program()).args(arguments).stderr(Stdio::piped()).spawn().unwrap());
     let ready = BufReader::new(proxy.0.stderr.as_mut().unwrap()).lines().next().unwrap().unwrap();
     let url = ready.split_once("is ready on ").unwrap().1;
     let http = ureq::Agent::config_builder().proxy(None).build().new_agent();

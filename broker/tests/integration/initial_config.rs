@@ -2,26 +2,14 @@
 //! the bootstrap user and the replication defaults.
 
 use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
-use testkit::{Broker, eventually, free_port, program};
+use testkit::{Broker, eventually, free_port};
 use wire::kafka::api_versions::ApiVersionsRequest;
-
-/// Runs a CLI command against `node`. Returns its standard output, or its standard error if it fails.
-fn cli(node: &Broker, command: &str) -> Result<String, String> {
-    let output = Command::new(program())
-        .args(command.split(' '))
-        .env("CORELANE_BOOTSTRAP", node.bootstrap())
-        .output()
-        .unwrap();
-    let text = |bytes| String::from_utf8(bytes).unwrap();
-    if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
-}
 
 /// Returns the value that `DescribeConfigs` reports. `target` holds the arguments of `corelane config get`.
 fn described(node: &Broker, target: &str) -> String {
-    let table = cli(node, &format!("config get {target}")).unwrap();
+    let table = node.cli().attempt(&format!("config get {target}")).unwrap();
     table.lines().last().unwrap().split_whitespace().nth(1).unwrap().to_owned()
 }
 
@@ -48,7 +36,7 @@ fn kraft_configuration_forms_one_cluster_with_safe_defaults() {
         launch(port, &[], &settings)
     });
     nodes.iter().for_each(Broker::wait_ready);
-    cli(&nodes[0], "cluster wait").unwrap();
+    nodes[0].cli().attempt("cluster wait").unwrap();
 
     let controller = format!("127.0.0.1:{}", ports[0] + 1);
     let mut client = wire_client::Client::connect(&controller, "test", Duration::from_secs(10)).unwrap();
@@ -58,7 +46,7 @@ fn kraft_configuration_forms_one_cluster_with_safe_defaults() {
     );
 
     for command in ["three", "two --replicas 2", "one --replicas 1", "__consumer_offsets"] {
-        cli(&nodes[0], &format!("topic create {command}")).unwrap();
+        nodes[0].cli().attempt(&format!("topic create {command}")).unwrap();
     }
     assert_eq!(described(&nodes[0], "default.replication.factor"), "3");
     assert_eq!(described(&nodes[0], "min.insync.replicas"), "2");
@@ -71,7 +59,7 @@ fn kraft_configuration_forms_one_cluster_with_safe_defaults() {
     // A node rejoins through the controller listeners, and recovers the default from its metadata.
     nodes[0].kill();
     nodes[0].restart();
-    cli(&nodes[0], "cluster wait").unwrap();
+    nodes[0].cli().attempt("cluster wait").unwrap();
     assert_eq!(min_isr(&nodes[0]), ["2", "1", "1", "2"]);
 }
 
@@ -82,10 +70,10 @@ fn upgraded_cluster_keeps_its_min_isr_default_and_gains_subnet_acls() {
     let mut nodes: [Broker; 3] = Broker::launch_cluster(|_| settings.map(str::to_owned).to_vec());
     nodes.iter().for_each(Broker::wait_ready);
     let deny = "acl deny ann all --topic t --host 10.0.0.0/8";
-    assert!(cli(&nodes[0], deny).unwrap_err().contains("require cluster version 7"));
+    assert!(nodes[0].cli().attempt(deny).unwrap_err().contains("require cluster version 7"));
     let create_queue = "topic create jobs --config retention.consumed=true";
     for rejected in [create_queue, "topic create __share_group_state"] {
-        let error = cli(&nodes[0], rejected).unwrap_err();
+        let error = nodes[0].cli().attempt(rejected).unwrap_err();
         assert!(error.contains("requires cluster version 8") && error.contains("cluster upgrade"), "{error}");
     }
     for node in &mut nodes {
@@ -93,10 +81,10 @@ fn upgraded_cluster_keeps_its_min_isr_default_and_gains_subnet_acls() {
         node.unset("cluster.version.max");
         node.restart();
     }
-    eventually("the cluster is upgraded", || cli(&nodes[0], "cluster upgrade").is_ok());
-    eventually("the subnet ACL is accepted", || cli(&nodes[0], deny).is_ok());
-    cli(&nodes[0], create_queue).unwrap();
-    cli(&nodes[0], "topic create t").unwrap();
+    eventually("the cluster is upgraded", || nodes[0].cli().attempt("cluster upgrade").is_ok());
+    eventually("the subnet ACL is accepted", || nodes[0].cli().attempt(deny).is_ok());
+    nodes[0].cli().attempt(create_queue).unwrap();
+    nodes[0].cli().attempt("topic create t").unwrap();
     assert_eq!(described(&nodes[0], "min.insync.replicas --topic t"), "1");
 }
 
@@ -130,7 +118,7 @@ fn bootstrap_user_secures_the_first_start_and_never_resets_a_password() {
         let mut nodes: Vec<Broker> = ports.iter().map(start).collect();
         nodes.iter().for_each(Broker::wait_ready);
         let as_admin = |node: &Broker, password_file: &str, command: &str| {
-            cli(node, &format!("{command} --sasl-user admin --sasl-password-file {password_file}"))
+            node.cli().attempt(&format!("{command} --sasl-user admin --sasl-password-file {password_file}"))
         };
         for node in &nodes {
             let settings = as_admin(node, &initial, "config get --all").unwrap();

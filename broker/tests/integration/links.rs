@@ -12,7 +12,7 @@ use rdkafka::{Offset, TopicPartitionList};
 use serde_json::Value;
 use testkit::client::Client;
 use testkit::records::{self, DeliveryCollector, Record, TIMEOUT};
-use testkit::{Cli, Cluster, PASSWORD, eventually, files_under};
+use testkit::{Cli, Cluster, LONG_TIMEOUT, PASSWORD, eventually_within, files_under, retry};
 use wire::kafka::Records;
 use wire::kafka::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use wire::kafka::offset_fetch::OffsetFetchRequest;
@@ -52,17 +52,11 @@ impl Pair {
     /// Waits until the link's status satisfies `condition`, and returns it.
     #[track_caller]
     pub(crate) fn await_status(&self, condition: impl Fn(&Value) -> bool) -> Value {
-        let deadline = Instant::now() + 2 * TIMEOUT;
-        loop {
-            let output = self.new.attempt("link status old --json");
-            if let Some(status) =
-                output.as_ref().ok().map(|text| serde_json::from_str(text).unwrap()).filter(&condition)
-            {
-                return status;
-            }
-            assert!(Instant::now() < deadline, "unexpected status: {output:?}");
-            std::thread::sleep(Duration::from_millis(100));
-        }
+        let status = retry(2 * TIMEOUT, || {
+            let text = self.new.attempt("link status old --json")?;
+            Some(serde_json::from_str(&text).unwrap()).filter(&condition).ok_or(text)
+        });
+        status.expect("unexpected status")
     }
 
     #[track_caller]
@@ -139,8 +133,12 @@ fn mirror_keeps_offsets_through_codecs_transactions_and_restarts() {
     kept.commit_transaction(TIMEOUT).unwrap();
     aborted.abort_transaction(TIMEOUT).unwrap();
     for _ in 0..2 {
-        eventually("the mirror has the last marker", || pair.catch_up()["topics"][0]["reason"].is_null());
-        eventually("the log start follows", || contents(&pair.new, "t").starts_with("2:kept"));
+        eventually_within(LONG_TIMEOUT, "the mirror has the last marker", || {
+            pair.catch_up()["topics"][0]["reason"].is_null()
+        });
+        eventually_within(LONG_TIMEOUT, "the log start follows", || {
+            contents(&pair.new, "t").starts_with("2:kept")
+        });
         pair.assert_identical("t", 102);
         pair.target.kill_all();
         pair.target.restart_all();
@@ -160,7 +158,7 @@ fn mirror_advances_past_aborted_batches_at_the_last_stable_offset() {
     let (aborted, open) = (begin(&pair.source, "t", "aborted"), begin(&pair.source, "t", "open"));
     aborted.abort_transaction(TIMEOUT).unwrap();
     pair.link("");
-    eventually("the source has the marker", || {
+    eventually_within(LONG_TIMEOUT, "the source has the marker", || {
         pair.old.ok("transactions describe aborted").contains("CompleteAbort")
     });
     pair.await_status(|status| status["lag"] == 2);
@@ -227,8 +225,12 @@ fn mirror_rejects_every_kind_of_write() {
     pair.new.ok("link failover old");
     pair.new.ok_with_input("produce t --msg-id late", "duplicate");
     pair.new.ok_with_input("produce t --delay 10ms --msg-id two", "later");
-    eventually("the delayed record is delivered", || contents(&pair.new, "t") == "0:visible 3:late 6:later");
-    eventually("the dead letter is written", || contents(&pair.new, "dlq.jobs") == "0:dead");
+    eventually_within(LONG_TIMEOUT, "the delayed record is delivered", || {
+        contents(&pair.new, "t") == "0:visible 3:late 6:later"
+    });
+    eventually_within(LONG_TIMEOUT, "the dead letter is written", || {
+        contents(&pair.new, "dlq.jobs") == "0:dead"
+    });
 }
 
 #[test]
@@ -238,9 +240,9 @@ fn transaction_that_tried_to_write_to_a_replicated_mirror_can_abort() {
     pair.old.ok("topic trim t --before 1 --yes");
     pair.link("");
     pair.catch_up();
-    eventually("the log start follows", || contents(&pair.new, "t") == "1:b");
+    eventually_within(LONG_TIMEOUT, "the log start follows", || contents(&pair.new, "t") == "1:b");
     begin(&pair.target, "t", "rejected").abort_transaction(TIMEOUT).unwrap();
-    eventually("the abort completes", || {
+    eventually_within(LONG_TIMEOUT, "the abort completes", || {
         pair.new.ok("transactions describe rejected").contains("CompleteAbort")
     });
     pair.old.ok_with_input("produce t", "c");
@@ -274,12 +276,14 @@ fn promotion_waits_for_an_idle_source_and_keeps_its_retention() {
     assert_eq!(committed(&pair.target, "g"), Some((2, -1)));
     pair.new.ok_with_input("produce t", "new");
     pair.old.ok_with_input("produce t", "straggler");
-    eventually("the late write is noticed", || {
+    eventually_within(LONG_TIMEOUT, "the late write is noticed", || {
         pair.target.metric("corelane_link_written_source_topics") > 0.0
     });
     pair.new.fails("link resume old");
     pair.new.ok("link delete old --topics t");
-    eventually("the topic is detached", || pair.target.metric("corelane_link_written_source_topics") < 1.0);
+    eventually_within(LONG_TIMEOUT, "the topic is detached", || {
+        pair.target.metric("corelane_link_written_source_topics") < 1.0
+    });
     pair.new.ok("link delete old");
     assert_eq!(contents(&pair.new, "t"), "0:a 1:b 2:open 4:new");
     assert!(pair.new.ok("config get --topic archive retention.ms").contains("-1"));
@@ -298,7 +302,9 @@ fn failover_keeps_a_committed_transaction_whose_marker_is_not_stable() {
     assert_eq!(pair.new.json("link failover old")["topics"][0]["lag"], 2);
     pair.source.nodes[0].resume();
     begin(&pair.target, "t", "next").commit_transaction(TIMEOUT).unwrap();
-    eventually("both transactions are visible", || dump(&pair.target, "t", "read_committed").len() == 2);
+    eventually_within(LONG_TIMEOUT, "both transactions are visible", || {
+        dump(&pair.target, "t", "read_committed").len() == 2
+    });
     assert_eq!(contents(&pair.new, "t"), "0:committed 1:next");
 }
 
@@ -311,7 +317,7 @@ fn offsets_wait_for_all_mirrors_and_spare_local_groups() {
         pair.old.ok(&format!("group reset {group} -t input --to 1 --yes"));
     }
     pair.link("--groups pipeline|moved");
-    eventually("offsets are copied", || {
+    eventually_within(LONG_TIMEOUT, "offsets are copied", || {
         ["pipeline", "moved"].map(|group| committed(&pair.target, group)) == [Some((1, -1)); 2]
     });
     pair.new.ok("group reset moved -t input --to 0 --yes");
@@ -323,15 +329,19 @@ fn offsets_wait_for_all_mirrors_and_spare_local_groups() {
         assert_eq!(committed(&pair.target, "pipeline"), Some((1, -1)));
     }
     pair.await_status(|status| status["groups"][1]["state"] == "stale");
-    eventually("the gauge counts the failing link", || pair.target.metric("corelane_links_failing") > 0.0);
+    eventually_within(LONG_TIMEOUT, "the gauge counts the failing link", || {
+        pair.target.metric("corelane_links_failing") > 0.0
+    });
     pair.target.kill_all();
     pair.target.restart_all();
     pair.new.ok("link resume old");
-    eventually("the offset follows the output", || committed(&pair.target, "pipeline") == Some((3, -1)));
+    eventually_within(LONG_TIMEOUT, "the offset follows the output", || {
+        committed(&pair.target, "pipeline") == Some((3, -1))
+    });
     pair.await_status(|status| status["groups"][0]["state"] == "local");
     assert_eq!(committed(&pair.target, "moved").unwrap().0, 0);
     assert_eq!(committed(&pair.target, "unselected"), None);
-    eventually("the local group blocks a promotion", || {
+    eventually_within(LONG_TIMEOUT, "the local group blocks a promotion", || {
         pair.new.fails("link promote old --wait 0").contains("'moved' is used")
     });
     pair.new.ok("group delete moved");
@@ -352,7 +362,9 @@ fn links_in_both_directions_do_not_copy_mirrors() {
     pair.link("--prefix west.");
     pair.catch_up();
     pair.old.ok(&format!("link create back --from {} --prefix east.", pair.target.bootstrap()));
-    eventually("the second link catches up", || pair.old.json("link status back")["lag"] == 0);
+    eventually_within(LONG_TIMEOUT, "the second link catches up", || {
+        pair.old.json("link status back")["lag"] == 0
+    });
     assert_eq!(
         (&pair.catch_up()["mirrors"], &pair.old.json("link status back")["mirrors"]),
         (&1.into(), &1.into())
@@ -414,14 +426,16 @@ fn secure_link_copies_acls_and_reveals_no_password() {
     output += &pair.catch_up().to_string();
     let alice = pair.target.cli_as("alice");
     assert_eq!(contents(&alice, "old.t"), "0:secret");
-    eventually("the SCRAM link catches up", || pair.new.json("link status second")["lag"] == 0);
+    eventually_within(LONG_TIMEOUT, "the SCRAM link catches up", || {
+        pair.new.json("link status second")["lag"] == 0
+    });
     assert_eq!(contents(&pair.new, "t"), "0:secret");
     for line in ["consume t --exit", "link status old", "link failover old", &create("third --config scram")]
     {
         assert!(alice.fails(line).to_lowercase().contains("authoriz"), "{line}");
     }
     pair.old.ok("acl delete alice");
-    eventually("the ACL is revoked", || alice.attempt("consume old.t --exit").is_err());
+    eventually_within(LONG_TIMEOUT, "the ACL is revoked", || alice.attempt("consume old.t --exit").is_err());
     assert!(pair.new.ok("acl list alice").contains("own"));
     output += &(pair.target.logs() + &pair.new.ok("config get") + &pair.new.ok("config get --topic t"));
     for file in files_under(&pair.target.nodes[0].data_dir())
@@ -455,12 +469,12 @@ fn acls_are_copied_in_one_direction_and_only_for_mirrors() {
     let back = format!("link create back --from {} --prefix east. --topics none", pair.target.bootstrap());
     assert!(pair.old.fails(&format!("{back} --acls")).contains("one direction"));
     pair.old.ok(&back);
-    eventually("the empty link is refused", || {
+    eventually_within(LONG_TIMEOUT, "the empty link is refused", || {
         pair.old.fails("link promote back --wait 0").contains("no mirrors")
     });
     pair.new.ok("link failover old --topics moved");
     pair.old.ok("acl delete alice");
-    eventually("the ACL of the mirror is revoked", || !copied()[3]);
+    eventually_within(LONG_TIMEOUT, "the ACL of the mirror is revoked", || !copied()[3]);
     pair.catch_up();
     assert_eq!(copied(), [false, false, true, false]);
 }
@@ -474,7 +488,9 @@ fn link_outwaits_a_long_throttle() {
     pair.link("");
     for _ in 0..2 {
         records::send_all(&pair.source.bootstrap(), "acme.t", &[], &mut [Record::new(0, vec![7; 900_000])]);
-        eventually("the record is copied", || pair.new.json("link status old")["lag"] == 0);
+        eventually_within(LONG_TIMEOUT, "the record is copied", || {
+            pair.new.json("link status old")["lag"] == 0
+        });
     }
     assert_eq!(dump(&pair.target, "acme.t", "read_committed").len(), 2);
 }

@@ -4,9 +4,8 @@
 #![allow(clippy::float_cmp, reason = "the compared metrics are whole numbers")]
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{BufRead as _, BufReader};
 use std::net::TcpListener;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
 use fastrand::Rng;
@@ -19,7 +18,7 @@ use testkit::client::Client;
 use testkit::records::{
     Record, TIMEOUT, assert_same, assert_topic_contains, client_config, poll, random_bytes, send_all,
 };
-use testkit::{Broker, eventually, metrics, program, run_to_exit};
+use testkit::{Broker, eventually, metrics, program, run_to_exit, serve_command};
 use wire::kafka::describe_cluster::DescribeClusterRequest;
 use wire::kafka::describe_log_dirs::DescribeLogDirsRequest;
 use wire::kafka::fetch::{FetchPartition, FetchRequest, FetchTopic};
@@ -387,11 +386,7 @@ fn receives_nothing(consumer: &BaseConsumer) -> bool {
 fn invalid_shard_ports_fail_startup() {
     let start = |settings: &[&str]| {
         let data = tempfile::tempdir().unwrap();
-        let mut command = Command::new(program());
-        command.args(["--cores", "2", "--data"]).arg(data.path()).args(["--set", "listen=direct"]);
-        for setting in settings {
-            command.args(["--set", setting]);
-        }
+        let mut command = serve_command(data.path(), &[&["cores=2", "listen=direct"], settings].concat());
         let output = run_to_exit(&mut command);
         assert!(!output.status.success());
         assert!(!data.path().join("format").exists(), "the data directory should be untouched");
@@ -409,20 +404,9 @@ fn invalid_shard_ports_fail_startup() {
     assert!(text.contains("node.id") && text.contains("listen=direct"), "{text}");
 }
 
-/// A child process that is killed on drop.
-struct KillOnDrop(Child);
-
-impl Drop for KillOnDrop {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
-/// Starts a broker with two listeners on ephemeral ports. Returns the process, its data directory, and the
-/// port of each listener by name, parsed from the startup message.
-fn start_with_two_listeners(mode: &str) -> (KillOnDrop, tempfile::TempDir, BTreeMap<String, u16>) {
-    let data = tempfile::tempdir().unwrap();
+/// Starts a broker with two listeners on ephemeral ports. Also returns the port of each listener by name, parsed
+/// from the startup message.
+fn start_with_two_listeners(mode: &str) -> (Broker, BTreeMap<String, u16>) {
     let listen = format!("listen={mode}");
     let settings = [
         listen.as_str(),
@@ -432,29 +416,23 @@ fn start_with_two_listeners(mode: &str) -> (KillOnDrop, tempfile::TempDir, BTree
         "inter.broker.listener.name=INSIDE",
         "admin.listener=none",
     ];
-    let mut command = Command::new(program());
-    command.args(["--cores", "2", "--data"]).arg(data.path());
-    for setting in settings {
-        command.args(["--set", setting]);
-    }
-    let mut child = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
-    let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
-    let line = lines
-        .find_map(|line| line.ok().filter(|line| line.contains("is ready on")))
-        .expect("the broker should start");
+    let broker = Broker::launch(0, None, &[], &settings);
+    broker.await_log("is ready on");
+    let log = broker.log();
+    let line = log.lines().find(|line| line.contains("is ready on")).unwrap();
     let addresses = line.split("is ready on ").nth(1).unwrap().split(" | ").next().unwrap();
     let listeners = addresses.split(", ").map(|entry| {
         let (address, name) = entry.split_once(' ').unwrap_or_else(|| panic!("listener has no name: {line}"));
         let port = address.rsplit(':').next().unwrap().parse().unwrap();
         (name.trim_matches(['(', ')']).to_owned(), port)
     });
-    (KillOnDrop(child), data, listeners.collect())
+    (broker, listeners.collect())
 }
 
 #[test]
 fn each_listener_advertises_its_own_addresses_in_every_api() {
     for (mode, brokers) in [("shared", 1), ("direct", 2)] {
-        let (_running, _data, ports) = start_with_two_listeners(mode);
+        let (_broker, ports) = start_with_two_listeners(mode);
         for (name, host) in [("INSIDE", "inside.example"), ("OUTSIDE", "outside.example")] {
             let mut client = Client::connect(&format!("127.0.0.1:{}", ports[name]));
             let advertised = client.call(12, &MetadataRequest::default()).brokers;

@@ -6,7 +6,7 @@ use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
 use testkit::programs::build_binary;
-use testkit::{Broker, program};
+use testkit::{Broker, eventually_within, program};
 
 /// Returns the path of the load generator from the same build as the broker.
 fn loadgen_binary() -> PathBuf {
@@ -111,11 +111,7 @@ fn interrupted_profile_keeps_points_and_deletes_topics() {
     let mut command = profile_command(&program, &broker, dir.path(), "");
     let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let points = || std::fs::read_to_string(&file).unwrap_or_default().matches("\"role\": ").count();
-    let started = Instant::now();
-    while points() < 2 {
-        assert!(started.elapsed() < Duration::from_secs(120), "timed out waiting for two profile points");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    eventually_within(Duration::from_secs(120), "the profile has two points", || points() >= 2);
     let interrupted_at = Instant::now();
     assert!(Command::new("kill").args(["-INT", &child.id().to_string()]).status().unwrap().success());
     let output = child.wait_with_output().unwrap();

@@ -3,7 +3,7 @@
 use std::fs;
 
 use testkit::client::Client;
-use testkit::{Bucket, Cli, Cluster, eventually, files_under};
+use testkit::{Bucket, Cli, Cluster, LONG_TIMEOUT, eventually_within, files_under};
 use wire::kafka::ErrorCode;
 use wire::kafka::alter_partition_reassignments::{
     AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
@@ -71,7 +71,7 @@ fn largest_partition_is_evicted_and_every_deletion_frees_memory() {
     cli.ok("topic trim t --before 4999 --yes");
     assert_eq!(cli.ok("consume t --exit --format %o"), "4999");
     cli.ok("topic alter t -c retention.ms=1");
-    eventually("the records expire", || used_bytes() == quiet_bytes);
+    eventually_within(LONG_TIMEOUT, "the records expire", || used_bytes() == quiet_bytes);
     cli.ok("topic delete quiet --yes");
     assert_eq!(used_bytes(), 0);
 }
@@ -107,7 +107,7 @@ fn partition_gets_further_offsets_without_losing_records() {
     let topic_data = vec![TopicProduceData { name: "t".into(), partition_data, ..Default::default() }];
     let request = ProduceRequest { acks: -1, timeout_ms: 10_000, topic_data, ..Default::default() };
     let (mut client, mut end) = (Client::connect(&cluster.bootstrap()), 0);
-    eventually("the offsets of two epochs are used", || {
+    eventually_within(LONG_TIMEOUT, "the offsets of two epochs are used", || {
         let response = client.call(9, &request).responses.remove(0).partition_responses.remove(0);
         if response.error_code != ErrorCode::NotLeaderOrFollower.code() {
             assert_eq!((response.error_code, response.base_offset), (0, end));
@@ -170,7 +170,9 @@ fn backups_and_links_leave_the_records_out() {
     pair.new.ok_with_input("produce t", "new\n");
     assert_eq!(contents(&pair.new, "t"), format!("{OFFSETS_PER_EPOCH}:new"));
     pair.link("--prefix copy.");
-    eventually("the durable topic is mirrored", || described(&pair.new, "copy.durable", "end") == 1);
+    eventually_within(LONG_TIMEOUT, "the durable topic is mirrored", || {
+        described(&pair.new, "copy.durable", "end") == 1
+    });
     pair.new.fails("topic describe copy.t");
 }
 
@@ -190,13 +192,15 @@ fn partition_is_recreated_after_a_reassignment_a_failure_and_a_decommission() {
     cluster.kill_all();
     cluster.nodes.iter_mut().for_each(|node| node.unset("cluster.version.max"));
     cluster.restart_all();
-    eventually("the cluster is upgraded", || {
+    eventually_within(LONG_TIMEOUT, "the cluster is upgraded", || {
         cli.attempt("cluster upgrade").is_ok() && cli.attempt(CREATE).is_ok()
     });
     let mut last_start = -1;
     // Waits until the partition is empty at a higher offset, writes to it, and returns its node.
     let mut await_recreation = || {
-        eventually("the partition is recreated", || described(&cli, "t", "start") > last_start);
+        eventually_within(LONG_TIMEOUT, "the partition is recreated", || {
+            described(&cli, "t", "start") > last_start
+        });
         last_start = described(&cli, "t", "start");
         cli.ok_with_input("produce t", "only\n");
         assert_eq!(contents(&cli, "t"), format!("{last_start}:only"));

@@ -5,7 +5,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
@@ -14,7 +13,7 @@ use testkit::admin::Admin;
 use testkit::faults::Faults;
 use testkit::metrics::get;
 use testkit::records::{Record, assert_topic_contains, random_bytes, send};
-use testkit::{Broker, program, run_to_exit};
+use testkit::{Broker, eventually, run_to_exit, serve_command};
 
 /// Scraped samples, keyed by name and labels as they appear in the output.
 struct Scrape(BTreeMap<String, f64>);
@@ -69,16 +68,11 @@ fn produce(broker: &Broker, topic: &str, count: i32) -> (Vec<Record>, usize) {
 }
 
 fn await_readiness(broker: &Broker, expected_status: u16, reason: &str) {
-    let deadline = Instant::now() + Duration::from_secs(20);
-    loop {
+    eventually(&format!("the readiness check returns {expected_status}"), || {
         let (status, text) = get(broker, "/health/ready");
-        if status == expected_status {
-            assert!(text.contains(reason), "{text}");
-            return;
-        }
-        assert!(Instant::now() < deadline, "still {status}: {text}");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+        assert!(status != expected_status || text.contains(reason), "{text}");
+        status == expected_status
+    });
 }
 
 #[test]
@@ -230,9 +224,7 @@ fn admin_port_in_use_fails_startup_and_none_disables_it() {
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap().to_string();
     let data = tempfile::tempdir().unwrap();
-    let mut command = Command::new(program());
-    command.args(["--listen", "127.0.0.1:0", "--data"]).arg(data.path());
-    let output = run_to_exit(command.args(["--set", &format!("admin.listener={address}")]));
+    let output = run_to_exit(&mut serve_command(data.path(), &[&format!("admin.listener={address}")]));
     assert!(!output.status.success());
     let text = String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(text.contains(&format!("cannot open the admin port on {address}")), "{text}");
@@ -314,10 +306,7 @@ fn reactor_stall_is_counted_and_logged_with_task_name() {
     };
     let count = page.value("corelane_reactor_long_polls_total{shard=\"0\",task=\"commit-log\"}");
     assert!(count >= 1.0, "{count}");
-    while !broker.log().contains("task stalled the reactor") {
-        assert!(Instant::now() < deadline, "the stall was not logged: {}", broker.log());
-        std::thread::sleep(Duration::from_millis(100));
-    }
+    broker.await_log("task stalled the reactor");
     let log = broker.log();
     let line = log.lines().find(|line| line.contains("task stalled the reactor")).unwrap();
     assert!(line.contains("commit-log") && line.contains("ms="), "{line}");

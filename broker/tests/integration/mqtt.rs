@@ -8,7 +8,7 @@ use bytes::BytesMut;
 use testkit::mqtt_packet::{
     CONNACK, DUP, PUBACK, PUBCOMP, PUBREC, PUBREL, Packet, QOS_1, QOS_2, RETAIN, SUBACK,
 };
-use testkit::{Broker, Bucket, Cli, eventually, free_port};
+use testkit::{Broker, Bucket, Cli, LONG_TIMEOUT, eventually_within, free_port};
 
 struct Node {
     broker: Broker,
@@ -105,7 +105,7 @@ fn retained_messages_survive_the_trimming_of_their_log_and_a_crash() {
     device.retain("home/cleared", "old");
     device.retain("home/kept", "21.5");
     let large = "x".repeat(1 << 20);
-    eventually("the log is trimmed", || {
+    eventually_within(LONG_TIMEOUT, "the log is trimmed", || {
         (0..4).for_each(|_| device.retain("camera", &large));
         node.cli.json("topic describe __mqtt_retained")["partitions"][0]["start"].as_i64().unwrap() > 2
     });

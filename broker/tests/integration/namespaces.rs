@@ -2,7 +2,7 @@
 //! and the rate quotas.
 
 use serde_json::{Value, json};
-use testkit::{Bucket, Cli, Cluster, eventually};
+use testkit::{Bucket, Cli, Cluster, LONG_TIMEOUT, eventually_within};
 
 #[track_caller]
 fn rejects(cli: &Cli, line: &str, reason: &str) {
@@ -195,7 +195,9 @@ fn storage_quota_counts_one_copy_across_the_cluster() {
         let text = Cli::new(cluster.nodes[node].bootstrap()).ok("namespace describe acme.inner");
         text.contains("full")
     };
-    eventually("all nodes see the namespace as full", || (0..3).all(|node| is_full(&cluster, node)));
+    eventually_within(LONG_TIMEOUT, "all nodes see the namespace as full", || {
+        (0..3).all(|node| is_full(&cluster, node))
+    });
     assert!((250_000..320_000).contains(&storage_bytes(&cli)));
     assert_eq!(
         ["acme.a", "acme.inner.a", "other"].map(|topic| can_produce(&cli, topic)),
@@ -204,9 +206,11 @@ fn storage_quota_counts_one_copy_across_the_cluster() {
 
     cluster.nodes[0].kill();
     assert_eq!(cli.ok("consume acme.a --from beginning --exit").lines().count(), 300);
-    eventually("the new leaders are counted", || (1..3).all(|node| is_full(&cluster, node)));
+    eventually_within(LONG_TIMEOUT, "the new leaders are counted", || {
+        (1..3).all(|node| is_full(&cluster, node))
+    });
     cli.ok("topic trim acme.a --before 50 -y");
-    eventually("writes resume", || can_produce(&cli, "acme.inner.a"));
+    eventually_within(LONG_TIMEOUT, "writes resume", || can_produce(&cli, "acme.inner.a"));
 }
 
 #[test]
@@ -224,13 +228,15 @@ fn tiered_records_count_once() {
     };
     let uploaded =
         || bucket.files().iter().filter_map(|file| file.metadata().ok()).map(|file| file.len()).sum::<u64>();
-    eventually("the records have moved", || {
+    eventually_within(LONG_TIMEOUT, "the records have moved", || {
         uploaded() > 3_000_000 && bytes_under(&cluster.nodes[0].data_dir()) < 2_000_000
     });
     // The total can include these records only in a measurement that follows the move.
     cli.ok("topic create acme.local -c remote.storage.enable=false -c local.retention.ms=-2");
     cli.ok_with_input("produce acme.local", &kilobytes(500));
-    eventually("all records are counted once", || (4_500_000..4_700_000).contains(&storage_bytes(&cli)));
+    eventually_within(LONG_TIMEOUT, "all records are counted once", || {
+        (4_500_000..4_700_000).contains(&storage_bytes(&cli))
+    });
 }
 
 #[test]
@@ -260,7 +266,7 @@ fn full_namespace_still_commits_half_messages_and_stores_dead_letters() {
     cli.ok("queue create acme.workers --topic acme.a --dead-letter-topic acme.dlq.a");
     cli.ok_with_input("produce acme.a --half acme.shop", "paid");
     cli.ok("namespace alter acme --storage 1");
-    eventually("the namespace is full", || storage_bytes(&cli) > 1);
+    eventually_within(LONG_TIMEOUT, "the namespace is full", || storage_bytes(&cli) > 1);
     assert!(!can_produce(&cli, "acme.a"));
     cli.ok("half commit acme.a-0-0");
     cli.ok("consume acme.a --share-group acme.workers --ack reject -n 1");

@@ -16,7 +16,7 @@ use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer as _};
 use rdkafka::{Offset, TopicPartitionList};
 use testkit::admin::Admin;
 use testkit::records::{Record, TIMEOUT, assert_same, client_config, poll, reader, send_all};
-use testkit::{Broker, eventually, program};
+use testkit::{Broker, eventually, program, run_to_exit, serve_command};
 
 const TOPIC: &str = "orders";
 const PARTITIONS: i32 = 2;
@@ -144,26 +144,8 @@ fn check_fixture(name: &str) {
     let checked = checked.args(["serve", "--check", "--data"]).arg(dir.path().join("data")).output().unwrap();
     let output = String::from_utf8([checked.stdout, checked.stderr].concat()).unwrap();
     assert_eq!(output.contains("make a backup first"), name.starts_with("v1"), "{output}");
-    let mut mistyped = Command::new("timeout");
-    mistyped
-        .args([
-            "60",
-            program(),
-            "--cores",
-            "2",
-            "--listen",
-            "127.0.0.1:0",
-            "--set",
-            "admin.listener=none",
-            "--data",
-        ])
-        .arg(dir.path().join("data"));
-    let output = mistyped
-        .arg("--set")
-        .arg(format!("commit.log.dir={}/mistyped", dir.path().display()))
-        .output()
-        .unwrap()
-        .stderr;
+    let mistyped = format!("commit.log.dir={}/mistyped", dir.path().display());
+    let output = run_to_exit(&mut serve_command(&dir.path().join("data"), &["cores=2", &mistyped])).stderr;
     assert!(
         String::from_utf8_lossy(&output).contains("a commit log that is missing"),
         "{}",

@@ -1,11 +1,9 @@
 //! Streams groups (KIP-1071) through raw requests. `broker/tests/e2e/kafka/ecosystem` runs Kafka Streams itself.
 
-use std::process::Command;
-
 use rdkafka::admin::{NewTopic, TopicReplication};
 use testkit::admin::Admin;
 use testkit::client::Client;
-use testkit::{Broker, eventually, program};
+use testkit::{Broker, eventually};
 use wire::kafka::ErrorCode;
 use wire::kafka::find_coordinator::FindCoordinatorRequest;
 use wire::kafka::streams_group_heartbeat::{
@@ -65,14 +63,6 @@ fn has_tasks(response: &Response) -> bool {
     response.active_tasks.as_ref().is_some_and(|tasks| !tasks.is_empty())
 }
 
-fn cli(broker: &Broker, arguments: &str) -> String {
-    let mut command = Command::new(program());
-    let output =
-        command.args(arguments.split(' ')).env("CORELANE_BOOTSTRAP", broker.bootstrap()).output().unwrap();
-    assert!(output.status.success(), "{arguments}: {}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8(output.stdout).unwrap()
-}
-
 #[test]
 fn internal_topics_are_created_with_the_permissions_of_the_member() {
     let authorizer = [
@@ -82,21 +72,21 @@ fn internal_topics_are_created_with_the_permissions_of_the_member() {
     let nodes = [Broker::spawn(&[SETTINGS, authorizer].concat())];
     Admin::new(&nodes[0]).create_named("input", 3);
     // Once a resource has an ACL, it allows only the operations that are listed.
-    cli(&nodes[0], "acl allow * alter,describe --cluster");
-    cli(&nodes[0], "acl allow * describe --topic app-changelog");
+    nodes[0].cli().ok("acl allow * alter,describe --cluster");
+    nodes[0].cli().ok("acl allow * describe --topic app-changelog");
     let (denied, _) = heartbeat_until(&nodes, &join(), |response| response.error_code == 0);
     let status = &denied.status.unwrap()[0];
     assert_eq!(status.status_code, StatusCode::MissingInternalTopics as i8);
     assert!(status.status_detail.contains("Creating app-changelog failed"), "{status:?}");
-    assert!(cli(&nodes[0], "group list").contains("NotReady"));
+    assert!(nodes[0].cli().ok("group list").contains("NotReady"));
 
-    cli(&nodes[0], "acl allow * all --topic app-changelog");
+    nodes[0].cli().ok("acl allow * all --topic app-changelog");
     let (assigned, _) = heartbeat_until(&nodes, &heartbeat_at(denied.member_epoch), has_tasks);
     assert_eq!(assigned.active_tasks.unwrap()[0].partitions, [0, 1, 2]);
     assert_eq!(Admin::new(&nodes[0]).partition_count("app-changelog"), 3);
-    assert!(cli(&nodes[0], "topic describe app-changelog").contains("compact"));
+    assert!(nodes[0].cli().ok("topic describe app-changelog").contains("compact"));
     let described: serde_json::Value =
-        serde_json::from_str(&cli(&nodes[0], "group describe app --json")).unwrap();
+        serde_json::from_str(&nodes[0].cli().ok("group describe app --json")).unwrap();
     assert_eq!(
         [&described["protocol"], &described["state"], &described["partitions"][2]["member"]],
         ["streams", "Stable", "m"]

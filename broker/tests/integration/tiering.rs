@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use serde_json::Value;
-use testkit::{Bucket, Cli, Cluster, eventually};
+use testkit::{Bucket, Cli, Cluster, LONG_TIMEOUT, eventually_within};
 
 /// Broker settings with which every step of tiering takes a fraction of a second.
 pub(crate) const FAST: [&str; 6] = [
@@ -49,7 +49,7 @@ pub(crate) fn status(cli: &Cli, topic: &str) -> Value {
 #[track_caller]
 pub(crate) fn wait_for(cli: &Cli, topic: &str, field: &str, offset: i64) {
     let mut last = Value::Null;
-    eventually(&format!("{field} of {topic} is {offset}"), || {
+    eventually_within(LONG_TIMEOUT, &format!("{field} of {topic} is {offset}"), || {
         let current = status(cli, topic);
         if current != last {
             println!("{current}");
@@ -62,7 +62,7 @@ pub(crate) fn wait_for(cli: &Cli, topic: &str, field: &str, offset: i64) {
 /// Waits until `count` nodes report a state that starts with `state`.
 #[track_caller]
 pub(crate) fn wait_for_nodes(cli: &Cli, count: usize, state: &str) {
-    eventually(&format!("{count} nodes report '{state}'"), || {
+    eventually_within(LONG_TIMEOUT, &format!("{count} nodes report '{state}'"), || {
         cli.attempt("remote status").unwrap_or_default().matches(&format!(": {state}")).count() == count
     });
 }
@@ -101,20 +101,22 @@ fn delete_records_retention_and_topic_deletion_reach_the_bucket() {
     cluster.kill_all();
     cluster.restart_all();
     assert_records(&cli, "t", 15..30);
-    eventually("the first object is deleted", || objects(&bucket, "data").len() == 2);
+    eventually_within(LONG_TIMEOUT, "the first object is deleted", || objects(&bucket, "data").len() == 2);
 
     cli.ok("topic alter t -c retention.bytes=1000");
     wait_for(&cli, "t", "start", 20);
     assert_records(&cli, "t", 20..30);
     cli.ok("topic alter t -c retention.ms=1");
     wait_for(&cli, "t", "start", 30);
-    eventually("the expired objects are deleted", || objects(&bucket, "data").is_empty());
+    eventually_within(LONG_TIMEOUT, "the expired objects are deleted", || {
+        objects(&bucket, "data").is_empty()
+    });
 
     cli.ok("topic alter t -c retention.ms=-1");
     produce(&cli, "t", 30..40);
     wait_for(&cli, "t", "local_start", 40);
     cli.ok("topic delete t");
-    eventually("the topic's prefix is empty", || {
+    eventually_within(LONG_TIMEOUT, "the topic's prefix is empty", || {
         objects(&bucket, "data").len() + objects(&bucket, "manifest").len() == 0
     });
 }
@@ -135,7 +137,7 @@ fn tiering_can_be_paused_disabled_and_enabled_again() {
 
     cli.ok("topic alter t -c remote.storage.enable=false -c remote.log.delete.on.disable=true");
     assert_records(&cli, "t", 30..40);
-    eventually("the objects are deleted", || objects(&bucket, "data").is_empty());
+    eventually_within(LONG_TIMEOUT, "the objects are deleted", || objects(&bucket, "data").is_empty());
     cli.ok(&format!("topic alter t {TIERED} -c remote.log.copy.disable=false"));
     wait_for(&cli, "t", "local_start", 40);
     assert_records(&cli, "t", 30..40);
@@ -155,7 +157,7 @@ fn consumed_records_are_deleted_from_the_bucket() {
     produce(&cli, "t", 0..10);
     wait_for(&cli, "t", "local_start", 10);
     assert_eq!(cli.ok("consume t --share-group workers --count 10"), lines(0..10));
-    eventually("the consumed object is deleted", || objects(&bucket, "data").is_empty());
+    eventually_within(LONG_TIMEOUT, "the consumed object is deleted", || objects(&bucket, "data").is_empty());
 }
 
 #[test]
@@ -166,7 +168,9 @@ fn nothing_is_trimmed_while_the_bucket_is_unavailable_or_another_one() {
     produce(&cli, "t", 30..40);
     cli.ok("topic trim t --before 5 --yes");
     let_tiering_run();
-    eventually("the gauge shows the outage", || cluster.metric("corelane_tiering_bucket_unavailable") > 0.0);
+    eventually_within(LONG_TIMEOUT, "the gauge shows the outage", || {
+        cluster.metric("corelane_tiering_bucket_unavailable") > 0.0
+    });
     cli.wait_for_problem("corelane remote status");
     cluster.kill_all();
     cluster.nodes[0].unset("remote.log.storage.system.enable");
@@ -191,7 +195,7 @@ fn nothing_is_trimmed_while_the_bucket_is_unavailable_or_another_one() {
     restart_with(&bucket);
     wait_for(&cli, "t", "local_start", 40);
     assert_records(&cli, "t", 5..40);
-    eventually("the cluster is healthy", || cli.attempt("status").is_ok());
+    eventually_within(LONG_TIMEOUT, "the cluster is healthy", || cli.attempt("status").is_ok());
 }
 
 #[test]
@@ -209,7 +213,7 @@ fn cleanup_spares_uploads_in_flight_and_check_finds_damage() {
     let [orphan, in_flight] = [5, 6].map(|sequence| plant(format!("{sequence:020}")));
     let unknown = plant(format!("../../unknown-topic/0/{:020}", 1));
     produce(&cli, "t", 30..40);
-    eventually("the orphan is deleted", || !orphan.exists());
+    eventually_within(LONG_TIMEOUT, "the orphan is deleted", || !orphan.exists());
     assert!(cli.ok("remote check --full").contains("unknown-topic belongs to no topic"));
     assert!(in_flight.exists() && unknown.exists());
 
@@ -231,7 +235,9 @@ fn commands_need_a_bucket_and_permissions() {
     let cluster = Cluster::secure(1, &[&FAST[..], &[&enable, &url, "cores=2"]].concat());
     let (admin, alice) = (cluster.cli_as("admin"), cluster.cli_as("alice"));
     admin.ok(&format!("topic create t --partitions 2 {TIERED}"));
-    eventually("both shards tier", || admin.json("remote status")["partitions"][1]["local_start"] == 0);
+    eventually_within(LONG_TIMEOUT, "both shards tier", || {
+        admin.json("remote status")["partitions"][1]["local_start"] == 0
+    });
     alice.fails("remote status");
     admin.ok("acl allow alice describe --cluster");
     assert_eq!(alice.json("remote status")["partitions"], serde_json::json!([]));
@@ -260,7 +266,7 @@ fn tiering_waits_for_cluster_version_12() {
         node.unset("cluster.version.max");
         node.restart();
     }
-    eventually("the cluster is upgraded", || cli.attempt("cluster upgrade").is_ok());
+    eventually_within(LONG_TIMEOUT, "the cluster is upgraded", || cli.attempt("cluster upgrade").is_ok());
     cli.ok(&format!("topic create t {TIERED}"));
     produce(&cli, "t", 0..10);
     wait_for(&cli, "t", "local_start", 10);

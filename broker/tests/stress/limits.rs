@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use testkit::admin::Admin;
 use testkit::faults::Faults;
-use testkit::{Broker, SetOnDrop, metrics};
+use testkit::{Broker, LONG_TIMEOUT, SetOnDrop, eventually_within, metrics, retry};
 use wire::kafka::api_versions::ApiVersionsRequest;
 use wire::kafka::batch_builder::{BatchBuilder, NewRecord};
 use wire::kafka::compression::Codec;
@@ -89,15 +89,11 @@ fn produce(stream: &mut TcpStream, topic: &str, index: i32, value_bytes: usize) 
 }
 
 fn connect_until_served(broker: &Broker) -> TcpStream {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
+    let served = retry(TIMEOUT, || {
         let mut stream = connect(broker);
-        if is_served(&mut stream) {
-            return stream;
-        }
-        assert!(Instant::now() < deadline, "no connection slot was released");
-        std::thread::sleep(Duration::from_millis(20));
-    }
+        is_served(&mut stream).then_some(stream).ok_or(())
+    });
+    served.expect("no connection slot was released")
 }
 
 #[test]
@@ -318,9 +314,7 @@ fn slow_senders_that_fill_memory_do_not_block_other_addresses() {
     broker.try_restart().unwrap();
     // Together these exceed the request memory.
     let hostile: Vec<TcpStream> = (0..100).map(|_| stalled_request(&broker, 200_000)).collect();
-    while metrics::sum(&broker, "corelane_request_memory_waiters") < 1.0 {
-        std::thread::sleep(Duration::from_millis(5));
-    }
+    metrics::wait_for(&broker, "corelane_request_memory_waiters", 1.0);
     let stop = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let _stop_guard = SetOnDrop(&stop);
@@ -529,16 +523,12 @@ fn long_polls_neither_block_other_clients_nor_leak_memory() {
     metrics::wait_for(&broker, "corelane_fetches_parked", 60.0);
     let sum = |name: &str| metrics::sum(&broker, name);
     drop(waiting);
-    let closed_at = Instant::now();
-    // The harness and its clients have connections too.
-    while sum("corelane_memory_used_bytes") > 0.0 || sum("corelane_connections") > 10.0 {
-        assert!(
-            closed_at.elapsed() < Duration::from_secs(10),
-            "memory or connections were not released: {:?}",
-            memory_in_use(&broker)
-        );
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    let released = retry(Duration::from_secs(10), || {
+        // The harness and its clients have connections too.
+        let is_held = sum("corelane_memory_used_bytes") > 0.0 || sum("corelane_connections") > 10.0;
+        if is_held { Err(memory_in_use(&broker)) } else { Ok(()) }
+    });
+    released.expect("memory or connections were not released");
 }
 
 /// Returns the broker's peak resident set size.
@@ -695,11 +685,10 @@ fn wide_parked_fetches_leave_capacity_for_small_ones() {
         stream.write_all(&request).unwrap();
     }
     // A fetch that is parked or complete no longer holds request memory.
-    while received() < expected_bytes
-        || memory_in_use(&broker).iter().any(|(kind, _)| kind.contains("\"read\""))
-    {
-        std::thread::sleep(Duration::from_millis(5));
-    }
+    eventually_within(LONG_TIMEOUT, "all fetches are read", || {
+        received() >= expected_bytes
+            && !memory_in_use(&broker).iter().any(|(kind, _)| kind.contains("\"read\""))
+    });
     let mut healthy = connect(&broker);
     for _ in 0..8 {
         let started = Instant::now();
@@ -756,9 +745,7 @@ fn run_concurrent_creators<R: Request>(version: i16, request_for: impl Fn(usize)
     for (stream, client) in creators.iter_mut().zip(10..) {
         stream.write_all(&encode(client)).unwrap();
     }
-    while received() < expected_bytes {
-        std::thread::sleep(Duration::from_millis(5));
-    }
+    metrics::wait_for(&broker, "corelane_received_bytes_total", expected_bytes);
     let response = call(&mut healthy, 9, &metadata_request("other", 50, false)).unwrap();
     assert_eq!(response.topics.len(), 50);
     for stream in &creators {
@@ -1012,11 +999,9 @@ fn retry_until_coordinator_ready<R: Request>(
     body: &R,
     is_done: impl Fn(&R::Response) -> bool,
 ) {
-    let deadline = Instant::now() + TIMEOUT;
-    while !is_done(&call(stream, version, body).unwrap()) {
-        assert!(Instant::now() < deadline, "timed out waiting for the group coordinator");
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    eventually_within(TIMEOUT, "the group coordinator is ready", || {
+        is_done(&call(stream, version, body).unwrap())
+    });
 }
 
 #[test]

@@ -22,7 +22,7 @@ use testkit::metrics::sum;
 use testkit::mounts::{make_ext4, mount, run, unmount};
 use testkit::queue_workload::QueueWorkload;
 use testkit::records::{DeliveryOutcome, Record, assert_topic_contains, client_config, random_bytes, send};
-use testkit::{Broker, eventually, program};
+use testkit::{Broker, eventually, eventually_within, program, run_to_exit, serve_command};
 
 /// Producer settings without retries, which would hide a rejection.
 const NO_RETRIES: [(&str, &str); 3] = [("acks", "all"), ("retries", "0"), ("batch.num.messages", "50")];
@@ -90,11 +90,9 @@ fn assert_group_can_commit(broker: &Broker, topic: &str, group: &str) {
 
 /// Waits until writes succeed again, without a restart.
 fn await_resumed(broker: &Broker, topic: &str, acknowledged: &mut Acknowledged, random: &mut Rng) {
-    let deadline = Instant::now() + TIMEOUT;
-    while !acknowledged.produce(broker, topic, records(random, 1, 100)).is_empty() {
-        assert!(Instant::now() < deadline, "writes did not resume\n{}", broker.log_tail());
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    eventually_within(TIMEOUT, "writes resume", || {
+        acknowledged.produce(broker, topic, records(random, 1, 100)).is_empty()
+    });
 }
 
 #[test]
@@ -484,9 +482,10 @@ fn completely_full_disk_without_fallocate_loses_nothing_and_recovers() {
 #[test]
 fn new_node_on_a_small_disk_fails_check_and_start() {
     let Some(disk) = LoopDisk::mount(8 << 20) else { return };
-    for options in [&["serve", "--check", "--data"][..], &["serve", "--data"]] {
-        let error = run(program(), options, &[&disk.path()]).unwrap_err();
-        assert!(error.contains("but a new node needs"), "{error}");
+    for options in [&["--check"][..], &[]] {
+        let output = run_to_exit(serve_command(&disk.path(), &[]).args(options));
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(!output.status.success() && error.contains("but a new node needs"), "{error}");
     }
 }
 

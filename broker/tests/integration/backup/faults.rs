@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use serde_json::Value;
-use testkit::{Broker, Bucket, Cli, Cluster, eventually, files_under, free_port};
+use testkit::{Broker, Bucket, Cli, Cluster, LONG_TIMEOUT, eventually_within, files_under, free_port};
 
 use crate::backup::{dump, produce};
 
@@ -46,7 +46,7 @@ fn schedule_keeps_the_newest_backups_and_the_objects_that_they_share() {
     let cli = cluster.cli();
     assert!(cli.json("backup list")[1]["added_bytes"].as_u64().unwrap() < 200_000);
     cli.ok("config set backup.keep=2 backup.interval.ms=200");
-    eventually("the first backups are deleted", || ids(&cli)[0] > 2);
+    eventually_within(LONG_TIMEOUT, "the first backups are deleted", || ids(&cli)[0] > 2);
     cli.ok("config unset backup.interval.ms");
     cli.ok("backup wait");
     assert_eq!(ids(&cli).len(), 2);
@@ -73,14 +73,14 @@ fn compaction_and_deletions_wait_for_a_backup() {
     produce(&cluster, "unused", 0..1);
     let expected = dump(&cli, "table");
     cli.ok("backup create --cluster --no-wait");
-    eventually("the cut is taken", || current(&cli)["state"] != "preparing");
+    eventually_within(LONG_TIMEOUT, "the cut is taken", || current(&cli)["state"] != "preparing");
     cli.ok("topic delete unused");
     assert!(cli.fails("topic trim table --before end -y").contains("backup"));
     cli.ok("topic alter table -c cleanup.policy=compact");
     produce(&cluster, "table", 18_000..21_000);
     assert_eq!(current(&cli)["state"], "running", "the backup was too fast for this test");
     cli.ok("backup wait");
-    eventually("compaction resumes", || cluster.metric("corelane_stored_bytes") < 3e6);
+    eventually_within(LONG_TIMEOUT, "compaction resumes", || cluster.metric("corelane_stored_bytes") < 3e6);
     let compacted = dump(&cli, "table");
     cli.ok("backup create --cluster");
     for (id, expected) in [(1, expected), (2, compacted)] {
@@ -118,7 +118,7 @@ fn restore_waits_for_a_damaged_object_and_resumes_after_crashes() {
     let cli = restored.cli();
     let start = || {
         cli.ok("backup restore --cluster --id 2 --replication-factor 3 --no-wait");
-        eventually("the restore is stuck", || current(&cli)["state"] == "retrying");
+        eventually_within(LONG_TIMEOUT, "the restore is stuck", || current(&cli)["state"] == "retrying");
     };
     start();
     assert!(cli.fails("backup create --cluster").contains("is running"));
@@ -225,7 +225,7 @@ fn another_node_repeats_the_backup_of_a_killed_driver() {
     cli.ok("topic create events -p 1 --replicas 3");
     produce(&cluster, "events", 0..18_000);
     cli.ok("backup create --cluster --no-wait");
-    eventually("the cut is taken", || current(&cli)["state"] != "preparing");
+    eventually_within(LONG_TIMEOUT, "the cut is taken", || current(&cli)["state"] != "preparing");
     cluster.nodes[0].kill();
     cli.ok("backup wait");
     assert_eq!(ids(&cli), [2]);

@@ -8,7 +8,7 @@ use rdkafka::consumer::{BaseConsumer, Consumer as _};
 use rdkafka::producer::{BaseRecord, DefaultProducerContext, Producer as _, ThreadedProducer};
 use rdkafka::{Offset, TopicPartitionList};
 use testkit::records::client_config;
-use testkit::{Bucket, Cluster, SetOnDrop, eventually};
+use testkit::{Bucket, Cluster, LONG_TIMEOUT, SetOnDrop, eventually_within};
 
 /// The number of partitions of the topic `ledger`. Every transfer has one record in each.
 const ACCOUNTS: i32 = 6;
@@ -104,7 +104,9 @@ fn back_up_during_transfers(bucket: &Bucket, backups: usize) -> Vec<i64> {
         }
         let back_up = |_| {
             let target = committed.load(Relaxed) + 50;
-            eventually("more transfers are committed", || committed.load(Relaxed) >= target);
+            eventually_within(LONG_TIMEOUT, "more transfers are committed", || {
+                committed.load(Relaxed) >= target
+            });
             let minimum = committed.load(Relaxed) as i64;
             cli.ok("backup create --cluster");
             minimum

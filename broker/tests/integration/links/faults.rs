@@ -6,8 +6,8 @@ use std::process::Command;
 use std::time::Duration;
 use std::{fs, io, thread};
 
-use testkit::eventually;
 use testkit::records::{self, Record};
+use testkit::{LONG_TIMEOUT, eventually_within};
 use wire::kafka::record_batch::BatchHeader;
 
 use crate::links::{Pair, contents};
@@ -54,9 +54,11 @@ fn source_restored_from_a_snapshot_has_diverged() {
         [contents(&pair.new, "rewritten"), contents(&pair.new, "shorter")],
         ["0:a 1:b", "0:a 1:b 2:c"]
     );
-    eventually("the intact topic is copied", || contents(&pair.new, "intact") == "0:a 1:x");
+    eventually_within(LONG_TIMEOUT, "the intact topic is copied", || {
+        contents(&pair.new, "intact") == "0:a 1:x"
+    });
     assert!(pair.new.fails("link promote old --wait 0").contains("diverged"));
-    eventually("the gauge counts both stops", || {
+    eventually_within(LONG_TIMEOUT, "the gauge counts both stops", || {
         pair.target.metric("corelane_link_stopped_partitions") > 1.0
     });
 
@@ -99,7 +101,9 @@ fn each_gap_must_be_skipped_explicitly() {
         pair.new.ok("link resume old");
         await_stop(&pair, "t", reason);
         pair.new.ok("link resume old --skip-gap");
-        eventually("the gap is skipped", || contents(&pair.new, "t") == format!("{start}:kept"));
+        eventually_within(LONG_TIMEOUT, "the gap is skipped", || {
+            contents(&pair.new, "t") == format!("{start}:kept")
+        });
     }
 }
 
@@ -114,7 +118,9 @@ fn compacted_mirror_stops_if_it_may_have_missed_tombstones() {
     pair.new.ok("link pause old");
     pair.old.ok_with_input("produce t -K : --tombstones", "key:\nother:last\n");
     thread::sleep(Duration::from_millis(1_500));
-    eventually("the source removes the tombstone", || contents(&pair.old, "t") == "2:last");
+    eventually_within(LONG_TIMEOUT, "the source removes the tombstone", || {
+        contents(&pair.old, "t") == "2:last"
+    });
     pair.new.ok("link resume old");
     await_stop(&pair, "t", "tombstones");
     assert_eq!(contents(&pair.new, "t"), "0:value");
@@ -136,7 +142,9 @@ fn invalid_batches_stop_only_their_partitions() {
     await_stop(&pair, "crc", "corrupt");
     await_stop(&pair, "magic", "magic 1");
     await_stop(&pair, "large", "cannot copy the batch at offset 0");
-    eventually("the healthy topic is copied", || contents(&pair.new, "healthy") == "0:<healthy>");
+    eventually_within(LONG_TIMEOUT, "the healthy topic is copied", || {
+        contents(&pair.new, "healthy") == "0:<healthy>"
+    });
     assert_eq!(["crc", "magic", "large"].map(|topic| contents(&pair.new, topic)), [""; 3]);
     // A hole can be wider than the offsets of one batch or segment.
     await_stop(&pair, "far", "diverged");

@@ -1,12 +1,11 @@
 //! The metrics and warnings that describe queues.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
 
 use testkit::client::Client;
 use testkit::records::{TIMEOUT, now_ms};
 use testkit::share::*;
-use testkit::{Broker, eventually, metrics};
+use testkit::{Broker, eventually, metrics, retry};
 use wire::kafka::ErrorCode;
 use wire::kafka::alter_share_group_offsets::{
     AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsRequestPartition, AlterShareGroupOffsetsRequestTopic,
@@ -31,16 +30,12 @@ fn series(broker: &Broker, group: &ShareGroup) -> BTreeMap<String, f64> {
 fn await_series(broker: &Broker, group: &ShareGroup, expected: &[(&str, u32)]) {
     let expected: BTreeMap<_, _> =
         expected.iter().map(|(name, value)| ((*name).to_owned(), f64::from(*value))).collect();
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
+    let matched = retry(TIMEOUT, || {
         let mut found = series(broker, group);
         found.retain(|name, value| *value > 0.0 && name != "oldest_age_seconds");
-        if found == expected {
-            return;
-        }
-        assert!(Instant::now() < deadline, "expected {expected:?}, found {found:?}");
-        std::thread::sleep(Duration::from_millis(100));
-    }
+        if found == expected { Ok(()) } else { Err(found) }
+    });
+    assert_eq!(matched, Ok(()), "expected {expected:?}");
 }
 
 /// Returns the log lines that contain `message`, once there is one.

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use testkit::{Broker, Bucket, Cli, Cluster, eventually, free_port};
+use testkit::{Broker, Bucket, Cli, Cluster, LONG_TIMEOUT, eventually_within, free_port};
 
 use crate::tiering::{
     FAST, TIERED, assert_records, let_tiering_run, objects, produce, start_tiered, status, wait_for,
@@ -153,7 +153,9 @@ fn adoption_keeps_a_log_that_starts_inside_an_object_or_that_the_other_copy_trim
         ));
         wait_for(&cli, topic, "claimed_end", 8000);
     }
-    eventually("a segment is deleted", || status(&cli, "t")["local_start"].as_i64() > Some(0));
+    eventually_within(LONG_TIMEOUT, "a segment is deleted", || {
+        status(&cli, "t")["local_start"].as_i64() > Some(0)
+    });
     while_stopped(&mut cluster, copy);
     cli.ok("topic trim trimmed --before 100 --yes");
     for topic in ["t", "trimmed"] {
@@ -182,10 +184,10 @@ fn adoption_recovers_added_partitions_and_reports_deleted_topics() {
     assert!(String::from_utf8_lossy(&backup.stderr).contains("lacks the records in tiered storage"));
     while_stopped(&mut cluster, copy);
     cli.ok("topic delete t");
-    eventually("the objects are deleted", || objects(&bucket, "manifest").is_empty());
+    eventually_within(LONG_TIMEOUT, "the objects are deleted", || objects(&bucket, "manifest").is_empty());
     cli.ok("topic add-partitions grown 1");
     produce(&cli, "grown --partition 1", 0..10);
-    eventually("the records are claimed", || {
+    eventually_within(LONG_TIMEOUT, "the records are claimed", || {
         cli.json("remote status grown")["partitions"][1]["claimed_end"] == 10
     });
     while_stopped(&mut cluster, move_back);

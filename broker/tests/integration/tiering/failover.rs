@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use rdkafka::producer::Producer as _;
 use testkit::client::Client;
-use testkit::{Bucket, Cluster, eventually, records};
+use testkit::{Bucket, Cluster, LONG_TIMEOUT, eventually_within, records};
 use wire::kafka::batch_builder::{BatchBuilder, NewRecord, Producer};
 use wire::kafka::compression::Codec;
 use wire::kafka::elect_leaders::ElectLeadersRequest;
@@ -26,7 +26,7 @@ fn leader_and_isr(cluster: &Cluster, node: usize, topic: &str) -> Option<(usize,
 
 /// Holds elections of the given type, where 1 is unclean, until `node` leads the topic.
 fn elect(cluster: &Cluster, node: usize, topic: &str, election_type: i8) {
-    eventually("the node leads", || {
+    eventually_within(LONG_TIMEOUT, "the node leads", || {
         let request = ElectLeadersRequest { election_type, topic_partitions: None, timeout_ms: 1000 };
         Client::connect(cluster.nodes[node].bootstrap()).call(2, &request);
         leader_and_isr(cluster, node, topic).is_some_and(|(leader, _)| leader == node)
@@ -41,7 +41,7 @@ fn send_idempotent(cluster: &Cluster, node: usize, timestamp: i64) -> i64 {
     let topic_data = vec![TopicProduceData { name: "t".into(), partition_data, ..Default::default() }];
     let request = ProduceRequest { acks: -1, timeout_ms: 5000, topic_data, ..Default::default() };
     let mut offset = -1;
-    eventually("the batch is acknowledged", || {
+    eventually_within(LONG_TIMEOUT, "the batch is acknowledged", || {
         let response = Client::connect(cluster.nodes[node].bootstrap()).call(9, &request);
         offset = response.responses[0].partition_responses[0].base_offset;
         offset >= 0

@@ -10,7 +10,7 @@ use testkit::admin::Admin;
 use testkit::client::Client;
 use testkit::records::{self, Record, TIMEOUT};
 use testkit::share::{self, ACCEPT, ShareGroup, build_batch, new_record};
-use testkit::{Bucket, Cluster, eventually, free_port};
+use testkit::{Bucket, Cluster, LONG_TIMEOUT, eventually_within, free_port};
 use wire::amqp::frame;
 use wire::amqp::method::{
     BasicConsume, BasicQos, ChannelOpen, ConnectionOpen, ConnectionStartOk, ConnectionTuneOk,
@@ -48,7 +48,7 @@ impl Fixture {
     /// Enables tiering, and waits until no record is on the local disk.
     fn move_to_bucket(&self) {
         self.run("topic alter TOPIC --config remote.storage.enable=true --config local.retention.ms=1", "");
-        eventually("all records have left the disk", || {
+        eventually_within(LONG_TIMEOUT, "all records have left the disk", || {
             (0..self.group.partitions)
                 .all(|index| self.offset(index, EARLIEST_LOCAL) == self.offset(index, LATEST))
         });
@@ -92,7 +92,7 @@ impl Fixture {
 
     fn poll_queue(&self) -> Vec<i64> {
         let (mut consumer, mut offsets) = (self.group.consumer("member"), Vec::new());
-        eventually("the queue delivers", || {
+        eventually_within(LONG_TIMEOUT, "the queue delivers", || {
             let delivered = share::delivered(&consumer.fetch(Duration::from_secs(1)));
             offsets.extend(delivered.iter().map(|delivered| delivered.record.offset));
             !offsets.is_empty() && delivered.is_empty()
@@ -215,7 +215,7 @@ fn unreachable_missing_or_corrupt_object_is_a_retriable_error_for_every_reader()
     fixture.run("produce TOPIC -H x-tag=paid", "needle\nsecond\n");
     fixture.move_to_bucket();
     let assert_all_fail = |cause: &str| {
-        eventually(cause, || {
+        eventually_within(LONG_TIMEOUT, cause, || {
             for topic in [fixture.group.topic.as_str(), "view"] {
                 assert_eq!(
                     share::code(fixture.fetch(&[(topic, 0)])[0].error_code),

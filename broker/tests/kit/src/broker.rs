@@ -6,21 +6,19 @@
 //! `BOOTSTRAP=host:port` points the tests that do not kill the broker at one that is already running, such as
 //! Apache Kafka, which must meet the same expectations. `CORELANE_BIN` selects a different binary.
 
-use std::collections::BTreeSet;
 use std::fs::{self, OpenOptions};
 use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::process::{Command, ExitStatus, Stdio};
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
 
 use tempfile::TempDir;
 
-use crate::programs::{built_program, program};
+use crate::process::{await_exit, is_running};
+use crate::programs::built_program;
+use crate::{Cli, KillOnDrop, LONG_TIMEOUT, eventually_within, program, signal};
 
-/// Time allowed for a broker to start accepting connections, including recovery.
-const STARTUP_TIMEOUT: Duration = Duration::from_secs(90);
 /// Time allowed for a broker to exit after SIGTERM.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(60);
 /// Number of lines of broker output to print when a test fails.
@@ -44,7 +42,7 @@ struct Process {
     descriptors: Option<u32>,
     /// Size of the log file when the current process started.
     log_start: usize,
-    child: Option<Child>,
+    child: Option<KillOnDrop>,
 }
 
 impl Broker {
@@ -76,15 +74,25 @@ impl Broker {
     /// Launches the nodes of a new cluster, in node ID order, without waiting for them to become ready.
     /// `settings_for` returns the settings of each node.
     pub fn launch_cluster<const NODES: usize>(settings_for: impl Fn(usize) -> Vec<String>) -> [Self; NODES] {
-        let mut ports = [0; NODES].map(|_| free_port());
+        let mut nodes = Self::launch_nodes(NODES, |node, _| settings_for(node)).into_iter();
+        std::array::from_fn(|_| nodes.next().unwrap())
+    }
+
+    /// Launches a cluster, or a standalone node if `count` is 1. `settings_for` receives each node's index and port.
+    pub(crate) fn launch_nodes(
+        count: usize,
+        mut settings_for: impl FnMut(usize, u16) -> Vec<String>,
+    ) -> Vec<Self> {
+        let mut ports: Vec<u16> = (0..count).map(|_| free_port()).collect();
         ports.sort_unstable();
-        let list = format!("cluster={}", ports.map(|port| format!("127.0.0.1:{port}")).join(","));
-        std::array::from_fn(|node| {
-            let settings = settings_for(node);
+        let list = (count > 1).then(|| cluster_setting(&ports));
+        let launch = |(node, port)| {
+            let own = settings_for(node, port);
             let settings: Vec<&str> =
-                settings.iter().map(String::as_str).chain([list.as_str(), "cores=1"]).collect();
-            Self::launch(ports[node], None, &[], &settings)
-        })
+                list.iter().chain(&own).map(String::as_str).chain(["cores=1"]).collect();
+            Self::launch(port, None, &[], &settings)
+        };
+        ports.into_iter().enumerate().map(launch).collect()
     }
 
     /// Like [`Self::launch_cluster`], but allows nodes to be placed behind proxies. `setup` receives each
@@ -94,10 +102,7 @@ impl Broker {
         settings: &[&str],
     ) -> [Self; NODES] {
         let nodes = [0; NODES].map(|_| free_port()).map(|port| (port, setup(port)));
-        let list = format!(
-            "cluster={}",
-            nodes.map(|(_, (peer_port, _))| format!("127.0.0.1:{peer_port}")).join(",")
-        );
+        let list = cluster_setting(&nodes.map(|(_, (peer_port, _))| peer_port));
         std::array::from_fn(|node| {
             let ((port, (_, env)), id) = (nodes[node], format!("node.id={}", node + 1));
             Self::launch(port, None, &env, &[&[list.as_str(), &id, "cores=1"], settings].concat())
@@ -134,127 +139,80 @@ impl Broker {
         &self.bootstrap
     }
 
+    /// Returns a command line that uses this node.
+    pub fn cli(&self) -> Cli {
+        Cli::new(&self.bootstrap)
+    }
+
     /// Returns the data directory, which is kept across restarts.
     pub fn data_dir(&self) -> PathBuf {
-        self.process.as_ref().expect("the broker should be a child process").data_dir()
+        self.process().data_dir()
     }
 
     /// Returns the process ID.
     pub fn pid(&self) -> u32 {
-        self.process
-            .as_ref()
-            .and_then(|p| p.child.as_ref())
-            .expect("the broker should be a running child process")
-            .id()
+        self.process().child.as_ref().expect("the broker should be running").0.id()
     }
 
     /// Kills the process with SIGKILL and waits for it to exit.
     pub fn kill(&mut self) {
-        let process = self.process.as_mut().expect("the broker should be a child process");
-        let mut child = process.child.take().expect("the broker should be running");
-        child.kill().unwrap();
-        child.wait().unwrap();
+        drop(self.take_child());
     }
 
     /// Sends SIGTERM and waits for the process to exit successfully.
     pub fn stop(&mut self) {
-        let process = self.process.as_mut().expect("the broker should be a child process");
-        let mut child = process.child.take().expect("the broker should be running");
-        signal("TERM", child.id());
-        let deadline = Instant::now() + SHUTDOWN_TIMEOUT;
-        while Instant::now() < deadline {
-            if let Some(status) = child.try_wait().unwrap() {
-                assert!(
-                    status.success(),
-                    "the broker exited with {status} after SIGTERM\n{}",
-                    self.log_tail()
-                );
-                return;
-            }
-            std::thread::sleep(Duration::from_millis(10));
-        }
-        child.kill().unwrap();
-        child.wait().unwrap();
-        panic!("the broker did not stop within {SHUTDOWN_TIMEOUT:?}\n{}", self.log_tail());
+        signal("TERM", self.pid());
+        let status = self.await_exit();
+        assert!(status.success(), "the broker exited with {status} after SIGTERM");
     }
 
     /// Waits for the process to exit by itself with a failure status.
     pub fn await_failure_exit(&mut self) {
-        let process = self.process.as_mut().expect("the broker should be a child process");
-        let mut child = process.child.take().expect("the broker should be running");
-        let deadline = Instant::now() + SHUTDOWN_TIMEOUT;
-        while Instant::now() < deadline {
-            if let Some(status) = child.try_wait().unwrap() {
-                assert!(!status.success(), "expected the broker to fail, but it exited with {status}");
-                return;
-            }
-            std::thread::sleep(Duration::from_millis(10));
-        }
-        process.child = Some(child);
-        panic!("the broker did not exit within {SHUTDOWN_TIMEOUT:?}\n{}", self.log_tail());
+        let status = self.await_exit();
+        assert!(!status.success(), "expected the broker to fail, but it exited with {status}");
     }
 
     /// Restarts the broker with the same data directory and port after [`Self::kill`] or [`Self::stop`], and
     /// waits until it is ready.
     pub fn restart(&mut self) {
-        self.process.as_mut().expect("the broker should be a child process").launch();
+        self.process_mut().launch();
         self.wait_ready();
     }
 
     /// Like [`Self::restart`], but returns the broker's output as an error if startup fails.
     pub fn try_restart(&mut self) -> Result<(), String> {
-        let process = self.process.as_mut().expect("the broker should be a child process");
-        process.launch();
-        let deadline = Instant::now() + STARTUP_TIMEOUT;
-        while Instant::now() < deadline {
-            let output = process.log();
-            if output.contains("is ready on") && TcpStream::connect(&self.bootstrap).is_ok() {
-                return Ok(());
-            }
-            if let Some(child) = &mut process.child
-                && let Some(status) = child.try_wait().unwrap()
-            {
-                process.child = None;
-                assert!(!status.success(), "the broker exited with {status} before it was ready");
-                return Err(process.log());
-            }
-            std::thread::sleep(Duration::from_millis(2));
+        self.process_mut().launch();
+        if self.becomes_ready("is ready on") {
+            return Ok(());
         }
-        panic!("the broker neither became ready nor exited within {STARTUP_TIMEOUT:?}\n{}", self.log_tail());
+        self.await_failure_exit();
+        Err(self.log())
     }
 
     /// Returns the output of the current or most recent process.
     pub fn log(&self) -> String {
-        self.process.as_ref().expect("the broker should be a child process").log()
+        self.process().log()
     }
 
     /// Waits until the output of the current or most recent process contains `text`.
     pub fn await_log(&self, text: &str) {
-        let deadline = Instant::now() + STARTUP_TIMEOUT;
-        while !self.log().contains(text) {
-            assert!(Instant::now() < deadline, "the broker did not log {text:?}\n{}", self.log_tail());
-            std::thread::sleep(Duration::from_millis(5));
-        }
+        eventually_within(LONG_TIMEOUT, &format!("the broker logs {text:?}"), || self.log().contains(text));
     }
 
     /// Adds a `key=value` setting, which takes effect at the next start.
     pub fn set(&mut self, setting: &str) {
-        self.process
-            .as_mut()
-            .expect("the broker should be a child process")
-            .settings
-            .push(setting.to_owned());
+        self.process_mut().settings.push(setting.to_owned());
     }
 
     /// Restores a setting's default, which takes effect at the next start.
     pub fn unset(&mut self, name: &str) {
-        let settings = &mut self.process.as_mut().expect("the broker should be a child process").settings;
+        let settings = &mut self.process_mut().settings;
         settings.retain(|setting| setting.split('=').next() != Some(name));
     }
 
     /// Starts the process again and returns after `after`, without waiting for recovery to finish.
     pub fn relaunch(&mut self, after: Duration) {
-        self.process.as_mut().expect("the broker should be a child process").launch();
+        self.process_mut().launch();
         std::thread::sleep(after);
     }
 
@@ -276,36 +234,18 @@ impl Broker {
 
     /// Sets the binary for the next start. `None` selects the default one.
     pub fn set_program(&mut self, program: Option<PathBuf>) {
-        self.process.as_mut().expect("the broker should be a child process").program = program;
+        self.process_mut().program = program;
     }
 
     /// Sets the core count for the next start.
     pub fn set_cores(&mut self, cores: u32) {
-        self.process.as_mut().expect("the broker should be a child process").cores = cores;
+        self.process_mut().cores = cores;
     }
 
-    /// Waits until the broker is ready. This checks for the startup message as well as the port, because the
-    /// socket of a killed broker may briefly outlive it.
+    /// Waits until the broker is ready.
     pub fn wait_ready(&self) {
-        let process = self.process.as_ref().expect("the broker should be a child process");
-        let line = format!("is ready on {}", self.bootstrap);
-        let deadline = Instant::now() + STARTUP_TIMEOUT;
-        while Instant::now() < deadline {
-            let log = fs::read(process.log_path()).unwrap_or_default();
-            if String::from_utf8_lossy(&log[process.log_start..]).contains(&line)
-                && TcpStream::connect(&self.bootstrap).is_ok()
-            {
-                return;
-            }
-            let pid = self.pid();
-            assert!(is_running(pid), "the broker exited before it was ready\n{}", self.log_tail());
-            std::thread::sleep(Duration::from_millis(5));
-        }
-        panic!(
-            "the broker was not ready on {} within {STARTUP_TIMEOUT:?}\n{}",
-            self.bootstrap,
-            self.log_tail()
-        );
+        let message = format!("is ready on {}", self.bootstrap);
+        assert!(self.becomes_ready(&message), "the broker exited before it was ready");
     }
 
     /// Returns the `host:port` address of the admin endpoint, parsed from the startup message.
@@ -326,41 +266,51 @@ impl Broker {
         let lines: Vec<&str> = text.lines().collect();
         lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("\n")
     }
-}
 
-/// Sets a flag when dropped. This stops the threads that poll the flag even if the test panics, which would
-/// otherwise wait for them forever.
-pub struct SetOnDrop<'a>(pub &'a AtomicBool);
+    /// Waits until the broker is ready or has exited. This checks for the startup `message` as well as the port,
+    /// because the socket of a killed broker may briefly outlive it.
+    fn becomes_ready(&self, message: &str) -> bool {
+        let mut is_ready = false;
+        eventually_within(LONG_TIMEOUT, "the broker is ready or exits", || {
+            is_ready = self.log().contains(message) && TcpStream::connect(&self.bootstrap).is_ok();
+            is_ready || !is_running(self.pid())
+        });
+        is_ready
+    }
 
-impl Drop for SetOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::SeqCst);
+    fn await_exit(&mut self) -> ExitStatus {
+        await_exit(&mut self.take_child().0, SHUTDOWN_TIMEOUT).expect("the broker did not exit in time")
+    }
+
+    fn take_child(&mut self) -> KillOnDrop {
+        self.process_mut().child.take().expect("the broker should be running")
+    }
+
+    fn process(&self) -> &Process {
+        self.process.as_ref().expect("the broker should be a child process")
+    }
+
+    fn process_mut(&mut self) -> &mut Process {
+        self.process.as_mut().expect("the broker should be a child process")
     }
 }
 
-/// Runs a command that must exit by itself, and returns its output. Panics if it is still running after a
-/// timeout.
-pub fn run_to_exit(command: &mut Command) -> Output {
-    let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    let deadline = Instant::now() + STARTUP_TIMEOUT;
-    while child.try_wait().unwrap().is_none() {
-        if Instant::now() > deadline {
-            child.kill().unwrap();
-            panic!("the command is still running after {STARTUP_TIMEOUT:?}: {:?}", child.wait_with_output());
-        }
-        std::thread::sleep(Duration::from_millis(5));
-    }
-    child.wait_with_output().unwrap()
+/// Returns a `corelane serve` command for a test of a start that fails, or of how the process treats its parent.
+///
+/// The node has one core, an ephemeral port and no admin port, unless `settings` say otherwise.
+pub fn serve_command(data: &Path, settings: &[&str]) -> Command {
+    let log_dirs = format!("log.dirs={}", data.display());
+    let defaults = ["cores=1", "listeners=PLAINTEXT://127.0.0.1:0", "admin.listener=none", &log_dirs];
+    let mut command = Command::new(program());
+    command.arg("serve").args(defaults.iter().chain(settings).flat_map(|setting| ["--set", setting]));
+    command
 }
 
 impl Drop for Broker {
     fn drop(&mut self) {
         let failure_log = std::thread::panicking().then(|| self.log_tail());
         let Some(process) = &mut self.process else { return };
-        if let Some(child) = &mut process.child {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
+        process.child = None;
         if let Some(log) = failure_log {
             eprintln!("--- broker log tail ---\n{log}\n--- end ---");
             if std::env::var_os("KEEP_DATA").is_some() {
@@ -413,7 +363,7 @@ impl Process {
         set("admin.listener=127.0.0.1:0".to_owned());
         self.settings.iter().cloned().for_each(set);
         command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);
-        self.child = Some(command.spawn().expect("failed to spawn the broker"));
+        self.child = Some(KillOnDrop(command.spawn().expect("failed to spawn the broker")));
     }
 }
 
@@ -421,6 +371,11 @@ impl Process {
 const CORES: &str = "cores=";
 /// Prefix of the harness setting that limits the process's open files.
 const DESCRIPTORS: &str = "descriptors=";
+
+fn cluster_setting(ports: &[u16]) -> String {
+    let addresses: Vec<String> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
+    format!("cluster={}", addresses.join(","))
+}
 
 fn is_harness_setting(setting: &str) -> bool {
     setting.starts_with(CORES) || setting.starts_with(DESCRIPTORS)
@@ -436,31 +391,16 @@ fn parse_setting(setting: &str, name: &str) -> Option<u32> {
 /// broker is down, and a client could even connect to itself. The following ports are reserved too, because
 /// shards use them with `listen=direct`.
 pub fn free_port() -> u16 {
-    let start = u16::try_from(std::process::id() % 1000).unwrap() * PORTS_PER_BROKER;
+    /// Counts the blocks of ports that this process has tried. It returns to a block only after all others.
+    static TRIED: AtomicU32 = AtomicU32::new(0);
     let is_free = |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok();
-    (0..1000)
-        .map(|step| 20_000 + (start + step * PORTS_PER_BROKER) % 10_000)
-        .find(|port| {
-            ALLOCATED_PORTS.lock().unwrap().insert(*port) && (*port..port + PORTS_PER_BROKER).all(is_free)
-        })
+    (0..PORT_BLOCKS)
+        .map(|_| (std::process::id() + TRIED.fetch_add(1, Ordering::Relaxed)) % PORT_BLOCKS)
+        .map(|block| 20_000 + block as u16 * PORTS_PER_BROKER)
+        .find(|port| (*port..port + PORTS_PER_BROKER).all(is_free))
         .expect("no free port found")
 }
 
 /// Ports reserved per broker: one for the node, and one per shard for the largest core count in any test.
 const PORTS_PER_BROKER: u16 = 10;
-
-/// Ports that this process has already handed out.
-static ALLOCATED_PORTS: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
-
-/// Returns whether the process exists and is not a zombie.
-fn is_running(pid: u32) -> bool {
-    let Ok(stat) = fs::read_to_string(Path::new("/proc").join(pid.to_string()).join("stat")) else {
-        return false;
-    };
-    stat.rsplit(')').next().is_some_and(|rest| !rest.trim_start().starts_with(['Z', 'X']))
-}
-
-pub(crate) fn signal(name: &str, pid: u32) {
-    let status = Command::new("sh").arg("-c").arg(format!("kill -{name} {pid}")).status().unwrap();
-    assert!(status.success(), "kill -{name} {pid}: {status}");
-}
+const PORT_BLOCKS: u32 = 1000;

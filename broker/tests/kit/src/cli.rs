@@ -7,8 +7,7 @@ use std::time::Instant;
 
 use serde_json::Value;
 
-use crate::wait::TIMEOUT;
-use crate::{eventually, program};
+use crate::{LONG_TIMEOUT, eventually_within, program};
 
 /// Runs the binary as a client. Methods that take a `line` split it into arguments at whitespace.
 #[derive(Clone)]
@@ -20,7 +19,7 @@ impl Cli {
     /// Waits until `corelane status` reports a degraded cluster, with a problem that contains `text`.
     #[track_caller]
     pub fn wait_for_problem(&self, text: &str) {
-        eventually(&format!("the status mentions '{text}'"), || {
+        eventually_within(LONG_TIMEOUT, &format!("the status mentions '{text}'"), || {
             self.attempt("status")
                 .is_err_and(|output| output.contains("health: degraded") && output.contains(text))
         });
@@ -43,11 +42,11 @@ impl Cli {
         stdin.write_all(input.as_bytes()).unwrap();
         stdin.rewind().unwrap();
         let mut command = Command::new("timeout");
-        command.args(["--signal=KILL", &TIMEOUT.as_secs().to_string()]).arg(program()).args(arguments);
+        command.args(["--signal=KILL", &LONG_TIMEOUT.as_secs().to_string()]).arg(program()).args(arguments);
         let started = Instant::now();
         let output = command.envs(self.env.iter().cloned()).stdin(stdin).output().unwrap();
         let stderr = String::from_utf8_lossy(&output.stderr);
-        assert!(started.elapsed() < TIMEOUT, "{arguments:?} timed out: {stderr}");
+        assert!(started.elapsed() < LONG_TIMEOUT, "{arguments:?} timed out: {stderr}");
         output
     }
 

@@ -45,28 +45,21 @@ impl Cluster {
 
     fn launch(count: usize, settings: &[&str], secure: bool) -> Self {
         let secrets = tempfile::tempdir().unwrap();
-        let mut ports: Vec<u16> = (0..count).map(|_| free_port()).collect();
-        ports.sort_unstable();
-        let address = |port: u16| format!("127.0.0.1:{port}");
         let mut shared = NODE_SETTINGS.map(str::to_owned).to_vec();
-        if count > 1 {
-            let addresses: Vec<String> = ports.iter().copied().map(address).collect();
-            shared.push(format!("cluster={}", addresses.join(",")));
-        }
         if secure {
             shared.extend(set_up_security(secrets.path()));
         }
-        let (mut nodes, mut secure_addresses) = (Vec::new(), Vec::new());
-        for port in ports {
+        let mut secure_addresses = Vec::new();
+        let nodes = Broker::launch_nodes(count, |_, port| {
             let mut own = shared.clone();
             if secure {
-                let secure_address = address(free_port());
-                own.push(format!("listeners=PLAINTEXT://{},SASL_SSL://{secure_address}", address(port)));
+                let secure_address = format!("127.0.0.1:{}", free_port());
+                own.push(format!("listeners=PLAINTEXT://127.0.0.1:{port},SASL_SSL://{secure_address}"));
                 secure_addresses.push(secure_address);
             }
-            let own: Vec<&str> = own.iter().map(String::as_str).collect();
-            nodes.push(Broker::launch(port, None, &[], &[own.as_slice(), settings, &["cores=1"]].concat()));
-        }
+            own.extend(settings.iter().map(|setting| (*setting).to_owned()));
+            own
+        });
         nodes.iter().for_each(Broker::wait_ready);
         Self { nodes, secure_addresses, secrets }
     }

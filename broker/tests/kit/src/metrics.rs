@@ -1,8 +1,8 @@
 //! Reads metrics from a broker's admin endpoint.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use crate::Broker;
+use crate::{Broker, retry};
 
 /// Time allowed for a request, and for a metric to reach a value, even on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -47,9 +47,9 @@ pub fn sum(broker: &Broker, name: &str) -> f64 {
 /// Waits until a metric's sum reaches `at_least`. The broker may not have processed what clients have just
 /// sent.
 pub fn wait_for(broker: &Broker, name: &str, at_least: f64) {
-    let started = Instant::now();
-    while sum(broker, name) < at_least {
-        assert!(started.elapsed() < TIMEOUT, "{name} is {}, expected at least {at_least}", sum(broker, name));
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    let reached = retry(TIMEOUT, || {
+        let value = sum(broker, name);
+        if value >= at_least { Ok(()) } else { Err(value) }
+    });
+    reached.unwrap_or_else(|value| panic!("{name} is {value}, expected at least {at_least}"));
 }

@@ -2,7 +2,9 @@
 
 use std::path::Path;
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use crate::retry;
 
 /// Time allowed for unmounting. The last I/O of a killed process completes shortly after its exit, and keeps
 /// the disk busy until then.
@@ -28,11 +30,5 @@ pub fn mount(image: &Path, dir: &Path) -> Result<(), String> {
 
 /// Unmounts a file system, retrying while it is still busy.
 pub fn unmount(dir: &Path) -> Result<(), String> {
-    let deadline = Instant::now() + UNMOUNT_TIMEOUT;
-    loop {
-        match run("umount", &[], &[dir]) {
-            Err(_) if Instant::now() < deadline => std::thread::sleep(Duration::from_millis(10)),
-            result => return result,
-        }
-    }
+    retry(UNMOUNT_TIMEOUT, || run("umount", &[], &[dir]))
 }

@@ -6,7 +6,7 @@
 use std::time::{Duration, Instant};
 
 use testkit::client::Client;
-use testkit::{Broker, metrics};
+use testkit::{Broker, eventually_within, metrics};
 use wire::kafka::Str;
 use wire::kafka::create_topics::{CreatableTopic, CreateTopicsRequest};
 use wire::kafka::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
@@ -50,23 +50,17 @@ fn count_served(node: &Broker, names: &[Str]) -> usize {
     names.chunks(TOPICS_PER_REQUEST).map(count).sum()
 }
 
-/// Polls until `condition` holds, and pauses in proportion to the time that each attempt takes.
-fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
+/// Waits until `condition` holds, and prints how long that took.
+fn time_phase(what: &str, condition: impl FnMut() -> bool) {
     let started = Instant::now();
-    loop {
-        let attempt = Instant::now();
-        if condition() {
-            return println!("{what} after {:.1?}", started.elapsed());
-        }
-        assert!(started.elapsed() < PHASE_TIMEOUT, "timed out waiting until {what}");
-        std::thread::sleep(attempt.elapsed().max(Duration::from_millis(50)));
-    }
+    eventually_within(PHASE_TIMEOUT, what, condition);
+    println!("{what} after {:.1?}", started.elapsed());
 }
 
 /// Waits until `nodes` serve all topics, each within a tenth of an even share.
 fn wait_until_balanced(nodes: &[Broker], names: &[Str]) {
     let even = names.len() / nodes.len();
-    wait_until("all topics are served and leadership is balanced", || {
+    time_phase("all topics are served and leadership is balanced", || {
         let counts: Vec<usize> = nodes.iter().map(|node| count_served(node, names)).collect();
         counts.iter().sum::<usize>() == names.len()
             && counts.iter().all(|count| count.abs_diff(even) < even / 10)
@@ -101,7 +95,7 @@ fn many_topics_fail_over_evenly_and_recover_without_fencing_healthy_nodes() {
 
     let killed_at = Instant::now();
     nodes[2].kill();
-    wait_until("the sampled topics have failed over", || {
+    time_phase("the sampled topics have failed over", || {
         nodes[..2].iter().map(|node| count_served(node, &sample)).sum::<usize>() == sample.len()
     });
     let failover = killed_at.elapsed();
@@ -117,8 +111,8 @@ fn many_topics_fail_over_evenly_and_recover_without_fencing_healthy_nodes() {
     nodes[2].restart();
     let rejected = reopenings(&nodes[0]).saturating_sub(reopenings_before);
     assert!(rejected < count / 2, "the starting node has rejected {rejected} replication sessions");
-    wait_until("the ISRs are full", || all_partitions(&nodes[0], |partition| partition.isr_nodes.len() == 3));
-    wait_until("the preferred leaders have returned", || {
+    time_phase("the ISRs are full", || all_partitions(&nodes[0], |partition| partition.isr_nodes.len() == 3));
+    time_phase("the preferred leaders have returned", || {
         all_partitions(&nodes[0], |partition| partition.leader_id == partition.replica_nodes[0])
     });
     wait_until_balanced(&nodes, &names);

@@ -14,8 +14,8 @@ use std::time::{Duration, Instant};
 use broker_kafka::limits::WORK_THRESHOLD_BYTES;
 use broker_server::limits::{CONNECTION_BYTES, CONNECTION_SHARD_BYTES};
 use broker_shard::limits::FRAME_SMALL_BYTES;
-use testkit::Broker;
 use testkit::client::Client;
+use testkit::{Broker, retry};
 use wire::kafka::ApiKey;
 use wire::kafka::sample::{LongArray, SampleRng};
 
@@ -73,20 +73,16 @@ fn send_from_crowd(broker: &Broker, connections: usize, request: &[u8]) {
 }
 
 fn await_memory_released(broker: &Broker, what: &str) {
-    let started = Instant::now();
-    loop {
+    let released = retry(Duration::from_secs(30), || {
         let metrics = MetricsSnapshot::take(broker);
         let is_request_memory = |sample: &&String| !RETAINED_STATE.iter().any(|kind| sample.contains(kind));
         let held: Vec<_> = metrics.nonzero("corelane_memory_used_bytes").filter(is_request_memory).collect();
         if held.is_empty() && metrics.sum("corelane_connections") == 0.0 {
-            return;
+            return Ok(());
         }
-        assert!(
-            started.elapsed() < Duration::from_secs(30),
-            "{what}: memory or connections remain after all clients disconnected: {held:?}"
-        );
-        std::thread::sleep(Duration::from_millis(5));
-    }
+        Err(format!("memory or connections remain after all clients disconnected: {held:?}"))
+    });
+    released.expect(what);
 }
 
 #[test]

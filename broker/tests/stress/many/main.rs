@@ -28,8 +28,8 @@ mod stats;
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use testkit::Broker;
 use testkit::client::Client;
+use testkit::{Broker, eventually_within};
 
 use load::{LightProducer, Topics};
 use stats::{MetricsSnapshot, process_stats};
@@ -195,11 +195,9 @@ fn measure_idle_connections(broker: &Broker, scale: Scale) {
     println!("kernel slab memory per connection, both ends: {kernel:.2} KB");
     check_limit(scale, "memory of an idle connection, KB", grown, 15.0);
     drop(open);
-    let deadline = Instant::now() + Duration::from_secs(30);
-    while MetricsSnapshot::take(broker).sum("corelane_connections") > 50.0 {
-        assert!(Instant::now() < deadline, "connections were not closed");
-        std::thread::sleep(Duration::from_millis(100));
-    }
+    eventually_within(Duration::from_secs(30), "the connections are closed", || {
+        MetricsSnapshot::take(broker).sum("corelane_connections") <= 50.0
+    });
     MetricsSnapshot::take(broker).stalls().check(scale, "with connections");
 }
 
