@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 pub(crate) use broker_controller::limits::{METADATA_CHANGE_TIMEOUT, PEER_ERROR_LOG_INTERVAL};
+pub(crate) use broker_replication::limits::SHUTDOWN_POLL_INTERVAL;
 pub(crate) use broker_server::limits::BIND_RETRY_INTERVAL;
-pub(crate) use broker_server::limits::SHUTDOWN_POLL_INTERVAL;
 pub(crate) use broker_shard::limits::PARTITIONS_PER_YIELD;
 use reactor::Knob;
 

@@ -1,4 +1,4 @@
-//! The broker services that every client protocol shares, and partition replication.
+//! The broker services that every client protocol shares.
 //!
 //! A protocol implements [`net::protocol::Protocol`] and is handed each connection once [`net`] has admitted
 //! it. It identifies its client through [`auth`], writes records through [`append`] and consumes them through
@@ -23,7 +23,7 @@ pub mod peer;
 pub mod query;
 pub mod queue;
 pub mod read;
-pub mod replication;
+pub mod replication_admin;
 pub mod route;
 pub mod service;
 pub mod throttle;

@@ -30,6 +30,7 @@ use broker_metadata::topic_name::OFFSETS_TOPIC;
 use broker_metrics::SnapshotRequest;
 use broker_mqtt::MqttProtocol;
 use broker_mqtt_sessions::Mqtt;
+use broker_replication::ReplicaManager;
 use broker_security::auth::crypto_pool::CryptoPool;
 use broker_security::auth::listener_security::ListenerSecurity;
 use broker_server::append::call::ProduceCall;
@@ -42,7 +43,6 @@ use broker_server::net::admission::AcceptRateLimiter;
 use broker_server::net::unread::UnreadResponses;
 use broker_server::net::{listener, sweep};
 use broker_server::queue::Queues;
-use broker_server::replication::ReplicaManager;
 use broker_server::service::ServiceSlot;
 use broker_server::timers::Timers;
 use broker_shard::PartitionId;
@@ -139,7 +139,7 @@ pub(super) async fn run(setup: ShardSetup) {
     }
     monitor::spawn(&context);
     broker_server::namespaces::start(&context);
-    broker_server::replication::admin::register(&context);
+    broker_server::replication_admin::register(&context);
     let listeners = match bind_all(&setup.addresses) {
         Ok(listeners) => listeners,
         Err(error) => {

@@ -397,8 +397,7 @@ fn client_triggered_logs_are_rate_limited() {
     let dirs = ["kafka", "server", "coordinator", "shard"].map(|name| format!("broker/{name}/src/"));
     let mut rate_limited = 0;
     for (path, text) in crate_sources() {
-        let is_replication = path.starts_with("broker/server/src/replication/");
-        if !dirs.iter().any(|dir| path.starts_with(dir)) || is_replication || path.contains("/tests") {
+        if !dirs.iter().any(|dir| path.starts_with(dir)) || path.contains("/tests") {
             continue;
         }
         let code = text.split("#[cfg(test)]\nmod tests {").next().expect("split always yields a first part");

@@ -11,7 +11,7 @@
 //!
 //! This module is pure: it uses no I/O, clock or randomness, so `broker/tests/search/` can explore every
 //! interleaving. It relies on three guarantees from the rest of the broker, which drives it from
-//! `broker/server/src/replication/`:
+//! `broker/replication/src/`:
 //!
 //! - A replica that has applied an epoch bump never accepts data from an older epoch, even after a restart
 //!   (`Log::fence`).

@@ -362,7 +362,7 @@ fn known_corrupt_replica_is_not_reelected_over_healthy_one() {
         start_cluster(&["offsets.topic.num.partitions=1", "leader.imbalance.check.interval.seconds=1"]);
     corrupt_committed_offset(&mut first, 7..=7);
     // Let the first node leave the ISR, so that the second does not have to wait for the third.
-    std::thread::sleep(2 * broker_server::limits::FENCED_FOLLOWER_TIMEOUT);
+    std::thread::sleep(2 * broker_replication::limits::FENCED_FOLLOWER_TIMEOUT);
     third.kill();
     first.restart();
     first.await_log("skipping unreadable coordinator records");

@@ -8,7 +8,7 @@ use std::path::Path;
 
 use broker::start::simulated::shards;
 use broker_metadata::partition::Partition;
-use broker_server::limits::TRUNCATED_BYTES_MAX;
+use broker_replication::limits::TRUNCATED_BYTES_MAX;
 use reactor::injected_bugs::InjectedBug;
 use reactor::{blocking, sleep};
 use wire::kafka::elect_leaders::ElectLeadersRequest;

@@ -8,8 +8,8 @@ use broker_coordinator::transaction::limits::{
     COMPLETING_WIDE_TRANSACTIONS_MAX, WIDE_TRANSACTION_PARTITIONS,
 };
 use broker_metadata::topic_name::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
+use broker_replication::limits::{STREAM_COLD_BYTES, STREAM_FRAME_BYTES, STREAM_WINDOW_BYTES};
 use broker_server::limits::PARK_FAILED_PRODUCE_TIMEOUT;
-use broker_server::limits::{STREAM_COLD_BYTES, STREAM_FRAME_BYTES, STREAM_WINDOW_BYTES};
 use broker_shard::limits::REPLICATING_BYTES_MAX;
 use futures_util::future::join_all;
 use reactor::injected_bugs::InjectedBug;

@@ -10,19 +10,19 @@ use std::rc::Rc;
 use reactor::YieldBudget;
 use storage::types::Offset;
 
-use super::{HostedReplica, ReplicaManager, verification};
 use crate::limits::{COMPACTION_REPORT_INTERVAL, PARTITIONS_PER_YIELD};
+use crate::{HostedReplica, ReplicaManager, verification};
 
 impl HostedReplica {
     /// Returns the offset below which no key occurs twice, even after a crash.
-    pub(super) fn cleaned_offset(&self) -> Offset {
+    pub(crate) fn cleaned_offset(&self) -> Offset {
         let log = &self.partition.log;
         self.cleaned.get().min(log.cleaned_up_to()).max(log.start_offset())
     }
 }
 
 /// Tracks compaction progress for the lifetime of the shard.
-pub(super) async fn run(manager: Rc<ReplicaManager>) {
+pub(crate) async fn run(manager: Rc<ReplicaManager>) {
     loop {
         reactor::sleep(COMPACTION_REPORT_INTERVAL).await;
         let (mut advanced, mut last, mut budget) =

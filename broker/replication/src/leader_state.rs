@@ -20,104 +20,104 @@ use storage::{Log, ReadError, StorageError};
 use tracing::warn;
 use wire::kafka::record_batch::Batches;
 
-use super::verification::Verification;
-use super::{HostedReplica, Peer, ReplicaManager, leader_stream};
 use crate::limits::{HIGH_WATERMARK_STALL_TIMEOUT, UNREACHABLE_FOLLOWER_TIMEOUT};
+use crate::verification::Verification;
+use crate::{HostedReplica, Peer, ReplicaManager, leader_stream};
 
 /// The time limit for reading the uncommitted tail. See [`LeaderState::may_continue_alone`].
 const TAIL_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 const TAIL_CHECK_CHUNK_BYTES: usize = 16 << 10;
 
 /// The leader's state for one leader epoch of a replicated partition.
-pub(super) struct LeaderState {
-    pub(super) partition: Rc<Partition>,
-    pub(super) status: Rc<LeaderStatus>,
-    pub(super) tracker: RefCell<IsrTracker>,
-    pub(super) followers: Vec<Rc<FollowerProgress>>,
-    pub(super) preferred: Cell<LogId>,
+pub(crate) struct LeaderState {
+    pub(crate) partition: Rc<Partition>,
+    pub(crate) status: Rc<LeaderStatus>,
+    pub(crate) tracker: RefCell<IsrTracker>,
+    pub(crate) followers: Vec<Rc<FollowerProgress>>,
+    pub(crate) preferred: Cell<LogId>,
     /// Whether a preferred leader election was requested.
-    pub(super) preferred_election_requested: Cell<bool>,
+    pub(crate) preferred_election_requested: Cell<bool>,
     /// The replica that the reassignment removes next.
-    pub(super) next_to_remove: Cell<Option<LogId>>,
+    pub(crate) next_to_remove: Cell<Option<LogId>>,
     /// The total follower lag in records, as last added to the metric.
-    pub(super) lag: Cell<u64>,
+    pub(crate) lag: Cell<u64>,
     /// For a compacted partition, the offset below which every replica has compacted.
-    pub(super) cleaned: Cell<Option<Offset>>,
-    pub(super) min_isr: Cell<usize>,
+    pub(crate) cleaned: Cell<Option<Offset>>,
+    pub(crate) min_isr: Cell<usize>,
     /// The log start offset when this leadership began. Earlier leaders may have acknowledged the deletion of
     /// the records below it.
-    pub(super) initial_log_start: Offset,
+    pub(crate) initial_log_start: Offset,
     /// An offset that the high watermark has yet to reach, and since when. Used to detect stalls.
-    pub(super) commit_target: Cell<(Offset, Instant)>,
+    pub(crate) commit_target: Cell<(Offset, Instant)>,
     /// Since when the high watermark has been paused so that a joining follower can reach it, which it never
     /// would under steady produce traffic.
-    pub(super) paused_for_joiner: Cell<Option<Instant>>,
+    pub(crate) paused_for_joiner: Cell<Option<Instant>>,
     /// Since when appends have been held for a leadership handover.
-    pub(super) handover_since: Cell<Option<Instant>>,
-    pub(super) started_at: Instant,
+    pub(crate) handover_since: Cell<Option<Instant>>,
+    pub(crate) started_at: Instant,
     /// The verification before a reassignment makes this the only replica.
-    pub(super) verification: Cell<Verification>,
+    pub(crate) verification: Cell<Verification>,
     /// The verification before the only follower is discarded and rebuilt from this replica.
-    pub(super) rebuild_verification: Cell<Verification>,
+    pub(crate) rebuild_verification: Cell<Verification>,
     /// The result of the tail check, which starts on demand. See [`Self::may_continue_alone`].
     is_tail_healthy: OnceCell<Rc<Cell<bool>>>,
     /// The earliest time for the next high watermark pause or handover.
-    pub(super) not_before: Cell<Instant>,
+    pub(crate) not_before: Cell<Instant>,
     /// The last time at which no other leader could have done better.
-    pub(super) blameless_at: Cell<Option<Instant>>,
+    pub(crate) blameless_at: Cell<Option<Instant>>,
     /// Whether that was still so at the last check.
-    pub(super) was_blameless: Cell<bool>,
+    pub(crate) was_blameless: Cell<bool>,
     /// The last time at which the other replicas were too few to elect a leader, and the log end offset then.
-    pub(super) last_alone: Cell<Option<(Instant, Offset)>>,
+    pub(crate) last_alone: Cell<Option<(Instant, Offset)>>,
 }
 
 /// The leader's view of one follower.
-pub(super) struct FollowerProgress {
-    pub(super) log: LogId,
-    pub(super) peer: Peer,
-    pub(super) session_id: Cell<u64>,
-    pub(super) state: Cell<SessionState>,
+pub(crate) struct FollowerProgress {
+    pub(crate) log: LogId,
+    pub(crate) peer: Peer,
+    pub(crate) session_id: Cell<u64>,
+    pub(crate) state: Cell<SessionState>,
     /// Whether the follower has synced the epoch start marker in this session.
-    pub(super) has_marker: Cell<bool>,
+    pub(crate) has_marker: Cell<bool>,
     /// The follower's durable end offset. `None` until it has synced the marker.
-    pub(super) end: Cell<Option<Offset>>,
+    pub(crate) end: Cell<Option<Offset>>,
     /// Whether the follower has been told in this session that it has caught up.
-    pub(super) sent_caught_up: Cell<bool>,
-    pub(super) start: Cell<Offset>,
+    pub(crate) sent_caught_up: Cell<bool>,
+    pub(crate) start: Cell<Offset>,
     /// Whether the follower's log is empty and may end inside a batch. It would then be reset to the start of
     /// that batch, so its log start offset does not count yet.
-    pub(super) is_start_tentative: Cell<bool>,
+    pub(crate) is_start_tentative: Cell<bool>,
     /// The log start offset and high watermark that were last sent to the follower.
-    pub(super) sent_offsets: Cell<(Offset, Offset)>,
+    pub(crate) sent_offsets: Cell<(Offset, Offset)>,
     /// A leader end offset that the follower has yet to reach, and since when. Used to measure its lag in
     /// time.
-    pub(super) catch_up_target: Cell<(Offset, Instant)>,
+    pub(crate) catch_up_target: Cell<(Offset, Instant)>,
     /// The id of the last leadership check that was sent to the follower.
-    pub(super) check_sent: Cell<u64>,
+    pub(crate) check_sent: Cell<u64>,
     /// The id of the last leadership check that the follower confirmed.
-    pub(super) check_confirmed: Cell<u64>,
+    pub(crate) check_confirmed: Cell<u64>,
     /// The backoff before the session is reopened after a failure.
-    pub(super) backoff: Cell<Duration>,
+    pub(crate) backoff: Cell<Duration>,
     /// Whether a reassignment is adding the replica and it has never been in sync.
-    pub(super) is_adding: Cell<bool>,
+    pub(crate) is_adding: Cell<bool>,
     /// Whether a reassignment removes the replica, now or in a later step.
-    pub(super) is_removing: Cell<bool>,
+    pub(crate) is_removing: Cell<bool>,
     /// Whether the follower has reported that its files have failed, and has not resumed since.
-    pub(super) is_offline: Cell<bool>,
+    pub(crate) is_offline: Cell<bool>,
     /// Whether the follower has reported corruption that does not stop it from following.
-    pub(super) is_corrupt: Cell<bool>,
+    pub(crate) is_corrupt: Cell<bool>,
     /// Since when the follower has not been replicating.
-    pub(super) stalled_since: Cell<Option<Instant>>,
-    pub(super) producers: RefCell<ProducerSync>,
+    pub(crate) stalled_since: Cell<Option<Instant>>,
+    pub(crate) producers: RefCell<ProducerSync>,
     /// The offset below which the follower has compacted.
-    pub(super) cleaned: Cell<Offset>,
+    pub(crate) cleaned: Cell<Offset>,
     /// The minimum compaction progress that was last sent to the follower in this session.
-    pub(super) sent_cleaned: Cell<Option<Offset>>,
+    pub(crate) sent_cleaned: Cell<Option<Offset>>,
 }
 
 /// The state of the producer state transfer to a follower. A follower derives producer state from batches, so
 /// it needs a transfer only if some batches were removed before it received them.
-pub(super) enum ProducerSync {
+pub(crate) enum ProducerSync {
     UpToDate,
     /// The follower gets the leader's producer state once it has all committed records. It cannot join the
     /// ISR before that.
@@ -128,7 +128,7 @@ pub(super) enum ProducerSync {
 
 /// The phase of a replication session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum SessionState {
+pub(crate) enum SessionState {
     /// There is no session. A new one is opened at this time.
     Closed(Instant),
     Opening,
@@ -139,13 +139,13 @@ pub(super) enum SessionState {
 }
 
 impl SessionState {
-    pub(super) fn has_cursor(self) -> bool {
+    pub(crate) fn has_cursor(self) -> bool {
         matches!(self, Self::Replicating(_) | Self::WritingMarker(_))
     }
 }
 
 /// Starts leading in `epoch`. Appends are held until the epoch start marker is durable.
-pub(super) fn become_leader(manager: &Rc<ReplicaManager>, replica: &Rc<HostedReplica>, epoch: LeaderEpoch) {
+pub(crate) fn become_leader(manager: &Rc<ReplicaManager>, replica: &Rc<HostedReplica>, epoch: LeaderEpoch) {
     let min_start_offset = replica.metadata.borrow().0.min_start_offset;
     let status = Rc::new(LeaderStatus {
         changed_logs: Rc::clone(&manager.grown),
@@ -322,13 +322,13 @@ fn start_replication(
 impl LeaderState {
     /// Returns whether this leadership is still in effect. Once it is not, nothing may be done on its behalf,
     /// because the log may be truncated.
-    pub(super) fn is_current(&self) -> bool {
+    pub(crate) fn is_current(&self) -> bool {
         self.partition.leadership()
             == (Leadership { role: Role::Leader, epoch: self.tracker.borrow().epoch() })
     }
 
     /// Applies a changed ISR, reassignment or configuration. The replica set is fixed within an epoch.
-    pub(super) fn update_metadata(&self, replica: &HostedReplica) {
+    pub(crate) fn update_metadata(&self, replica: &HostedReplica) {
         let metadata = replica.metadata.borrow().0.clone();
         self.preferred.set(metadata.replicas[0].log);
         self.next_to_remove.set(metadata.next_to_remove().map(|removed| removed.log));
@@ -370,7 +370,7 @@ impl LeaderState {
     /// That would commit records that only the leader has. If they are corrupt, no follower could ever catch
     /// up again, even though the last other ISR member has every acknowledged record. The uncommitted tail is
     /// therefore read first, with a time limit.
-    pub(super) fn may_continue_alone(&self) -> bool {
+    pub(crate) fn may_continue_alone(&self) -> bool {
         let (partition, epoch_start) = (Rc::clone(&self.partition), self.tracker.borrow().epoch_start());
         if self.status.is_established.get()
             || partition.log.high_watermark() >= epoch_start
@@ -398,7 +398,7 @@ impl LeaderState {
     }
 
     /// Records that a follower that has the marker has synced up to `end`.
-    pub(super) fn record_synced(&self, follower: &FollowerProgress, end: Offset) {
+    pub(crate) fn record_synced(&self, follower: &FollowerProgress, end: Offset) {
         follower.end.set(follower.end.get().max(Some(end)));
         let marker_epoch = self.tracker.borrow().epoch();
         self.tracker.borrow_mut().record_durable(follower.log, DurableState { marker_epoch, end });
@@ -407,7 +407,7 @@ impl LeaderState {
 
     /// Advances the high watermark, the replicated log start offset and the confirmed leadership check as far
     /// as the followers' progress allows.
-    pub(super) fn advance(&self) {
+    pub(crate) fn advance(&self) {
         if !self.is_current() {
             return;
         }
@@ -455,7 +455,7 @@ impl LeaderState {
     }
 
     /// Returns the highest log start offset that at least `count` members of `isr` have reached.
-    pub(super) fn quorum_log_start(&self, isr: &Isr, count: usize) -> Offset {
+    pub(crate) fn quorum_log_start(&self, isr: &Isr, count: usize) -> Offset {
         self.quorum_value(isr, count, self.partition.log.start_offset(), |follower| {
             if follower.is_start_tentative.get() { Offset::ZERO } else { follower.start.get() }
         })

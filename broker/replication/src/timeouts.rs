@@ -13,8 +13,8 @@ use storage::Store;
 #[derive(Clone)]
 pub struct ShardTimeouts {
     /// The timeouts without the disk allowance, for waits that involve no disk.
-    pub(super) configured: ClusterTimeouts,
-    pub(super) shard: Rc<Shard>,
+    pub(crate) configured: ClusterTimeouts,
+    pub(crate) shard: Rc<Shard>,
 }
 
 impl ShardTimeouts {
@@ -26,14 +26,14 @@ impl ShardTimeouts {
 
 /// Measures the time from staging to durability by polling, so that appends pay nothing for it.
 #[derive(Default)]
-pub(super) struct CommitProbe {
+pub(crate) struct CommitProbe {
     /// The sequence of the commit that is being timed, and when it was first seen.
     timed: (u64, Instant),
 }
 
 impl CommitProbe {
     /// Returns how long a commit has been pending, or `None` if the commit log is idle or has failed.
-    pub(super) fn sample(&mut self, store: &Store) -> Option<Duration> {
+    pub(crate) fn sample(&mut self, store: &Store) -> Option<Duration> {
         let pending = store.pending_commits().filter(|pending| {
             let has_new_commits = *pending.end() != self.timed.0;
             has_new_commits || !pending.is_empty()

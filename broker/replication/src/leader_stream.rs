@@ -22,21 +22,21 @@ use reactor::sync::Notify;
 use reactor::{Instant, Priority, YieldBudget};
 use storage::types::{LogId, Offset};
 
-use super::leader_state::{FollowerProgress, LeaderState, SessionState};
-use super::protocol::{FollowerFrame, ReplicaResponse};
-use super::session::{self, Backlog, ColdRead, FrameBuilder};
-use super::unique_queue::UniqueQueue;
-use super::{Peer, ReplicaManager};
+use crate::leader_state::{FollowerProgress, LeaderState, SessionState};
 use crate::limits::{
     DIAL_BACKOFF, FOLLOWER_STARTUP_GRACE_PERIOD, PARTITIONS_PER_YIELD, PEER_FRAME_BYTES_MAX,
     STREAM_COLD_WINDOW_DIVISOR, STREAM_WINDOW_BYTES, WRITE_FAULT_REPORT_TTL,
 };
+use crate::protocol::{FollowerFrame, ReplicaResponse};
+use crate::session::{self, Backlog, ColdRead, FrameBuilder};
+use crate::unique_queue::UniqueQueue;
+use crate::{Peer, ReplicaManager};
 
 type FollowerEntry = (Rc<LeaderState>, Rc<FollowerProgress>);
 
 /// The replication stream to one follower shard.
 #[derive(Default)]
-pub(super) struct LeaderStream {
+pub(crate) struct LeaderStream {
     /// The followers on this stream, by their log id.
     followers: RefCell<BTreeMap<LogId, FollowerEntry>>,
     /// The followers that may have something pending, served round-robin.
@@ -51,27 +51,27 @@ pub(super) struct LeaderStream {
     in_flight: RefCell<VecDeque<(usize, Instant)>>,
     in_flight_bytes: Cell<usize>,
     /// Since when the stream has been waiting to hear from the follower.
-    pub(super) waiting_since: Cell<Option<Instant>>,
+    pub(crate) waiting_since: Cell<Option<Instant>>,
     /// When the local segment read in progress started.
     reading_since: Cell<Option<Instant>>,
-    pub(super) open_since: Cell<Option<Instant>>,
+    pub(crate) open_since: Cell<Option<Instant>>,
     /// Whether the last connection attempt succeeded.
-    pub(super) is_reachable: Cell<bool>,
-    pub(super) fenced_since: Cell<Option<Instant>>,
+    pub(crate) is_reachable: Cell<bool>,
+    pub(crate) fenced_since: Cell<Option<Instant>>,
     /// The follower's incarnation at connect time. An idle stream has no other way to notice that the
     /// follower's machine has restarted.
-    pub(super) incarnation: Cell<Option<u64>>,
+    pub(crate) incarnation: Cell<Option<u64>>,
     /// When the follower was last seen fenced or restarted, unless it has responded since. A node accepts
     /// connections long before it has recovered its logs.
     last_down: Cell<Option<Instant>>,
     /// When the follower's shard last reported that it cannot store records.
     write_fault_at: Cell<Option<Instant>>,
     /// Closes the connection when notified.
-    pub(super) disconnect: Notify,
+    pub(crate) disconnect: Notify,
 }
 
 /// Returns the stream to `peer`, creating it if necessary.
-pub(super) fn stream_to(manager: &Rc<ReplicaManager>, peer: Peer) -> Rc<LeaderStream> {
+pub(crate) fn stream_to(manager: &Rc<ReplicaManager>, peer: Peer) -> Rc<LeaderStream> {
     let create = || {
         let stream = Rc::new(LeaderStream::default());
         reactor::spawn(
@@ -86,43 +86,43 @@ pub(super) fn stream_to(manager: &Rc<ReplicaManager>, peer: Peer) -> Rc<LeaderSt
 }
 
 impl LeaderStream {
-    pub(super) fn read_stalled_for(&self, duration: Duration) -> bool {
+    pub(crate) fn read_stalled_for(&self, duration: Duration) -> bool {
         self.reading_since.get().is_some_and(|since| since.elapsed() >= duration)
             && !is_injected(InjectedBug::HungReadCountsAsProgress)
     }
 
     /// Returns for how long the follower's shard has been able to store records, or `None` if it is not.
-    pub(super) fn writable_for(&self) -> Option<Duration> {
+    pub(crate) fn writable_for(&self) -> Option<Duration> {
         self.write_fault_at.get().map_or(Duration::MAX, Instant::elapsed).checked_sub(WRITE_FAULT_REPORT_TTL)
     }
 
-    pub(super) fn is_starting(&self) -> bool {
+    pub(crate) fn is_starting(&self) -> bool {
         self.last_down.get().is_some_and(|at| at.elapsed() < FOLLOWER_STARTUP_GRACE_PERIOD)
             && self.is_reachable.get()
             && !is_injected(InjectedBug::ResignsToStartingFollower)
     }
 
-    pub(super) fn add(&self, leader: &Rc<LeaderState>, follower: &Rc<FollowerProgress>) {
+    pub(crate) fn add(&self, leader: &Rc<LeaderState>, follower: &Rc<FollowerProgress>) {
         self.followers.borrow_mut().insert(follower.log, (Rc::clone(leader), Rc::clone(follower)));
         self.schedule(follower.log);
     }
 
-    pub(super) fn remove(&self, log: LogId) {
+    pub(crate) fn remove(&self, log: LogId) {
         self.followers.borrow_mut().remove(&log);
     }
 
-    pub(super) fn follower_count(&self) -> usize {
+    pub(crate) fn follower_count(&self) -> usize {
         self.followers.borrow().len()
     }
 
     /// Schedules a follower that may have something pending.
-    pub(super) fn schedule(&self, log: LogId) {
+    pub(crate) fn schedule(&self, log: LogId) {
         self.ready.borrow_mut().push(log);
         self.send_wakeup.notify_one();
     }
 
     /// Calls `visit` for every follower on this stream, yielding periodically.
-    pub(super) async fn for_each(&self, visit: impl Fn(&LeaderState, &FollowerProgress)) {
+    pub(crate) async fn for_each(&self, visit: impl Fn(&LeaderState, &FollowerProgress)) {
         let (mut from, mut budget) = (LogId(0), YieldBudget::every(PARTITIONS_PER_YIELD));
         loop {
             let next = self.followers.borrow().range(from..).next().map(|(_, entry)| entry.clone());
@@ -317,7 +317,7 @@ async fn maintain_stream(manager: Rc<ReplicaManager>, stream: Rc<LeaderStream>, 
 
 /// Schedules newly appended records for the followers once they are sealed, and counts them for the leader
 /// itself once they are durable.
-pub(super) async fn watch_appends(manager: Rc<ReplicaManager>) {
+pub(crate) async fn watch_appends(manager: Rc<ReplicaManager>) {
     let mut pending: IndexSet<LogId> = IndexSet::new();
     loop {
         if pending.is_empty() {

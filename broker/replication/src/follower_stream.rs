@@ -26,11 +26,11 @@ use storage::{Append, AppendSource, Purpose, StageError, StorageError};
 use tracing::warn;
 use wire::kafka::record_batch::Batches;
 
-use super::protocol::{FollowerFrame, Item, LeaderFrame, ReplicaRequest, ReplicaResponse};
-use super::{HostedReplica, ReplicaManager, truncated_records};
 use crate::limits::{
     COMPACTION_REPORT_INTERVAL, IMAGE_WAIT_TIMEOUT, PARTITIONS_PER_YIELD, PEER_FRAME_BYTES_MAX,
 };
+use crate::protocol::{FollowerFrame, Item, LeaderFrame, ReplicaRequest, ReplicaResponse};
+use crate::{HostedReplica, ReplicaManager, truncated_records};
 
 /// One incoming replication stream.
 struct FollowerStream {
@@ -199,7 +199,7 @@ impl FollowerSession {
 
 /// Serves the incoming connections of this shard. A new connection from a peer shard replaces the previous
 /// one of the same kind.
-pub(super) async fn accept(manager: Rc<ReplicaManager>, inbound: Receiver<InboundConnection>) {
+pub(crate) async fn accept(manager: Rc<ReplicaManager>, inbound: Receiver<InboundConnection>) {
     let mut newest: BTreeMap<_, std::rc::Weak<Transport>> = BTreeMap::new();
     while let Ok(InboundConnection { from, stream, kind }) = inbound.recv().await {
         let connection = Rc::new(Transport::attach(stream));

@@ -9,12 +9,12 @@ use reactor::Instant;
 use storage::WriteStatus;
 use tracing::{info, warn};
 
-use super::ReplicaManager;
+use crate::ReplicaManager;
 use crate::limits::{WRITE_FAILURE_TIMEOUT, WRITEBACK_STALL_TIMEOUT};
 
 /// Tells lasting write faults from brief ones.
 #[derive(Default)]
-pub(super) struct WriteFaultDetector {
+pub(crate) struct WriteFaultDetector {
     failing_since: Option<Instant>,
     /// Since when appends have waited for writeback without any progress, and the progress count at that time.
     stalled_since: Option<(Instant, u64)>,
@@ -46,7 +46,7 @@ impl WriteFaultDetector {
 
 impl ReplicaManager {
     /// Returns whether this shard cannot store records, so that other replicas should lead.
-    pub(super) fn has_write_fault(&self) -> bool {
+    pub(crate) fn has_write_fault(&self) -> bool {
         self.shard.store.is_full() || self.write_faults.borrow().cause.is_some()
     }
 
@@ -56,7 +56,7 @@ impl ReplicaManager {
     }
 
     /// Samples the store. When a fault begins, ISR maintenance starts checking the idle leaders too.
-    pub(super) async fn check_write_faults(&self) {
+    pub(crate) async fn check_write_faults(&self) {
         let (shard, before) = (self.shard.index.0, self.write_faults.borrow().cause);
         let cause = self.write_faults.borrow_mut().sample(
             self.shard.store.write_status(),

@@ -14,13 +14,13 @@ use storage::types::{LogId, Offset};
 use storage::{VerifyCursor, VerifyOutcome};
 use tracing::warn;
 
-use super::leader_state::LeaderState;
-use super::{HostedReplica, ReplicaManager};
+use crate::leader_state::LeaderState;
 use crate::limits::{ISR_CHECK_INTERVAL, STREAM_COLD_BYTES};
+use crate::{HostedReplica, ReplicaManager};
 
 /// The state of a leader's verification.
 #[derive(Clone, Copy, PartialEq)]
-pub(super) enum Verification {
+pub(crate) enum Verification {
     /// Nothing is about to make this the only replica, or a reassignment built the replica, which verified it
     /// in transit.
     NotNeeded,
@@ -31,7 +31,7 @@ pub(super) enum Verification {
 
 /// Starts the leader's verifications that are required. Known corruption makes them unnecessary until the
 /// corrupt records are deleted.
-pub(super) fn start_required(manager: &Rc<ReplicaManager>, leader: &Rc<LeaderState>) {
+pub(crate) fn start_required(manager: &Rc<ReplicaManager>, leader: &Rc<LeaderState>) {
     start(manager, leader, |leader| &leader.verification);
     start(manager, leader, |leader| &leader.rebuild_verification);
 }
@@ -62,7 +62,7 @@ fn start(
 /// be discarded. Requires that proof if it is still missing.
 ///
 /// With `min.insync.replicas=2` the follower is kept, because producers would be blocked until it is rebuilt.
-pub(super) fn sole_follower_to_rebuild(manager: &ReplicaManager, leader: &LeaderState) -> Option<LogId> {
+pub(crate) fn sole_follower_to_rebuild(manager: &ReplicaManager, leader: &LeaderState) -> Option<LogId> {
     let ([follower], state) = (&leader.followers[..], &leader.rebuild_verification) else { return None };
     let is_wanted = follower.is_corrupt.get()
         && leader.min_isr.get() == 1
@@ -79,7 +79,7 @@ pub(super) fn sole_follower_to_rebuild(manager: &ReplicaManager, leader: &Leader
 
 /// Verifies a replica once per compaction failure. The failure alone does not prove corruption: client data,
 /// which every replica has, can also cause it.
-pub(super) fn verify_after_compaction_failure(manager: &Rc<ReplicaManager>, replica: &HostedReplica) {
+pub(crate) fn verify_after_compaction_failure(manager: &Rc<ReplicaManager>, replica: &HostedReplica) {
     let failed = replica.partition.log.uncleanable_until();
     if replica.uncleanable_until.replace(failed) != failed && failed.is_some() {
         let (manager, partition) = (Rc::clone(manager), Rc::clone(&replica.partition));

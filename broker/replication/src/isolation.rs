@@ -14,12 +14,12 @@ use broker_metadata::partition::Partition;
 use reactor::sync::Notify;
 use reactor::{Instant, YieldBudget};
 
-use super::ReplicaManager;
+use crate::ReplicaManager;
 use crate::limits::{ISOLATION_TIMEOUT, PARTITIONS_PER_YIELD};
 
 /// The nodes that this node is partitioned from.
 #[derive(Default)]
-pub(super) struct Isolation {
+pub(crate) struct Isolation {
     /// Since when the node has had no controller.
     no_controller_since: Cell<Option<Instant>>,
     /// The unreachable nodes. Empty until the condition has persisted.
@@ -28,7 +28,7 @@ pub(super) struct Isolation {
 }
 
 impl ReplicaManager {
-    pub(super) async fn update_isolation(&self, status: &QuorumStatus) {
+    pub(crate) async fn update_isolation(&self, status: &QuorumStatus) {
         let since = self
             .isolation
             .no_controller_since

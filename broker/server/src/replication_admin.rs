@@ -21,11 +21,9 @@ use broker_metadata::view::{Access, Operation};
 use futures_util::future::{LocalBoxFuture, join_all};
 use reactor::YieldBudget;
 use serde_json::{Value, json};
-use storage::types::LogId;
 use tracing::info;
 use wire::kafka::ErrorCode;
 
-use super::HostedReplica;
 use crate::context::Context;
 use crate::limits::PARTITIONS_PER_YIELD;
 use crate::operations::{Feature, Reply, Request, invalid};
@@ -67,31 +65,17 @@ impl Feature for Admin {
 
 async fn status(context: &Rc<Context>) -> Reply {
     let calls = (0..context.mesh.shards()).map(|shard| {
-        context.on_shard_uncounted(ShardId(shard), |owner| async move { count_catching_up(&owner).await })
+        context.on_shard_uncounted(ShardId(shard), |owner| async move {
+            match &owner.replica_manager {
+                Some(manager) => manager.count_catching_up().await,
+                None => 0,
+            }
+        })
     });
     let catching_up = join_all(calls).await.into_iter().sum::<Result<usize, _>>();
     let catching_up = catching_up
         .map_err(|_| CommandError::new(ErrorCode::BrokerNotAvailable, "The node is shutting down."))?;
     Ok(json!({ "catching_up": catching_up, "loss_reports": context.shard.image().losses().count() }))
-}
-
-/// Counts this shard's replicas that have a leader, and are outside the ISR or unconfirmed.
-async fn count_catching_up(context: &Context) -> usize {
-    let Some(manager) = &context.replica_manager else { return 0 };
-    let is_catching_up = |log: LogId, replica: &HostedReplica| {
-        let metadata = &replica.metadata.borrow().0;
-        let in_sync = metadata.replicas.iter().any(|member| member.log == log && member.in_sync);
-        metadata.leader.is_some() && !(in_sync && replica.is_confirmed())
-    };
-    let (mut count, mut next) = (0, Some(LogId(0)));
-    while let Some(from) = next.take() {
-        for (log, replica) in manager.replicas.borrow().range(from..).take(PARTITIONS_PER_YIELD as usize) {
-            count += usize::from(is_catching_up(*log, replica));
-            next = Some(LogId(log.0 + 1));
-        }
-        reactor::yield_if_needed().await;
-    }
-    count
 }
 
 /// Counts the partitions without a leader by the ISR members that are down. `node` is null if none is.

@@ -10,7 +10,7 @@ use broker_metadata::partition::Partition;
 use broker_shard::PartitionId;
 use reactor::Instant;
 
-use super::ReplicaManager;
+use crate::ReplicaManager;
 use crate::limits::FAILOVER_WAIT_TIMEOUT;
 
 /// The maximum number of superseded images that are tracked. Further ones expire with the last tracked one.
@@ -18,13 +18,13 @@ const IMAGES_MAX: usize = 64;
 
 /// The image versions that this shard has recently replaced, and when.
 #[derive(Default)]
-pub(super) struct RecentImages {
+pub(crate) struct RecentImages {
     superseded: RefCell<VecDeque<(u64, Instant)>>,
     newest: Cell<u64>,
 }
 
 impl RecentImages {
-    pub(super) fn record(&self, version: u64) {
+    pub(crate) fn record(&self, version: u64) {
         let (before, mut superseded) = (self.newest.replace(version), self.superseded.borrow_mut());
         superseded.retain(|(_, at)| at.elapsed() < FAILOVER_WAIT_TIMEOUT);
         if before > 0 && superseded.len() < IMAGES_MAX {

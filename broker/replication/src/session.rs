@@ -18,24 +18,24 @@ use tracing::warn;
 use wire::kafka::batch_rewriter::empty_batch;
 use wire::kafka::record_batch::{Batch, Batches};
 
-use super::ReplicaManager;
-use super::leader_state::{FollowerProgress, LeaderState, ProducerSync, SessionState};
-use super::protocol::{Item, LeaderFrame, ReplicaRequest, ReplicaResponse};
+use crate::ReplicaManager;
+use crate::leader_state::{FollowerProgress, LeaderState, ProducerSync, SessionState};
 use crate::limits::{
     ISR_CHECK_INTERVAL, STREAM_COLD_BYTES, STREAM_FRAME_BYTES, STREAM_FRAME_ITEMS, STREAM_PRODUCERS_BYTES,
     STREAM_RESPONSE_TIMEOUT,
 };
+use crate::protocol::{Item, LeaderFrame, ReplicaRequest, ReplicaResponse};
 
 /// A frame that is being assembled.
 #[derive(Default)]
-pub(super) struct FrameBuilder {
-    pub(super) head: LeaderFrame,
-    pub(super) body: Vec<Bytes>,
-    pub(super) bytes: usize,
+pub(crate) struct FrameBuilder {
+    pub(crate) head: LeaderFrame,
+    pub(crate) body: Vec<Bytes>,
+    pub(crate) bytes: usize,
 }
 
 /// What remains to be sent to a follower.
-pub(super) enum Backlog {
+pub(crate) enum Backlog {
     Empty,
     More,
     /// Records that are no longer in memory and must be read from segments.
@@ -43,7 +43,7 @@ pub(super) enum Backlog {
 }
 
 impl FrameBuilder {
-    pub(super) fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.bytes >= STREAM_FRAME_BYTES.count() || self.head.items.len() >= STREAM_FRAME_ITEMS.count()
     }
 
@@ -82,7 +82,7 @@ fn pending_item(leader: &LeaderState, cursor: SendCursor) -> Option<SendItem> {
 }
 
 /// Returns whether a replicating follower has pending records, urgent offset updates or a leadership check.
-pub(super) fn has_pending(leader: &LeaderState, follower: &FollowerProgress) -> bool {
+pub(crate) fn has_pending(leader: &LeaderState, follower: &FollowerProgress) -> bool {
     let SessionState::Replicating(cursor) = follower.state.get() else { return false };
     pending_item(leader, cursor).is_some()
         || follower.sent_offsets.get().0 < leader.partition.log.start_offset()
@@ -93,7 +93,7 @@ pub(super) fn has_pending(leader: &LeaderState, follower: &FollowerProgress) -> 
 }
 
 /// Adds to `frame` whatever can be sent to a follower without reading from disk.
-pub(super) fn fill_frame(
+pub(crate) fn fill_frame(
     manager: &ReplicaManager,
     leader: &LeaderState,
     follower: &FollowerProgress,
@@ -245,7 +245,7 @@ fn require_producer_state(leader: &LeaderState, follower: &FollowerProgress) {
 }
 
 /// Records read from segments, with the follower's session and cursor at the time of the read.
-pub(super) struct ColdRead {
+pub(crate) struct ColdRead {
     session_id: u64,
     cursor: SendCursor,
     offsets: Range<Offset>,
@@ -254,7 +254,7 @@ pub(super) struct ColdRead {
 
 /// Reads the follower's next records from segments. Returns `None` if nothing is pending any more or the read
 /// fails.
-pub(super) async fn read_cold(
+pub(crate) async fn read_cold(
     manager: &ReplicaManager,
     leader: &LeaderState,
     follower: &FollowerProgress,
@@ -320,7 +320,7 @@ fn is_unchanged(
 
 /// Adds the records of a cold read to `frame` if the follower still needs them. The read starts with the
 /// batch that contains the first requested offset.
-pub(super) fn push_cold_read(
+pub(crate) fn push_cold_read(
     manager: &ReplicaManager,
     leader: &LeaderState,
     follower: &FollowerProgress,
@@ -418,7 +418,7 @@ fn close_session(manager: &ReplicaManager, leader: &LeaderState, follower: &Foll
 ///
 /// # Errors
 /// Fails if the response violates the protocol.
-pub(super) fn handle_response(
+pub(crate) fn handle_response(
     manager: &ReplicaManager,
     leader: &LeaderState,
     follower: &FollowerProgress,

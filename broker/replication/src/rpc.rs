@@ -24,8 +24,8 @@ use futures_util::future::select;
 use reactor::Priority;
 use reactor::sync::{Notify, Queue};
 
-use super::{Peer, ReplicaManager};
 use crate::limits::PEER_FRAME_BYTES_MAX;
+use crate::{Peer, ReplicaManager};
 
 /// The limit on requests in flight per connection, and on requests that a shard serves concurrently. Further
 /// requests fail without a result.
@@ -46,7 +46,7 @@ type RequestEnvelope = (u64, u64, ShardRequest, RelayTarget);
 type RelayTarget = Option<(i32, u32)>;
 
 /// The RPC state of one shard.
-pub(super) struct RpcState {
+pub(crate) struct RpcState {
     outgoing: RefCell<BTreeMap<Peer, Rc<OutgoingChannel>>>,
     /// The peers whose last connection failed or ended.
     unreachable: RefCell<BTreeSet<Peer>>,
@@ -170,7 +170,7 @@ impl ReplicaManager {
     }
 
     /// Serves an incoming RPC connection until it ends.
-    pub(super) async fn serve_rpcs(self: Rc<Self>, connection: Rc<Transport>) {
+    pub(crate) async fn serve_rpcs(self: Rc<Self>, connection: Rc<Transport>) {
         let (queue, RpcState { incoming, in_service, .. }) = (Rc::new(ResponseQueue::default()), &self.rpc);
         let on_progress = || {
             queue.is_receiving.set(true);

@@ -8,32 +8,32 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 /// The head of a frame from the leader. The frame body holds the payloads of the items, in order.
 #[derive(Debug, Default, Archive, Serialize, Deserialize)]
-pub(super) struct LeaderFrame {
+pub(crate) struct LeaderFrame {
     /// The version of the leader's metadata image.
-    pub(super) image_version: u64,
-    pub(super) items: Vec<Item<ReplicaRequest>>,
+    pub(crate) image_version: u64,
+    pub(crate) items: Vec<Item<ReplicaRequest>>,
 }
 
 /// The head of a frame from the follower.
 #[derive(Debug, Default, Archive, Serialize, Deserialize)]
-pub(super) struct FollowerFrame {
+pub(crate) struct FollowerFrame {
     /// The number of further leader frames that have been durably processed.
-    pub(super) completed_frames: u32,
-    pub(super) items: Vec<Item<ReplicaResponse>>,
+    pub(crate) completed_frames: u32,
+    pub(crate) items: Vec<Item<ReplicaResponse>>,
 }
 
 /// A request or response, addressed to one session of one replica.
 #[derive(Debug, Archive, Serialize, Deserialize)]
-pub(super) struct Item<T> {
+pub(crate) struct Item<T> {
     /// The follower's log id.
-    pub(super) log: u64,
-    pub(super) session_id: u64,
-    pub(super) body: T,
+    pub(crate) log: u64,
+    pub(crate) session_id: u64,
+    pub(crate) body: T,
 }
 
 /// A request from the leader. After each of the first four, the leader waits for the response.
 #[derive(Debug, Clone, Copy, Archive, Serialize, Deserialize)]
-pub(super) enum ReplicaRequest {
+pub(crate) enum ReplicaRequest {
     /// Opens a session for the leader of this epoch.
     Open(i32),
     /// Truncates the log to this divergence point.
@@ -64,7 +64,7 @@ pub(super) enum ReplicaRequest {
 
 /// A response from the follower. It reports only durable state.
 #[derive(Debug, Archive, Serialize, Deserialize)]
-pub(super) enum ReplicaResponse {
+pub(crate) enum ReplicaResponse {
     /// The response to `Open`: the log's bounds, and each epoch with its start offset.
     LogState { start: i64, end: i64, epochs: Vec<(i32, i64)> },
     /// The response to `Truncate` and `Reset`: the log's new bounds.

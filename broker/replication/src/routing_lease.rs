@@ -9,13 +9,13 @@ use std::cell::{Cell, RefCell};
 use broker_config::ids::NodeId;
 use reactor::Instant;
 
-use super::ReplicaManager;
+use crate::ReplicaManager;
 use crate::limits::{METADATA_CHECK_INTERVAL, METADATA_LEASE_DURATION};
 
 /// The lease of this shard, and what it knows about the leases of fenced nodes.
 #[derive(Default)]
-pub(super) struct RoutingLease {
-    pub(super) expires_at: Cell<Instant>,
+pub(crate) struct RoutingLease {
+    pub(crate) expires_at: Cell<Instant>,
     fenced_nodes: RefCell<Vec<NodeId>>,
     fenced_leases_expire_at: Cell<Instant>,
 }
@@ -37,7 +37,7 @@ impl ReplicaManager {
     }
 
     /// Records when the leases of newly fenced nodes expire.
-    pub(super) fn record_fenced_nodes(&self) {
+    pub(crate) fn record_fenced_nodes(&self) {
         let (lease, image) = (&self.routing_lease, self.shard.image());
         let fenced = image.nodes().filter(|node| node.is_fenced && !node.roles.is_voter_only);
         let previous = lease.fenced_nodes.replace(fenced.map(|node| node.id).collect());

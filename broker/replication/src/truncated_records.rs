@@ -35,17 +35,17 @@ use storage::types::{LeaderEpoch, LogId, Offset};
 use tracing::{error, info, warn};
 use wire::kafka::record_batch::Batches;
 
-use super::{HostedReplica, ReplicaManager};
 use crate::limits::{
     LOSS_REPORT_RETRY_DELAY, STREAM_COLD_BYTES, TRUNCATED_BYTES_MAX, TRUNCATED_FILE_OVERHEAD_BYTES,
     TRUNCATED_RETENTION, TRUNCATED_WRITES_MAX,
 };
+use crate::{HostedReplica, ReplicaManager};
 
 /// How long a measurement of the directory's size is used. Measuring blocks the shard.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// One shard's directory of truncated records.
-pub(super) struct TruncatedRecords {
+pub(crate) struct TruncatedRecords {
     dir: PathBuf,
     /// The logs with a pending truncation, and the offsets that have been saved. `None` while saving.
     pending: RefCell<BTreeMap<LogId, Option<Range<Offset>>>>,
@@ -57,7 +57,7 @@ pub(super) struct TruncatedRecords {
 
 /// Returns whether the replica may now be truncated to `at`. If not, its records are being saved, and the
 /// caller must try again later.
-pub(super) fn save_before_truncation(
+pub(crate) fn save_before_truncation(
     manager: &Rc<ReplicaManager>,
     replica: &HostedReplica,
     at: Offset,
@@ -154,7 +154,7 @@ async fn commit_report(manager: &ReplicaManager, report: LossReport) -> bool {
 }
 
 impl TruncatedRecords {
-    pub(super) fn new(data_dir: &Path, shard: ShardId) -> Self {
+    pub(crate) fn new(data_dir: &Path, shard: ShardId) -> Self {
         Self {
             dir: data_dir.join("truncated").join(format!("shard-{}", shard.0)),
             pending: RefCell::default(),
@@ -165,7 +165,7 @@ impl TruncatedRecords {
     }
 
     /// Forgets the pending truncation of a log that has been truncated or removed.
-    pub(super) fn forget(&self, log: LogId) {
+    pub(crate) fn forget(&self, log: LogId) {
         self.pending.borrow_mut().remove(&log);
     }
 

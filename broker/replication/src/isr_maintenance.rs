@@ -21,17 +21,17 @@ use reactor::{Instant, YieldBudget};
 use storage::types::{LogId, Offset};
 use tracing::warn;
 
-use super::leader_state::{FollowerProgress, LeaderState, ProducerSync, SessionState};
-use super::leader_stream::LeaderStream;
-use super::timeouts::ShardTimeouts;
-use super::verification::{self, Verification};
-use super::{ReplicaManager, session};
+use crate::leader_state::{FollowerProgress, LeaderState, ProducerSync, SessionState};
+use crate::leader_stream::LeaderStream;
 use crate::limits::{
     APPEND_PAUSE_MAX, ELECTION_PROGRESS_TIMEOUT, FENCED_FOLLOWER_TIMEOUT, FOLLOWER_STARTUP_GRACE_PERIOD,
     HANDOVER_RETRY_DELAY, HIGH_WATERMARK_STALL_TIMEOUT, ISR_CHECK_INTERVAL, PARTITIONS_PER_CHANGE,
     PARTITIONS_PER_YIELD, REBUILD_SOURCE_REPLICAS_MIN, SHUTDOWN_POLL_INTERVAL, SHUTDOWN_REPLICATION_TIMEOUT,
     STREAM_RESPONSE_TIMEOUT, UNCLEAN_ELECTION_DELAY, UNREACHABLE_FOLLOWER_TIMEOUT, WAITING_LEADERS_PER_CHECK,
 };
+use crate::timeouts::ShardTimeouts;
+use crate::verification::{self, Verification};
+use crate::{ReplicaManager, session};
 
 /// How soon a leader needs its next check. Appends and relevant metadata changes trigger one in any case.
 enum Activity {
@@ -45,7 +45,7 @@ enum Activity {
 }
 
 /// Runs ISR maintenance for the lifetime of the shard.
-pub(super) async fn maintain_isr(manager: Rc<ReplicaManager>) {
+pub(crate) async fn maintain_isr(manager: Rc<ReplicaManager>) {
     let mut last_check = reactor::now();
     loop {
         let awaits_response =
@@ -665,7 +665,7 @@ fn maybe_elect_self_unclean(manager: &ReplicaManager, leader: &LeaderState, view
 }
 
 /// Hands over all leaderships at shutdown, and waits a bounded time for the new leaders.
-pub(super) async fn hand_over_all(manager: &ReplicaManager) {
+pub(crate) async fn hand_over_all(manager: &ReplicaManager) {
     let (started, mut handovers) = (reactor::now(), Vec::new());
     let (mut last, mut budget) = (Bound::Unbounded, YieldBudget::every(PARTITIONS_PER_YIELD));
     loop {
@@ -708,14 +708,14 @@ fn is_draining(leader: &LeaderState) -> bool {
 }
 
 impl ReplicaManager {
-    pub(super) fn request_from_controller(&self, log: LogId, request: LeaderRequest) {
+    pub(crate) fn request_from_controller(&self, log: LogId, request: LeaderRequest) {
         self.controller_requests.borrow_mut().insert(log, request);
         self.controller_wakeup.notify_one();
     }
 }
 
 /// Forwards the leaders' requests to the control thread, batching all that have accumulated.
-pub(super) async fn forward_requests(manager: Rc<ReplicaManager>) {
+pub(crate) async fn forward_requests(manager: Rc<ReplicaManager>) {
     loop {
         let requests: Vec<_> = std::iter::from_fn(|| manager.controller_requests.borrow_mut().pop_first())
             .take(PARTITIONS_PER_CHANGE.count())

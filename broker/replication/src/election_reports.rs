@@ -11,14 +11,14 @@ use broker_controller::cluster::messages::ReplicaReport;
 use reactor::YieldBudget;
 use storage::types::{LeaderEpoch, Offset};
 
-use super::{HostedReplica, ReplicaManager};
 use crate::limits::{
     ELECTION_ABSTAIN_DURATION, ELECTION_REPORT_ALLOWANCE, ELECTION_REPORT_INTERVAL, PARTITIONS_PER_CHANGE,
     PARTITIONS_PER_YIELD,
 };
+use crate::{HostedReplica, ReplicaManager};
 
 /// Sends election reports for the lifetime of the shard.
-pub(super) async fn run(manager: Rc<ReplicaManager>) {
+pub(crate) async fn run(manager: Rc<ReplicaManager>) {
     let repeat_interval =
         || ELECTION_REPORT_INTERVAL + ELECTION_REPORT_ALLOWANCE * manager.leaderless.borrow().len() as u32;
     let mut repeated_at = reactor::now();

@@ -5,17 +5,16 @@
 //! commit's batches as soon as the commit is sealed, so all disks write in parallel. An idle partition costs
 //! nothing.
 //!
-//! - [`leader_stream`] and [`follower_stream`] are the two ends of a stream, and [`protocol`] defines their
+//! - `leader_stream` and `follower_stream` are the two ends of a stream, and `protocol` defines their
 //!   messages.
-//! - [`leader_state`] holds the state of one leadership.
-//! - [`isr_maintenance`] checks the leaders that are not idle.
-//! - [`write_faults`] detects that the shard cannot store records.
-//! - [`election_reports`] takes part in leader elections.
-//! - [`truncated_records`] saves records that may have been committed before a follower truncates them.
-//! - [`compaction_progress`] tracks how far each replica has compacted.
-//! - [`admin`] tells operators about elections, replicas that are catching up, and lost records.
+//! - `leader_state` holds the state of one leadership.
+//! - `isr_maintenance` checks the leaders that are not idle.
+//! - `write_faults` detects that the shard cannot store records.
+//! - `election_reports` takes part in leader elections.
+//! - `truncated_records` saves records that may have been committed before a follower truncates them.
+//! - `compaction_progress` tracks how far each replica has compacted.
+#![forbid(unsafe_code)]
 
-pub mod admin;
 mod compaction_progress;
 mod election_reports;
 mod failover;
@@ -24,6 +23,7 @@ mod isolation;
 mod isr_maintenance;
 mod leader_state;
 mod leader_stream;
+pub mod limits;
 mod protocol;
 mod routing_lease;
 pub mod rpc;
@@ -61,8 +61,8 @@ use storage::types::{LeaderEpoch, LogId, Offset, Timestamp};
 
 use crate::limits::{
     CORRUPT_GROUPS_FAILOVER_TIMEOUT, ELECTION_ABSTAIN_DURATION, ISR_CHECK_INTERVAL, METADATA_CHECK_INTERVAL,
-    METADATA_LEASE_DURATION, PARTITIONS_PER_CHANGE, REASSIGNMENT_THROTTLE_MAX, REBUILD_SOURCE_REPLICAS_MIN,
-    STEP_DOWN_BACKOFF_MAX, WAITING_LEADERS_PER_CHECK,
+    METADATA_LEASE_DURATION, PARTITIONS_PER_CHANGE, PARTITIONS_PER_YIELD, REASSIGNMENT_THROTTLE_MAX,
+    REBUILD_SOURCE_REPLICAS_MIN, STEP_DOWN_BACKOFF_MAX, WAITING_LEADERS_PER_CHECK,
 };
 use leader_state::LeaderState;
 use leader_stream::LeaderStream;
@@ -516,6 +516,24 @@ impl ReplicaManager {
         for follower in &leader.followers {
             self.stream(follower.peer).inspect(|stream| stream.remove(follower.log));
         }
+    }
+
+    /// Counts this shard's replicas that have a leader, and are outside the ISR or unconfirmed.
+    pub async fn count_catching_up(&self) -> usize {
+        let is_catching_up = |log: LogId, replica: &HostedReplica| {
+            let metadata = &replica.metadata.borrow().0;
+            let in_sync = metadata.replicas.iter().any(|member| member.log == log && member.in_sync);
+            metadata.leader.is_some() && !(in_sync && replica.is_confirmed())
+        };
+        let (mut count, mut next) = (0, Some(LogId(0)));
+        while let Some(from) = next.take() {
+            for (log, replica) in self.replicas.borrow().range(from..).take(PARTITIONS_PER_YIELD as usize) {
+                count += usize::from(is_catching_up(*log, replica));
+                next = Some(LogId(log.0 + 1));
+            }
+            reactor::yield_if_needed().await;
+        }
+        count
     }
 
     fn replica(&self, log: LogId) -> Option<Rc<HostedReplica>> {
