@@ -15,6 +15,7 @@ pub mod local;
 mod pending;
 mod remote;
 mod result;
+pub(crate) mod stage;
 
 use std::rc::Rc;
 

@@ -29,8 +29,6 @@ use reactor::{Priority, SchedulingContext, YieldBudget};
 use crate::append;
 use crate::append::call::ProduceCall;
 use crate::client_keys::ClientKeyHasher;
-use crate::dedup::Deduplication;
-use crate::key_index::KeyIndexes;
 use crate::limits;
 use crate::monitor::Monitor;
 use crate::namespaces::StorageUsage;
@@ -40,8 +38,10 @@ use crate::net::unread::UnreadResponses;
 use crate::operations::Operations;
 use crate::peer::Peer;
 use crate::queue::{Queues, lifecycle, share_coordinator};
+use crate::record_features::dedup::Deduplication;
+use crate::record_features::key_index::KeyIndexes;
+use crate::record_features::timers::Timers;
 use crate::service::ServiceSlot;
-use crate::timers::Timers;
 use crate::transactions::{calls, markers};
 
 /// The per-shard state that all connections and handlers of the shard share.

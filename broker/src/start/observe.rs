@@ -10,8 +10,9 @@ use broker_messaging::stats::metrics as amqp_metrics;
 use broker_metrics::{BudgetSnapshot, ConsumerLags, MemoryUse, Metrics, ShardSnapshot, SnapshotRequest};
 use broker_mqtt_sessions::Mqtt;
 use broker_server::context::Context;
+use broker_server::queue;
+use broker_server::record_features::timers;
 use broker_server::transactions::lag;
-use broker_server::{queue, timers};
 
 use crate::limits::{STALL_LOG_INTERVAL, STALL_LOG_THRESHOLD};
 

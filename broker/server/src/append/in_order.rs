@@ -16,8 +16,8 @@ use storage::{Purpose, StageError, Weight};
 use wire::kafka::error_code::ErrorCode;
 use wire::kafka::record_batch::BatchHeader;
 
+use super::stage;
 use crate::context::Context;
-use crate::timers::produce;
 
 /// The connection and client from which a batch came, with the request's append options.
 #[derive(Clone, Copy)]
@@ -48,7 +48,7 @@ pub(super) async fn append(
         purpose: Purpose::Data,
     };
     let Some(sequence) = BatchSequence::from_header(&batch.original_header) else {
-        return produce::append(context, partition, batch, options).await;
+        return stage::append(context, partition, batch, options).await;
     };
     let rejected_batches = &context.shard.rejected_batches;
     let stream_key = (source.client_key, source.stream);
@@ -77,7 +77,7 @@ pub(super) async fn append(
             }
         }
     }
-    let appended = produce::append(context, partition, batch, options).await;
+    let appended = stage::append(context, partition, batch, options).await;
     if matches!(
         appended,
         Err(AppendError::UnconfirmedGap { .. } | AppendError::Stage(StageError::OutOfOrderSequence { .. }))

@@ -15,10 +15,9 @@ use storage::{Purpose, StageError, Weight};
 use wire::kafka::ErrorCode;
 use wire::kafka::record_batch::single_batch;
 
-use super::record_append_metrics;
+use super::{record_append_metrics, stage};
 use crate::context::Context;
 use crate::queue::transfer;
-use crate::timers::produce;
 
 /// How long one attempt may take.
 pub const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
@@ -49,7 +48,7 @@ pub async fn append(
     let attempt = async {
         let batch = prepare(context, partition, batch).await?;
         let options = options(batch.bytes.len(), client);
-        let staged = match produce::append(context, partition, &batch, options).await {
+        let staged = match stage::append(context, partition, &batch, options).await {
             Ok(staged) => staged,
             Err(error) => return Err(partition.resolve_error(error, &mut 1).await.into()),
         };

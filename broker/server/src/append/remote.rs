@@ -28,7 +28,7 @@ use super::{AppendFailure, AppendResult, AppendSuccess, record_append_metrics};
 use crate::client_keys::scheduling_group_for;
 use crate::context::Context;
 use crate::limits;
-use crate::timers::produce;
+use crate::record_features::timers::marking;
 
 /// The result of staging one batch. `None` if the partition is not on this shard.
 pub(super) type StageResult = Option<(Rc<Partition>, Result<AppendHandle, AppendError>)>;
@@ -91,7 +91,7 @@ pub async fn serve_produce_calls(context: Rc<Context>, calls: Receiver<ProduceCa
                 && context
                     .shard
                     .partition(*id)
-                    .is_some_and(|partition| produce::needs_inspection(&partition, batch))
+                    .is_some_and(|partition| marking::needs_inspection(&partition, batch))
         };
         let is_short = call.weight == Weight::Light
             && call.appends.len() <= limits::INLINE_APPENDS_MAX

@@ -29,8 +29,8 @@ use super::leader_call::call_leader;
 use super::reclaim::Reclaim;
 use super::state_log::{StateWriter, WriteKind};
 use crate::context::Context;
-use crate::dedup;
 use crate::limits::QUEUE_SNAPSHOT_AFTER_BYTES_MIN;
+use crate::record_features::dedup;
 
 /// The longest time between two runs of the maintenance task, unless the owner is idle.
 const MAINTENANCE_INTERVAL_MS: i64 = 1_000;

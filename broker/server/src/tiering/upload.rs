@@ -19,8 +19,8 @@ use wire::kafka::record_batch::Batches;
 use super::leader::Leader;
 use super::{Result, TieringError, bucket, claims, may_write};
 use crate::context::Context;
-use crate::dedup;
 use crate::limits::{TIERING_READ_BYTES, TIERING_STEPS_MAX, UPLOAD_BYTES_MAX};
+use crate::record_features::dedup;
 
 /// The memory for the objects that a shard is uploading.
 struct UploadBudget {

@@ -22,7 +22,7 @@ mod share_consumer;
 use std::rc::Rc;
 
 use broker::start::simulated;
-use broker_server::timers::ReplicaTimers;
+use broker_server::record_features::timers::ReplicaTimers;
 use reactor::injected_bugs::InjectedBug;
 use reactor::sim::Simulation;
 use reactor::sleep;

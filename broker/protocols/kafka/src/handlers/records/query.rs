@@ -8,7 +8,7 @@ use std::rc::Rc;
 use broker_metadata::client_quotas::Quota;
 use broker_metadata::view::{Access, AccessError, Operation, PartitionAccess, TopicRef, View};
 use broker_server::namespaces::{Charges, Subject};
-use broker_server::query::{self, Query};
+use broker_server::record_features::query::{self, Query};
 use broker_server::throttle;
 use broker_shard::PartitionId;
 use futures_util::future::join_all;

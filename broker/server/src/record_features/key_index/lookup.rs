@@ -18,7 +18,7 @@ use super::contents::Candidates;
 use super::key::Key;
 use super::reverse_reader::ReverseReader;
 use crate::context::Context;
-use crate::timers::records::StoredRecord;
+use crate::record_features::timers::records::StoredRecord;
 
 /// The work that a search of one file of the index counts as.
 const SEARCH_WORK_BYTES: u64 = 16 << 10;

@@ -23,7 +23,7 @@ use super::state::TimerState;
 use super::{ReplicaTimers, Timers, needs_timers, now_ms};
 use crate::context::Context;
 use crate::limits;
-use crate::log_cache::{self, ReplayPosition};
+use crate::record_features::log_cache::{self, ReplayPosition};
 
 /// The size of one read of the log.
 const READ_BYTES: usize = 512 << 10;

@@ -19,7 +19,7 @@ use super::records::read_record;
 use super::requests::{Command, Target};
 use super::state::Status;
 use crate::context::Context;
-use crate::key_index::message_ids::OffsetsById;
+use crate::record_features::key_index::message_ids::OffsetsById;
 
 const ALREADY_DELIVERED: &str = "the record was already delivered";
 

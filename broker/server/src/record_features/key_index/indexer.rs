@@ -16,7 +16,7 @@ use super::run::Run;
 use super::{FILES, Key, KeyIndex};
 use crate::context::Context;
 use crate::limits;
-use crate::log_cache::{self, ReplayPosition};
+use crate::record_features::log_cache::{self, ReplayPosition};
 
 /// The size of one read of the log.
 const READ_BYTES: usize = 512 << 10;

@@ -18,7 +18,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use super::FILES;
 use super::contents::Candidates;
-use crate::log_cache::page_crc;
+use crate::record_features::log_cache::page_crc;
 
 /// The maximum number of offsets that a run or a buffer covers.
 pub(super) const SPAN_MAX: i64 = u32::MAX as i64;

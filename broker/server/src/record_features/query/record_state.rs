@@ -12,8 +12,8 @@ use wire::kafka::hidden::{Decision, Mark, origin_offset};
 use wire::kafka::query_records::{QueriedHeader, QueriedRecord, QueryScope, RecordState, TimerSummary};
 
 use crate::context::Context;
-use crate::timers::records::StoredRecord;
-use crate::timers::{ReplicaTimers, Status, TimerState};
+use crate::record_features::timers::records::StoredRecord;
+use crate::record_features::timers::{ReplicaTimers, Status, TimerState};
 
 /// Reads the states of a partition's records. They reflect at least everything that was committed when the reader was
 /// created, so a client sees the effect of its own commands.

@@ -7,7 +7,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use super::run::{Entry, Run, SPAN_MAX};
 use crate::limits;
-use crate::log_cache::ReplayPosition;
+use crate::record_features::log_cache::ReplayPosition;
 
 /// The number of candidates after which a search of the buffer stops.
 const CANDIDATES_MAX: usize = 512;

@@ -3,7 +3,7 @@
 //! Every replica follows its committed records in the background (`indexer`), and adds an entry of 8 bytes for each
 //! of their [keys](Key). The newest entries are in a buffer in memory (`contents`), and the others in sorted files
 //! (`run`), which a second task merges, trims and lists in a snapshot (`maintenance`). The files are a
-//! [cache](crate::log_cache).
+//! [cache](crate::record_features::log_cache).
 //!
 //! An entry has only a hash of its key, and it outlives a record that compaction removes. It is therefore just a
 //! *candidate*, which is verified against the record (`lookup`, `message_ids`).
@@ -36,7 +36,7 @@ use storage::Watch;
 
 use crate::context::Context;
 use crate::limits;
-use crate::log_cache::{self, CacheFiles};
+use crate::record_features::log_cache::{self, CacheFiles};
 use contents::{Candidates, Contents};
 pub use key::Key;
 pub use lookup::{Found, Lookup, find};

@@ -20,7 +20,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use super::snapshot::FILES;
 use super::state::Timer;
-use crate::log_cache::page_crc;
+use crate::record_features::log_cache::page_crc;
 
 /// The number of timers in a full page.
 const PAGE_TIMERS: usize = 512;

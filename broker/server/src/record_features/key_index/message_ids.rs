@@ -15,7 +15,7 @@ use wire::kafka::record_view::RecordView;
 
 use super::reverse_reader::ReverseReader;
 use super::{Key, KeyIndex};
-use crate::timers::records::read_records;
+use crate::record_features::timers::records::read_records;
 
 /// About how much of the log is scanned before the search waits for the index.
 const SCAN_BYTES_MAX: usize = 4 << 20;

@@ -23,10 +23,10 @@ use wire::kafka::record_view::RecordView;
 use wire::kafka::{ErrorCode, Str};
 
 use crate::context::Context;
-use crate::key_index::{self, Key, Lookup};
 use crate::limits::{QUERY_READ_BYTES, QUERY_RESULT_BYTES_MAX, QUERY_WORK_BYTES_MAX};
 use crate::queue;
-use crate::timers::records::{StoredRecord, read_record, read_records};
+use crate::record_features::key_index::{self, Key, Lookup};
+use crate::record_features::timers::records::{StoredRecord, read_record, read_records};
 use record_state::StateReader;
 
 /// The conditions of a search, all of which a record must meet.

@@ -29,11 +29,11 @@ use wire::kafka::hidden::Mark;
 use wire::kafka::reserved_headers::HALF_ROLLBACK;
 use wire::kafka::{ErrorCode, Str};
 
+use super::ReplicaTimers;
 use super::check_batch::CheckBatch;
 use super::check_schedule::{CheckSchedule, Span, slack_ms};
 use super::records::{StoredRecord, read_record, read_records};
-use super::{ReplicaTimers, produce};
-use crate::append::record_append_metrics;
+use crate::append::{record_append_metrics, stage};
 use crate::context::Context;
 use crate::limits::{CHECK_BATCHES_PER_SHARD_MAX, CHECKS_PER_BATCH_MAX};
 use crate::queue::transfer;
@@ -279,7 +279,7 @@ impl Checks<'_> {
         let (client_key, weight) = (ClientKey::UNKNOWN, Weight::Light);
         let options = AppendOptions { client_key, weight, acks: Acks::All, purpose: Purpose::Data };
         let failed = |error: AppendError| CheckError::Rollback(error.code());
-        let appended = produce::append(context, partition, &batch, options).await;
+        let appended = stage::append(context, partition, &batch, options).await;
         // A command was rejected because its half message has just been committed. The next batch leaves that out.
         if matches!(appended, Err(AppendError::InvalidHeader(_)))
             && self.undecided_in(&(first_offset..last_offset + 1)).count() < wanted.len()

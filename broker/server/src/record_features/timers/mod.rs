@@ -17,8 +17,8 @@ mod commands;
 mod delivery;
 mod index;
 mod leader;
+pub(crate) mod marking;
 pub mod metrics;
-pub(crate) mod produce;
 pub mod records;
 mod replay;
 mod requests;
@@ -43,7 +43,7 @@ use wire::kafka::Uuid;
 
 use crate::context::Context;
 use crate::limits;
-use crate::log_cache::ReplayPosition;
+use crate::record_features::log_cache::ReplayPosition;
 use leader::Term;
 use state::Timer;
 pub use state::{Status, TimerState};

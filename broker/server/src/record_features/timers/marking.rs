@@ -25,8 +25,8 @@ use super::leader::{DecisionLock, Outcome};
 use super::metrics::BatchCounts;
 use super::requests::{self, Command, Request, Rules, Target};
 use crate::context::Context;
-use crate::dedup::{self, MessageId};
-use crate::key_index::message_ids::OffsetsById;
+use crate::record_features::dedup::{self, MessageId};
+use crate::record_features::key_index::message_ids::OffsetsById;
 
 /// The maximum number of records in a batch that is inspected.
 const RECORDS_MAX: i32 = 131_072;
@@ -37,7 +37,8 @@ const WARNED_TOPICS_MAX: usize = 10_000;
 /// The bytes that a mark adds to a record, at most.
 const MARK_BYTES: usize = 20;
 
-const DELAYS: ReservedHeaders = ReservedHeaders::RELATIVE_DELAY.union(ReservedHeaders::DELIVER_AT);
+/// The headers that delay a record.
+pub(crate) const DELAYS: ReservedHeaders = ReservedHeaders::RELATIVE_DELAY.union(ReservedHeaders::DELIVER_AT);
 
 /// What the records of a batch ask for. Each list holds offset deltas in ascending order.
 #[derive(Default)]
@@ -47,7 +48,7 @@ struct Inspection {
     message_ids: Vec<(i32, MessageId)>,
 }
 
-/// Returns whether [`append`] decodes the records of a batch, and may wait for more than buffer space.
+/// Returns whether a batch must go through [`inspect_and_append`], which may wait for more than buffer space.
 pub(crate) fn needs_inspection(partition: &Partition, batch: &PreparedBatch) -> bool {
     let headers = batch.reserved_headers;
     headers != ReservedHeaders::NONE && {
@@ -64,33 +65,8 @@ fn deduplicates(config: &TopicConfig, batch: &PreparedBatch) -> bool {
         && !batch.header.attributes.is_transactional()
 }
 
-/// Like [`Partition::append`], but acts on the reserved headers of the records.
-pub(crate) async fn append(
-    context: &Rc<Context>,
-    partition: &Rc<Partition>,
-    batch: &PreparedBatch,
-    options: AppendOptions,
-) -> Result<AppendHandle, AppendError> {
-    if batch.reserved_headers.intersects(DELAYS) && !partition.config().delay_enable {
-        report_ignored_delay(context, partition, batch.reserved_headers);
-    }
-    if needs_inspection(partition, batch) {
-        // Boxed to keep the future of every connection small.
-        let appended = Box::pin(inspect_and_append(context, partition, batch, options)).await;
-        if let Err(AppendError::InvalidHeader(cause)) = &appended {
-            context.shard.metrics.invalid_header_batches.add(1);
-            // librdkafka does not show the message of the response to its application.
-            if context.shard.log_limiter.allows() {
-                warn!(partition = %partition.log.name(), %cause, "rejected a batch with an invalid reserved header");
-            }
-        }
-        return appended;
-    }
-    partition.append(batch, options).await
-}
-
 /// Reports a delay on a topic without `delay.enable`, whose sender probably expects the record to be delayed.
-fn report_ignored_delay(context: &Context, partition: &Partition, headers: ReservedHeaders) {
+pub(crate) fn report_ignored_delay(context: &Context, partition: &Partition, headers: ReservedHeaders) {
     // A delivered record keeps its due time when it is mirrored or forwarded.
     if !headers.intersects(ReservedHeaders::RELATIVE_DELAY)
         && headers.intersects(ReservedHeaders::ORIGIN_OFFSET)
@@ -105,7 +81,8 @@ fn report_ignored_delay(context: &Context, partition: &Partition, headers: Reser
     }
 }
 
-async fn inspect_and_append(
+/// Decodes a batch, marks the records that must be hidden, and appends it.
+pub(crate) async fn inspect_and_append(
     context: &Rc<Context>,
     partition: &Rc<Partition>,
     batch: &PreparedBatch,

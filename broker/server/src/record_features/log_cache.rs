@@ -1,4 +1,4 @@
-//! What the [timers](crate::timers) and the [key index](crate::key_index) have in common. Each is derived from the
+//! What the [timers](crate::record_features::timers) and the [key index](crate::record_features::key_index) have in common. Each is derived from the
 //! committed records of a replica, and is cached in the log's directory.
 //!
 //! A cache consists of immutable *runs*, named `<cache>-<id>.run`, and of a snapshot, `<cache>.snapshot`, which lists

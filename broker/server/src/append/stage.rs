@@ -1,0 +1,38 @@
+//! Stages a batch on the shard that leads its partition. Every append of a client passes through here.
+
+use std::rc::Rc;
+
+use broker_shard::error_codes::AppendError;
+use broker_shard::partition::{AppendHandle, AppendOptions, Partition};
+use broker_shard::validate::PreparedBatch;
+use tracing::warn;
+
+use crate::context::Context;
+use crate::record_features::timers::marking::{
+    DELAYS, inspect_and_append, needs_inspection, report_ignored_delay,
+};
+
+/// Like [`Partition::append`], but acts on the reserved headers of the records.
+pub(crate) async fn append(
+    context: &Rc<Context>,
+    partition: &Rc<Partition>,
+    batch: &PreparedBatch,
+    options: AppendOptions,
+) -> Result<AppendHandle, AppendError> {
+    if batch.reserved_headers.intersects(DELAYS) && !partition.config().delay_enable {
+        report_ignored_delay(context, partition, batch.reserved_headers);
+    }
+    if needs_inspection(partition, batch) {
+        // Boxed to keep the future of every connection small.
+        let appended = Box::pin(inspect_and_append(context, partition, batch, options)).await;
+        if let Err(AppendError::InvalidHeader(cause)) = &appended {
+            context.shard.metrics.invalid_header_batches.add(1);
+            // librdkafka does not show the message of the response to its application.
+            if context.shard.log_limiter.allows() {
+                warn!(partition = %partition.log.name(), %cause, "rejected a batch with an invalid reserved header");
+            }
+        }
+        return appended;
+    }
+    partition.append(batch, options).await
+}
