@@ -9,7 +9,7 @@
 
 mod arguments;
 mod channel;
-pub(crate) mod link;
+pub(crate) mod endpoint;
 mod prefetch;
 pub(crate) mod protocol;
 pub(crate) mod retry;
@@ -243,7 +243,7 @@ pub(crate) async fn serve(messaging: Rc<Messaging>, request: Request) -> Respons
 /// has read, so their settlements travel together.
 pub(crate) fn start(messaging: &Rc<Messaging>) {
     let messaging = Rc::clone(messaging);
-    link::spawn("consume-flush", async move {
+    endpoint::spawn("consume-flush", async move {
         let consuming = &messaging.consuming;
         loop {
             let next = consuming.unflushed.borrow_mut().pop_front();

@@ -9,7 +9,7 @@ use futures_util::future::select;
 use reactor::sync::{self, oneshot};
 
 use super::channel::Channel;
-use super::link::{self, Link};
+use super::endpoint::{self, Endpoint};
 use super::protocol::{Batch, Command, Event, Reply, RequestId, SubscriptionId};
 use crate::calls::{Request, Response, ShardAddress};
 use crate::limits::SESSION_KEEP_ALIVE_INTERVAL;
@@ -18,7 +18,7 @@ use crate::{Messaging, host};
 
 /// The subscriptions and pending requests of this shard at the hosts on one other shard, or on itself.
 pub(super) struct Session {
-    pub(super) link: Link<Command>,
+    pub(super) endpoint: Endpoint<Command>,
     /// The ID that the other end has assigned. Only it creates IDs, so a late batch cannot revive a session.
     id: Cell<Option<u64>>,
     subscriptions: RefCell<BTreeMap<SubscriptionId, (Target, Weak<Channel>)>>,
@@ -47,13 +47,13 @@ impl Route {
     }
 
     pub(super) fn send(&self, command: Command) {
-        self.session.link.send(command);
+        self.session.endpoint.send(command);
     }
 
     /// Sends a command at once. The future returns [`Reply::Unavailable`] if the session ends or the host is replaced.
     pub(super) fn request<F: FnOnce(RequestId) -> Command>(&self, command: F) -> PendingReply {
         let (session, (sender, receiver)) = (&self.session, oneshot());
-        if !session.link.is_ended() {
+        if !session.endpoint.is_ended() {
             let id = RequestId(session.last_request.get() + 1);
             session.last_request.set(id.0);
             session.requests.borrow_mut().insert(id, ((self.part, self.location), sender));
@@ -81,7 +81,7 @@ impl Route {
 
     /// Returns whether the session is open and the part has not moved.
     pub(super) fn is_current(&self, messaging: &Messaging) -> bool {
-        !self.session.link.is_ended() && messaging.topology().host_of(self.part) == Some(self.location)
+        !self.session.endpoint.is_ended() && messaging.topology().host_of(self.part) == Some(self.location)
     }
 }
 
@@ -96,14 +96,14 @@ impl Session {
             return session;
         }
         let session = Rc::new(Self {
-            link: Link::new(peer, messaging.address()),
+            endpoint: Endpoint::new(peer, messaging.address()),
             id: Cell::new(None),
             subscriptions: RefCell::default(),
             requests: RefCell::default(),
             last_request: Cell::new(0),
         });
         sessions.insert(peer, Rc::downgrade(&session));
-        link::spawn("consume-session", Rc::clone(&session).run(Rc::clone(messaging))).detach();
+        endpoint::spawn("consume-session", Rc::clone(&session).run(Rc::clone(messaging))).detach();
         session
     }
 
@@ -112,7 +112,7 @@ impl Session {
         if self.id.get() != Some(batch.session) {
             return false;
         }
-        if self.link.accept(batch.sequence) {
+        if self.endpoint.accept(batch.sequence) {
             batch.items.into_iter().for_each(|event| self.apply(event));
         }
         true
@@ -143,13 +143,13 @@ impl Session {
     }
 
     async fn run(self: Rc<Self>, messaging: Rc<Messaging>) {
-        if self.link.is_remote {
+        if self.endpoint.is_remote {
             select(pin!(self.send_commands(&messaging)), pin!(self.keep_alive(&messaging))).await;
         } else {
             self.send_commands(&messaging).await;
         }
-        self.link.end();
-        messaging.consuming.sessions.borrow_mut().remove(&self.link.peer);
+        self.endpoint.end();
+        messaging.consuming.sessions.borrow_mut().remove(&self.endpoint.peer);
         self.requests.take();
         for (id, (_, channel)) in self.subscriptions.take() {
             if let Some(channel) = channel.upgrade() {
@@ -162,10 +162,10 @@ impl Session {
     async fn send_commands(&self, messaging: &Messaging) {
         let open = || Request::Host(host::Request::Open(messaging.address()));
         if let Some(Response::Host(host::Response::Opened(id))) =
-            self.link.call_repeatedly(messaging, open).await
+            self.endpoint.call_repeatedly(messaging, open).await
         {
             self.id.set(Some(id));
-            self.link.run(messaging, id, |batch| Request::Host(host::Request::Commands(batch))).await;
+            self.endpoint.run(messaging, id, |batch| Request::Host(host::Request::Commands(batch))).await;
         }
     }
 
@@ -175,10 +175,11 @@ impl Session {
         loop {
             reactor::sleep(SESSION_KEEP_ALIVE_INTERVAL).await;
             // The only other owners are routes.
-            if Rc::strong_count(self) == 1 && self.requests.borrow().is_empty() && self.link.is_drained() {
+            if Rc::strong_count(self) == 1 && self.requests.borrow().is_empty() && self.endpoint.is_drained()
+            {
                 return;
             }
-            self.link.send(Command::KeepAlive);
+            self.endpoint.send(Command::KeepAlive);
             let topology = Rc::downgrade(&messaging.topology());
             if !topology.ptr_eq(&checked) {
                 checked = topology;
@@ -195,7 +196,7 @@ impl Session {
             self.subscriptions.borrow().iter().map(|(id, entry)| (*id, entry.0)).collect();
         for (id, target) in subscriptions {
             if !is_current(target) {
-                self.link.send(Command::Close(None, id));
+                self.endpoint.send(Command::Close(None, id));
                 self.notify(id, |channel| channel.on_lost(id));
             }
             reactor::yield_if_needed().await;

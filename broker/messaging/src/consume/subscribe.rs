@@ -15,7 +15,7 @@ use super::channel::{Channel, Consumer, Subscription};
 use super::protocol::{Command, Reply, Subscribe, SubscriptionId};
 use super::retry::{self, Backoff};
 use super::session::{PendingReply, Route};
-use super::{ConsumeOptions, ConsumerId, Delivery, Receipt, link};
+use super::{ConsumeOptions, ConsumerId, Delivery, Receipt, endpoint};
 use crate::auth::Resource;
 use crate::host::{self, ConsumerStatus};
 use crate::limits::{CHANNEL_UNSETTLED_MAX, HOST_WAIT_MAX, SUBSCRIPTION_BYTES};
@@ -99,7 +99,7 @@ impl Channel {
         }
         if let QueueStorage::Source(_) = consumer.queue.storage {
             let watcher = Rc::clone(self).watch_source(id, Arc::clone(&consumer.queue));
-            consumer.source_watcher = Some(link::spawn("consume-source", watcher));
+            consumer.source_watcher = Some(endpoint::spawn("consume-source", watcher));
         }
         self.schedule_flush();
     }
@@ -152,7 +152,7 @@ impl Channel {
         let mut state = self.state.borrow_mut();
         let Some(subscription) = state.subscriptions.get(&id) else { return };
         if let Some(consumer) = subscription.consumer.filter(|_| subscription.is_consuming) {
-            link::spawn("consume-resume", Rc::clone(self).resubscribe(consumer, subscription.route.part))
+            endpoint::spawn("consume-resume", Rc::clone(self).resubscribe(consumer, subscription.route.part))
                 .detach();
         }
         state.detach(id);
@@ -308,7 +308,7 @@ impl Channel {
                 .map(|it| std::mem::replace(&mut it.parts, parts.len()));
             let Some(known) = known else { return };
             for part in parts.skip(known) {
-                link::spawn("consume-resume", Rc::clone(&self).resubscribe(id, part)).detach();
+                endpoint::spawn("consume-resume", Rc::clone(&self).resubscribe(id, part)).detach();
             }
             shard.wait_for_image(shard.image_version() + 1).await;
         }

@@ -17,7 +17,7 @@ use super::lifetime::after_ms;
 use super::queue::{Host, Job, Subscriber};
 use super::session::Responder;
 use super::store_failure;
-use crate::consume::link;
+use crate::consume::endpoint;
 use crate::consume::protocol::{Event, Reply, Subscribe, weight};
 use crate::consume::retry::describe;
 use crate::limits::{HOST_RETRY_PAUSE_MAX, TAKE_BYTES_MAX};
@@ -206,7 +206,7 @@ impl Dispatcher<'_> {
                 // Consumers in other sessions are served meanwhile.
                 state.schedule.set_blocked(holder, true);
                 let (room, host) = (window.acquire(TAKE_BYTES_MAX as u64), Rc::clone(self.host));
-                link::spawn("host-window", async move { host.push(holder, Job::Unblock(room.await)) })
+                endpoint::spawn("host-window", async move { host.push(holder, Job::Unblock(room.await)) })
                     .detach();
                 return true;
             };
@@ -240,7 +240,7 @@ impl Dispatcher<'_> {
         let mut state = self.host.state.borrow_mut();
         state.schedule.end_turn(holder, messages.len() as u32, bytes);
         if let Some(Subscriber { session, id, .. }) = state.subscribers.get(&holder) {
-            session.link.send_with_permit(Event::Deliver(*id, messages), Some(permit));
+            session.endpoint.send_with_permit(Event::Deliver(*id, messages), Some(permit));
         }
     }
 
@@ -322,7 +322,7 @@ impl Dispatcher<'_> {
             expired.into_iter().filter_map(|(holder, _)| self.remove(holder))
         {
             session.subscriptions.borrow_mut().remove(&id);
-            session.link.send(Event::TimedOut(id));
+            session.endpoint.send(Event::TimedOut(id));
         }
     }
 

@@ -155,7 +155,7 @@ impl Host {
         drop(jobs);
         for Subscriber { session, id, .. } in subscribers.into_values() {
             session.subscriptions.borrow_mut().remove(&id);
-            session.link.send(Event::Lost(id));
+            session.endpoint.send(Event::Lost(id));
         }
         if let Some(store) = self.store.get() {
             store.close();
@@ -244,7 +244,7 @@ impl State {
     /// Sends an event about a subscription to its gateway.
     pub(super) fn send(&self, holder: HolderId, event: fn(SubscriptionId) -> Event) {
         if let Some(subscriber) = self.subscribers.get(&holder) {
-            subscriber.session.link.send(event(subscriber.id));
+            subscriber.session.endpoint.send(event(subscriber.id));
         }
     }
 

@@ -16,7 +16,7 @@ use wire::kafka::Uuid;
 use super::dispatch;
 use super::queue::Host;
 use super::session::Session;
-use crate::consume::link;
+use crate::consume::endpoint;
 use crate::limits::{HOST_RETRY_PAUSE_MAX, HOSTS_LOADING_MAX};
 use crate::store::{self, StoreError};
 use crate::topology::{QueuePart, Topology};
@@ -68,8 +68,8 @@ impl Hosts {
 
 /// Starts the background tasks of this module.
 pub(crate) fn start(messaging: &Rc<Messaging>) {
-    link::spawn("host-scan", follow_topology(Rc::clone(messaging))).detach();
-    link::spawn("host-start", start_unstarted(Rc::clone(messaging))).detach();
+    endpoint::spawn("host-scan", follow_topology(Rc::clone(messaging))).detach();
+    endpoint::spawn("host-start", start_unstarted(Rc::clone(messaging))).detach();
 }
 
 /// Returns the host of a part, which may still be loading. Starts, updates or closes it as the topology requires.
@@ -89,7 +89,7 @@ pub(super) fn host(messaging: &Rc<Messaging>, part: QueuePart) -> Result<Rc<Host
     let host = Rc::new(Host::new(queue, part, epoch, messaging.hosts.next_id()));
     messaging.hosts.running.borrow_mut().insert(part, Rc::downgrade(&host));
     messaging.hosts.loading_count.update(|count| count + 1);
-    link::spawn("host", run(Rc::clone(messaging), Rc::clone(&host))).detach();
+    endpoint::spawn("host", run(Rc::clone(messaging), Rc::clone(&host))).detach();
     Ok(host)
 }
 
@@ -119,7 +119,7 @@ async fn run(messaging: Rc<Messaging>, host: Rc<Host>) {
             host.set_store(&store);
             if queue.is_delay_queue {
                 let forward = publish::forward_delayed(Rc::clone(&messaging), host.part, Rc::clone(&store));
-                link::spawn("host-delayed", forward).detach();
+                endpoint::spawn("host-delayed", forward).detach();
             }
             dispatch::run(&messaging, &host, &*store).await;
         }

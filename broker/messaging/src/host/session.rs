@@ -14,7 +14,7 @@ use wire::amqp::Exception;
 use super::queue::{Host, Job};
 use super::{Response, registry};
 use crate::calls::{Request, ShardAddress};
-use crate::consume::link::{self, Link};
+use crate::consume::endpoint::{self, Endpoint};
 use crate::consume::protocol::{Batch, Command, Event, Reply, RequestId, SubscriptionId};
 use crate::limits::{
     SESSION_FENCED_TIMEOUT, SESSION_KEEP_ALIVE_INTERVAL, SESSION_TIMEOUT, SESSION_WINDOW_BYTES,
@@ -25,7 +25,7 @@ use crate::{Messaging, consume};
 
 /// The subscriptions of one gateway at the hosts on this shard.
 pub(super) struct Session {
-    pub(super) link: Link<Event>,
+    pub(super) endpoint: Endpoint<Event>,
     /// The bytes that hosts may still take from their stores for this session.
     pub(super) window: Semaphore,
     pub(super) subscriptions: RefCell<BTreeMap<SubscriptionId, (Weak<Host>, HolderId)>>,
@@ -52,7 +52,7 @@ impl Responder {
 impl Drop for Responder {
     fn drop(&mut self) {
         self.session
-            .link
+            .endpoint
             .send(Event::Reply(self.request, std::mem::replace(&mut self.reply, Reply::Unavailable)));
     }
 }
@@ -61,13 +61,13 @@ impl Drop for Responder {
 pub(super) fn open(messaging: &Rc<Messaging>, gateway: ShardAddress) -> u64 {
     let id = messaging.hosts.next_id();
     let session = Rc::new(Session {
-        link: Link::new(gateway, messaging.address()),
+        endpoint: Endpoint::new(gateway, messaging.address()),
         window: Semaphore::new(SESSION_WINDOW_BYTES),
         subscriptions: RefCell::default(),
         last_contact: Cell::new(reactor::now()),
     });
     messaging.hosts.sessions.borrow_mut().insert(id, Rc::downgrade(&session));
-    link::spawn("host-session", session.run(Rc::clone(messaging), id)).detach();
+    endpoint::spawn("host-session", session.run(Rc::clone(messaging), id)).detach();
     id
 }
 
@@ -75,19 +75,19 @@ pub(super) fn open(messaging: &Rc<Messaging>, gateway: ShardAddress) -> u64 {
 pub(super) fn receive(messaging: &Rc<Messaging>, batch: Batch<Command>) -> Response {
     let sessions = &messaging.hosts.sessions;
     let session = sessions.borrow().get(&batch.session).and_then(Weak::upgrade);
-    let Some(session) = session.filter(|session| !session.link.is_ended()) else {
+    let Some(session) = session.filter(|session| !session.endpoint.is_ended()) else {
         return Response::UnknownSession;
     };
-    if session.link.is_remote {
+    if session.endpoint.is_remote {
         session.last_contact.set(reactor::now());
     }
-    if session.link.accept(batch.sequence) {
+    if session.endpoint.accept(batch.sequence) {
         if batch.sequence == 0 {
             // The gateway has given up its earlier sessions. Their consumers must leave before they subscribe again.
             let sessions = sessions.borrow();
             let earlier = sessions.range(..batch.session).filter_map(|(_, earlier)| earlier.upgrade());
             earlier
-                .filter(|earlier| earlier.link.peer == session.link.peer)
+                .filter(|earlier| earlier.endpoint.peer == session.endpoint.peer)
                 .for_each(|earlier| earlier.end());
         }
         batch.items.into_iter().for_each(|command| session.apply(messaging, command));
@@ -151,8 +151,8 @@ impl Session {
     async fn run(self: Rc<Self>, messaging: Rc<Messaging>, id: u64) {
         let from = messaging.address();
         let send_events =
-            self.link.run(&messaging, id, |batch| Request::Consume(consume::Request { from, batch }));
-        if self.link.is_remote {
+            self.endpoint.run(&messaging, id, |batch| Request::Consume(consume::Request { from, batch }));
+        if self.endpoint.is_remote {
             select(pin!(send_events), pin!(self.wait_for_silence(&messaging))).await;
         } else {
             send_events.await;
@@ -164,7 +164,7 @@ impl Session {
     async fn wait_for_silence(&self, messaging: &Messaging) {
         loop {
             reactor::sleep(SESSION_KEEP_ALIVE_INTERVAL).await;
-            let is_live = messaging.topology().image.is_live(NodeId(self.link.peer.node));
+            let is_live = messaging.topology().image.is_live(NodeId(self.endpoint.peer.node));
             if self.last_contact.get().elapsed()
                 > if is_live { SESSION_TIMEOUT } else { SESSION_FENCED_TIMEOUT }
             {
@@ -174,7 +174,7 @@ impl Session {
     }
 
     fn end(&self) {
-        self.link.end();
+        self.endpoint.end();
         for (host, holder) in self.subscriptions.take().into_values() {
             if let Some(host) = host.upgrade() {
                 host.push(holder, Job::Disconnect(None));
@@ -186,7 +186,7 @@ impl Session {
 fn commit(messaging: &Messaging, part: QueuePart, instance: u64, responder: Responder) {
     let host = messaging.hosts.running(part).filter(|host| host.instance == instance);
     let Some(store) = host.and_then(|host| host.store()) else { return };
-    link::spawn("host-commit", async move {
+    endpoint::spawn("host-commit", async move {
         if store.commit().await.is_ok() {
             responder.respond(Reply::Done);
         }

@@ -43,7 +43,7 @@ pub(super) struct Registry {
     published: Cell<u64>,
     followed: metadata::Followed,
     /// The task that calls each peer.
-    links: RefCell<Vec<(Process, Task<()>)>>,
+    peer_tasks: RefCell<Vec<(Process, Task<()>)>>,
     /// Keeps the closing of a connection from overtaking its last declaration.
     turn: Semaphore,
     /// Wakes the background tasks.
@@ -73,7 +73,7 @@ impl Registry {
             status: Cell::default(),
             published: Cell::new(0),
             followed: metadata::Followed::default(),
-            links: RefCell::default(),
+            peer_tasks: RefCell::default(),
             turn: Semaphore::new(1),
             has_work: Notify::new(),
             has_progressed: Notify::new(),
@@ -276,7 +276,7 @@ impl Registry {
     }
 
     /// Makes the calls to one peer, until the task is canceled because that peer is no longer live.
-    async fn run_link(self: Rc<Self>, peer: Process) {
+    async fn run_peer(self: Rc<Self>, peer: Process) {
         let address = ShardAddress::new(NodeId(peer.node), REGISTRY_SHARD);
         let mut retry_delay = *TEMPORARY_RETRY_DELAYS.start();
         loop {

@@ -156,8 +156,8 @@ impl Registry {
             .filter(|node| has_peers && !node.is_fenced && node.id != image.local_node())
             .filter_map(|node| Some(Process { node: node.id.0, incarnation: image.incarnation_of(node.id)? }))
             .collect();
-        let (status, mut links) = (self.status.get(), self.links.borrow_mut());
-        if status.is_disconnected == is_disconnected && links.iter().map(|(peer, _)| peer).eq(&peers) {
+        let (status, mut peer_tasks) = (self.status.get(), self.peer_tasks.borrow_mut());
+        if status.is_disconnected == is_disconnected && peer_tasks.iter().map(|(peer, _)| peer).eq(&peers) {
             return;
         }
         if is_disconnected {
@@ -177,15 +177,15 @@ impl Registry {
             };
             spawn("temporary-exchanges", clean_up).detach();
         }
-        for (_, task) in links.extract_if(.., |(peer, _)| !peers.contains(peer)) {
+        for (_, task) in peer_tasks.extract_if(.., |(peer, _)| !peers.contains(peer)) {
             task.cancel();
         }
         for peer in peers {
-            if links.iter().all(|(linked, _)| *linked != peer) {
-                links.push((peer, spawn("temporary-link", Rc::clone(self).run_link(peer))));
+            if peer_tasks.iter().all(|(known, _)| *known != peer) {
+                peer_tasks.push((peer, spawn("temporary-peer", Rc::clone(self).run_peer(peer))));
             }
         }
-        links.sort_by_key(|(peer, _)| peer.node);
+        peer_tasks.sort_by_key(|(peer, _)| peer.node);
         self.has_work.notify_all();
         self.has_progressed.notify_all();
     }

@@ -7,7 +7,7 @@
 //!
 //! | module | runs on | purpose |
 //! |---|---|---|
-//! | `gateway` | gateway | the [`Session`] of a connection, and the links to the coordinators |
+//! | `gateway` | gateway | the [`Session`] of a connection, and the channels to the coordinators |
 //! | `protocol`, `calls` | both | the messages between gateways and coordinators, and their transport |
 //! | `state` | coordinator | all decisions about sessions, as a state machine without I/O |
 //! | `coordinator` | coordinator | writes that state to the log, and serves requests |

@@ -90,7 +90,7 @@ pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The number of filters in a SUBSCRIBE whose retained messages are read before its SUBACK.
 pub(crate) const READS_BEFORE_SUBACK_MAX: usize = 64;
-/// The number of replies or deliveries that a link handles between two yield checks.
+/// The number of replies or deliveries that a channel handles between two yield checks.
 pub(crate) const ITEMS_PER_YIELD: u32 = 128;
 /// The delay before a failed call or write is repeated.
 pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(50);

@@ -18,15 +18,15 @@ use rkyv::{Archive, Deserialize, Serialize};
 use crate::limits::ITEM_BYTES;
 use crate::{Publication, Qos, SessionError, SessionKey, SessionSummary, Subscription, Will};
 
-/// Identifies a gateway's link to one coordinator. The nonce changes when the gateway restarts, or when it abandons a
+/// Identifies a gateway's channel to one coordinator. The nonce changes when the gateway restarts, or when it abandons a
 /// batch of commands after `COORDINATOR_TIMEOUT`.
 #[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct LinkId {
+pub(crate) struct ChannelId {
     pub(crate) address: ShardAddress,
     pub(crate) nonce: u64,
 }
 
-/// A connection on a link. It is the number of its [`Command::Connect`].
+/// A connection on a channel. It is the number of its [`Command::Connect`].
 #[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ConnectionId(pub(crate) u64);
 
@@ -47,7 +47,7 @@ pub(crate) enum Request {
     },
     /// Waits for notices. `position` is from the previous response.
     Poll {
-        gateway: LinkId,
+        gateway: ChannelId,
         position: Option<u64>,
     },
     /// Applies numbered relays from the coordinator of the partition `source`.
@@ -85,7 +85,7 @@ pub(crate) enum Response {
 /// Consecutive commands of one gateway.
 #[derive(Archive, Serialize, Deserialize, Debug)]
 pub(crate) struct CommandBatch {
-    pub(crate) gateway: LinkId,
+    pub(crate) gateway: ChannelId,
     /// The number of the first command.
     pub(crate) first: u64,
     pub(crate) commands: Vec<Command>,

@@ -2,7 +2,7 @@
 
 use super::SessionCoordinator;
 use crate::limits::POLL_WAIT;
-use crate::protocol::{Command, CommandBatch, LinkId, Relay, Request, Response};
+use crate::protocol::{ChannelId, Command, CommandBatch, Relay, Request, Response};
 use crate::{Qos, SessionKey};
 
 impl SessionCoordinator {
@@ -52,7 +52,7 @@ impl SessionCoordinator {
         Some(Response::Replies(replies))
     }
 
-    async fn poll(&self, gateway: LinkId, position: Option<u64>) -> Option<Response> {
+    async fn poll(&self, gateway: ChannelId, position: Option<u64>) -> Option<Response> {
         self.state.borrow_mut().heard_from(gateway);
         let position = self.step(|state| state.open_stream(gateway, position, reactor::random_u64())).await?;
         let _ = reactor::timeout(POLL_WAIT, self.wait_until(|state| state.has_notices(gateway))).await;

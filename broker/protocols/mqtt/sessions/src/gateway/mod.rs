@@ -5,12 +5,12 @@
 //! | `session` | the interface for a connection |
 //! | `publishing`, `pipeline` | takes the publications of a connection to their destinations, in order |
 //! | `inbox` | the packets that wait to be written to a connection, and its deliveries in flight |
-//! | `link` | exchanges the commands and notices of all connections with one coordinator |
+//! | `channel` | exchanges the commands and notices of all connections with one coordinator |
 //! | `admin` | lists and deletes sessions |
 
 mod admin;
+mod channel;
 pub(crate) mod inbox;
-mod link;
 mod pipeline;
 mod publishing;
 mod session;
@@ -28,8 +28,8 @@ use reactor::sync::{Notify, Semaphore};
 use tracing::warn;
 use wire::kafka::{ErrorCode, Str};
 
+use self::channel::{Channel, Completion, Waiter};
 pub use self::inbox::{Delivery, Event};
-use self::link::{Completion, Link, Waiter};
 pub use self::session::Session;
 use crate::limits::{FLUSH_TIMEOUT, REQUEST_TIMEOUT, RETRY_DELAY};
 use crate::protocol::Command;
@@ -37,8 +37,8 @@ use crate::{Mqtt, Publication, SessionError, SessionKey, mapping};
 
 /// The state that the connections of a shard share.
 pub(crate) struct ShardState {
-    /// The link to each coordinator, by partition index.
-    links: OnceCell<Vec<Rc<Link>>>,
+    /// The channel to each coordinator, by partition index.
+    channels: OnceCell<Vec<Rc<Channel>>>,
     /// Whether all live nodes are known to have the internal topics.
     has_topics: Cell<bool>,
     /// Lets one connection at a time create those topics.
@@ -54,7 +54,7 @@ pub(crate) struct ShardState {
 impl Default for ShardState {
     fn default() -> Self {
         Self {
-            links: OnceCell::new(),
+            channels: OnceCell::new(),
             has_topics: Cell::new(false),
             topic_creation: Semaphore::new(1),
             publishing_bytes: Cell::new(0),
@@ -68,23 +68,24 @@ impl Mqtt {
     /// Waits briefly until the coordinators have committed the last commands of the connections, which a shutdown has
     /// closed.
     pub async fn flush(&self) {
-        let (started, links) = (reactor::now(), self.gateway.links.get().map_or(&[][..], Vec::as_slice));
-        while !links.iter().all(|link| link.is_idle()) && started.elapsed() < FLUSH_TIMEOUT {
+        let (started, channels) =
+            (reactor::now(), self.gateway.channels.get().map_or(&[][..], Vec::as_slice));
+        while !channels.iter().all(|channel| channel.is_idle()) && started.elapsed() < FLUSH_TIMEOUT {
             reactor::sleep(RETRY_DELAY).await;
         }
     }
 
     /// Sends a publication to all coordinators.
     fn broadcast(self: &Rc<Self>, publication: &Arc<Publication>, completion: &Rc<Completion>) {
-        for link in self.links() {
-            link.submit(Command::Publish(Arc::clone(publication)), Waiter::Shared(Rc::clone(completion)));
+        for channel in self.channels() {
+            channel.submit(Command::Publish(Arc::clone(publication)), Waiter::Shared(Rc::clone(completion)));
         }
     }
 
-    fn links(self: &Rc<Self>) -> &[Rc<Link>] {
-        self.gateway.links.get_or_init(|| {
-            assert!(self.partition_count() > 0, "links are used only once the sessions topic exists");
-            (0..self.partition_count()).map(|index| Link::start(self, index)).collect()
+    fn channels(self: &Rc<Self>) -> &[Rc<Channel>] {
+        self.gateway.channels.get_or_init(|| {
+            assert!(self.partition_count() > 0, "channels are used only once the sessions topic exists");
+            (0..self.partition_count()).map(|index| Channel::start(self, index)).collect()
         })
     }
 

@@ -42,7 +42,7 @@ pub(super) struct Pipeline {
     confirmed: u64,
 }
 
-/// The slot number of a connection's first failed publication at QoS 1 or 2. The links share the fence, so that they
+/// The slot number of a connection's first failed publication at QoS 1 or 2. The channels share the fence, so that they
 /// can cancel later publications as soon as any destination reports a failure.
 #[derive(Default)]
 pub(super) struct Fence(Cell<Option<u64>>);

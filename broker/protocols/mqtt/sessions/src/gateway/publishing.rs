@@ -9,7 +9,7 @@ use broker_messaging::publish::ConfirmSink;
 use futures_util::future::select;
 use wire::amqp::Exception;
 
-use super::link::{Completion, Waiter};
+use super::channel::{Completion, Waiter};
 use super::pipeline::{Action, Pipeline};
 use super::session::{Connection, Session};
 use crate::limits::PUBLISHING_BYTES_MAX;
@@ -104,7 +104,7 @@ impl Connection {
                 }
                 Action::Submit(number, operation) => {
                     let waiter = Waiter::Shared(self.completion(number));
-                    self.link.submit(Command::Session(self.id, operation), waiter);
+                    self.channel.submit(Command::Session(self.id, operation), waiter);
                 }
                 Action::Respond(response) => self.receive(|inbox| inbox.respond(response)),
                 Action::Close => self.close(SessionError::Unavailable),

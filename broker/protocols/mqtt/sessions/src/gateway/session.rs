@@ -9,8 +9,8 @@ use broker_messaging::publish::Publisher;
 use futures_util::future::try_join_all;
 use reactor::sync::Notify;
 
+use super::channel::{Channel, Waiter};
 use super::inbox::{Admission, Event, Inbox};
-use super::link::{Link, Waiter};
 use super::pipeline::Pipeline;
 use super::publishing::QueueResults;
 use crate::limits::{
@@ -29,10 +29,10 @@ pub struct Session {
     key: Arc<SessionKey>,
 }
 
-/// The part of a [`Session`] that its link and its unfinished publications refer to.
+/// The part of a [`Session`] that its channel and its unfinished publications refer to.
 pub(super) struct Connection {
     pub(super) mqtt: Rc<Mqtt>,
-    pub(super) link: Rc<Link>,
+    pub(super) channel: Rc<Channel>,
     pub(super) id: ConnectionId,
     pub(super) inbox: RefCell<Inbox>,
     pub(super) pipeline: RefCell<Pipeline>,
@@ -87,7 +87,7 @@ impl Session {
             let connection = &session.connection;
             connection.pipeline.borrow_mut().is_resumable = expiry_s > 0;
             connection.pipeline.borrow_mut().fence = stops_at_failure.then(Rc::default);
-            match connection.link.request(Command::Connect(connect.clone())).await? {
+            match connection.channel.request(Command::Connect(connect.clone())).await? {
                 Reply::Busy => drop(session),
                 Reply::Resumed(reserved) => {
                     connection.pipeline.borrow_mut().reserved.extend(reserved);
@@ -266,12 +266,12 @@ impl Session {
     }
 
     fn new(mqtt: &Rc<Mqtt>, client: &Rc<Client>, key: &Arc<SessionKey>, receive_maximum: u16) -> Self {
-        let links = mqtt.links();
-        let link = &links[partition_for(&key.vhost, &key.client_id, links.len() as i32) as usize];
+        let channels = mqtt.channels();
+        let channel = &channels[partition_for(&key.vhost, &key.client_id, channels.len() as i32) as usize];
         let connection = Rc::new_cyclic(|connection| Connection {
             mqtt: Rc::clone(mqtt),
-            link: Rc::clone(link),
-            id: link.register(Weak::clone(connection)),
+            channel: Rc::clone(channel),
+            id: channel.register(Weak::clone(connection)),
             inbox: RefCell::new(Inbox::new(
                 receive_maximum,
                 Rc::clone(&mqtt.gateway.inbox_bytes),
@@ -346,7 +346,7 @@ impl Connection {
             self.phase.set(Phase::Left);
             let sent_below = self.inbox.borrow().sent_below;
             self.submit(Operation::Disconnect { sent_below, publish_will, expiry_s });
-            self.link.unregister(self.id);
+            self.channel.unregister(self.id);
         }
     }
 
@@ -358,10 +358,10 @@ impl Connection {
     }
 
     fn submit(&self, operation: Operation) {
-        self.link.submit(Command::Session(self.id, operation), Waiter::None);
+        self.channel.submit(Command::Session(self.id, operation), Waiter::None);
     }
 
     fn request(&self, operation: Operation) -> impl Future<Output = Result<Reply, SessionError>> + use<> {
-        self.link.request(Command::Session(self.id, operation))
+        self.channel.request(Command::Session(self.id, operation))
     }
 }

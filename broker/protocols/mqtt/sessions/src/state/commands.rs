@@ -6,7 +6,7 @@ use super::records::{Presence, Record};
 use super::{Session, State};
 use crate::limits::SUBSCRIPTIONS_MAX;
 use crate::protocol::{
-    Command, CommandBatch, ConnectionId, LinkId, MemberStatus, Notice, Operation, Relay, Reply, Sequence,
+    ChannelId, Command, CommandBatch, ConnectionId, MemberStatus, Notice, Operation, Relay, Reply, Sequence,
     SessionId,
 };
 use crate::{Publication, Qos, SessionError, Subscription};
@@ -68,7 +68,7 @@ impl State {
             .then(|| gateway.progress.replies.clone())
     }
 
-    fn session_of(&self, gateway: LinkId, connection: ConnectionId) -> Option<SessionId> {
+    fn session_of(&self, gateway: ChannelId, connection: ConnectionId) -> Option<SessionId> {
         self.gateways.get(&gateway)?.connections.get(&connection).copied()
     }
 

@@ -9,7 +9,7 @@ use crate::limits::{
     GATEWAY_FORGOTTEN_TICKS, GATEWAY_LOST_TICKS, GATEWAY_UNRESPONSIVE_TICKS, SESSIONS_PER_SWEEP,
 };
 use crate::protocol::{
-    Connect, ConnectionId, LinkId, MemberStatus, Notice, Relay, Reply, Sequence, SessionId,
+    ChannelId, Connect, ConnectionId, MemberStatus, Notice, Relay, Reply, Sequence, SessionId,
 };
 use crate::{Publication, SessionError, SessionKey};
 
@@ -22,7 +22,7 @@ impl State {
     }
 
     /// Records that a request of a gateway has arrived.
-    pub(crate) fn heard_from(&mut self, gateway: LinkId) {
+    pub(crate) fn heard_from(&mut self, gateway: ChannelId) {
         self.gateways.entry(gateway).or_default().silent_ticks = 0;
     }
 
@@ -108,7 +108,12 @@ impl State {
         self.record(Record::Will(number, None));
     }
 
-    pub(super) fn connect(&mut self, gateway: LinkId, connection: ConnectionId, connect: &Connect) -> Reply {
+    pub(super) fn connect(
+        &mut self,
+        gateway: ChannelId,
+        connection: ConnectionId,
+        connect: &Connect,
+    ) -> Reply {
         if let Some(metadata) = self.by_key.get(&connect.key).map(|id| &self.sessions[id].metadata)
             && metadata.owner.name != connect.owner.name
             && !connect.owner.is_superuser
@@ -179,7 +184,7 @@ impl State {
     /// Closes the previous connection of a session. Returns `false` if the new connection must wait for that.
     ///
     /// Waiting lets the publications, acknowledgements and DISCONNECT of the previous connection arrive first.
-    fn take_over(&mut self, successor: LinkId, connect: &Connect) -> bool {
+    fn take_over(&mut self, successor: ChannelId, connect: &Connect) -> bool {
         let Some(&id) = self.by_key.get(&connect.key) else { return true };
         let Presence::Online { gateway, connection, .. } = self.sessions[&id].metadata.presence else {
             return true;

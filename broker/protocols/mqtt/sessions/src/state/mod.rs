@@ -44,7 +44,7 @@ pub(crate) use self::snapshot::Cursor;
 use self::stream::Stream;
 use crate::filter::FilterTree;
 use crate::limits::{BATCH_BYTES, Budgets, DEFERRED_DEQUEUE_BYTES_MAX, DEFERRED_RECORDS_MAX, WORK_PER_STEP};
-use crate::protocol::{ConnectionId, LinkId, SessionId};
+use crate::protocol::{ChannelId, ConnectionId, SessionId};
 use crate::{Counters, SessionKey, Subscription, Usage};
 
 /// The state of one session coordinator.
@@ -60,7 +60,7 @@ pub(crate) struct State {
     subscription_count: usize,
     memory: SessionMemory,
     messages: Messages,
-    gateways: BTreeMap<LinkId, GatewayState>,
+    gateways: BTreeMap<ChannelId, GatewayState>,
     groups: Groups,
     relays: Relays,
     wills: BTreeMap<u64, DueWill>,

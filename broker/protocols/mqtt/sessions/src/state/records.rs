@@ -9,7 +9,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::limits::{ITEM_BYTES, SESSION_OVERHEAD_BYTES};
 use crate::protocol::{
-    ConnectionId, DeliveryOptions, GroupKey, LinkId, Member, MemberStatus, Owner, Relay, Reply, Sequence,
+    ChannelId, ConnectionId, DeliveryOptions, GroupKey, Member, MemberStatus, Owner, Relay, Reply, Sequence,
     SessionId,
 };
 use crate::{Publication, Qos, SessionKey, Subscription, Will};
@@ -38,7 +38,7 @@ pub(crate) enum Record {
     Reserve(SessionId, u16),
     Release(SessionId, u16),
     /// Sets or removes the progress of a gateway's commands.
-    Gateway(LinkId, Option<Progress>),
+    Gateway(ChannelId, Option<Progress>),
     /// Sets the status of a member of a shared subscription.
     Member(Arc<GroupKey>, Member, MemberStatus),
     Relay(u64, Relay),
@@ -64,7 +64,7 @@ pub(crate) struct SessionMetadata {
 
 #[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Presence {
-    Online { gateway: LinkId, connection: ConnectionId },
+    Online { gateway: ChannelId, connection: ConnectionId },
     Offline { since_ms: i64 },
 }
 

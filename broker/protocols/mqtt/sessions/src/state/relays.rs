@@ -10,7 +10,7 @@ use std::sync::Arc;
 use super::State;
 use super::records::Record;
 use crate::limits::BATCH_BYTES;
-use crate::protocol::{LinkId, Relay};
+use crate::protocol::{ChannelId, Relay};
 
 /// An upper bound on the number of relays that a coordinator creates in a millisecond.
 const RELAYS_PER_MS: u64 = 1 << 16;
@@ -79,7 +79,7 @@ impl State {
     }
 
     /// Returns whether the relays that a gateway's commands have caused are finished.
-    pub(crate) fn has_relayed_for(&self, gateway: LinkId) -> bool {
+    pub(crate) fn has_relayed_for(&self, gateway: ChannelId) -> bool {
         self.gateways.get(&gateway).is_none_or(|gateway| gateway.relay_end <= self.relays.start())
     }
 

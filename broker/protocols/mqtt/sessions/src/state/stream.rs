@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::State;
 use super::queue::InFlight;
 use crate::limits::{BATCH_BYTES, GATEWAY_UNRESPONSIVE_TICKS, STREAM_BYTES_MAX, STREAM_CONGESTED_BYTES};
-use crate::protocol::{ConnectionId, LinkId, Notice, Recipient};
+use crate::protocol::{ChannelId, ConnectionId, Notice, Recipient};
 use crate::{Publication, Qos};
 
 #[derive(Default)]
@@ -68,7 +68,7 @@ impl Stream {
 impl State {
     /// Begins a poll, and returns the position of the stream. Unless the gateway is at that position, the stream
     /// starts over at `fresh_position`, which must be random.
-    pub(crate) fn open_stream(&mut self, id: LinkId, position: Option<u64>, fresh_position: u64) -> u64 {
+    pub(crate) fn open_stream(&mut self, id: ChannelId, position: Option<u64>, fresh_position: u64) -> u64 {
         let gateway = self.gateways.entry(id).or_default();
         if let Some(position) = position.filter(|_| position == gateway.stream.position) {
             return position;
@@ -84,12 +84,12 @@ impl State {
         fresh_position
     }
 
-    pub(crate) fn has_notices(&self, id: LinkId) -> bool {
+    pub(crate) fn has_notices(&self, id: ChannelId) -> bool {
         self.gateways.get(&id).is_some_and(|gateway| !gateway.stream.is_empty())
     }
 
     /// Ends a poll, and returns the new position with the notices. Returns `None` if another poll has moved the stream.
-    pub(crate) fn take_notices(&mut self, id: LinkId, position: u64) -> Option<(u64, Vec<Notice>)> {
+    pub(crate) fn take_notices(&mut self, id: ChannelId, position: u64) -> Option<(u64, Vec<Notice>)> {
         let stream = &mut self.gateways.get_mut(&id)?.stream;
         let position = stream.position.as_mut().filter(|current| **current == position)?;
         let (mut notices, mut bytes) = (Vec::new(), 0);
@@ -114,7 +114,7 @@ impl State {
         })
     }
 
-    pub(super) fn notify(&mut self, id: LinkId, notice: Notice) {
+    pub(super) fn notify(&mut self, id: ChannelId, notice: Notice) {
         self.gateways.entry(id).or_default().stream.push(notice);
     }
 }

@@ -13,11 +13,11 @@ use super::access::Access;
 use super::records::{Record, SessionMetadata};
 use crate::limits::Budgets;
 use crate::protocol::{
-    Command, CommandBatch, Connect, ConnectionId, LinkId, Notice, Operation, Owner, Reply, Sequence,
+    ChannelId, Command, CommandBatch, Connect, ConnectionId, Notice, Operation, Owner, Reply, Sequence,
 };
 use crate::{Publication, Qos, SessionKey, Subscription};
 
-const GATEWAY: LinkId = LinkId { address: ShardAddress { node: 1, shard: 0 }, nonce: 7 };
+const GATEWAY: ChannelId = ChannelId { address: ShardAddress { node: 1, shard: 0 }, nonce: 7 };
 const BUDGETS: Budgets = Budgets { sessions: 1 << 20, backlog: 1 << 20, publishing: 0, inboxes: 0 };
 
 /// The only coordinator of a cluster, with one gateway.

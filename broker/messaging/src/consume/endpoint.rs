@@ -18,7 +18,7 @@ use crate::limits::{ITEM_OVERHEAD_BYTES, SESSION_BATCH_BYTES, SESSION_TIMEOUT};
 use crate::{Messaging, consume, host};
 
 /// One end of a session, which sends items of type `T`.
-pub(crate) struct Link<T> {
+pub(crate) struct Endpoint<T> {
     /// The shard at the other end.
     pub(crate) peer: ShardAddress,
     /// Whether the peer is on another node.
@@ -31,7 +31,7 @@ pub(crate) struct Link<T> {
     is_ended: Cell<bool>,
 }
 
-impl<T: Clone> Link<T> {
+impl<T: Clone> Endpoint<T> {
     pub(crate) fn new(peer: ShardAddress, local: ShardAddress) -> Self {
         Self {
             peer,
@@ -73,14 +73,14 @@ impl<T: Clone> Link<T> {
         self.is_ended.get()
     }
 
-    /// Discards the unsent items, and makes [`Self::run`] return. Returns `false` if the link had ended before.
+    /// Discards the unsent items, and makes [`Self::run`] return. Returns `false` if the endpoint had ended before.
     pub(crate) fn end(&self) -> bool {
         self.unsent.take();
         self.changed.notify_one_waiting();
         !self.is_ended.replace(true)
     }
 
-    /// Sends batches until the link is ended, the peer has ended the session, or a batch times out.
+    /// Sends batches until the endpoint is ended, the peer has ended the session, or a batch times out.
     pub(crate) async fn run(&self, messaging: &Messaging, session: u64, wrap: impl Fn(Batch<T>) -> Request) {
         let mut permits = Vec::new();
         for sequence in 0.. {
@@ -113,7 +113,7 @@ impl<T: Clone> Link<T> {
         }
     }
 
-    /// Repeats a call until there is a response, the link is ended, or the session timeout has passed.
+    /// Repeats a call until there is a response, the endpoint is ended, or the session timeout has passed.
     pub(crate) async fn call_repeatedly(
         &self,
         messaging: &Messaging,
@@ -155,33 +155,33 @@ pub(crate) fn spawn(name: &'static str, task: impl Future<Output = ()> + 'static
 mod tests {
     use super::*;
 
-    fn link() -> Link<usize> {
-        Link::new(ShardAddress { node: 1, shard: 0 }, ShardAddress { node: 2, shard: 0 })
+    fn endpoint() -> Endpoint<usize> {
+        Endpoint::new(ShardAddress { node: 1, shard: 0 }, ShardAddress { node: 2, shard: 0 })
     }
 
     #[test]
     fn repeated_and_late_batches_are_not_accepted_again() {
-        let link = link();
+        let endpoint = endpoint();
         assert_eq!(
-            [0, 0, 1, 0, 1, 2].map(|sequence| link.accept(sequence)),
+            [0, 0, 1, 0, 1, 2].map(|sequence| endpoint.accept(sequence)),
             [true, false, true, false, false, true]
         );
     }
 
     #[test]
     fn batches_are_bounded_and_keep_the_order() {
-        let (link, per_batch) = (link(), SESSION_BATCH_BYTES / ITEM_OVERHEAD_BYTES);
-        (0..=per_batch).for_each(|item| link.send(item));
-        assert!(link.next_batch(&mut Vec::new()).into_iter().eq(0..per_batch));
-        assert_eq!(link.next_batch(&mut Vec::new()), [per_batch]);
+        let (endpoint, per_batch) = (endpoint(), SESSION_BATCH_BYTES / ITEM_OVERHEAD_BYTES);
+        (0..=per_batch).for_each(|item| endpoint.send(item));
+        assert!(endpoint.next_batch(&mut Vec::new()).into_iter().eq(0..per_batch));
+        assert_eq!(endpoint.next_batch(&mut Vec::new()), [per_batch]);
     }
 
     #[test]
-    fn ended_link_sends_nothing() {
-        let link = link();
-        link.send(1);
-        assert!(link.end());
-        link.send(2);
-        assert!(link.next_batch(&mut Vec::new()).is_empty());
+    fn ended_endpoint_sends_nothing() {
+        let endpoint = endpoint();
+        endpoint.send(1);
+        assert!(endpoint.end());
+        endpoint.send(2);
+        assert!(endpoint.next_batch(&mut Vec::new()).is_empty());
     }
 }

@@ -1,7 +1,7 @@
 //! Exchanges the commands and notices of all connections of a shard with one coordinator, across its failovers.
 //!
 //! One task sends a batch of commands at a time, while the next batch accumulates. Another task polls for notices for
-//! as long as the link has connections. The command queue is unbounded, so callers must limit their pending commands.
+//! as long as the channel has connections. The command queue is unbounded, so callers must limit their pending commands.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
@@ -18,12 +18,12 @@ use super::inbox::SharedPublication;
 use super::pipeline::Fence;
 use super::session::Connection;
 use crate::limits::{BATCH_BYTES, ITEMS_PER_YIELD};
-use crate::protocol::{Command, CommandBatch, ConnectionId, LinkId, Notice, Reply, Request, Response};
+use crate::protocol::{ChannelId, Command, CommandBatch, ConnectionId, Notice, Reply, Request, Response};
 use crate::{Mqtt, SessionError};
 
-pub(super) struct Link {
+pub(super) struct Channel {
     partition: i32,
-    id: Cell<LinkId>,
+    id: Cell<ChannelId>,
     waiting: RefCell<VecDeque<(Command, Waiter)>>,
     /// The number of the next command.
     submitted: Cell<u64>,
@@ -80,11 +80,11 @@ impl Waiter {
     }
 }
 
-impl Link {
+impl Channel {
     pub(super) fn start(mqtt: &Rc<Mqtt>, partition: i32) -> Rc<Self> {
-        let link = Rc::new(Self {
+        let channel = Rc::new(Self {
             partition,
-            id: Cell::new(LinkId { address: mqtt.messaging.address(), nonce: reactor::random_u64() }),
+            id: Cell::new(ChannelId { address: mqtt.messaging.address(), nonce: reactor::random_u64() }),
             waiting: RefCell::default(),
             submitted: Cell::new(0),
             resolved: Cell::new(0),
@@ -92,9 +92,9 @@ impl Link {
             has_commands: Notify::new(),
             has_connections: Notify::new(),
         });
-        crate::spawn("mqtt-commands", Rc::clone(&link).send_commands(Rc::clone(mqtt)));
-        crate::spawn("mqtt-notices", Rc::clone(&link).poll_notices(Rc::clone(mqtt)));
-        link
+        crate::spawn("mqtt-commands", Rc::clone(&channel).send_commands(Rc::clone(mqtt)));
+        crate::spawn("mqtt-notices", Rc::clone(&channel).poll_notices(Rc::clone(mqtt)));
+        channel
     }
 
     /// Adds a command to the next batch. The waiter is never resolved during this call.
@@ -154,8 +154,8 @@ impl Link {
                 (replies, Reply::Done)
             } else {
                 // The abandoned commands may include disconnects. After the nonce changes, the coordinator times out
-                // the old link ID, and so disconnects its sessions anyway.
-                self.id.set(LinkId { nonce: reactor::random_u64(), ..self.id.get() });
+                // the old channel ID, and so disconnects its sessions anyway.
+                self.id.set(ChannelId { nonce: reactor::random_u64(), ..self.id.get() });
                 self.give_up(&mqtt);
                 waiters.extend(self.waiting.take().into_iter().map(|(_, waiter)| waiter));
                 (Vec::new(), Reply::Failed(SessionError::Unavailable))
