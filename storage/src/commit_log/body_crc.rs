@@ -77,8 +77,8 @@ mod tests {
     };
 
     fn random_bytes(rng: &mut Rng, length: usize) -> Vec<u8> {
-        let mut bytes: Vec<u8> = (0..length.div_ceil(8)).flat_map(|_| rng.u64(..).to_le_bytes()).collect();
-        bytes.truncate(length);
+        let mut bytes = vec![0; length];
+        rng.fill(&mut bytes);
         bytes
     }
 

@@ -140,7 +140,8 @@ mod tests {
         for _ in 0..rng.u64(..6) {
             let max = [600, 100_000, 5 * SECTOR as u64][rng.usize(..3)];
             let length = rng.u64(..max) as usize;
-            let bytes: Vec<u8> = (0..length).map(|_| rng.u8(..)).collect();
+            let mut bytes = vec![0; length];
+            rng.fill(&mut bytes);
             let aligned = (gather.at() % SECTOR as u64) as usize;
             let remainder = if rng.u64(..3) == 0 { rng.usize(..SECTOR) } else { aligned };
             gather.add(&with_alignment(remainder, &bytes));

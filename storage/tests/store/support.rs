@@ -104,7 +104,9 @@ pub(crate) fn batch(value: &[u8]) -> Bytes {
 
 /// Returns `length` recognizable bytes, made by repeating `number`.
 pub(crate) fn value(number: u64, length: usize) -> Vec<u8> {
-    number.to_le_bytes().iter().copied().cycle().take(length).collect()
+    let mut bytes = number.to_le_bytes().repeat(length.div_ceil(8));
+    bytes.truncate(length);
+    bytes
 }
 
 pub(crate) fn producer_batch(id: i64, sequence: i32) -> Bytes {
