@@ -5,7 +5,7 @@ import shutil
 import signal
 import subprocess
 
-from .peers import packages
+from testkit import packages
 
 
 class RabbitNode:

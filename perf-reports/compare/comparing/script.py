@@ -5,12 +5,12 @@ import pathlib
 import signal
 import subprocess
 import sys
-import time
+
+from testkit.environment import ROOT
+from testkit.protocol import ProtocolError
 
 from . import host
-from .protocol import ProtocolError
 
-ROOT = pathlib.Path(__file__).resolve().parents[3]
 COMPARE_DIR = ROOT / "perf-reports/compare"
 # Published benchmarks use the `dist` profile, which enables link-time optimization.
 DIST_DIR = ROOT / "target/dist"
@@ -66,23 +66,6 @@ def reject_unknown(parser, kind, requested, known):
 def alternating(items, round_index):
     """Reverses the order in every other round, so that no broker always runs first."""
     return list(items)[:: -1 if round_index % 2 else 1]
-
-
-def wait_until(what, condition, seconds=120):
-    """Polls `condition` until it returns a true value, and returns that. Errors from a broker count as false."""
-    deadline, last_error = time.monotonic() + seconds, None
-    while time.monotonic() < deadline:
-        try:
-            if result := condition():
-                return result
-        except (OSError, ProtocolError) as error:
-            last_error = error
-        time.sleep(0.1)
-    raise RuntimeError(f"timed out waiting until {what}" + (f": {last_error}" if last_error else ""))
-
-
-def log(message):
-    print(f"{time.strftime('%H:%M:%S')} {message}", file=sys.stderr, flush=True)
 
 
 def run(main):

@@ -8,8 +8,11 @@ import os
 import subprocess
 import time
 
+from testkit.polling import eventually
+from testkit.protocol import CLIENT_ERRORS
+from testkit.servers import PROBE_TOPIC
+
 from . import host
-from .brokers import PROBE_TOPIC
 from .rkperf import Rkperf
 
 BATCHED = ["acks=all", "linger.ms=5", "batch.size=131072", "queue.buffering.max.kbytes=262144"]
@@ -210,6 +213,21 @@ class CatchUpRead(Workload):
         return sample
 
 
+def time_to_first_ack(broker, topic):
+    """Starts a broker and returns the seconds until it acknowledges its first record."""
+
+    def produce():
+        broker.check_alive()
+        with broker.client() as client:
+            client.create_topic(topic, 1, may_exist=True)
+            client.produce(topic, b"first")
+            return time.monotonic()
+
+    started = time.monotonic()
+    broker.spawn()
+    return eventually(produce, f"{broker.name} to start", 300, 0.002, CLIENT_ERRORS) - started
+
+
 class Startup(Workload):
     """Measures the time from process start, with no data, to the first acknowledged record, including CreateTopics."""
 
@@ -220,7 +238,7 @@ class Startup(Workload):
         started = time.monotonic()
         broker.prepare()
         prepared_s = time.monotonic() - started
-        seconds = broker.time_to_first_ack("first")
+        seconds = time_to_first_ack(broker, "first")
         time.sleep(1)
         sample = {"s": seconds, "prepared_s": prepared_s, "rss_mb": host.memory_mb(broker.pid)}
         broker.wipe()
@@ -249,8 +267,8 @@ class CrashRecovery(Workload):
         broker = testbed.disposable_broker(variant)
         # Write just before the kill, so that recovery finds data that has not been checkpointed.
         testbed.fill(broker, "filled", testbed.scaled(300_000))
-        broker.kill9()
-        seconds = broker.time_to_first_ack("filled")
+        broker.kill()
+        seconds = time_to_first_ack(broker, "filled")
         time.sleep(1)
         return {"s": seconds, "rss_mb": host.memory_mb(broker.pid), "data_gb": disk_usage_gb(broker.data)}
 

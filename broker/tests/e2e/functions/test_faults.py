@@ -1,4 +1,4 @@
-"""Exactly-once output of `corelane function run` under faults. See ./run."""
+"""Exactly-once output of `corelane function run` under faults."""
 
 import itertools
 import json
@@ -10,8 +10,13 @@ import sys
 import time
 import unittest
 
-import harness
 import requests
+
+from testkit.cases import BrokerTest
+from testkit.certificates import authority
+from testkit.environment import BINARY, QUICK, TIMEOUT, WORK
+from testkit.polling import eventually
+from testkit.ports import free_port
 
 PARTITIONS = 4
 RECOVERY_SECONDS = 120
@@ -39,7 +44,7 @@ def through_pipe(language, values):
     return [str(record["value"]) for line in output for record in json.loads(line)["records"]] if options else output
 
 
-class FunctionTest(harness.BrokerTest):
+class FunctionTest(BrokerTest):
     settings = {"offsets.topic.num.partitions": 3, "transaction.state.log.num.partitions": 3}
 
     def setUp(self):
@@ -47,7 +52,7 @@ class FunctionTest(harness.BrokerTest):
         self.source = self.topic()
         self.numbers = itertools.count()
         self.sent = {}
-        self.log = harness.WORK / f"{self.source}.log"
+        self.log = WORK / f"{self.source}.log"
 
     def topic(self, name=None):
         name = name or self.unique()
@@ -63,12 +68,12 @@ class FunctionTest(harness.BrokerTest):
     def start(self, name, command, *options, source=None):
         """Starts a runner of the function `name`, which writes to the topic of the same name."""
         broker = self.broker
-        arguments = ["function", "run", name, "--from", source or self.source, "--to", name, "-s", broker.kafka_address]
+        arguments = ["function", "run", name, "--from", source or self.source, "--to", name, "-s", broker.address]
         if broker.secure:
-            arguments += ["--tls-ca", harness.authority(), "--sasl-user", broker.user]
+            arguments += ["--tls-ca", authority(), "--sasl-user", broker.user]
             arguments += ["--sasl-password-file", broker.password_file]
         with open(self.log, "ab") as log:
-            runner = subprocess.Popen([harness.BINARY, *arguments, *options, "--", *command], stderr=log)
+            runner = subprocess.Popen([BINARY, *arguments, *options, "--", *command], stderr=log)
         self.addCleanup(lambda: (runner.kill(), runner.wait()))
         return runner
 
@@ -77,10 +82,7 @@ class FunctionTest(harness.BrokerTest):
         return json.loads(output) if output.startswith("{") else {}
 
     def wait_until(self, condition, what):
-        deadline = time.monotonic() + RECOVERY_SECONDS
-        while not condition():
-            self.assertLess(time.monotonic(), deadline, f"waiting for {what}:\n{self.log.read_text()[-3000:]}")
-            time.sleep(0.3)
+        eventually(condition, lambda: f"{what}:\n{self.log.read_text()[-3000:]}", RECOVERY_SECONDS, 0.3)
 
     def wait_until_processed(self, name):
         total = sum(map(len, self.sent.values()))
@@ -108,7 +110,7 @@ class FunctionTest(harness.BrokerTest):
 
     def gated_cat(self):
         """Returns a command that creates one file, waits for another and then copies its input, and those files."""
-        entered, gate = (harness.WORK / self.unique() for _ in range(2))
+        entered, gate = (WORK / self.unique() for _ in range(2))
         script = f"touch {entered}; while [ -e {entered} ] && [ ! -e {gate} ]; do sleep 0.1; done; cat"
         return ["sh", "-c", script], entered, gate
 
@@ -131,7 +133,7 @@ class FunctionTest(harness.BrokerTest):
         self.wait_until_processed(name)
         self.assertEqual(self.read(name), {0: while_running + while_idle})
 
-    @unittest.skipIf(harness.QUICK, "restarts the broker")
+    @unittest.skipIf(QUICK, "restarts the broker")
     def test_records_that_a_memory_topic_lost_are_reported(self):
         name, self.source = self.topic(), self.unique()
         self.broker.cli("topic", "create", self.source, "--partitions", 1, "--config", "durability=memory")
@@ -146,7 +148,7 @@ class FunctionTest(harness.BrokerTest):
         self.assertEqual(self.read(name), {0: self.sent[0][1:]})
 
     def test_runners_share_partitions_and_follow_added_ones(self):
-        name, address = self.topic(), f"127.0.0.1:{harness.free_port()}"
+        name, address = self.topic(), f"127.0.0.1:{free_port()}"
         self.start(name, ["cat"], "--metrics-listen", address)
         second = self.start(name, ["cat"])
         self.wait_for_assignment(name, [2, 2])
@@ -155,14 +157,14 @@ class FunctionTest(harness.BrokerTest):
         sample = f'corelane_function_written_records_total{{function="{name}"}} 200'
         self.wait_until(lambda: sample in requests.get(f"http://{address}/metrics", timeout=10).text, sample)
 
-        self.assertEqual(self.start(name, ["cat"], source=self.topic()).wait(harness.TIMEOUT), 1)
+        self.assertEqual(self.start(name, ["cat"], source=self.topic()).wait(TIMEOUT), 1)
         self.assertIn("different --from", self.log.read_text())
 
         for topic in (name, self.source):
             self.broker.cli("topic", "add-partitions", topic, 2)
         self.wait_for_assignment(name, [3, 3])
         second.terminate()
-        self.assertEqual(second.wait(harness.TIMEOUT), 143)
+        self.assertEqual(second.wait(TIMEOUT), 143)
         self.feed(100, range(6))
         self.wait_until_processed(name)
         self.assertEqual(self.read(name), self.sent)
@@ -180,7 +182,7 @@ class FunctionTest(harness.BrokerTest):
         self.wait_for_assignment(name, [2, 2])
         self.assertEqual(self.read(name, "read_uncommitted"), self.sent)
 
-    @unittest.skipIf(harness.QUICK, "outlasts the session timeout")
+    @unittest.skipIf(QUICK, "outlasts the session timeout")
     def test_rebalance_waits_for_a_slow_batch(self):
         name, (command, entered, gate) = self.topic(), self.gated_cat()
         self.feed(10, [0])
@@ -192,7 +194,7 @@ class FunctionTest(harness.BrokerTest):
         self.wait_until_processed(name)
         self.assertEqual(self.read(name), self.sent)
 
-    @unittest.skipIf(harness.QUICK, "waits for the transaction timeout")
+    @unittest.skipIf(QUICK, "waits for the transaction timeout")
     def test_output_of_a_runner_that_is_killed_in_a_transaction_stays_invisible(self):
         first, second = self.topic(), self.topic()
         # Small batches make the transaction long.
@@ -224,7 +226,7 @@ class FunctionTest(harness.BrokerTest):
             else:
                 pair[index] = launch(language)
 
-    @unittest.skipIf(harness.QUICK, "takes more than a minute")
+    @unittest.skipIf(QUICK, "takes more than a minute")
     def test_output_equals_that_of_a_plain_pipe(self):
         seed = int(os.environ.get("SEED", time.time()))
         print(f"SEED={seed}", file=sys.stderr)

@@ -1,45 +1,46 @@
-"""Starts `corelane http` next to a broker of the AMQP harness."""
+"""Starts `corelane http` next to a broker."""
 
 import json
 import socket
 import subprocess
-import unittest
 
-import harness
 import requests
 
-slow = unittest.skipIf(harness.QUICK, "takes too long for QUICK")
+from testkit.cases import BrokerTest
+from testkit.certificates import authority, trusted_certificate
+from testkit.environment import BINARY, TIMEOUT
+from testkit.ports import free_port
 
 
 class Proxy:
     def __init__(self, broker, *options):
-        self.broker, self.port = broker, harness.free_port()
+        self.broker, self.port = broker, free_port()
         self.url = f"{'https' if broker.secure else 'http'}://127.0.0.1:{self.port}"
         self.login = (broker.user, broker.password) if broker.secure else None
-        command = [harness.BINARY, "http", f"--listen=127.0.0.1:{self.port}", "-s", broker.nodes[0].kafka_address]
+        command = [BINARY, "http", f"--listen=127.0.0.1:{self.port}", "-s", broker.nodes[0].address]
         if broker.secure:
-            command += ["--tls-ca", harness.authority(), "--https-cert", harness.certificate("proxy")]
+            command += ["--tls-ca", authority(), "--https-cert", trusted_certificate("proxy")]
         self.process = subprocess.Popen([*command, *options], stderr=subprocess.PIPE, text=True)
         assert "is ready" in (line := self.process.stderr.readline()), line
 
     def stop(self):
         self.process.terminate()
-        output = self.process.communicate(timeout=harness.TIMEOUT)[1]
+        output = self.process.communicate(timeout=TIMEOUT)[1]
         assert self.process.returncode == 0 and "panicked" not in output, output
 
     def request(self, method, path, body=None, **options):
-        defaults = {"auth": self.login, "verify": harness.authority(), "timeout": 90}
+        defaults = {"auth": self.login, "verify": authority(), "timeout": 90}
         return requests.request(method, self.url + path, data=body, **defaults | options)
 
     def curl(self, path, *options, stdin=b""):
-        security = ["--cacert", harness.authority(), "-u", ":".join(self.login)] if self.login else []
+        security = ["--cacert", authority(), "-u", ":".join(self.login)] if self.login else []
         return subprocess.check_output(["curl", "-sS", *security, *options, self.url + path], input=stdin)
 
     def send_raw(self, data):
         """Returns a plaintext connection with a small receive buffer, on which `data` has been sent."""
         connection = socket.socket()
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
-        connection.settimeout(harness.TIMEOUT)
+        connection.settimeout(TIMEOUT)
         connection.connect(("127.0.0.1", self.port))
         connection.sendall(data)
         return connection
@@ -61,7 +62,7 @@ def json_lines(objects):
     return "\n".join(map(json.dumps, objects))
 
 
-class ProxyTest(harness.BrokerTest):
+class ProxyTest(BrokerTest):
     options = ()
 
     @classmethod

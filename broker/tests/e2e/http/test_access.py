@@ -1,31 +1,28 @@
 """Credentials, permissions, quotas and requests from web pages."""
 
-import base64
 import functools
 import http.server
-import json
 import os
 import ssl
 import subprocess
 import threading
 import time
 
-import harness
-from proxy import ProxyTest, slow, values
+from testkit.cases import slow
+from testkit.certificates import jwks, signed_token, trusted_certificate
+from testkit.environment import BINARY, WORK
+from testkit.ports import free_port
 
-SIGNER, KEYS = harness.WORK / "signer.key", harness.WORK / "keys.json"
-PAGE_PORT = harness.free_port()
+from proxy import ProxyTest, values
+
+KEYS = WORK / "keys.json"
+PAGE_PORT = free_port()
 ORIGIN = f"http://localhost:{PAGE_PORT}"
 
 
-def base64url(data):
-    return base64.urlsafe_b64encode(data if isinstance(data, bytes) else json.dumps(data).encode()).decode().rstrip("=")
-
-
 def bearer(user, seconds):
-    signed = f"{base64url({'alg': 'RS256', 'kid': 'k'})}.{base64url({'sub': user, 'exp': int(time.time() + seconds)})}"
-    signature = subprocess.check_output(["openssl", "dgst", "-sha256", "-sign", SIGNER], input=signed.encode())
-    return {"auth": None, "headers": {"Authorization": f"Bearer {signed}.{base64url(signature)}"}}
+    token = signed_token("k", {"sub": user, "exp": int(time.time() + seconds)})
+    return {"auth": None, "headers": {"Authorization": f"Bearer {token}"}}
 
 
 class Logins(ProxyTest):
@@ -38,10 +35,7 @@ class Logins(ProxyTest):
 
     @classmethod
     def setUpClass(cls):
-        subprocess.check_call(["openssl", "genrsa", "-out", SIGNER, "2048"])
-        modulus = subprocess.check_output(["openssl", "rsa", "-in", SIGNER, "-noout", "-modulus"], text=True)
-        key = {"kty": "RSA", "kid": "k", "e": "AQAB", "n": base64url(bytes.fromhex(modulus.split("=")[1]))}
-        KEYS.write_text(json.dumps({"keys": [key]}))
+        KEYS.write_text(jwks("k"))
         super().setUpClass()
 
     def writer(self, topic):
@@ -90,12 +84,12 @@ class Logins(ProxyTest):
     def test_certificate_is_reloaded(self):
         served = functools.partial(ssl.get_server_certificate, ("127.0.0.1", self.proxy.port))
         before = served()
-        os.replace(harness.certificate("renewed"), harness.certificate("proxy"))
+        os.replace(trusted_certificate("renewed"), trusted_certificate("proxy"))
         self.eventually(lambda: served() != before)
 
     def test_unsafe_options_are_rejected(self):
         for option, reason in ("--listen=0.0.0.0:0", "--allow-plaintext"), ("--sasl-user=admin", "each request"):
-            result = subprocess.run([harness.BINARY, "http", option], capture_output=True, text=True, timeout=30)
+            result = subprocess.run([BINARY, "http", option], capture_output=True, text=True, timeout=30)
             self.assertEqual(result.returncode, 2)
             self.assertIn(reason, result.stderr)
 
@@ -116,7 +110,7 @@ class WebPages(ProxyTest):
 
     @slow
     def test_only_the_allowed_page_can_use_a_real_browser(self):
-        topic, pages = self.topic(), harness.WORK / "pages"
+        topic, pages = self.topic(), WORK / "pages"
         url = f"{self.proxy.url}/topics/{topic}"
         pages.mkdir()
         (pages / "index.html").write_text(f"""<body><script type="module">
@@ -129,7 +123,14 @@ class WebPages(ProxyTest):
         handler = functools.partial(http.server.SimpleHTTPRequestHandler, directory=pages)
         server = http.server.ThreadingHTTPServer(("127.0.0.1", PAGE_PORT), handler)
         threading.Thread(target=server.serve_forever, daemon=True).start()
-        browser = ["chromium", "--headless", "--no-sandbox", "--disable-gpu", "--virtual-time-budget=9000", "--dump-dom"]
+        browser = [
+            "chromium",
+            "--headless",
+            "--no-sandbox",
+            "--disable-gpu",
+            "--virtual-time-budget=9000",
+            "--dump-dom",
+        ]
         for page, shown in (f"http://127.0.0.1:{PAGE_PORT}", "blocked"), (ORIGIN, "0:2"):
             result = subprocess.run([*browser, page], capture_output=True, text=True, timeout=120)
             self.assertIn(f"<body>{shown}", result.stdout)

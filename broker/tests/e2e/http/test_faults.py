@@ -6,7 +6,9 @@ import re
 import threading
 import time
 
-from proxy import Proxy, ProxyTest, json_lines, records, slow, values
+from testkit.cases import slow
+
+from proxy import Proxy, ProxyTest, json_lines, records, values
 
 
 class Failover(ProxyTest):

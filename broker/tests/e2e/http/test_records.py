@@ -2,11 +2,13 @@
 
 import concurrent.futures
 import json
-import pathlib
 import re
 import time
 
 import confluent_kafka
+
+from testkit.environment import ROOT
+
 from proxy import ProxyTest, json_lines, records, values
 
 REST_JSON = {"Content-Type": "application/vnd.kafka.json.v2+json"}
@@ -100,7 +102,7 @@ class Produce(ProxyTest):
         before = self.proxy.metric("produced_records_total")
         self.post(f"{self.topic()}?format=lines", "a\nb")
         self.assertEqual(self.proxy.metric("produced_records_total"), before + 2)
-        page = (pathlib.Path(__file__).parents[3] / "docs/reference/http.md").read_text()
+        page = (ROOT / "docs/reference/http.md").read_text()
         exported = re.findall(r"# TYPE (\S+)", self.expect(200, "GET", "/metrics").text)
         self.assertCountEqual(exported, re.findall(r"\| `(corelane_http_\w+?)(?:_total)?`", page))
 

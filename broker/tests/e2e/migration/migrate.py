@@ -14,7 +14,6 @@ import concurrent.futures
 import contextlib
 import itertools
 import json
-import os
 import pathlib
 import random
 import re
@@ -24,16 +23,13 @@ import tempfile
 import threading
 import time
 
-from comparing import brokers
-from comparing.peers import packages
-from comparing.peers.kafka import ConfiguredKafka
-from comparing.script import log, wait_until
 from confluent_kafka import KafkaException, Producer
 
-TARGET = pathlib.Path(os.environ["TARGET"])
-BINARY = os.environ.pop("CORELANE_BIN", TARGET / "release/corelane")
-RELEASE = "4.3.1"
-JAVA = ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn"]
+from testkit.certificates import write_keystore
+from testkit.environment import BINARY, log
+from testkit.ports import free_port
+from testkit.servers import Corelane, ReferenceKafka, form_cluster, start_all, wait_for_broker
+
 PASSWORD = "pl4nted-secret"
 TIMEOUT_SECONDS = 300
 SHARED_SETTINGS = {
@@ -45,33 +41,23 @@ SHARED_SETTINGS = {
 SCRAM = "org.apache.kafka.common.security.scram.ScramLoginModule required"
 
 
-class Kafka(ConfiguredKafka):
+class Kafka(ReferenceKafka):
     """Kafka with a plaintext listener for the application, and a secure one for the link."""
 
-    def __init__(self, work, port):
-        self.bootstrap, self.secure = f"127.0.0.1:{port}", f"127.0.0.1:{port + 2}"
-        listeners = f"PLAINTEXT://{self.bootstrap},SASL_SSL://{self.secure}"
-        brokers.write_keystore(work / "kafka.pem")
+    def __init__(self, work):
+        write_keystore(work / "kafka.pem")
         settings = SHARED_SETTINGS | {
-            "listeners": f"{listeners},CONTROLLER://127.0.0.1:{port + 1}",
-            "advertised.listeners": listeners,
-            "listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,SASL_SSL:SASL_SSL,CONTROLLER:PLAINTEXT",
             "ssl.keystore.type": "PEM",
             "ssl.keystore.location": work / "kafka.pem",
             "sasl.enabled.mechanisms": "SCRAM-SHA-256",
             "listener.name.sasl_ssl.scram-sha-256.sasl.jaas.config": f"{SCRAM};",
             "connections.max.reauth.ms": 20_000,
             "log.cleaner.backoff.ms": 1000,
-            "log.cleaner.dedupe.buffer.size": 16 << 20,
             "log.retention.ms": -1,
         }
-        super().__init__(work, port, RELEASE, "".join(f"{name}={value}\n" for name, value in settings.items()))
-        artifacts = [f"org.apache.kafka:{name}:{RELEASE}" for name in ("kafka_2.13", "kafka-streams")]
-        self.jars, self.heap = TARGET / f"migration/kafka-{RELEASE}", "512m"
-        packages.maven(self.jars, [*artifacts, "org.slf4j:slf4j-simple:1.7.36"])
-
-    def java(self, heap, main, *arguments):
-        return [*JAVA, f"-Xmx{heap}", "-cp", f"{self.jars}/*", main, *arguments]
+        super().__init__(work, free_port(3), settings)
+        self.add_listener("SASL_SSL", self.port + 2)
+        self.secure = f"{self.host}:{self.port + 2}"
 
 
 class Producers:
@@ -154,33 +140,24 @@ def dump(bootstrap, topic, isolation="read_committed"):
 
 
 class Migration:
-    def __init__(self, work, port, cleanup):
-        self.work, self.cleanup, self.kafka = work, cleanup, Kafka(work, port)
-        ports = range(port + 3, port + 6)
-        self.old, self.new = self.kafka.bootstrap, ",".join(f"127.0.0.1:{each}" for each in ports)
+    def __init__(self, work, cleanup):
+        self.work, self.cleanup, self.kafka = work, cleanup, Kafka(work)
         (work / "secret").write_text("the-secret-of-the-three-nodes")
         settings = SHARED_SETTINGS | {
+            "cores": 1,
             "cores.pin": "false",
             "storage.volatile": "true",
             "commit.log.bytes": 8 << 20,
             "cluster.secret.file": work / "secret",
             "link.config.dir": work,
         }
-        options = ["--cluster", self.new, "--cores", "1", *brokers.setting_options(settings)]
-        self.nodes = [brokers.Corelane(work, each, BINARY, options) for each in ports]
+        self.nodes = [Corelane(work, free_port(), settings=settings) for _ in range(3)]
+        self.old, self.new = self.kafka.address, form_cluster(self.nodes)
         for server in self.kafka, *self.nodes:
-            cleanup.callback(server.kill9)
-
-    def start(self, servers):
-        for server in servers:
-            server.wait_for_port()
-            server.spawn()
-        for server in servers:
-            server.wait(TIMEOUT_SECONDS)
+            cleanup.callback(server.kill)
 
     def set_up(self):
-        self.kafka.prepare()
-        self.start([self.kafka, *self.nodes])
+        start_all([self.kafka, *self.nodes], timeout=TIMEOUT_SECONDS)
         (self.work / "password").write_text(PASSWORD)
         (self.work / "kafka.properties").write_text(
             f"security.protocol=SASL_SSL\nssl.truststore.type=PEM\nssl.truststore.location={self.work}/kafka.pem\n"
@@ -211,7 +188,7 @@ class Migration:
             time.sleep(1)
             return len(dump(bootstrap, "counts")) >= count
 
-        wait_until(f"{count} orders are counted", has_counted, TIMEOUT_SECONDS)
+        wait_for_broker(has_counted, f"{count} orders are counted", TIMEOUT_SECONDS)
 
     def kill_in_rounds(self, rounds, generator):
         for number in range(rounds):
@@ -220,10 +197,10 @@ class Migration:
             victims = [[self.nodes[0]], [self.kafka], self.nodes, [self.kafka, node], [node]][number % 5]
             log(f"killing {', '.join(server.log.stem for server in victims)}")
             for server in victims:
-                assert server.process.poll() is None, f"{server.log.stem} has exited by itself"
-                server.kill9()
+                server.check_alive()
+                server.kill()
             time.sleep(generator.uniform(0, 5))
-            self.start(victims)
+            start_all(victims, timeout=TIMEOUT_SECONDS)
             # Each kill must hit a link that is copying.
             self.wait_for_counts(self.new, len(dump(self.old, "counts")) + 1)
 
@@ -239,12 +216,12 @@ class Migration:
     def run(self, rounds, generator):
         counter, before = self.start_application(self.old)
         self.wait_for_counts(self.old, 1)
-        wait_until("Kafka has compacted", lambda: len(rows := dump(self.old, "prices")) < int(rows[-1].offset))
+        wait_for_broker(lambda: len(rows := dump(self.old, "prices")) < int(rows[-1].offset), "Kafka has compacted")
         topics = "orders|counts|prices|counter-.*"
         create = f"link create old --from {self.kafka.secure} --config kafka --acls --topics {topics}"
         # On a busy machine, Kafka's first TLS handshakes can take longer than the command waits.
-        wait_until("the link is created", lambda: corelane(self.new, create))
-        wait_until("the mirrors exist", lambda: corelane(self.new, "link status old")["mirrors"] == 4)
+        wait_for_broker(lambda: corelane(self.new, create), "the link is created")
+        wait_for_broker(lambda: corelane(self.new, "link status old")["mirrors"] == 4, "the mirrors exist")
         self.kill_in_rounds(rounds, generator)
 
         # The consumer stops first, so that it has lag to carry over.
@@ -257,7 +234,7 @@ class Migration:
         self.compare([topic["topic"] for topic in status["topics"]])
         assert len(dump(self.new, "counts")) < len(dump(self.new, "orders"))
         assert corelane(self.new, "acl list auditor") == corelane(self.old, "acl list auditor") != []
-        self.kafka.kill9()
+        self.kafka.kill()
 
         counter, after = self.start_application(self.new)
         self.wait_for_counts(self.new, len(dump(self.new, "orders")) + 500)
@@ -285,12 +262,11 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 32))
-    parser.add_argument("--port", type=int, default=random.randrange(20000, 29990), help="the first of six ports")
     args = parser.parse_args()
     work = pathlib.Path(tempfile.mkdtemp(prefix="corelane-migration-"))
     log(f"seed {args.seed}; after a failure, the logs remain in {work}")
     with contextlib.ExitStack() as cleanup:
-        migration = Migration(work, args.port, cleanup)
+        migration = Migration(work, cleanup)
         migration.set_up()
         migration.run(args.rounds, random.Random(args.seed))
     shutil.rmtree(work)

@@ -1,82 +1,20 @@
-"""Brokers, a blocking wrapper of the Paho client, and the base class of the MQTT tests.
+"""A blocking wrapper of the Paho client, and the base class of the MQTT tests."""
 
-Corelane's processes are managed by the harness of the AMQP tests. The variables that select the broker are listed
-in ../run.
-"""
-
-import atexit
 import contextlib
-import functools
-import getpass
-import json
-import os
-import pathlib
 import queue
 import socket
 import ssl
-import subprocess
-import sys
-import unittest
 
 from paho.mqtt import client as paho
 from paho.mqtt.packettypes import PacketTypes
 from paho.mqtt.subscribeoptions import SubscribeOptions
 
+from testkit.cases import BrokerTest
+from testkit.certificates import authority
+from testkit.cluster import AMQP_PROTOCOLS
+from testkit.environment import IS_REFERENCE, TIMEOUT, unique
+
 from raw_mqtt import RawClient, properties
-
-sys.path.append(str(pathlib.Path(__file__).parents[2] / "amqp" / "pika"))
-import harness
-from harness import NODES, QUICK, SECURE, TIMEOUT, authority, eventually, free_port, unique
-
-IS_MOSQUITTO = bool(os.environ.get("MOSQUITTO"))
-corelane_only = unittest.skipIf(IS_MOSQUITTO, "tests a feature or a choice of Corelane")
-slow = unittest.skipIf(QUICK, "takes seconds")
-
-
-class Corelane(harness.Broker):
-    """A node or a cluster with Kafka, AMQP and MQTT listeners."""
-
-    def __init__(self, nodes=NODES, settings=None, secure=SECURE):
-        super().__init__(nodes, settings, secure)
-        for node in self.nodes:
-            node.mqtt_port = node.websocket_port = free_port()
-            node.settings["listeners"] += f",MQTT{'S' if secure else ''}://127.0.0.1:{node.mqtt_port}"
-
-    def json(self, *args):
-        return json.loads(self.cli(*args, "--json"))
-
-
-class Mosquitto(harness.Endpoints):
-    """The reference broker, which checks the expectations of the tests. It is its own only node."""
-
-    is_serving, secure = True, False
-
-    def __init__(self):
-        super().__init__([self], "guest", "guest")
-        self.mqtt_port, self.websocket_port = free_port(), free_port()
-        passwords, config = harness.WORK / "passwords", harness.WORK / "mosquitto.conf"
-        subprocess.run(["mosquitto_passwd", "-c", "-b", passwords, self.user, self.password], check=True)
-        config.write_text(
-            f"user {getpass.getuser()}\npassword_file {passwords}\nmax_queued_messages 0\nset_tcp_nodelay true\n"
-            f"listener {self.mqtt_port} 127.0.0.1\n"
-            f"listener {self.websocket_port} 127.0.0.1\nprotocol websockets\nsocket_domain ipv4\n"
-        )
-        self.log = harness.WORK / "mosquitto.log"
-        self.process = subprocess.Popen(["mosquitto", "-c", config], stderr=self.log.open("w"))
-
-    def start(self):
-        eventually(lambda: " running" in self.log.read_text(), "mosquitto to start")
-        return self
-
-    def destroy(self):
-        self.process.kill()
-
-
-@functools.cache
-def shared_broker():
-    broker = Mosquitto() if IS_MOSQUITTO else Corelane()
-    atexit.register(broker.destroy)
-    return broker
 
 
 def open_socket(broker, node=None, timeout=TIMEOUT):
@@ -189,23 +127,10 @@ class Client:
         self.paho.loop_stop()
 
 
-class MqttTest(harness.BrokerTest):
-    """Tests with protocol `level` 5, or 4 for MQTT 3.1.1. Each has its own `self.topic` and `self.client_id`.
+class MqttTest(BrokerTest):
+    """Tests with protocol `level` 5, or 4 for MQTT 3.1.1. Each has its own `self.topic` and `self.client_id`."""
 
-    As in the AMQP tests, a class that sets `settings`, `nodes` or `secure` gets a broker of its own.
-    """
-
-    level = 5
-
-    @classmethod
-    def setUpClass(cls):
-        if (cls.settings, cls.nodes, cls.secure) == (None, None, None):
-            cls.broker = shared_broker()
-        elif IS_MOSQUITTO or (QUICK and (cls.nodes or 1) > 1):
-            raise unittest.SkipTest("needs nodes of its own")
-        else:
-            cls.broker = Corelane(cls.nodes or NODES, cls.settings, SECURE if cls.secure is None else cls.secure)
-            cls.addClassCleanup(cls.broker.destroy)
+    protocols, level = (*AMQP_PROTOCOLS, "MQTT"), 5
 
     def setUp(self):
         super().setUp()
@@ -224,7 +149,7 @@ class MqttTest(harness.BrokerTest):
         if will:
             client.set_will(**will)
         self.addCleanup(client.disconnect)
-        client.connect(node.websocket_port if websocket else node.mqtt_port, **values)
+        client.connect(node.mqtt_websocket_port if websocket else node.mqtt_port, **values)
         return client
 
     def session(self, **options):
@@ -251,7 +176,7 @@ class MqttTest(harness.BrokerTest):
         The specification lets a broker omit the DISCONNECT packet, which mosquitto often does.
         """
         reason = client.expect_close()
-        if client.level == 5 and not IS_MOSQUITTO:
+        if client.level == 5 and not IS_REFERENCE:
             self.assertIn(reason, reasons)
 
 

@@ -2,7 +2,9 @@
 
 import copy
 
-from mqtt_harness import MqttTest, unique
+from testkit.environment import unique
+
+from mqtt_harness import MqttTest
 from raw_mqtt import PUBACK, PUBREC
 
 NOT_AUTHORIZED, QUOTA_EXCEEDED = 0x87, 0x97

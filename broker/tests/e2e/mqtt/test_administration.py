@@ -1,6 +1,8 @@
 """`corelane mqtt`, the metrics, and messages that cross to AMQP and Kafka."""
 
-from mqtt_harness import MqttTest, corelane_only, numbers
+from testkit.cases import corelane_only
+
+from mqtt_harness import MqttTest, numbers
 
 ADMINISTRATIVE_ACTION = 0x98
 

@@ -1,6 +1,9 @@
 """Tests the log of the session coordinators: large writes, snapshots, and failovers under connected clients."""
 
-from mqtt_harness import TIMEOUT, MqttTest, harness, numbers, slow
+from testkit.cases import slow
+from testkit.environment import TIMEOUT, WORK
+
+from mqtt_harness import MqttTest, numbers
 
 MIB = 1 << 20
 
@@ -8,7 +11,7 @@ MIB = 1 << 20
 def log_bytes():
     """Returns the disk space of the largest replica of the sessions topic."""
     try:
-        replicas = harness.WORK.rglob("__mqtt_sessions-*")
+        replicas = WORK.rglob("__mqtt_sessions-*")
         return max(sum(file.stat().st_blocks * 512 for file in replica.iterdir()) for replica in replicas)
     except FileNotFoundError:
         return log_bytes()

@@ -2,7 +2,9 @@
 
 import itertools
 
-from mqtt_harness import MqttTest, corelane_only, numbers, slow
+from testkit.cases import corelane_only, slow
+
+from mqtt_harness import MqttTest, numbers
 from raw_mqtt import DISCONNECT, PUBACK, PUBCOMP, PUBREC, PUBREL, u16
 
 # Each of these follows a unique first level. Dots and asterisks are special in AMQP, but not in MQTT.

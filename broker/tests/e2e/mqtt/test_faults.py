@@ -6,7 +6,10 @@ import random
 import threading
 import time
 
-from mqtt_harness import TIMEOUT, MqttTest, numbers, open_socket, slow, unique
+from testkit.cases import slow
+from testkit.environment import TIMEOUT, unique
+
+from mqtt_harness import MqttTest, numbers, open_socket
 from raw_mqtt import DISCONNECT, PINGREQ, PINGRESP, PUBACK, PUBCOMP, PUBREC, PUBREL, RawClient, u16
 
 ROUNDS = int(os.environ.get("ROUNDS", "1"))

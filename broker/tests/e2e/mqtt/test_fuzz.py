@@ -5,8 +5,11 @@ import os
 import random
 import socket
 
+from testkit.environment import QUICK
+from testkit.polling import eventually
+
 import raw_mqtt as raw
-from mqtt_harness import QUICK, MqttTest, eventually
+from mqtt_harness import MqttTest
 from raw_mqtt import packet, string, u16
 
 CONVERSATIONS = int(os.environ.get("CONVERSATIONS", 150 if QUICK else 2000))

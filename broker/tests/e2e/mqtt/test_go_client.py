@@ -1,28 +1,29 @@
 """Runs the functional tests of the Paho Go client, unmodified, from the module cache."""
 
 import pathlib
-import random
 import re
 import subprocess
 
-from mqtt_harness import MqttTest, slow
+from testkit.cases import slow
+from testkit.ports import private_host
+
+from mqtt_harness import MqttTest
 
 MODULE = "github.com/eclipse/paho.mqtt.golang"
 # The tests connect to port 1883 without credentials, so the broker gets a loopback address of its own.
-HOST = f"127.{random.randrange(1, 250)}.{random.randrange(250)}.1"
+HOST = private_host()
 
 
 @slow
 class GoClient(MqttTest):
     secure = False
 
-    def setUp(self):
-        node = self.broker.nodes[0]
-        node.settings["listeners"] = f"PLAINTEXT://{node.kafka_address},MQTT://{HOST}:1883"
-        super().setUp()
+    @classmethod
+    def configure(cls, nodes):
+        nodes[0].settings["listeners"] = f"PLAINTEXT://{nodes[0].address},MQTT://{HOST}:1883"
 
     def go(self, *args):
-        command, directory = ["env", f"TEST_FVT_ADDR={HOST}", "go", *args], pathlib.Path(__file__).parents[1] / "go"
+        command, directory = ["env", f"TEST_FVT_ADDR={HOST}", "go", *args], pathlib.Path(__file__).parent / "go"
         result = subprocess.run(command, cwd=directory, capture_output=True, text=True)
         self.assertEqual(result.returncode, 0, result.stdout[-6000:] + result.stderr)
         return result.stdout

@@ -1,7 +1,10 @@
 """The form that topics and properties take in AMQP messages and Kafka records."""
 
 import pika
-from mqtt_harness import MqttTest, corelane_only
+
+from testkit.cases import corelane_only
+
+from mqtt_harness import MqttTest
 
 
 @corelane_only

@@ -7,7 +7,12 @@ import shutil
 import subprocess
 import unittest
 
-from mqtt_harness import TIMEOUT, Client, MqttTest, authority, harness, numbers
+from testkit.certificates import authority
+from testkit.environment import TIMEOUT, WORK
+from testkit.ports import free_port
+from testkit.servers import Mosquitto
+
+from mqtt_harness import Client, MqttTest, numbers
 
 
 class MosquittoClients(MqttTest):
@@ -42,20 +47,17 @@ class MosquittoClients(MqttTest):
     @unittest.skipUnless(shutil.which("mosquitto"), "needs the mosquitto server")
     def test_bridge_forwards_a_message_and_does_not_get_it_back(self):
         client = self.client().subscribe(self.topic).subscribe(f"$SYS/broker/connection/{self.client_id}/state")
-        port, config = harness.free_port(), harness.WORK / "bridge.conf"
-        config.write_text(
-            f"user {getpass.getuser()}\nlistener {port} 127.0.0.1\nallow_anonymous true\nlog_dest none\n"
-            f"connection edge\naddress 127.0.0.1:{self.broker.next_node().mqtt_port}\ntopic {self.topic} both 1\n"
-            f"remote_clientid {self.client_id}\nremote_username {self.login[0]}\nremote_password {self.login[1]}\n"
-            + (f"bridge_cafile {authority()}\n" if self.broker.secure else "")
-        )
-        edge = subprocess.Popen(["mosquitto", "-c", config])
-        self.addCleanup(edge.wait)
-        self.addCleanup(edge.kill)
+        lines = [f"user {getpass.getuser()}", "allow_anonymous true", "connection edge"]
+        lines += [f"address 127.0.0.1:{self.broker.next_node().mqtt_port}", f"topic {self.topic} both 1"]
+        lines += [f"remote_clientid {self.client_id}"]
+        lines += [f"remote_username {self.login[0]}", f"remote_password {self.login[1]}"]
+        lines += [f"bridge_cafile {authority()}"] * self.broker.secure
+        self.addCleanup((edge := Mosquitto(WORK, free_port(), lines)).kill)
+        edge.start()
         client.expect("1")
         local = Client(5, "local", True, "tcp")
         self.addCleanup(local.disconnect)
-        local.connect(port)
+        local.connect(edge.port)
         local.subscribe(self.topic).publish(self.topic, "up")
         client.expect("up")
         client.publish(self.topic, "down")

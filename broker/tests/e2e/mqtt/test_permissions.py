@@ -4,7 +4,12 @@ import socket
 import ssl
 
 import pika
-from mqtt_harness import MqttTest, authority, corelane_only, harness, unique
+
+from testkit.cases import corelane_only, quote
+from testkit.certificates import authority, trusted_certificate
+from testkit.environment import TIMEOUT, WORK, unique
+
+from mqtt_harness import MqttTest
 from raw_mqtt import PUBACK, PUBCOMP, PUBREC, PUBREL, RawClient, u16
 
 NOT_AUTHORIZED, ADMINISTRATIVE_ACTION = 0x87, 0x98
@@ -129,7 +134,7 @@ class TopicPermissions(AccessTest):
         device = self.raw("a", login=self.device)
         (listed,) = self.api("GET", f"vhosts/{self.vhost}/connections")
         self.assertEqual((listed["protocol"][:4], listed["client_properties"]["client_id"]), ("MQTT", "a"))
-        self.api("DELETE", f"connections/{harness.quote(listed['name'])}")
+        self.api("DELETE", f"connections/{quote(listed['name'])}")
         self.assert_closed(device, ADMINISTRATIVE_ACTION)
 
 
@@ -148,15 +153,15 @@ class SecuredNode(AccessTest):
     def test_certificate_identifies_the_user_whatever_name_is_sent(self):
         self.add_user("CN=sensor", password="")
         context = ssl.create_default_context(cafile=authority())
-        context.load_cert_chain(harness.certificate("sensor"))
-        stream = socket.create_connection(("127.0.0.1", self.broker.nodes[0].mqtt_port), harness.TIMEOUT)
+        context.load_cert_chain(trusted_certificate("sensor"))
+        stream = socket.create_connection(("127.0.0.1", self.broker.nodes[0].mqtt_port), TIMEOUT)
         with context.wrap_socket(stream, server_hostname="127.0.0.1") as stream:
             self.assertEqual(RawClient(stream, 5).connect("a", (self.login[0], "")), 0)
             self.assertEqual(self.api("GET", f"vhosts/{self.vhost}/connections")[0]["user"], "CN=sensor")
 
     def test_topic_permissions_survive_both_exports_and_a_restart(self):
         self.restrict(write=["a"])
-        path, file = f"mqtt-permissions/{self.vhost}", harness.WORK / unique("definitions")
+        path, file = f"mqtt-permissions/{self.vhost}", WORK / unique("definitions")
         entries, document = self.api("GET", path), self.api("GET", "definitions")
         self.broker.cli("backup", "export", file)
         for restore in (

@@ -2,7 +2,9 @@
 
 import concurrent.futures
 
-from mqtt_harness import MqttTest, corelane_only, numbers, slow
+from testkit.cases import corelane_only, slow
+
+from mqtt_harness import MqttTest, numbers
 from raw_mqtt import DISCONNECT, PUBACK, u16
 
 QUOTA_EXCEEDED = 0x97

@@ -1,6 +1,8 @@
 """Persistent sessions, retransmission, takeover and wills. In a cluster, each reconnect uses another node."""
 
-from mqtt_harness import MqttTest, corelane_only, numbers
+from testkit.cases import corelane_only
+
+from mqtt_harness import MqttTest, numbers
 from raw_mqtt import PUBACK, PUBCOMP, PUBREC, PUBREL, u16
 
 SESSION_TAKEN_OVER = 0x8E

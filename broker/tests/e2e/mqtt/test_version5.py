@@ -2,7 +2,9 @@
 
 import time
 
-from mqtt_harness import MqttTest, corelane_only, numbers, slow
+from testkit.cases import corelane_only, slow
+
+from mqtt_harness import MqttTest, numbers
 from raw_mqtt import DISCONNECT, PUBACK, PUBLISH, PUBREC, string, u16
 
 PROPERTIES = {

@@ -1,4 +1,4 @@
-"""CLI and client helpers. The brokers come from ../security/harness.py."""
+"""CLI and client helpers."""
 
 import json
 import os
@@ -8,8 +8,10 @@ import tempfile
 import threading
 import time
 
-from harness import BINARY, WORK, run_cli, eventually
 from confluent_kafka import AcknowledgeType, Producer, ShareConsumer
+
+from testkit.environment import BINARY, WORK
+from testkit.security import eventually, run_cli
 
 os.environ["XDG_CONFIG_HOME"] = str(WORK)
 
@@ -45,12 +47,8 @@ def small_disk(case):
     return disk
 
 
-def admin_address(node):
-    return f"127.0.0.1:{node.broker.port + 5}"
-
-
 def await_ready(nodes):
-    eventually(lambda: all(run_cli("health", "--ready", "-a", admin_address(node))[0] == 0 for node in nodes))
+    eventually(lambda: all(run_cli("health", "--ready", "-a", node.admin_address)[0] == 0 for node in nodes))
 
 
 def transactional(node, name, timeout_ms=600_000):

@@ -9,9 +9,10 @@ import threading
 import time
 import urllib.request
 
-from harness import SECRET, BrokerTestCase, run_cli, eventually
-from raw_client import RawClient, request, sized, string
-from helpers import admin_address, await_ready
+from testkit.sasl_client import RawClient, request, sized, string
+from testkit.security import SECRET, BrokerTestCase, eventually, run_cli
+
+from helpers import await_ready
 
 
 def probe(conn):
@@ -44,7 +45,7 @@ class AdminPort(BrokerTestCase):
             while not stopped.wait(0.1):
                 with (
                     contextlib.suppress(OSError),
-                    socket.create_connection(admin_address(node).split(":"), 5, ("127.0.0.2", 0)) as conn,
+                    socket.create_connection(node.admin_address.split(":"), 5, ("127.0.0.2", 0)) as conn,
                 ):
                     conn.sendall(payload)
                     while conn.recv(1 << 20):
@@ -56,11 +57,11 @@ class AdminPort(BrokerTestCase):
         time.sleep(3)
         for _ in range(6):
             # The timeout is that of the Helm chart's probe.
-            self.assertEqual(probe(http.client.HTTPConnection(admin_address(node), timeout=5)), b"ok")
+            self.assertEqual(probe(http.client.HTTPConnection(node.admin_address, timeout=5)), b"ok")
 
     def test_idle_connections_are_evicted_for_new_ones_from_the_same_address(self):
         node = self.start_node({})
-        idle = [http.client.HTTPConnection(admin_address(node), timeout=30) for _ in range(65)]
+        idle = [http.client.HTTPConnection(node.admin_address, timeout=30) for _ in range(65)]
         self.assertEqual({probe(conn) for conn in idle}, {b"ok"})
 
     def test_group_list_tolerates_huge_member_assignments(self):
@@ -88,7 +89,7 @@ class AdminPort(BrokerTestCase):
             )
         response = urllib.request.urlopen(
             urllib.request.Request(
-                f"http://{admin_address(node)}/console/call",
+                f"http://{node.admin_address}/console/call",
                 group_list_call(SECRET),
                 {"content-type": "application/json"},
             )
@@ -100,8 +101,8 @@ class AdminPort(BrokerTestCase):
         await_ready(nodes)
         first.broker.wipe()
         first.broker.spawn()
-        eventually(lambda: "waiting to join the cluster" in run_cli("health", "--ready", "-a", admin_address(first))[1])
-        self.assertEqual(run_cli("health", "-a", admin_address(first))[0], 0)
-        self.assertIn(b"\ncorelane_ready 0\n", urllib.request.urlopen(f"http://{admin_address(first)}/metrics").read())
+        eventually(lambda: "waiting to join the cluster" in run_cli("health", "--ready", "-a", first.admin_address)[1])
+        self.assertEqual(run_cli("health", "-a", first.admin_address)[0], 0)
+        self.assertIn(b"\ncorelane_ready 0\n", urllib.request.urlopen(f"http://{first.admin_address}/metrics").read())
         eventually(lambda: run_cli("cluster", "replace", 1, "-s", second.address("PLAINTEXT"))[0] == 0)
         await_ready([first])

@@ -6,9 +6,12 @@ import subprocess
 import tempfile
 import time
 
-from harness import BINARY, WORK, BrokerTestCase, Node, run_cli, eventually
 from confluent_kafka import Consumer, Producer, TopicPartition
-from helpers import BackgroundLoop, await_ready, transactional, cli_json, cli_json_lines
+
+from testkit.environment import BINARY, WORK
+from testkit.security import BrokerTestCase, Node, eventually, run_cli
+
+from helpers import BackgroundLoop, await_ready, cli_json, cli_json_lines, transactional
 
 PARTITIONS = 4
 SMALL = {

@@ -5,15 +5,17 @@ Commands behind the console's buttons are also covered by test_console.py.
 
 import json
 import os
-import pathlib
 import re
 import socket
 import subprocess
 import tarfile
 
-from harness import BINARY, PASSWORD_FILE, SECRET, CA_CERT, WORK, BrokerTestCase, run_cli, eventually, write_file
 from confluent_kafka import Consumer, TopicPartition
-from helpers import admin_address, leave_open, transactional, cli_json, cli_json_lines
+
+from testkit.environment import BINARY, ROOT, WORK
+from testkit.security import CA_CERT, PASSWORD_FILE, SECRET, BrokerTestCase, eventually, run_cli, write_file
+
+from helpers import cli_json, cli_json_lines, leave_open, transactional
 
 
 class Commands(BrokerTestCase):
@@ -139,7 +141,7 @@ class Commands(BrokerTestCase):
             ("up.tgz", ("corelane_ready 1", "log.dirs", "https://keys.example")),
             ("down.tgz", ("cannot reach a broker", "MemTotal")),
         ):
-            node.cli("debug", name, "--log", log, "--admin", admin_address(node))
+            node.cli("debug", name, "--log", log, "--admin", node.admin_address)
             with tarfile.open(WORK / name) as archive:
                 text = "".join(archive.extractfile(item).read().decode() for item in archive)
             self.assertTrue(all(item in text for item in expected) and SECRET not in text)
@@ -154,11 +156,11 @@ class Commands(BrokerTestCase):
     def test_common_tasks_guide_runs_as_written(self):
         node, page = (
             self.start_node({"group.initial.rebalance.delay.ms": 0}),
-            pathlib.Path("../../../docs/guides/common-tasks.md").read_text(),
+            (ROOT / "docs/guides/common-tasks.md").read_text(),
         )
         script = "".join(re.findall(r"```sh\n(.*?)```", page, re.S))
         self.assertGreater(script.count("corelane "), 20)
-        where = {"CORELANE_BOOTSTRAP": node.address("PLAINTEXT"), "CORELANE_ADMIN_LISTENER": admin_address(node)}
+        where = {"CORELANE_BOOTSTRAP": node.address("PLAINTEXT"), "CORELANE_ADMIN_LISTENER": node.admin_address}
         done = subprocess.run(
             ["bash", "-eo", "pipefail", "-c", f'corelane() {{ {BINARY} "$@"; }}\n{script}'],
             env=os.environ | where,

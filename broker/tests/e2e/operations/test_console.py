@@ -3,6 +3,7 @@
 import http.client
 import json
 import os
+import pathlib
 import shutil
 import statistics
 import subprocess
@@ -10,19 +11,21 @@ import time
 import unittest
 import urllib.request
 
-from harness import BINARY, SECRET, SETTINGS, TARGET, BrokerTestCase, Node, eventually
 from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 from playwright.sync_api import expect, sync_playwright
-from helpers import BackgroundLoop, admin_address, await_ready, leave_open, transactional, cli_json, cli_json_lines
-from helpers import settle
+
+from testkit.environment import BINARY, CACHE
+from testkit.security import SECRET, SETTINGS, BrokerTestCase, Node, eventually
+
+from helpers import BackgroundLoop, await_ready, cli_json, cli_json_lines, leave_open, settle, transactional
 
 PAGES = "overview topics topics/orders topics/orders/partitions topics/orders/settings groups groups/billing queues queues/shipping queues/shipping/dead-letters queues/shipping/settings transactions connections users quotas nodes settings".split()
 WITH_ACLS = {
     "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
     "super.users": "User:ANONYMOUS;User:pat",
 }
-AXE = (TARGET / "everyday/node_modules/axe-core/axe.min.js").read_text()
+AXE = pathlib.Path(os.environ["NODE_MODULES"], "axe-core/axe.min.js").read_text()
 MARKUP = "--json <img src=x>'/%"
 # Navigates to a page and returns the milliseconds until it is rendered.
 NAVIGATE_JS = """(page) => new Promise((done) => {
@@ -45,7 +48,7 @@ class ConsoleTestCase(BrokerTestCase):
         self.page.on("pageerror", lambda error: errors.append(error))
         self.page.on("console", lambda line: line.type == "error" and errors.append(line.text))
         self.addCleanup(lambda: self.assertEqual(errors, []))
-        self.page.goto(f"http://{admin_address(node)}/")
+        self.page.goto(f"http://{node.admin_address}/")
         self.page.evaluate(AXE)
 
     def log_in(self, user, password=SECRET):
@@ -66,7 +69,7 @@ class ConsoleTestCase(BrokerTestCase):
 
     def check_accessibility(self, name):
         """Saves a screenshot, and asserts that the page passes axe and does not scroll horizontally."""
-        self.page.screenshot(path=TARGET / f"everyday/{name.replace('/', '-')}.png")
+        self.page.screenshot(path=CACHE / f"screenshots/{name.replace('/', '-')}.png")
         violations = self.page.evaluate(
             "axe.run({ runOnly: ['wcag2a', 'wcag2aa', 'wcag21a', 'wcag21aa', 'wcag22aa'], resultTypes: ['violations'] }).then((all) => all.violations)"
         )
@@ -175,7 +178,7 @@ class Console(ConsoleTestCase):
 
         eventually(lambda: leader_counts("overview") == leader_counts("nodes"))
         for victim, verdict, topic_state in ((2, "degraded", "6 under-replicated"), (1, "unavailable", "unknown")):
-            nodes[victim].broker.kill9()
+            nodes[victim].broker.kill()
             for page in ("overview", "nodes", "topics/orders/partitions", "groups", "topics"):
                 self.navigate(page)
                 expect(self.page.locator(".health")).to_contain_text(f"The cluster is {verdict}")
@@ -189,7 +192,7 @@ class Console(ConsoleTestCase):
     def test_default_broker_shows_history_readable_settings_and_no_errors(self):
         node = self.start_node({"console.listener.name": "PLAINTEXT"})
         cli_json_lines(node, "produce orders", "a\n" * 100)
-        history = f"http://{admin_address(node)}/console/history"
+        history = f"http://{node.admin_address}/console/history"
         eventually(lambda: len(json.load(urllib.request.urlopen(history))["samples"]) > 1)
         self.open_console(node)
         self.navigate("overview")
@@ -217,7 +220,7 @@ class Console(ConsoleTestCase):
         token = self.page.evaluate("JSON.parse(sessionStorage.login).token")
 
         def status_with_token():
-            conn = http.client.HTTPConnection(admin_address(node))
+            conn = http.client.HTTPConnection(node.admin_address)
             body = json.dumps({"words": ["topic", "list"], "session": token})
             conn.request("POST", "/console/call", body, {"content-type": "application/json"})
             return conn.getresponse().status
@@ -565,7 +568,7 @@ class Console(ConsoleTestCase):
 
     def test_console_rejects_unauthenticated_calls_cross_site_requests_and_file_access(self):
         def call(node, line, **headers):
-            conn = http.client.HTTPConnection(admin_address(node))
+            conn = http.client.HTTPConnection(node.admin_address)
             conn.request(
                 "POST",
                 "/console/call",

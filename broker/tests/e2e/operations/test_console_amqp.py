@@ -7,7 +7,9 @@ import urllib.parse
 import pika
 from playwright.sync_api import expect
 
-from harness import SETTINGS, Node, eventually, free_port
+from testkit.ports import free_port
+from testkit.security import NODE_PORTS, SETTINGS, Node, eventually
+
 from helpers import await_ready, cli_json, cli_json_lines
 from test_console import MARKUP, ConsoleTestCase
 
@@ -18,7 +20,7 @@ def amqp_route(*parts):
 
 class AmqpConsole(ConsoleTestCase):
     def start_amqp_node(self):
-        port = free_port()
+        port = free_port(NODE_PORTS)
         self.amqp_port = port + 1
         listeners = f"PLAINTEXT://127.0.0.1:{port},AMQP://127.0.0.1:{self.amqp_port}"
         node = Node(dict.fromkeys(SETTINGS) | {"listeners": listeners, "advertised.listeners": None}, port)

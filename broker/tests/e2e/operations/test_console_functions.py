@@ -2,7 +2,8 @@
 
 import subprocess
 
-from harness import BINARY
+from testkit.environment import BINARY
+
 from helpers import cli_json, cli_json_lines
 from test_console import ConsoleTestCase
 

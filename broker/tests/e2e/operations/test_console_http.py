@@ -2,9 +2,13 @@
 
 import subprocess
 
-from harness import BINARY, SECRET, eventually, free_port
-from helpers import cli_json_lines
 from playwright.sync_api import expect
+
+from testkit.environment import BINARY
+from testkit.ports import free_port
+from testkit.security import SECRET, eventually
+
+from helpers import cli_json_lines
 from test_console import ConsoleTestCase
 
 

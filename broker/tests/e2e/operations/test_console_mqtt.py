@@ -4,7 +4,9 @@ import subprocess
 
 from playwright.sync_api import expect
 
-from harness import SETTINGS, Node, eventually, free_port
+from testkit.ports import free_port
+from testkit.security import NODE_PORTS, SETTINGS, Node, eventually
+
 from helpers import await_ready, cli_json
 from test_console import MARKUP, ConsoleTestCase
 
@@ -12,7 +14,7 @@ from test_console import MARKUP, ConsoleTestCase
 class MqttConsole(ConsoleTestCase):
     def setUp(self):
         super().setUp()
-        port = free_port()
+        port = free_port(NODE_PORTS)
         listeners = f"PLAINTEXT://127.0.0.1:{port},MQTT://127.0.0.1:{port + 1}"
         self.node = Node(dict.fromkeys(SETTINGS) | {"listeners": listeners, "advertised.listeners": None}, port)
         self.addCleanup(self.node.destroy)

@@ -4,7 +4,6 @@ shortened.
 
 import contextlib
 import json
-import pathlib
 import re
 import shutil
 import subprocess
@@ -16,11 +15,14 @@ import urllib.request
 
 import pika
 
-from harness import PROTOCOLS, SECRET, WORK, BrokerTestCase, Node, run_cli, eventually, write_file, free_port, openssl
-from helpers import admin_address, await_ready, leave_open, run, small_disk, transactional, cli_json_lines
-from helpers import settle, share_consumer
+from testkit.certificates import openssl
+from testkit.environment import ROOT, WORK
+from testkit.ports import free_port
+from testkit.security import NODE_PORTS, PROTOCOLS, SECRET, BrokerTestCase, Node, eventually, run_cli, write_file
 
-MONITORING_DIR = pathlib.Path("../../../deploy/monitoring")
+from helpers import await_ready, cli_json_lines, leave_open, run, settle, share_consumer, small_disk, transactional
+
+MONITORING_DIR = ROOT / "deploy/monitoring"
 RULES = (MONITORING_DIR / "alerts.yml").read_text()
 
 
@@ -32,12 +34,12 @@ class Monitoring(BrokerTestCase):
             (MONITORING_DIR / "prometheus.yml")
             .read_text()
             .replace("15s", "500ms")
-            .replace('["127.0.0.1:9644"]', json.dumps(list(map(admin_address, nodes[1:]))))
+            .replace('["127.0.0.1:9644"]', json.dumps([node.admin_address for node in nodes[1:]]))
         )
         # The first node is a cluster of its own, so it needs its own job.
-        settings += f"  - job_name: corelane-standalone\n    static_configs: [targets: ['{admin_address(nodes[0])}']]\n"
+        settings += f"  - job_name: corelane-standalone\n    static_configs: [targets: ['{nodes[0].admin_address}']]\n"
         if other:
-            settings += f"  - job_name: corelane-other\n    static_configs: [targets: ['{admin_address(other)}']]\n"
+            settings += f"  - job_name: corelane-other\n    static_configs: [targets: ['{other.admin_address}']]\n"
         args = [
             "--config.file",
             write_file("prometheus.yml", settings),
@@ -227,7 +229,7 @@ class Monitoring(BrokerTestCase):
             {("TimersLate", "late"), ("TimersBlockRetention", "pinned"), ("HalfMessagesUndecided", "undecided")},
         )
         eventually(
-            lambda: self.query(f'ALERTS{{alertname="CorelaneDiskFilling",instance="{admin_address(standalone)}"}}')
+            lambda: self.query(f'ALERTS{{alertname="CorelaneDiskFilling",instance="{standalone.admin_address}"}}')
         )
 
     def test_every_link_alert_fires(self):
@@ -248,7 +250,7 @@ class Monitoring(BrokerTestCase):
         eventually(lambda: self.query('ALERTS{alertname="CorelaneLinkFailing"}'))
 
     def test_every_amqp_alert_fires_and_every_amqp_panel_has_data(self):
-        disk, port = small_disk(self), free_port()
+        disk, port = small_disk(self), free_port(NODE_PORTS)
         listeners = ",".join(f"{name or 'AMQP'}://127.0.0.1:{port + step}" for step, name in enumerate(PROTOCOLS))
         settings = {"listeners": listeners, "advertised.listeners": None, "super.users": "User:ann", "cores": 1}
         node = Node(settings | {"log.dirs": disk / "data", "commit.log.bytes": 32 << 20}, port)
@@ -363,6 +365,6 @@ class Monitoring(BrokerTestCase):
                 (node.metric("corelane_group_lag_series_omitted"), node.metric("corelane_group_lag_records")) == (2, 10)
             )
         )
-        page = urllib.request.urlopen(f"http://{admin_address(node)}/metrics").read()
+        page = urllib.request.urlopen(f"http://{node.admin_address}/metrics").read()
         result = subprocess.run(["promtool", "check", "metrics"], input=page, capture_output=True)
         self.assertEqual((result.returncode, result.stderr), (0, b""))

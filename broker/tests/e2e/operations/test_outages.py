@@ -1,4 +1,4 @@
-"""Outages that the random rounds of ../transactions/exactly_once.py hit rarely or never."""
+"""Outages that the random rounds of ../kafka/transactions/exactly_once.py hit rarely or never."""
 
 import shutil
 import subprocess
@@ -6,10 +6,12 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from harness import BrokerTestCase, eventually
 from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
-from helpers import await_ready, leave_open, run, small_disk, transactional, cli_json, cli_json_lines
+
+from testkit.security import BrokerTestCase, eventually
+
+from helpers import await_ready, cli_json, cli_json_lines, leave_open, run, small_disk, transactional
 
 
 class Outages(BrokerTestCase):
@@ -37,7 +39,7 @@ class Outages(BrokerTestCase):
         # One producer has cached the coordinator, and the other has never looked it up.
         old = leave_open(transactional(other, "old"), "t", "a")
         old.send_offsets_to_transaction(*offsets)
-        coordinator.broker.kill9()
+        coordinator.broker.kill()
         producers = [old, leave_open(transactional(other, "new"), "t", "a")]
         # Use threads, because librdkafka ignores the timeout of this call (librdkafka issue 5456).
         senders = [
@@ -73,7 +75,7 @@ class Outages(BrokerTestCase):
         for member in members:
             self.addCleanup(member.kill)
         eventually(lambda: len(admin.describe_consumer_groups(["g"])["g"].result().members) == 4)
-        third.broker.kill9()
+        third.broker.kill()
         time.sleep(12)
         self.assertEqual([member.poll() for member in members], [None] * 4)
 
@@ -86,9 +88,9 @@ class Outages(BrokerTestCase):
         def partition_state():
             return cli_json(first, "topic describe t")["partitions"][0]
 
-        third.broker.kill9()
+        third.broker.kill()
         eventually(lambda: partition_state()["in_sync"] == [2])
-        second.broker.kill9()
+        second.broker.kill()
         third.broker.start()
         eventually(lambda: partition_state()["leader"] is None)
         leaderless_epoch = partition_state()["epoch"]

@@ -8,12 +8,15 @@ import contextlib
 import http.server
 import os
 import ssl
-import subprocess
 import threading
 
-import harness
 import requests
 from confluent_kafka.schema_registry import SchemaRegistryClient
+
+from testkit.certificates import authority, trusted_certificate
+from testkit.environment import SECURE, WORK
+from testkit.ports import free_port
+from testkit.servers import JAVA, Server
 
 LOGIN = "reader:registry-secret"
 BASE_PATH = "/registry"
@@ -21,30 +24,32 @@ BASE_PATH = "/registry"
 
 class Registry:
     def __init__(self):
-        self.port, self.is_down = harness.free_port(), False
-        self.scheme = "https" if harness.SECURE else "http"
+        self.port, self.is_down = free_port(), False
+        self.scheme = "https" if SECURE else "http"
         self.url = f"{self.scheme}://127.0.0.1:{self.port}{BASE_PATH}"
-        self.properties = harness.WORK / "registry.properties"
-        secure = f"basic.auth.user.info={LOGIN}\nschema.registry.ssl.truststore.location={harness.authority()}"
-        self.properties.write_text(secure if harness.SECURE else "")
+        self.properties = WORK / "registry.properties"
+        secure = f"basic.auth.user.info={LOGIN}\nschema.registry.ssl.truststore.location={authority()}"
+        self.properties.write_text(secure if SECURE else "")
 
     @contextlib.contextmanager
     def running(self):
         with contextlib.ExitStack() as stack:
-            upstream = os.environ.get("REGISTRY_URL") or stack.enter_context(apicurio())
+            if not (upstream := os.environ.get("REGISTRY_URL")):
+                stack.callback((apicurio := Apicurio()).kill)
+                upstream = apicurio.start().url
             proxy = stack.enter_context(http.server.ThreadingHTTPServer(("127.0.0.1", self.port), Forwarder))
             proxy.registry, proxy.upstream = self, upstream.rstrip("/")
-            if harness.SECURE:
+            if SECURE:
                 context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-                context.load_cert_chain(harness.certificate("registry"))
+                context.load_cert_chain(trusted_certificate("registry"))
                 proxy.socket = context.wrap_socket(proxy.socket, server_side=True)
             threading.Thread(target=proxy.serve_forever).start()
             stack.callback(proxy.shutdown)
             yield
 
     def client(self):
-        secure = {"basic.auth.user.info": LOGIN, "ssl.ca.location": harness.authority()}
-        return SchemaRegistryClient({"url": self.url, "timeout": 60} | (secure if harness.SECURE else {}))
+        secure = {"basic.auth.user.info": LOGIN, "ssl.ca.location": authority()}
+        return SchemaRegistryClient({"url": self.url, "timeout": 60} | (secure if SECURE else {}))
 
 
 class Forwarder(http.server.BaseHTTPRequestHandler):
@@ -52,7 +57,7 @@ class Forwarder(http.server.BaseHTTPRequestHandler):
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         if self.server.registry.is_down:
             return
-        if harness.SECURE and self.headers["Authorization"] != f"Basic {base64.b64encode(LOGIN.encode()).decode()}":
+        if SECURE and self.headers["Authorization"] != f"Basic {base64.b64encode(LOGIN.encode()).decode()}":
             self.send_error(401)
             return
         headers = {name: self.headers[name] for name in ("Accept", "Content-Type")}
@@ -70,26 +75,18 @@ class Forwarder(http.server.BaseHTTPRequestHandler):
         """Keeps requests out of the test report."""
 
 
-@contextlib.contextmanager
-def apicurio():
-    """Runs Apicurio Registry with its schemas in memory, and yields the URL of its Confluent-compatible API."""
-    port, log = harness.free_port(), harness.WORK / "apicurio.log"
-    url = f"http://127.0.0.1:{port}/apis/ccompat/v6"
-    options = ["-XX:TieredStopAtLevel=1", "-Dquarkus.http.host=127.0.0.1", f"-Dquarkus.http.port={port}"]
-    with open(log, "wb") as output:
-        command = ["java", *options, "-jar", os.environ["REGISTRY_JAR"]]
-        process = subprocess.Popen(command, cwd=harness.WORK, stdout=output, stderr=output)
+class Apicurio(Server):
+    """Apicurio Registry with its schemas in memory. `url` is its Confluent-compatible API."""
 
-    def is_ready():
-        assert process.poll() is None, log.read_text()[-4000:]
-        try:
-            return requests.get(f"{url}/subjects", timeout=10).ok
-        except requests.RequestException:
-            return False
+    name = "apicurio"
 
-    try:
-        harness.eventually(is_ready, "Apicurio Registry to start", 120)
-        yield url
-    finally:
-        process.kill()
-        process.wait()
+    def __init__(self):
+        super().__init__(WORK, free_port())
+        self.url = f"http://{self.address}/apis/ccompat/v6"
+
+    def command(self):
+        options = [f"-Dquarkus.http.host={self.host}", f"-Dquarkus.http.port={self.port}"]
+        return [*JAVA, *options, "-jar", os.environ["REGISTRY_JAR"]]
+
+    def is_ready(self):
+        return requests.get(f"{self.url}/subjects", timeout=10).ok

@@ -14,7 +14,6 @@ import uuid
 from unittest import mock
 
 import confluent_kafka
-import harness
 import requests
 from confluent_kafka.schema_registry import Schema, SchemaReference
 from confluent_kafka.schema_registry.avro import AvroSerializer
@@ -23,6 +22,11 @@ from confluent_kafka.schema_registry.protobuf import ProtobufSerializer
 from confluent_kafka.serialization import SerializationContext
 from google.protobuf import json_format
 from playwright.sync_api import sync_playwright
+
+from testkit.cases import BrokerTest
+from testkit.environment import SECURE, TIMEOUT, WORK
+from testkit.ports import free_port
+
 from registry import Registry
 
 REGISTRY = Registry()
@@ -39,7 +43,7 @@ def logical(kind, name, **attributes):
     return {"type": kind, "logicalType": name, **attributes}
 
 
-class Schemas(harness.BrokerTest):
+class Schemas(BrokerTest):
     settings = {
         "console.schema.registry.url": REGISTRY.url,
         "console.schema.registry.config": REGISTRY.properties,
@@ -60,7 +64,7 @@ class Schemas(harness.BrokerTest):
         producer = confluent_kafka.Producer(self.broker.kafka_config())
         for value in values:
             producer.produce(self.topic, value, **options)
-        self.assertEqual(producer.flush(harness.TIMEOUT), 0)
+        self.assertEqual(producer.flush(TIMEOUT), 0)
 
     def city(self, name):
         return AvroSerializer(self.client, avro_record("Place", city="string"))({"city": name}, self.as_value)
@@ -74,7 +78,7 @@ class Schemas(harness.BrokerTest):
 
     def console(self, *words, **fields):
         login = {"mechanism": "SCRAM-SHA-256", "user": self.broker.user, "password": self.broker.password}
-        call = {"words": words, "login": login if harness.SECURE else None, **fields}
+        call = {"words": words, "login": login if SECURE else None, **fields}
         response = requests.post(f"http://127.0.0.1:{self.broker.nodes[0].admin_port}/console/call", json=call)
         outcome, *printed = map(json.loads, response.text.splitlines())
         self.assertEqual(outcome["code"], 0, outcome)
@@ -88,7 +92,10 @@ class Schemas(harness.BrokerTest):
             "unknown": ("double", float("nan"), "NaN"),
             "blob": ("bytes", b"\xff", "/w=="),
             "state": ({"type": "enum", "name": "State", "symbols": ["NEW", "PAID"]}, "PAID", "PAID"),
-            "tags": ({"type": "map", "values": {"type": "array", "items": ["null", "boolean"]}}, *[{"é": [None, True]}] * 2),
+            "tags": (
+                {"type": "map", "values": {"type": "array", "items": ["null", "boolean"]}},
+                *[{"é": [None, True]}] * 2,
+            ),
             "total": (logical("bytes", "decimal", precision=38, scale=4), decimal.Decimal(large), large),
             "id": (logical("string", "uuid"), identifier, str(identifier)),
             "day": (logical("int", "date"), datetime.date.max, "9999-12-31"),
@@ -108,13 +115,15 @@ class Schemas(harness.BrokerTest):
 
         person = register("Person", register("Address", city="string"), home="shop.Address")
         order = {"buyer": {"home": {"city": "Oslo"}}}
-        self.produce(AvroSerializer(self.client, avro_record("Sale", [person], buyer="shop.Person"))(order, self.as_value))
+        self.produce(
+            AvroSerializer(self.client, avro_record("Sale", [person], buyer="shop.Person"))(order, self.as_value)
+        )
         self.assertEqual(self.consume(), [order])
 
     def test_protobuf_imports_and_message_indexes(self):
         protoc = [sys.executable, "-m", "grpc_tools.protoc", "-I.", f"-I{sysconfig.get_path('purelib')}"]
-        subprocess.check_call([*protoc, f"--python_out={harness.WORK}", "common.proto", "order.proto"])
-        sys.path.append(str(harness.WORK))
+        subprocess.check_call([*protoc, f"--python_out={WORK}", "common.proto", "order.proto"])
+        sys.path.append(str(WORK))
         types = importlib.import_module("order_pb2")
         items = [{"name": "tea", "price": {"currency_code": "EUR", "units": 3}}]
         order = types.Order(order_id=2**60, state="PAID", items=items, weights={"a": 1.5}, created=MOMENT, store=0)
@@ -148,7 +157,10 @@ class Schemas(harness.BrokerTest):
         outcomes = [list(line.get("value_schema", {})) for line in lines]
         self.assertEqual(outcomes, [["error"]] * 3 + [[], [], ["id", "type"]])
         self.broker.cli("produce", self.topic, "--json-lines", stdin="\n".join(map(json.dumps, lines)))
-        stored = [json.loads(line) | {"offset": 0} for line in self.broker.cli("consume", self.topic, "-e", "--json").splitlines()]
+        stored = [
+            json.loads(line) | {"offset": 0}
+            for line in self.broker.cli("consume", self.topic, "-e", "--json").splitlines()
+        ]
         self.assertEqual(stored[:6], stored[6:])
 
     def test_search_and_queues_use_the_decoded_text(self):
@@ -159,17 +171,17 @@ class Schemas(harness.BrokerTest):
 
     def test_group_does_not_pass_records_while_the_registry_is_down(self):
         self.produce(self.city("Oslo"))
-        down = f"{REGISTRY.scheme}://127.0.0.1:{harness.free_port()}"
+        down = f"{REGISTRY.scheme}://127.0.0.1:{free_port()}"
         failure = self.decode("consume", "--exit", "--group", self.topic, url=down, check=False)
         self.assertIn("cannot reach the schema registry", failure)
         self.assertEqual(self.consume("--group", self.topic, url=f"{down},{REGISTRY.url}"), [{"city": "Oslo"}])
 
-    @unittest.skipUnless(harness.SECURE, "needs SECURE=1")
+    @unittest.skipUnless(SECURE, "needs SECURE=1")
     def test_wrong_security_settings_fail(self):
         self.produce(self.city("Oslo"))
         login, trust = REGISTRY.properties.read_text().splitlines()
         for text, reason in (login, "TLS error"), (f"{login}x\n{trust}", "401"), ("ssl.ca=x", "not supported"):
-            (file := harness.WORK / "wrong.properties").write_text(text)
+            (file := WORK / "wrong.properties").write_text(text)
             self.assertIn(reason, self.decode("consume", "--exit", properties=file, check=False))
 
     def test_browser_cannot_choose_the_registry(self):
@@ -187,7 +199,7 @@ class Schemas(harness.BrokerTest):
         with sync_playwright() as driver:
             page = driver.chromium.launch(executable_path=shutil.which("chromium"), args=["--disable-gpu"]).new_page()
             page.goto(f"http://127.0.0.1:{self.broker.nodes[0].admin_port}/#/topics/{self.topic}/records")
-            if harness.SECURE:
+            if SECURE:
                 page.get_by_label("User", exact=True).fill(self.broker.user)
                 page.keyboard.press("Tab")
                 page.keyboard.type(self.broker.password + "\n")

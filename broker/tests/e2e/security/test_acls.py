@@ -1,6 +1,6 @@
 """ACL changes at run time, ACLs in a cluster, and the CLI under restricted permissions.
 
-The permissions that each request needs are compared with Kafka's in ../programs.
+The permissions that each request needs are compared with Kafka's in ../kafka/ecosystem.
 """
 
 import os
@@ -9,8 +9,10 @@ import re
 import struct
 import subprocess
 
-from harness import BINARY, CA_CERT, PASSWORD_FILE, WORK, BrokerTestCase, Node, run_cli, eventually, free_port
-from raw_client import RawClient, request, sized, string
+from testkit.environment import BINARY, ROOT, WORK
+from testkit.ports import free_port
+from testkit.sasl_client import RawClient, request, sized, string
+from testkit.security import CA_CERT, PASSWORD_FILE, BrokerTestCase, Node, eventually, run_cli
 
 ENFORCED = {"authorizer.class.name": "StandardAuthorizer", "super.users": "User:ANONYMOUS"}
 TOPIC_AUTHORIZATION_FAILED, GROUP_AUTHORIZATION_FAILED, INVALID_REQUEST, POLICY_VIOLATION = 29, 30, 42, 44
@@ -132,7 +134,7 @@ class Acls(BrokerTestCase):
         acl(node, "allow pat read,write,create --prefix --topic shop- --group shop-")
         acl(node, "allow * describe --topic other")
         node.cli("topic", "create", "hidden")
-        node.broker.kill9()
+        node.broker.kill()
         node.broker.start()
         for line, code, expected in (
             ("topic create shop-a", 0, "created"),
@@ -223,7 +225,7 @@ class Acls(BrokerTestCase):
         for operation, code in ((1, POLICY_VIOLATION), (0, INVALID_REQUEST)):
             response = conn.exchange(request(31, 1, array([struct.pack(">bhbhhbb", 1, -1, 1, -1, -1, operation, 1)])))
             self.assertEqual(struct.unpack_from(">h", response, 12)[0], code)
-        node.broker.kill9()
+        node.broker.kill()
         node.broker.start()
         self.assertEqual(len(acl(node, "list").splitlines()), 1000 + codes.count(0))
 
@@ -258,7 +260,7 @@ class Acls(BrokerTestCase):
 
     def test_ineffective_authorizer_settings_are_reported(self):
         self.assert_exit(
-            run_cli(*Node(ENFORCED | {"super.users": "User:a,User:b"}).options, "--check"), 78, "User:admin;"
+            run_cli(*Node(ENFORCED | {"super.users": "User:a,User:b"}).broker.options, "--check"), 78, "User:admin;"
         )
         node = self.start_node({"super.users": "User:a"})
         self.assertIn("ACLs are not enforced", node.log_text())
@@ -296,7 +298,7 @@ class Acls(BrokerTestCase):
         )
 
     def test_security_guide_sets_up_tls_scram_and_acls_from_the_first_start(self):
-        page = (pathlib.Path(__file__).parents[3] / "docs/operations/security.md").read_text()
+        page = (ROOT / "docs/operations/security.md").read_text()
         address, work_dir = f"127.0.0.1:{free_port()}", WORK / "page"
         before, start, after, trial = re.findall(
             r"```sh\n(.*?)```", page.replace("127.0.0.1:9092", address).replace("\\\n", ""), re.S

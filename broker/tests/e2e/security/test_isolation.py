@@ -13,9 +13,10 @@ import threading
 import time
 from timeit import timeit
 
-from harness import BrokerTestCase, run_cli, eventually
 from confluent_kafka.admin import AdminClient, NewTopic
-from raw_client import RawClient, request, sized, string
+
+from testkit.sasl_client import RawClient, request, sized, string
+from testkit.security import BrokerTestCase, eventually, run_cli
 
 SMALL = {"cores": 1, "transactions.bytes": 1 << 20, "transaction.state.log.num.partitions": 1}
 CLIENT_IDS = itertools.count()
@@ -201,7 +202,7 @@ class Isolation(BrokerTestCase):
         node = self.start_with_topic({}, 1)
         self.assertTrue(TxnProducer(node, 1, "ann").add_partitions([0]))
         node.broker.stop()
-        node.options += ["--set", "transaction.max.timeout.ms=60000"]
+        node.broker.options += ["--set", "transaction.max.timeout.ms=60000"]
         # Hold the admin port briefly, as a killed process can.
         threading.Timer(0.3, socket.create_server(("127.0.0.1", node.broker.port + 5)).close).start()
         node.broker.start()

@@ -10,26 +10,26 @@ import threading
 import urllib.request
 
 from confluent_kafka import KafkaException, admin
-from harness import (
+
+from testkit.certificates import certificate, jwks, openssl
+from testkit.environment import WORK
+from testkit.ports import free_port
+from testkit.sasl_client import RawClient
+from testkit.security import (
     BROKER_PEM,
     CA,
     CA_CERT,
+    NODE_PORTS,
     SECRET,
     SECURITY_PACKAGE,
     SIGNER,
-    WORK,
     BrokerTestCase,
     Node,
-    certificate,
     eventually,
-    free_port,
-    jwks,
-    openssl,
     run_cli,
     token,
     write_file,
 )
-from raw_client import RawClient
 
 
 def pkcs12(name, pem):
@@ -67,7 +67,7 @@ class Keystores(BrokerTestCase):
             "ssl.truststore.type": None,
             "ssl.truststore.location": WORK / "trust.jks",
         }
-        ports = [free_port() for _ in range(3)]
+        ports = [free_port(NODE_PORTS) for _ in range(3)]
         shared = stores | {
             "cluster": ",".join(f"localhost:{port + 4}" for port in ports),
             "cluster.secret.file": write_file("secret", SECRET * 2),
@@ -177,7 +177,9 @@ class AdminHttps(BrokerTestCase):
 
     def test_metrics_health_and_console_are_served_with_a_reloaded_certificate(self):
         file = write_file("admin.pem", BROKER_PEM.read_text())
-        node, port = self.https_node(free_port(), {"admin.ssl.keystore.location": file, "ssl.client.auth": "required"})
+        node, port = self.https_node(
+            free_port(NODE_PORTS), {"admin.ssl.keystore.location": file, "ssl.client.auth": "required"}
+        )
         node.start()
         url, context = f"https://127.0.0.1:{port}", ssl.create_default_context(cafile=CA_CERT)
         self.assertIn(f"console at {url}", node.log_text())
@@ -208,7 +210,7 @@ class AdminHttps(BrokerTestCase):
         self.assertEqual((served_name(node.ports["SASL_SSL"]), silent.recv(1)), ("broker", b""))
 
     def test_client_certificate_can_be_required_even_before_the_node_joins(self):
-        ports = [free_port() for _ in range(3)]
+        ports = [free_port(NODE_PORTS) for _ in range(3)]
         cluster = ",".join(f"127.0.0.1:{port}" for port in ports)
         node, port = self.https_node(ports[0], {"admin.ssl.client.auth": "required", "cluster": cluster})
         node.broker.spawn()

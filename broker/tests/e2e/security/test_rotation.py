@@ -3,21 +3,23 @@
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
-from comparing.brokers import setting_options
 from confluent_kafka import Producer
-from harness import (
+
+from testkit.certificates import certificate
+from testkit.ports import free_port
+from testkit.sasl_client import RawClient
+from testkit.security import (
     CA_CERT,
+    NODE_PORTS,
     SECRET,
     SETTINGS,
     BrokerTestCase,
     Node,
-    certificate,
     eventually,
-    free_port,
     run_cli,
     write_file,
 )
-from raw_client import RawClient
+from testkit.servers import setting_options
 
 OWN_SECRET = "cluster.secret.file"
 ALTERNATE_SECRET = "cluster.secret.alternate.file"
@@ -33,7 +35,7 @@ class Rotation(BrokerTestCase):
     def start_cluster(self, settings):
         """Starts three nodes and a producer. Port NODES is a TLS listener that is open only while nodes use it."""
         self.nodes, self.rounds, self.stopping = [], 0, threading.Event()
-        for port in (free_port() for _ in range(3)):
+        for port in (free_port(NODE_PORTS) for _ in range(3)):
             common = {
                 "listeners": f"PLAINTEXT://127.0.0.1:{port},NODES://127.0.0.1:{port + 1},SSL://127.0.0.1:{port + 2}",
                 "advertised.listeners": None,
@@ -82,7 +84,7 @@ class Rotation(BrokerTestCase):
         listed = listed or (self.nodes[:2] if node is self.nodes[0] else self.nodes)
         cluster = ",".join(other.address(settings.get(LISTENER, "PLAINTEXT")) for other in listed)
         node.broker.stop()
-        node.options[2:] = setting_options({"cluster": cluster, **settings})
+        node.broker.options[2:] = setting_options({"cluster": cluster, **settings})
         node.broker.spawn()
 
     def roll(self, settings):
@@ -168,7 +170,7 @@ class Rotation(BrokerTestCase):
         # Neither of the other nodes announces the TLS address of the last one.
         self.restart(self.nodes[0], {OWN_SECRET: NEW, LISTENER: "SSL", ALTERNATE_LISTENER: "PLAINTEXT"})
         self.nodes[0].cli("cluster", "wait", "--timeout", 60)
-        self.nodes[1].broker.kill9()
+        self.nodes[1].broker.kill()
         self.assert_serving()
         self.assert_nothing_lost()
 

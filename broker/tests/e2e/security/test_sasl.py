@@ -10,22 +10,22 @@ import threading
 import time
 
 import confluent_kafka
-from harness import (
+from confluent_kafka import admin
+
+from testkit.certificates import base64url, jwks
+from testkit.sasl_client import RawClient, request, sized, string
+from testkit.security import (
     BROKER_PEM,
+    CA_CERT,
     PASSWORD_FILE,
     SECRET,
-    CA_CERT,
     BrokerTestCase,
     Node,
-    run_cli,
-    base64url,
     eventually,
-    write_file,
-    jwks,
+    run_cli,
     token,
+    write_file,
 )
-from confluent_kafka import admin
-from raw_client import RawClient, request, sized, string
 
 AUTH_OK = (0, "")
 
@@ -135,7 +135,7 @@ class Sasl(BrokerTestCase):
 
         before = salts()
         self.assertEqual((len(set(before)), len(set(map(len, before)))), (3, 1))
-        node.broker.kill9()
+        node.broker.kill()
         node.broker.start()
         self.assertEqual((salts(), RawClient(node).plain("ann")), (before, AUTH_OK))
         self.assertFalse(

@@ -4,8 +4,9 @@ import socket
 import struct
 import time
 
-from harness import SECRET, BrokerTestCase, Node, eventually, write_file, free_port
-from raw_client import RawClient, request, sized, string
+from testkit.ports import free_port
+from testkit.sasl_client import RawClient, request, sized, string
+from testkit.security import NODE_PORTS, SECRET, BrokerTestCase, Node, eventually, write_file
 
 AUTH_OK = (0, "")
 
@@ -77,7 +78,7 @@ class Shutdown(BrokerTestCase):
         self.assert_clean_exit(node)
 
     def test_connections_are_reset_until_the_node_is_ready(self):
-        ports = [free_port() for _ in range(3)]
+        ports = [free_port(NODE_PORTS) for _ in range(3)]
         cluster = {
             "cluster": ",".join(f"127.0.0.1:{port + 2}" for port in ports),
             "cluster.secret.file": write_file("secret", SECRET * 2),

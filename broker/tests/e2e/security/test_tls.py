@@ -6,24 +6,24 @@ import ssl
 import struct
 import time
 
-from harness import (
-    CA,
+from confluent_kafka import admin
+
+from testkit.certificates import certificate, openssl
+from testkit.environment import WORK
+from testkit.sasl_client import RawClient, request, string
+from testkit.security import (
     BROKER_PEM,
+    CA,
+    CA_CERT,
     PASSWORD_FILE,
     SECRET,
     SIGNER,
-    CA_CERT,
-    WORK,
     BrokerTestCase,
     Node,
-    certificate,
-    run_cli,
     eventually,
+    run_cli,
     write_file,
-    openssl,
 )
-from confluent_kafka import admin
-from raw_client import RawClient, request, string
 
 MUTUAL = {"listener.name.ssl.ssl.client.auth": "required"}
 
@@ -135,7 +135,7 @@ class Tls(BrokerTestCase):
             ({"cluster": "a,b,c", "inter.broker.listener.name": "SASL_SSL"}, "without a secret"),
         ):
             for check in ([], ["--check"]):
-                code, output = run_cli(*Node(settings).options, *check)
+                code, output = run_cli(*Node(settings).broker.options, *check)
                 self.assertTrue(code == 78 and expected in output and SECRET not in output, output)
 
 
@@ -147,7 +147,7 @@ class InterBrokerTls(BrokerTestCase):
         nodes[0].cli("topic", "create", "t", "--partitions", 3)
         credentials, sent = ["--tls-cert", BROKER_PEM, "--sasl-user", "ann", "--sasl-password-file", PASSWORD_FILE], []
         for number, node in enumerate(nodes):
-            node.broker.kill9()
+            node.broker.kill()
             lines = [f"{number}-{line:09000}" for line in range(900)]
             result = run_cli(
                 "produce", "t", "-s", nodes[number - 1].address("SASL_SSL"), *credentials, stdin="\n".join(lines)

@@ -1,25 +1,13 @@
-"""Brokers, a client that sends single frames, and the base class of the STOMP tests.
+"""A client that sends single frames, and the base class of the STOMP tests."""
 
-Corelane's processes are managed by the harness of the AMQP tests. The variables that select the broker are listed
-in ./run.
-"""
-
-import atexit
 import collections
-import functools
-import os
-import pathlib
 import socket
 import ssl
-import sys
-import unittest
 
-sys.path.append(str(pathlib.Path(__file__).parents[1] / "amqp" / "pika"))
-import harness
-from harness import IS_EXTERNAL, NODES, QUICK, SECURE, TIMEOUT, authority, free_port, unique
-
-corelane_only = unittest.skipIf(IS_EXTERNAL, "tests a feature or a choice of Corelane")
-slow = unittest.skipIf(QUICK, "takes seconds")
+from testkit.cases import BrokerTest
+from testkit.certificates import authority
+from testkit.cluster import AMQP_PROTOCOLS
+from testkit.environment import TIMEOUT, unique
 
 Frame = collections.namedtuple("Frame", "command headers body")
 
@@ -98,40 +86,10 @@ class Client:
         self.call("DISCONNECT").close()
 
 
-class Corelane(harness.Broker):
-    """A node or a cluster with listeners for all protocols."""
-
-    def __init__(self, nodes=NODES, settings=None, secure=SECURE):
-        super().__init__(nodes, settings, secure)
-        for node in self.nodes:
-            node.stomp_port, node.mqtt_port = free_port(), free_port()
-            for name, port in (("STOMP", node.stomp_port), ("MQTT", node.mqtt_port)):
-                node.settings["listeners"] += f",{name}{'S' if secure else ''}://127.0.0.1:{port}"
-
-
-@functools.cache
-def shared_broker():
-    if IS_EXTERNAL:
-        broker = harness.ExternalBroker()
-        broker.stomp_port, broker.secure = int(os.environ["STOMP_PORT"]), False
-        return broker
-    broker = Corelane()
-    atexit.register(broker.destroy)
-    return broker
-
-
-class StompTest(harness.BrokerTest):
+class StompTest(BrokerTest):
     """Each test has an unused `name`, and the destinations `queue` and `topic` with that name."""
 
-    @classmethod
-    def setUpClass(cls):
-        if (cls.settings, cls.nodes, cls.secure) == (None, None, None):
-            cls.broker = shared_broker()
-        elif IS_EXTERNAL:
-            raise unittest.SkipTest("needs a broker of its own")
-        else:
-            cls.broker = Corelane(cls.nodes or NODES, cls.settings, SECURE if cls.secure is None else cls.secure)
-            cls.addClassCleanup(cls.broker.destroy)
+    protocols = (*AMQP_PROTOCOLS, "STOMP", "MQTT")
 
     def setUp(self):
         super().setUp()

@@ -6,7 +6,10 @@ import os
 import shutil
 import threading
 
-from stomp_harness import TIMEOUT, StompTest, corelane_only, slow
+from testkit.cases import corelane_only, slow
+from testkit.environment import TIMEOUT
+
+from stomp_harness import StompTest
 
 SCRIPTS = ("/@stomp/stompjs/bundles/stomp.umd.min.js", "/mqtt/dist/mqtt.min.js")
 HELPERS = """

@@ -3,7 +3,9 @@
 import socket
 import time
 
-from stomp_harness import StompTest, corelane_only, encode, slow
+from testkit.cases import corelane_only, slow
+
+from stomp_harness import StompTest, encode
 
 
 class Frames(StompTest):

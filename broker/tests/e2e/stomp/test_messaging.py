@@ -4,7 +4,9 @@ import time
 
 import pika
 
-from stomp_harness import StompTest, corelane_only, encode
+from testkit.cases import corelane_only
+
+from stomp_harness import StompTest, encode
 
 
 class Destinations(StompTest):

@@ -2,7 +2,10 @@
 
 import json
 
-from stomp_harness import IS_EXTERNAL, StompTest, corelane_only, encode, slow
+from testkit.cases import corelane_only, slow
+from testkit.environment import IS_REFERENCE
+
+from stomp_harness import StompTest, encode
 
 
 class Access(StompTest):
@@ -15,11 +18,13 @@ class Access(StompTest):
         self.login = {"login": self.name, "passcode": "secret", "host": self.name}
 
     def test_permissions_apply_to_queues_exchanges_and_topics(self):
-        if IS_EXTERNAL:
+        if IS_REFERENCE:
             rule = {"exchange": "amq.topic", "write": "^public", "read": "^public"}
             self.api("PUT", f"topic-permissions/{self.name}/{self.name}", rule)
         else:
-            self.broker.cli("mqtt", "permission", "set", self.name, "--vhost", self.name, "--write=public", "--read=public")
+            self.broker.cli(
+                "mqtt", "permission", "set", self.name, "--vhost", self.name, "--write=public", "--read=public"
+            )
         self.assertEqual(self.attempt(host="/").error(), "Bad CONNECT")
         self.client().subscribe("/queue/own", id=1).subscribe("/topic/public").send("/topic/public", 1).receive()
         for command in ("SEND", "SUBSCRIBE"):
@@ -45,10 +50,9 @@ class OnlyStomp(StompTest):
     nodes, secure = 1, False
 
     @classmethod
-    def setUpClass(cls):
-        super().setUpClass()
-        (cls.node,) = cls.broker.nodes
-        cls.node.settings["listeners"] = f"PLAINTEXT://{cls.node.kafka_address},STOMP://127.0.0.1:{cls.node.stomp_port}"
+    def configure(cls, nodes):
+        (cls.node,) = nodes
+        cls.node.settings["listeners"] = f"PLAINTEXT://{cls.node.address},STOMP://127.0.0.1:{cls.node.stomp_port}"
 
     def test_receipts_survive_a_crash(self):
         client = self.client().subscribe(self.topic, ack="client", durable="true").send(self.topic, 1, 2)

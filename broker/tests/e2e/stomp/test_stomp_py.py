@@ -4,7 +4,11 @@ import queue
 
 import stomp
 
-from stomp_harness import TIMEOUT, StompTest, authority, corelane_only
+from testkit.cases import corelane_only
+from testkit.certificates import authority
+from testkit.environment import TIMEOUT
+
+from stomp_harness import StompTest
 
 
 class Listener(stomp.ConnectionListener):

@@ -3,7 +3,11 @@
 import websocket
 from websocket import ABNF
 
-from stomp_harness import TIMEOUT, StompTest, authority, corelane_only, encode, harness
+from testkit.cases import corelane_only
+from testkit.certificates import authority, trusted_certificate
+from testkit.environment import TIMEOUT
+
+from stomp_harness import StompTest, encode
 
 
 @corelane_only
@@ -76,7 +80,7 @@ class ClientCertificates(WebSocketTest):
     nodes, secure, settings = 1, True, {"ssl.client.auth": "requested", "super.users": "User:admin;User:CN=device"}
 
     def test_other_pages_need_a_password(self):
-        certificate = harness.certificate("device")
+        certificate = trusted_certificate("device")
         self.assertFalse(self.logs_in({}))
         self.assertTrue(self.logs_in({}, certificate=certificate))
         self.assertFalse(self.logs_in({}, certificate=certificate, origin="https://other.example"))

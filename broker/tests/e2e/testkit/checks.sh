@@ -1,6 +1,6 @@
 # Helpers for test suites written in shell. Each check prints one line. The first failing check prints its
 # output and exits.
-# shellcheck shell=bash
+# shellcheck shell=bash disable=SC2034
 
 BOOTSTRAP=${1:-${BOOTSTRAP:-127.0.0.1:9092}}
 RUN=$(date +%s%N)
@@ -43,13 +43,13 @@ contains() {
     return 1
 }
 
-# Retries a command until it succeeds, for up to 20 seconds.
-eventually() {
-    local _
-    for _ in $(seq 100); do
-        "$@" && return
+# within SECONDS COMMAND...: retries the command until it succeeds or the timeout expires.
+within() {
+    local end=$((SECONDS + $1))
+    until "${@:2}"; do
+        [ $SECONDS -lt $end ] || { echo "timed out after $1 s: ${*:2}"; return 1; }
         sleep 0.2
     done
-    echo "timed out waiting for: $*"
-    return 1
 }
+
+eventually() { within 60 "$@"; }

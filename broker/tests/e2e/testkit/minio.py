@@ -9,8 +9,8 @@ import time
 import urllib.parse
 import xml.etree.ElementTree
 
-from . import brokers
-from .peers import packages
+from . import packages
+from .servers import Server
 
 VERSION = "2025.01.20"
 BUCKET, REGION = "corelane", "us-east-1"
@@ -36,31 +36,27 @@ def signed_headers(method, address, path, query):
     return {**headers, "authorization": f"AWS4-HMAC-SHA256 {fields}"}
 
 
-class Minio(brokers.Broker):
+class Minio(Server):
     """A MinIO process with one bucket. It is started, killed and wiped like a broker."""
 
     name = "minio"
 
     def __init__(self, work, port, binary):
         super().__init__(work, port)
-        self.binary, self.address = binary, f"127.0.0.1:{port}"
+        self.binary = binary
 
     def command(self):
         credentials = [f"MINIO_ROOT_USER={ACCESS_KEY}", f"MINIO_ROOT_PASSWORD={SECRET_KEY}"]
         server = [self.binary, "server", "--quiet", "--certs-dir", self.work / "minio-certs", "--address", self.address]
         return ["env", *credentials, "MINIO_BROWSER=off", "MINIO_UPDATE=off", *server, self.data]
 
-    def wait(self, seconds=120):
-        """Waits until the bucket exists."""
-        deadline = time.monotonic() + seconds
-        while True:
-            try:
-                self.request(self.connect(), "PUT", accepted=(200, 409)).read()
-                return
-            except (OSError, http.client.HTTPException) as error:
-                if self.process.poll() is not None or time.monotonic() > deadline:
-                    raise RuntimeError(f"MinIO did not start; see {self.log}: {error}") from error
-                time.sleep(0.1)
+    def is_ready(self):
+        """Creates the bucket unless it exists."""
+        try:
+            self.request(self.connect(), "PUT", accepted=(200, 409)).read()
+        except http.client.HTTPException:
+            return False
+        return True
 
     def broker_settings(self):
         """Returns the settings with which Corelane uses the bucket."""

@@ -5,7 +5,8 @@ Wherever possible, it uses old API versions, which have no tagged fields.
 
 import socket
 import struct
-import time
+
+from .polling import eventually
 
 CRC32C_POLYNOMIAL = 0x82F63B78
 TOPIC_ALREADY_EXISTS, UNKNOWN_TOPIC = 36, 3
@@ -22,6 +23,10 @@ class ProtocolError(Exception):
     def __init__(self, operation, code):
         super().__init__(f"{operation}: error {code}")
         self.code = code
+
+
+# What a client can raise while its broker starts or fails over.
+CLIENT_ERRORS = (OSError, ProtocolError)
 
 
 def crc32c(data):
@@ -142,14 +147,16 @@ class Client:
 
     def topic_configs(self, name):
         """Returns a topic's effective configuration. Retries while a newly created topic is still unknown."""
-        for attempt in range(300):
+
+        def describe():
             try:
                 return self.describe_topic(name)
             except ProtocolError as error:
-                if error.code != UNKNOWN_TOPIC or attempt == 299:
+                if error.code != UNKNOWN_TOPIC:
                     raise
-            time.sleep(0.1)
-        return {}
+                return None
+
+        return eventually(describe, f"topic {name} to be known")
 
     def describe_topic(self, name):
         body = struct.pack(">ib", 1, 2) + string(name) + struct.pack(">ib", -1, 0)

@@ -1,4 +1,4 @@
-"""Check runner and record comparison, shared by the Python suites."""
+"""Check runner and record comparison, shared by the suites of the Python clients for Kafka."""
 
 import os
 import ssl

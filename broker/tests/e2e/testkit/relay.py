@@ -1,17 +1,9 @@
-"""A TCP load balancer, which also serves test suites that have a fixed port compiled in.
-
-Usage: relay.py PORT URL COMMAND [ARGUMENT...]
-
-Passes connections from 127.0.0.1:PORT to the host and port of URL while the command runs.
-"""
+"""A TCP load balancer, which also serves test suites that have a fixed port compiled in."""
 
 import contextlib
 import itertools
 import socket
-import subprocess
-import sys
 import threading
-import urllib.parse
 
 
 def start(targets, port=0):
@@ -47,14 +39,3 @@ def copy(source, target):
             target.sendall(data)
     with contextlib.suppress(OSError):
         target.shutdown(socket.SHUT_WR)
-
-
-def main():
-    port, url = int(sys.argv[1]), urllib.parse.urlsplit(sys.argv[2])
-    if url.port != port or url.hostname not in ("127.0.0.1", "localhost"):
-        start([(url.hostname, url.port)], port)
-    return subprocess.run(sys.argv[3:], check=False).returncode
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -7,7 +7,7 @@ import socket
 import ssl
 import struct
 
-from harness import SECRET, CA_CERT
+from .security import CA_CERT, SECRET
 
 
 def string(value):

@@ -1,77 +1,33 @@
-"""Certificates, tokens and broker processes for the security and operations tests.
+"""Nodes with every security protocol and SASL mechanism, for the security and operations tests.
 
 Every password contains SECRET, and a test fails if SECRET appears in a broker's log.
 """
 
-import atexit
-import base64
-import itertools
-import json
+import functools
 import os
-import pathlib
-import shutil
-import socket
 import subprocess
-import tempfile
 import time
 import unittest
-import urllib.request
 
-from comparing import brokers
-from comparing.peers.kafka import ConfiguredKafka
+from . import polling
+from .certificates import authority_pem, base64url, certificate, jwks, signed_token, token_signer
+from .environment import BINARY, WORK
+from .ports import free_port
+from .servers import Corelane, ReferenceKafka, metric_samples, properties_text
 
-TARGET = pathlib.Path(os.environ["TARGET"])
-BINARY = os.environ.pop("CORELANE_BIN", TARGET / "release/corelane")
-WORK = pathlib.Path(tempfile.mkdtemp(prefix="security-"))
-atexit.register(shutil.rmtree, WORK)
 SECRET = "pl4nted-secret"
 PROTOCOLS = ("PLAINTEXT", None, "SSL", "SASL_PLAINTEXT", "SASL_SSL")
-PORTS = itertools.count(int(os.environ.get("FIRST_PORT", 12000 + os.getpid() % 20 * 300)), 6)
+# A node has one port for each entry of PROTOCOLS, and then its admin port.
+NODE_PORTS = len(PROTOCOLS) + 1
+IS_KAFKA = bool(os.environ.get("KAFKA"))
+# Some conditions of these tests take a reload interval or a failover.
+eventually = functools.partial(polling.eventually, timeout=60)
 
 
-def openssl(*args, stdin=None):
-    return subprocess.run(["openssl", *map(str, args)], input=stdin, capture_output=True, check=True, cwd=WORK).stdout
-
-
-def certificate(name, signer=None, host="IP:127.0.0.1", key="ec"):
-    """Creates NAME.pem with a private key and its certificate, and NAME.crt with only the certificate."""
-    key_options = ["-pkeyopt", "ec_paramgen_curve:P-256"] if key == "ec" else []
-    ca_options = ["-CA", signer, "-CAkey", signer, "-addext", "basicConstraints=CA:FALSE"] if signer else []
-    files = ["-keyout", f"{name}.key", "-out", f"{name}.crt"]
-    openssl(
-        "req",
-        "-x509",
-        "-newkey",
-        key,
-        *key_options,
-        "-nodes",
-        "-subj",
-        f"/O=shop/CN={name}",
-        "-addext",
-        f"subjectAltName={host}",
-        *ca_options,
-        *files,
-    )
-    pem = WORK / f"{name}.pem"
-    pem.write_bytes(pem.with_suffix(".key").read_bytes() + pem.with_suffix(".crt").read_bytes())
-    return pem
-
-
-CA = certificate("authority")
+CA = authority_pem()
 CA_CERT = CA.with_suffix(".crt")
 BROKER_PEM = certificate("broker", CA)
-SIGNER = certificate("signer", key="rsa:2048")
-
-
-def base64url(value):
-    return (
-        base64.urlsafe_b64encode(value if isinstance(value, bytes) else json.dumps(value).encode()).decode().rstrip("=")
-    )
-
-
-def jwks(key_id):
-    modulus = bytes.fromhex(openssl("rsa", "-in", SIGNER, "-noout", "-modulus").decode().split("=")[1])
-    return json.dumps({"keys": [{"kty": "RSA", "kid": key_id, "n": base64url(modulus), "e": "AQAB"}]})
+SIGNER = token_signer()
 
 
 def token(key_id="one", seconds=600, **claims):
@@ -83,32 +39,13 @@ def token(key_id="one", seconds=600, **claims):
         "exp": int(time.time() + seconds),
         **claims,
     }
-    signed = f"{base64url({'alg': 'RS256', 'kid': key_id})}.{base64url(claims)}"
-    return f"{signed}.{base64url(openssl('dgst', '-sha256', '-sign', SIGNER, stdin=signed.encode()))}"
+    return signed_token(key_id, claims)
 
 
 def write_file(name, text):
     """Writes a file in the work directory atomically and returns its path."""
     (WORK / f"{name}.new").write_text(text)
     return (WORK / f"{name}.new").rename(WORK / name)
-
-
-def free_port():
-    """Returns the first of six consecutive free ports."""
-    for port in PORTS:
-        try:
-            for step in range(6):
-                socket.create_server(("127.0.0.1", port + step)).close()
-            return port
-        except OSError:
-            continue
-
-
-def eventually(condition):
-    deadline = time.monotonic() + 60
-    while not condition():
-        assert time.monotonic() < deadline, "condition not met within 60 s"
-        time.sleep(0.05)
 
 
 def run_cli(*args, stdin=""):
@@ -152,31 +89,35 @@ class Node:
     """A broker with one listener for each security protocol. It is Apache Kafka if KAFKA is set."""
 
     def __init__(self, overrides, port=None):
-        port = port or free_port()
+        port = port or free_port(NODE_PORTS)
         self.ports = {name: port + step for step, name in enumerate(PROTOCOLS) if name}
+        self.admin_address = f"127.0.0.1:{port + len(PROTOCOLS)}"
+        if IS_KAFKA:
+            os.environ["JAVA_TOOL_OPTIONS"] = f"-Dorg.apache.kafka.sasl.oauthbearer.allowed.urls={JWKS_URL}"
+            self.broker = ReferenceKafka(WORK, port, SETTINGS | overrides)
+            for name in PROTOCOLS[2:]:
+                self.broker.add_listener(name, self.ports[name])
+            return
+        self.broker = Corelane(WORK, port)
         listeners = ",".join(f"{name}://{self.address(name)}" for name in self.ports)
-        settings = {"listeners": listeners, "advertised.listeners": listeners, **SETTINGS, **overrides}
-        lines = "".join(f"{key}={value}\n" for key, value in settings.items() if value is not None)
-        if os.environ.get("KAFKA"):
-            os.environ["JAVA_TOOL_OPTIONS"] = (
-                f"-XX:TieredStopAtLevel=1 -Dorg.apache.kafka.sasl.oauthbearer.allowed.urls={JWKS_URL}"
-            )
-            lines += f"listeners={listeners},CONTROLLER://127.0.0.1:{port + 1}\ninter.broker.listener.name=PLAINTEXT\n"
-            lines += f"listener.security.protocol.map=CONTROLLER:PLAINTEXT,{','.join(f'{name}:{name}' for name in self.ports)}\n"
-            self.broker = ConfiguredKafka(TARGET / "compare", port, "4.3.1", lines)
-            self.broker.set_up()
-        else:
-            self.broker = brokers.Corelane(WORK, port, BINARY)
-            lines += f"log.dirs={overrides.get('log.dirs', self.broker.data)}\ncores={overrides.get('cores', 2)}\nstorage.volatile=true\nlog.level=debug\n"
-            lines = f"admin.listener=127.0.0.1:{port + 5}\n{lines}"
-            self.options = ["--config", write_file(f"{port}.properties", lines)]
-            self.broker.command = lambda: [BINARY, *self.options]
+        settings = {
+            "listeners": listeners,
+            "advertised.listeners": listeners,
+            "admin.listener": self.admin_address,
+            "log.dirs": self.broker.data,
+            "log.level": "debug",
+            "cores": 2,
+            "storage.volatile": "true",
+        }
+        # All settings come from a file, which the command line would override.
+        file = write_file(f"{port}.properties", properties_text(settings | SETTINGS | overrides))
+        self.broker.settings, self.broker.options = dict.fromkeys(settings), ["--config", file]
 
     def address(self, protocol):
         return f"127.0.0.1:{self.ports[protocol]}"
 
     def log_text(self):
-        return self.broker.log.read_text(errors="replace")
+        return self.broker.log_text()
 
     def cli(self, *args, stdin=""):
         """Runs a CLI command against this node, asserts that it succeeds and returns its output."""
@@ -185,8 +126,7 @@ class Node:
         return output
 
     def metric(self, name):
-        page = urllib.request.urlopen(f"http://127.0.0.1:{self.broker.port + 5}/metrics").read().decode()
-        return sum(float(line.split()[-1]) for line in page.splitlines() if line.startswith(name))
+        return sum(metric_samples(self.admin_address, name))
 
     def start(self):
         self.broker.start()
@@ -195,12 +135,12 @@ class Node:
 
     def destroy(self):
         """Kills the broker, and asserts that it had not crashed and that its log contains no secret."""
-        is_alive = self.broker.process is None or self.broker.process.poll() is None
+        is_alive = not self.broker.has_crashed
         self.broker.wipe()
         # Match more of a token than its "eyJ" prefix, which one random ID in 13,000 also contains.
         secrets = (SECRET, BROKER_PEM.read_text().splitlines()[1], base64url(b'{"alg"'), base64url(b'{"iss"'))
         leaked = [line for line in self.log_text().splitlines() if any(item in line for item in secrets)]
-        assert os.environ.get("KAFKA") or is_alive and not leaked, f"{self.log_text()[-3000:]}\n{is_alive=} {leaked=}"
+        assert IS_KAFKA or is_alive and not leaked, f"{self.log_text()[-3000:]}\n{is_alive=} {leaked=}"
 
 
 class BrokerTestCase(unittest.TestCase):
@@ -210,7 +150,7 @@ class BrokerTestCase(unittest.TestCase):
 
     def spawn_cluster(self, settings, last_node_settings):
         """Spawns a three-node cluster without waiting for it to become ready."""
-        ports = [free_port() for _ in range(3)]
+        ports = [free_port(NODE_PORTS) for _ in range(3)]
         shared = {
             "cluster": ",".join(f"127.0.0.1:{port + 4}" for port in ports),
             "cluster.secret.file": write_file("secret", SECRET * 2),

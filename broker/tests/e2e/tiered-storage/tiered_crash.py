@@ -4,6 +4,7 @@ An idempotent and a transactional producer write throughout, and a consumer keep
 acknowledged and committed record must be read once, at its offset and with its bytes, and no other record may be.
 """
 
+import argparse
 import concurrent.futures
 import itertools
 import logging
@@ -11,21 +12,20 @@ import os
 import pathlib
 import random
 import shutil
-import signal
 import subprocess
 import tempfile
 import threading
 import time
 import zlib
 
-from comparing import brokers, minio, script
-from comparing.peers import packages
-from comparing.protocol import EARLIEST, EARLIEST_LOCAL, LATEST, ProtocolError
 from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
 
-TARGET = pathlib.Path(os.environ["TARGET"])
-BINARY = os.environ.pop("CORELANE_BIN", TARGET / "release/corelane")
-JAVA_CLIENT = "4.3.1"
+from testkit import minio, packages
+from testkit.environment import BINARY, CACHE, log
+from testkit.ports import free_port
+from testkit.protocol import EARLIEST, EARLIEST_LOCAL, LATEST, ProtocolError
+from testkit.servers import Corelane, form_cluster, start_all, wait_for_broker
+
 TOPIC, PARTITIONS = "history", range(3)
 KAFKA_STORAGE_ERROR = 56
 TIMEOUT_SECONDS = 180
@@ -52,44 +52,30 @@ TOPIC_CONFIGS = [
 ]
 
 
-class Node(brokers.Corelane):
-    def wait(self, seconds=120):
-        """Waits until the tiered topic exists. An unreplicated probe topic would prevent a disk's replacement."""
-
-        def has_topic():
-            assert self.process.poll() is None, f"{self.log.stem} has exited"
-            with self.client() as client:
-                client.create_topic(TOPIC, len(PARTITIONS), TOPIC_CONFIGS, may_exist=True, replicas=3)
-            return True
-
-        script.wait_until(f"{self.log.stem} is ready", has_topic, seconds)
+class Node(Corelane):
+    def is_ready(self):
+        """Creates the tiered topic. An unreplicated probe topic would prevent a disk's replacement."""
+        with self.client() as client:
+            client.create_topic(TOPIC, len(PARTITIONS), TOPIC_CONFIGS, may_exist=True, replicas=3)
+        return True
 
 
 class Testbed:
     """The nodes and MinIO."""
 
     def __init__(self, args, work):
-        self.minio = minio.Minio(work, args.port, minio.find_or_install(TARGET / "compare"))
-        ports = [args.port + 1, args.port + 2, args.port + 3]
-        self.bootstrap = ",".join(f"127.0.0.1:{port}" for port in ports)
-        options = ["--cluster", self.bootstrap, "--cores", str(args.cores)]
-        options += brokers.setting_options({**SETTINGS, **self.minio.broker_settings()})
-        self.nodes = [Node(work, port, BINARY, options) for port in ports]
+        self.minio = minio.Minio(work, free_port(), minio.find_or_install(CACHE))
+        settings = SETTINGS | self.minio.broker_settings() | {"cores": args.cores}
+        self.nodes = [Node(work, free_port(), settings=settings) for _ in range(3)]
+        self.bootstrap = form_cluster(self.nodes)
         self.servers = [self.minio, *self.nodes]
-
-    def start(self, servers):
-        for server in servers:
-            server.wait_for_port()
-            server.spawn()
-        for server in servers:
-            server.wait()
 
     def kill_and_restart(self, servers, down_seconds):
         for server in servers:
-            assert server.process.poll() is None, f"{server.log.stem} has exited by itself"
-            server.kill9()
+            server.check_alive()
+            server.kill()
         time.sleep(down_seconds)
-        self.start(servers)
+        start_all(servers)
 
     def partitions(self):
         with self.nodes[0].client() as client:
@@ -103,19 +89,19 @@ class Testbed:
             with self.leader(partition).client() as client:
                 return client.offsets(TOPIC, [partition], timestamp)[0]
 
-        return script.wait_until("all partitions have leaders", lambda: [offset(each) for each in PARTITIONS])
+        return wait_for_broker(lambda: [offset(each) for each in PARTITIONS], "all partitions have leaders")
 
     def wait_for_local_start_above(self, offsets):
         def has_advanced():
             return all(start > offset for start, offset in zip(self.offsets(EARLIEST_LOCAL), offsets))
 
-        script.wait_until(f"the local logs start above {offsets}", has_advanced)
+        wait_for_broker(has_advanced, f"the local logs start above {offsets}")
 
     def wait_for_full_isr(self):
         def is_full():
             return [len(isr) for _, _, isr in self.partitions()] == [3] * len(PARTITIONS)
 
-        script.wait_until("all replicas are in sync", is_full)
+        wait_for_broker(is_full, "all replicas are in sync")
 
 
 def kill_leader(testbed):
@@ -132,16 +118,16 @@ def kill_everything(testbed):
 
 def kill_leader_while_minio_hangs(testbed):
     """Makes the requests of a dead leader take effect after another node has succeeded it."""
-    testbed.minio.process.send_signal(signal.SIGSTOP)
+    testbed.minio.pause()
     time.sleep(1)
     kill_leader(testbed)
-    testbed.minio.process.send_signal(signal.SIGCONT)
+    testbed.minio.resume()
 
 
 def erase_leader(testbed):
     node = testbed.leader(random.choice(PARTITIONS))
     node.wipe()
-    testbed.start([node])
+    start_all([node])
 
 
 FAULTS = [kill_leader, kill_minio, kill_everything, kill_leader_while_minio_hangs, erase_leader]
@@ -241,8 +227,7 @@ def in_background(function):
 
 
 def dump_with_java(bootstrap):
-    artifacts = [f"org.apache.kafka:kafka-clients:{JAVA_CLIENT}", "org.slf4j:slf4j-simple:1.7.36"]
-    jars = packages.maven(TARGET / f"compare/kafka-clients-{JAVA_CLIENT}", artifacts)
+    jars = packages.kafka_jars("kafka-clients")
     java = ["java", "-XX:TieredStopAtLevel=1", "-Dorg.slf4j.simpleLogger.defaultLogLevel=error", "-cp", f"{jars}/*"]
     output = subprocess.check_output([*java, "Dump.java", bootstrap, TOPIC], text=True, timeout=TIMEOUT_SECONDS)
     logs = [[] for _ in PARTITIONS]
@@ -254,7 +239,7 @@ def dump_with_java(bootstrap):
 def assert_same(client, logs, expected):
     for read, written in itertools.zip_longest(itertools.chain(*logs), itertools.chain(*expected)):
         assert read == written, f"{client} read {read} instead of {written}"
-    script.log(f"{client} read all {sum(map(len, logs))} committed records from offset 0")
+    log(f"{client} read all {sum(map(len, logs))} committed records from offset 0")
 
 
 def assert_offset_zero_needs_minio(testbed):
@@ -269,22 +254,22 @@ def assert_offset_zero_needs_minio(testbed):
             return error.code == KAFKA_STORAGE_ERROR
         return False
 
-    testbed.minio.kill9()
+    testbed.minio.kill()
     testbed.kill_and_restart(testbed.nodes, 0)
-    script.wait_until("a fetch fails with KAFKA_STORAGE_ERROR", is_storage_error)
+    wait_for_broker(is_storage_error, "a fetch fails with KAFKA_STORAGE_ERROR")
     assert not any(testbed.offsets(EARLIEST)), "the log start offset has moved"
-    testbed.start([testbed.minio])
+    start_all([testbed.minio])
 
 
 def run(testbed, rounds):
-    testbed.start(testbed.servers)
+    start_all(testbed.servers)
     testbed.wait_for_full_isr()
     clients = Clients(testbed.bootstrap)
     tasks = [in_background(task) for task in (clients.produce, clients.produce_transactions, clients.reread)]
     for number, fault in zip(range(1, rounds + 1), itertools.cycle(random.sample(FAULTS, len(FAULTS)))):
         testbed.wait_for_local_start_above(testbed.offsets(EARLIEST_LOCAL))
         time.sleep(random.random())
-        script.log(f"round {number}: {fault.__name__}, with local logs from {testbed.offsets(EARLIEST_LOCAL)}")
+        log(f"round {number}: {fault.__name__}, with local logs from {testbed.offsets(EARLIEST_LOCAL)}")
         fault(testbed)
         testbed.wait_for_full_isr()
         for task in filter(concurrent.futures.Future.done, tasks):
@@ -297,44 +282,43 @@ def run(testbed, rounds):
     assert clients.aborted and any(length for _, length, _ in rereads), "the clients did too little"
     for partition, length, digest in rereads:
         assert hash(tuple(expected[partition][:length])) == digest, f"a reread of partition {partition} differs"
-    script.log(f"{len(rereads)} rereads during the faults were correct; {clients.aborted} records were aborted")
+    log(f"{len(rereads)} rereads during the faults were correct; {clients.aborted} records were aborted")
 
     assert_offset_zero_needs_minio(testbed)
-    script.log(f"the local logs are from {testbed.offsets(EARLIEST_LOCAL)} to {testbed.offsets(LATEST)}")
+    log(f"the local logs are from {testbed.offsets(EARLIEST_LOCAL)} to {testbed.offsets(LATEST)}")
     assert_same("librdkafka", clients.dump(), expected)
     testbed.kill_and_restart(testbed.nodes, 0)
     assert_same("Java", dump_with_java(testbed.bootstrap), expected)
     testbed.wait_for_full_isr()
     subprocess.run([BINARY, "remote", "check", "-s", testbed.bootstrap], check=True, timeout=TIMEOUT_SECONDS)
     settings = subprocess.check_output([BINARY, "config", "get", "--all", "-s", testbed.bootstrap], text=True)
-    for text in [settings, *(node.log.read_text(errors="replace") for node in testbed.nodes)]:
+    for text in [settings, *(node.log_text() for node in testbed.nodes)]:
         assert minio.SECRET_KEY not in text and minio.ACCESS_KEY not in text, "a credential was revealed"
         assert "panicked" not in text, "a node has panicked"
 
 
 def main():
-    parser = script.argument_parser(__doc__)
+    parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rounds", type=int, default=len(FAULTS), help="number of faults (%(default)s)")
     parser.add_argument("--seed", type=int, default=int(time.time()), help="seed for the choice of faults")
     parser.add_argument("--cores", type=int, default=1, help="cores of each node (%(default)s)")
-    parser.add_argument("--port", type=int, default=19792, help="first of four ports to listen on (%(default)s)")
     args = parser.parse_args()
     random.seed(args.seed)
     work = pathlib.Path(tempfile.mkdtemp(prefix="corelane-minio-"))
     logging.basicConfig(filename=work / "clients.log")
-    script.log(f"seed {args.seed}; after a failure, the data and logs stay in {work}")
+    log(f"seed {args.seed}; after a failure, the data and logs stay in {work}")
     testbed = Testbed(args, work)
     try:
         run(testbed, args.rounds)
     except Exception:
-        for node in (node for node in testbed.nodes if node.log.exists()):
-            print(f"--- {node.log.name}", *node.log.read_text(errors="replace").splitlines()[-8:], sep="\n", flush=True)
+        for node in testbed.nodes:
+            print(f"--- {node.log_tail()}")
         raise
     finally:
         for server in testbed.servers:
-            server.kill9()
+            server.kill()
     shutil.rmtree(work)
 
 
 if __name__ == "__main__":
-    script.run(main)
+    main()

@@ -2,16 +2,18 @@
 
 import time
 
-from .. import brokers
+from testkit import servers
+from testkit.protocol import ProtocolError
+
 from . import parse
-from .peer import END_TO_END_RATE, PARTITIONS, PeerError, KIB, Load, Peer
+from .peer import END_TO_END_RATE, KIB, PARTITIONS, Load, Peer, PeerError
 
 # Gives a single Kafka node the same durability as Corelane. Kafka's documentation recommends replication instead.
-FSYNC_EVERY_APPEND = "log.flush.interval.messages=1\n"
+FSYNC_EVERY_APPEND = {"log.flush.interval.messages": 1}
 
 
 class KafkaProtocolPeer(Peer):
-    """Adapts a `brokers.Broker` to the Peer interface."""
+    """Adapts a `servers.KafkaProtocolServer` to the Peer interface."""
 
     loadgen = None
     speaks_kafka = True
@@ -42,7 +44,7 @@ class KafkaProtocolPeer(Peer):
             with self.broker.client() as client:
                 client.create_topic("first", 1, may_exist=True)
                 client.produce("first", b"first")
-        except brokers.ProtocolError as error:
+        except ProtocolError as error:
             raise OSError(str(error)) from error
 
     def prepare_workload(self, workload):
@@ -52,7 +54,7 @@ class KafkaProtocolPeer(Peer):
             with self.broker.client() as client:
                 client.create_topic(workload, PARTITIONS)
                 settings = client.topic_configs(workload)
-        except brokers.ProtocolError as error:
+        except ProtocolError as error:
             raise OSError(str(error)) from error
         if self.name == "corelane" and settings.get("durability") != "fsync":
             raise PeerError(f"the topic has durability={settings.get('durability')}, expected fsync")
@@ -92,21 +94,7 @@ class Corelane(KafkaProtocolPeer):
     options = ()
 
     def create_broker(self):
-        return brokers.Corelane(self.config.work, self.config.port, self.binary, self.options)
-
-
-class ConfiguredKafka(brokers.Kafka):
-    """Kafka with extra lines at the end of server.properties, where they override the defaults."""
-
-    def __init__(self, work, port, version, extra_properties):
-        super().__init__(work, port, version)
-        self.extra_properties = extra_properties
-
-    def prepare(self):
-        self.properties = self.work / "server.properties"
-        text = brokers.PROPERTIES.format(port=self.port, controller=self.port + 1, data=self.data)
-        self.properties.write_text(text + self.extra_properties, encoding="ascii")
-        self.format_data()
+        return servers.Corelane(self.config.work, self.config.port, self.binary, self.options)
 
 
 class Kafka(KafkaProtocolPeer):
@@ -122,8 +110,8 @@ class Kafka(KafkaProtocolPeer):
     release = "4.4.0"
 
     def create_broker(self):
-        properties = FSYNC_EVERY_APPEND if self.durable else ""
-        return ConfiguredKafka(self.config.work, self.config.port, self.release, properties)
+        settings = FSYNC_EVERY_APPEND if self.durable else {}
+        return servers.Kafka(self.config.work, self.config.port, self.release, settings)
 
     def version(self):
         return f"Apache Kafka {self.release}"
@@ -142,7 +130,4 @@ class Kafka(KafkaProtocolPeer):
 
     def set_up(self):
         super().set_up()
-        try:
-            self.broker.set_up()
-        except RuntimeError as error:
-            raise PeerError(str(error)) from error
+        self.broker.set_up()

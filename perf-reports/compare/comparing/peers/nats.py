@@ -1,7 +1,9 @@
 """NATS JetStream, driven by clients/nats."""
 
+from testkit import packages
+
 from .. import host
-from . import packages, parse, probes
+from . import clients, parse, probes
 from .peer import END_TO_END_RATE, KIB, Load, Peer
 
 SERVER, SERVER_VERSION = "github.com/nats-io/nats-server/v2", "v2.15.2"
@@ -30,7 +32,7 @@ class Nats(Peer):
 
     def set_up(self):
         packages.go_program(self.server.parent, SERVER, SERVER_VERSION)
-        self.client = packages.go_client(self.config.work, "nats", [LIBRARY])
+        self.client = clients.go_client(self.config.work, "nats", [LIBRARY])
 
     def version(self):
         return "NATS " + host.output(str(self.server), "--version").split()[-1]

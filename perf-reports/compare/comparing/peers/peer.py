@@ -10,7 +10,7 @@ import subprocess
 import time
 from typing import Callable
 
-from ..brokers import wait_until_port_is_free
+from testkit.ports import wait_until_port_is_free
 
 KIB = 1024
 PARTITIONS = 6

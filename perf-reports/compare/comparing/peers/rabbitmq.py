@@ -3,8 +3,9 @@
 import socket
 import time
 
-from .. import brokers
-from . import packages, parse, probes
+from testkit import packages, servers
+
+from . import clients, parse, probes
 from .kafka import Corelane
 from .peer import END_TO_END_RATE, KIB, Load, Peer, process_tree
 
@@ -28,7 +29,7 @@ class AmqpPeer(Peer):
         return "quorum" if self.durable else "classic"
 
     def set_up(self):
-        self.client = packages.go_client(self.config.work, "amqp", [LIBRARY])
+        self.client = clients.go_client(self.config.work, "amqp", [LIBRARY])
 
     def send_first_message(self):
         probes.amqp(self.config.port, "first", self.queue_type)
@@ -47,7 +48,15 @@ class AmqpPeer(Peer):
             connection.close()
 
     def load(self, mode, queue, records, size, argument):
-        command = [self.client, f"amqp://guest:guest@127.0.0.1:{self.config.port}", mode, queue, records, size, argument]
+        command = [
+            self.client,
+            f"amqp://guest:guest@127.0.0.1:{self.config.port}",
+            mode,
+            queue,
+            records,
+            size,
+            argument,
+        ]
         return Load(command, lambda text: parse.bundled_client(text, size, mode == "latency"), size)
 
     def produce(self, workload, size):
@@ -71,9 +80,9 @@ class CorelaneAmqp(AmqpPeer):
     def __init__(self, config):
         super().__init__(config)
         self.binary = Corelane.binary
-        self.broker = brokers.Corelane(config.work, config.port + 1, self.binary, Corelane.options)
+        self.broker = servers.Corelane(config.work, config.port + 1, self.binary, Corelane.options)
         self.broker.data = self.data
-        self.broker.listen = f"PLAINTEXT://{self.broker.listen},AMQP://127.0.0.1:{config.port}"
+        self.broker.add_listener("AMQP", config.port)
 
     def version(self):
         return self.broker.version()

@@ -1,7 +1,9 @@
 """Redis Streams. redis-benchmark produces, and clients/redis consumes and measures latency."""
 
+from testkit import packages
+
 from .. import host
-from . import packages, parse, probes
+from . import clients, parse, probes
 from .peer import END_TO_END_RATE, KIB, Load, Peer
 
 # redis-benchmark expands __rand_int__ to 12 digits. This is the stream key without the last digit.
@@ -26,7 +28,7 @@ class Redis(Peer):
 
     def set_up(self):
         packages.debian(self.files, ["redis-server", "redis-tools", "liblzf1", "libjemalloc2", "libatomic1"])
-        self.client = packages.go_client(self.config.work, "redis")
+        self.client = clients.go_client(self.config.work, "redis")
 
     def program(self, name):
         return str(self.files / "usr/bin" / name)

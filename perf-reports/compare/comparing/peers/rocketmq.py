@@ -8,11 +8,13 @@ import shutil
 import subprocess
 import time
 
-from . import packages, parse, probes
-from .peer import END_TO_END_RATE, KIB, PARTITIONS, PeerError, Load, Peer
+from testkit import packages
+
+from . import clients, parse, probes
+from .peer import END_TO_END_RATE, KIB, PARTITIONS, Load, Peer, PeerError
 
 RELEASE = "5.5.0"
-CLIENT = packages.CLIENTS_DIR / "rocketmq" / "RocketLoad.java"
+CLIENT = clients.CLIENTS_DIR / "rocketmq" / "RocketLoad.java"
 REBALANCE_INTERVAL = "rocketmq.client.rebalance.waitInterval"
 NAME_SERVER_PORT, BROKER_PORT = 9876, 10911
 BATCH_BYTES, CONSUME_BATCH = 100_000, 32

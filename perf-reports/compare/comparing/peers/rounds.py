@@ -8,6 +8,8 @@ import dataclasses
 import time
 from typing import Callable
 
+from testkit import packages
+
 from .. import host, script
 from .kafka import Corelane, Kafka
 from .measurement import execute, measure, memory_mb
@@ -50,7 +52,9 @@ WORKLOADS = [
         kafka_only=True,
     ),
     Workload("produce-1k", "Produce throughput, 1 KiB records", lambda peer: peer.produce("produce-1k", KIB)),
-    Workload("consume", "Consume the 1 KiB records that were just produced", lambda peer: peer.consume(), ("produce-1k",)),
+    Workload(
+        "consume", "Consume the 1 KiB records that were just produced", lambda peer: peer.consume(), ("produce-1k",)
+    ),
     Workload(
         "consume-again",
         "Consume the 1 KiB records a second time",
@@ -117,7 +121,7 @@ class PeerRun:
                     execute(load)
             for workload in with_load:
                 self.run_workload(workload, record=workload.name in requested)
-        except (PeerError, OSError) as error:
+        except (PeerError, packages.PackageError, OSError) as error:
             finished = {sample["row"] for sample in self.samples} | set(self.failures)
             for workload in workloads:
                 if workload.name not in finished:
@@ -134,7 +138,7 @@ class PeerRun:
             metrics = measure(self.peer, load, self.device, settle_seconds)
             if record:
                 self.record_sample(workload.name, metrics, load)
-        except (PeerError, OSError) as error:
+        except (PeerError, packages.PackageError, OSError) as error:
             if record:
                 self.record_failure(workload.name, error)
 
@@ -175,7 +179,7 @@ class Comparison:
                 for peer in variants:
                     peer.set_up()
                 self.log(f"{name}: {variants[-1].version()}")
-            except PeerError as error:
+            except (PeerError, packages.PackageError) as error:
                 self.unavailable[name] = f"Skipped because set-up failed: {error}."
                 self.log(f"{name}: {self.unavailable[name]}")
 

@@ -1,6 +1,7 @@
 """Tests with real Celery workers and the rpc result backend. Each class has its own virtual host."""
 
 import datetime
+import functools
 import os
 import pathlib
 import signal
@@ -13,12 +14,15 @@ import uuid
 
 import requests
 
+from testkit import polling
+
 import tasks
 
 # How long anything may take before a test fails, in seconds. It is generous because machines can be busy.
 TIMEOUT = 90
 # A countdown that does not end during the tests.
 DISTANT = 3000
+eventually = functools.partial(polling.eventually, timeout=TIMEOUT)
 
 
 def api(method, path, body=None):
@@ -34,14 +38,6 @@ def api(method, path, body=None):
     return response.json() if response.content else None
 
 
-def eventually(condition, what, timeout=TIMEOUT):
-    deadline = time.monotonic() + timeout
-    while not (result := condition()):
-        assert time.monotonic() < deadline, f"timed out waiting for {what}"
-        time.sleep(0.1)
-    return result
-
-
 class Worker:
     """A worker with one pool process, and therefore a prefetch count of four."""
 
@@ -54,7 +50,7 @@ class Worker:
             self.process = subprocess.Popen(command, env=os.environ | variables, stdout=log, stderr=log)
         try:
             # With quorum queues, the first worker creates over a hundred definitions.
-            eventually(lambda: f"{self.name} ready" in self.log.read_text(), "the worker to start", 3 * TIMEOUT)
+            eventually(lambda: f"{self.name} ready" in self.log.read_text(), "the worker to start", timeout=3 * TIMEOUT)
         except AssertionError as error:
             self.kill()
             raise AssertionError(f"{error}:\n{self.log.read_text()}") from None

@@ -18,8 +18,11 @@ import time
 
 import pika
 
+from testkit.environment import WORK, unique
+from testkit.polling import eventually
+
 from clients import Consumer, Publisher
-from deployment import Deployment, harness
+from deployment import Deployment
 from history import ACKNOWLEDGEMENT_SECONDS, QUEUES, SHARED_QUEUE, Fault, History
 
 # How long clients may take to make progress again. It is far below their heartbeat timeout of two minutes, so they
@@ -46,7 +49,7 @@ FAULTS = (
 class Run:
     def __init__(self, deployment, seed):
         self.deployment, self.random, self.history = deployment, random.Random(seed), History()
-        credentials = pika.PlainCredentials("app", harness.unique("password"))
+        credentials = pika.PlainCredentials("app", unique("password"))
         self.declare(credentials)
         parameters = pika.ConnectionParameters("127.0.0.1", deployment.amqp_port, "shop", credentials)
         self.publishers = [Publisher(f"publisher-{number}", parameters, self.history) for number in range(4)]
@@ -157,14 +160,14 @@ class Run:
         """Stops the publishers, and then the consumers once all queues are empty."""
         for publisher in self.publishers:
             publisher.is_publishing = False
-        harness.eventually(lambda: not any(publisher.unconfirmed for publisher in self.publishers), "all confirms")
+        eventually(lambda: not any(publisher.unconfirmed for publisher in self.publishers), "all confirms")
 
         def is_empty():
             time.sleep(1)
             return all(queue.get("messages") == 0 for queue in self.deployment.api("GET", "queues/shop"))
 
         # The second time covers a dead letter that was between its queues.
-        harness.eventually(lambda: is_empty() and is_empty(), "empty queues", PROGRESS_SECONDS)
+        eventually(lambda: is_empty() and is_empty(), "empty queues", PROGRESS_SECONDS)
         assert all(client.is_alive() for client in self.clients), "a client has failed"
 
     def stop_and_report(self):
@@ -191,9 +194,9 @@ class Run:
 
 def save_logs(deployment, directory):
     directory.mkdir(parents=True, exist_ok=True)
-    shutil.copy(harness.WORK / "haproxy.log", directory)
+    shutil.copy(WORK / "haproxy.log", directory)
     for node in deployment.nodes:
-        shutil.copy(node.directory / "log", directory / f"node{node.id}.log")
+        shutil.copy(node.log, directory / f"node{node.id}.log")
 
 
 def main():

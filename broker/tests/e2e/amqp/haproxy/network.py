@@ -6,9 +6,7 @@ import pathlib
 import socket
 import threading
 
-
-def in_background(function, *args):
-    threading.Thread(target=function, args=args, daemon=True).start()
+from testkit.relay import in_background
 
 
 class Network:
@@ -35,7 +33,7 @@ class Network:
             self.changed.notify_all()
 
     def relay(self, inbound, node):
-        with contextlib.suppress(OSError), inbound, socket.create_connection(("127.0.0.1", node.kafka_port)) as out:
+        with contextlib.suppress(OSError), inbound, socket.create_connection(("127.0.0.1", node.port)) as out:
             link = frozenset((self.owner_of(inbound), node))
             in_background(self.copy, link, out, inbound)
             self.copy(link, inbound, out)

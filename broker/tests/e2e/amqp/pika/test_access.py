@@ -18,7 +18,9 @@ from pika.exceptions import (
     ProbableAuthenticationError,
 )
 
-from harness import BINARY, TIMEOUT, Broker, BrokerTest, certificate, corelane_only
+from testkit.cases import Broker, BrokerTest, corelane_only
+from testkit.certificates import trusted_certificate
+from testkit.environment import BINARY, TIMEOUT
 
 PASSWORD = "s3cret"
 FAILED_LOGINS = 'corelane_connections_closed_total{reason="login"'
@@ -228,22 +230,22 @@ class Secured(AccessTest):
         node = self.broker.nodes[0]
         self.assert_login_fails(node=node, user="guest", password="guest")
         self.assertEqual(self.request("GET", "whoami", auth=("guest", "guest")).status_code, 401)
-        self.eventually(lambda: "guest is disabled because a listener uses SASL" in node.log_text())
+        self.eventually(lambda: "guest is disabled because a listener uses SASL" in node.log_since_start())
 
     def test_external_logs_in_as_the_subject_of_the_certificate(self):
         external = {"vhost": self.vhost, "credentials": pika.credentials.ExternalCredentials()}
         self.permit(configure="^mine$")
-        channel = self.channel(client_certificate=certificate(self.user), **external)
+        channel = self.channel(client_certificate=trusted_certificate(self.user), **external)
         channel.queue_declare("mine", durable=True)
         self.assert_denied("configure", "queue 'q'", lambda channel: channel.queue_declare("q"), channel)
         with self.assertRaises(ProbableAccessDeniedError):
-            self.connect(client_certificate=certificate("unknown"), **external)
+            self.connect(client_certificate=trusted_certificate("unknown"), **external)
         with self.assertRaises(AMQPConnectionError):
             self.connect(**external)
 
     def test_password_user_does_not_gain_the_rights_of_its_certificate(self):
         self.permit(configure="")
-        channel = self.channel(client_certificate=certificate(self.broker.user), **self.login)
+        channel = self.channel(client_certificate=trusted_certificate(self.broker.user), **self.login)
         self.assert_denied("configure", "queue 'q'", lambda channel: channel.queue_declare("q"), channel)
 
     def test_tls_listeners_reject_plaintext(self):
@@ -294,11 +296,11 @@ class Startup(BrokerTest):
     def assert_guest_is_rejected(self, node, reason):
         with self.assertRaises(ProbableAuthenticationError):
             self.connect(node)
-        self.eventually(lambda: reason in node.log_text(), reason)
+        self.eventually(lambda: reason in node.log_since_start(), reason)
 
     def test_real_guest_replaces_the_development_user(self):
         node = self.create().start()
-        self.assertEqual(node.log_text().count("guest/guest is an AMQP administrator"), 1)
+        self.assertEqual(node.log_since_start().count("guest/guest is an AMQP administrator"), 1)
         connection = self.connect()
         self.broker.cli("user", "create", "guest")
         with self.assertRaises(ConnectionClosedByBroker):
@@ -308,10 +310,10 @@ class Startup(BrokerTest):
     def test_exposed_broker_has_no_guest_and_super_users_administer_it(self):
         node = self.create({"super.users": "User:root"})
         node.settings["listeners"] = node.settings["listeners"].replace("127.0.0.1", "")
-        node.settings["advertised.listeners"] = f"PLAINTEXT://{node.kafka_address}"
+        node.settings["advertised.listeners"] = f"PLAINTEXT://{node.address}"
         node.start()
         self.assert_guest_is_rejected(node, "guest is disabled because a listener is not bound to loopback")
-        self.assertEqual(node.log_text().count("can read and write the topic of every AMQP queue"), 1)
+        self.assertEqual(node.log_since_start().count("can read and write the topic of every AMQP queue"), 1)
         for name in "root", "other":
             self.broker.cli("user", "create", name, "--password-file", "/dev/stdin", stdin=PASSWORD)
         self.assertEqual(self.request("GET", "users", auth=("other", PASSWORD)).status_code, 401)
@@ -334,10 +336,10 @@ class Startup(BrokerTest):
         self.create(nodes=3)
         first, second, third = self.broker.nodes
         first.settings["listeners"] = ",".join(reversed(first.settings["listeners"].split(",")))
-        second.settings["listeners"] = f"PLAINTEXT://{second.kafka_address}"
+        second.settings["listeners"] = f"PLAINTEXT://{second.address}"
         self.broker.start()
         brokers = AdminClient(self.broker.kafka_config()).list_topics(timeout=TIMEOUT).brokers.values()
-        self.assertEqual({broker.port for broker in brokers}, {node.kafka_port for node in self.broker.nodes})
+        self.assertEqual({broker.port for broker in brokers}, {node.port for node in self.broker.nodes})
         # Some of these queues are hosted by the node that has no AMQP listener.
         publisher, consumer = self.channel(first, confirm=True), self.channel(third)
         for queue in "abc":
@@ -346,10 +348,19 @@ class Startup(BrokerTest):
             self.assertEqual(consumer.basic_get(queue)[2], b"stored")
 
     def test_enable_adds_listeners_without_shard_ports(self):
-        data = self.create().directory / "data"
+        data = self.create().data
         command = [BINARY, "--check", "--data", data, "--enable", "amqp", "--listen", "127.0.0.7:5669", "--cores", "2"]
         # The ports of the shards would otherwise conflict with the admin port.
-        command += ["--set", "listen=direct", "--set", "admin.listener=127.0.0.7:5673", "--set", "storage.volatile=true"]
+        command += [
+            "--set",
+            "listen=direct",
+            "--set",
+            "admin.listener=127.0.0.7:5673",
+            "--set",
+            "storage.volatile=true",
+        ]
         result = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT)
         self.assertEqual(result.returncode, 0, result.stderr)
-        self.assertIn("127.0.0.7:5672 for AMQP; the broker would listen on 127.0.0.7:15672 for MANAGEMENT", result.stdout)
+        self.assertIn(
+            "127.0.0.7:5672 for AMQP; the broker would listen on 127.0.0.7:15672 for MANAGEMENT", result.stdout
+        )

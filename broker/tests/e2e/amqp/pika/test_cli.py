@@ -6,7 +6,9 @@ import subprocess
 
 import pika
 
-from harness import BINARY, TIMEOUT, WORK, BrokerTest, authority, corelane_only, quote
+from testkit.cases import BrokerTest, corelane_only, quote
+from testkit.certificates import authority
+from testkit.environment import BINARY, TIMEOUT, WORK
 
 ODD_NAME = "--a b/c%2F+?#&=é<i>"
 
@@ -24,7 +26,7 @@ class CliTest(BrokerTest):
 
     def run_cli(self, line, *args, stdin=b"", vhost=True, login=None):
         """Runs `corelane amqp LINE ARGS`. `login` is a user name and a password file."""
-        command = [BINARY, "amqp", "-s", self.broker.kafka_address]
+        command = [BINARY, "amqp", "-s", self.broker.address]
         if self.broker.secure:
             user, password_file = login or (self.broker.user, self.broker.password_file)
             command += ["--tls-ca", authority(), "--sasl-user", user, "--sasl-password-file", password_file]
@@ -105,7 +107,9 @@ class Commands(CliTest):
         self.amqp("publish -q work --base64 /wA=")
         for _ in range(2):
             peeked = self.values("queue peek work -n 9")
-            self.assertEqual([(it["payload"], it["redelivered"]) for it in peeked[2:]], [("three", False), ("/wA=", False)])
+            self.assertEqual(
+                [(it["payload"], it["redelivered"]) for it in peeked[2:]], [("three", False), ("/wA=", False)]
+            )
         self.assertIn("\none\ufffd[2J\n", self.amqp("queue peek work"))
         self.assertIn("7 bytes, truncated to 2\non\n", self.amqp("queue peek work --truncate 2"))
         self.amqp("queue get work --requeue")

@@ -3,7 +3,10 @@
 import time
 
 import pika
-from harness import TIMEOUT, BrokerTest, corelane_only, eventually, unique
+
+from testkit.cases import BrokerTest, corelane_only
+from testkit.environment import unique
+from testkit.polling import eventually
 
 
 class Consumer:
@@ -29,11 +32,15 @@ class Consumer:
 
 def wait(condition, *consumers):
     """Receives deliveries until `condition` holds."""
-    deadline = time.monotonic() + TIMEOUT
-    while not condition():
-        assert time.monotonic() < deadline, f"timed out with {[len(it.deliveries) for it in consumers]} deliveries"
+
+    def receive_for(seconds):
         for connection in {consumer.channel.connection for consumer in consumers}:
-            connection.process_data_events(0.02)
+            connection.process_data_events(seconds)
+
+    def progress():
+        return f"more than {[len(consumer.deliveries) for consumer in consumers]} deliveries"
+
+    eventually(condition, progress, interval=0.02, pause=receive_for)
 
 
 def receive(count, *consumers):

@@ -4,8 +4,12 @@ import contextlib
 import threading
 
 from confluent_kafka.admin import AdminClient
-from harness import TIMEOUT, Node, eventually
 from pika.exceptions import AMQPError
+
+from testkit.cluster import Node
+from testkit.environment import TIMEOUT
+from testkit.polling import eventually
+
 from test_consume import Consumer, ConsumerTest, receive, wait
 
 
@@ -19,7 +23,7 @@ class Failover(ConsumerTest):
         channel.connection.close()
         topics = AdminClient(self.broker.kafka_config()).list_topics(timeout=TIMEOUT)
         port = topics.brokers[topics.topics[queue].partitions[0].leader].port
-        return queue, *sorted(self.broker.nodes, key=lambda node: node.kafka_port != port)
+        return queue, *sorted(self.broker.nodes, key=lambda node: node.port != port)
 
     def check_host_failure(self, fail):
         queue, host, gateway, _ = self.declare_with_nodes(6, auto_delete=True)

@@ -4,7 +4,8 @@ import concurrent.futures
 
 import pika
 
-from harness import BrokerTest, ClusterTest, corelane_only, quote, unique
+from testkit.cases import BrokerTest, ClusterTest, corelane_only, quote
+from testkit.environment import unique
 
 QUORUM, STREAM = {"x-queue-type": "quorum"}, {"x-queue-type": "stream"}
 
@@ -206,7 +207,9 @@ class Declarations(DefinitionsTest):
         self.api("DELETE", f"policies/{self.vhost}/p")
         self.publish("x", "unbound")
         self.assertEqual(self.depth("q"), 1)
-        rejected = self.request("PUT", f"policies/{self.vhost}/p", policy | {"definition": {"federation-upstream": "a"}})
+        rejected = self.request(
+            "PUT", f"policies/{self.vhost}/p", policy | {"definition": {"federation-upstream": "a"}}
+        )
         self.assertEqual(rejected.status_code, 400)
         self.assertIn("federation-upstream", rejected.text)
 

@@ -8,11 +8,13 @@ import time
 import unittest
 import urllib.parse
 
-import harness
-import raw_client
-from harness import corelane_only
 from pika import data, frame
 from pika.spec import Basic, BasicProperties, Channel, Confirm, Connection, Exchange, Queue, Tx
+
+from testkit.cases import BrokerTest, corelane_only
+from testkit.environment import IS_REFERENCE, SECURE, TIMEOUT
+
+import raw_client
 from raw_client import BODY, HEADER, HEARTBEAT, METHOD, body, header, method, publish, raw_frame
 
 REPLY_TO = "amq.rabbitmq.reply-to"
@@ -93,8 +95,8 @@ CHANNEL_ERRORS = [
 ]
 
 
-@unittest.skipIf(harness.SECURE, "needs a plaintext listener and the guest user")
-class RawTest(harness.BrokerTest):
+@unittest.skipIf(SECURE, "needs a plaintext listener and the guest user")
+class RawTest(BrokerTest):
     def raw(self, node=None):
         client = raw_client.RawClient(urllib.parse.urlsplit((node or self.broker.next_node()).amqp_url).port)
         self.addCleanup(client.close)
@@ -104,7 +106,7 @@ class RawTest(harness.BrokerTest):
         """Declares a durable queue, and fills it with numbered messages."""
         name = self.unique("frames")
         client.call(1, Queue.Declare(queue=name, durable=True, arguments=arguments), Queue.DeclareOk)
-        if harness.IS_EXTERNAL:
+        if IS_REFERENCE:
             self.addCleanup(self.channel().queue_delete, name)
         client.send(*(publish(1, name, b"%d" % number) for number in range(messages)))
         self.expect_count(client, name, messages)
@@ -115,7 +117,7 @@ class RawTest(harness.BrokerTest):
 
     def expect_count(self, client, queue, count):
         """Checks that the count reflects the channel's earlier frames. RabbitMQ's count may lag behind them."""
-        if harness.IS_EXTERNAL:
+        if IS_REFERENCE:
             self.eventually(lambda: self.ready_count(client, queue) == count)
         self.assertEqual(self.ready_count(client, queue), count)
 
@@ -249,7 +251,7 @@ class Errors(RawTest):
 
 class Messages(RawTest):
     def test_bodies_of_different_channels_may_be_interleaved(self):
-        client = self.raw().open(channels=2, frame_max=8192 if harness.IS_EXTERNAL else 4096)
+        client = self.raw().open(channels=2, frame_max=8192 if IS_REFERENCE else 4096)
         queue, parts = self.queue(client), {1: b"a" * 4000, 2: b"b" * 4000}
         client.send(*(publish(number, queue) for number in parts), *(header(number, 40_000) for number in parts))
         client.send(*(body(number, part) for _ in range(10) for number, part in parts.items()))
@@ -359,7 +361,9 @@ class Messages(RawTest):
     def test_deleting_a_queue_cancels_consumers_with_the_capability(self):
         notified, silent = self.raw().open(), self.raw().open(capabilities=[])
         queue = self.queue(notified)
-        tags = [client.call(1, Basic.Consume(queue=queue), Basic.ConsumeOk).consumer_tag for client in (notified, silent)]
+        tags = [
+            client.call(1, Basic.Consume(queue=queue), Basic.ConsumeOk).consumer_tag for client in (notified, silent)
+        ]
         self.raw().open().call(1, Queue.Delete(queue=queue), Queue.DeleteOk)
         self.assertEqual(notified.expect(Basic.Cancel).consumer_tag, tags[0])
         self.assertRegex(tags[0], r"^amq\.ctag-[\w-]{22}$")
@@ -437,7 +441,7 @@ class Lifecycle(RawTest):
         client = self.raw().open()
         queue = self.queue(client)
         client.call(1, Basic.Consume(queue=queue), Basic.ConsumeOk)
-        with socket.create_connection(("127.0.0.1", self.broker.nodes[0].kafka_port), harness.TIMEOUT) as kafka:
+        with socket.create_connection(("127.0.0.1", self.broker.nodes[0].port), TIMEOUT) as kafka:
             self.assertEqual(kafka.recv(1), b"")
         time.sleep(1)
         client.send(publish(1, queue, b"x"))

@@ -10,7 +10,8 @@ import urllib.parse
 import pika
 import requests
 
-from harness import TIMEOUT, BrokerTest, ClusterTest, corelane_only, quote
+from testkit.cases import BrokerTest, ClusterTest, corelane_only, quote
+from testkit.environment import TIMEOUT
 
 EVERYTHING = {"configure": ".*", "write": ".*", "read": ".*"}
 
@@ -30,7 +31,7 @@ def kafka_status(test, method, path, body=""):
     """Sends a short request over the Kafka API `Management`, and returns its error code and its HTTP status."""
     fields = b"".join(bytes([len(it) + 1]) + it.encode() for it in (method, path, body))
     request = struct.pack(">hhihb", 10002, 0, 1, -1, 0) + fields + b"\0"
-    response = send_raw(test, test.broker.nodes[0].kafka_port, struct.pack(">i", len(request)) + request)
+    response = send_raw(test, test.broker.nodes[0].port, struct.pack(">i", len(request)) + request)
     return struct.unpack(">iibihh", response.read(17))[-2:]
 
 
@@ -315,7 +316,7 @@ class Superusers(ManagementTest):
         for name in ("late", self.broker.user):
             node.settings["bootstrap.user.name"] = name
             node.restart()
-            self.assertEqual(warning in node.log_text(), name == "late")
+            self.assertEqual(warning in node.log_since_start(), name == "late")
 
     def test_administrator_cannot_take_over_a_user_with_kafka_acls(self):
         administrator, name = self.user("administrator"), self.unique("billing")

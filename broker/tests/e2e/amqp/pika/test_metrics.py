@@ -5,10 +5,11 @@ import contextlib
 import pika
 import requests
 
-import harness
+from testkit.cases import BrokerTest
+from testkit.environment import TIMEOUT
 
 
-class MetricsTest(harness.BrokerTest):
+class MetricsTest(BrokerTest):
     maxDiff = None
 
     def total(self, prefix):
@@ -41,7 +42,7 @@ class Totals(MetricsTest):
         channel.basic_get(queue, auto_ack=True)
         channel.basic_nack(channel.basic_get(queue)[0].delivery_tag)
         consumer = channel.connection.channel()
-        deliveries = consumer.consume(queue, inactivity_timeout=harness.TIMEOUT)
+        deliveries = consumer.consume(queue, inactivity_timeout=TIMEOUT)
         consumer.basic_ack([next(deliveries)[0].delivery_tag for _ in range(6)][3], multiple=True)
         totals = {"published": 11, "confirmed": 10, "nacked": 1, "returned": 1, "unroutable_dropped": 2, "get": 2}
         totals |= {"delivered": 6, "redelivered": 1, "acknowledged": 4}
@@ -86,7 +87,7 @@ class Queues(MetricsTest):
     def test_memory_of_temporary_queues_is_reported_until_they_are_deleted(self):
         def used_bytes():
             urls = [f"http://127.0.0.1:{node.admin_port}/metrics" for node in self.broker.nodes]
-            lines = [line for url in urls for line in requests.get(url, timeout=harness.TIMEOUT).text.splitlines()]
+            lines = [line for url in urls for line in requests.get(url, timeout=TIMEOUT).text.splitlines()]
             lines = [line for line in lines if line.startswith("corelane_memory_used_bytes") and '"amqp_' in line]
             return sum(int(line.split()[-1]) for line in lines)
 

@@ -8,7 +8,8 @@ import time
 import confluent_kafka
 import pika
 
-from harness import TIMEOUT, BrokerTest
+from testkit.cases import BrokerTest
+from testkit.environment import TIMEOUT
 
 PASSWORD = "tenant-password"
 BODY = b"x" * 10_000

@@ -5,8 +5,12 @@ import time
 import confluent_kafka
 import confluent_kafka.admin
 import pika
-from harness import TIMEOUT, BrokerTest, ClusterTest, Node, corelane_only, eventually, unique
 from pika.exceptions import ChannelClosedByBroker, NackError, UnroutableError
+
+from testkit.cases import BrokerTest, ClusterTest, corelane_only
+from testkit.cluster import Node
+from testkit.environment import TIMEOUT, unique
+from testkit.polling import eventually
 
 
 class Pipeline:
@@ -28,10 +32,10 @@ class Pipeline:
         self.sent += 1
 
     def wait(self, condition):
-        deadline = time.monotonic() + 2 * TIMEOUT
-        while not condition():
-            assert time.monotonic() < deadline, f"{len(self.results)} of {self.sent} messages have results"
-            self.connection.process_data_events(0.005)
+        def progress():
+            return f"results, which {len(self.results)} of {self.sent} messages have"
+
+        eventually(condition, progress, 2 * TIMEOUT, 0.005, pause=self.connection.process_data_events)
 
     def flush(self):
         self.wait(lambda: len(self.results) == self.sent)
@@ -214,7 +218,9 @@ class DeadLetters(PublishTest):
             self.assertLess(abs(death.pop("time").timestamp() - time.time()), 3600)
         common = {"count": 2, "exchange": ""}
         deaths = [common | {"queue": wait, "reason": "expired", "routing-keys": [wait]}]
-        deaths += [common | {"queue": work, "reason": "rejected", "routing-keys": [work], "original-expiration": "600000"}]
+        deaths += [
+            common | {"queue": work, "reason": "rejected", "routing-keys": [work], "original-expiration": "600000"}
+        ]
         expected = {"mine": 1, "x-death": deaths, "x-first-death-exchange": "", "x-last-death-exchange": ""}
         expected |= {"x-first-death-queue": work, "x-first-death-reason": "rejected"}
         expected |= {"x-last-death-queue": wait, "x-last-death-reason": "expired"}
@@ -304,7 +310,9 @@ class Sources(PublishTest):
             self.publish(exchange, "", group, headers={"x-message-group": group})
         self.assertRaises(NackError, self.publish, exchange, "", bytes(20_000))
         # The partitions follow from the Murmur2 test vectors of Kafka.
-        self.assertEqual({each.key(): each.partition() for each in self.records(3)}, {b"21": 0, b"foobar": 2, b"abc": 3})
+        self.assertEqual(
+            {each.key(): each.partition() for each in self.records(3)}, {b"21": 0, b"foobar": 2, b"abc": 3}
+        )
         for queue in queues:
             self.assertEqual(sorted(self.consume(queue, 3)), [b"21", b"abc", b"foobar"])
 

@@ -2,7 +2,8 @@
 
 import itertools
 
-from harness import TIMEOUT, BrokerTest, ClusterTest
+from testkit.cases import BrokerTest, ClusterTest
+from testkit.environment import TIMEOUT
 
 
 class RoundTrip(BrokerTest):

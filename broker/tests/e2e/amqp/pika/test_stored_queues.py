@@ -7,7 +7,8 @@ import pika
 from confluent_kafka import KafkaError, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic, OffsetSpec
 
-from harness import TIMEOUT, BrokerTest, ClusterTest, corelane_only
+from testkit.cases import BrokerTest, ClusterTest, corelane_only
+from testkit.environment import TIMEOUT
 
 
 class Helpers:
@@ -326,7 +327,7 @@ class Recovery(Helpers):
         """Sends 12 MiB through a queue, and waits until every replica has stored them and then freed the space."""
 
         def sizes():
-            directories = [next(node.directory.rglob(f"{queue}-0*"), None) for node in self.broker.nodes]
+            directories = [next(node.data.rglob(f"{queue}-0*"), None) for node in self.broker.nodes]
             return [directory_size(directory) if directory else 0 for directory in directories]
 
         channel = self.channel(confirm=True)

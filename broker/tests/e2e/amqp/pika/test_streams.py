@@ -4,9 +4,11 @@ import datetime
 
 import confluent_kafka
 import confluent_kafka.admin
-from harness import TIMEOUT, BrokerTest, ClusterTest, corelane_only
 from pika import BasicProperties
 from pika.exceptions import ChannelClosedByBroker, ConnectionClosedByBroker
+
+from testkit.cases import BrokerTest, ClusterTest, corelane_only
+from testkit.environment import TIMEOUT
 
 
 class Helpers:
@@ -145,7 +147,7 @@ class StreamFailoverTest(Helpers, ClusterTest):
         stream = self.declare([b"a"], x_queue_type="stream")
         metadata = self.producer().list_topics(stream, TIMEOUT)
         port = metadata.brokers[metadata.topics[stream].partitions[0].leader].port
-        leader, survivor, _ = sorted(self.broker.nodes, key=lambda node: node.kafka_port != port)
+        leader, survivor, _ = sorted(self.broker.nodes, key=lambda node: node.port != port)
         from_first = self.listen(stream, {"x-stream-offset": "first"}, node=survivor)
         from_next = self.listen(stream, node=survivor)
         from_first(1)

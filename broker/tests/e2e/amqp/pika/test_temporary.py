@@ -3,9 +3,10 @@
 import concurrent.futures
 import threading
 
-from harness import BrokerTest, ClusterTest, corelane_only, quote
 from pika import BasicProperties
 from pika.exceptions import AMQPConnectionError, ChannelClosedByBroker, NackError, UnroutableError
+
+from testkit.cases import BrokerTest, ClusterTest, corelane_only, quote
 
 DIRECT_REPLY_TO = "amq.rabbitmq.reply-to"
 

@@ -1,7 +1,9 @@
 """The patterns of RabbitMQ's tutorials. The amqplib and lapin suites test the same ones."""
 
 import pika
-from harness import TIMEOUT, BrokerTest, unique
+
+from testkit.cases import BrokerTest
+from testkit.environment import TIMEOUT, unique
 
 PERSISTENT = pika.BasicProperties(delivery_mode=pika.DeliveryMode.Persistent)
 
@@ -84,7 +86,9 @@ class Tutorials(BrokerTest):
         requests, replies = deliveries(server, queue, auto_ack=False), deliveries(client, reply_queue)
         for number in range(5):
             call = unique()
-            client.basic_publish("", queue, str(number), pika.BasicProperties(reply_to=reply_queue, correlation_id=call))
+            client.basic_publish(
+                "", queue, str(number), pika.BasicProperties(reply_to=reply_queue, correlation_id=call)
+            )
             method, request, body = next(requests)
             reply = pika.BasicProperties(correlation_id=request.correlation_id)
             server.basic_publish("", request.reply_to, str(int(body) ** 2), reply)

@@ -5,12 +5,13 @@ import shlex
 import ssl
 import subprocess
 import tempfile
-import time
 import unittest
 import urllib.parse
 import uuid
 
 import pika
+
+from testkit.polling import eventually
 
 MANAGEMENT = urllib.parse.urlparse(os.environ["MANAGEMENT_URL"])
 USER = os.environ["AMQP_USER"]
@@ -37,10 +38,7 @@ class Administration(unittest.TestCase):
 
     def assert_prints(self, command, text):
         """Repeats a command until it prints `text`, because RabbitMQ updates its listings periodically."""
-        deadline = time.monotonic() + TIMEOUT_SECONDS
-        while text not in (output := self.admin(command)):
-            self.assertLess(time.monotonic(), deadline, f"{command} does not print {text}: {output}")
-            time.sleep(0.2)
+        eventually(lambda: text in self.admin(command), lambda: f"{text} in: {self.admin(command)}", interval=0.2)
 
     def test_status_commands_succeed(self):
         checks = ["local_alarms", "cluster_wide_alarms"]
@@ -85,7 +83,9 @@ class Administration(unittest.TestCase):
         self.assertNotIn(name, self.admin("permissions list"))
 
     def test_an_import_restores_exported_definitions(self):
-        self.admin("""policies declare --name bounded --pattern ^ord --apply-to queues --definition '{"max-length": 5}'""")
+        self.admin(
+            """policies declare --name bounded --pattern ^ord --apply-to queues --definition '{"max-length": 5}'"""
+        )
         self.assert_prints("queues show --name orders", "bounded")
         # A transformation makes rabbitmqadmin parse the export.
         self.assert_prints("definitions export --stdout --transformations drop_empty_policies", "bounded")
@@ -110,7 +110,3 @@ class Administration(unittest.TestCase):
         self.admin(f"connections close_of_user --username {USER}")
         with self.assertRaises(pika.exceptions.ConnectionClosedByBroker):
             connection.sleep(TIMEOUT_SECONDS)
-
-
-if __name__ == "__main__":
-    unittest.main()

@@ -4,21 +4,17 @@ Every test also checks that no partition has two owners, that no member loses it
 record is read exactly once.
 """
 
-import itertools
-import os
-import pathlib
-import socket
 import subprocess
-import tempfile
-import time
 import unittest
 
-from comparing.brokers import Corelane
 from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewPartitions, NewTopic
 
-BINARY = os.environ.pop("CORELANE_BIN", pathlib.Path(os.environ["TARGET"]) / "release/corelane")
-PORTS = itertools.count(22000 + os.getpid() % 20 * 50)
+from testkit.environment import BINARY, WORK
+from testkit.polling import eventually
+from testkit.ports import free_port
+from testkit.servers import Corelane, form_cluster, parse_settings, start_all
+
 SETTINGS = (
     "cores=2",
     "storage.volatile=true",
@@ -35,43 +31,29 @@ def classic(assignor):
     return {"partition.assignment.strategy": assignor, "heartbeat.interval.ms": 200}
 
 
-def free_port():
-    for port in PORTS:
-        try:
-            socket.create_server(("127.0.0.1", port)).close()
-            return port
-        except OSError:
-            continue
-
-
 class GroupTestCase(unittest.TestCase):
     deleted = ()
 
     def start(self, count, *settings):
-        work = tempfile.TemporaryDirectory(prefix="groups-")
-        self.addCleanup(work.cleanup)
-        ports = [free_port() for _ in range(count)]
-        servers = ",".join(f"127.0.0.1:{port}" for port in ports)
-        options = [arg for line in (*SETTINGS, *settings) for arg in ("--set", line)] + ["--cluster", servers] * (
-            count > 1
-        )
-        self.nodes = {port: Corelane(work.name, port, BINARY, options) for port in ports}
-        for node in self.nodes.values():
+        nodes = [
+            Corelane(WORK, free_port(), settings=parse_settings(SETTINGS + settings), probe=False) for _ in range(count)
+        ]
+        self.nodes, servers = {node.port: node for node in nodes}, form_cluster(nodes)
+        for node in nodes:
             self.addCleanup(node.wipe)
-            node.spawn()
-        self.wait(node)
+        self.start_nodes(*nodes)
         self.client = {"bootstrap.servers": servers, "log_level": 0, "reconnect.backoff.max.ms": 200}
         self.admin, self.producer = AdminClient(self.client), Producer(self.client | {"enable.idempotence": True})
         self.members, self.owners, self.moves, self.errors, self.read, self.written = {}, {}, [], [], [], 0
         self.addCleanup(lambda: self.leave(*self.members))
         self.create("orders", 6)
 
-    def wait(self, node):
-        if len(self.nodes) == 1:
-            return node.wait()
-        return subprocess.run(
-            [BINARY, "cluster", "wait", "-s", node.listen], check=True, capture_output=True, timeout=90
-        )
+    def start_nodes(self, *nodes):
+        start_all(nodes)
+        if len(self.nodes) > 1:
+            subprocess.run(
+                [BINARY, "cluster", "wait", "-s", nodes[0].address], check=True, capture_output=True, timeout=90
+            )
 
     def create(self, topic, partitions):
         self.admin.create_topics([NewTopic(topic, partitions)])[topic].result()
@@ -117,18 +99,19 @@ class GroupTestCase(unittest.TestCase):
             return None
 
     def poll_until(self, condition):
-        deadline = time.monotonic() + 40
-        while not condition():
-            self.assertTrue(
-                not self.errors and time.monotonic() < deadline,
-                (self.errors, self.owners, len(self.read), self.written),
-            )
+        def state():
+            return self.errors, self.owners, len(self.read), self.written
+
+        def consume(seconds):
+            self.assertFalse(self.errors, state())
             for member in self.members.values():
-                for record in member.consume(100, 0.01):
+                for record in member.consume(100, seconds):
                     # Consumers of a deleted topic receive an error for it, which is expected.
                     if record.topic() in self.deleted:
                         continue
                     (self.errors if record.error() else self.read).append(record.error() or int(record.value()))
+
+        eventually(condition, state, timeout=40, interval=0.01, pause=consume)
 
     def assert_stable(self, group_type, *counts):
         """Waits until the members own `counts` partitions, then produces to all partitions and consumes them."""
@@ -163,7 +146,7 @@ class OneNode(GroupTestCase):
         self.assert_stable("CONSUMER", 3, 3)
         self.moves.clear()
         for node in self.nodes.values():
-            node.kill9()
+            node.kill()
             node.start()
         self.join("c", CONSUMER_PROTOCOL)
         self.assert_stable("CONSUMER", 2, 2, 2)
@@ -258,14 +241,12 @@ class ThreeNodes(GroupTestCase):
         for _ in range(2):
             node = self.nodes[self.describe_group().coordinator.port]
             self.moves.clear()
-            node.kill9()
+            node.kill()
             self.join("c", CONSUMER_PROTOCOL)
             self.assert_stable("CONSUMER", 2, 2, 2)
             self.assertEqual(self.moves, ["c", "c"])
             self.leave("c")
-            node.wait_for_port()
-            node.spawn()
-            self.wait(node)
+            self.start_nodes(node)
             self.assert_stable("CONSUMER", 3, 3)
 
     def test_consumer_protocol_is_rejected_until_the_cluster_is_upgraded(self):

@@ -1,15 +1,8 @@
-#!/usr/bin/env python3
 """Runs Debezium's PostgreSQL connector in a distributed Connect worker against Corelane.
-
-Usage: debezium [REPOSITORY_ROOT]
 
 Debezium snapshots a table and streams its changes to a compacted topic. The test kills the broker, then the
 worker, then both. After each kill, replaying the topic must reproduce the table. Requires JDK 17, Maven and the
 PostgreSQL server (Debian package: postgresql).
-
-  CORELANE_BIN  the binary to test; by default target/release/corelane
-  JARS          the cache directory for jars (default: target/programs)
-  PORTS         the range of ports to use (default: 20000-29999)
 """
 
 import glob
@@ -19,29 +12,21 @@ import pathlib
 import random
 import shutil
 import signal
-import socket
 import subprocess
 import sys
 import tempfile
-import time
 import urllib.request
 
-ROOT = pathlib.Path(sys.argv[1]) if sys.argv[1:] else pathlib.Path(__file__).resolve().parents[3]
-sys.path.insert(0, str(ROOT / "perf-reports/compare"))
+from testkit import packages
+from testkit.environment import BINARY, CACHE
+from testkit.ports import free_port
+from testkit.servers import JAVA, Corelane
 
-from comparing.brokers import Corelane  # noqa: E402
-from comparing.peers import packages  # noqa: E402
+from steps import expect
 
-KAFKA, DEBEZIUM = "4.3.1", "3.7.1.Final"
-JAVA = (
-    "java",
-    "-XX:TieredStopAtLevel=1",
-    "-XX:+UseSerialGC",
-    "-Xmx512m",
-    "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn",
-)
+DEBEZIUM = "3.7.1.Final"
+
 TOPIC = "shop.public.items"
-TIMEOUT_SECONDS = 120
 ROWS = 2000
 # PostgreSQL does not run as root.
 OWNER = {"user": "nobody"} if os.getuid() == 0 else {}
@@ -65,45 +50,13 @@ scheduled.rebalance.max.delay.ms=0
 """
 
 
-def free_port():
-    first, last = map(int, os.environ.get("PORTS", "20000-29999").split("-"))
-    for _ in range(100):
-        port = random.randrange(first, last)
-        try:
-            with socket.create_server(("127.0.0.1", port)):
-                return port
-        except OSError:
-            continue
-    raise RuntimeError(f"no free port from {first} to {last}")
-
-
-def eventually(what, condition):
-    started_at, last = time.monotonic(), "timed out"
-    while time.monotonic() - started_at < TIMEOUT_SECONDS:
-        try:
-            if condition():
-                print(f"ok   {what} ({time.monotonic() - started_at:.0f} s)", flush=True)
-                return
-        except (OSError, subprocess.SubprocessError) as error:
-            last = error
-        time.sleep(1)
-    raise RuntimeError(f"{what}: {last}")
-
-
 class Scenario:
     def __init__(self, work):
-        cache = pathlib.Path(os.environ.get("JARS", ROOT / "target/programs")).resolve()
-        self.jars = packages.maven(
-            cache / f"connect-{KAFKA}", [f"org.apache.kafka:connect-runtime:{KAFKA}", "org.slf4j:slf4j-simple:1.7.36"]
-        )
-        self.plugins = cache / f"debezium-{DEBEZIUM}"
+        self.jars = packages.kafka_jars("connect-runtime")
+        self.plugins = CACHE / f"debezium-{DEBEZIUM}"
         packages.maven(self.plugins / "postgres", [f"io.debezium:debezium-connector-postgres:{DEBEZIUM}"])
-        # Remove the variable, because the broker would read it as a setting.
-        self.binary = os.environ.pop("CORELANE_BIN", ROOT / "target/release/corelane")
         self.work, self.pg_port, self.rest_port = work, free_port(), free_port()
-        self.broker = Corelane(
-            work / "corelane", free_port(), self.binary, ["--cores", "2", "--set", "log.cleaner.backoff.ms=200"]
-        )
+        self.broker = Corelane(work / "corelane", free_port(), settings={"cores": 2, "log.cleaner.backoff.ms": 200})
         self.postgres = self.worker = None
         self.rng = random.Random(1)
 
@@ -133,7 +86,7 @@ class Scenario:
                 stderr=log,
                 **OWNER,
             )
-        eventually("PostgreSQL is up", lambda: self.sql("select 1"))
+        expect("PostgreSQL is up", lambda: self.sql("select 1"))
 
     def start_worker(self):
         properties = self.work / "worker.properties"
@@ -141,7 +94,7 @@ class Scenario:
         main = "org.apache.kafka.connect.cli.ConnectDistributed"
         with open(self.work / "worker.log", "ab") as log:
             self.worker = subprocess.Popen(
-                [*JAVA, "-cp", f"{self.jars}/*", main, properties], cwd=self.work, stdout=log, stderr=log
+                [*JAVA, "-Xmx512m", "-cp", f"{self.jars}/*", main, properties], cwd=self.work, stdout=log, stderr=log
             )
 
     def kill_worker(self):
@@ -201,7 +154,7 @@ class Scenario:
 
     def records(self):
         command = [
-            self.binary,
+            BINARY,
             "consume",
             TOPIC,
             "--exit",
@@ -232,14 +185,14 @@ class Scenario:
         self.sql(
             f"create table items (id int primary key, name text); insert into items select n, n from generate_series(1, {ROWS}) n"
         )
-        eventually("the worker accepts the connector", self.connect)
-        eventually("the topic matches the snapshot", self.topic_matches_table)
+        expect("the worker accepts the connector", self.connect)
+        expect("the topic matches the snapshot", self.topic_matches_table)
         self.change()
-        eventually("the topic reflects inserts, updates and deletes", self.topic_matches_table)
+        expect("the topic reflects inserts, updates and deletes", self.topic_matches_table)
         for killed in (["broker"], ["worker"], ["broker", "worker"]):
             self.change()
             if "broker" in killed:
-                self.broker.kill9()
+                self.broker.kill()
             if "worker" in killed:
                 self.kill_worker()
             self.change()
@@ -248,15 +201,15 @@ class Scenario:
             if "worker" in killed:
                 self.start_worker()
             self.change()
-            eventually(
+            expect(
                 f"the topic matches the table after killing the {' and the '.join(killed)}", self.topic_matches_table
             )
         # The last record of each partition may be a tombstone.
-        eventually(
+        expect(
             "compaction leaves one record per row",
             lambda: len(self.records()) <= len(self.table()) + 3 and self.topic_matches_table(),
         )
-        eventually(
+        expect(
             "the task is running", lambda: self.rest("GET", "connectors/shop/status")["tasks"][0]["state"] == "RUNNING"
         )
         print(f"{len(self.table())} rows, {len(self.records())} records")
@@ -271,7 +224,6 @@ class Scenario:
 
 
 def main():
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
     work = pathlib.Path(tempfile.mkdtemp(prefix="debezium-"))
     scenario = Scenario(work)
     try:

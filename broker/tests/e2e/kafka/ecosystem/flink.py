@@ -1,49 +1,30 @@
-#!/usr/bin/env python3
 """Runs an Apache Flink job that copies a Corelane topic exactly once (src/flink/Copy.java).
-
-Usage: flink [REPOSITORY_ROOT]
 
 While records are being produced, the test fails a task, kills the broker, kills Flink, and finally kills both
 between a checkpoint and its commit. After each fault, a read_committed consumer must see every record exactly
 once. The test covers both of Flink's transaction naming strategies. Requires JDK 17, Maven and kcat.
-
-  CORELANE_BIN  the binary to test; by default target/release/corelane
-  JARS          the cache directory for jars (default: target/programs)
-  PORTS         the range of ports to use (default: 20000-29999)
 """
 
-import os
 import pathlib
-import random
 import shutil
-import signal
-import socket
 import subprocess
 import sys
 import tempfile
 import threading
 import time
 
-HERE = pathlib.Path(__file__).resolve().parent
-ROOT = pathlib.Path(sys.argv[1]) if sys.argv[1:] else HERE.parents[2]
-sys.path.insert(0, str(ROOT / "perf-reports/compare"))
+from testkit import packages
+from testkit.environment import BINARY
+from testkit.ports import free_port
+from testkit.servers import JAVA, Corelane
 
-from comparing.brokers import Corelane  # noqa: E402
-from comparing.peers import packages  # noqa: E402
+from steps import expect
 
 FLINK, CONNECTOR = "2.2.1", "5.0.0-2.2"
 ARTIFACTS = (f"flink-clients:{FLINK}", f"flink-connector-base:{FLINK}", f"flink-connector-kafka:{CONNECTOR}")
-JAVA = (
-    "java",
-    "-XX:TieredStopAtLevel=1",
-    "-XX:+UseSerialGC",
-    "-Xmx512m",
-    "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn",
-)
-TIMEOUT_SECONDS = 120
-PORTS = os.environ.get("PORTS", "20000-29999")
+
 # Flink's default transaction timeout of one hour exceeds the broker's maximum. This value still exceeds
-# TIMEOUT_SECONDS, so a transaction that is left open fails the test.
+# that of a step, so a transaction that is left open fails the test.
 CLIENT = """bootstrap.servers={server}
 transaction.timeout.ms=900000
 """
@@ -60,41 +41,13 @@ blob.server.port={ports}
 """
 
 
-def free_port():
-    first, last = map(int, PORTS.split("-"))
-    for _ in range(100):
-        port = random.randrange(first, last)
-        try:
-            with socket.create_server(("127.0.0.1", port)):
-                return port
-        except OSError:
-            continue
-    raise RuntimeError(f"no free port from {first} to {last}")
-
-
-def eventually(what, condition):
-    started_at, last = time.monotonic(), "timed out"
-    while time.monotonic() - started_at < TIMEOUT_SECONDS:
-        try:
-            if condition():
-                print(f"ok   {what} ({time.monotonic() - started_at:.0f} s)", flush=True)
-                return
-        except (OSError, subprocess.SubprocessError) as error:
-            last = error
-        time.sleep(1)
-    raise RuntimeError(f"{what}: {last}")
-
-
 class Scenario:
-    def __init__(self, work, binary, naming):
-        cache = pathlib.Path(os.environ.get("JARS", ROOT / "target/programs")).resolve()
-        self.jars = packages.maven(
-            cache / f"flink-{FLINK}",
-            [*(f"org.apache.flink:{artifact}" for artifact in ARTIFACTS), "org.slf4j:slf4j-simple:1.7.36"],
-        )
-        self.work, self.binary, self.naming = work, binary, naming
-        self.broker = Corelane(work / "corelane", free_port(), binary, ["--cores", "2"])
-        self.server = f"127.0.0.1:{self.broker.port}"
+    def __init__(self, work, naming):
+        self.jars = packages.jars(*(f"org.apache.flink:{artifact}" for artifact in ARTIFACTS), packages.JAVA_LOGGER)
+        self.classes = packages.javac(self.jars, "src/flink/Copy.java")
+        self.work, self.naming = work, naming
+        self.broker = Corelane(work / "corelane", free_port(), settings={"cores": 2})
+        self.server = self.broker.address
         self.flink = self.producer = None
         self.sent, self.stop_feeding = 0, threading.Event()
         self.feeder = threading.Thread(target=self.feed, daemon=True)
@@ -117,12 +70,13 @@ class Scenario:
         return max(dirs, key=lambda path: int(path.name.removeprefix("chk-")), default=None)
 
     def start_flink(self):
-        settings = JOB.format(checkpoints=(self.work / "checkpoints").as_uri(), ports=PORTS)
+        port = free_port(10)
+        settings = JOB.format(checkpoints=(self.work / "checkpoints").as_uri(), ports=f"{port}-{port + 9}")
         if checkpoint := self.checkpoint():
             settings += f"execution.state-recovery.path={checkpoint.as_uri()}\n"
         (self.work / "flink.properties").write_text(settings)
         (self.work / "client.properties").write_text(CLIENT.format(server=self.server))
-        command = [*JAVA, f"-Djava.io.tmpdir={self.work}", "-cp", f"classes:{self.jars}/*", "Copy", "copy", self.naming]
+        command = [*JAVA, "-Xmx512m", f"-Djava.io.tmpdir={self.work}", "-cp", self.classes, "Copy", "copy", self.naming]
         with open(self.work / "flink.log", "ab") as log:
             self.flink = subprocess.Popen(command, cwd=self.work, stdout=log, stderr=log)
 
@@ -132,7 +86,7 @@ class Scenario:
 
     def inject_fault(self, fault):
         (self.work / fault).touch()
-        eventually(f"a task picks up the '{fault}' fault", lambda: not (self.work / fault).exists())
+        expect(f"a task picks up the '{fault}' fault", lambda: not (self.work / fault).exists())
 
     def copied(self, isolation="read_committed"):
         command = [
@@ -162,7 +116,7 @@ class Scenario:
         running.
         """
         count = self.sent + 200
-        eventually(f"every record is copied exactly once {when}", lambda: self.has_each_once(count))
+        expect(f"every record is copied exactly once {when}", lambda: self.has_each_once(count))
 
     def kill_both_before_a_commit(self):
         """Leaves transactions that the restarted Flink must commit on the restarted broker.
@@ -173,22 +127,16 @@ class Scenario:
         # Give the sinks time to flush.
         time.sleep(5)
         before = self.checkpoint()
-        self.broker.kill9()
+        self.broker.kill()
         (self.work / "held").unlink()
-        eventually("the checkpoint completes without the broker", lambda: self.checkpoint() not in (before, None))
+        expect("the checkpoint completes without the broker", lambda: self.checkpoint() not in (before, None))
         self.kill_flink()
 
     def run(self):
-        subprocess.run(
-            ["javac", "-proc:none", "-cp", f"{self.jars}/*", "-d", self.work / "classes", HERE / "src/flink/Copy.java"],
-            check=True,
-        )
         self.broker.start()
         for topic in ("copy-in", "copy-out"):
-            subprocess.run(
-                [self.binary, "topic", "create", topic, "--partitions", "4", "--server", self.server], check=True
-            )
-        command = [self.binary, "produce", "copy-in", "--key-separator", ":", "--server", self.server]
+            subprocess.run([BINARY, "topic", "create", topic, "--partitions", "4", "--server", self.server], check=True)
+        command = [BINARY, "produce", "copy-in", "--key-separator", ":", "--server", self.server]
         self.producer = subprocess.Popen(command, stdin=subprocess.PIPE, text=True)
         self.feeder.start()
         self.start_flink()
@@ -196,7 +144,7 @@ class Scenario:
         for _ in range(2):
             self.inject_fault("fail")
             self.check("after the failure of a task")
-            self.broker.kill9()
+            self.broker.kill()
             self.broker.start()
             self.check("after a kill of the broker")
         self.kill_flink()
@@ -208,7 +156,7 @@ class Scenario:
         self.check("after a kill of both between a checkpoint and its commit")
         self.stop_feeding.set()
         self.feeder.join()
-        eventually("every record is copied exactly once at the end", lambda: self.has_each_once(self.sent))
+        expect("every record is copied exactly once at the end", lambda: self.has_each_once(self.sent))
         aborted = len(self.copied("read_uncommitted")) - self.sent
         if not aborted:
             raise RuntimeError("no fault hit an open transaction")
@@ -223,13 +171,10 @@ class Scenario:
 
 
 def main():
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
-    # Remove the variable, because the broker would read it as a setting.
-    binary = os.environ.pop("CORELANE_BIN", ROOT / "target/release/corelane")
     for naming in ("INCREMENTING", "POOLING"):
         print(f"=== Flink with {naming} transactional ids", flush=True)
         work = pathlib.Path(tempfile.mkdtemp(prefix="flink-"))
-        scenario = Scenario(work, binary, naming)
+        scenario = Scenario(work, naming)
         try:
             scenario.run()
         except RuntimeError as error:

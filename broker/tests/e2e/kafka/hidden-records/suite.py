@@ -7,7 +7,7 @@ Each client has a *driver* in drivers/, which takes one of two commands:
   produce TOPIC DELAY...   Sends one record for each value of x-delay, one at a time, with the key
                            "$CLIENT_ID-INDEX". Prints "ok" or "error MESSAGE" for each.
 
-CLIENTS="java kcat" selects clients. The suite needs the variables that ../run exports.
+CLIENTS="java kcat" selects clients. The suite needs the variables that `run_client` in testkit/suites/kafka.py exports.
 """
 
 import json
@@ -19,13 +19,13 @@ import time
 import urllib.request
 from collections import Counter
 from dataclasses import dataclass
-from pathlib import Path
 
 from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, ResourceType
 
-sys.path.append(str(Path(__file__).parent.parent / "kafka-python"))
-from records import REPLICAS, RUN_ID, Checks  # noqa: E402
+from testkit.environment import BINARY
+from testkit.polling import eventually
+from testkit.records import REPLICAS, RUN_ID, Checks
 
 # The suite itself always uses the plaintext listener.
 CONNECT = {"bootstrap.servers": os.environ["PLAINTEXT_BOOTSTRAP"]}
@@ -62,12 +62,12 @@ def python(name, **facts):
 
 
 def go(name, **facts):
-    return Client(name, ["target/go-driver", name], commits_past_hidden=False, **facts)
+    return Client(name, [os.environ["GO_DRIVER"], name], commits_past_hidden=False, **facts)
 
 
 JAVA = ["java", "-XX:TieredStopAtLevel=1", "-Dorg.slf4j.simpleLogger.defaultLogLevel=error"]
 CLIENTS = [
-    Client("java", [*JAVA, "-cp", "target:target/lib/*", "Driver"], shows_reason=True),
+    Client("java", [*JAVA, "Driver"], shows_reason=True),
     Client("kcat", ["drivers/kcat"]),
     python("confluent-kafka"),
     python("share-consumer", is_share_consumer=True, fetches_from_followers=False),
@@ -84,20 +84,13 @@ admin = AdminClient(CONNECT)
 
 
 def corelane(*arguments):
-    command = [os.environ["CORELANE_BIN"], *arguments, "--json", "-s", CONNECT["bootstrap.servers"]]
+    command = [BINARY, *arguments, "--json", "-s", CONNECT["bootstrap.servers"]]
     return json.loads(subprocess.check_output(command))
 
 
-def eventually(check):
+def retry(check):
     """Repeats a check until its assertions hold."""
-    deadline = time.monotonic() + TIMEOUT_S
-    while True:
-        try:
-            return check()
-        except AssertionError:
-            if time.monotonic() > deadline:
-                raise
-        time.sleep(0.5)
+    eventually(lambda: check() is None, check.__name__, TIMEOUT_S, 0.5, tolerate=AssertionError)
 
 
 class Driver:
@@ -164,7 +157,7 @@ class Log:
             _, end = self.watcher.get_watermark_offsets(TopicPartition(self.topic, 0), TIMEOUT_S)
             assert end == self.end, f"{self.topic} ends at {end} instead of {self.end}"
 
-        eventually(check)
+        retry(check)
 
     def append_long_hidden_stretch(self):
         """Appends more hidden records than one fetch scans, which is 8 MiB."""
@@ -260,7 +253,7 @@ class Scenario:
                     failures.append(f"{client.name}: {failure}")
             assert not failures, "\n".join(["", *failures])
 
-        eventually(check_all)
+        retry(check_all)
 
     def check_records(self, client):
         """The client has received each visible record once, in order, and nothing else."""
@@ -417,15 +410,15 @@ def read_a_mirror():
 
     write(False, True, False, False, True, True, False)
     for isolation in "read_committed", "read_uncommitted":
-        eventually(has_caught_up)
+        retry(has_caught_up)
         clients = [client for client in CLIENTS if not client.is_share_consumer]
         drivers = [(each, Driver(each, f"{each.name}-{isolation}", ["consume", mirror], isolation)) for each in clients]
         try:
-            eventually(have_read_everything)
+            retry(have_read_everything)
             write(False)
-            eventually(has_caught_up)
+            retry(has_caught_up)
             write(True, False)
-            eventually(have_read_everything)
+            retry(have_read_everything)
         finally:
             for _, driver in drivers:
                 driver.process.kill()

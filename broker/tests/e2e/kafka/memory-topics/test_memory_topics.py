@@ -1,14 +1,17 @@
-"""Checks that real clients carry on when the partitions of a memory topic are recreated. See ./run."""
+"""Checks that real clients carry on when the partitions of a memory topic are recreated."""
 
 import json
 import subprocess
 import sys
 import unittest
 
-import harness
 import pika
 from confluent_kafka import KafkaException, Producer
-from harness import eventually
+
+from testkit.cases import Broker, shared_broker
+from testkit.certificates import authority
+from testkit.environment import NODES, TIMEOUT, WORK, unique
+from testkit.polling import eventually
 
 PARTITIONS = range(3)
 # With `latest`, a consumer whose offset was reset would skip the first records after a restart.
@@ -19,7 +22,7 @@ def java_config(broker):
     login = f'username="{broker.user}" password="{broker.password}"'
     security = {
         "ssl.truststore.type": "PEM",
-        "ssl.truststore.location": harness.authority(),
+        "ssl.truststore.location": authority(),
         "sasl.jaas.config": f"org.apache.kafka.common.security.scram.ScramLoginModule required {login};",
     }
     return broker.kafka_config() | (security if broker.secure else {})
@@ -29,7 +32,7 @@ class Workload:
     """A running workload.py or Workload.java."""
 
     def __init__(self, command, topic, settings):
-        self.topic, self.output = topic, harness.WORK / topic
+        self.topic, self.output = topic, WORK / topic
         arguments = [f"{name}={value}" for name, value in (settings | SETTINGS | {"group.id": topic}).items()]
         with open(self.output, "w") as output:
             self.process = subprocess.Popen([*command, topic, *arguments], stdout=output)
@@ -44,7 +47,7 @@ class Workload:
 
     def await_event(self, kind, partition, start):
         what = f"'{kind}' at {self.topic}-{partition}@{start}"
-        return eventually(lambda: self.events(kind, partition, start), what, 3 * harness.TIMEOUT)
+        return eventually(lambda: self.events(kind, partition, start), what, 3 * TIMEOUT)
 
     def check(self, partition, start):
         """Checks that the group reads all of a recreated partition, and that no offset was used twice."""
@@ -61,11 +64,11 @@ class Workload:
 
 class MemoryTopics(unittest.TestCase):
     def setUp(self):
-        self.broker = harness.shared_broker().start()
+        self.broker = shared_broker().start()
         self.cli = self.broker.cli
 
     def create(self, prefix, partitions=1):
-        topic = harness.unique(prefix)
+        topic = unique(prefix)
         self.cli("topic", "create", topic, "-p", partitions, "-c", "durability=memory")
         return topic
 
@@ -106,7 +109,7 @@ class MemoryTopics(unittest.TestCase):
                 workload.await_event("read", partition, 0)
             eventually(lambda: self.has_committed(workload.topic), "committed offsets")
         starts = [self.describe(workload.topic, "start") for workload in workloads]
-        if harness.NODES > 1:
+        if NODES > 1:
             self.broker.nodes[0].kill()
             self.check_recreated(workloads, starts, 1)
         self.restart_all()
@@ -119,18 +122,18 @@ class MemoryTopics(unittest.TestCase):
     def test_transaction_is_rejected_and_can_be_aborted(self):
         topic, errors = self.create("transactional"), []
         producer = Producer(self.broker.kafka_config() | {"transactional.id": topic, "log_level": 0})
-        producer.init_transactions(harness.TIMEOUT)
+        producer.init_transactions(TIMEOUT)
         producer.begin_transaction()
         producer.produce(topic, "rejected", on_delivery=lambda error, _: errors.append(error.name()))
-        self.assertRaises(KafkaException, producer.commit_transaction, harness.TIMEOUT)
-        producer.abort_transaction(harness.TIMEOUT)
+        self.assertRaises(KafkaException, producer.commit_transaction, TIMEOUT)
+        producer.abort_transaction(TIMEOUT)
         self.assertEqual((errors, self.describe(topic, "end")), (["INVALID_RECORD"], [0]))
         producer.begin_transaction()
-        producer.produce(harness.unique(), "durable")
-        producer.commit_transaction(harness.TIMEOUT)
+        producer.produce(unique(), "durable")
+        producer.commit_transaction(TIMEOUT)
 
     def test_queues_and_views_continue(self):
-        topic, group, queue, view = self.create("source"), *(harness.unique() for _ in range(3))
+        topic, group, queue, view = self.create("source"), *(unique() for _ in range(3))
         self.cli("queue", "create", group, "--topic", topic)
         self.cli("topic", "create", view, "-c", f"view.source={topic}", "-c", "view.filter=wanted")
         for body in ("before", "after"):
@@ -153,11 +156,11 @@ class MemoryTopics(unittest.TestCase):
         eventually(lambda: counted("accepted"), "the metrics of the queue")
         self.assertLessEqual(counted("deleted"), 1, "the gap in the offsets counts as deleted records")
 
-    @unittest.skipIf(harness.NODES == 1, "needs a cluster")
+    @unittest.skipIf(NODES == 1, "needs a cluster")
     def test_isolated_node_rejects_records(self):
         topic = self.create("isolated")
         leader = self.broker.nodes[self.describe(topic, "leader")[0] - 1]
-        settings = {"bootstrap.servers": leader.kafka_address, "message.timeout.ms": 3000, "log_level": 0}
+        settings = {"bootstrap.servers": leader.address, "message.timeout.ms": 3000, "log_level": 0}
         producer = Producer(self.broker.kafka_config() | settings)
 
         def is_accepted():
@@ -174,9 +177,9 @@ class MemoryTopics(unittest.TestCase):
         self.broker.start()
         eventually(is_accepted)
 
-    @unittest.skipIf(harness.NODES != 3, "needs three nodes")
+    @unittest.skipIf(NODES != 3, "needs three nodes")
     def test_balance_after_rolling_restart(self):
-        broker = harness.Broker().start()
+        broker = Broker().start()
         self.addCleanup(broker.destroy)
         self.cli = broker.cli
         topic = self.create("balanced", 9)

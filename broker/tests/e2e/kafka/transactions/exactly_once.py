@@ -6,23 +6,21 @@ both during and after the run, and no transaction may remain open.
 """
 
 import argparse
-import os
 import pathlib
 import random
 import shutil
-import signal
 import subprocess
 import sys
 import tempfile
 import time
 
-from comparing.brokers import Corelane
-from comparing.peers import packages
 from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
-TARGET = pathlib.Path(os.environ["TARGET"])
-BINARY = os.environ.pop("CORELANE_BIN", TARGET / "release/corelane")
+from testkit.environment import NODES
+from testkit.ports import free_port
+from testkit.servers import JAVA, Corelane, form_cluster, kafka_distribution, start_all
+
 COPIERS, OUTPUT_PARTITIONS = 3, 4
 # Records kept waiting for each copier, so that it is busy whenever a fault is injected.
 BACKLOG = 300
@@ -56,23 +54,14 @@ class Reader:
 
 class Scenario:
     def __init__(self, arguments, work):
-        ports = [arguments.port + 10 * index for index in range(arguments.nodes)]
-        self.servers, self.work, self.has_java = ",".join(f"127.0.0.1:{port}" for port in ports), work, arguments.java
-        options = [
-            "--cores",
-            "2",
-            "--set",
-            "storage.volatile=true",
-            *(["--cluster", self.servers] if len(ports) > 1 else []),
-        ]
-        self.nodes, self.copiers = [Corelane(work, port, BINARY, options) for port in ports], {}
+        settings = {"cores": 2, "storage.volatile": "true"}
+        self.nodes = [Corelane(work, free_port(), settings=settings) for _ in range(arguments.nodes)]
+        self.servers, self.work, self.has_java, self.copiers = form_cluster(self.nodes), work, arguments.java, {}
         self.settings = {"bootstrap.servers": self.servers, "reconnect.backoff.max.ms": 300, "log_level": 2}
         self.written, self.copier_failures = [0] * COPIERS, 0
 
     def start(self):
-        for step in (Corelane.spawn, Corelane.wait):
-            for node in self.nodes:
-                step(node)
+        start_all(self.nodes)
         admin = AdminClient(self.settings)
         for future in admin.create_topics([NewTopic("in", COPIERS), NewTopic("out", OUTPUT_PARTITIONS)]).values():
             future.result()
@@ -86,15 +75,7 @@ class Scenario:
     def start_copier(self, index):
         command = [sys.executable, "copier.py", self.servers, str(index)]
         if self.has_java and index == 0:
-            jars = packages.maven(TARGET / "programs/copier", ["org.apache.kafka:kafka-tools:4.3.1"])
-            command = [
-                "java",
-                "-XX:TieredStopAtLevel=1",
-                "-XX:+UseSerialGC",
-                "-cp",
-                f"{jars}/*",
-                "org.apache.kafka.tools.TransactionalMessageCopier",
-            ]
+            command = [*JAVA, "-cp", f"{kafka_distribution()}/*", "org.apache.kafka.tools.TransactionalMessageCopier"]
             command += f"--broker-list {self.servers} --input-topic in --input-partition 0 --output-topic out --consumer-group copier-0".split()
             command += "--transactional-id copier-0 --transaction-size 10 --enable-random-aborts".split()
         with open(self.work / f"copier-{index}.log", "ab") as log:
@@ -104,9 +85,8 @@ class Scenario:
         deadline = time.monotonic() + 120
         while not is_done(counts := self.reader.read()):
             assert time.monotonic() < deadline, f"timed out waiting until {goal}: copied {counts} of {self.written}"
-            assert all(node.process is None or node.process.poll() is None for node in self.nodes), (
-                "a node exited unexpectedly"
-            )
+            for node in self.nodes:
+                node.check_alive()
             # Serve delivery reports, which would otherwise fill the producer's queue.
             self.producer.poll(0)
             for index, count in enumerate(counts):
@@ -136,13 +116,13 @@ class Scenario:
             self.copiers[index].wait()
             self.start_copier(index)
         if fault == "pause":
-            node.process.send_signal(signal.SIGSTOP)
+            node.pause()
             self.run_for(random.random() * 3)
-            node.process.send_signal(signal.SIGCONT)
+            node.resume()
         elif fault != "copier":
             victims = self.nodes if fault == "all" else [node]
             for victim in victims:
-                victim.kill9()
+                victim.kill()
             self.run_for(random.random())
             for victim in victims:
                 victim.wait_for_port()
@@ -160,10 +140,9 @@ class Scenario:
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--nodes", type=int, default=1)
+    parser.add_argument("--nodes", type=int, default=NODES)
     parser.add_argument("--rounds", type=int, default=8)
     parser.add_argument("--seed", type=int, default=int(time.time()))
-    parser.add_argument("--port", type=int, default=19892)
     parser.add_argument(
         "--java",
         action="store_true",
@@ -172,7 +151,6 @@ def main():
     arguments, work = parser.parse_args(), pathlib.Path(tempfile.mkdtemp(prefix="transactions-"))
     print(f"seed {arguments.seed}; on failure, logs are kept in {work}", flush=True)
     random.seed(arguments.seed)
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
     scenario = Scenario(arguments, work)
     try:
         scenario.start()
@@ -183,7 +161,7 @@ def main():
         for copier in scenario.copiers.values():
             copier.kill()
         for node in scenario.nodes:
-            node.kill9()
+            node.kill()
     assert not scenario.copier_failures, (
         f"every record arrived exactly once, but copiers failed {scenario.copier_failures} times"
     )

@@ -3,42 +3,33 @@
 import asyncio
 import logging
 import os
-import sys
 import time
-from pathlib import Path
 
 from aiokafka import AIOKafkaConsumer, AIOKafkaProducer, TopicPartition, errors
 from aiokafka.admin import AIOKafkaAdminClient, NewPartitions, NewTopic, RecordsToDelete
 from aiokafka.admin.config_resource import ConfigResource, ConfigResourceType
 from aiokafka.structs import OffsetAndMetadata
 
-sys.path.append(str(Path(__file__).parent.parent / "kafka-python"))
-from records import (
+from testkit.polling import eventually_async
+from testkit.records import (
     BROKERS,
     CODECS,
     CONNECT,
-    TIMEOUT_S,
     REPLICAS,
     RUN_ID,
+    TIMEOUT_S,
     Checks,
     Record,
     assert_same_records,
     numbered_records,
     sample_records,
-)  # noqa: E402
+)
 
 logging.disable(logging.CRITICAL)
 
 
 def name(n):
     return f"aiokafka-{n}-{RUN_ID}"
-
-
-async def eventually(what, condition):
-    deadline = time.monotonic() + TIMEOUT_S
-    while not await condition():
-        assert time.monotonic() < deadline, f"timed out waiting for: {what}"
-        await asyncio.sleep(0.02)
 
 
 async def raises(expected, what, awaitable):
@@ -66,7 +57,7 @@ class Suite:
         for _, code, *_ in response.topic_errors:
             if code:
                 raise errors.for_code(code)
-        await eventually(f"{unique} has leaders", lambda: self.has_leaders(unique, partitions))
+        await eventually_async(lambda: self.has_leaders(unique, partitions), f"{unique} has leaders", TIMEOUT_S)
 
     async def has_leaders(self, unique, partitions):
         """Returns whether every partition has a leader. Until then, a record sent with acks=0 can be lost."""
@@ -97,12 +88,12 @@ class Suite:
         async def gone():
             return t not in await self.admin.list_topics()
 
-        await eventually("the topic is deleted", gone)
+        await eventually_async(gone, "the topic is deleted", TIMEOUT_S)
 
     async def create_partitions(self):
         t = await self.topic("grown", 2)
         await self.admin.create_partitions({t: NewPartitions(5)})
-        await eventually("five partitions", lambda: self.has_leaders(t, 5))
+        await eventually_async(lambda: self.has_leaders(t, 5), "five partitions", TIMEOUT_S)
         await raises(errors.InvalidPartitionsError, "fewer", self.admin.create_partitions({t: NewPartitions(3)}))
 
     async def configs(self):
@@ -181,7 +172,7 @@ class Suite:
             except errors.TopicAlreadyExistsError:
                 return False
 
-        await eventually("the topic is recreated", recreated)
+        await eventually_async(recreated, "the topic is recreated", TIMEOUT_S)
         sent = await send(t, numbered_records(1, 4))
         assert sent[0].offset == 0
         assert_same_records(sent, await read_all(t, 1, 4))
@@ -214,7 +205,7 @@ class Suite:
             got.extend(await poll_once(first) + await poll_once(second))
             return len(got) >= 80
 
-        await eventually("80 records", all_received)
+        await eventually_async(all_received, "80 records", TIMEOUT_S)
         assert_same_records(sent, got)
         await first.commit()
         await second.commit()
@@ -318,7 +309,7 @@ async def wait_for_assignment(what, *expected):
             records.extend(await poll_once(c, 20))
         return all(len(c.assignment()) == count for c, count in expected)
 
-    await eventually(what, settled)
+    await eventually_async(settled, what, TIMEOUT_S)
     return records
 
 

@@ -4,15 +4,12 @@ The integration tests cover the rest of librdkafka, in a version that has no sha
 """
 
 import os
-import sys
-import time
-from pathlib import Path
 
 from confluent_kafka import AcknowledgeType, Producer, ShareConsumer
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic, ResourceType
 
-sys.path.append(str(Path(__file__).parent.parent / "kafka-python"))
-from records import BOOTSTRAP, REPLICAS, RUN_ID, TIMEOUT_S, Checks  # noqa: E402
+from testkit.polling import eventually
+from testkit.records import BOOTSTRAP, REPLICAS, RUN_ID, TIMEOUT_S, Checks
 
 CONNECT = {"bootstrap.servers": BOOTSTRAP}
 if "CA_FILE" in os.environ:
@@ -45,9 +42,7 @@ def member(name, mode):
 
 def poll(consumer):
     """Returns the messages of the first poll that has any."""
-    deadline = time.monotonic() + 3 * TIMEOUT_S
-    while not (messages := list(consumer.poll(0.1))):
-        assert time.monotonic() < deadline, "timed out waiting for messages"
+    messages = eventually(lambda: list(consumer.poll(0.1)), "messages", 3 * TIMEOUT_S, interval=0)
     assert not any(message.error() for message in messages), [message.error() for message in messages]
     return messages
 

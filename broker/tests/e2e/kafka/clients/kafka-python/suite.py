@@ -4,18 +4,18 @@ import logging
 import os
 import time
 
-from kafka import KafkaAdminClient, KafkaConsumer, KafkaProducer, TopicPartition
-from kafka import errors
+from kafka import KafkaAdminClient, KafkaConsumer, KafkaProducer, TopicPartition, errors
 from kafka.admin import ConfigResource, ConfigResourceType
 from kafka.structs import OffsetAndMetadata
 
-from records import (
+from testkit.polling import eventually
+from testkit.records import (
     BROKERS,
     CODECS,
     CONNECT,
-    TIMEOUT_S,
     REPLICAS,
     RUN_ID,
+    TIMEOUT_S,
     Checks,
     Record,
     assert_same_records,
@@ -30,13 +30,6 @@ admin = KafkaAdminClient(**CONNECT)
 
 def name(n):
     return f"kafka-python-{n}-{RUN_ID}"
-
-
-def eventually(what, condition):
-    deadline = time.monotonic() + TIMEOUT_S
-    while not condition():
-        assert time.monotonic() < deadline, f"timed out waiting for: {what}"
-        time.sleep(0.01)
 
 
 def topic(n, partitions, configs=None):
@@ -119,14 +112,14 @@ def topics():
         {name("zero"): {"num_partitions": 0, "replication_factor": 1}},
     )
     admin.delete_topics([t])
-    eventually("the topic is deleted", lambda: t not in admin.list_topics())
+    eventually(lambda: t not in admin.list_topics(), "the topic is deleted", TIMEOUT_S)
     raises(errors.UnknownTopicOrPartitionError, "delete unknown", admin.delete_topics, [name("never")])
 
 
 def create_partitions():
     t = topic("grown", 2)
     admin.create_partitions({t: 5})
-    eventually("five partitions", lambda: len(admin.describe_topics([t])[0]["partitions"]) == 5)
+    eventually(lambda: len(admin.describe_topics([t])[0]["partitions"]) == 5, "five partitions", TIMEOUT_S)
     raises(errors.InvalidPartitionsError, "fewer", admin.create_partitions, {t: 3})
 
 
@@ -142,7 +135,7 @@ def configs():
     assert config_value(t, "retention.ms") == "123456"
     assert config_value(t, "cleanup.policy") == "delete"
     admin.alter_configs([ConfigResource(ConfigResourceType.TOPIC, t, {"retention.ms": "7200000"})])
-    eventually("7200000", lambda: config_value(t, "retention.ms") == "7200000")
+    eventually(lambda: config_value(t, "retention.ms") == "7200000", "7200000", TIMEOUT_S)
 
 
 def produce_and_verify(codec, **config):
@@ -230,7 +223,7 @@ def recreate():
         except errors.TopicAlreadyExistsError:
             return False
 
-    eventually("the topic is recreated", recreated)
+    eventually(recreated, "the topic is recreated", TIMEOUT_S)
     sent = send(t, numbered_records(1, 4))
     assert sent[0].offset == 0
     assert_same_records(sent, read_all(t, 1, 4))
@@ -252,7 +245,7 @@ def wait_for_assignment(what, *expected):
             records.extend(poll_once(c, 300))
         return all(len(c.assignment()) == count for c, count in expected)
 
-    eventually(what, settled)
+    eventually(settled, what, TIMEOUT_S)
     return records
 
 
@@ -285,7 +278,7 @@ def rebalance():
         got.extend(poll_once(first, 20) + poll_once(second, 20))
         return len(got) >= 80
 
-    eventually("80 records", all_received)
+    eventually(all_received, "80 records", TIMEOUT_S)
     assert_same_records(sent, got)
     first.commit()
     second.commit()

@@ -2,14 +2,15 @@
 # Tests Apache Kafka's command-line tools against the broker given by the first argument or $BOOTSTRAP.
 set -euo pipefail
 cd "$(dirname "$0")"
-source ../checks.sh
+# shellcheck source=broker/tests/e2e/testkit/checks.sh
+source ../../../testkit/checks.sh
 
 T=tools-$RUN
 
 # tool CLASS ARGS...: runs a tool, with JVM options that favor startup time.
 tool() {
     timeout 40 java -Xmx256m -XX:TieredStopAtLevel=1 -XX:+UseSerialGC -Xshare:auto \
-        -Dorg.slf4j.simpleLogger.defaultLogLevel=error -cp 'target/lib/*' "$@"
+        -Dorg.slf4j.simpleLogger.defaultLogLevel=error "$@"
 }
 
 topics() { tool org.apache.kafka.tools.TopicCommand --bootstrap-server "$BOOTSTRAP" "$@"; }

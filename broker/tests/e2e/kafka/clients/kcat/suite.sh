@@ -2,7 +2,8 @@
 # Tests kcat against the broker given by the first argument or $BOOTSTRAP.
 set -euo pipefail
 cd "$(dirname "$0")"
-source ../checks.sh
+# shellcheck source=broker/tests/e2e/testkit/checks.sh
+source ../../../testkit/checks.sh
 
 K=(timeout 25 kcat -b "$BOOTSTRAP" -X broker.address.family=v4 -q)
 [ -z "${CA_FILE:-}" ] ||
