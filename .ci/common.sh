@@ -64,6 +64,9 @@ use_release() {
     export CORELANE_BIN=$CARGO_TARGET_DIR/release/corelane
 }
 
+# e2e SUITE... [-- ARGUMENT...]: runs suites of real clients.
+e2e() { broker/tests/e2e/run "$@"; }
+
 # suite TARGET ARGUMENT...: runs a test target, and fails if its filter selects no test. With `--workspace`, the
 # features are those of the default test build, so nothing is compiled twice.
 suite() {
@@ -87,31 +90,48 @@ await_port() {
     done
 }
 
+# The process group of each stage that is running.
+declare -A RUNNING=()
+
+# start_stage STAGE SECONDS [WRAPPER...]
+start_stage() {
+    touch "$WORK/log-$1"
+    timeout --kill-after 20 "$2" "${@:3}" ".ci/${0##*/}" --one "$1" >"$WORK/log-$1" 2>&1 &
+    RUNNING[$1]=$!
+}
+
 # run_stages STAGE...: runs every stage, even after a failure, each in its own process group and for at most
 # STAGE_SECONDS. Ends with the output of the failed stages, the time of each stage and a summary line.
+#
+# `early:STAGE` starts a later stage in the background, where it only gets the CPU time that the others leave idle.
+# Its output and its result appear at its turn, and its reported time is the remaining wait.
 run_stages() {
     if [ "$1" = --one ]; then
         ("stage_$2")
         return
     fi
-    local stage started log group printer code failed=() times=()
+    local stage started group printer code failed=() times=()
     for stage in "$@"; do
-        declare -F "stage_$stage" >/dev/null || { echo "unknown stage: $stage"; return 2; }
+        declare -F "stage_${stage#early:}" >/dev/null || { echo "unknown stage: $stage"; return 2; }
+        [[ " $* " == *" ${stage#early:} "* ]] || { echo "$stage needs the stage itself later in the list"; return 2; }
     done
+    trap 'kill "${RUNNING[@]}" 2>/dev/null; exit 130' HUP INT TERM
     for stage in "$@"; do
+        if [[ $stage == early:* ]]; then
+            start_stage "${stage#early:}" $((2 * STAGE_SECONDS)) chrt --idle 0
+            continue
+        fi
         printf '\n=== %s\n' "$stage"
-        started=$SECONDS log=$WORK/log-$stage code=0
-        touch "$log"
-        timeout --kill-after 20 "$STAGE_SECONDS" ".ci/${0##*/}" --one "$stage" >"$log" 2>&1 &
-        group=$!
+        [ -n "${RUNNING[$stage]-}" ] || start_stage "$stage" "$STAGE_SECONDS"
+        started=$SECONDS group=${RUNNING[$stage]} code=0
         # Unlike a pipe, this ends with the stage even if a leftover process still has the file open.
-        tail --bytes +1 --follow --sleep-interval 0.2 --pid "$group" "$log" &
+        tail --bytes +1 --follow --sleep-interval 0.2 --pid "$group" "$WORK/log-$stage" &
         printer=$!
-        trap 'kill "$group" 2>/dev/null; exit 130' HUP INT TERM
         wait "$group" || code=$?
         kill -KILL -- "-$group" 2>/dev/null || true
+        unset "RUNNING[$stage]"
         wait "$printer" || true
-        [ "$code" -ne 124 ] || echo "$stage timed out after $STAGE_SECONDS s"
+        [ "$code" -ne 124 ] || echo "$stage timed out"
         [ "$code" -eq 0 ] || failed+=("$stage")
         times+=("$(printf '%-14s %5d s' "$stage" $((SECONDS - started)))")
         echo "=== $stage exited with code $code after $((SECONDS - started)) s"
@@ -124,6 +144,6 @@ run_stages() {
     done
     printf '%s\n' "" "${times[@]}" "$(printf '%-14s %5d s' total $SECONDS)"
     [ ${#failed[@]} -eq 0 ] || echo "failed: ${failed[*]}"
-    echo "$(($# - ${#failed[@]})) passed, ${#failed[@]} failed"
+    echo "$((${#times[@]} - ${#failed[@]})) passed, ${#failed[@]} failed"
     [ ${#failed[@]} -eq 0 ]
 }
