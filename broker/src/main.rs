@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use broker::serve;
 use broker_cli::args::disks::DisksCommand;
 use broker_cli::args::{Args, Command, compat};
+use broker_client::output::OutputFormat;
 use clap::Parser as _;
 
 fn main() -> ExitCode {
@@ -16,9 +17,6 @@ fn main() -> ExitCode {
             serve::run(&serve)
         }
         Command::Disks(DisksCommand::Local(command)) => serve::disks::run(command, json),
-        command => broker_cli::run(
-            &command,
-            if json { broker_cli::OutputFormat::Json } else { broker_cli::OutputFormat::Text },
-        ),
+        command => broker_cli::run(&command, if json { OutputFormat::Json } else { OutputFormat::Text }),
     }
 }

@@ -11,6 +11,7 @@
 #![forbid(unsafe_code)]
 
 pub mod admin;
+pub mod backup_socket;
 mod audit_summary;
 mod bootstrap_user;
 mod capacity;

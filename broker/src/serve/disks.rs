@@ -46,7 +46,7 @@ fn execute(command: LocalDisksCommand) -> Result<String, StartupFailure> {
                 format!(
                     "partitions moved: {} ({}); start the node with log.dirs={dirs}",
                     report.logs,
-                    broker_cli::format_size(report.bytes as i64)
+                    broker_client::output::format_size(report.bytes as i64)
                 )
             }
             LocalDisksCommand::Replace { dir, allow_data_loss, allow_shared_file_system, .. } => {

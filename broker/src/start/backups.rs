@@ -14,8 +14,8 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use async_channel::{Receiver, Sender, bounded};
-use broker_cli::backup::{create_socket_address, current_uid};
 use broker_config::absolute_path;
+use broker_controller::backup_socket::{create_socket_address, current_uid};
 use broker_server::context::Context;
 use broker_shard::shard::LogSelection;
 use futures_util::future::{join, select};

@@ -23,7 +23,7 @@ pub fn check_access(config: &mut BrokerConfig, dirs: &[PathBuf]) -> Result<(), S
     let owner =
         format.map_err(|error| rejected(first, format!("cannot find the node's data: {error}. If the first disk is lost, use `corelane cluster replace` \
                      or restore a backup; see docs/operations/disks.md")))?.uid();
-    if broker_cli::backup::current_uid().is_ok_and(|user| user != owner) {
+    if broker_controller::backup_socket::current_uid().is_ok_and(|user| user != owner) {
         return Err(rejected(first, format!("it belongs to uid {owner}; run this command as that user")));
     }
     dirs.iter().try_for_each(|dir| directories::prepare(config, "log.dirs", dir).map(drop))

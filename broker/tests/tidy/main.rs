@@ -114,7 +114,7 @@ fn unsafe_code_lives_in_the_reactor() {
 #[test]
 fn tokio_stays_off_the_shards() {
     for (path, text) in crate_sources() {
-        let may_use_tokio = ["broker/controller/", "broker/bucket/", "broker/tools/cli/src/http"]
+        let may_use_tokio = ["broker/controller/", "broker/bucket/", "broker/tools/http/"]
             .iter()
             .any(|dir| path.starts_with(dir));
         if may_use_tokio || !is_source(&path) {
@@ -382,7 +382,7 @@ const RATE_LIMIT_EXEMPT_MESSAGES: [&str; 34] = [
 /// Only constants and the operator's configuration may bypass the limits of `broker_filter::regex`.
 #[test]
 fn regular_expressions_of_clients_are_bounded() {
-    let exempt = ["filter/src/regex/", "config/src/", "security/src/auth/", "tools/cli/src/debug.rs"];
+    let exempt = ["filter/src/regex/", "config/src/", "security/src/auth/", "tools/cli/src/commands/debug.rs"];
     for (path, text) in crate_sources() {
         let compiles = [" Regex::new", "(Regex::new", "::Regex::new", "RegexBuilder"]
             .iter()

@@ -9,27 +9,27 @@ pub mod functions;
 pub mod groups;
 pub mod half;
 pub mod host;
-pub mod http;
 pub mod link;
 pub mod mqtt;
 pub mod namespaces;
 pub mod queries;
 pub mod queues;
-pub mod records;
 pub mod remote;
-pub mod schemas;
-pub mod security;
 pub mod settings;
+pub mod user;
 
 use std::path::PathBuf;
 use std::sync::LazyLock;
 
+use broker_client::args::{ConfirmArgs, SecurityArgs, ServerArgs};
+use broker_client::units;
 use broker_config::Sources;
 use broker_config::node_roles::NEWEST;
+use broker_http::args::HttpArgs;
+use broker_transfer::args::{ConsumeArgs, ProduceArgs, RedriveArgs, SearchArgs};
 use clap::{Args as ClapArgs, Parser, Subcommand};
 
-use records::{ConsumeArgs, ProduceArgs, SearchArgs};
-use security::{SecurityArgs, UserCommand};
+use self::user::UserCommand;
 
 static VERSION: LazyLock<String> = LazyLock::new(|| {
     format!(
@@ -95,11 +95,11 @@ pub enum Command {
     /// Manage MQTT clients, sessions, retained messages and topic permissions
     Mqtt(mqtt::MqttArgs),
     /// Send dead letters back to their topics, or move a backlog to another topic
-    Redrive(queues::RedriveArgs),
+    Redrive(RedriveArgs),
     /// Pipe a topic through a program with exactly-once output, and inspect such functions
     Function(CommandGroup<functions::FunctionCommand>),
     /// Run a proxy through which HTTP clients, such as curl, produce and consume
-    Http(http::HttpArgs),
+    Http(HttpArgs),
     /// List, commit and roll back half messages, and show their check-backs
     Half(CommandGroup<half::HalfCommand>),
     /// List, describe and abort transactions
@@ -192,7 +192,7 @@ impl Command {
             | Self::Query(queries::QueryArgs { server, .. })
             | Self::Where(queries::WhereArgs { server, .. })
             | Self::Timers(queries::TimersArgs { server, .. })
-            | Self::Redrive(queues::RedriveArgs { server, .. })
+            | Self::Redrive(RedriveArgs { server, .. })
             | Self::Amqp(amqp::AmqpArgs { server, .. })
             | Self::Mqtt(mqtt::MqttArgs { server, .. })
             | Self::Debug(host::DebugArgs { server, .. })
@@ -310,24 +310,8 @@ fn parse_core_count(text: &str) -> Result<u32, &'static str> {
 fn parse_memory(text: &str) -> Result<u64, &'static str> {
     // Docker and systemd write 8GiB as 8G, and Kubernetes as 8Gi.
     let spelled_out = format!("{}iB", text.trim_end_matches('i').to_ascii_uppercase());
-    let parse = |text| crate::config::convert_unit("bytes", text);
+    let parse = |text| units::convert_unit("bytes", text);
     parse(text).or_else(|| parse(&spelled_out)).ok_or("expected a size such as 512MiB or 8GiB")
-}
-
-/// Options for connecting to a cluster.
-#[derive(Debug, Clone, Default, ClapArgs)]
-pub struct ServerArgs {
-    /// Bootstrap server (Corelane or Kafka); a comma-separated list is tried in order [default: from the
-    /// current context, or 127.0.0.1:9092]
-    #[arg(long, short = 's', global = true, value_name = "HOST:PORT", env = "CORELANE_BOOTSTRAP")]
-    #[arg(visible_aliases = ["bootstrap-server", "brokers"], visible_short_alias = 'b', help_heading = "Server")]
-    pub server: Option<String>,
-    /// Use the server and credentials saved in this context
-    #[arg(long, global = true, value_name = "NAME", env = "CORELANE_CONTEXT", help_heading = "Server")]
-    pub context: Option<String>,
-    /// TLS and SASL options.
-    #[command(flatten)]
-    pub security: SecurityArgs,
 }
 
 /// Options of `corelane health`.
@@ -578,17 +562,6 @@ pub struct CreateTopicArgs {
     /// Validate the request without creating the topics
     #[arg(long, short, alias = "dry")]
     pub dry_run: bool,
-}
-
-/// Confirmation options for commands that preview their changes.
-#[derive(Debug, Clone, Copy, ClapArgs)]
-pub struct ConfirmArgs {
-    /// Show what would change without changing it
-    #[arg(long)]
-    pub dry_run: bool,
-    /// Skip the confirmation prompt
-    #[arg(long, short, aliases = ["execute", "no-confirm"], conflicts_with = "dry_run")]
-    pub yes: bool,
 }
 
 #[cfg(test)]

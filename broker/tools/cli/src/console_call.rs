@@ -7,18 +7,20 @@
 //! and schema registry options are ignored. The rest of standard input is the command's input.
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
+use broker_client::client_settings::{self, ClientSettings, Credentials};
+use broker_client::error::CliError;
+use broker_client::output::{self, OutputFormat};
+use broker_client::schemas;
 use clap::Parser as _;
 use serde_json::Value;
 
-use super::client_settings::{self, ClientSettings, Credentials};
-use super::error::CliError;
-use super::output::{self, OutputFormat};
 use crate::args::disks::DisksCommand;
 use crate::args::functions::FunctionCommand;
-use crate::args::security::UserCommand;
+use crate::args::user::UserCommand;
 use crate::args::{Args, ClusterCommand, Command};
+use crate::commands::amqp;
 
-pub(super) fn run() -> Result<(), CliError> {
+pub(crate) fn run() -> Result<(), CliError> {
     // Make the OOM killer choose this process rather than the broker.
     let _ = std::fs::write("/proc/self/oom_score_adj", "1000");
     // This fails only if the limit is already lower.
@@ -59,10 +61,7 @@ pub(super) fn run() -> Result<(), CliError> {
         address_overrides: address_overrides.map(|pair| (text(&pair[0]), text(&pair[1]))).collect(),
     });
     if let Some(urls) = endpoint["registry"]["url"].as_str() {
-        super::schemas::init_for_console(
-            urls,
-            endpoint["registry"]["config"].as_str().map(std::path::Path::new),
-        );
+        schemas::init_for_console(urls, endpoint["registry"]["config"].as_str().map(std::path::Path::new));
     }
     output::set_format(OutputFormat::Json);
     super::execute(&command)
@@ -103,7 +102,7 @@ fn is_allowed_in_console(command: &Command) -> bool {
         ),
         C::Backup(args) => !args.verb.uses_files(),
         C::Disks(verb) => matches!(verb, DisksCommand::List(_)),
-        C::Amqp(args) => !super::amqp::names_file(&args.verb),
+        C::Amqp(args) => !amqp::names_file(&args.verb),
         C::Produce(args) => args.files.is_empty(),
         C::Consume(args) => args.exit && args.group.is_none() && args.share_group.is_none(),
         // A console command is killed at its time limit, which would leave a transaction open.

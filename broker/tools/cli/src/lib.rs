@@ -1,5 +1,7 @@
-//! The client commands: everything except `serve`, with one module per command group. The web console runs
-//! the same commands through `console_call`.
+//! The client commands: everything except `serve`, which the web console also runs through `console_call`.
+//!
+//! This crate has the command line and the administration commands. Code that runs for every record belongs in
+//! `broker-transfer`, `broker-http` or `broker-function`.
 //!
 //! The commands use the Kafka protocol over blocking sockets, so they also work against Kafka and show
 //! exactly what a client sees. Only `query`, `where`, `timers`, `half list` and `amqp` need APIs of
@@ -9,90 +11,26 @@
 //! cluster unavailable, 130 after Ctrl-C, and 143 after SIGTERM.
 #![forbid(unsafe_code)]
 
-mod acl;
-mod amqp;
 pub mod args;
-mod assignment;
-pub mod backup;
-mod balance;
-mod client_properties;
-mod client_settings;
-mod clients;
-mod cluster;
-mod cluster_backup;
-mod cluster_state;
-mod config;
-mod connection;
+mod commands;
 mod console_call;
-mod consume;
-mod context;
-mod corruption;
-mod dead_letter;
-mod debug;
-mod decision;
-mod decommission;
-mod definitions_file;
-mod disks;
-mod error;
-mod fetch;
-mod format;
-mod function;
-mod group;
-mod group_member;
-mod half;
-mod health;
-mod http;
-mod input;
-mod interrupt;
-mod json_record;
-mod link;
-mod membership;
-mod mqtt;
-mod namespace;
-mod nodes;
-mod offsets;
 mod operation;
-mod output;
-mod partition_figures;
-mod partition_reader;
-mod permissions;
-mod position;
-mod produce;
-mod progress;
-mod query;
-mod queue;
-mod quota;
-mod record_filter;
-mod record_id;
-mod redrive;
-mod remote;
-mod replication;
-mod retry;
-mod router;
-mod sasl;
-mod schemas;
-mod search;
-mod share_group;
-mod share_member;
-mod status;
-mod survey;
-mod timers;
-mod topic;
-mod transaction;
-mod transactions;
-mod user;
-mod whereabouts;
 
-use std::io::Write as _;
 use std::process::ExitCode;
 
+use broker_client::error::CliError;
+use broker_client::output::{self, OutputFormat, note};
+use broker_client::{client_settings, progress, schemas};
+use broker_transfer::{consume, produce, redrive, search};
 use clap::CommandFactory as _;
 
 use crate::args::disks::DisksCommand;
 use crate::args::{Args, Command};
-pub use error::CliError;
-pub use output::OutputFormat;
-pub use status::format_size;
+use crate::commands::{
+    acl, amqp, backup, cluster, config, connection, context, debug, disks, function, group, half, health,
+    link, mqtt, namespace, query, queue, quota, remote, status, timers, topic, transactions, user,
+    whereabouts,
+};
 
 /// Runs a client command, prints any error, and returns the exit code.
 pub fn run(command: &Command, format: OutputFormat) -> ExitCode {
@@ -111,7 +49,11 @@ pub fn run(command: &Command, format: OutputFormat) -> ExitCode {
     let outcome = command
         .server()
         .map_or(Ok(()), client_settings::init)
-        .and_then(|()| schemas::init(command))
+        .and_then(|()| match command {
+            Command::Consume(args) => schemas::init(&args.schemas),
+            Command::Search(args) => schemas::init(&args.schemas),
+            _ => Ok(()),
+        })
         .and_then(|()| execute(command));
     progress::stop();
     match outcome {
@@ -138,7 +80,7 @@ fn execute(command: &Command) -> Result<(), CliError> {
         Command::Mqtt(args) => mqtt::run(args),
         Command::Redrive(args) => redrive::run(args),
         Command::Function(args) => function::run(&args.verb),
-        Command::Http(args) => http::run(args),
+        Command::Http(args) => broker_http::run(args),
         Command::Half(args) => half::run(&args.verb),
         Command::Transactions(args) => transactions::run(&args.verb),
         Command::Config(args) => config::run(&args.verb),
@@ -146,10 +88,10 @@ fn execute(command: &Command) -> Result<(), CliError> {
         Command::Quota(args) => quota::run(&args.verb),
         Command::Namespace(args) => namespace::run(&args.verb),
         Command::Remote(args) => remote::run(&args.verb),
-        Command::Connection(_) => clients::list(),
+        Command::Connection(_) => connection::list(),
         Command::User(args) => user::run(&args.verb),
         Command::Acl(args) => acl::run(&args.verb),
-        Command::Cluster(args) => nodes::run(&args.verb),
+        Command::Cluster(args) => cluster::run(&args.verb),
         Command::Produce(args) => produce::run(args),
         Command::Consume(args) => consume::run(args),
         Command::Search(args) => search::run(args),
@@ -176,11 +118,4 @@ fn execute(command: &Command) -> Result<(), CliError> {
         }
         Command::ConfigDocs => output::write(broker_config::document::markdown().as_bytes()),
     }
-}
-
-/// Prints a message to standard error, keeping standard output clean for scripts.
-fn note(message: &str) {
-    let _line = progress::clear();
-    // There is nowhere to report a failure to write to standard error.
-    let _ = writeln!(std::io::stderr(), "corelane: {message}");
 }

@@ -1,20 +1,19 @@
 //! Invokes the administrative operations for which Kafka has no API (decision 0070).
 
+use broker_client::client_settings;
+use broker_client::connection::Connection;
+use broker_client::error::CliError;
 use serde_json::Value;
 use wire::kafka::management::{ManagementRequest, OPERATION_METHOD};
 
-use crate::client_settings;
-use crate::connection::Connection;
-use crate::error::CliError;
-
 /// Connects to the broker and invokes `operation`, such as `namespace/create`. `purpose` completes the phrase
 /// "cannot ..." in an error.
-pub(super) fn call(operation: &str, body: &Value, purpose: &str) -> Result<Value, CliError> {
+pub(crate) fn call(operation: &str, body: &Value, purpose: &str) -> Result<Value, CliError> {
     call_on(&mut Connection::open(client_settings::server())?, operation, body, purpose)
 }
 
 /// Like [`call`], on an open connection.
-pub(super) fn call_on(
+pub(crate) fn call_on(
     connection: &mut Connection,
     operation: &str,
     body: &Value,

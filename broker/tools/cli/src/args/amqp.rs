@@ -5,12 +5,12 @@ pub mod entities;
 
 use std::path::PathBuf;
 
+use broker_client::args::ServerArgs;
 use clap::{Args, Subcommand};
 use serde_json::Value;
 
 use self::access::{PermissionCommand, UserCommand, VhostCommand};
 use self::entities::{BindArgs, BindingCommand, ExchangeCommand, PublishArgs, QueueCommand};
-use super::ServerArgs;
 
 /// Options of `corelane amqp`.
 #[derive(Debug, Args)]

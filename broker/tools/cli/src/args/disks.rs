@@ -2,10 +2,11 @@
 
 use std::path::PathBuf;
 
+use broker_client::args::ServerArgs;
 use broker_config::Sources;
 use clap::{Args, Subcommand};
 
-use super::{ServeArgs, ServerArgs};
+use super::ServeArgs;
 
 /// Subcommands of `corelane disks`.
 #[derive(Debug, Subcommand)]

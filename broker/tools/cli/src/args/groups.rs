@@ -1,8 +1,7 @@
 //! Arguments of `corelane group` and `corelane transactions`.
 
+use broker_client::args::ConfirmArgs;
 use clap::{Args, Subcommand};
-
-use super::ConfirmArgs;
 
 /// Subcommands of `corelane group`.
 #[derive(Debug, Subcommand)]

@@ -1,9 +1,9 @@
 //! Arguments of `corelane half`.
 
+use broker_client::record_id::RecordId;
 use clap::{Args, Subcommand};
 
 use super::queries::PendingListArgs;
-use crate::record_id::RecordId;
 
 /// Subcommands of `corelane half`.
 #[derive(Debug, Subcommand)]

@@ -2,10 +2,8 @@
 
 use std::path::PathBuf;
 
+use broker_client::args::{SecurityArgs, ServerArgs};
 use clap::{Args, Subcommand};
-
-use super::ServerArgs;
-use super::security::SecurityArgs;
 
 /// Subcommands of `corelane context`.
 #[derive(Debug, Subcommand)]

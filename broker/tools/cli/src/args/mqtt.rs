@@ -1,8 +1,7 @@
 //! Arguments of `corelane mqtt`.
 
+use broker_client::args::ServerArgs;
 use clap::{ArgGroup, Args, Subcommand};
-
-use super::ServerArgs;
 
 /// Options of `corelane mqtt`.
 #[derive(Debug, Args)]

@@ -1,9 +1,8 @@
 //! Arguments of `corelane query`, `where`, `timers` and `half list`.
 
+use broker_client::args::ServerArgs;
+use broker_client::record_id::RecordId;
 use clap::{Args, Subcommand};
-
-use super::ServerArgs;
-use crate::record_id::RecordId;
 
 /// Options of `corelane query`.
 #[derive(Debug, Clone, Args)]

@@ -1,8 +1,6 @@
 //! Arguments of `corelane queue` and `corelane redrive`.
 
-use clap::{ArgGroup, Args, Subcommand};
-
-use super::ServerArgs;
+use clap::{Args, Subcommand};
 
 /// Subcommands of `corelane queue`.
 #[derive(Debug, Subcommand)]
@@ -107,81 +105,4 @@ pub struct DeadLettersArgs {
     /// Continue with older dead letters, after a command that printed this cursor
     #[arg(long)]
     pub cursor: Option<String>,
-}
-
-/// Options of `corelane redrive`.
-#[derive(Debug, Clone, Args)]
-#[allow(clippy::struct_excessive_bools, reason = "the flags are independent")]
-#[command(group = ArgGroup::new("copying").multiple(true).conflicts_with_all(["dead", "group"]))]
-#[command(after_help = "\
-The command copies the records that the source has when it starts, and deletes none. It commits its position in the \
-consumer group corelane-redrive.SOURCE, in the same transaction as the copies, so the next run continues where this one \
-stopped. If a run is killed, consumers with read_uncommitted may see the records of its last transaction twice.
-
-Examples:
-  Send dead letters back to where they came from:
-    corelane redrive --from dlq.orders --rate 100
-  Send one dead letter back:
-    corelane redrive --from dlq.orders --record 0/17
-  Send back only the dead letters with the tag paid:
-    corelane redrive --from dlq.orders --filter paid
-  Move the backlog of a group to another topic:
-    corelane redrive --from orders --to orders-wide --from-group billing
-  Revive the dead records of a group that has no dead-letter topic:
-    corelane redrive --group billing --dead")]
-#[command(override_usage = "corelane redrive [OPTIONS] --from <TOPIC>
-       corelane redrive [OPTIONS] --group <GROUP> --dead")]
-pub struct RedriveArgs {
-    /// Source topic
-    #[arg(long, value_name = "TOPIC", group = "copying", required_unless_present_any = ["dead", "group"])]
-    pub from: Option<String>,
-    /// Target topic, in which records are partitioned by key like in the Java client [default: the topic and
-    /// partition that each dead letter came from]
-    #[arg(long, value_name = "TOPIC", group = "copying")]
-    pub to: Option<String>,
-    /// Skip the records before the position of this share group or consumer group in the source
-    #[arg(long, value_name = "GROUP", group = "copying")]
-    pub from_group: Option<String>,
-    /// Redrive only this record of the source; later runs skip it
-    #[arg(long, value_name = "PARTITION/OFFSET", group = "copying")]
-    #[arg(conflicts_with_all = ["from_group", "cursor", "max", "filter"])]
-    pub record: Option<String>,
-    /// Redrive only records that match this tag expression or SQL92 selector (see consume --help); the others
-    /// remain for later runs
-    #[arg(long, value_name = "EXPRESSION", group = "copying")]
-    pub filter: Option<String>,
-    /// Write at most N records per second
-    #[arg(long, value_name = "N", group = "copying", value_parser = clap::value_parser!(u32).range(1..))]
-    pub rate: Option<u32>,
-    /// Stop after writing N records
-    #[arg(long, short = 'n', value_name = "N", group = "copying")]
-    #[arg(value_parser = clap::value_parser!(u64).range(1..))]
-    pub max: Option<u64>,
-    /// Report and skip records that cannot be redriven, such as dead letters whose original is deleted,
-    /// instead of stopping at the first
-    #[arg(long, group = "copying")]
-    pub skip_failed: bool,
-    /// Keep the timestamps of the records instead of using the current time; old records may then expire at
-    /// once
-    #[arg(long, group = "copying")]
-    pub keep_timestamps: bool,
-    /// Stop after about this many milliseconds
-    #[arg(long, value_name = "MS", group = "copying")]
-    pub time_limit_ms: Option<u32>,
-    /// Stop at the same end offsets as the unfinished run that printed this cursor in its JSON output
-    #[arg(long, group = "copying")]
-    pub cursor: Option<String>,
-    /// The share group for --dead
-    #[arg(long, short, value_name = "GROUP", requires = "dead")]
-    pub group: Option<String>,
-    /// Revive the records that died while the group had no dead-letter topic (the last 10,000 per
-    /// partition), so that the group receives them again
-    #[arg(long, requires = "group")]
-    pub dead: bool,
-    /// Show what would be redriven without changing anything
-    #[arg(long)]
-    pub dry_run: bool,
-    /// Connection options.
-    #[command(flatten)]
-    pub server: ServerArgs,
 }

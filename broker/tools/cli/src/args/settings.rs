@@ -1,5 +1,6 @@
 //! Arguments of `corelane config` and `corelane quota`.
 
+use broker_client::args::ConfigTarget;
 use broker_config::units::bytes_per_unit;
 use clap::{Args, Subcommand};
 
@@ -38,21 +39,6 @@ pub enum ConfigCommand {
         #[command(flatten)]
         of: ConfigTarget,
     },
-}
-
-/// Selects the resource to configure. With no option, the target is all brokers.
-#[derive(Debug, Default, Args)]
-#[group(multiple = false)]
-pub struct ConfigTarget {
-    /// Target one broker
-    #[arg(long, value_name = "ID", visible_alias = "node")]
-    pub broker: Option<i32>,
-    /// Target a topic
-    #[arg(long, value_name = "NAME")]
-    pub topic: Option<String>,
-    /// Target a consumer group or share group
-    #[arg(long, value_name = "ID")]
-    pub group: Option<String>,
 }
 
 /// Subcommands of `corelane quota`.

@@ -3,7 +3,7 @@
 use clap::{ArgGroup, Subcommand};
 
 use super::{ListArgs, RemoveArgs};
-use crate::args::security::PasswordArgs;
+use crate::args::user::PasswordArgs;
 
 /// Subcommands of `corelane amqp vhost`.
 #[derive(Debug, Subcommand)]

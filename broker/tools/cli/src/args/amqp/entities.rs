@@ -1,9 +1,9 @@
 //! Arguments of the `corelane amqp` commands for queues, exchanges, bindings and messages.
 
+use broker_client::units;
 use clap::{Args, Subcommand};
 
 use super::{Argument, ListArgs, RemoveArgs, parse_argument};
-use crate::config;
 
 /// The message properties that `--property` accepts.
 const PROPERTIES: [&str; 12] = [
@@ -275,10 +275,10 @@ fn parse_property(text: &str) -> Result<Argument, String> {
 
 fn parse_duration_ms(text: &str) -> Result<u64, &'static str> {
     // RabbitMQ writes days as `D`.
-    config::parse_duration_ms(&text.replace('D', "d"))
+    units::parse_duration_ms(&text.replace('D', "d"))
         .ok_or("expected a duration with a unit, such as 500ms, 30s, 10m, 1h or 7d")
 }
 
 fn parse_size(text: &str) -> Result<u64, &'static str> {
-    config::convert_unit("bytes", text).ok_or("expected a size such as 4096, 64KiB or 1GiB")
+    units::convert_unit("bytes", text).ok_or("expected a size such as 4096, 64KiB or 1GiB")
 }

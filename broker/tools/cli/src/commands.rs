@@ -1,0 +1,30 @@
+//! The administration commands, with one module per command group.
+
+pub(crate) mod acl;
+pub(crate) mod amqp;
+pub(crate) mod backup;
+pub(crate) mod cluster;
+pub(crate) mod config;
+pub(crate) mod connection;
+pub(crate) mod context;
+pub(crate) mod debug;
+mod decision;
+pub(crate) mod disks;
+pub(crate) mod function;
+pub(crate) mod group;
+pub(crate) mod half;
+pub(crate) mod health;
+pub(crate) mod link;
+pub(crate) mod mqtt;
+pub(crate) mod namespace;
+mod partition_figures;
+pub(crate) mod query;
+pub(crate) mod queue;
+pub(crate) mod quota;
+pub(crate) mod remote;
+pub(crate) mod status;
+pub(crate) mod timers;
+pub(crate) mod topic;
+pub(crate) mod transactions;
+pub(crate) mod user;
+pub(crate) mod whereabouts;

@@ -1,0 +1,122 @@
+//! `corelane amqp`: manages what AMQP clients use.
+//!
+//! Every command is one or a few requests to the management API, which [`api`] sends over an ordinary Kafka
+//! connection. [`kinds`] has the columns of each kind of object, and [`show`] prints them.
+
+mod access;
+pub(crate) mod api;
+mod definitions;
+mod entities;
+mod kinds;
+mod messages;
+mod show;
+
+use std::collections::BTreeMap;
+
+use broker_client::connection::Connection;
+use broker_client::error::CliError;
+use broker_client::{client_settings, output};
+use serde_json::{Value, json};
+
+use self::api::{Api, Target};
+use self::kinds::{CHANNEL, CONNECTION, CONSUMER, POLICY};
+use crate::args::amqp::access::UserCommand;
+use crate::args::amqp::{
+    AmqpArgs, AmqpCommand, Argument, ConnectionCommand, DefinitionsCommand, ListCommand, PolicyCommand,
+};
+
+type Result<T = ()> = std::result::Result<T, CliError>;
+
+pub(crate) fn run(args: &AmqpArgs) -> Result {
+    let mut connection = Connection::open(client_settings::server())?;
+    let api = &mut Api::new(&mut connection, args.vhost.as_deref())?;
+    match &args.verb {
+        AmqpCommand::Status => show::status(api),
+        AmqpCommand::Queue(command) => entities::queue(api, command),
+        AmqpCommand::Exchange(command) => entities::exchange(api, command),
+        AmqpCommand::Bind(binding) => entities::bind(api, binding),
+        AmqpCommand::Unbind { binding, id } => entities::unbind(api, binding, id.as_deref()),
+        AmqpCommand::Binding(command) => entities::list_bindings(api, command),
+        AmqpCommand::Publish(message) => messages::publish(api, message),
+        AmqpCommand::Connection(ConnectionCommand::List(list)) => show::list(api, &CONNECTION, list),
+        AmqpCommand::Connection(ConnectionCommand::Close { name, user, reason }) => {
+            close_connections(api, name.as_deref().unwrap_or_default(), user.as_deref(), reason)
+        }
+        AmqpCommand::Channel(ListCommand::List(list)) => show::list(api, &CHANNEL, list),
+        AmqpCommand::Consumer(ListCommand::List(list)) => show::list(api, &CONSUMER, list),
+        AmqpCommand::Vhost(command) => access::vhost(api, command),
+        AmqpCommand::User(command) => access::user(api, command),
+        AmqpCommand::Permission(command) => access::permission(api, command),
+        AmqpCommand::Policy(command) => policy(api, command),
+        AmqpCommand::Definitions(command) => definitions::run(api, command),
+    }
+}
+
+/// Returns whether the command reads or writes a local file.
+pub(crate) fn names_file(command: &AmqpCommand) -> bool {
+    match command {
+        AmqpCommand::User(UserCommand::Create { user, .. }) => user.password_file.is_some(),
+        AmqpCommand::Definitions(
+            DefinitionsCommand::Export { file } | DefinitionsCommand::Import { file },
+        ) => file.is_some(),
+        _ => false,
+    }
+}
+
+/// Returns the name and virtual host of the queue that owns each topic, by topic name. It is empty if the broker
+/// or the user has no access to AMQP queues.
+pub(crate) fn queues_by_topic(connection: &mut Connection) -> BTreeMap<String, Value> {
+    let target = Target::new(&["queues"], "the queues")
+        .with("disable_stats", "true")
+        .with("columns", "name,vhost,topic,arguments.x-source");
+    let queues = Api::new(connection, None).and_then(|mut api| api.get(&target)).unwrap_or_default();
+    let owners = show::items(&queues).iter().filter(|queue| queue["arguments"].is_null());
+    let entry = |queue: &Value| {
+        Some((queue["topic"].as_str()?.to_owned(), json!({ "name": queue["name"], "vhost": queue["vhost"] })))
+    };
+    owners.filter_map(entry).collect()
+}
+
+fn close_connections(api: &mut Api<'_>, name: &str, user: Option<&str>, reason: &str) -> Result {
+    let target = match user {
+        None => api.object(&CONNECTION, name)?,
+        Some(user) => {
+            let target =
+                Target::new(&["connections", "username", user], &format!("the connections of '{user}'"));
+            if show::items(&api.get(&target)?).is_empty() {
+                return output::print_message(&format!("user '{user}' has no connections"));
+            }
+            target
+        }
+    };
+    let target = target.with("reason", reason);
+    api.delete("close", &target)?;
+    output::print_message(&format!("closed {target}"))
+}
+
+fn policy(api: &mut Api<'_>, command: &PolicyCommand) -> Result {
+    match command {
+        PolicyCommand::List(list) => show::list(api, &POLICY, list),
+        PolicyCommand::Set { name, pattern, definition, apply_to, priority } => {
+            let policy = json!({
+                "pattern": pattern, "definition": table(definition), "apply-to": apply_to, "priority": priority,
+            });
+            let target = api.object(&POLICY, name)?;
+            let verb = if api.put("set", &target, &policy)? { "created" } else { "replaced" };
+            output::print_message(&format!("{verb} {target}"))
+        }
+        PolicyCommand::Delete(policy) => remove(api, &api.object(&POLICY, &policy.name)?, policy.yes, ""),
+    }
+}
+
+/// Deletes an object after confirmation. `loss` continues the question, and names what else is deleted.
+fn remove(api: &mut Api<'_>, target: &Target, yes: bool, loss: &str) -> Result {
+    output::confirm(yes, &format!("Delete {target}{loss}?"))?;
+    api.delete("delete", target)?;
+    output::print_message(&format!("deleted {target}"))
+}
+
+/// Returns the JSON form of a field table.
+fn table(arguments: &[Argument]) -> Value {
+    arguments.iter().cloned().collect()
+}

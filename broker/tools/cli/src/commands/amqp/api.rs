@@ -1,0 +1,229 @@
+//! A client of the management API, on top of the Kafka API `Management`. It turns failures into errors that say
+//! what to do.
+
+use std::fmt;
+
+use broker_client::connection::Connection;
+use broker_client::error::CliError;
+use broker_client::output::sanitize;
+use bytes::Bytes;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use serde_json::Value;
+use wire::kafka::management::{ManagementRequest, ManagementResponse};
+
+use super::Result;
+use super::kinds::{EXCHANGE, Kind, Scope};
+
+/// The name that stands for the default exchange, whose real name is empty.
+pub(super) const DEFAULT_EXCHANGE: &str = "amq.default";
+
+/// The advice for a failure whose reason contains the given text.
+const ADVICE: [(&str, &str); 9] = [
+    ("Not management user", "an administrator can allow it with `corelane amqp user tags USER management`"),
+    ("Not policymaker user", "this requires the tag policymaker; see `corelane amqp user tags`"),
+    ("Not administrator user", "this requires the tag administrator; see `corelane amqp user tags`"),
+    ("Not monitor user", "this requires the tag monitoring; see `corelane amqp user tags`"),
+    ("to access virtual host", "an administrator can allow it with `corelane amqp permission set`"),
+    ("for user '", "an administrator can allow it with `corelane amqp permission set`"),
+    ("inequivalent arg", "declare it with its current settings, or delete it first"),
+    ("not a valid message-ttl", "expected a number of milliseconds"),
+    ("vhost_or_user_not_found", "see `corelane amqp user list` and `corelane amqp vhost list`"),
+];
+
+/// A connection, with the virtual host that the command line selects.
+pub(crate) struct Api<'a> {
+    connection: &'a mut Connection,
+    /// The value of `--vhost`.
+    pub(super) selected_vhost: Option<&'a str>,
+}
+
+/// The resource that a request addresses. It is displayed as a phrase such as `queue 'orders'`.
+#[derive(Clone)]
+pub(crate) struct Target {
+    path: String,
+    query: String,
+    description: String,
+    /// The command that lists the objects of this kind.
+    noun: Option<&'static str>,
+    /// Whether it is an object that belongs to no virtual host.
+    is_global: bool,
+}
+
+impl Target {
+    /// Returns the resource with these path segments after `/api`.
+    pub(crate) fn new(segments: &[&str], description: &str) -> Self {
+        let description = sanitize(description);
+        Self { path: "/api".to_owned(), query: String::new(), description, noun: None, is_global: false }
+            .join(segments)
+    }
+
+    /// Appends segments to the path.
+    pub(crate) fn join(mut self, segments: &[&str]) -> Self {
+        for segment in segments {
+            self.path.push('/');
+            self.path.extend(utf8_percent_encode(segment, NON_ALPHANUMERIC));
+        }
+        self
+    }
+
+    /// Adds a query parameter.
+    pub(crate) fn with(mut self, name: &str, value: &str) -> Self {
+        self.query.extend([if self.query.is_empty() { "?" } else { "&" }, name, "="]);
+        self.query.extend(utf8_percent_encode(value, NON_ALPHANUMERIC));
+        self
+    }
+
+    /// Adds a query parameter with the value `true` if `is_set`.
+    pub(super) fn with_flag(self, name: &str, is_set: bool) -> Self {
+        if is_set { self.with(name, "true") } else { self }
+    }
+}
+
+impl fmt::Display for Target {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(&self.description)
+    }
+}
+
+impl<'a> Api<'a> {
+    /// Fails if the broker lacks the API, as Kafka does.
+    pub(crate) fn new(connection: &'a mut Connection, selected_vhost: Option<&'a str>) -> Result<Self> {
+        if selected_vhost == Some("") {
+            return Err(CliError::Usage(
+                "--vhost must not be empty; the default virtual host is /".to_owned(),
+            ));
+        }
+        if !connection.supports_extension::<ManagementRequest>()? {
+            return Err(CliError::Failed(format!(
+                "the broker at {} does not support AMQP; these commands need a current version of Corelane",
+                connection.address()
+            )));
+        }
+        Ok(Self { connection, selected_vhost })
+    }
+
+    /// Returns the virtual host of the objects that the command names.
+    pub(super) fn vhost(&self) -> &'a str {
+        self.selected_vhost.unwrap_or("/")
+    }
+
+    /// Returns the resource of one object.
+    pub(super) fn object(&self, kind: &Kind, name: &str) -> Result<Target> {
+        let name = if kind.noun == EXCHANGE.noun { exchange_name(name) } else { name };
+        if name.is_empty() {
+            return Err(CliError::Usage(format!("the {} name must not be empty", kind.noun)));
+        }
+        let (description, vhost) = (format!("{} '{name}'", kind.label), self.vhost());
+        let target = match kind.scope {
+            Scope::Cluster | Scope::Session => Target::new(&[kind.path, name], &description),
+            Scope::Vhost | Scope::Grant => {
+                Target::new(&[kind.path, vhost, name], &format!("{description} in vhost '{vhost}'"))
+            }
+        };
+        let is_global = matches!(kind.scope, Scope::Cluster | Scope::Session);
+        Ok(Target { noun: Some(kind.noun), is_global, ..target })
+    }
+
+    /// Returns the resource of all objects of a kind, in the selected virtual host or else in all.
+    pub(super) fn collection(&self, kind: &Kind) -> Target {
+        let description = &format!("the {}", kind.path);
+        match (kind.scope, self.selected_vhost) {
+            (Scope::Cluster, _) | (_, None) => Target::new(&[kind.path], description),
+            (Scope::Vhost, Some(vhost)) => Target::new(&[kind.path, vhost], description),
+            (Scope::Session | Scope::Grant, Some(vhost)) => {
+                Target::new(&["vhosts", vhost, kind.path], description)
+            }
+        }
+    }
+
+    pub(crate) fn get(&mut self, target: &Target) -> Result<Value> {
+        parse(&self.send("GET", "read", target, Bytes::new())?.body)
+    }
+
+    pub(super) fn exists(&mut self, target: &Target) -> Result<bool> {
+        let response =
+            self.exchange("GET", &target.clone().with_flag("disable_stats", true), Bytes::new())?;
+        if response.status == 404 { Ok(false) } else { self.check("read", target, response).map(|_| true) }
+    }
+
+    /// Stores an object, and returns whether it is new.
+    pub(crate) fn put(&mut self, action: &str, target: &Target, body: &Value) -> Result<bool> {
+        Ok(self.send("PUT", action, target, body.to_string().into())?.status == 201)
+    }
+
+    pub(super) fn post(&mut self, action: &str, target: &Target, body: &Value) -> Result<Value> {
+        parse(&self.send("POST", action, target, body.to_string().into())?.body)
+    }
+
+    pub(crate) fn delete(&mut self, action: &str, target: &Target) -> Result {
+        self.send("DELETE", action, target, Bytes::new()).map(drop)
+    }
+
+    /// Sends a request that must succeed. `action` is the verb for the error message, such as `declare`.
+    pub(super) fn send(
+        &mut self,
+        method: &str,
+        action: &str,
+        target: &Target,
+        body: Bytes,
+    ) -> Result<ManagementResponse> {
+        let response = self.exchange(method, target, body)?;
+        self.check(action, target, response)
+    }
+
+    fn exchange(&mut self, method: &str, target: &Target, body: Bytes) -> Result<ManagementResponse> {
+        let path = format!("{}{}", target.path, target.query);
+        self.connection.call(&ManagementRequest { method: method.into(), path: path.as_str().into(), body })
+    }
+
+    fn check(
+        &mut self,
+        action: &str,
+        target: &Target,
+        response: ManagementResponse,
+    ) -> Result<ManagementResponse> {
+        let context = format!("cannot {action} {target}");
+        if response.status < 300 {
+            return CliError::check(|| context, response.error_code, None).map(|()| response);
+        }
+        let failure = parse(&response.body)?;
+        // As in RabbitMQ, the reason for an invalid policy has several lines.
+        let reason = failure["reason"].as_str().unwrap_or("unknown reason");
+        let reason = sanitize(&reason.trim_end().replace("\n\n", ": ").replace('\n', "; "));
+        if response.status == 404
+            && let Some(message) = self.explain_not_found(target, &reason)?
+        {
+            return Err(CliError::Failed(message));
+        }
+        let advice = ADVICE.iter().find(|(text, _)| reason.contains(text));
+        let advice = advice.map(|(_, advice)| format!("; {advice}")).unwrap_or_default();
+        let error = if response.status == 401 { CliError::AccessDenied } else { CliError::Failed };
+        Err(error(format!("{context}: {reason}{advice}")))
+    }
+
+    /// Names the missing object, unless the reason names another one. The API reports a missing virtual host in the same
+    /// way as a missing object in it.
+    fn explain_not_found(&mut self, target: &Target, reason: &str) -> Result<Option<String>> {
+        let probe = self.object(&EXCHANGE, DEFAULT_EXCHANGE)?.with_flag("disable_stats", true);
+        if !target.is_global && self.exchange("GET", &probe, Bytes::new())?.status == 404 {
+            let vhost = sanitize(self.vhost());
+            return Ok(Some(format!("vhost '{vhost}' does not exist; see `corelane amqp vhost list`")));
+        }
+        let noun =
+            target.noun.filter(|noun| !reason.contains('\'') || reason.starts_with(&format!("no {noun} ")));
+        Ok(noun.map(|noun| format!("{target} does not exist; see `corelane amqp {noun} list`")))
+    }
+}
+
+/// Returns the name of an exchange in paths and in the output.
+pub(super) fn exchange_name(name: &str) -> &str {
+    if name.is_empty() { DEFAULT_EXCHANGE } else { name }
+}
+
+/// Parses the body of a response. An empty body is `null`.
+pub(super) fn parse(body: &[u8]) -> Result<Value> {
+    if body.is_empty() {
+        return Ok(Value::Null);
+    }
+    serde_json::from_slice(body).map_err(|error| CliError::Protocol(error.to_string()))
+}

@@ -1,0 +1,137 @@
+//! Publishes, peeks at and gets messages.
+
+use std::io::{IsTerminal as _, Read as _, stdin};
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use broker_client::error::CliError;
+use broker_client::output::{self, note, pluralize};
+use serde_json::{Value, json};
+
+use super::api::{Api, exchange_name};
+use super::kinds::{EXCHANGE, QUEUE};
+use super::{Result, show, table};
+use crate::args::amqp::entities::{PublishArgs, ReadArgs};
+
+/// The size of the largest body whose Base64 form fits into a management request, which is limited to 16 MiB.
+const BODY_BYTES_MAX: usize = 11 << 20;
+const PERSISTENT: u8 = 2;
+
+pub(super) fn publish(api: &mut Api<'_>, args: &PublishArgs) -> Result {
+    let exchange = api.object(&EXCHANGE, args.exchange.as_deref().unwrap_or_default())?.join(&["publish"]);
+    let queue = args.queue.as_deref().map(|name| api.object(&QUEUE, name)).transpose()?;
+    let mut properties = table(&args.properties);
+    if properties["delivery_mode"].is_null() {
+        properties["delivery_mode"] = PERSISTENT.into();
+    }
+    if !args.headers.is_empty() {
+        properties["headers"] = table(&args.headers);
+    }
+    let (key, body) = (args.queue.as_ref().unwrap_or(&args.key), read_body(args)?);
+    let message = json!({
+        "routing_key": key, "properties": properties,
+        "payload": BASE64_STANDARD.encode(&body), "payload_encoding": "base64",
+    });
+    if api.post("publish to", &exchange, &message)?["routed"] == true {
+        let destination = queue.as_ref().unwrap_or(&exchange);
+        return output::print_message(&format!("published {} to {destination}", bytes(body.len())));
+    }
+    Err(CliError::Failed(match queue {
+        Some(queue) => format!("{queue} does not exist; see `corelane amqp queue list`"),
+        None => format!(
+            "the message was dropped, because {exchange} routes it to no queue with the key '{key}'; see \
+             `corelane amqp binding list`"
+        ),
+    }))
+}
+
+pub(super) fn peek(api: &mut Api<'_>, args: &ReadArgs, truncate_bytes: Option<u64>) -> Result {
+    let target = api.object(&QUEUE, &args.name)?.join(&["peek"]).with("count", &args.count.to_string());
+    let truncate = truncate_bytes.map(|bytes| bytes.to_string()).unwrap_or_default();
+    print(&api.get(&target.with("truncate", &truncate))?, args)
+}
+
+/// Takes messages, and settles them as the management API's `ackmode` says.
+pub(super) fn get(api: &mut Api<'_>, args: &ReadArgs, ackmode: &str) -> Result {
+    let target = api.object(&QUEUE, &args.name)?.join(&["get"]);
+    let request = json!({ "count": args.count, "ackmode": ackmode, "encoding": "auto" });
+    print(&api.post("get messages from", &target, &request)?, args)
+}
+
+fn read_body(args: &PublishArgs) -> Result<Vec<u8>> {
+    let mut body = args.body.clone().unwrap_or_default().into_bytes();
+    if args.body.is_none() {
+        if stdin().is_terminal() {
+            note("type the message body, and end it with Ctrl-D");
+        }
+        stdin().take(2 * BODY_BYTES_MAX as u64).read_to_end(&mut body)?;
+    }
+    if args.base64 {
+        body.retain(|byte| !byte.is_ascii_whitespace());
+        let decoded = BASE64_STANDARD.decode(&body);
+        body = decoded.map_err(|_| CliError::Usage("the body is not valid Base64".to_owned()))?;
+    }
+    if body.len() > BODY_BYTES_MAX {
+        return Err(CliError::Usage(format!(
+            "the body is larger than {} MiB; publish it with an AMQP client",
+            BODY_BYTES_MAX >> 20
+        )));
+    }
+    Ok(body)
+}
+
+/// Prints messages, in JSON as the management API describes them, with one per line.
+fn print(messages: &Value, args: &ReadArgs) -> Result {
+    let messages = show::items(messages);
+    if messages.is_empty() && !output::is_json() {
+        note("the queue has no ready messages");
+    }
+    for (index, message) in messages.iter().enumerate() {
+        if args.raw && !output::is_json() {
+            let mut body = decode_payload(message)?;
+            body.extend((args.count > 1).then_some(b'\n'));
+            output::write(&body)?;
+        } else {
+            output::print(message, |message| {
+                format!("{}{}", if index == 0 { "" } else { "\n" }, render(message))
+            })?;
+        }
+    }
+    Ok(())
+}
+
+fn decode_payload(message: &Value) -> Result<Vec<u8>> {
+    let payload = message["payload"].as_str().unwrap_or_default();
+    if message["payload_encoding"] != "base64" {
+        return Ok(payload.into());
+    }
+    BASE64_STANDARD.decode(payload).map_err(|error| CliError::Protocol(error.to_string()))
+}
+
+/// Renders the envelope and the properties of a message, followed by its body.
+fn render(message: &Value) -> String {
+    let mut fields = message["properties"].as_object().cloned().unwrap_or_default();
+    let properties: Vec<String> = fields.keys().cloned().collect();
+    let size = message["payload_bytes"].as_u64().unwrap_or_default() as usize;
+    let shown = decode_payload(message).map_or(size, |payload| payload.len());
+    let summary = [
+        Some(bytes(size)),
+        (shown < size).then(|| format!("truncated to {shown}")),
+        (message["payload_encoding"] == "base64").then(|| "in Base64".to_owned()),
+    ];
+    let envelope = [
+        ("exchange", exchange_name(message["exchange"].as_str().unwrap_or_default()).into()),
+        ("routing_key", message["routing_key"].clone()),
+        ("redelivered", message["redelivered"].clone()),
+        ("body", summary.into_iter().flatten().collect::<Vec<_>>().join(", ").into()),
+    ];
+    fields.extend(envelope.map(|(key, value)| (key.to_owned(), value)));
+    let keys = ["exchange", "routing_key", "redelivered"].into_iter();
+    let keys: Vec<&str> = keys.chain(properties.iter().map(String::as_str)).chain(["body"]).collect();
+    let lines = message["payload"].as_str().unwrap_or_default().lines();
+    let body: String = lines.map(|line| output::sanitize(&line.replace('\t', "    ")) + "\n").collect();
+    output::fields(&fields.into(), &keys) + &body
+}
+
+fn bytes(count: usize) -> String {
+    pluralize(count, "byte")
+}

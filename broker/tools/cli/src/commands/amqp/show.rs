@@ -1,0 +1,170 @@
+//! Prints listings, descriptions and the status, with the fields that [`super::kinds`] defines.
+
+use broker_client::error::CliError;
+use broker_client::output::{self, note};
+use serde_json::{Value, json};
+
+use super::Result;
+use super::api::{Api, Target, exchange_name};
+use super::kinds::{BINDING, CONSUMER, EXCHANGE, Field, Kind, OVERVIEW, QUEUE};
+use crate::args::amqp::ListArgs;
+
+/// The number of bindings that a description shows in each direction.
+const DESCRIBED_BINDINGS_MAX: u16 = 100;
+
+/// Some rows of a listing.
+struct Page {
+    rows: Vec<Value>,
+    /// The number of rows that match the filter, on all pages.
+    matching: u64,
+    pages: u64,
+}
+
+pub(super) fn status(api: &mut Api<'_>) -> Result {
+    let overview = api.get(&Target::new(&["overview"], "the AMQP status"))?;
+    let mut status = row(OVERVIEW, &overview);
+    let listener = |it: &Value| {
+        let address = format!("{}:{}", it["ip_address"].as_str().unwrap_or_default(), it["port"]);
+        json!({ "node": it["node"], "protocol": it["protocol"], "address": address, "tls": it["tls"] })
+    };
+    let serves =
+        |it: &Value, protocol: &str| it["protocol"].as_str().is_some_and(|name| name.starts_with(protocol));
+    let listeners = items(&overview["listeners"]);
+    status["listeners"] = listeners.iter().filter(|it| !serves(it, "kafka")).map(listener).collect();
+    // The API hides the listeners from other users, so an empty list would not show that there are none.
+    let tags = api.get(&Target::new(&["whoami"], "the user's tags"))?["tags"].take();
+    let sees_listeners = items(&tags).iter().any(|tag| tag == "administrator" || tag == "monitoring");
+    status["enabled"] =
+        sees_listeners.then(|| listeners.iter().any(|it| serves(it, "amqp") || serves(it, "stomp"))).into();
+    output::print(&status, |status| {
+        let listeners = output::table(&status["listeners"], &["node", "protocol", "address", "tls"]);
+        output::sections([output::fields(status, &keys(OVERVIEW)), listeners])
+    })?;
+    if status["enabled"] == false && !output::is_json() {
+        note("no node has an AMQP listener; start the broker with --enable amqp");
+    }
+    Ok(())
+}
+
+/// Prints the objects of a kind.
+pub(super) fn list(api: &mut Api<'_>, kind: &Kind, args: &ListArgs) -> Result {
+    list_at(api, kind, api.collection(kind), args)
+}
+
+/// Prints the objects of a kind that `target` selects.
+pub(super) fn list_at(api: &mut Api<'_>, kind: &Kind, target: Target, args: &ListArgs) -> Result {
+    let Page { rows, matching, pages } = fetch(api, kind, target, args)?;
+    if args.page.is_some() && output::is_json() {
+        let page = json!({ "rows": rows, "matching": matching, "page": args.page, "pages": pages });
+        return output::print(&page, |_| String::new());
+    }
+    let shown = rows.len();
+    output::list(rows, &keys(kind.columns))?;
+    if (shown as u64) < matching && !output::is_json() {
+        note(&format!("showing {shown} of {matching} {}; select others with --page", kind.path));
+    }
+    Ok(())
+}
+
+pub(super) fn describe_queue(api: &mut Api<'_>, name: &str) -> Result {
+    let target = api.object(&QUEUE, name)?;
+    let queue = api.get(&target)?;
+    let mut description = row(QUEUE.fields(), &queue);
+    add_bindings(api, &mut description, "bindings", target.join(&["bindings"]))?;
+    description["consumer_details"] =
+        items(&queue["consumer_details"]).iter().map(|it| row(CONSUMER.fields(), it)).collect();
+    output::print(&description, |it| {
+        let consumers = output::table(&it["consumer_details"], &keys(&CONSUMER.columns[2..]));
+        output::sections([
+            output::fields(it, &keys(QUEUE.fields())),
+            bindings_table(it, "bindings"),
+            consumers,
+        ])
+    })
+}
+
+pub(super) fn describe_exchange(api: &mut Api<'_>, name: &str) -> Result {
+    let target = api.object(&EXCHANGE, name)?;
+    let mut description = row(EXCHANGE.fields(), &api.get(&target)?);
+    for (key, role) in [("bindings", "source"), ("incoming_bindings", "destination")] {
+        add_bindings(api, &mut description, key, target.clone().join(&["bindings", role]))?;
+    }
+    output::print(&description, |it| {
+        let fields = output::fields(it, &keys(EXCHANGE.fields()));
+        output::sections([fields, bindings_table(it, "bindings"), bindings_table(it, "incoming_bindings")])
+    })
+}
+
+/// Returns the elements of an array, or none for any other value.
+pub(super) fn items(array: &Value) -> &[Value] {
+    array.as_array().map_or(&[], Vec::as_slice)
+}
+
+/// Adds the first bindings at `target` as `key`, and the number of those omitted as `KEY_omitted`.
+fn add_bindings(api: &mut Api<'_>, description: &mut Value, key: &str, target: Target) -> Result {
+    let first = ListArgs { count: Some(DESCRIBED_BINDINGS_MAX), ..ListArgs::default() };
+    let page = fetch(api, &BINDING, target, &first)?;
+    description[format!("{key}_omitted")] = page.matching.saturating_sub(page.rows.len() as u64).into();
+    description[key] = page.rows.into();
+    Ok(())
+}
+
+fn bindings_table(description: &Value, key: &str) -> String {
+    let table = output::table(&description[key], &keys(&BINDING.columns[1..]));
+    match description[format!("{key}_omitted")].as_u64() {
+        Some(omitted @ 1..) => format!("{table}and {omitted} more; see `corelane amqp binding list`\n"),
+        _ => table,
+    }
+}
+
+fn fetch(api: &mut Api<'_>, kind: &Kind, target: Target, args: &ListArgs) -> Result<Page> {
+    let first = args.sort.as_deref().map(|column| sort_field(kind, column)).transpose()?;
+    let mut target = target
+        .with("columns", &paths(kind.fields()))
+        .with("sort", &paths(first.into_iter().chain(&kind.columns[..kind.key_columns])))
+        .with_flag("sort_reverse", args.reverse)
+        .with("contains", args.text.as_deref().unwrap_or_default());
+    if args.page.is_some() || args.count.is_some() {
+        let size = args.count.map(|count| count.to_string()).unwrap_or_default();
+        target = target.with("page", &args.page.unwrap_or(1).to_string()).with("page_size", &size);
+    }
+    let response = api.get(&target)?;
+    let objects = items(response.get("items").unwrap_or(&response));
+    Ok(Page {
+        rows: objects.iter().map(|object| row(kind.fields(), object)).collect(),
+        matching: response["filtered_count"].as_u64().unwrap_or(objects.len() as u64),
+        pages: response["page_count"].as_u64().unwrap_or(1),
+    })
+}
+
+/// Finds a field by its JSON key or its heading.
+fn sort_field(kind: &Kind, column: &str) -> Result<&'static Field> {
+    let is_named = |key: &str| key == column || output::heading(key).eq_ignore_ascii_case(column);
+    kind.fields().find(|(key, _)| is_named(key)).ok_or_else(|| {
+        let expected = keys(kind.columns).join(", ");
+        CliError::Usage(format!("invalid value '{column}' for --sort: expected one of {expected}"))
+    })
+}
+
+/// Converts an object of the management API to the flat object that the commands print.
+fn row<'a>(fields: impl IntoIterator<Item = &'a Field>, object: &Value) -> Value {
+    let member = |&(key, path): &Field| {
+        let value = match path.split('.').fold(object, |parent, name| &parent[name]) {
+            Value::String(name) if key == "exchange" => exchange_name(name).into(),
+            Value::Number(rate) if key.ends_with("_byte_rate") => {
+                rate.as_f64().map(|rate| rate as i64).into()
+            }
+            other => other.clone(),
+        };
+        (key, value)
+    };
+    fields.into_iter().map(member).collect()
+}
+
+fn keys<'a>(fields: impl IntoIterator<Item = &'a Field>) -> Vec<&'static str> {
+    fields.into_iter().map(|(key, _)| *key).collect()
+}
+
+fn paths<'a>(fields: impl IntoIterator<Item = &'a Field>) -> String {
+    fields.into_iter().map(|(_, path)| *path).collect::<Vec<_>>().join(",")
+}

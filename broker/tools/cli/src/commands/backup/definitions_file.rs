@@ -1,0 +1,77 @@
+//! `corelane backup export` and `import`. The file has one definition per line, so that it can be compared and edited.
+
+use std::fs::OpenOptions;
+use std::io::Write as _;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::Path;
+
+use broker_client::client_settings;
+use broker_client::connection::Connection;
+use broker_client::error::CliError;
+use broker_client::output::{self, pluralize};
+use serde_json::{Value, json};
+
+use crate::operation;
+
+/// The member that identifies the file, and holds the version of its format.
+const FORMAT_KEY: &str = "corelane_definitions";
+const FORMAT: u32 = 1;
+/// The number of definitions in one request.
+const PAGE_DEFINITIONS: usize = 100;
+
+pub(crate) fn export(path: Option<&Path>) -> Result<(), CliError> {
+    let reply = operation::call("backup/export", &json!({}), "export the definitions")?;
+    let lines: Vec<_> = reply.as_array().into_iter().flatten().filter_map(Value::as_str).collect();
+    let text = format!("{{\"{FORMAT_KEY}\":{FORMAT},\"definitions\":[\n{}\n]}}\n", lines.join(",\n"));
+    let Some(path) = path.filter(|path| *path != Path::new("-")) else {
+        return output::write(text.as_bytes());
+    };
+    let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path);
+    file.and_then(|mut file| file.write_all(text.as_bytes())).map_err(CliError::for_file(path))?;
+    output::print_message(&format!("exported {} definitions to {}", lines.len(), path.display()))
+}
+
+pub(crate) fn import(path: &Path) -> Result<(), CliError> {
+    let text = if path == Path::new("-") {
+        std::io::read_to_string(std::io::stdin())
+    } else {
+        std::fs::read_to_string(path)
+    };
+    let file: Value = serde_json::from_str(&text.map_err(CliError::for_file(path))?)
+        .map_err(|error| CliError::Usage(format!("{} is not JSON: {error}", path.display())))?;
+    let definitions = file["definitions"].as_array().filter(|_| file[FORMAT_KEY] == FORMAT).ok_or_else(|| {
+        CliError::Usage(format!(
+            "{} is not in the format of `corelane backup export`; for RabbitMQ's definitions, use `corelane amqp definitions import`",
+            path.display()
+        ))
+    })?;
+    let mut connection = Connection::open(client_settings::server())?;
+    let (mut created, mut existing, mut rejected) = (0, 0, Vec::new());
+    // The first pass keeps a malformed file from being imported in part.
+    for parse_only in [true, false] {
+        for page in definitions.chunks(PAGE_DEFINITIONS) {
+            let body = json!({ "definitions": page, "parse_only": parse_only });
+            let reply =
+                operation::call_on(&mut connection, "backup/import", &body, "import the definitions")?;
+            created += reply["created"].as_u64().unwrap_or(0);
+            existing += reply["existing"].as_u64().unwrap_or(0);
+            rejected.extend(
+                reply["rejected"]
+                    .as_array()
+                    .into_iter()
+                    .flatten()
+                    .filter_map(Value::as_str)
+                    .map(output::sanitize),
+            );
+        }
+    }
+    output::print(&json!({ "created": created, "existing": existing, "rejected": rejected }), |_| {
+        let (created, verb) =
+            (pluralize(created as usize, "definition"), if existing == 1 { "was" } else { "were" });
+        format!("created {created}; {existing} already existed and {verb} not changed\n")
+    })?;
+    if rejected.is_empty() {
+        return Ok(());
+    }
+    Err(CliError::Failed(format!("these definitions were rejected:\n{}", rejected.join("\n"))))
+}

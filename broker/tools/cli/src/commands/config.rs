@@ -1,0 +1,121 @@
+//! `corelane config`: shows and changes broker, topic and group settings (KIP-226, KIP-339).
+
+use broker_client::args::ConfigTarget;
+use broker_client::cluster::Cluster;
+use broker_client::configs::{connection_for, describe, resource};
+use broker_client::error::CliError;
+use broker_client::output;
+use broker_client::units::convert_unit;
+use broker_config::definition::{Check, Kind};
+use broker_config::{group_config, topic_config};
+use serde_json::{Value, json};
+use wire::kafka::describe_configs::DescribeConfigsResourceResult as Setting;
+use wire::kafka::incremental_alter_configs::{
+    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
+};
+
+use super::topic::SOURCE_TOPIC;
+use crate::args::settings::ConfigCommand;
+
+const SOURCE_DEFAULT: i8 = 5;
+const SET: i8 = 0;
+const DELETE: i8 = 1;
+
+pub(crate) fn run(command: &ConfigCommand) -> Result<(), CliError> {
+    match command {
+        ConfigCommand::Set { pairs, of } => alter(of, pairs, &[]),
+        ConfigCommand::Unset { keys, of } => alter(of, &[], keys),
+        ConfigCommand::Get { keys, all, of } => {
+            let mut settings = describe(&mut Cluster::connect_default()?, of)?;
+            if let Some(key) = keys.iter().find(|key| settings.iter().all(|setting| *setting.name != ***key))
+            {
+                return Err(CliError::Usage(format!(
+                    "unknown setting {key}; use --all to list all settings"
+                )));
+            }
+            settings.retain(|setting| {
+                if keys.is_empty() {
+                    *all || setting.config_source != SOURCE_DEFAULT
+                } else {
+                    keys.iter().any(|key| *setting.name == **key)
+                }
+            });
+            output::list(settings.iter().map(row).collect(), &["setting", "value", "from", "changeable"])
+        }
+    }
+}
+
+pub(crate) fn row(setting: &Setting) -> Value {
+    let from = match setting.config_source {
+        SOURCE_TOPIC => "topic",
+        2 => "broker",
+        3 => "cluster",
+        4 => "start",
+        SOURCE_DEFAULT => "default",
+        8 => "group",
+        _ => "unknown",
+    };
+    let definition = topic_config::find(&setting.name)
+        .or_else(|| group_config::find(&setting.name))
+        .or_else(|| broker_config::find(&setting.name));
+    let choices = definition.and_then(|definition| match (definition.kind, definition.check) {
+        (Kind::Boolean, _) => Some(&["true", "false"][..]),
+        (_, Check::OneOf(words)) => Some(words),
+        _ => None,
+    });
+    json!({
+        "setting": &*setting.name,
+        "value": setting.value.as_deref(),
+        "from": from,
+        "changeable": !setting.read_only,
+        "sensitive": setting.is_sensitive,
+        "choices": choices,
+        "description": setting.documentation.as_deref(),
+    })
+}
+
+/// Sets and unsets settings in one atomic request.
+pub(crate) fn alter(target: &ConfigTarget, pairs: &[String], unset: &[String]) -> Result<(), CliError> {
+    let set = pairs.iter().map(|text| {
+        parse_key_value(text).map(|(key, value)| AlterableConfig {
+            name: key.into(),
+            config_operation: SET,
+            value: Some(value.into()),
+        })
+    });
+    let unset = unset
+        .iter()
+        .map(|key| Ok(AlterableConfig { name: key.as_str().into(), config_operation: DELETE, value: None }));
+    let configs: Vec<_> = set.chain(unset).collect::<Result<_, _>>()?;
+    let keys = configs.iter().map(|config| &*config.name).collect::<Vec<_>>().join(", ");
+    let (resource_type, name, label) = resource(target);
+    if let Some(stem) = configs.iter().find_map(|config| config.name.strip_suffix(".hours")) {
+        return Err(CliError::Usage(format!(
+            "{stem}.hours cannot be changed dynamically; set {stem}.ms instead, which takes precedence"
+        )));
+    }
+    let resources = vec![AlterConfigsResource { resource_type, resource_name: name.into(), configs }];
+    let request = IncrementalAlterConfigsRequest { resources, validate_only: false };
+    let result = CliError::single_result(
+        connection_for(&mut Cluster::connect_default()?, target.broker)?.call(&request)?.responses,
+    )?;
+    CliError::check(
+        || format!("cannot change the settings of {label}"),
+        result.error_code,
+        result.error_message.as_deref(),
+    )?;
+    output::print_message(&format!("updated {keys} for {label}"))
+}
+
+/// Splits a `key=value` argument. If the key ends in `.ms` or `.bytes`, the value may have a unit, as in `7d` or
+/// `10GiB`, and is converted to a plain number. So is each element of a list such as `1s,5m`.
+pub(crate) fn parse_key_value(text: &str) -> Result<(&str, String), CliError> {
+    let invalid =
+        || CliError::Usage(format!("{text}: expected key=value, for example retention.ms=86400000"));
+    let (key, value) = text.split_once('=').ok_or_else(invalid)?;
+    let numbers = value.split(',').map(|element| convert_unit(key, element).map(|number| number.to_string()));
+    Ok((
+        key,
+        numbers.collect::<Option<Vec<_>>>().map_or_else(|| value.to_owned(), |numbers| numbers.join(",")),
+    ))
+}

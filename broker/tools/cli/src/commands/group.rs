@@ -1,0 +1,308 @@
+//! `corelane group`: lists, describes, resets and deletes groups of the classic and the consumer protocol,
+//! streams groups and share groups.
+//!
+//! Lag is the number of offsets from the committed offset, or from the log start offset if that is higher, to
+//! the high watermark. Hidden records that directly follow the committed offset do not count.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use broker_client::cluster::{Cluster, IfMissing};
+use broker_client::connection::Connection;
+use broker_client::consumer_group::{
+    Group, VERSION_WITH_NAMES, committed_offsets, coordinator, describe_groups, find,
+};
+use broker_client::error::CliError;
+use broker_client::offsets::{Bounds, Offsets, TOPICS_PER_REQUEST};
+use broker_client::output::{self, note, pluralize};
+use broker_client::position::{Position, Target};
+use broker_client::progress;
+use broker_client::retry::with_retries;
+use broker_client::share_group::{self, GROUP_TYPE, ShareGroup};
+use serde_json::{Value, json};
+use wire::kafka::delete_groups::DeleteGroupsRequest;
+use wire::kafka::list_groups::{ListGroupsRequest, ListedGroup};
+use wire::kafka::offset_commit::{
+    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
+use wire::kafka::{ErrorCode, Str};
+
+use super::queue;
+use crate::args::groups::{GroupCommand, ResetArgs};
+
+const GROUPS_PER_REQUEST: usize = 50;
+const OFFSETS_PER_REQUEST: usize = 1_000;
+
+/// How far a consumer group has read one partition.
+pub(crate) struct GroupPosition {
+    pub(crate) group: Str,
+    pub(crate) topic: Str,
+    /// The committed offset, or `None` if the partition is assigned but has none yet.
+    pub(crate) committed: Option<i64>,
+}
+
+pub(crate) fn run(command: &GroupCommand) -> Result<(), CliError> {
+    let mut cluster = Cluster::connect_default()?;
+    match command {
+        GroupCommand::List => list(&mut cluster),
+        GroupCommand::Describe { group } => describe(&mut cluster, group),
+        GroupCommand::Reset(args) => reset(&mut cluster, args),
+        GroupCommand::Delete { groups, yes } => {
+            output::confirm(*yes, &format!("Delete {} and all committed offsets?", groups.join(", ")))?;
+            groups.iter().try_for_each(|group| delete(&mut cluster, group))
+        }
+    }
+}
+
+/// Prints the groups of all brokers that respond, then returns the first broker error.
+fn list(cluster: &mut Cluster) -> Result<(), CliError> {
+    let (found, outcome) = describe_all(cluster, |coordinator, listed| {
+        let ids = |is_shared: bool| {
+            let groups =
+                listed.iter().filter(|group| group.group_type.eq_ignore_ascii_case(GROUP_TYPE) == is_shared);
+            groups.map(|group| group.group_id.clone()).collect::<Vec<_>>()
+        };
+        Ok(vec![(describe_groups(coordinator, &ids(false))?, ShareGroup::fetch(coordinator, &ids(true))?)])
+    })?;
+    let (groups, shared): (Vec<_>, Vec<_>) = found.into_iter().unzip();
+    let mut groups: Vec<_> = groups.into_iter().flatten().collect();
+    let bounds = fetch_bounds(cluster, &mut groups)?;
+    let mut rows: Vec<_> = groups.iter().map(|group| group.summary(&bounds)).collect();
+    rows.extend(shared.iter().flatten().map(ShareGroup::summary));
+    rows.sort_by(|a, b| a["group"].as_str().cmp(&b["group"].as_str()));
+    output::list(rows, &["group", "state", "protocol", "members", "lag", "topics"]).and(outcome)
+}
+
+/// Lists the groups of each broker and passes them to `describe` in chunks. Returns the results of the brokers
+/// that respond, and the first error of the others.
+pub(crate) fn describe_all<T>(
+    cluster: &mut Cluster,
+    describe: impl Fn(&mut Connection, &[ListedGroup]) -> Result<Vec<T>, CliError>,
+) -> Result<(Vec<T>, Result<(), CliError>), CliError> {
+    let (mut groups, mut outcome) = (Vec::new(), Ok(()));
+    for broker in cluster.brokers()? {
+        progress::set_status(format!("listing groups on broker {broker}"));
+        let found = with_retries(|| {
+            let connection = cluster.connection_to(broker)?;
+            let listed = connection.call(&ListGroupsRequest::default())?;
+            CliError::check(
+                || format!("cannot list the groups of broker {broker}"),
+                listed.error_code,
+                None,
+            )?;
+            let chunks = listed.groups.chunks(GROUPS_PER_REQUEST);
+            chunks.map(|listed| describe(connection, listed)).collect::<Result<Vec<_>, _>>()
+        });
+        outcome = outcome.and(found.map(|found| groups.extend(found.into_iter().flatten())));
+    }
+    Ok((groups, outcome))
+}
+
+/// Returns the positions of all consumer groups in partition `index` of the topics that satisfy `is_wanted`, and the first
+/// error of a broker that did not respond. Groups that the user may not describe are omitted.
+pub(crate) fn positions_in(
+    cluster: &mut Cluster,
+    index: i32,
+    is_wanted: impl Fn(&str) -> bool,
+) -> Result<(Vec<GroupPosition>, Result<(), CliError>), CliError> {
+    describe_all(cluster, |coordinator, listed| {
+        let listed = listed.iter().filter(|group| !group.group_type.eq_ignore_ascii_case(GROUP_TYPE));
+        let ids: Vec<_> = listed.map(|group| group.group_id.clone()).collect();
+        let mut positions = Vec::new();
+        for group in describe_groups(coordinator, &ids)? {
+            let assigned = group.members.iter().flat_map(|member| &member.reported_assignment);
+            let assigned = assigned.filter(|(_, indexes)| indexes.contains(&index)).map(|(topic, _)| topic);
+            let committed = group.committed.keys().filter(|key| key.1 == index).map(|(topic, _)| topic);
+            let topics: BTreeSet<&Str> = assigned.chain(committed).filter(|topic| is_wanted(topic)).collect();
+            positions.extend(topics.into_iter().map(|topic| GroupPosition {
+                group: group.id.clone(),
+                topic: topic.clone(),
+                committed: group.committed.get(&(topic.clone(), index)).copied(),
+            }));
+        }
+        Ok(positions)
+    })
+}
+
+/// Returns the JSON output of `corelane group describe` for a consumer group, if it exists.
+pub(crate) fn description(cluster: &mut Cluster, id: &str) -> Result<Option<Value>, CliError> {
+    let Some(mut group) = find(cluster, id)? else { return Ok(None) };
+    let bounds = fetch_bounds(cluster, std::slice::from_mut(&mut group))?;
+    Ok(Some(group.description(&bounds)))
+}
+
+/// Returns the [`description`] of each consumer group whose ID satisfies `is_wanted`, and the first error of a broker
+/// that did not respond.
+pub(crate) fn descriptions(
+    cluster: &mut Cluster,
+    is_wanted: impl Fn(&str) -> bool,
+) -> Result<(Vec<Value>, Result<(), CliError>), CliError> {
+    let (mut groups, outcome) = describe_all(cluster, |coordinator, listed| {
+        let ids: Vec<_> =
+            listed.iter().map(|group| group.group_id.clone()).filter(|id| is_wanted(id)).collect();
+        describe_groups(coordinator, &ids)
+    })?;
+    let bounds = fetch_bounds(cluster, &mut groups)?;
+    Ok((groups.iter().map(|group| group.description(&bounds)).collect(), outcome))
+}
+
+fn describe(cluster: &mut Cluster, id: &str) -> Result<(), CliError> {
+    let Some(mut group) = find(cluster, id)? else {
+        let group = ShareGroup::find(cluster, id)?.ok_or_else(|| not_found(id))?;
+        return queue::describe(cluster, &group);
+    };
+    let bounds = fetch_bounds(cluster, std::slice::from_mut(&mut group))?;
+    let description = group.description(&bounds);
+    let summary =
+        output::table(&json!([group.summary(&bounds)]), &["group", "state", "protocol", "members", "lag"]);
+    output::print(&description, |description| {
+        output::sections([
+            summary,
+            output::table(
+                &description["partitions"],
+                &["topic", "partition", "position", "end", "lag", "member"],
+            ),
+            output::table(
+                &description["members"],
+                &["member", "instance_id", "client_id", "host", "partitions"],
+            ),
+        ])
+    })
+}
+
+fn reset(cluster: &mut Cluster, args: &ResetArgs) -> Result<(), CliError> {
+    let (id, target) = (args.group.as_str(), &args.target);
+    let to =
+        Target::parse(target.to.as_deref().unwrap_or(if target.to_earliest { "beginning" } else { "end" }))?;
+    let shared = with_retries(|| {
+        let group = ShareGroup::find(cluster, id)?;
+        group.map(|group| Ok((group.members.len(), group.start_offsets()?))).transpose()
+    })?;
+    let apply = if shared.is_some() { share_group::set_start_offsets } else { commit };
+    let found = if shared.is_some() { shared } else { committed_offsets(cluster, id)? };
+    let (members, committed) = match found {
+        Some(found) => found,
+        None if args.topic.is_empty() => return Err(not_found(id)),
+        None => {
+            note(&format!("group {id} does not exist; resetting its offsets creates it"));
+            (0, Offsets::new())
+        }
+    };
+    let mut topics: BTreeSet<Str> = args.topic.iter().map(|name| name.as_str().into()).collect();
+    match &to {
+        _ if !topics.is_empty() => {}
+        Target::Explicit(offsets) => topics.extend(offsets.keys().map(|name| name.as_str().into())),
+        Target::Uniform(_) => topics.extend(committed.keys().map(|(topic, _)| topic.clone())),
+    }
+    if topics.is_empty() {
+        return Err(CliError::Usage(format!("group {id} has no committed offsets; specify a --topic")));
+    }
+    let mut new_offsets = Vec::new();
+    for name in topics {
+        let topic = cluster.topic(&name, IfMissing::Fail)?;
+        let mut positions = to.resolve(cluster, &topic, args.partition)?;
+        if let Some(shift) = target.shift_by {
+            // `positions` holds the end offsets. Partitions without a committed offset have nothing to shift.
+            let starts = Target::Uniform(Position::Beginning).resolve(cluster, &topic, args.partition)?;
+            positions.retain(|index, end| {
+                let shifted =
+                    committed.get(&(name.clone(), *index)).map(|offset| offset.saturating_add(shift));
+                shifted.map(|shifted| *end = shifted.max(starts[index]).min(*end)).is_some()
+            });
+        }
+        new_offsets.extend(positions.into_iter().map(|(index, offset)| ((name.clone(), index), offset)));
+    }
+    let rows = new_offsets.iter().map(|(partition, offset)| {
+        let position = committed.get(partition);
+        let change = position.map(|position| offset - position);
+        json!({ "topic": &*partition.0, "partition": partition.1, "position": position, "new_position": offset, "change": change })
+    });
+    output::list(rows.collect(), &["topic", "partition", "position", "new_position", "change"])?;
+    if members > 0 {
+        return Err(CliError::Failed(format!(
+            "group {id} is active with {}; stop its consumers first",
+            pluralize(members, "member")
+        )));
+    }
+    let subject = format!("{} of group {id}", pluralize(new_offsets.len(), "offset"));
+    if !output::should_apply(args.consent, &format!("Reset {subject}?"))? {
+        return Ok(());
+    }
+    new_offsets
+        .chunks(OFFSETS_PER_REQUEST)
+        .try_for_each(|chunk| with_retries(|| apply(cluster, id, chunk)))?;
+    output::print_message(&format!("reset {subject}"))
+}
+
+/// Commits offsets without being a group member, which the coordinator rejects unless the group is empty.
+fn commit(cluster: &mut Cluster, id: &str, offsets: &[((Str, i32), i64)]) -> Result<(), CliError> {
+    let partition = |((_, index), offset): &((Str, i32), i64)| OffsetCommitRequestPartition {
+        partition_index: *index,
+        committed_offset: *offset,
+        ..Default::default()
+    };
+    let topics =
+        offsets.chunk_by(|((one, _), _), ((next, _), _)| one == next).map(|group| OffsetCommitRequestTopic {
+            name: group[0].0.0.clone(),
+            partitions: group.iter().map(partition).collect(),
+            ..Default::default()
+        });
+    let request = OffsetCommitRequest { group_id: id.into(), topics: topics.collect(), ..Default::default() };
+    for topic in coordinator(cluster, id)?.call_with_max_version(&request, VERSION_WITH_NAMES)?.topics {
+        for result in topic.partitions {
+            let context = || {
+                format!("not all offsets were reset: partition {} of {}", result.partition_index, topic.name)
+            };
+            CliError::check(context, result.error_code, None)?;
+        }
+    }
+    Ok(())
+}
+
+pub(crate) fn delete(cluster: &mut Cluster, id: &str) -> Result<(), CliError> {
+    with_retries(|| {
+        let response =
+            coordinator(cluster, id)?.call(&DeleteGroupsRequest { groups_names: vec![id.into()] })?;
+        let code = CliError::single_result(response.results)?.error_code;
+        let hint = (code == ErrorCode::NonEmptyGroup.code()).then_some(
+            "the group has active members (stop its consumers first) or offsets in an open \
+             transaction (see `corelane transactions list --open`)",
+        );
+        CliError::check(|| format!("cannot delete group {id}"), code, hint)
+    })?;
+    output::print_message(&match id.strip_suffix(broker_config::group::FUNCTION_GROUP_SUFFIX) {
+        Some(name) => format!("deleted function {name}"),
+        None => format!("deleted group {id}"),
+    })
+}
+
+fn not_found(id: &str) -> CliError {
+    CliError::Failed(format!("group {id} does not exist; see `corelane group list`"))
+}
+
+/// Fetches the start and end offsets of the groups' topics, and fills each member's `partitions` with the
+/// assigned partitions that exist.
+fn fetch_bounds(cluster: &mut Cluster, groups: &mut [Group]) -> Result<Bounds, CliError> {
+    let names = Vec::from_iter(groups.iter().flat_map(Group::topics).collect::<BTreeSet<_>>());
+    let mut topics = Vec::new();
+    for names in names.chunks(TOPICS_PER_REQUEST) {
+        topics.extend(cluster.metadata(Some(names), IfMissing::Fail)?.topics);
+    }
+    let counts: BTreeMap<_, _> = topics
+        .iter()
+        .filter_map(|topic| Some((topic.name.clone()?, topic.partitions.len() as i32)))
+        .collect();
+    for member in groups.iter_mut().flat_map(|group| &mut group.members) {
+        for (topic, indexes) in std::mem::take(&mut member.reported_assignment) {
+            let existing = 0..counts.get(&topic).copied().unwrap_or(0);
+            member.partitions.extend(
+                indexes
+                    .into_iter()
+                    .filter(|index| existing.contains(index))
+                    .map(|index| (topic.clone(), index)),
+            );
+        }
+    }
+    let mut bounds = Bounds::fetch(cluster, &topics);
+    bounds.skip_hidden(cluster, &topics, groups.iter().flat_map(|group| &group.committed));
+    Ok(bounds)
+}

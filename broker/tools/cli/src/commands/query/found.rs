@@ -1,0 +1,171 @@
+//! A record that a leader has reported, and its forms as JSON, as a table row and as a sentence.
+
+use broker_client::error::CliError;
+use broker_client::json_record::{shown_field, with_bytes};
+use broker_client::record_id::RecordId;
+use broker_client::schemas;
+use serde_json::{Value, json};
+use wire::kafka::query_records::{QueriedHeader, QueriedRecord, RecordState};
+use wire::kafka::record::ControlRecord;
+use wire::kafka::reserved_headers::HALF;
+
+/// The columns for [`FoundRecord::row`] that suit any record.
+pub(crate) const COLUMNS: [&str; 5] = ["id", "time", "state", "key", "value"];
+
+/// A record with its ID and its state.
+#[derive(Debug)]
+pub(crate) struct FoundRecord {
+    pub(crate) id: RecordId,
+    pub(crate) state: RecordState,
+    pub(crate) record: QueriedRecord,
+}
+
+impl FoundRecord {
+    pub(crate) fn new(topic: &str, partition: i32, record: QueriedRecord) -> Result<Self, CliError> {
+        let state = RecordState::from_code(record.state)
+            .ok_or_else(|| CliError::Protocol(format!("unknown record state {}", record.state)))?;
+        Ok(Self { id: RecordId { topic: topic.to_owned(), partition, offset: record.offset }, state, record })
+    }
+
+    /// Returns the size of the key, the value and the headers.
+    pub(crate) fn size_bytes(&self) -> usize {
+        let QueriedRecord { key, value, headers, .. } = &self.record;
+        let fields = headers.iter().flat_map(|header| header.value.iter().chain([&header.key]));
+        fields.chain(key).chain(value).map(bytes::Bytes::len).sum()
+    }
+
+    /// Returns whether consumers can receive the record, at least with `read_uncommitted`.
+    pub(crate) fn is_visible(&self) -> bool {
+        self.record.due_ms < 0
+            && matches!(
+                self.state,
+                RecordState::Visible | RecordState::InOpenTransaction | RecordState::Aborted
+            )
+    }
+
+    /// Returns the record as in `consume --json`, with its ID and its state.
+    pub(crate) fn to_json(&self) -> Value {
+        let (record, known) = (&self.record, |number: i64| (number >= 0).then_some(number));
+        let header = |QueriedHeader { key, value }: &QueriedHeader| {
+            with_bytes(json!({ "key": String::from_utf8_lossy(key) }), "value", value.as_deref())
+        };
+        let object = json!({
+            "id": self.id.to_string(),
+            "topic": self.id.topic,
+            "partition": self.id.partition,
+            "offset": record.offset,
+            "timestamp": record.timestamp,
+            "headers": record.headers.iter().map(header).collect::<Value>(),
+            "state": self.state_name(),
+            "description": self.description(),
+            "due_timestamp": known(record.due_ms),
+            "appended_timestamp": known(record.appended_ms),
+            "related_offset": known(record.related_offset),
+            "half_group": self.half_group(),
+            "marker": self.marker(),
+        });
+        let (key, value) = (record.key.as_deref(), record.value.as_deref());
+        let object = with_bytes(with_bytes(object, "key", key), "value", value);
+        schemas::annotate(object, [key, value], |name| {
+            record.headers.iter().rfind(|header| header.key == name.as_bytes())?.value.clone()
+        })
+    }
+
+    /// Returns a table row with the [`COLUMNS`].
+    pub(crate) fn row(&self) -> Value {
+        let shown = |bytes: Option<&[u8]>| shown_field(&with_bytes(json!({}), "field", bytes), "field");
+        let (key, value) = match self.marker() {
+            Some(outcome) => (None, Some(outcome.as_bytes())),
+            None => (self.record.key.as_deref(), self.record.value.as_deref()),
+        };
+        json!({
+            "id": self.id.to_string(),
+            "time": format_time(self.record.timestamp),
+            "state": self.state_name(),
+            "key": shown(key),
+            "value": shown(value),
+        })
+    }
+
+    /// Returns the group that answers the check-backs, if the record is a half message.
+    pub(crate) fn half_group(&self) -> Option<String> {
+        let header = self.record.headers.iter().rfind(|header| header.key == HALF.as_bytes())?;
+        let group = header.value.as_deref().filter(|_| self.record.appended_ms >= 0)?;
+        Some(String::from_utf8_lossy(group).into_owned())
+    }
+
+    /// Returns a sentence that explains the record's state.
+    pub(crate) fn description(&self) -> String {
+        let (id, related) = (&self.id, self.id.at(self.record.related_offset));
+        let due = format_time(self.record.due_ms);
+        let kind = due
+            .as_ref()
+            .map_or_else(|| "a half message".to_owned(), |due| format!("a delayed record, due at {due},"));
+        match self.state {
+            RecordState::Visible if related.offset >= 0 => {
+                format!("{id} is the delivered copy of {related}.")
+            }
+            RecordState::Visible => format!("{id} is visible to all consumers."),
+            RecordState::InOpenTransaction if due.is_some() => {
+                format!("{id} is {kind} in an open transaction. It is delivered only if that commits.")
+            }
+            RecordState::InOpenTransaction => format!(
+                "{id} is transactional, and read_committed consumers wait for a transaction that is still open."
+            ),
+            RecordState::Aborted if due.is_some() => format!("{id} is {kind} whose transaction was aborted."),
+            RecordState::Aborted => {
+                format!("{id} belongs to an aborted transaction, so read_committed consumers skip it.")
+            }
+            RecordState::Delayed => format!("{id} is {kind} that waits for its delivery."),
+            RecordState::Undecided => {
+                format!("{id} is a half message that waits for a commit or a rollback.")
+            }
+            RecordState::Committed => {
+                format!("{id} is a committed half message that waits for its delivery.")
+            }
+            RecordState::Canceled => format!("{id} is {kind} that was canceled."),
+            RecordState::RolledBack => format!("{id} is a half message that was rolled back."),
+            RecordState::Delivered => format!("{id} is {kind} that was delivered."),
+            RecordState::Duplicate => format!("{id} is a duplicate of {related}, and is never delivered."),
+            RecordState::CancelCommand => format!("{id} is a command that cancels {related}."),
+            RecordState::CommitCommand => format!("{id} is a command that commits {related}."),
+            RecordState::RollbackCommand => format!("{id} is a command that rolls back {related}."),
+            RecordState::Marker => format!("{id} is a marker that ends a transaction."),
+        }
+    }
+
+    /// Returns how a transaction marker ends its transaction.
+    fn marker(&self) -> Option<&'static str> {
+        match ControlRecord::parse(self.record.key.as_deref().filter(|_| self.state == RecordState::Marker)?)?
+        {
+            ControlRecord::Abort => Some("abort"),
+            ControlRecord::Commit => Some("commit"),
+            ControlRecord::Other(_) => None,
+        }
+    }
+
+    fn state_name(&self) -> &'static str {
+        match self.state {
+            RecordState::Visible => "visible",
+            RecordState::InOpenTransaction => "uncommitted",
+            RecordState::Aborted => "aborted",
+            RecordState::Delayed => "delayed",
+            RecordState::Undecided => "undecided",
+            RecordState::Committed => "committed",
+            RecordState::Canceled => "canceled",
+            RecordState::RolledBack => "rolled-back",
+            RecordState::Delivered => "delivered",
+            RecordState::Duplicate => "duplicate",
+            RecordState::CancelCommand | RecordState::CommitCommand | RecordState::RollbackCommand => {
+                "command"
+            }
+            RecordState::Marker => "marker",
+        }
+    }
+}
+
+/// Formats a timestamp in UTC, in a form that `--from` accepts. Returns `None` for a negative one.
+pub(crate) fn format_time(timestamp_ms: i64) -> Option<String> {
+    let time = jiff::Timestamp::from_millisecond(timestamp_ms);
+    (timestamp_ms >= 0).then(|| time.map_or_else(|_| format!("@{timestamp_ms}"), |time| format!("{time:.3}")))
+}

@@ -1,0 +1,157 @@
+//! `corelane queue create`: sets up a share group with its settings, dead-letter topic and start offsets.
+//!
+//! Every step is idempotent, so the command can be repeated after a failure. The start offsets come last,
+//! because they create the queues, which must not expire or deliver records under the wrong settings.
+
+use std::time::Duration;
+
+use broker_client::error::CliError;
+use broker_client::output::{self, pluralize};
+use broker_client::position::{Position, Target};
+use broker_client::queue_settings::{self, DEAD_LETTER_TOPIC};
+use broker_client::router::Router;
+use broker_client::share_group::{self, ShareGroup};
+use broker_client::{configs, record_filter, units};
+use wire::kafka::Str;
+
+use crate::args::CreateTopicArgs;
+use crate::args::queues::CreateQueueArgs;
+use crate::commands::{config, topic};
+
+/// The topic setting that allows share groups to write dead letters to a topic.
+const ACCEPTS_DEAD_LETTERS: &str = "errors.deadletterqueue.group.enable";
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub(super) fn run(args: &CreateQueueArgs) -> Result<(), CliError> {
+    let (id, from) = (args.group.as_str(), Position::parse(&args.from)?);
+    if let Some(name) = args.dead_letter_topic.as_ref().filter(|name| args.topics.contains(name)) {
+        return Err(CliError::Usage(format!("{name} cannot be its own dead-letter topic")));
+    }
+    args.filter.as_deref().filter(|text| !text.is_empty()).map(record_filter::parse).transpose()?;
+    let mut router = Router::connect(RETRY_TIMEOUT)?;
+    let existing = router.retry(|router| ShareGroup::find(&mut router.cluster, id))?;
+    if existing.is_none() {
+        share_group::check_name_is_free(&mut router.cluster, id)?;
+        if args.topics.is_empty() {
+            return Err(CliError::Usage(format!(
+                "share group {id} does not exist; specify a --topic to create it"
+            )));
+        }
+    }
+    let mut starts = Vec::new();
+    for name in &args.topics {
+        let offsets = router.retry(|router| {
+            let topic = router.topic(name)?;
+            Target::Uniform(from).resolve(&mut router.cluster, &topic, None)
+        })?;
+        let is_new = !existing.as_ref().is_some_and(|group| group.has_queue_on(name));
+        starts.push((name, is_new.then_some(offsets)));
+    }
+    let missing_topic = match args.dead_letter_topic.as_deref() {
+        None | Some("") => None,
+        Some(name) => (!has_dead_letter_topic(&mut router, name)?).then_some(name),
+    };
+
+    let pairs = group_settings(args, existing.is_none(), from)?;
+    if pairs.is_empty() && starts.is_empty() {
+        return Err(CliError::Usage(format!(
+            "share group {id} exists; specify a --topic or a setting to change"
+        )));
+    }
+    if !pairs.is_empty() {
+        config::alter(&queue_settings::target(id), &pairs, &[])?;
+    }
+    if let Some(name) = missing_topic {
+        let options = CreateTopicArgs {
+            names: Vec::new(),
+            partitions: -1,
+            replicas: -1,
+            // A dead letter may be the only copy of its record.
+            configs: vec![format!("{ACCEPTS_DEAD_LETTERS}=true"), "retention.ms=-1".to_owned()],
+            view_of: None,
+            filter: None,
+            if_not_exists: true,
+            dry_run: false,
+        };
+        topic::create(&mut router.cluster, name, &options)?;
+    }
+    for (name, offsets) in starts {
+        let Some(offsets) = offsets else {
+            output::print_message(&format!("group {id} already reads {name} and keeps its position"))?;
+            continue;
+        };
+        let topic = Str::from(name.as_str());
+        let offsets: Vec<_> =
+            offsets.into_iter().map(|(index, offset)| ((topic.clone(), index), offset)).collect();
+        router.retry(|router| share_group::set_start_offsets(&mut router.cluster, id, &offsets))?;
+        let partitions = pluralize(offsets.len(), "partition");
+        output::print_message(&format!("created a queue for group {id} on {name} with {partitions}"))?;
+    }
+    Ok(())
+}
+
+/// Returns whether the dead-letter topic exists. Fails if it exists but does not accept dead letters.
+fn has_dead_letter_topic(router: &mut Router, name: &str) -> Result<bool, CliError> {
+    if router.retry(|router| router.find_topic(name))?.is_none() {
+        return Ok(false);
+    }
+    let settings = configs::describe(&mut router.cluster, &configs::config_target(name))?;
+    let setting = settings.iter().find(|setting| setting.name == ACCEPTS_DEAD_LETTERS);
+    if setting.is_some_and(|setting| setting.value.as_deref() == Some("true")) {
+        return Ok(true);
+    }
+    Err(CliError::Failed(format!(
+        "topic {name} does not accept dead letters; allow them with `corelane topic alter {name} --config \
+         {ACCEPTS_DEAD_LETTERS}=true`"
+    )))
+}
+
+/// Returns the group settings that the options stand for, as `key=value`. `--config` overrides the others.
+fn group_settings(args: &CreateQueueArgs, is_new: bool, from: Position) -> Result<Vec<String>, CliError> {
+    let delivery_limit = args.delivery_limit.map(|limit| limit.to_string());
+    let backoff = match args.backoff.as_deref() {
+        Some("none") => Some(""),
+        preset @ (None | Some("rocketmq")) => preset,
+        Some(delays) if delays.split(',').all(is_duration) => Some(delays),
+        Some(other) => {
+            return Err(invalid(
+                "--backoff",
+                other,
+                "delays with units such as 1s,10s,5m, rocketmq, or none",
+            ));
+        }
+    };
+    if let Some(text) = args.lock_duration.as_deref().filter(|text| !is_duration(text)) {
+        return Err(invalid("--lock-duration", text, "a duration with a unit, such as 30s or 10m"));
+    }
+    let dead_letter_topic = args.dead_letter_topic.as_deref();
+    let implied = [
+        ("share.auto.offset.reset", (is_new && from == Position::Beginning).then_some("earliest")),
+        // Otherwise the group would also receive the copies that an interrupted redrive has aborted.
+        ("share.isolation.level", is_new.then_some("read_committed")),
+        ("share.delivery.count.limit", delivery_limit.as_deref()),
+        ("share.redelivery.backoff.ms", backoff),
+        ("share.ordering", args.ordering.as_deref()),
+        ("share.priority", args.priority.as_deref()),
+        ("share.filter", args.filter.as_deref()),
+        ("share.record.lock.duration.ms", args.lock_duration.as_deref()),
+        (DEAD_LETTER_TOPIC, dead_letter_topic),
+        (
+            "errors.deadletterqueue.copy.record.enable",
+            dead_letter_topic.filter(|name| !name.is_empty()).map(|_| "true"),
+        ),
+    ];
+    let explicit = args.configs.iter().map(|pair| config::parse_key_value(pair));
+    let explicit = explicit.collect::<Result<Vec<_>, _>>()?;
+    let implied = implied.into_iter().filter(|(name, _)| explicit.iter().all(|(key, _)| key != name));
+    let implied = implied.filter_map(|(name, value)| Some(format!("{name}={}", value?)));
+    Ok(implied.chain(args.configs.iter().cloned()).collect())
+}
+
+fn is_duration(text: &str) -> bool {
+    units::parse_duration_ms(text).is_some()
+}
+
+fn invalid(option: &str, value: &str, expected: &str) -> CliError {
+    CliError::Usage(format!("invalid value '{value}' for {option}: expected {expected}"))
+}

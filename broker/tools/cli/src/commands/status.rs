@@ -1,0 +1,209 @@
+//! `corelane status`: summarizes a cluster's topics, traffic, brokers, disk usage and groups, and reports its
+//! health.
+
+use std::collections::BTreeMap;
+use std::io::Write;
+
+use broker_client::error::CliError;
+use broker_client::output::{format_size, note, pluralize};
+use broker_client::share_group::GROUP_TYPE;
+use broker_client::{client_settings, cluster};
+use broker_metrics::activity::Rates;
+use serde_json::{Value, json};
+use wire::kafka::describe_cluster::NodeStatus;
+use wire::kafka::describe_log_dirs::DescribeLogDirsResult;
+use wire::kafka::list_groups::{ListGroupsRequest, ListedGroup};
+
+use super::cluster::state::{Broker, ClusterState, Node};
+use super::cluster::survey::{BrokerDetails, BrokerSettings, Survey, partition_of};
+use super::disks;
+use super::partition_figures::{add_rates, rates, replica_rates};
+
+/// The number of busiest topics that are listed.
+const BUSIEST_TOPICS_MAX: usize = 5;
+
+/// Runs `corelane status`. Prints everything that could be collected before returning an error.
+pub(crate) fn run() -> Result<(), CliError> {
+    let mut survey = Survey::of(ClusterState::fetch_for_status(client_settings::server())?);
+    if let Err(denied) = survey.state.check_complete() {
+        note(&format!("some details are missing: {denied}"));
+    }
+    let (state, mut out) = (&survey.state, Vec::new());
+    let mut report = summarize_topics(state, &mut out)?;
+    // With `listen=direct`, all brokers of a node report the same status.
+    let statuses = survey.details.iter().flatten().filter_map(|details| details.status.as_ref());
+    let statuses: BTreeMap<i32, &NodeStatus> = statuses.map(|status| (status.node_id, status)).collect();
+    if state.check_complete().is_ok() && !statuses.is_empty() {
+        summarize_activity(&statuses, &mut report, &mut out)?;
+        report["busiest_topics"] = summarize_busiest_topics(&survey.details, &mut out)?;
+    }
+    let mut brokers = Vec::new();
+    for (broker, details) in state.brokers.iter().zip(&survey.details) {
+        brokers.push(summarize_broker(state, broker, details.as_ref(), &mut out)?);
+    }
+    // The count is complete if every broker that can coordinate a group reports its groups.
+    let coordinators = state.brokers.iter().zip(&mut survey.details).filter(|(broker, _)| !broker.is_fenced);
+    let listed: Option<Vec<_>> = coordinators.map(|(_, details)| list_groups(details.as_mut()?)).collect();
+    let listed = listed.filter(|_| state.has_controller());
+    let groups = listed.as_ref().map(|listed| listed.iter().map(Vec::len).sum::<usize>());
+    if let Some(groups) = groups {
+        let all = listed.iter().flatten().flatten();
+        let shared = all.filter(|group| group.group_type.eq_ignore_ascii_case(GROUP_TYPE)).count();
+        write!(out, "{}", pluralize(groups - shared, "consumer group"))?;
+        if shared > 0 {
+            write!(out, ", {}", pluralize(shared, "share group"))?;
+        }
+        writeln!(out)?;
+    }
+    (report["brokers"], report["groups"]) = (brokers.into(), groups.into());
+    survey.finish(report, &out)
+}
+
+fn summarize_topics(state: &ClusterState, out: &mut impl Write) -> Result<Value, CliError> {
+    let internal = state.count(|partition| partition.is_internal);
+    let user = state.count(|partition| !partition.is_internal);
+    let topics = state.count(|partition| !partition.is_internal && partition.index == 0);
+    let tallies = state.facts().partitions;
+    writeln!(out, "cluster {}", state.id)?;
+    write!(out, "{}, {}", pluralize(topics, "topic"), pluralize(user, "partition"))?;
+    if internal > 0 {
+        write!(out, "; {} in internal topics", pluralize(internal, "partition"))?;
+    }
+    writeln!(out)?;
+    Ok(json!({
+        "cluster": state.id,
+        "topics": topics,
+        "partitions": user,
+        "internal_partitions": internal,
+        "leaderless": tallies.leaderless.count,
+        "under_replicated": tallies.under_replicated.count,
+    }))
+}
+
+/// Reports the total traffic of all nodes, and the load of each core.
+fn summarize_activity(
+    statuses: &BTreeMap<i32, &NodeStatus>,
+    report: &mut Value,
+    out: &mut impl Write,
+) -> Result<(), CliError> {
+    let mut total = Rates::default();
+    for status in statuses.values() {
+        total += rates(status.bytes_in_rate, status.records_in_rate, status.bytes_out_rate);
+    }
+    writeln!(out, "traffic: {}", describe_rates(total))?;
+    let cores = statuses.iter().flat_map(|(node, status)| {
+        let loads = status.core_loads.iter().enumerate();
+        loads.map(move |(shard, load)| json!({ "node": node, "shard": shard, "load": (load.0 * 1e3).round() / 1e3 }))
+    });
+    report["cores"] = cores.collect();
+    add_rates(report, Some(total));
+    Ok(())
+}
+
+/// Reports the topics with the highest byte rates. Brokers report no rates for topics that ACLs hide.
+fn summarize_busiest_topics(
+    brokers: &[Option<BrokerDetails>],
+    out: &mut impl Write,
+) -> Result<Value, CliError> {
+    let mut topics = BTreeMap::<&str, Rates>::new();
+    for topic in brokers.iter().flatten().flat_map(|broker| &broker.dirs).flat_map(|dir| &dir.topics) {
+        for rates in topic.partitions.iter().map(replica_rates).filter(|rates| *rates != Rates::default()) {
+            *topics.entry(&topic.name).or_default() += rates;
+        }
+    }
+    let mut topics = Vec::from_iter(topics);
+    topics.sort_by(|(_, a), (_, b)| (b.bytes_in + b.bytes_out).total_cmp(&(a.bytes_in + a.bytes_out)));
+    let mut rows = Vec::new();
+    for (name, rates) in topics.into_iter().take(BUSIEST_TOPICS_MAX) {
+        writeln!(out, "  {name}: {}", describe_rates(rates))?;
+        let mut row = json!({ "topic": name });
+        add_rates(&mut row, Some(rates));
+        rows.push(row);
+    }
+    Ok(rows.into())
+}
+
+fn describe_rates(Rates { bytes_in, records_in, bytes_out }: Rates) -> String {
+    let [bytes_in, bytes_out] = [bytes_in, bytes_out].map(|bytes| format_size(bytes as i64));
+    format!("{bytes_in}/s in ({records_in:.1} records/s), {bytes_out}/s out")
+}
+
+/// Prints one broker and its log directories, and returns the same as JSON.
+fn summarize_broker(
+    state: &ClusterState,
+    broker: &Broker,
+    details: Option<&BrokerDetails>,
+    out: &mut impl Write,
+) -> Result<Value, CliError> {
+    let Broker { id, node, address, .. } = broker;
+    let liveness = state.nodes.get(node).map_or("down", Node::liveness);
+    let rack = state.nodes.get(node).and_then(|node| node.rack.as_ref());
+    let mut facts = vec![format!("broker {id} at {address}")];
+    facts.extend(rack.map(|rack| format!("rack {rack}")));
+    facts.extend(details.and_then(|details| details.settings.shards).map(|count| pluralize(count, "shard")));
+    let status = details.and_then(|details| details.status.as_ref());
+    let io_backend = status.map(|status| &*status.io_backend).filter(|name| !name.is_empty());
+    facts.extend(io_backend.map(str::to_owned));
+    facts.extend((state.controller_broker() == Some(*id)).then(|| "controller".to_owned()));
+    facts.extend((liveness != "up").then(|| liveness.to_uppercase()));
+    // With `listen=direct`, the first broker of a node stands for all.
+    let remarks =
+        if state.broker(*node) == *id { state.replication.describe_node(*node) } else { String::new() };
+    writeln!(out, "{}{remarks}", facts.join(", "))?;
+    let leads = state.count(|partition| partition.leader_broker == Some(*id));
+    let mut report = json!({
+        "broker": id,
+        "address": address,
+        "state": liveness,
+        "catching_up": state.replication.catching_up(*node),
+        "io_backend": io_backend,
+        "leads": state.has_controller().then_some(leads),
+    });
+    let Some(BrokerDetails { settings, dirs, .. }) = details else { return Ok(report) };
+    let sum = |field: fn(&DescribeLogDirsResult) -> i64| {
+        let log_dirs = dirs.iter().filter(|dir| !cluster::is_nested_failure(dir, dirs));
+        log_dirs.map(field).filter(|bytes| *bytes >= 0).reduce(i64::saturating_add)
+    };
+    report["records_bytes"] = sum(records_bytes).into();
+    report["free_bytes"] = sum(|dir| dir.usable_bytes).into();
+    report["disk_bytes"] = sum(|dir| dir.total_bytes).into();
+    for dir in dirs {
+        let path = &*dir.log_dir;
+        if disks::is_offline(dir, dirs) {
+            writeln!(out, "  {path}: OFFLINE")?;
+        } else if !cluster::is_nested_failure(dir, dirs) {
+            writeln!(out, "  {}", describe(dir, settings))?;
+        } else if let Some(name) = partition_of(dir) {
+            writeln!(out, "  partition {name} has corrupt or missing data: {path}")?;
+        } else {
+            writeln!(out, "  low on inodes: {path}")?;
+        }
+    }
+    Ok(report)
+}
+
+/// Returns the groups that a broker coordinates, or `None` if it does not report them.
+fn list_groups(details: &mut BrokerDetails) -> Option<Vec<ListedGroup>> {
+    let groups = details.connection.call(&ListGroupsRequest::default()).ok()?;
+    (groups.error_code == 0).then_some(groups.groups)
+}
+
+pub(crate) fn records_bytes(dir: &DescribeLogDirsResult) -> i64 {
+    let sizes =
+        dir.topics.iter().flat_map(|topic| &topic.partitions).map(|partition| partition.partition_size);
+    sizes.fold(0_i64, i64::saturating_add)
+}
+
+fn describe(dir: &DescribeLogDirsResult, settings: &BrokerSettings) -> String {
+    let bytes = records_bytes(dir);
+    let commit_logs =
+        settings.commit_logs_bytes.map(|bytes| format!(", commit logs of up to {}", format_size(bytes)));
+    let free = (dir.usable_bytes >= 0).then(|| format!(", {} free", format_size(dir.usable_bytes)));
+    format!(
+        "{}: {} of records{}{}",
+        &*dir.log_dir,
+        format_size(bytes),
+        commit_logs.unwrap_or_default(),
+        free.unwrap_or_default()
+    )
+}

@@ -1,0 +1,320 @@
+//! A blocking connection to one broker. It sends one request at a time, using the highest API version that
+//! both sides support.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{TcpStream, ToSocketAddrs as _};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use wire::kafka::api_versions::{ApiVersionsRequest, CORELANE_CLIENT_NAME};
+use wire::kafka::sasl_authenticate::SaslAuthenticateRequest;
+use wire::kafka::sasl_handshake::SaslHandshakeRequest;
+use wire::kafka::{ErrorCode, Request, Str};
+use wire::scram::Hash;
+use wire_client::Client;
+
+use crate::client_settings::{self, Credentials, Stream};
+use crate::error::CliError;
+use crate::interrupt;
+use crate::output::note;
+use crate::sasl::Exchange;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// The default response timeout. It exceeds every server-side wait that the commands request.
+pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
+/// How often to check for an interrupt while waiting for a response.
+const INTERRUPT_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long to wait for a response before printing the reason for the delay, if one was given.
+const SLOW_NOTICE_DELAY: Duration = Duration::from_millis(500);
+
+static HAS_ANY_BROKER_RESPONDED: AtomicBool = AtomicBool::new(false);
+
+/// Returns whether this process has had a response from a broker, which shows that `--server` is correct.
+pub(crate) fn has_any_broker_responded() -> bool {
+    HAS_ANY_BROKER_RESPONDED.load(Ordering::Relaxed)
+}
+
+/// An open connection to a broker.
+#[derive(Debug)]
+pub struct Connection {
+    address: String,
+    client: Client<Stream>,
+    /// When to re-authenticate, if the SASL session has a limited lifetime.
+    reauthenticate_at: Option<Instant>,
+    /// Whether a request other than `ApiVersions` has succeeded, which shows that the broker does not require
+    /// further authentication.
+    is_admitted: bool,
+    /// The broker's minimum and maximum version for each API key.
+    versions: BTreeMap<i16, (i16, i16)>,
+    /// The message to print if the next response is slow.
+    slow_notice: Option<String>,
+    /// How long to wait for the first byte of a response.
+    timeout: Duration,
+}
+
+impl Connection {
+    /// Connects, negotiates API versions, and authenticates if credentials are configured.
+    pub fn open(address: &str) -> Result<Self, CliError> {
+        Self::open_with_timeout(address, RESPONSE_TIMEOUT)
+    }
+
+    /// Like [`Self::open`], with a custom response timeout. A comma-separated list of addresses is tried in
+    /// order.
+    pub fn open_with_timeout(address: &str, timeout: Duration) -> Result<Self, CliError> {
+        if let Some((first, rest)) = address.split_once(',') {
+            return Self::open_with_timeout(first, timeout)
+                .or_else(|_| Self::open_with_timeout(rest, timeout));
+        }
+        if !address.contains(':') {
+            return Err(CliError::Usage(format!(
+                "{address} has no port; use host:port, for example {address}:9092"
+            )));
+        }
+        let unreachable = |error| CliError::Unreachable { address: address.to_owned(), error };
+        let resolved: Vec<_> =
+            client_settings::connect_address(address).to_socket_addrs().map_err(unreachable)?.collect();
+        let mut failure =
+            io::Error::new(io::ErrorKind::NotFound, "the host name did not resolve to any address");
+        for socket_address in resolved {
+            match TcpStream::connect_timeout(&socket_address, CONNECT_TIMEOUT.min(timeout)) {
+                Ok(stream) => return Self::handshake(address, stream, timeout),
+                Err(error) => failure = error,
+            }
+        }
+        Err(unreachable(failure))
+    }
+
+    fn handshake(address: &str, stream: TcpStream, timeout: Duration) -> Result<Self, CliError> {
+        let unreachable = |error| CliError::Unreachable { address: address.to_owned(), error };
+        stream.set_nodelay(true).map_err(unreachable)?;
+        stream.set_read_timeout(Some(timeout)).map_err(unreachable)?;
+        stream.set_write_timeout(Some(RESPONSE_TIMEOUT)).map_err(unreachable)?;
+        let (stream, address) = (Stream::new(stream, address).map_err(unreachable)?, address.to_owned());
+        let mut connection = Self {
+            address,
+            client: Client::new(stream, "corelane-cli"),
+            reauthenticate_at: None,
+            is_admitted: false,
+            versions: BTreeMap::new(),
+            slow_notice: None,
+            timeout,
+        };
+        // Every broker supports version 0.
+        let response = connection.exchange(&ApiVersionsRequest::default(), 0)?;
+        CliError::check(|| "cannot negotiate API versions".to_owned(), response.error_code, None)?;
+        let versions = response.api_keys.iter().map(|api| (api.api_key, (api.min_version, api.max_version)));
+        connection.versions = versions.collect();
+        HAS_ANY_BROKER_RESPONDED.store(true, Ordering::Relaxed);
+        connection.authenticate()?;
+        Ok(connection)
+    }
+
+    /// Authenticates with SASL if credentials are configured.
+    fn authenticate(&mut self) -> Result<(), CliError> {
+        let Some(credentials @ Credentials { mechanism, user, .. }) = client_settings::credentials() else {
+            return Ok(());
+        };
+        let context = format!("cannot authenticate as {user} at {}", self.address);
+        let offered = self.exchange(&SaslHandshakeRequest { mechanism: mechanism.as_str().into() }, 1)?;
+        let hint = if offered.error_code == ErrorCode::IllegalSaslState.code() {
+            "this listener does not use SASL; omit --sasl-user".to_owned()
+        } else {
+            format!(
+                "--sasl-mechanism must be one of {}",
+                offered.mechanisms.iter().map(Str::as_str).collect::<Vec<_>>().join(", ")
+            )
+        };
+        CliError::check(|| context.clone(), offered.error_code, Some(&hint))?;
+        let (mut exchange, first) = Exchange::start(credentials)?;
+        let mut next = Some(first);
+        while let Some(message) = next {
+            let response = self.call(&SaslAuthenticateRequest { auth_bytes: message.into() })?;
+            CliError::check(|| context.clone(), response.error_code, response.error_message.as_deref())?;
+            let step = exchange.respond(&response.auth_bytes);
+            next = step.map_err(|reason| CliError::AccessDenied(format!("{context}: {reason}")))?;
+            let lifetime =
+                u64::try_from(response.session_lifetime_ms).ok().filter(|ms| *ms > 0 && next.is_none());
+            self.reauthenticate_at =
+                lifetime.and_then(|ms| Instant::now().checked_add(Duration::from_millis(ms / 2)));
+        }
+        Ok(())
+    }
+
+    /// Probes whether the listener requires SASL, after the broker closed the connection on the first
+    /// request. A listener without SASL offers no mechanisms in its handshake response.
+    fn requires_sasl(&self) -> bool {
+        let request = SaslHandshakeRequest { mechanism: Hash::Sha256.name().into() };
+        let response = Self::open_with_timeout(&self.address, SLOW_NOTICE_DELAY * 4)
+            .and_then(|mut probe| probe.exchange(&request, 1));
+        response.is_ok_and(|response| !response.mechanisms.is_empty())
+    }
+
+    /// Changes how long to wait for the first byte of a response.
+    pub(crate) fn set_timeout(&mut self, timeout: Duration) {
+        self.timeout = timeout;
+    }
+
+    /// Returns the broker's `host:port`.
+    pub fn address(&self) -> &str {
+        &self.address
+    }
+
+    /// Returns the highest version of an API that both sides support, at most `max`.
+    pub fn version<R: Request>(&self, max: i16) -> Result<i16, CliError> {
+        let known = self.versions.get(&R::API_KEY.key()).copied();
+        let (oldest, newest) = known.unwrap_or((0, -1));
+        let version = newest.min(*R::VERSIONS.end()).min(max);
+        if version < oldest.max(*R::VERSIONS.start()) {
+            return Err(CliError::Protocol(format!("{} does not support {:?}", self.address, R::API_KEY)));
+        }
+        Ok(version)
+    }
+
+    /// Returns whether the broker supports an API.
+    pub fn supports<R: Request>(&self) -> bool {
+        self.version::<R>(i16::MAX).is_ok()
+    }
+
+    /// Sends a request and waits for its response.
+    pub fn call<R: Request>(&mut self, request: &R) -> Result<R::Response, CliError> {
+        self.call_with_max_version(request, i16::MAX)
+    }
+
+    /// Like [`Self::call`], but uses at most version `max`, for requests that fill in only the fields of
+    /// older versions.
+    pub fn call_with_max_version<R: Request>(
+        &mut self,
+        request: &R,
+        max: i16,
+    ) -> Result<R::Response, CliError> {
+        let version = self.version::<R>(max)?;
+        self.exchange(request, version).map_err(|error| {
+            let is_first = !self.is_admitted && client_settings::credentials().is_none();
+            if is_first && error.is_transient() && self.requires_sasl() {
+                return CliError::AccessDenied(format!(
+                    "{} requires authentication; pass --sasl-user and --sasl-password-file",
+                    self.address
+                ));
+            }
+            error
+        })
+    }
+
+    /// Like [`Self::supports`], for one of Corelane's own APIs. A broker lists those only for a client that names
+    /// itself.
+    pub fn supports_extension<R: Request>(&mut self) -> Result<bool, CliError> {
+        if !self.supports::<R>() {
+            let response = self.call(&ApiVersionsRequest {
+                client_software_name: CORELANE_CLIENT_NAME.into(),
+                client_software_version: env!("CARGO_PKG_VERSION").into(),
+            })?;
+            self.versions.extend(
+                response.api_keys.iter().map(|api| (api.api_key, (api.min_version, api.max_version))),
+            );
+        }
+        Ok(self.supports::<R>())
+    }
+
+    /// Like [`Self::call`], for one of Corelane's own APIs.
+    pub fn call_extension<R: Request>(&mut self, request: &R) -> Result<R::Response, CliError> {
+        if !self.supports_extension::<R>()? {
+            return Err(CliError::Failed(format!(
+                "the broker at {} does not support {}, so it is Kafka or an older Corelane; upgrade it, or use \
+                 `corelane search`, which works with any broker",
+                self.address,
+                R::API_KEY
+            )));
+        }
+        self.call(request)
+    }
+
+    /// Like [`Self::call`], but prints `notice` if the response is slow.
+    pub(crate) fn call_with_notice<R: Request>(
+        &mut self,
+        request: &R,
+        notice: &str,
+    ) -> Result<R::Response, CliError> {
+        self.slow_notice = Some(notice.to_owned());
+        let response = self.call(request);
+        self.slow_notice = None;
+        response
+    }
+
+    fn exchange<R: Request>(&mut self, request: &R, version: i16) -> Result<R::Response, CliError> {
+        let correlation_id = self.send(request, version)?;
+        self.wait_for_response()?;
+        let response = self.client.receive::<R>(version, correlation_id).map_err(|error| match error {
+            wire_client::Error::Io(error) => self.connection_error(error),
+            wire_client::Error::NotKafka(prefix) => {
+                CliError::NotKafka { address: self.address.clone(), prefix }
+            }
+            malformed => CliError::Protocol(malformed.to_string()),
+        })?;
+        self.is_admitted |= R::API_KEY != ApiVersionsRequest::API_KEY;
+        Ok(response)
+    }
+
+    /// Sends a request without waiting for a response, and returns its correlation ID. Re-authenticates first
+    /// if the session is due for renewal.
+    pub fn send<R: Request>(&mut self, request: &R, version: i16) -> Result<i32, CliError> {
+        if self.reauthenticate_at.take_if(|deadline| *deadline <= Instant::now()).is_some() {
+            self.authenticate()?;
+        }
+        self.client.send(version, request).map_err(|error| self.connection_error(error))
+    }
+
+    /// Blocks until response data or end of stream is available, checking for interrupts meanwhile.
+    fn wait_for_response(&mut self) -> Result<(), CliError> {
+        let start = Instant::now();
+        let mut notice = self.slow_notice.as_deref();
+        self.client
+            .stream()
+            .socket()
+            .set_read_timeout(Some(INTERRUPT_POLL_INTERVAL))
+            .map_err(|error| self.connection_error(error))?;
+        while let Err(error) = self.client.stream_mut().peek() {
+            let waited = start.elapsed();
+            match error.kind() {
+                io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut if waited < self.timeout => {}
+                io::ErrorKind::Interrupted => {}
+                _ => return Err(self.connection_error(error)),
+            }
+            if interrupt::is_interrupted() && waited >= interrupt::RESPONSE_GRACE_PERIOD {
+                return Err(CliError::Interrupted);
+            }
+            if waited >= SLOW_NOTICE_DELAY
+                && let Some(notice) = notice.take()
+            {
+                note(notice);
+            }
+        }
+        self.client
+            .stream()
+            .socket()
+            .set_read_timeout(Some(RESPONSE_TIMEOUT))
+            .map_err(|error| self.connection_error(error))
+    }
+
+    fn connection_error(&self, error: io::Error) -> CliError {
+        let error = match error.kind() {
+            io::ErrorKind::InvalidData => {
+                return CliError::AccessDenied(format!(
+                    "TLS error with {}: {}",
+                    self.address,
+                    client_settings::explain_tls_error(error)
+                ));
+            }
+            io::ErrorKind::UnexpectedEof if self.client.stream().is_handshaking() => io::Error::new(
+                error.kind(),
+                "connection closed during the TLS handshake; does this listener use TLS?",
+            ),
+            io::ErrorKind::UnexpectedEof => io::Error::new(error.kind(), "connection closed by the broker"),
+            io::ErrorKind::WouldBlock => {
+                io::Error::new(error.kind(), "connected, but timed out waiting for a response")
+            }
+            _ => error,
+        };
+        CliError::Unreachable { address: self.address.clone(), error }
+    }
+}

@@ -1,0 +1,304 @@
+//! Describes the members and committed offsets of classic, consumer and streams groups.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use broker_metadata::topic_name;
+use serde_json::{Value, json};
+use wire::kafka::consumer_group_describe::{ConsumerGroupDescribeRequest, DescribedConsumerGroup};
+use wire::kafka::describe_groups::{DescribeGroupsRequest, DescribedGroup};
+use wire::kafka::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestGroup};
+use wire::kafka::streams_group_describe::{DescribedStreamsGroup, StreamsGroupDescribeRequest};
+use wire::kafka::{ErrorCode, Str};
+
+use crate::assignment;
+use crate::cluster::{Cluster, CoordinatorType};
+use crate::connection::Connection;
+use crate::error::CliError;
+use crate::offsets::{Bounds, Offsets};
+use crate::output::{self, note};
+use crate::retry::with_retries;
+
+/// The last `OffsetCommit` and `OffsetFetch` version that identifies topics by name.
+pub const VERSION_WITH_NAMES: i16 = 9;
+/// The first `OffsetFetch` version that accepts multiple groups (KIP-709).
+const VERSION_WITH_GROUPS: i16 = 8;
+
+/// A group, as its coordinator describes it.
+pub struct Group {
+    /// The group ID.
+    pub id: Str,
+    /// The name of the group protocol.
+    pub protocol: &'static str,
+    /// The state, such as `Stable` or `Empty`.
+    pub state: Str,
+    /// The current members.
+    pub members: Vec<Member>,
+    /// The committed offsets.
+    pub committed: Offsets,
+    /// The metadata of the committed offsets that have any.
+    pub metadata: BTreeMap<(Str, i32), Str>,
+}
+
+impl Group {
+    fn classic(described: DescribedGroup) -> Self {
+        let members = described.members.into_iter().map(|member| {
+            // The group leader writes these bytes, so they cannot be trusted.
+            let assignment = assignment::decode_assignment(member.member_assignment).ok();
+            let mut topics =
+                assignment.filter(|_| *described.protocol_type == *"consumer").unwrap_or_default().topics;
+            topics.retain(|entry| topic_name::check(&entry.topic).is_ok());
+            Member {
+                id: member.member_id,
+                instance_id: member.group_instance_id,
+                client_id: member.client_id,
+                host: member.client_host,
+                reported_assignment: topics
+                    .into_iter()
+                    .map(|entry| (entry.topic, entry.partitions))
+                    .collect(),
+                partitions: BTreeSet::new(),
+            }
+        });
+        Self {
+            id: described.group_id,
+            protocol: "classic",
+            state: described.group_state,
+            members: members.collect(),
+            committed: Offsets::new(),
+            metadata: BTreeMap::new(),
+        }
+    }
+
+    fn consumer(described: DescribedConsumerGroup) -> Self {
+        let members = described.members.into_iter().map(|member| {
+            let topics = member.assignment.topic_partitions;
+            Member {
+                id: member.member_id,
+                instance_id: member.instance_id,
+                client_id: member.client_id,
+                host: member.client_host,
+                reported_assignment: topics
+                    .into_iter()
+                    .map(|entry| (entry.topic_name, entry.partitions))
+                    .collect(),
+                partitions: BTreeSet::new(),
+            }
+        });
+        Self {
+            id: described.group_id,
+            protocol: "consumer",
+            state: described.group_state,
+            members: members.collect(),
+            committed: Offsets::new(),
+            metadata: BTreeMap::new(),
+        }
+    }
+
+    /// Converts a streams group. Each member is shown with the input partitions of its active tasks.
+    fn streams(described: DescribedStreamsGroup) -> Self {
+        let subtopologies =
+            described.topology.and_then(|topology| topology.subtopologies).unwrap_or_default();
+        let inputs = |id: &Str| {
+            let subtopology = subtopologies.iter().find(|subtopology| subtopology.subtopology_id == *id);
+            subtopology.into_iter().flat_map(|subtopology| {
+                let repartition = subtopology.repartition_source_topics.iter().map(|topic| &topic.name);
+                subtopology.source_topics.iter().chain(repartition)
+            })
+        };
+        let members = described.members.into_iter().map(|member| Member {
+            id: member.member_id,
+            instance_id: member.instance_id,
+            client_id: member.client_id,
+            host: member.client_host,
+            reported_assignment: (member.assignment.active_tasks.iter())
+                .flat_map(|tasks| {
+                    inputs(&tasks.subtopology_id).map(|topic| (topic.clone(), tasks.partitions.clone()))
+                })
+                .collect(),
+            partitions: BTreeSet::new(),
+        });
+        Self {
+            id: described.group_id,
+            protocol: "streams",
+            state: described.group_state,
+            members: members.collect(),
+            committed: Offsets::new(),
+            metadata: BTreeMap::new(),
+        }
+    }
+
+    /// Returns the partitions that have a committed offset or an assigned member, each with its member.
+    pub fn partitions(&self) -> BTreeMap<&(Str, i32), Option<&Member>> {
+        let mut partitions: BTreeMap<_, _> =
+            self.committed.keys().map(|partition| (partition, None)).collect();
+        partitions.extend(
+            self.members
+                .iter()
+                .flat_map(|member| member.partitions.iter().map(move |partition| (partition, Some(member)))),
+        );
+        partitions
+    }
+
+    /// Returns the topics that are assigned to a member or have a committed offset.
+    pub fn topics(&self) -> BTreeSet<&str> {
+        let assigned = self
+            .members
+            .iter()
+            .flat_map(|member| &member.reported_assignment)
+            .map(|(topic, _)| topic.as_str());
+        self.partitions().into_keys().map(|(topic, _)| topic.as_str()).chain(assigned).collect()
+    }
+
+    /// Returns the summary, with the lists `partitions` and `members`.
+    pub fn description(&self, bounds: &Bounds) -> Value {
+        let mut description = self.summary(bounds);
+        let partitions = self.partitions().into_iter().map(|(partition, member)| {
+            let position = self.committed.get(partition);
+            json!({
+                "topic": &*partition.0,
+                "partition": partition.1,
+                "position": position,
+                "metadata": self.metadata.get(partition).map(Str::as_str),
+                "end": bounds.ends.get(partition),
+                "lag": position.and_then(|position| bounds.lag(partition, *position)),
+                "member": member.map(|member| &*member.id),
+            })
+        });
+        let members = self.members.iter().map(|member| {
+            json!({
+                "member": &*member.id,
+                "instance_id": member.instance_id.as_deref(),
+                "client_id": &*member.client_id,
+                "host": member.host.trim_start_matches('/'),
+                "partitions": member.partitions.len(),
+            })
+        });
+        (description["partitions"], description["members"]) = (partitions.collect(), members.collect());
+        description
+    }
+
+    /// Returns the group's row in `corelane group list`.
+    pub fn summary(&self, bounds: &Bounds) -> Value {
+        let lag: Option<i64> =
+            self.committed.iter().map(|(partition, offset)| bounds.lag(partition, *offset)).sum();
+        json!({
+            "group": &*self.id,
+            "state": &*self.state,
+            "protocol": self.protocol,
+            "members": self.members.len(),
+            "lag": lag.filter(|_| !self.committed.is_empty()),
+            "topics": self.topics(),
+        })
+    }
+}
+
+/// A member of a [`Group`].
+pub struct Member {
+    /// The member ID.
+    pub id: Str,
+    /// The `group.instance.id` of a static member.
+    pub instance_id: Option<Str>,
+    /// The member's `client.id`.
+    pub client_id: Str,
+    /// The address from which the member connected.
+    pub host: Str,
+    /// The assignment as the coordinator reported it, which may list millions of partitions.
+    pub reported_assignment: Vec<(Str, Vec<i32>)>,
+    /// The assigned partitions that actually exist. Populated by [`fetch_bounds`].
+    pub partitions: BTreeSet<(Str, i32)>,
+}
+
+/// Returns the number of members and the committed offsets of a consumer group, if it exists.
+pub fn committed_offsets(cluster: &mut Cluster, id: &str) -> Result<Option<(usize, Offsets)>, CliError> {
+    Ok(find(cluster, id)?.map(|group| (group.members.len(), group.committed)))
+}
+
+/// Returns the connection to a group's coordinator.
+pub fn coordinator<'a>(cluster: &'a mut Cluster, id: &str) -> Result<&'a mut Connection, CliError> {
+    let broker = cluster.coordinator(CoordinatorType::Group, id)?;
+    cluster.connection_to(broker)
+}
+
+/// Describes a group. Returns `None` if it does not exist or the user may not describe it.
+pub fn find(cluster: &mut Cluster, id: &str) -> Result<Option<Group>, CliError> {
+    with_retries(|| Ok(describe_groups(coordinator(cluster, id)?, &[id.into()])?.pop()))
+}
+
+/// Fetches the members and committed offsets of the given groups. Skips groups that do not exist or that the
+/// user may not describe.
+pub fn describe_groups(coordinator: &mut Connection, ids: &[Str]) -> Result<Vec<Group>, CliError> {
+    if ids.is_empty() {
+        return Ok(Vec::new());
+    }
+    let (mut groups, mut others) = (Vec::new(), Vec::new());
+    for described in
+        coordinator.call(&DescribeGroupsRequest { groups: ids.to_vec(), ..Default::default() })?.groups
+    {
+        if is_described(&described.group_id, described.error_code)? && *described.group_state != *"Dead" {
+            groups.push(Group::classic(described));
+        } else if described.error_code != ErrorCode::GroupAuthorizationFailed.code()
+            && !described.group_id.is_empty()
+        {
+            others.push(described.group_id);
+        }
+    }
+    if !others.is_empty() && coordinator.supports::<ConsumerGroupDescribeRequest>() {
+        let request =
+            ConsumerGroupDescribeRequest { group_ids: std::mem::take(&mut others), ..Default::default() };
+        for described in coordinator.call(&request)?.groups {
+            if is_described(&described.group_id, described.error_code)? {
+                groups.push(Group::consumer(described));
+            } else if described.error_code != ErrorCode::TopicAuthorizationFailed.code() {
+                others.push(described.group_id);
+            }
+        }
+    }
+    if !others.is_empty() && coordinator.supports::<StreamsGroupDescribeRequest>() {
+        let request = StreamsGroupDescribeRequest { group_ids: others, ..Default::default() };
+        for described in coordinator.call(&request)?.groups {
+            groups.extend(
+                is_described(&described.group_id, described.error_code)?.then(|| Group::streams(described)),
+            );
+        }
+    }
+    if groups.is_empty() {
+        return Ok(groups);
+    }
+    if coordinator.version::<OffsetFetchRequest>(VERSION_WITH_NAMES)? < VERSION_WITH_GROUPS {
+        return Err(CliError::Failed("describing groups requires Kafka 3.0 or later".to_owned()));
+    }
+    let requested = groups.iter().map(|group| OffsetFetchRequestGroup {
+        group_id: group.id.clone(),
+        topics: None,
+        ..Default::default()
+    });
+    let request = OffsetFetchRequest { groups: requested.collect(), ..Default::default() };
+    for fetched in coordinator.call_with_max_version(&request, VERSION_WITH_NAMES)?.groups {
+        is_described(&fetched.group_id, fetched.error_code)?;
+        let Some(group) = groups.iter_mut().find(|group| group.id == fetched.group_id) else { continue };
+        for topic in fetched.topics {
+            for partition in topic.partitions.into_iter().filter(|partition| partition.committed_offset >= 0)
+            {
+                let key = (topic.name.clone(), partition.partition_index);
+                group.metadata.extend(
+                    partition.metadata.filter(|text| !text.is_empty()).map(|text| (key.clone(), text)),
+                );
+                group.committed.insert(key, partition.committed_offset);
+            }
+        }
+    }
+    Ok(groups)
+}
+
+/// Interprets the error code of a group in the response to a describe request. Returns `false` if the group does
+/// not exist, has another type, or may not be described by the user.
+pub(crate) fn is_described(id: &str, code: i16) -> Result<bool, CliError> {
+    match ErrorCode::from_code(code) {
+        Some(ErrorCode::GroupIdNotFound | ErrorCode::UnsupportedVersion) => Ok(false),
+        Some(ErrorCode::GroupAuthorizationFailed | ErrorCode::TopicAuthorizationFailed) => {
+            note(&format!("not authorized to describe group {} or one of its topics", output::sanitize(id)));
+            Ok(false)
+        }
+        _ => CliError::check(|| format!("group {}", output::sanitize(id)), code, None).map(|()| true),
+    }
+}

@@ -1,0 +1,99 @@
+//! Interprets the `__dlq.errors.*` headers of a dead letter (KIP-1191), and finds the record that it stands for.
+
+use std::fmt;
+
+use broker_filter::Filter;
+use broker_metadata::topic_name;
+use wire::kafka::record::Record;
+
+use crate::error::CliError;
+use crate::partition_reader::{PartitionReader, is_out_of_range};
+use crate::record_filter::matches_with_contents;
+use crate::router::Router;
+
+/// The prefix of the headers that describe a dead letter.
+pub const HEADER_PREFIX: &str = "__dlq.errors.";
+
+/// The location of the record that died.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Origin {
+    /// The topic of the original record.
+    pub topic: String,
+    /// The partition of the original record.
+    pub partition: i32,
+    /// The offset of the original record.
+    pub offset: i64,
+}
+
+/// Reads the original records of dead letters.
+#[derive(Default)]
+pub struct OriginReader(Option<PartitionReader>);
+
+/// Returns the value of the header `__dlq.errors.<name>`.
+pub fn header(record: &Record, name: &str) -> Option<String> {
+    let headers = record.headers.iter();
+    let named =
+        headers.filter(|header| header.key.strip_prefix(HEADER_PREFIX.as_bytes()) == Some(name.as_bytes()));
+    Some(String::from_utf8_lossy(&named.last()?.value?).into_owned())
+}
+
+/// Returns whether a dead letter holds a copy of its record, and not only a description.
+pub fn has_copy(record: &Record) -> bool {
+    record.key.is_some()
+        || record.value.is_some()
+        || record.headers.iter().any(|header| !header.key.starts_with(HEADER_PREFIX.as_bytes()))
+}
+
+impl Origin {
+    /// Returns the origin that a record's headers name, or `None` if it is not a dead letter.
+    pub fn of(record: &Record) -> Option<Self> {
+        Some(Self {
+            topic: header(record, "topic").filter(|name| topic_name::check(name).is_ok())?,
+            partition: header(record, "partition")?.parse().ok().filter(|index| *index >= 0)?,
+            offset: header(record, "offset")?.parse().ok().filter(|offset| (0..i64::MAX).contains(offset))?,
+        })
+    }
+
+    /// Returns whether the origin's partition exists.
+    pub fn has_partition(&self, router: &mut Router) -> Result<bool, CliError> {
+        let topic = router.retry(|router| router.find_topic(&self.topic))?;
+        Ok(topic.is_some_and(|topic| (self.partition as usize) < topic.partitions.len()))
+    }
+}
+
+impl fmt::Display for Origin {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "offset {} of partition {} of {}", self.offset, self.partition, self.topic)
+    }
+}
+
+impl OriginReader {
+    /// Returns whether a record matches any of `filters`. A dead letter without a copy is evaluated with the
+    /// contents of its original, for as long as that exists.
+    pub fn matches_any<'a>(
+        &mut self,
+        router: &mut Router,
+        record: &Record,
+        filters: impl IntoIterator<Item = &'a Filter>,
+    ) -> Result<bool, CliError> {
+        let mut filters = filters.into_iter().peekable();
+        let origin = (filters.peek().is_some() && !has_copy(record)).then(|| Origin::of(record)).flatten();
+        let original = origin.map(|origin| self.read(router, &origin)).transpose()?.flatten();
+        Ok(filters.any(|filter| matches_with_contents(filter, record, original.as_ref())))
+    }
+
+    /// Returns the record at `origin`, or `None` if it has been deleted.
+    pub fn read(&mut self, router: &mut Router, origin: &Origin) -> Result<Option<Record>, CliError> {
+        if !origin.has_partition(router)? {
+            return Ok(None);
+        }
+        self.0.take_if(|reader| reader.topic != origin.topic || reader.partition != origin.partition);
+        // A share group with `read_uncommitted` also receives the records of aborted transactions.
+        let reader =
+            self.0.get_or_insert_with(|| PartitionReader::new(&origin.topic, origin.partition, false));
+        match reader.first_in(router, origin.offset, origin.offset + 1) {
+            Err(error) if is_out_of_range(&error) => Ok(None),
+            found => found,
+        }
+    }
+}

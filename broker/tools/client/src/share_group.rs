@@ -1,0 +1,250 @@
+//! Describes share groups and changes their offsets (KIP-932), for `corelane queue`, `group` and `redrive`.
+
+use std::collections::BTreeSet;
+
+use serde_json::{Value, json};
+use wire::kafka::alter_share_group_offsets::{
+    AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsRequestPartition, AlterShareGroupOffsetsRequestTopic,
+};
+use wire::kafka::describe_share_group_offsets::{
+    DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequestGroup,
+    DescribeShareGroupOffsetsResponsePartition as Partition, DescribeShareGroupOffsetsResponseTopic,
+    DescribedQueue,
+};
+use wire::kafka::share_group_describe::{DescribedShareMember, ShareGroupDescribeRequest};
+use wire::kafka::{ErrorCode, Str};
+
+use crate::cluster::{Cluster, CoordinatorType};
+use crate::connection::Connection;
+use crate::consumer_group::{self, is_described};
+use crate::dead_letter::Origin;
+use crate::error::CliError;
+use crate::offsets::Offsets;
+use crate::output;
+use crate::retry::with_retries;
+
+/// The group type of share groups in `ListGroups`.
+pub const GROUP_TYPE: &str = "share";
+
+/// A share group with its members and the state of its queues.
+pub struct ShareGroup {
+    /// The group ID.
+    pub id: Str,
+    /// The state, such as `Stable` or `Empty`.
+    pub state: Str,
+    /// The current members.
+    pub members: Vec<DescribedShareMember>,
+    topics: Vec<DescribeShareGroupOffsetsResponseTopic>,
+}
+
+impl ShareGroup {
+    /// Describes one share group. Returns `None` if the group does not exist or has another type.
+    pub fn find(cluster: &mut Cluster, id: &str) -> Result<Option<Self>, CliError> {
+        with_retries(|| {
+            let broker = cluster.coordinator(CoordinatorType::Group, id)?;
+            Ok(Self::fetch(cluster.connection_to(broker)?, &[id.into()])?.pop())
+        })
+    }
+
+    /// Like [`Self::find`], but the group must exist.
+    pub fn get(cluster: &mut Cluster, id: &str) -> Result<Self, CliError> {
+        if let Some(group) = Self::find(cluster, id)? {
+            return Ok(group);
+        }
+        let advice = if consumer_group::committed_offsets(cluster, id)?.is_some() {
+            format!("{id} is a consumer group, see `corelane group describe {id}`")
+        } else {
+            "see `corelane queue list`, or `corelane amqp queue list` for AMQP queues".to_owned()
+        };
+        Err(CliError::Failed(format!("share group {id} does not exist; {advice}")))
+    }
+
+    /// Describes the given groups. Skips those that are not share groups or that the user may not describe.
+    pub fn fetch(coordinator: &mut Connection, ids: &[Str]) -> Result<Vec<Self>, CliError> {
+        let mut groups = Vec::new();
+        if ids.is_empty() || !coordinator.supports::<ShareGroupDescribeRequest>() {
+            return Ok(groups);
+        }
+        let request = ShareGroupDescribeRequest { group_ids: ids.to_vec(), ..Default::default() };
+        for described in coordinator.call(&request)?.groups {
+            if is_described(&described.group_id, described.error_code)? {
+                let (id, state, members) = (described.group_id, described.group_state, described.members);
+                groups.push(Self { id, state, members, topics: Vec::new() });
+            }
+        }
+        if groups.is_empty() {
+            return Ok(groups);
+        }
+        let requested = groups
+            .iter()
+            .map(|group| DescribeShareGroupOffsetsRequestGroup { group_id: group.id.clone(), topics: None });
+        for described in
+            coordinator.call(&DescribeShareGroupOffsetsRequest { groups: requested.collect() })?.groups
+        {
+            is_described(&described.group_id, described.error_code)?;
+            let Some(group) = groups.iter_mut().find(|group| group.id == described.group_id) else {
+                continue;
+            };
+            group.topics = described.topics;
+            group.topics.sort_by(|a, b| a.topic_name.cmp(&b.topic_name));
+            for topic in &mut group.topics {
+                topic.partitions.retain(|partition| partition.start_offset >= 0 || partition.error_code != 0);
+                topic.partitions.sort_by_key(|partition| partition.partition_index);
+            }
+        }
+        Ok(groups)
+    }
+
+    /// Returns the partitions on which the group has a queue, each with the name of its topic.
+    pub fn partitions(&self) -> impl Iterator<Item = (&Str, &Partition)> {
+        self.topics
+            .iter()
+            .flat_map(|topic| topic.partitions.iter().map(|partition| (&topic.topic_name, partition)))
+    }
+
+    /// Adds up a figure of the queues that report it.
+    pub fn total(&self, figure: fn(&DescribedQueue) -> i64) -> usize {
+        let queues = self.partitions().filter_map(|(_, partition)| partition.queue.as_ref());
+        queues.map(|queue| figure(queue).max(0) as usize).sum()
+    }
+
+    /// Returns the revivable records that the broker lists: the last of each partition, then the one before
+    /// that, and so on.
+    pub fn revivable_origins(&self) -> Vec<Origin> {
+        let mut ranked = Vec::new();
+        for (topic, partition) in self.partitions() {
+            let offsets = partition.queue.iter().flat_map(|queue| &queue.revivable_offsets);
+            let origin = |&offset: &i64| Origin {
+                topic: topic.to_string(),
+                partition: partition.partition_index,
+                offset,
+            };
+            ranked.extend(offsets.map(origin).enumerate());
+        }
+        ranked.sort_by_key(|(rank, _)| *rank);
+        ranked.into_iter().map(|(_, origin)| origin).collect()
+    }
+
+    /// Returns whether the group has state for any partition of `topic`.
+    pub fn has_queue_on(&self, topic: &str) -> bool {
+        self.partitions().any(|(name, _)| *name == topic)
+    }
+
+    /// Returns the topics on which the group has queues or to which a member subscribes.
+    pub fn topic_names(&self) -> BTreeSet<&str> {
+        let subscribed = self.members.iter().flat_map(|member| &member.subscribed_topic_names);
+        self.partitions().map(|(topic, _)| topic).chain(subscribed).map(Str::as_str).collect()
+    }
+
+    /// Returns the start offsets of all queues, or an error if one of them is unavailable.
+    pub fn start_offsets(&self) -> Result<Offsets, CliError> {
+        let start = |(topic, partition): (&Str, &Partition)| {
+            self.check(topic, partition)?;
+            Ok(((topic.clone(), partition.partition_index), partition.start_offset))
+        };
+        self.partitions().map(start).collect()
+    }
+
+    /// Returns the error with which the description of a queue failed, if any.
+    pub fn check(&self, topic: &str, partition: &Partition) -> Result<(), CliError> {
+        let (id, index) = (output::sanitize(&self.id), partition.partition_index);
+        let context = || format!("cannot describe group {id} on partition {index} of {topic}");
+        CliError::check(context, partition.error_code, partition.error_message.as_deref())
+    }
+
+    /// Returns the group's row of `corelane group list`.
+    pub fn summary(&self) -> Value {
+        let partitions: Vec<_> = self.partitions().map(|(_, partition)| partition).collect();
+        json!({
+            "group": &*self.id,
+            "state": &*self.state,
+            "protocol": GROUP_TYPE,
+            "members": self.members.len(),
+            "lag": figures(&partitions)["lag"],
+            "topics": self.topic_names(),
+        })
+    }
+}
+
+/// Fails if a consumer group has the name of a share group that is about to be created.
+pub fn check_name_is_free(cluster: &mut Cluster, id: &str) -> Result<(), CliError> {
+    if consumer_group::committed_offsets(cluster, id)?.is_some() {
+        return Err(CliError::Failed(format!(
+            "{id} is a consumer group; choose another name, or delete it with `corelane group delete {id}`"
+        )));
+    }
+    Ok(())
+}
+
+/// Returns the combined figures of some queues as a JSON object. A figure is null unless all of them report it.
+pub fn figures(partitions: &[&Partition]) -> Value {
+    let lags = partitions
+        .iter()
+        .map(|partition| Some(partition.lag).filter(|lag| *lag >= 0 && partition.error_code == 0));
+    let queues: Option<Vec<_>> = partitions.iter().map(|partition| partition.queue.as_ref()).collect();
+    let queues = queues.filter(|queues| !queues.is_empty());
+    let sum =
+        |figure: fn(&_) -> i64| queues.as_ref().map(|queues| queues.iter().copied().map(figure).sum::<i64>());
+    json!({
+        "lag": lags.sum::<Option<i64>>().filter(|_| !partitions.is_empty()),
+        "ready": sum(|queue| queue.ready),
+        "in_flight": sum(|queue| queue.in_flight),
+        "in_backoff": sum(|queue| queue.in_backoff),
+        "blocked": sum(|queue| queue.blocked),
+        "dead_letters_waiting": sum(|queue| queue.dead_letters_waiting),
+        "dead": sum(|queue| queue.dead),
+        "revivable": sum(|queue| queue.revivable),
+        "expired_locks": sum(|queue| queue.expired_locks),
+        "oldest_age_ms": queues.iter().flatten().map(|queue| queue.oldest_age_ms).max(),
+    })
+}
+
+/// Replaces queues of an empty group by ones that start at the given offsets, which must be sorted by topic.
+/// Creates the group if it does not exist.
+pub fn set_start_offsets(
+    cluster: &mut Cluster,
+    id: &str,
+    offsets: &[((Str, i32), i64)],
+) -> Result<(), CliError> {
+    alter(cluster, id, offsets, false).map(drop)
+}
+
+/// Revives the records of one queue that died without a dead-letter topic, and returns their number.
+pub fn revive(cluster: &mut Cluster, id: &str, topic: &Str, index: i32) -> Result<i64, CliError> {
+    alter(cluster, id, &[((topic.clone(), index), 0)], true)
+}
+
+fn alter(
+    cluster: &mut Cluster,
+    id: &str,
+    offsets: &[((Str, i32), i64)],
+    revive_dead: bool,
+) -> Result<i64, CliError> {
+    let partition = |((_, index), offset): &((Str, i32), i64)| AlterShareGroupOffsetsRequestPartition {
+        partition_index: *index,
+        start_offset: *offset,
+    };
+    let topics = offsets.chunk_by(|((one, _), _), ((next, _), _)| one == next).map(|chunk| {
+        let (topic_name, partitions) = (chunk[0].0.0.clone(), chunk.iter().map(partition).collect());
+        AlterShareGroupOffsetsRequestTopic { topic_name, partitions }
+    });
+    let request =
+        AlterShareGroupOffsetsRequest { group_id: id.into(), topics: topics.collect(), revive_dead };
+    let broker = cluster.coordinator(CoordinatorType::Group, id)?;
+    let response = cluster.connection_to(broker)?.call(&request)?;
+    let action = if revive_dead { "revive the dead records" } else { "set the start offsets" };
+    let is_active = response.error_code == ErrorCode::NonEmptyGroup.code();
+    let hint = is_active.then_some("the group has active members; stop its consumers first");
+    let message = hint.or(response.error_message.as_deref());
+    CliError::check(|| format!("cannot {action} of group {id}"), response.error_code, message)?;
+    let mut revived = 0;
+    for topic in &response.responses {
+        for result in &topic.partitions {
+            let (name, index) = (&topic.topic_name, result.partition_index);
+            let context = || format!("cannot {action} of group {id} in partition {index} of {name}");
+            CliError::check(context, result.error_code, result.error_message.as_deref())?;
+            revived += result.revived_records;
+        }
+    }
+    Ok(revived)
+}

@@ -1,0 +1,122 @@
+//! Reads a request's credentials, and keeps web pages from using the proxy through a visitor's browser.
+//!
+//! A browser marks a cross-site request with `Origin` or `Sec-Fetch-Site`, which a page cannot remove. After DNS
+//! rebinding, a page's requests are same-origin, but they carry the attacker's name in `Host` and have no valid
+//! credentials. Made-up credentials do not help, because a listener without SASL rejects every login.
+
+use std::hash::{BuildHasher as _, RandomState};
+use std::net::IpAddr;
+use std::rc::Rc;
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use broker_client::client_settings::Credentials;
+use hyper::header::{AUTHORIZATION, HOST, HeaderValue, ORIGIN};
+use hyper::http::uri::Authority;
+use hyper::{HeaderMap, StatusCode};
+use wire::scram::Hash;
+
+use crate::args::HttpArgs;
+use crate::error::HttpError;
+use crate::limits::{LOGIN_BYTES_MAX, TOKEN_BYTES_MAX};
+
+pub(crate) const BEARER_MECHANISM: &str = "OAUTHBEARER";
+
+/// The sender of a request. Only equal callers share broker connections.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct Caller {
+    /// A keyed hash of the credentials. It is compared first, so the time of a comparison reveals no password.
+    fingerprint: u64,
+    pub(crate) credentials: Option<Rc<Credentials>>,
+}
+
+/// The rules for admitting requests.
+pub(crate) struct Policy {
+    hosts: Vec<String>,
+    origins: Vec<String>,
+    /// The SASL mechanism for Basic credentials.
+    password_mechanism: String,
+    hasher: RandomState,
+}
+
+impl Policy {
+    pub(crate) fn new(args: &HttpArgs, mechanism: Option<&str>) -> Self {
+        let mechanism = mechanism.filter(|name| *name != BEARER_MECHANISM).unwrap_or(Hash::Sha256.name());
+        Self {
+            hosts: args.allow_host.clone(),
+            origins: args.allow_origin.clone(),
+            password_mechanism: mechanism.to_owned(),
+            hasher: RandomState::new(),
+        }
+    }
+
+    /// Returns the request's `Origin` if it is allowed, or `None` if no web page has sent the request.
+    pub(crate) fn check_origin(&self, headers: &HeaderMap) -> Result<Option<HeaderValue>, HttpError> {
+        let is_cross_origin =
+            headers.get("sec-fetch-site").is_some_and(|site| site != "none" && site != "same-origin");
+        match headers.get(ORIGIN) {
+            Some(origin) if self.origins.iter().any(|allowed| origin == allowed) => Ok(Some(origin.clone())),
+            None if !is_cross_origin => Ok(None),
+            _ => Err(HttpError::new(
+                StatusCode::FORBIDDEN,
+                "requests from this web page are not allowed; start the proxy with --allow-origin",
+            )),
+        }
+    }
+
+    /// Returns who the request claims to be from. The brokers verify the claim.
+    pub(crate) fn caller(&self, headers: &HeaderMap) -> Result<Caller, HttpError> {
+        match headers.get(AUTHORIZATION) {
+            Some(header) => {
+                let credentials = self.parse_credentials(header).ok_or_else(|| {
+                    HttpError::new(
+                        StatusCode::UNAUTHORIZED,
+                        "the Authorization header is malformed or too long; expected Basic or Bearer credentials",
+                    )
+                })?;
+                Ok(Caller {
+                    fingerprint: self.hasher.hash_one(header),
+                    credentials: Some(credentials.into()),
+                })
+            }
+            None if headers.get(HOST).is_none_or(|host| self.allows_host(host)) => {
+                Ok(Caller { fingerprint: 0, credentials: None })
+            }
+            // This is a challenge because some clients send their credentials only in response to one.
+            None => Err(HttpError::new(
+                StatusCode::UNAUTHORIZED,
+                "to prevent DNS rebinding, a request without credentials must be addressed to localhost, an IP \
+                 address or a name in the proxy's --allow-host",
+            )),
+        }
+    }
+
+    fn allows_host(&self, header: &HeaderValue) -> bool {
+        Authority::try_from(header.as_bytes()).is_ok_and(|authority| {
+            let host = authority.host().to_ascii_lowercase();
+            host == "localhost"
+                || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
+                || self.hosts.iter().any(|allowed| allowed == "*" || *allowed == host)
+        })
+    }
+
+    fn parse_credentials(&self, header: &HeaderValue) -> Option<Credentials> {
+        let (scheme, secret) = header.to_str().ok()?.split_once(' ')?;
+        let credentials = |mechanism: &str, user: &str, password: &str| Credentials {
+            mechanism: mechanism.to_owned(),
+            user: user.to_owned(),
+            password: password.to_owned(),
+        };
+        match scheme.to_ascii_lowercase().as_str() {
+            "bearer" if secret.len() <= TOKEN_BYTES_MAX => {
+                Some(credentials(BEARER_MECHANISM, "", secret.trim()))
+            }
+            "basic" if secret.len() <= LOGIN_BYTES_MAX => {
+                let login = String::from_utf8(BASE64_STANDARD.decode(secret.trim()).ok()?).ok()?;
+                // A zero byte separates the fields of SASL/PLAIN.
+                let (user, password) = login.split_once(':').filter(|_| !login.contains('\0'))?;
+                Some(credentials(&self.password_mechanism, user, password))
+            }
+            _ => None,
+        }
+    }
+}

@@ -1,0 +1,348 @@
+//! Arguments of `corelane produce`, `consume`, `search` and `redrive`.
+//!
+//! Short options have the same meaning as in rpk.
+
+use std::path::PathBuf;
+
+use broker_client::args::{SchemaArgs, ServerArgs};
+use clap::builder::NonEmptyStringValueParser;
+use clap::{ArgGroup, Args, ValueEnum};
+
+/// The acknowledgement level of produce requests.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Acks {
+    /// Wait until the record is committed: on disk on a majority of the ISR and on at least
+    /// min.insync.replicas replicas (Kafka waits for the entire ISR)
+    #[value(alias = "-1")]
+    All,
+    /// Wait for the leader only
+    #[value(name = "1")]
+    Leader,
+    /// Do not wait for an acknowledgement
+    #[value(name = "0")]
+    None,
+}
+
+/// What a share group member does with a record that it has printed. The values are those of the protocol.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Acknowledgement {
+    /// Finish the record
+    Accept = 1,
+    /// Have the record delivered again; this counts toward its delivery limit
+    Release = 2,
+    /// Give the record up, which sends it to the group's dead-letter topic
+    Reject = 3,
+}
+
+/// Options of `corelane produce`.
+#[derive(Debug, Clone, Args)]
+#[command(after_help = "Examples:
+  echo hello | corelane produce orders
+  corelane produce orders --key-separator : < pairs.txt      parse lines such as customer-7:{\"total\":12}
+  corelane produce scans --whole --header type=pdf *.pdf     send each file as one record
+  echo remind | corelane produce orders --delay 30m          deliver the record in half an hour
+  corelane consume a --exit --committed --json | corelane produce b --json-lines
+
+The options --delay, --at, --delay-level and --half require delay.enable=true on the topic.
+With them, the command prints the ID of each record as TOPIC-PARTITION-OFFSET.")]
+pub struct ProduceArgs {
+    /// Topic name; the topic is created if the broker allows automatic creation
+    pub topic: String,
+    /// Files to read instead of standard input
+    #[arg(value_name = "FILE")]
+    pub files: Vec<PathBuf>,
+    /// Parse each line as a JSON object with value and optional key, headers and timestamp, as printed by
+    /// consume --json
+    #[arg(long, conflicts_with_all = ["key_separator", "whole", "key"])]
+    pub json_lines: bool,
+    /// Use this key for all records
+    #[arg(long, short, group = "keyed")]
+    pub key: Option<String>,
+    /// Split each line into key and value at this separator
+    #[arg(long, short = 'K', value_name = "TEXT", group = "keyed")]
+    pub key_separator: Option<String>,
+    /// Send empty values as null (tombstones), which delete their key in a compacted topic
+    #[arg(long, short = 'Z', alias = "tombstone", requires = "keyed")]
+    pub tombstones: bool,
+    /// Send all of standard input, or each file, as a single record
+    #[arg(long, conflicts_with = "key_separator")]
+    pub whole: bool,
+    /// Add a header to every record (repeatable)
+    #[arg(long = "header", short = 'H', value_name = "NAME=VALUE")]
+    pub headers: Vec<String>,
+    /// Give every record this tag, by which filters can select it (x-tag)
+    #[arg(long)]
+    pub tag: Option<String>,
+    /// Send one record with this message ID, for deduplication and queries (x-msg-id)
+    #[arg(long, value_name = "ID", value_parser = NonEmptyStringValueParser::new())]
+    pub msg_id: Option<String>,
+    /// Deliver each record this long after it was sent, such as 500ms, 30s, 10m, 2h or 3d (x-delay)
+    #[arg(long, value_name = "DURATION", group = "hidden")]
+    pub delay: Option<String>,
+    /// Deliver the records at this time, such as 2026-01-31T08:30 (UTC), 2026-01-31T16:30+08:00 or @1790000000000
+    /// (x-deliver-at)
+    #[arg(long, value_name = "TIME", group = "hidden")]
+    pub at: Option<String>,
+    /// Delay each record by one of the RocketMQ levels, from 1 (1s) to 18 (2h) (x-delay-level)
+    #[arg(long, value_name = "LEVEL", group = "hidden", value_parser = clap::value_parser!(u8).range(1..=18))]
+    pub delay_level: Option<u8>,
+    /// Send half messages, which are delivered once they are committed; GROUP gets their check-backs (x-half)
+    #[arg(long, value_name = "GROUP", group = "hidden")]
+    pub half: Option<String>,
+    /// Send all records to this partition [default: by key hash, or round-robin without a key]
+    #[arg(long, short)]
+    pub partition: Option<i32>,
+    /// Acknowledgement level
+    #[arg(
+        long,
+        alias = "request-required-acks",
+        value_enum,
+        default_value = "all",
+        allow_hyphen_values = true
+    )]
+    pub acks: Acks,
+    /// Compression codec: none, gzip, snappy, lz4 or zstd
+    #[arg(long, short = 'z', alias = "compression-codec", default_value = "none", value_name = "CODEC")]
+    pub compression: String,
+    /// Connection options.
+    #[command(flatten)]
+    pub server: ServerArgs,
+}
+
+impl ProduceArgs {
+    /// Returns whether an option asks for delayed records or half messages, which are hidden until their delivery.
+    pub fn hides_records(&self) -> bool {
+        self.delay.is_some() || self.at.is_some() || self.delay_level.is_some() || self.half.is_some()
+    }
+}
+
+/// Options of `corelane consume`.
+#[derive(Debug, Clone, Args)]
+#[command(after_help = "\
+Format: %v value, %k key, %t topic, %p partition, %o offset, %T timestamp in ms, %h headers,
+%D delivery count (with --share-group), \\n \\t \\\\ %%
+
+Times are relative (90s, 30m, 2h or 3d ago) or absolute in UTC (today, yesterday, 2026-01-31 or 2026-01-31T08:30).
+
+Examples:
+  corelane consume orders                          print all records, then wait for new ones
+  corelane consume orders --from end               print only new records
+  corelane consume orders --from 2h                print the last two hours, then wait for new records
+  corelane consume orders --exit                   print all records, then exit
+  corelane consume orders --group billing          join a group and resume from its committed offsets
+  corelane consume orders --share-group workers    take records from a queue, and accept each once it is printed
+  corelane consume orders --count 10 --format '%p/%o %k = %v\\n'")]
+pub struct ConsumeArgs {
+    /// Topic names; --group takes only one
+    #[arg(required = true)]
+    pub topics: Vec<String>,
+    /// Where to start: beginning, end, an offset, -N for the last N records of each partition, or a time;
+    /// append :end for the effect of --exit
+    #[arg(
+        long,
+        short = 'o',
+        visible_alias = "offset",
+        default_value = "beginning",
+        allow_hyphen_values = true
+    )]
+    pub from: String,
+    /// Same as --from beginning, for compatibility with kafka-console-consumer
+    #[arg(long, hide = true, conflicts_with = "from")]
+    pub from_beginning: bool,
+    /// Consume only this partition
+    #[arg(long, short, alias = "partitions", conflicts_with = "group")]
+    pub partition: Option<i32>,
+    /// Print only records with this key (filtered on the client, so all records are fetched)
+    #[arg(long, conflicts_with = "group")]
+    pub key: Option<String>,
+    /// Print only records that match this tag expression or SQL92 selector, such as 'paid||refunded' or
+    /// "region = 'eu' AND amount > 10" (filtered on the client)
+    #[arg(long, value_name = "EXPRESSION")]
+    pub filter: Option<String>,
+    /// Read only committed records: skip those of open and aborted transactions
+    #[arg(long, alias = "read-committed")]
+    pub committed: bool,
+    /// The spelling of --committed in kafka-console-consumer
+    #[arg(long, hide = true, conflicts_with = "committed", value_parser = ["read_committed", "read_uncommitted"])]
+    pub isolation_level: Option<String>,
+    /// Exit after N records; 0 means no limit
+    #[arg(long, short = 'n', aliases = ["num", "max-messages"], value_name = "N")]
+    pub count: Option<u64>,
+    /// Exit after reaching the current end of each partition or, with --share-group, once no record has been
+    /// available for a second
+    #[arg(long, short)]
+    pub exit: bool,
+    /// Consume as a member of this group; --from applies to partitions without a committed offset
+    #[arg(long, short)]
+    pub group: Option<String>,
+    /// Consume as a member of this share group, whose settings determine the start and the isolation level
+    #[arg(long, value_name = "GROUP")]
+    #[arg(conflicts_with_all = ["group", "from", "from_beginning", "partition", "key", "committed", "isolation_level"])]
+    pub share_group: Option<String>,
+    /// How to acknowledge each record after printing it [default: accept]
+    #[arg(long, value_enum, requires = "share_group")]
+    pub ack: Option<Acknowledgement>,
+    /// Output format for each record
+    #[arg(long, short, default_value = "%v\\n", hide_default_value = true)]
+    pub format: String,
+    /// Text to print for a null key or value [default: empty]
+    #[arg(long, default_value = "", hide_default_value = true, value_name = "TEXT")]
+    pub null: String,
+    /// Schema registry options.
+    #[command(flatten)]
+    pub schemas: SchemaArgs,
+    /// Connection options.
+    #[command(flatten)]
+    pub server: ServerArgs,
+}
+
+/// Options of `corelane search`.
+#[derive(Debug, Clone, Default, Args)]
+#[allow(clippy::struct_excessive_bools, reason = "the flags are independent")]
+#[command(after_help = "\
+The search reads the records and filters them in this process, so narrow it with --from on a large topic.
+See consume --help for the syntax of times and of --format.
+
+Examples:
+  corelane search orders --value '\"order_id\": 1234'
+  corelane search orders --header trace-id=4bf92f35 --from 2h
+  corelane search orders --newest-first --count 20")]
+pub struct SearchArgs {
+    /// Topic name
+    pub topic: String,
+    /// Match records whose value contains this text
+    #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
+    pub value: Option<String>,
+    /// Treat --value as a regular expression
+    #[arg(long, requires = "value")]
+    pub regex: bool,
+    /// Ignore case in --value
+    #[arg(long, short, requires = "value")]
+    pub ignore_case: bool,
+    /// Match records with exactly this key
+    #[arg(long, short)]
+    pub key: Option<String>,
+    /// Match records that have this header, optionally with exactly this value (repeatable)
+    #[arg(long = "header", short = 'H', value_name = "NAME[=VALUE]")]
+    pub headers: Vec<String>,
+    /// Match records with this tag expression or SQL92 selector (see consume --help)
+    #[arg(long, value_name = "EXPRESSION")]
+    pub filter: Option<String>,
+    /// Start of the range to search: beginning, an offset, -N for the last N records of each partition, or a
+    /// time
+    #[arg(
+        long,
+        short = 'o',
+        value_name = "POSITION",
+        default_value = "beginning",
+        allow_hyphen_values = true
+    )]
+    pub from: String,
+    /// End of the range to search, exclusive
+    #[arg(long, value_name = "POSITION", default_value = "end", allow_hyphen_values = true)]
+    pub until: String,
+    /// Search only this partition
+    #[arg(long, short)]
+    pub partition: Option<i32>,
+    /// Search backward from the end of the range
+    #[arg(long)]
+    pub newest_first: bool,
+    /// Skip the records of open and aborted transactions
+    #[arg(long, alias = "read-committed")]
+    pub committed: bool,
+    /// Stop after N matches; 0 means no limit
+    #[arg(long, short = 'n', value_name = "N", default_value_t = 100)]
+    pub count: u64,
+    /// Stop after about this many milliseconds or 4 MiB of output
+    #[arg(long, value_name = "MS")]
+    pub time_limit_ms: Option<u32>,
+    /// Continue a search that stopped early; the cursor replaces --from, --until and --partition
+    #[arg(long)]
+    pub cursor: Option<String>,
+    /// Output format for each record
+    #[arg(long, short, default_value = "%p/%o %k %v\\n")]
+    pub format: String,
+    /// Schema registry options.
+    #[command(flatten)]
+    pub schemas: SchemaArgs,
+    /// Connection options.
+    #[command(flatten)]
+    pub server: ServerArgs,
+}
+
+/// Options of `corelane redrive`.
+#[derive(Debug, Clone, Args)]
+#[allow(clippy::struct_excessive_bools, reason = "the flags are independent")]
+#[command(group = ArgGroup::new("copying").multiple(true).conflicts_with_all(["dead", "group"]))]
+#[command(after_help = "\
+The command copies the records that the source has when it starts, and deletes none. It commits its position in the \
+consumer group corelane-redrive.SOURCE, in the same transaction as the copies, so the next run continues where this one \
+stopped. If a run is killed, consumers with read_uncommitted may see the records of its last transaction twice.
+
+Examples:
+  Send dead letters back to where they came from:
+    corelane redrive --from dlq.orders --rate 100
+  Send one dead letter back:
+    corelane redrive --from dlq.orders --record 0/17
+  Send back only the dead letters with the tag paid:
+    corelane redrive --from dlq.orders --filter paid
+  Move the backlog of a group to another topic:
+    corelane redrive --from orders --to orders-wide --from-group billing
+  Revive the dead records of a group that has no dead-letter topic:
+    corelane redrive --group billing --dead")]
+#[command(override_usage = "corelane redrive [OPTIONS] --from <TOPIC>
+       corelane redrive [OPTIONS] --group <GROUP> --dead")]
+pub struct RedriveArgs {
+    /// Source topic
+    #[arg(long, value_name = "TOPIC", group = "copying", required_unless_present_any = ["dead", "group"])]
+    pub from: Option<String>,
+    /// Target topic, in which records are partitioned by key like in the Java client [default: the topic and
+    /// partition that each dead letter came from]
+    #[arg(long, value_name = "TOPIC", group = "copying")]
+    pub to: Option<String>,
+    /// Skip the records before the position of this share group or consumer group in the source
+    #[arg(long, value_name = "GROUP", group = "copying")]
+    pub from_group: Option<String>,
+    /// Redrive only this record of the source; later runs skip it
+    #[arg(long, value_name = "PARTITION/OFFSET", group = "copying")]
+    #[arg(conflicts_with_all = ["from_group", "cursor", "max", "filter"])]
+    pub record: Option<String>,
+    /// Redrive only records that match this tag expression or SQL92 selector (see consume --help); the others
+    /// remain for later runs
+    #[arg(long, value_name = "EXPRESSION", group = "copying")]
+    pub filter: Option<String>,
+    /// Write at most N records per second
+    #[arg(long, value_name = "N", group = "copying", value_parser = clap::value_parser!(u32).range(1..))]
+    pub rate: Option<u32>,
+    /// Stop after writing N records
+    #[arg(long, short = 'n', value_name = "N", group = "copying")]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..))]
+    pub max: Option<u64>,
+    /// Report and skip records that cannot be redriven, such as dead letters whose original is deleted,
+    /// instead of stopping at the first
+    #[arg(long, group = "copying")]
+    pub skip_failed: bool,
+    /// Keep the timestamps of the records instead of using the current time; old records may then expire at
+    /// once
+    #[arg(long, group = "copying")]
+    pub keep_timestamps: bool,
+    /// Stop after about this many milliseconds
+    #[arg(long, value_name = "MS", group = "copying")]
+    pub time_limit_ms: Option<u32>,
+    /// Stop at the same end offsets as the unfinished run that printed this cursor in its JSON output
+    #[arg(long, group = "copying")]
+    pub cursor: Option<String>,
+    /// The share group for --dead
+    #[arg(long, short, value_name = "GROUP", requires = "dead")]
+    pub group: Option<String>,
+    /// Revive the records that died while the group had no dead-letter topic (the last 10,000 per
+    /// partition), so that the group receives them again
+    #[arg(long, requires = "group")]
+    pub dead: bool,
+    /// Show what would be redriven without changing anything
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Connection options.
+    #[command(flatten)]
+    pub server: ServerArgs,
+}

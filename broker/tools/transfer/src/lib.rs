@@ -1,0 +1,13 @@
+//! The commands that move data: `produce`, `consume`, `search`, `redrive`, and the backup of a standalone broker.
+//!
+//! Their code runs for every record or byte. They are separate from the administration commands in `broker-cli`, so
+//! that those can be compiled without optimization.
+#![forbid(unsafe_code)]
+
+pub mod args;
+pub mod consume;
+pub mod file_backup;
+mod format;
+pub mod produce;
+pub mod redrive;
+pub mod search;

@@ -1,0 +1,133 @@
+//! Line-based input for `corelane produce`, from standard input or a file.
+//!
+//! A separate thread does the reading, so that an interrupt can end the wait for the next line and the
+//! command can still report what it has sent.
+
+use std::io::{self, BufRead as _, BufReader, Read};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
+use std::thread;
+use std::time::Duration;
+
+use broker_client::error::CliError;
+use broker_client::interrupt;
+
+/// Maximum length of a line.
+const LINE_BYTES_MAX: usize = 64 << 20;
+/// Size of each read.
+const CHUNK_BYTES: usize = 1 << 20;
+/// Maximum number of chunks that are read ahead.
+const READ_AHEAD_CHUNKS: usize = 2;
+const INTERRUPT_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A line reader over the command's input.
+pub(crate) struct Lines<R: Read>(BufReader<R>);
+
+impl Lines<ReadAhead> {
+    /// Starts reading `source` on a background thread.
+    pub(crate) fn spawn(source: impl Read + Send + 'static) -> Self {
+        Self(BufReader::with_capacity(CHUNK_BYTES, ReadAhead::spawn(source)))
+    }
+}
+
+impl<R: Read> Lines<R> {
+    /// Reads the next line, without its terminator, into `line`. Returns `false` at the end of input. An
+    /// interrupt also ends the input and discards a partial line.
+    pub(crate) fn next(&mut self, line: &mut Vec<u8>) -> Result<bool, CliError> {
+        line.clear();
+        let read = self.0.by_ref().take(LINE_BYTES_MAX as u64 + 1).read_until(b'\n', line)?;
+        if line.len() > LINE_BYTES_MAX {
+            return Err(CliError::Usage(format!("a line is longer than {LINE_BYTES_MAX} bytes")));
+        }
+        if line.last() != Some(&b'\n') {
+            return Ok(read > 0 && !interrupt::is_interrupted());
+        }
+        line.pop();
+        if line.last() == Some(&b'\r') {
+            line.pop();
+        }
+        Ok(true)
+    }
+
+    /// Reads all remaining input unchanged.
+    pub(crate) fn read_remaining(&mut self) -> Result<Vec<u8>, CliError> {
+        let mut rest = Vec::new();
+        self.0.by_ref().take(LINE_BYTES_MAX as u64 + 1).read_to_end(&mut rest)?;
+        if rest.len() > LINE_BYTES_MAX {
+            return Err(CliError::Usage(format!("the input is longer than {LINE_BYTES_MAX} bytes")));
+        }
+        interrupt::check()?;
+        Ok(rest)
+    }
+
+    /// Returns whether a complete line is already buffered.
+    pub(crate) fn has_line(&self) -> bool {
+        self.0.buffer().contains(&b'\n')
+    }
+}
+
+/// A reader over the chunks that the background thread has read.
+pub(crate) struct ReadAhead {
+    chunks: Receiver<io::Result<Vec<u8>>>,
+    chunk: Vec<u8>,
+    /// Number of bytes of `chunk` that have been consumed.
+    consumed: usize,
+}
+
+impl ReadAhead {
+    fn spawn(mut source: impl Read + Send + 'static) -> Self {
+        let (sender, chunks) = sync_channel(READ_AHEAD_CHUNKS);
+        thread::spawn(move || {
+            loop {
+                let mut chunk = vec![0; CHUNK_BYTES];
+                let read = source.read(&mut chunk).map(|length| {
+                    chunk.truncate(length);
+                    chunk
+                });
+                let is_last = !matches!(&read, Ok(chunk) if !chunk.is_empty());
+                if sender.send(read).is_err() || is_last {
+                    return;
+                }
+            }
+        });
+        Self { chunks, chunk: Vec::new(), consumed: 0 }
+    }
+}
+
+impl Read for ReadAhead {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.consumed == self.chunk.len() {
+            if interrupt::is_interrupted() {
+                return Ok(0);
+            }
+            match self.chunks.recv_timeout(INTERRUPT_POLL_INTERVAL) {
+                Ok(chunk) => (self.chunk, self.consumed) = (chunk?, 0),
+                Err(RecvTimeoutError::Timeout) => continue,
+                Err(RecvTimeoutError::Disconnected) => return Ok(0),
+            }
+            if self.chunk.is_empty() {
+                return Ok(0);
+            }
+        }
+        let length = buffer.len().min(self.chunk.len() - self.consumed);
+        buffer[..length].copy_from_slice(&self.chunk[self.consumed..self.consumed + length]);
+        self.consumed += length;
+        Ok(length)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn handles_lf_crlf_and_unterminated_last_line() {
+        let mut input = Lines(BufReader::new(&b"a\r\n\nb"[..]));
+        let mut line = Vec::new();
+        let mut lines = Vec::new();
+        while input.next(&mut line).unwrap() {
+            lines.push(line.clone());
+        }
+        assert_eq!(lines, [b"a".to_vec(), b"".to_vec(), b"b".to_vec()]);
+        assert_eq!(Lines(BufReader::new(&b"a\r\n\nb\n"[..])).read_remaining().unwrap(), b"a\r\n\nb\n");
+    }
+}
