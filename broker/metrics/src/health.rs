@@ -20,6 +20,8 @@ pub const RESTORE_REASON: &str =
 /// The text of [`ProblemKind::RecordsLost`]. Like [`BUCKET_REASON`], it must not change.
 pub const LOSS_REASON: &str =
     "acknowledged records may have been lost in a leader election; run `corelane cluster losses`";
+/// The text of [`ProblemKind::UnsupportedPattern`]. Like [`BUCKET_REASON`], it must not change.
+pub const PATTERN_REASON: &str = "a policy or permission has a pattern that is no longer supported; replace the one that the broker's log names";
 
 const RECOVERY_GUIDE: &str = "docs/operations/disaster-recovery.md";
 /// The number of characters of a setting's value that a problem quotes.
@@ -52,6 +54,7 @@ pub enum ProblemKind {
     UnderReplicated,
     ConfigDrift,
     SecurityTransition,
+    UnsupportedPattern,
 }
 
 /// One reason why a cluster is not healthy.
@@ -85,6 +88,8 @@ pub struct Facts {
     pub is_restoring: bool,
     /// The number of loss reports (decision 0081).
     pub loss_reports: u64,
+    /// The number of stored patterns that this version refuses.
+    pub refused_patterns: usize,
     /// Describes what the pending elections wait for, if the observer has asked.
     pub election_waits: Option<String>,
 }
@@ -179,7 +184,7 @@ impl Verdict {
 }
 
 impl ProblemKind {
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 14] = [
         Self::NoController,
         Self::Leaderless,
         Self::BelowMinIsr,
@@ -193,6 +198,7 @@ impl ProblemKind {
         Self::UnderReplicated,
         Self::ConfigDrift,
         Self::SecurityTransition,
+        Self::UnsupportedPattern,
     ];
 
     /// Returns the metric label of this kind.
@@ -211,6 +217,7 @@ impl ProblemKind {
             Self::UnderReplicated => "under_replicated",
             Self::ConfigDrift => "config_drift",
             Self::SecurityTransition => "security_transition",
+            Self::UnsupportedPattern => "unsupported_pattern",
         }
     }
 }
@@ -234,6 +241,7 @@ impl Health {
                 ProblemKind::BucketUnavailable => BUCKET_REASON,
                 ProblemKind::Restoring => RESTORE_REASON,
                 ProblemKind::RecordsLost => LOSS_REASON,
+                ProblemKind::UnsupportedPattern => PATTERN_REASON,
                 ProblemKind::UnderReplicated => "some partitions are under-replicated",
                 ProblemKind::ConfigDrift => "the configuration differs between nodes",
                 ProblemKind::SecurityTransition => "a change of the security between nodes is unfinished",
@@ -274,6 +282,9 @@ impl Facts {
         }
         if self.is_restoring {
             report(ProblemKind::Restoring, Verdict::Degraded, RESTORE_REASON.to_owned());
+        }
+        if self.refused_patterns > 0 {
+            report(ProblemKind::UnsupportedPattern, Verdict::Degraded, PATTERN_REASON.to_owned());
         }
         for drift in self.drift() {
             report(ProblemKind::ConfigDrift, Verdict::Degraded, drift.to_string());
@@ -553,5 +564,12 @@ mod tests {
         facts.nodes[0].settings.push(("newer.setting".to_owned(), "1".to_owned()));
         let texts: Vec<String> = facts.assess().problems.into_iter().map(|problem| problem.text).collect();
         assert_eq!(texts, ["configuration drift: super.users is not set on node 3 but User:a on nodes 1, 2"]);
+    }
+
+    #[test]
+    fn refused_pattern_is_degraded() {
+        let facts = Facts { refused_patterns: 1, ..all_up(IN_SYNC) };
+        assert_eq!(summary(&facts), (Verdict::Degraded, vec!["unsupported_pattern"]));
+        assert_eq!(facts.assess().public_reasons(), [PATTERN_REASON]);
     }
 }

@@ -208,6 +208,7 @@ impl ClusterWatcher {
             has_bucket_fault,
             is_restoring: image.backups().is_restoring(),
             loss_reports: image.losses().count(),
+            refused_patterns: image.messaging().refused_patterns(),
             election_waits: None,
         }
     }

@@ -106,6 +106,16 @@ impl Definitions {
         self.bytes = self.bytes.saturating_sub(definition_bytes(record));
     }
 
+    fn add_pattern(&mut self, pattern: &Pattern) {
+        self.bytes += pattern.compiled_bytes();
+        self.refused_patterns += usize::from(pattern.is_refused());
+    }
+
+    fn release_pattern(&mut self, pattern: &Pattern) {
+        self.bytes -= pattern.compiled_bytes();
+        self.refused_patterns -= usize::from(pattern.is_refused());
+    }
+
     fn put_vhost(&mut self, name: &str, prefix: &str, settings: &[(String, String)]) -> Applied {
         let key = topic_name::normalized(prefix);
         match self.vhost(name) {
@@ -136,8 +146,10 @@ impl Definitions {
             return Err(format!("vhost {name} still has queues"));
         }
         self.prefixes.remove_mut(&topic_name::normalized(&vhost.prefix));
-        self.bytes -= vhost.policy_pattern_bytes();
-        self.bytes -= vhost.permissions.values().map(|each| each.compiled_bytes()).sum::<u64>();
+        let of_permissions = vhost.permissions.values().flat_map(|permissions| &permissions.0);
+        for pattern in vhost.policy_patterns.values().map(AsRef::as_ref).chain(of_permissions) {
+            self.release_pattern(pattern);
+        }
         vhost.records().for_each(|record| self.release(&record));
         Ok(())
     }
@@ -257,14 +269,15 @@ impl Definitions {
     fn set_policy(&mut self, vhost: &str, name: &str, policy: Option<Policy>) -> Applied {
         let host = self.vhost_mut(vhost)?;
         let before = host.policies.get(name).cloned();
-        let compiled_bytes =
-            |host: &Vhost| host.policy_patterns.get(name).map_or(0, |pattern| pattern.compiled_bytes());
-        let released_bytes = compiled_bytes(host);
+        let replaced = host.policy_patterns.get(name).cloned();
         let queues = host.set_policy(name, policy);
-        if let Some(pattern) = host.policy_patterns.get(name) {
+        if let Some(pattern) = host.policy_patterns.get(name).cloned() {
             pattern.warn_if_refused(vhost, "policy", name);
+            self.add_pattern(&pattern);
         }
-        self.bytes = compiled_bytes(host) + self.bytes - released_bytes;
+        if let Some(pattern) = replaced {
+            self.release_pattern(&pattern);
+        }
         for queue in queues {
             self.index_queue(queue);
         }
@@ -275,9 +288,13 @@ impl Definitions {
     }
 
     fn set_permissions(&mut self, vhost: &str, user: &str, permissions: Option<Permissions>) -> Applied {
-        self.bytes += permissions.as_ref().map_or(0, Permissions::compiled_bytes);
+        for pattern in permissions.iter().flat_map(|permissions| &permissions.0) {
+            self.add_pattern(pattern);
+        }
         if let Some(before) = replace(&mut self.vhost_mut(vhost)?.permissions, user, permissions) {
-            self.bytes -= before.compiled_bytes();
+            for pattern in &before.0 {
+                self.release_pattern(pattern);
+            }
             self.release(&before.to_record(vhost, user));
         }
         Ok(())
@@ -309,7 +326,7 @@ impl Vhost {
         replace(&mut self.policies, name, policy);
         let replaced = replace(&mut self.policy_patterns, name, pattern.clone());
         let is_selected =
-            |name: &str| pattern.iter().chain(replaced.as_deref()).any(|pattern| pattern.matches(name));
+            |name: &str| pattern.iter().chain(replaced.as_deref()).any(|pattern| pattern.may_match(name));
         for exchange in self.exchanges.clone().values().filter(|exchange| is_selected(&exchange.name)) {
             let alternate = self.alternate_exchange(&exchange.name, &exchange.arguments);
             if alternate != exchange.alternate {
@@ -319,7 +336,8 @@ impl Vhost {
         }
         let may_change = |queue: &&Arc<QueueDefinition>| {
             queue.settings.policy.as_deref() == Some(name)
-                || pattern.as_ref().is_some_and(|pattern| pattern.matches(&queue.name))
+                || queue.settings.is_provisional
+                || pattern.as_ref().is_some_and(|pattern| pattern.may_match(&queue.name))
         };
         let mut changed = Vec::new();
         for queue in self.queues.clone().values().filter(may_change) {

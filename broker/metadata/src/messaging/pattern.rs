@@ -7,7 +7,8 @@ use tracing::warn;
 
 /// An unanchored regular expression in the metadata.
 ///
-/// An earlier version may have stored one that is now refused. It keeps its text, and matches no name.
+/// An earlier version may have stored one that is now refused. It keeps its text, but the names that it selects
+/// are unknown.
 #[derive(Debug, Clone)]
 pub(super) struct Pattern {
     source: Arc<str>,
@@ -24,7 +25,17 @@ impl Pattern {
         &self.source
     }
 
-    /// Returns whether the pattern occurs in `name`.
+    /// Returns whether the pattern cannot be evaluated.
+    pub(super) fn is_refused(&self) -> bool {
+        self.regex.is_err()
+    }
+
+    /// Returns whether the pattern occurs in `name`, or is refused.
+    pub(super) fn may_match(&self, name: &str) -> bool {
+        self.is_refused() || self.matches(name)
+    }
+
+    /// Returns whether the pattern is known to occur in `name`.
     pub(super) fn matches(&self, name: &str) -> bool {
         (*self.regex).as_ref().is_ok_and(|regex| regex.is_match(name))
     }
@@ -37,7 +48,7 @@ impl Pattern {
     /// Logs a warning if the pattern is refused. `kind` and `name` identify its policy or user.
     pub(super) fn warn_if_refused(&self, vhost: &str, kind: &str, name: &str) {
         if let Err(reason) = &*self.regex {
-            warn!(vhost, kind, name, %reason, "a stored pattern is no longer supported and matches nothing");
+            warn!(vhost, kind, name, %reason, "a stored pattern is no longer supported and must be replaced");
         }
     }
 }

@@ -90,6 +90,11 @@ impl Policy {
         is_target && self.definition.0.iter().all(is_supported)
     }
 
+    /// Returns the rank among the policies that match a name. Among equal priorities, the last name wins.
+    pub(super) fn precedence(&self) -> (i64, &str) {
+        (self.priority, self.name.as_str())
+    }
+
     fn check_contents(&self) -> Result<(), String> {
         if self.name.is_empty() || self.definition.0.is_empty() {
             return Err("no policy provided".to_owned());

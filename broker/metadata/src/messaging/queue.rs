@@ -84,6 +84,9 @@ pub enum Overflow {
 pub struct QueueSettings {
     /// The name of the policy that applies.
     pub policy: Option<Str>,
+    /// Whether a policy whose pattern is no longer supported may apply instead. The settings are then the most lenient
+    /// of all that are possible.
+    pub is_provisional: bool,
     /// `x-message-ttl`.
     pub message_ttl_ms: Option<i64>,
     /// `x-expires`.

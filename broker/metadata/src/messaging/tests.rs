@@ -14,6 +14,9 @@ use crate::records::messaging::{BindingRecord, ExchangeRecord, MessagingRecord, 
 use crate::records::{self, Record};
 use crate::version::WITH_MESSAGING;
 
+/// A pattern that versions before decision 0085 accepted.
+const REFUSED: &str = r"(a\g<1>?\g<1>?)";
+
 fn empty() -> MetadataImage {
     MetadataImage::empty(LocalContext { node: NodeId(1), settings: Arc::default() }).unwrap()
 }
@@ -259,8 +262,8 @@ fn records_with_pattern(pattern: &str) -> [MessagingRecord; 2] {
 }
 
 #[test]
-fn stored_pattern_that_is_now_refused_is_kept_and_matches_nothing() {
-    let records = records_with_pattern(r"(a\g<1>?\g<1>?)");
+fn stored_pattern_that_is_now_refused_is_kept_and_grants_nothing() {
+    let records = records_with_pattern(REFUSED);
     let image = apply(&empty(), records.clone());
     let vhost = image.messaging().vhost("/").unwrap();
     assert!(vhost.queue_policy("a", QueueType::Classic).is_none());
@@ -275,4 +278,58 @@ fn patterns_are_charged_by_their_compiled_size() {
     assert!(large.messaging().bytes > 400_000);
     assert!(apply(&large, records_with_pattern("a")).messaging().bytes < 10_000);
     assert_eq!(apply(&large, [MessagingRecord::RemoveNamespace { name: "/".into() }]).messaging().bytes, 0);
+}
+
+#[test]
+fn refused_patterns_are_counted_until_they_are_replaced_or_removed() {
+    let image = apply(&empty(), records_with_pattern(REFUSED));
+    let replaced = apply(&image, records_with_pattern("a"));
+    let removed = apply(&image, [MessagingRecord::RemoveNamespace { name: "/".into() }]);
+    assert_eq!([image, replaced, removed].map(|image| image.messaging().refused_patterns()), [2, 0, 0]);
+}
+
+#[test]
+fn policy_with_refused_pattern_keeps_protecting_messages_until_it_is_replaced() {
+    let keep = |pattern, priority| {
+        let definition = table([
+            ("dead-letter-exchange", "dead".into()),
+            ("alternate-exchange", "rest".into()),
+            ("max-length", 1.into()),
+        ]);
+        policy("keep", pattern, priority, definition).to_record("acme")
+    };
+    let effects = |image: &MetadataImage| {
+        let vhost = image.messaging().vhost("acme").unwrap();
+        assert_eq!(vhost.exchanges[""].alternate, None);
+        (vhost.queues["jobs"].settings.clone(), vhost.exchanges["later"].alternate.clone())
+    };
+    let plain = apply(&empty(), definitions());
+    let image = apply(&plain, [keep(REFUSED, 2)]);
+    let (settings, alternate) = effects(&image);
+    // Only the queue's own time to live is certain. The other policy would shorten it to 10 ms.
+    assert_eq!(
+        (settings.message_ttl_ms, settings.length_max, settings.delivery_limit),
+        (Some(5000), None, None)
+    );
+    assert_eq!((settings.dead_letter_exchange, alternate), (Some("dead".into()), Some("rest".into())));
+    assert_eq!(effects(&apply(&empty(), image.messaging().snapshot_records())), effects(&image));
+
+    assert_eq!(effects(&apply(&image, [keep("^x", 2)])), effects(&plain));
+    assert_eq!(effects(&apply(&image, [keep(REFUSED, 0)])).0, effects(&plain).0);
+}
+
+#[test]
+fn queue_keeps_its_messages_if_its_dead_letter_exchange_is_uncertain() {
+    let mut vhost = Vhost::new("/", "");
+    for (name, pattern, priority) in [("low", "", 0), ("high", REFUSED, 1)] {
+        vhost.set_policy(
+            name,
+            Some(policy(name, pattern, priority, table([("dead-letter-exchange", name.into())]))),
+        );
+    }
+    let arguments = table([("x-message-ttl", 5.into()), ("x-max-length", 5.into())]);
+    let settings = QueueSettings::of_valid(&vhost, "q", QueueType::Quorum, &arguments);
+    assert_eq!((settings.message_ttl_ms, settings.delivery_limit), (None, None));
+    assert_eq!((settings.length_max, settings.overflow), (Some(5), Overflow::RejectPublish));
+    assert_eq!(settings.dead_letter_exchange, Some("high".into()));
 }

@@ -39,6 +39,7 @@ pub struct Definitions {
     pub(super) topic_queues: RedBlackTreeSetSync<(Uuid, Uuid)>,
     pub(super) users: RedBlackTreeMapSync<Str, Arc<UserAttributes>>,
     pub(super) cluster_name: Option<Str>,
+    pub(super) refused_patterns: usize,
     /// The virtual hosts that are namespaces.
     pub(crate) namespaces: Namespaces,
     /// The estimated memory of all definitions.
@@ -55,6 +56,7 @@ impl Default for Definitions {
             topic_queues: RedBlackTreeSetSync::new_sync(),
             users: RedBlackTreeMapSync::new_sync(),
             cluster_name: None,
+            refused_patterns: 0,
             namespaces: Namespaces::default(),
             bytes: 0,
         }
@@ -107,6 +109,11 @@ impl Definitions {
     /// Returns the name that an administrator has given to the cluster.
     pub fn cluster_name(&self) -> Option<&Str> {
         self.cluster_name.as_ref()
+    }
+
+    /// Returns the number of patterns in policies and permissions that an earlier version stored and this one refuses.
+    pub fn refused_patterns(&self) -> usize {
+        self.refused_patterns
     }
 
     /// Returns an unused topic prefix for a new virtual host. It is the name and a dot if possible, and is otherwise
@@ -231,15 +238,37 @@ impl Vhost {
 
     /// Returns the alternate exchange from the arguments of an exchange, or else from its policy.
     pub(super) fn alternate_exchange(&self, name: &str, arguments: &Table) -> Option<Str> {
-        let from_policy = || self.exchange_policy(name)?.definition.get(ALTERNATE_EXCHANGE);
+        let from_policy = || {
+            let known = self.exchange_policy(name).map(AsRef::as_ref);
+            // Without an alternate exchange, unroutable messages are discarded.
+            let possible = self.undecidable_policies(None, known).into_iter().filter(|_| !name.is_empty());
+            possible.chain(known).find_map(|policy| policy.definition.get(ALTERNATE_EXCHANGE))
+        };
         arguments.get(ALTERNATE_EXCHANGE).or_else(from_policy).and_then(Value::as_str).map(Str::from)
     }
 
-    /// Returns the matching policy with the highest priority. Among equals, the last name wins.
+    /// Returns the policies with refused patterns that would override the `known` match if they matched too, in order
+    /// of precedence. `kind` is `None` for an exchange.
+    pub(super) fn undecidable_policies(
+        &self,
+        kind: Option<QueueType>,
+        known: Option<&Policy>,
+    ) -> Vec<&Policy> {
+        let all = self.policies.values().zip(self.policy_patterns.values());
+        let mut policies: Vec<&Policy> = all
+            .filter(|(policy, pattern)| pattern.is_refused() && policy.applies_to(kind))
+            .map(|(policy, _)| policy.as_ref())
+            .filter(|policy| Some(policy.precedence()) > known.map(Policy::precedence))
+            .collect();
+        policies.sort_by(|one, other| other.precedence().cmp(&one.precedence()));
+        policies
+    }
+
+    /// Returns the matching policy with the highest precedence.
     fn best_policy(&self, name: &str, kind: Option<QueueType>) -> Option<&Arc<Policy>> {
         let all = self.policies.values().zip(self.policy_patterns.values());
         let matching = all.filter(|(policy, pattern)| policy.applies_to(kind) && pattern.matches(name));
-        matching.map(|(policy, _)| policy).max_by_key(|policy| policy.priority)
+        matching.map(|(policy, _)| policy).max_by_key(|&policy| policy.precedence())
     }
 }
 
@@ -324,11 +353,6 @@ impl Permissions {
     /// Compiles patterns that were accepted earlier. One that is now refused grants nothing.
     pub(super) fn stored(patterns: &[String; 3]) -> Self {
         Self(patterns.each_ref().map(|source| Pattern::new(source)))
-    }
-
-    /// Returns the bytes charged for the compiled patterns.
-    pub(super) fn compiled_bytes(&self) -> u64 {
-        self.0.iter().map(Pattern::compiled_bytes).sum()
     }
 
     /// Returns the regular expression for a permission.

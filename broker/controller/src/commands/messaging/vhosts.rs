@@ -3,6 +3,7 @@
 use broker_metadata::image::MetadataImage;
 use broker_metadata::messaging::arguments::{check_name, precondition_failed};
 use broker_metadata::messaging::policy::Policy;
+use broker_metadata::messaging::queue::QueueType;
 use broker_metadata::messaging::vhost::{Vhost, VhostAttributes};
 use broker_metadata::records::Record;
 use broker_metadata::records::messaging::MessagingRecord;
@@ -101,10 +102,11 @@ fn retention_changes(
     context.work += (vhost.queues.size() + vhost.exchanges.size()) as u64;
     let mut changed = vhost.clone().set_policy(name, policy);
     changed.retain(|after| {
-        vhost
-            .queues
-            .get(&after.name)
-            .is_some_and(|before| before.settings.retention != after.settings.retention)
+        vhost.queues.get(&after.name).is_some_and(|before| {
+            // The topic may still have the retention that an earlier version derived from a pattern that is now refused.
+            (before.kind == QueueType::Stream && before.settings.is_provisional)
+                || before.settings.retention != after.settings.retention
+        })
     });
     changed.iter().flat_map(|stream| topics::retention_records(stream)).collect()
 }

@@ -9,7 +9,9 @@ use broker_client::configs::RESOURCE_BROKER;
 use broker_client::connection::Connection;
 use broker_client::error::CliError;
 use broker_client::output::{self, format_size, note};
-use broker_metrics::health::{BUCKET_REASON, LOSS_REASON, NodeState, RESTORE_REASON, StorageFaults, Verdict};
+use broker_metrics::health::{
+    BUCKET_REASON, LOSS_REASON, NodeState, PATTERN_REASON, RESTORE_REASON, StorageFaults, Verdict,
+};
 use serde_json::Value;
 use wire::kafka::Str;
 use wire::kafka::describe_cluster::NodeStatus;
@@ -89,6 +91,7 @@ impl Survey {
                     facts.has_bucket_fault |= &**reason == BUCKET_REASON;
                     facts.is_restoring |= &**reason == RESTORE_REASON;
                     facts.loss_reports |= u64::from(&**reason == LOSS_REASON);
+                    facts.refused_patterns |= usize::from(&**reason == PATTERN_REASON);
                 }
                 let shared = status.iter().flat_map(|status| &status.settings);
                 node.settings =
