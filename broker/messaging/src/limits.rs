@@ -221,3 +221,6 @@ pub const RATE_INTERVAL: std::time::Duration = std::time::Duration::from_secs(5)
 pub const REPORT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(3);
 /// The number of queues that one report loads at a time.
 pub const REPORT_LOADS_MAX: usize = 64;
+
+/// The size up to which debug builds check all items of a state machine after each change.
+pub(crate) const CHECKED_ITEMS_MAX: usize = 64;

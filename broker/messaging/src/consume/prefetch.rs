@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::ConsumerId;
 use super::protocol::{Credit, SubscriptionId};
-use crate::limits::{CHANNEL_UNSETTLED_MAX, CREDIT_BYTES_MAX, CREDIT_MESSAGES_MAX};
+use crate::limits::{CHANNEL_UNSETTLED_MAX, CHECKED_ITEMS_MAX, CREDIT_BYTES_MAX, CREDIT_MESSAGES_MAX};
 
 const BYTES_MAX: i64 = CREDIT_BYTES_MAX as i64;
 
@@ -73,7 +73,8 @@ impl Limit {
 impl Prefetch {
     pub(super) fn add_consumer(&mut self, id: ConsumerId, prefetch: u16, no_ack: bool) {
         let limit = Limit { prefetch, ..Limit::default() };
-        self.consumers.insert(id, Consumer { limit, no_ack, ..Consumer::default() });
+        let replaced = self.consumers.insert(id, Consumer { limit, no_ack, ..Consumer::default() });
+        assert!(replaced.is_none(), "consumer IDs are not reused");
     }
 
     /// Removes a consumer with its subscriptions. Its unsettled deliveries still count for the channel.
@@ -146,6 +147,10 @@ impl Prefetch {
         let released = if account.bytes > BYTES_MAX / 2 { count } else { u32::MAX };
         if let Some(consumer) = self.consumers.get_mut(&account.consumer).filter(|consumer| !consumer.no_ack)
         {
+            assert!(
+                count <= consumer.limit.room().min(self.shared.room()),
+                "deliveries stay within the prefetch limits"
+            );
             consumer.limit.unsettled += count;
             self.shared.unsettled += count;
         }
@@ -209,7 +214,9 @@ impl Prefetch {
                 None if room > 0 => self.line.pop_front()?,
                 None => return None,
             };
-            if let Some(credit) = self.grant(id, room) {
+            let credit = self.grant(id, room);
+            self.check_invariants();
+            if let Some(credit) = credit {
                 return Some((id, credit));
             }
         }
@@ -220,6 +227,10 @@ impl Prefetch {
             self.accounts.len() > 1 && (self.shared.prefetch > 0 || channel_room < CREDIT_MESSAGES_MAX);
         let account = self.accounts.get_mut(&id)?;
         let consumer = self.consumers.get_mut(&account.consumer)?;
+        assert!(
+            account.is_waiting && account.reserved == 0,
+            "a subscription is in line once, without a reservation"
+        );
         let consumer_room = consumer.limit.unreserved();
         if !consumer.no_ack && consumer_room == 0 {
             consumer.parked.push_back(id);
@@ -254,6 +265,32 @@ impl Prefetch {
         let credit = Credit { messages, bytes: BYTES_MAX - account.bytes, is_reserved };
         (account.messages, account.bytes) = (account.messages + messages, BYTES_MAX);
         Some(credit)
+    }
+
+    /// Checks the totals and the lines against the accounts, in debug builds.
+    fn check_invariants(&self) {
+        if !cfg!(debug_assertions) || self.accounts.len() + self.consumers.len() > CHECKED_ITEMS_MAX {
+            return;
+        }
+        let (mut channel_reserved, mut in_line) = (0, 0);
+        for consumer in self.consumers.values() {
+            let (mut reserved, mut waiting) = (0, 0);
+            for id in &consumer.subscriptions {
+                let account = &self.accounts[id];
+                reserved += account.reserved;
+                waiting += u32::from(account.is_waiting);
+            }
+            assert_eq!(
+                (consumer.limit.reserved, consumer.waiting),
+                (reserved, waiting),
+                "a consumer's totals match its subscriptions"
+            );
+            channel_reserved += reserved;
+            in_line += waiting as usize - consumer.parked.len();
+        }
+        assert_eq!(self.shared.reserved, channel_reserved, "a reservation ends with its subscription");
+        let open = self.line.iter().chain(&self.no_ack_line).filter(|id| self.accounts.contains_key(id));
+        assert_eq!(open.count(), in_line, "a waiting subscription is either in line or parked");
     }
 
     fn channel_room(&self) -> u32 {

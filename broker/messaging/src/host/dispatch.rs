@@ -147,6 +147,7 @@ impl Dispatcher<'_> {
             let priority = arguments.get("x-priority").filter(|_| !(is_classic && is_single));
             state.schedule.add(holder, priority.and_then(Value::as_integer).unwrap_or(0));
             state.exclusive_consumer = is_exclusive.then_some(holder);
+            assert!(!is_exclusive || state.schedule.consumer_count() == 1, "an exclusive consumer is alone");
         }
         if is_resumed {
             state.lifetime.expect_resubscriptions(self.started);

@@ -253,7 +253,8 @@ impl State {
         if self.subscribers.get_mut(&holder).and_then(|subscriber| subscriber.consumer.take()).is_none() {
             return false;
         }
-        self.schedule.remove(holder);
+        let was_scheduled = self.schedule.remove(holder);
+        assert!(was_scheduled, "every consumer is in the schedule");
         self.exclusive_consumer.take_if(|exclusive| *exclusive == holder);
         self.lifetime.consumer_left(reactor::now());
         true

@@ -6,7 +6,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::consume::protocol::Credit;
-use crate::limits::TURN_MESSAGES_MAX;
+use crate::limits::{CHECKED_ITEMS_MAX, TURN_MESSAGES_MAX};
 use crate::store::HolderId;
 
 /// How the consumers of a queue share its messages.
@@ -70,7 +70,8 @@ impl Schedule {
 
     /// Adds a consumer without credit. A later consumer must have a higher ID.
     pub(super) fn add(&mut self, id: HolderId, priority: i64) {
-        self.members.insert(id, Member { priority, ..Member::default() });
+        let replaced = self.members.insert(id, Member { priority, ..Member::default() });
+        assert!(replaced.is_none(), "a consumer joins once");
         self.elect();
     }
 
@@ -131,6 +132,7 @@ impl Schedule {
         has_messages: impl Fn(HolderId) -> bool,
         ready: impl FnOnce() -> u64,
     ) -> Option<HolderId> {
+        self.check_invariants();
         let mut line = self.line.values().copied();
         match line.next()? {
             first if has_messages(first) => Some(first),
@@ -145,6 +147,8 @@ impl Schedule {
     /// message at a time, as in RabbitMQ.
     pub(super) fn start_turn(&mut self, id: HolderId, ready: impl FnOnce() -> u64) -> Option<(u32, usize)> {
         let member = self.members.get(&id).filter(|member| member.place.is_some())?;
+        assert!(member.messages > 0 && member.bytes > 0, "a consumer in line has credit");
+        assert!(self.is_active(id), "a standby consumer is not served");
         let (mut messages, consumers) = (member.messages, self.members.len() as u64);
         if self.sharing == Sharing::Competing && consumers > 1 {
             let (ready, size_max) = (ready(), u64::from(TURN_MESSAGES_MAX));
@@ -188,6 +192,27 @@ impl Schedule {
         }
     }
 
+    /// Checks the line against the state of every consumer, in debug builds.
+    fn check_invariants(&self) {
+        if !cfg!(debug_assertions) || self.members.len() > CHECKED_ITEMS_MAX {
+            return;
+        }
+        for (id, member) in &self.members {
+            let is_eligible = self.is_allowed(*id) && member.messages > 0 && member.bytes > 0;
+            let in_line = member.place.and_then(|place| self.line.get(&place));
+            assert_eq!(in_line, is_eligible.then_some(id), "exactly the eligible consumers are in line");
+        }
+        let places = self.members.values().filter(|member| member.place.is_some()).count();
+        assert_eq!(self.line.len(), places, "each place in line has its consumer");
+        let mut named = self.blocked.iter().chain(&self.active).chain(&self.preferred);
+        assert!(named.all(|id| self.members.contains_key(id)), "a removed consumer has no role");
+    }
+
+    /// Returns whether a consumer may be served if it has credit.
+    fn is_allowed(&self, id: HolderId) -> bool {
+        self.is_active(id) && self.active == self.preferred && !self.blocked.contains(&id)
+    }
+
     fn elect(&mut self) {
         if self.sharing == Sharing::SingleActive {
             let best = self.members.iter().max_by_key(|(id, member)| (member.priority, Reverse(**id)));
@@ -212,7 +237,7 @@ impl Schedule {
 
     /// Makes a consumer join or leave the line, according to whether it may be served.
     fn update_place(&mut self, id: HolderId) {
-        let is_allowed = self.is_active(id) && self.active == self.preferred && !self.blocked.contains(&id);
+        let is_allowed = self.is_allowed(id);
         let Some(member) = self.members.get_mut(&id) else { return };
         match (member.place, is_allowed && member.messages > 0 && member.bytes > 0) {
             (None, true) => {
@@ -311,5 +336,44 @@ mod tests {
         assert_eq!(schedule.next_unused_reservation(false), None);
         dispatch(&mut schedule, 2);
         assert_eq!(schedule.next_unused_reservation(false), Some(HolderId(1)));
+    }
+
+    #[test]
+    fn arbitrary_operations_never_serve_a_consumer_beyond_its_credit() {
+        for seed in 0..90 {
+            println!("seed {seed}");
+            let sharing =
+                [Sharing::Competing, Sharing::SingleActive, Sharing::Independent][seed as usize % 3];
+            let (mut random, mut schedule) = (fastrand::Rng::with_seed(seed), Schedule::new(sharing));
+            let mut credits = vec![0];
+            for _ in 0..300 {
+                let index = random.usize(credits.len().saturating_sub(6)..credits.len());
+                let (id, count) = (HolderId(index as u64), random.u32(..5));
+                match random.u8(..10) {
+                    0 => {
+                        schedule.add(HolderId(credits.len() as u64), random.i64(-1..2));
+                        credits.push(0);
+                    }
+                    1 => {
+                        schedule.remove(id);
+                        credits[index] = 0;
+                    }
+                    2 => {
+                        schedule.pause(id);
+                        credits[index] = 0;
+                    }
+                    3 => schedule.set_blocked(id, schedule.next(|_| true, || 1) == Some(id)),
+                    4 | 5 => schedule.settled(id, count.into()),
+                    _ => {
+                        schedule.add_credit(id, credit(count, random.bool()));
+                        credits[index] += count;
+                    }
+                }
+                for (served, count) in dispatch(&mut schedule, random.u32(..2)) {
+                    assert!(count <= credits[served as usize]);
+                    credits[served as usize] -= count;
+                }
+            }
+        }
     }
 }

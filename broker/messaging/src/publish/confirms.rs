@@ -89,6 +89,10 @@ impl Confirms {
     /// Records the result of one copy of each of these messages.
     pub(super) fn resolve(&self, numbers: Range<u64>, outcome: Outcome) {
         let state = &mut *self.state.borrow_mut();
+        assert!(
+            numbers.start > state.reported,
+            "a message is confirmed only after all its copies have results"
+        );
         let index = |number| (number - state.reported - 1) as usize;
         for slot in state.slots.range_mut(index(numbers.start)..index(numbers.end)) {
             assert!(slot.pending_copies > 0, "a copy has one result");

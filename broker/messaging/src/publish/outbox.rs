@@ -137,7 +137,8 @@ impl Outbox {
             }
             reactor::yield_if_needed().await;
         }
-        self.waiting.take();
+        let unsent = self.waiting.take();
+        assert!(unsent.is_empty(), "an outbox stops only when it has sent every batch");
     }
 
     /// Sends a batch, and then as much of it as a full queue accepts.

@@ -77,6 +77,7 @@ impl MemoryStore {
         let mut list = self.list.borrow_mut();
         let (bytes_before, had_ready) = (list.retained_bytes(), list.has_ready());
         let result = change(&mut list);
+        list.check_invariants();
         if let Some(due_ms) = list.trim(now_ms(), MEMORY_MESSAGES_PER_STEP) {
             self.set_timer(due_ms);
         }

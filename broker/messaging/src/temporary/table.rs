@@ -269,6 +269,7 @@ impl Tables {
         } else {
             (*count - 1, *bytes - item_bytes)
         };
+        assert_eq!(self.usage.queues + self.usage.bindings, self.own.len(), "each change is recorded once");
         self.version += 1;
         for peer in self.peers.values_mut() {
             if peer.pending_bytes + item_bytes > TEMPORARY_UPDATE_BYTES_MAX {
@@ -276,6 +277,10 @@ impl Tables {
                 (peer.pending, peer.pending_bytes) = (VecDeque::new(), 0);
             }
             peer.pending.push_back(change.clone());
+            assert!(
+                peer.acknowledged + peer.pending.len() as u64 <= self.version,
+                "only unconfirmed changes are pending"
+            );
             peer.pending_bytes += item_bytes;
         }
         self.unapplied.push_back((NodeId(self.local.node), change));

@@ -124,3 +124,39 @@ fn random_schedules_keep_the_limits_and_drain_every_queue() {
         assert!(hosts.iter().all(|host| host.backlog == 0), "seed {seed}");
     }
 }
+
+#[test]
+fn arbitrary_operations_leave_no_reservation_behind() {
+    for seed in 0..100 {
+        println!("seed {seed}");
+        let (mut random, mut channel) = (fastrand::Rng::with_seed(seed), Prefetch::default());
+        let (mut consumers, mut subscriptions) = (0_u64, 0_u64);
+        for _ in 0..300 {
+            let consumer = ConsumerId(consumers.saturating_sub(random.u64(..3)));
+            let id = SubscriptionId(subscriptions.saturating_sub(random.u64(..5)));
+            match random.u8(..20) {
+                0 => {
+                    consumers += 1;
+                    channel.add_consumer(ConsumerId(consumers), random.u16(..4), random.u8(..4) == 0);
+                }
+                1..4 => {
+                    subscriptions += 1;
+                    channel.open(SubscriptionId(subscriptions), consumer);
+                }
+                4 => channel.remove_consumer(consumer),
+                5 => channel.close(id),
+                6 => channel.set_limit(consumer, random.u16(..4)),
+                7 => channel.set_shared_limit(random.u16(..6)),
+                8 => _ = channel.returned(id),
+                9 => channel.paused(id),
+                10 => channel.idle(id),
+                11..14 => channel.delivered(id, channel.room(id).min(2), random.usize(..CREDIT_BYTES_MAX)),
+                14..17 => channel.settled(Some(consumer), random.u32(..3)),
+                _ => drop(credits(&mut channel)),
+            }
+            channel.check_invariants();
+        }
+        (0..=consumers).for_each(|id| channel.remove_consumer(ConsumerId(id)));
+        assert_eq!((channel.shared.reserved, channel.accounts.len()), (0, 0));
+    }
+}

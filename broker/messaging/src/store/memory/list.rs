@@ -8,7 +8,7 @@ use broker_metadata::messaging::queue::{Overflow, QueueDefinition, QueueSettings
 
 use crate::Message;
 use crate::dead_letter::DeathReason;
-use crate::limits::{IMMEDIATE_DELIVERY_MS, RETAINED_MESSAGE_BYTES};
+use crate::limits::{CHECKED_ITEMS_MAX, IMMEDIATE_DELIVERY_MS, RETAINED_MESSAGE_BYTES};
 use crate::store::{Depth, HolderId, Settlement, StoreCounters, StoredMessage};
 
 /// The position of a ready message in delivery order: its priority level, and its offset.
@@ -113,7 +113,8 @@ impl MessageList {
             self.counters.delivered += 1;
             self.counters.redelivered += u64::from(entry.is_redelivered);
             messages.push(entry.stored(offset));
-            self.held.insert((holder, offset), entry);
+            let replaced = self.held.insert((holder, offset), entry);
+            assert!(replaced.is_none(), "a ready message is not held");
         }
         messages
     }
@@ -182,12 +183,14 @@ impl MessageList {
 
     /// Returns the oldest dead letters, which must then be passed to [`Self::finish_forwarding`].
     pub(super) fn start_forwarding(&mut self, count_max: usize) -> Vec<(Message, DeathReason)> {
+        assert_eq!(self.forwarding, 0, "one batch of dead letters is forwarded at a time");
         self.forwarding = count_max.min(self.dead_letters.len());
         self.dead_letters.drain(..self.forwarding).collect()
     }
 
     /// Forgets the dead letters that are done, and keeps the others for the next attempt.
     pub(super) fn finish_forwarding(&mut self, letters: Vec<(Message, DeathReason)>, are_done: &[bool]) {
+        assert_eq!(letters.len(), self.forwarding, "every forwarded dead letter is accounted for");
         self.forwarding = 0;
         for (index, letter) in letters.into_iter().enumerate().rev() {
             if are_done.get(index) == Some(&true) {
@@ -215,6 +218,20 @@ impl MessageList {
         }
     }
 
+    /// Checks the sizes against the messages. Release builds do so only for an empty list.
+    pub(super) fn check_invariants(&self) {
+        let count = self.ready.len() + self.held.len() + self.dead_letters.len();
+        if self.forwarding > 0 || count > if cfg!(debug_assertions) { CHECKED_ITEMS_MAX } else { 0 } {
+            return;
+        }
+        let body_bytes: u64 = self.ready.values().map(|entry| entry.message.body.len() as u64).sum();
+        assert_eq!(self.ready_bytes, body_bytes, "the length limit counts exactly the ready messages");
+        let live = self.ready.values().chain(self.held.values()).map(|entry| &entry.message);
+        let bytes: usize =
+            live.chain(self.dead_letters.iter().map(|(message, _)| message)).map(retained_bytes).sum();
+        assert_eq!(self.retained_bytes, bytes, "a message is charged for as long as it is kept");
+    }
+
     fn exceeds_limits(&self, count: u64, body_bytes: u64) -> bool {
         self.settings.length_max.is_some_and(|max| count > max)
             || self.settings.bytes_max.is_some_and(|max| body_bytes > max)
@@ -233,7 +250,8 @@ impl MessageList {
 
     fn make_ready(&mut self, offset: i64, entry: Entry) {
         self.ready_bytes += entry.message.body.len() as u64;
-        self.ready.insert((Reverse(entry.level), offset), entry);
+        let replaced = self.ready.insert((Reverse(entry.level), offset), entry);
+        assert!(replaced.is_none(), "each message has its own offset");
     }
 
     fn pop_head(&mut self) -> Option<(i64, Entry)> {

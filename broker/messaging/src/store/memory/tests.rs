@@ -125,3 +125,46 @@ fn repeated_batches_of_recent_producers_are_recognized() {
     assert_eq!(producers.is_duplicate(&batch(0, 1, i32::MAX)), Ok(false));
     assert_eq!(producers.is_duplicate(&batch(1, 0, 0)), Ok(true));
 }
+
+#[test]
+fn arbitrary_operations_account_for_every_message() {
+    use Settlement::{Acknowledge, Reject, Requeue, Undelivered};
+    for seed in 0..50 {
+        println!("seed {seed}");
+        let (mut random, mut list) = (fastrand::Rng::with_seed(seed), MessageList::default());
+        let (mut purged, mut forwarded) = (0, None);
+        for now_ms in 0..400 {
+            let holder = HolderId(random.u64(..3));
+            match random.u8(..16) {
+                0..5 => {
+                    let expiration =
+                        random.choice([None, None, Some(&b"200"[..]), Some(b"-1"), Some(b"x")]).unwrap();
+                    let properties =
+                        Properties { expiration, priority: Some(random.u8(..8)), ..Properties::default() };
+                    list.push(entry(&"x".repeat(random.usize(..9)), properties));
+                }
+                5..8 => drop(list.take(holder, random.u32(..4), random.usize(..100), now_ms)),
+                8..11 => {
+                    let settlement = random.choice([Acknowledge, Reject, Requeue, Undelivered]).unwrap();
+                    list.settle(holder, random.i64(-50..100)..random.i64(-1..200), settlement);
+                }
+                11 => purged += list.purge(),
+                12 => {
+                    list.has_demand = random.bool();
+                    list.settings.length_max = random.bool().then(|| random.u64(..5));
+                    list.settings.dead_letter_exchange = random.bool().then(|| "dead".into());
+                }
+                13 => _ = list.trim(now_ms, 3),
+                _ => match forwarded.take() {
+                    Some(letters) => list.finish_forwarding(letters, &[random.bool(), random.bool()]),
+                    None => forwarded = Some(list.start_forwarding(2)),
+                },
+            }
+            list.check_invariants();
+            let (depth, counters) = (list.depth(), list.counters);
+            let kept = depth.ready + depth.unacknowledged + depth.dead_letters_waiting;
+            let finished = counters.acknowledged + counters.dropped + counters.dead_lettered + purged;
+            assert_eq!(kept + finished, counters.published);
+        }
+    }
+}
