@@ -145,3 +145,6 @@ pub fn shard_bytes(scale: MemoryScale, shards: u32) -> usize {
     let stored = MQTT_SESSION_PARTITIONS as usize * (sessions + backlog) + crate::retained::bytes_max(scale);
     publishing + inboxes + stored / shards as usize
 }
+
+/// The number of sessions, subscriptions and messages up to which debug builds check all of them before each step.
+pub(crate) const CHECKED_ITEMS_MAX: usize = 128;

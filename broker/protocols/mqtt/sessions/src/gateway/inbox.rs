@@ -264,6 +264,7 @@ impl Inbox {
     }
 
     fn hold(&mut self, sequence: Sequence, event: Event) -> Admission {
+        assert!(sequence >= self.end, "a connection receives each delivery once, in order");
         self.end = sequence.next();
         self.held.push_back((sequence, event));
         self.fill_window();
@@ -284,6 +285,10 @@ impl Inbox {
 
     fn push(&mut self, event: Event) -> Admission {
         self.shard_bytes.update(|total| total + ITEM_BYTES);
+        assert!(
+            self.in_flight.len() <= usize::from(self.window),
+            "deliveries stay within the Receive Maximum"
+        );
         self.deliveries.push_back(event);
         Admission::Accepted
     }

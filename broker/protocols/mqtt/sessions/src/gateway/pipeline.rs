@@ -104,7 +104,8 @@ impl Pipeline {
     /// publication, so that a new subscriber cannot miss both the retained and the live message.
     pub(super) fn publish(&mut self, publication: Arc<Publication>, packet_id: u16) -> u64 {
         if publication.qos == Qos::ExactlyOnce {
-            self.reserved.insert(packet_id);
+            let is_new = self.reserved.insert(packet_id);
+            assert!(is_new, "a repeated QoS 2 publication is not published again");
         }
         let number = self.start + self.slots.len() as u64;
         self.unconfirmed.push_back(number);
@@ -131,6 +132,7 @@ impl Pipeline {
             self.confirmed += 1;
             self.record_result(number, is_stored);
         }
+        assert!(self.confirmed >= last, "only publications that were sent are confirmed");
     }
 
     /// Records the result from the retained store or from the coordinators.
@@ -231,6 +233,7 @@ impl Pipeline {
         self.start += 1;
         self.bytes -= packet.bytes();
         if self.slots.is_empty() {
+            assert!(self.unconfirmed.is_empty(), "a publication is acknowledged only after its confirm");
             self.slots.shrink_to(IDLE_SLOTS);
             self.unconfirmed.shrink_to(IDLE_SLOTS);
         }
@@ -330,5 +333,59 @@ mod tests {
         pipeline.confirm(1, false);
         assert_eq!(actions(&mut pipeline), ["stored 7 false", "stored 7 false"]);
         assert!(pipeline.reserved.is_empty());
+    }
+
+    #[test]
+    fn arbitrary_packets_and_results_are_answered_once_and_in_order() {
+        for seed in 0..100 {
+            println!("seed {seed}");
+            let mut random = fastrand::Rng::with_seed(seed);
+            let mut pipeline = Pipeline {
+                is_resumable: random.bool(),
+                fence: random.bool().then(Rc::default),
+                ..Pipeline::default()
+            };
+            let (mut published, mut requests, mut unanswered) = (0, Vec::new(), VecDeque::new());
+            for step in 0..1_500 {
+                let (packet_id, is_stored, retain) = (random.u16(1..5), random.u8(..20) > 0, random.bool());
+                let qos = random.choice([Qos::AtMostOnce, Qos::AtLeastOnce, Qos::ExactlyOnce]).unwrap();
+                // The client stops sending, so that the pipeline drains.
+                match random.u8(if step < 300 { 0..8 } else { 3..8 }) {
+                    0 => {
+                        pipeline.release(packet_id);
+                        unanswered.push_back(packet_id);
+                    }
+                    1 | 2 if qos == Qos::ExactlyOnce && pipeline.reserved.contains(&packet_id) => {
+                        pipeline.repeat(packet_id);
+                        unanswered.push_back(packet_id);
+                    }
+                    1 | 2 => {
+                        let number = pipeline.publish(
+                            Arc::new(Publication { qos, retain, ..Publication::default() }),
+                            packet_id,
+                        );
+                        published += 1;
+                        requests.extend(retain.then_some(number));
+                        unanswered.extend((qos > Qos::AtMostOnce).then_some(packet_id));
+                    }
+                    3 => pipeline.confirm(random.u64(pipeline.confirmed..=published), is_stored),
+                    _ if requests.is_empty() => {}
+                    _ => pipeline.resolve(requests.swap_remove(random.usize(..requests.len())), is_stored),
+                }
+                while let Some(action) = pipeline.next_action() {
+                    match action {
+                        Action::Broadcast(number, _) | Action::Submit(number, _) => requests.push(number),
+                        Action::Respond(
+                            Event::Published { packet_id, .. } | Event::Completed { packet_id, .. },
+                        ) => {
+                            assert_eq!(unanswered.pop_front(), Some(packet_id));
+                        }
+                        Action::Close => assert!(unanswered.pop_front().is_some()),
+                        Action::Respond(other) => panic!("unexpected {other:?}"),
+                    }
+                }
+            }
+            assert!(pipeline.is_empty() && unanswered.is_empty());
+        }
     }
 }

@@ -46,6 +46,12 @@ impl Table {
         } else if topics.messages.is_empty() {
             self.vhosts.remove(vhost);
         }
+        assert!(self.expiring_messages <= self.messages, "only stored messages expire");
+        assert_eq!(
+            self.messages == 0,
+            self.vhosts.is_empty(),
+            "a virtual host is listed while it has messages"
+        );
     }
 
     /// Returns for each publication whether it fits if the accepted ones are applied in order.

@@ -157,6 +157,12 @@ impl State {
             self.record(Record::Session(self.next_session, Box::new(metadata), Sequence::default()));
             return Reply::Done;
         };
+        let previous = &self.sessions[&id].metadata;
+        assert!(
+            matches!(previous.presence, Presence::Offline { .. }),
+            "a session resumes only after its connection has ended"
+        );
+        assert_eq!(previous.owner.name, connect.owner.name, "only its owner resumes a session");
         self.update(id, metadata);
         self.announce_all(id, MemberStatus::Online);
         self.send_queued(id);
@@ -165,6 +171,7 @@ impl State {
 
     pub(super) fn disconnect(&mut self, id: SessionId, publish_will: bool, expiry_s: Option<u32>) {
         let mut metadata = self.sessions[&id].metadata.clone();
+        assert!(matches!(metadata.presence, Presence::Online { .. }), "a connection ends once");
         metadata.presence = Presence::Offline { since_ms: self.step.now_ms };
         metadata.expiry_s = expiry_s.unwrap_or(metadata.expiry_s);
         metadata.will = metadata.will.filter(|_| publish_will);

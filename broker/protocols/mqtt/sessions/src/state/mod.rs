@@ -14,12 +14,14 @@
 //! | `relays`, `groups` | messages between coordinators, and shared subscriptions |
 //! | `access` | the permissions of owners, and the memory of each virtual host |
 //! | `listing` | descriptions for administrators |
+//! | `invariants` | the checks of debug builds |
 
 mod access;
 mod apply;
 mod commands;
 mod delivery;
 mod groups;
+mod invariants;
 mod lifecycle;
 mod listing;
 mod queue;
@@ -156,6 +158,7 @@ impl State {
 
     /// Sets the wall clock time and the state of the disk for the following calls, and renews their work budget.
     pub(crate) fn begin_step(&mut self, now_ms: i64, is_disk_full: bool) {
+        self.check_invariants();
         self.step = Step { now_ms, rejects_storage: is_disk_full, work: 0 };
     }
 

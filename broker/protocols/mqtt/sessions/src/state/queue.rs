@@ -52,6 +52,7 @@ impl Queue {
     /// Adds an entry, unless a snapshot merely repeats it.
     pub(super) fn insert(&mut self, sequence: Sequence, entry: &Entry, messages: &mut Messages) {
         if let btree_map::Entry::Vacant(slot) = self.entries.entry(sequence) {
+            assert!(sequence >= self.in_flight.end, "a new entry follows those that were sent");
             slot.insert(entry.clone());
             self.bytes += entry.bytes as usize;
             self.end = self.end.max(sequence.next());
@@ -66,6 +67,7 @@ impl Queue {
             self.in_flight.count -= 1;
             self.in_flight.bytes -= entry.bytes as usize;
         }
+        assert!(self.in_flight.count <= self.entries.len(), "only queued entries are in flight");
         messages.remove_reference(entry.message);
     }
 
@@ -112,6 +114,19 @@ impl Queue {
     pub(super) fn unsent(&self) -> btree_map::Range<'_, Sequence, Entry> {
         self.entries.range(self.sent_below..)
     }
+
+    /// Checks the totals against the entries, in linear time.
+    pub(super) fn check_invariants(&self) {
+        let below = |end: Sequence| {
+            self.entries
+                .range(..end)
+                .fold((0, 0), |(count, bytes), (_, entry)| (count + 1, bytes + entry.bytes as usize))
+        };
+        assert_eq!(below(self.end), (self.entries.len(), self.bytes), "a queue's size matches its entries");
+        let InFlight { end, count, bytes } = self.in_flight;
+        assert_eq!(below(end), (count, bytes), "the entries in flight are a prefix of the queue");
+        assert!(end <= self.sent_below, "an entry in flight neither expires nor is dropped");
+    }
 }
 
 impl Messages {
@@ -130,6 +145,17 @@ impl Messages {
     /// Returns the estimated memory of the messages and their entries.
     pub(super) fn bytes(&self) -> usize {
         self.content_bytes + self.entries * ITEM_BYTES
+    }
+
+    /// Checks the reference counts against all queues, in linear time.
+    pub(super) fn check_invariants<'a>(&self, queues: impl Iterator<Item = &'a Queue>) {
+        let mut references = BTreeMap::<MessageId, usize>::new();
+        for entry in queues.flat_map(|queue| queue.entries.values()) {
+            *references.entry(entry.message).or_default() += 1;
+        }
+        assert_eq!(self.entries, references.values().sum::<usize>(), "each entry is counted once");
+        let stored = self.by_id.iter().map(|(id, message)| (*id, message.references));
+        assert!(stored.eq(references), "a message is kept for exactly the entries that refer to it");
     }
 
     fn add_reference(&mut self, id: MessageId) {

@@ -45,6 +45,7 @@ impl Relays {
         self.bytes -=
             self.pending.extract_if(..end, |_, _| true).map(|(_, relay)| relay.bytes()).sum::<usize>();
         self.end = self.end.max(end);
+        assert!(self.start() <= self.end, "relay numbers are not reused");
     }
 
     /// Advances the next relay number past any that could have been used by `now_ms`. After a restore from a backup,

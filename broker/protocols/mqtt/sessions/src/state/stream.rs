@@ -100,6 +100,7 @@ impl State {
             notices.push(notice);
         }
         stream.bytes -= bytes;
+        assert_eq!(stream.bytes == 0, stream.notices.is_empty(), "only waiting notices congest a stream");
         *position = position.wrapping_add(notices.len() as u64);
         Some((*position, notices))
     }

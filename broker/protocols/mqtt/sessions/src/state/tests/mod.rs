@@ -1,5 +1,6 @@
 //! Drives the state machine as a coordinator does, with its log in memory.
 
+mod arbitrary;
 mod cases;
 mod random;
 
