@@ -101,18 +101,21 @@ impl Manifest {
         Ok(key)
     }
 
-    /// Appends an object with its leader epochs. It must not start before the end of the manifest.
-    pub fn push(&mut self, entry: ObjectEntry, epochs: &[EpochStart]) {
-        assert!(
-            self.end().is_none_or(|end| end <= entry.start),
-            "the objects of a manifest must not overlap"
-        );
+    /// Appends an object with its leader epochs.
+    ///
+    /// # Errors
+    /// Fails if the object starts before the end of the manifest. Either may have been read from a bucket.
+    pub fn push(&mut self, entry: ObjectEntry, epochs: &[EpochStart]) -> Result<(), BucketError> {
+        if self.end().is_some_and(|end| end > entry.start) {
+            return Err(BucketError::corrupt(&entry.key, "it overlaps the previous object of its manifest"));
+        }
         for start in epochs {
             if self.last_epoch().is_none_or(|last| last < start.epoch) {
                 self.epochs.push(*start);
             }
         }
         self.objects.push(entry);
+        Ok(())
     }
 
     /// Removes the oldest object for as long as `should_drop` returns `true` for it and for the size of all

@@ -166,12 +166,20 @@ fn corrupt_or_repeated_batch_is_not_uploaded() {
 }
 
 #[test]
+fn overlapping_object_is_reported_as_corruption() {
+    let (mut manifest, entry) = (Manifest::default(), object(7, b"value").entry);
+    manifest.push(entry.clone(), &[]).unwrap();
+    assert!(matches!(manifest.push(entry, &[]), Err(BucketError::Corrupt { .. })));
+    assert_eq!(manifest.object_count(), 1);
+}
+
+#[test]
 fn manifest_drops_objects_across_pages() {
     let ((_directory, bucket), mut manifest) = (open(), Manifest::default());
     let count = 2 * PAGE_OBJECTS_MAX + 9;
     let entries: Vec<_> = (0..count).map(|offset| object(offset as i64, b"value").entry).collect();
     for entry in &entries {
-        manifest.push(entry.clone(), &[]);
+        manifest.push(entry.clone(), &[]).unwrap();
     }
     for (start, pages) in [(0, 2), (3, 2), (PAGE_OBJECTS_MAX + 1, 1), (count - 2, 0), (count, 0)] {
         wait(manifest.drop_while(&bucket, |oldest, _| oldest.end <= start as i64)).unwrap();

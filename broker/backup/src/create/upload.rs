@@ -148,7 +148,7 @@ impl Uploader {
             let object = builder.finish(self.backup.new_key("records")?);
             self.bucket.put_object(&object).await?;
             self.job.advance(Progress::added(object.entry.bytes));
-            manifest.push(object.entry.clone(), &[]);
+            manifest.push(object.entry.clone(), &[])?;
         }
         (stored.bytes, stored.manifest) = (manifest.bytes(), self.store(manifest).await?);
         Ok(())
@@ -221,7 +221,7 @@ impl Uploader {
                 self.job.advance(Progress::added(copy.bytes));
                 copy
             };
-            manifest.push(copy, &[]);
+            manifest.push(copy, &[])?;
             reactor::yield_if_needed().await;
         }
         manifest.epochs = source.epochs;

@@ -81,7 +81,7 @@ impl Tiered {
     async fn set_pointer(&self, driver: &Driver, source: &Bucket) -> Result {
         let (stored, mut copy) = (Manifest::load(source, &self.stored.manifest).await?, Manifest::default());
         for object in stored.entries(source).await? {
-            copy.push(ObjectEntry { key: self.key_of(&object), ..object }, &[]);
+            copy.push(ObjectEntry { key: self.key_of(&object), ..object }, &[])?;
         }
         copy.epochs = stored.epochs;
         let manifest = if copy.is_empty() {

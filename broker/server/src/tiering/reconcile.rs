@@ -235,7 +235,7 @@ impl Leader<'_> {
                 kept.push(
                     if entry.end <= end { entry } else { self.shorten(&bucket, &entry, end).await? },
                     &[],
-                );
+                )?;
             }
             kept.epochs = manifest.epochs.into_iter().filter(|epoch| epoch.offset < end).collect();
             (cut.start, cut.last_epoch) = (pointer.start, kept.last_epoch().unwrap_or(-1));

@@ -252,7 +252,7 @@ impl Leader<'_> {
         let mut manifest =
             Manifest::load(&bucket, if before.is_empty() { "" } else { &before.manifest }).await?;
         if let Some((entry, epochs)) = object {
-            manifest.push(entry, &epochs);
+            manifest.push(entry, &epochs)?;
             pointer.last_epoch = log.epoch_at(Offset(end - 1)).map_or(-1, |epoch| epoch.0);
             pointer.needed_from = self.needed_from().max(log.start_offset().0).min(end);
         }
