@@ -38,6 +38,7 @@ impl<T: Send + 'static> Decide<T> {
             let version = context.require_versions([("A cluster backup", WITH_REMOTE)].into_iter())?;
             let mut state = context.image.backups().clone();
             let response = change(&mut state)?;
+            assert_transition(context.image.backups(), &state);
             Ok(Decision {
                 records: version.into_iter().chain([Record::Backup(Box::new(state))]).collect(),
                 response,
@@ -112,4 +113,20 @@ pub(crate) fn stored_message(error: &Error) -> String {
 
 pub(crate) fn superseded() -> Error {
     failed("The operation was canceled, or another node has taken it over.")
+}
+
+/// Asserts what holds for every change, whichever driver makes it and however late.
+fn assert_transition(before: &BackupState, after: &BackupState) {
+    assert!(after.last_backup_id >= before.last_backup_id, "backup ids do not decrease");
+    let Some(old) = &before.running else { return };
+    let Some(new) = after.running.as_ref().or(after.finished.first()) else {
+        unreachable!("an operation ends with a recorded outcome")
+    };
+    assert_eq!((new.number, new.kind), (old.number, old.kind), "one operation runs at a time");
+    if old.is_canceled {
+        assert!(new.is_canceled && new.phase == old.phase, "a canceled operation does not proceed");
+    } else if new.is_canceled {
+        assert_eq!(new.token, 0, "a cancellation fences the driver");
+        assert_ne!(new.phase, Phase::Finishing, "a finishing operation is not canceled");
+    }
 }

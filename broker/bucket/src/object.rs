@@ -196,6 +196,8 @@ impl ObjectBuilder {
     pub fn finish(self, key: String) -> Object {
         let (batch_bytes, max_timestamp) = (self.bytes(), self.max_timestamp());
         let Self { start, end, mut parts, mut footer, aborted } = self;
+        let part_bytes: usize = parts.iter().map(Bytes::len).sum();
+        assert_eq!(part_bytes as u64, batch_bytes, "the blocks of an object cover exactly its batches");
         let overlaps = |aborted: &Aborted| aborted.first_offset < end && aborted.marker_offset >= start;
         footer.aborted = aborted.into_iter().filter(overlaps).collect();
         let contents = footer.to_bytes();

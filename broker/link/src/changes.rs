@@ -28,6 +28,9 @@ impl Command for Change {
 
     fn decide(&self, context: &mut CommandContext<'_>) -> DecisionResult<Vec<String>> {
         let records = (self.0)(context)?;
+        for record in &records {
+            assert_transition(context.image, record);
+        }
         let topics = records.iter().filter_map(|record| {
             let Record::Link(link) = record else { return None };
             let LinkChange::Mirror(topic, _) = &link.change else { return None };
@@ -202,6 +205,25 @@ pub(crate) fn read_only<'a>(
 /// Returns whether the source topic with this ID is the one that `mirror` copies.
 pub(crate) fn has_source(mirror: &Mirror, id: Uuid) -> bool {
     id.is_zero() || Uuid(mirror.source_id).is_zero() || mirror.source_id == id.0
+}
+
+/// Asserts that a record cannot make a link copy into a topic that clients may have written, or from another source.
+fn assert_transition(image: &MetadataImage, record: &Record) {
+    let Record::Link(record) = record else { return };
+    let Some(link) = image.links().get(&record.name) else { return };
+    let (before, after) = match &record.change {
+        LinkChange::Define(new) => {
+            assert_eq!(new.cluster_id, link.definition.cluster_id, "a link keeps its source cluster");
+            (link.definition.state, new.state)
+        }
+        LinkChange::Mirror(topic, Some(new)) => {
+            let Some(old) = link.mirrors.get(topic) else { return };
+            assert_eq!((new.topic, new.source_id), (old.topic, old.source_id), "a mirror keeps its topics");
+            (old.state, new.state)
+        }
+        _ => return,
+    };
+    assert!(before.is_read_only() || !after.is_read_only(), "a promotion or failover is final");
 }
 
 fn require_match(records: Vec<Record>) -> Decided {

@@ -39,7 +39,7 @@ async fn allocate_id(driver: &Driver) -> Result<BackupId> {
     driver.progress.take();
     driver
         .update(move |state| {
-            state.last_backup_id = state.last_backup_id.max(newest) + 1;
+            state.last_backup_id = state.last_backup_id.max(newest).saturating_add(1);
             // Without its root, the base may have lost objects too.
             state.base.take_if(|base| is_full || broker_bucket::sequence_of(base) != Some(newest));
             if let Some(running) = &mut state.running {

@@ -143,6 +143,7 @@ impl Uploader {
                 let (batches, last) = self.read(cut, next, READ_BYTES).await?;
                 builder.push(batches, stored.end).map_err(failed)?;
                 (next, stored.last_batch) = (last.next_offset(), Some(batch_id(&last)));
+                assert_eq!(builder.end(), next, "an object has exactly the batches that were checked");
                 reactor::yield_if_needed().await;
             }
             let object = builder.finish(self.backup.new_key("records")?);
@@ -150,6 +151,7 @@ impl Uploader {
             self.job.advance(Progress::added(object.entry.bytes));
             manifest.push(object.entry.clone(), &[])?;
         }
+        assert!(manifest.end() >= Some(stored.end), "a backup has every record up to the cut");
         (stored.bytes, stored.manifest) = (manifest.bytes(), self.store(manifest).await?);
         Ok(())
     }

@@ -92,6 +92,9 @@ impl Command for ChangePointer {
             }
             _ => return Err(outdated()),
         };
+        if let Some(current) = current {
+            assert_successor(current, &records);
+        }
         decision(context, records)
     }
 }
@@ -244,6 +247,21 @@ pub(super) fn check_settings(
         ),
         (false, true) => decision(context, Vec::new()).and_then(|_| check_capacity(context.image)),
         _ => Ok(()),
+    }
+}
+
+/// Asserts that the pointer which `records` set, if any, may follow `current`.
+fn assert_successor(current: &RemotePointer, records: &[Record]) {
+    for record in records {
+        if let Record::Remote(record) = record
+            && let RemoteRecord::Pointer { pointer: Some(next), .. } = &**record
+        {
+            assert!(next.start >= current.start, "deleted records do not reappear");
+            assert!(
+                next.sequence != current.sequence || next.manifest == current.manifest,
+                "a sequence has one manifest"
+            );
+        }
     }
 }
 

@@ -181,6 +181,11 @@ impl Cursor {
             self.next = header.next_offset();
             reactor::yield_if_needed().await;
         }
+        assert!(self.next >= from, "a response never moves the cursor back");
+        assert!(
+            self.next == from || self.is_verified(),
+            "a mirror grows only from a source that continues it"
+        );
         if has_gap && self.may_have_missed_tombstones(context, link) {
             return Err(Interruption::Stop(
                 "the mirror fell behind by more than delete.retention.ms and may have missed tombstones; delete \

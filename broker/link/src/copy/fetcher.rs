@@ -127,7 +127,8 @@ impl Fetcher<'_> {
         for cursor in routed.unwrap_or_default() {
             let key = cursor.assignment.key.clone();
             self.names.insert(Uuid(cursor.assignment.mirror.source_id), key.0.clone());
-            self.cursors.insert(key.clone(), cursor);
+            let replaced = self.cursors.insert(key.clone(), cursor);
+            assert!(replaced.is_none(), "a partition has one cursor");
             keys.push(key);
         }
         if keys.is_empty() {

@@ -144,6 +144,10 @@ impl Leader<'_> {
         let start =
             log.retention_start(now, Offset(limit)).unwrap_or(Offset::ZERO).max(self.partition.log_start());
         if start > log.start_offset() {
+            assert!(
+                start.0 <= claimed_end || start <= self.partition.log_start(),
+                "a readable record leaves the log only once a claim covers its upload"
+            );
             log.delete_records(start).await.map_err(TieringError::log)?;
             self.partition.notify_followers();
         }
@@ -252,6 +256,10 @@ impl Leader<'_> {
         let mut manifest =
             Manifest::load(&bucket, if before.is_empty() { "" } else { &before.manifest }).await?;
         if let Some((entry, epochs)) = object {
+            assert!(
+                entry.start == before.end && entry.end > entry.start,
+                "an upload continues the records in the bucket"
+            );
             manifest.push(entry, &epochs)?;
             pointer.last_epoch = log.epoch_at(Offset(end - 1)).map_or(-1, |epoch| epoch.0);
             pointer.needed_from = self.needed_from().max(log.start_offset().0).min(end);
