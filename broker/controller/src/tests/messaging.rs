@@ -95,6 +95,26 @@ fn kafka_requests_cannot_break_the_topic_of_a_queue() {
 }
 
 #[test]
+fn policy_changes_the_retention_of_a_stream_but_not_of_a_source_topic() {
+    let image = image_after(|control| {
+        let stream = || Table::default().with("x-queue-type", "stream");
+        create(control, topic("orders", 1, 1)).unwrap();
+        change(control, "/", queue("own", true, stream())).unwrap();
+        change(control, "/", queue("reader", true, stream().with("x-source", "orders"))).unwrap();
+        let policy = Policy {
+            name: "p".into(),
+            pattern: String::new(),
+            apply_to: "all".into(),
+            priority: 0,
+            definition: Table::default().with("max-age", "1s"),
+        };
+        change(control, "/", VhostChange::PutPolicy(policy)).unwrap();
+    });
+    assert_eq!(image.topic("own").unwrap().config.retention_ms, 1_000);
+    assert!(image.topic("orders").unwrap().overrides.is_empty());
+}
+
+#[test]
 fn restart_deletes_transient_queues_but_not_their_sources() {
     let image = image_after(|control| {
         let reading = |source| Table::default().with("x-source", source);

@@ -3,7 +3,7 @@
 use broker_metadata::image::MetadataImage;
 use broker_metadata::messaging::arguments::{check_name, precondition_failed};
 use broker_metadata::messaging::policy::Policy;
-use broker_metadata::messaging::queue::QueueType;
+use broker_metadata::messaging::queue::{QueueStorage, QueueType};
 use broker_metadata::messaging::vhost::{Vhost, VhostAttributes};
 use broker_metadata::records::Record;
 use broker_metadata::records::messaging::MessagingRecord;
@@ -101,6 +101,8 @@ fn retention_changes(
 ) -> Vec<Record> {
     context.work += (vhost.queues.size() + vhost.exchanges.size()) as u64;
     let mut changed = vhost.clone().set_policy(name, policy);
+    // The topic that `x-source` names has other readers, and keeps its own retention.
+    changed.retain(|queue| matches!(queue.storage, QueueStorage::Topic(_)));
     changed.retain(|after| {
         vhost.queues.get(&after.name).is_some_and(|before| {
             // The topic may still have the retention that an earlier version derived from a pattern that is now refused.
