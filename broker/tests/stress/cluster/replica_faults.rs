@@ -6,11 +6,14 @@ use std::net::TcpStream;
 
 use rdkafka::admin::{NewTopic, TopicReplication};
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer as _};
+use rdkafka::producer::Producer as _;
 use rdkafka::{Offset, TopicPartitionList};
 use testkit::admin::Admin;
 use testkit::faults::Faults;
 use testkit::metrics::sum;
-use testkit::records::{Record, TIMEOUT, assert_same, assert_topic_contains, client_config, poll, send_all};
+use testkit::records::{
+    Record, TIMEOUT, assert_same, assert_topic_contains, client_config, poll, producer, send_all, send_with,
+};
 use testkit::{Broker, eventually, mounts};
 
 use crate::membership::{cluster_command_ok, first_segment, produce};
@@ -125,12 +128,22 @@ fn follower_corrupt_at_truncation_point_is_rebuilt() {
 
 #[test]
 fn new_leader_does_not_commit_corrupt_unreplicated_batch() {
-    let mut nodes: [Broker; 3] = start_cluster(&[]);
+    // The leader rejects writes soon after it misses its peers. It notices a killed peer at once, but a paused one only
+    // after these timeouts.
+    let timeouts = ["broker.session.timeout.ms=60000", "controller.quorum.fetch.timeout.ms=60000"];
+    let mut nodes: [Broker; 3] = start_cluster(&timeouts);
     let mut sent = create_and_fill_on(&nodes[0], &[1, 2], 10);
     cluster_command_ok(&nodes[0], &["wait"]);
-    nodes[1..].iter_mut().rev().for_each(Broker::kill);
-    send_all(nodes[0].bootstrap(), TOPIC, &[("acks", "1")], &mut [Record::new(0, b"uncommitted".to_vec())]);
+    let producer = producer(nodes[0].bootstrap(), &[("acks", "1")]);
+    producer.client().fetch_metadata(Some(TOPIC), TIMEOUT).unwrap();
+    nodes[1..].iter().for_each(Broker::pause);
+    send_with(&producer, TOPIC, &mut [Record::new(0, b"uncommitted".to_vec())])[0].unwrap();
+    nodes[1..].iter_mut().for_each(Broker::kill);
     nodes[0].stop();
+    for node in &mut nodes {
+        node.unset("broker.session.timeout.ms");
+        node.unset("controller.quorum.fetch.timeout.ms");
+    }
     let segment = first_segment(&nodes[0]);
     let mut bytes = std::fs::read(&segment).unwrap();
     let at = bytes.windows(11).position(|window| window == b"uncommitted").unwrap();
