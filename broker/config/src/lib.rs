@@ -36,7 +36,7 @@ pub mod memory;
 pub mod network;
 pub mod node_roles;
 pub mod operation;
-pub mod properties;
+mod properties;
 mod providers;
 pub mod queue;
 pub mod remote_storage;

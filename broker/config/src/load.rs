@@ -154,7 +154,7 @@ impl Sources {
 fn read_file(path: &Path) -> Result<Vec<Entry>, ConfigError> {
     let properties = properties::read(path)
         .map_err(|reason| ConfigError(format!("--config {}: {reason}", path.display())))?;
-    let entry = |properties::Property { key, value, line }| Entry {
+    let entry = |wire_properties::Property { key, value, line }| Entry {
         key,
         value,
         source: Source::File { path: path.to_owned(), line },

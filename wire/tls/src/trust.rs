@@ -81,6 +81,14 @@ pub fn server_name(address: &str) -> std::io::Result<ServerName<'static>> {
     ServerName::try_from(host.to_owned()).map_err(std::io::Error::other)
 }
 
+/// Returns a client configuration that trusts the given certificates, verifies host names and presents no certificate.
+pub fn client_config(trusted: Vec<CertificateDer<'static>>) -> std::io::Result<Arc<rustls::ClientConfig>> {
+    let builder = rustls::ClientConfig::builder_with_provider(provider().into());
+    let builder = builder.with_safe_default_protocol_versions().map_err(std::io::Error::other)?;
+    let verifier = TrustStore::new(trusted).server_verifier(HostnameVerification::Enabled);
+    Ok(builder.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth().into())
+}
+
 impl TrustStore {
     /// Creates a truststore with the given certificates. Malformed ones are skipped.
     pub fn new(trusted: Vec<CertificateDer<'static>>) -> Self {

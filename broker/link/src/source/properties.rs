@@ -4,12 +4,11 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use broker_config::properties;
 use broker_config::security::{self, SecuritySettings, SettingError};
-use broker_security::auth::jaas::JaasEntry;
 use broker_security::auth::tls_settings;
 use rustls::ClientConfig;
 use wire::scram::Hash;
+use wire_properties::jaas::JaasEntry;
 
 /// How to secure the connections to a source. It does not implement `Debug`, because it holds a password.
 #[derive(Default)]
@@ -33,7 +32,7 @@ impl Security {
         let suffixed = format!("{}.properties", file.display());
         let bytes = wire_tls::keystore::read(if file.is_file() { file } else { Path::new(&suffixed) })?;
         let text = String::from_utf8(bytes).map_err(|_| "the file is not valid UTF-8")?;
-        let entries = properties::parse(&text).map_err(|error| error.to_string())?;
+        let entries = wire_properties::parse(&text).map_err(|error| error.to_string())?;
         let values: BTreeMap<_, _> =
             entries.into_iter().map(|entry| (entry.key, entry.value.trim().to_owned())).collect();
         if let Some(key) =
@@ -71,7 +70,12 @@ fn login(values: &BTreeMap<String, String>, settings: &SecuritySettings) -> Resu
     if scram.is_none() && mechanism != "PLAIN" {
         return Err("sasl.mechanism must be PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512".to_owned());
     }
-    let entry = settings.jaas.as_ref().map(JaasEntry::parse).transpose().map_err(describe)?;
+    let entry = settings
+        .jaas
+        .as_ref()
+        .map(|text| JaasEntry::parse(&text.0).map_err(|error| ("sasl.jaas.config", error.to_string())))
+        .transpose()
+        .map_err(describe)?;
     let (user, password) = entry
         .and_then(|mut entry| entry.options.remove("username").zip(entry.options.remove("password")))
         .ok_or("sasl.jaas.config must have a username and a password")?;

@@ -10,9 +10,9 @@ use broker_config::security::{self, ADMIN_PORT, ClientAuth, SecuritySettings, Se
 use broker_config::{BrokerConfig, ConfigError};
 use tracing::{info, warn};
 use wire::scram::Hash;
+use wire_properties::jaas::{JaasEntry, LoginModule};
 
 use super::certificates::Certificates;
-use super::jaas::{JaasEntry, LoginModule};
 use super::jwks::KeySource;
 use super::oauth::TokenValidator;
 use super::plain::StaticUsers;
@@ -194,7 +194,8 @@ impl EnabledMechanism {
                 return Err((setting, JAVA_CLASS_UNSUPPORTED.to_owned()));
             }
         }
-        let jaas = settings.jaas.as_ref().map(JaasEntry::parse).transpose()?;
+        let jaas = settings.jaas.as_ref().map(|text| JaasEntry::parse(&text.0)).transpose();
+        let jaas = jaas.map_err(|error| ("sasl.jaas.config", error.to_string()))?;
         let mechanism = match name {
             "PLAIN" => Mechanism::Plain(StaticUsers::from_jaas(jaas)),
             "OAUTHBEARER" => {

@@ -6,7 +6,6 @@
 pub mod certificates;
 pub mod crypto_pool;
 mod distinguished_name;
-pub mod jaas;
 mod java_regex;
 pub mod jwks;
 pub mod listener_security;

@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 
 use sha2::{Digest as _, Sha256};
 use subtle::ConstantTimeEq as _;
-
-use super::jaas::{JaasEntry, LoginModule};
+use wire_properties::jaas::{JaasEntry, LoginModule};
 
 /// The statically configured users. Passwords are stored as hashes, so that comparing them reveals nothing
 /// about their length.
@@ -43,12 +42,11 @@ pub fn parse(message: &[u8]) -> Result<(&str, &str), &'static str> {
 
 #[cfg(test)]
 mod tests {
-    use broker_config::security::Password;
 
     use super::*;
 
     fn users(jaas: &str) -> StaticUsers {
-        StaticUsers::from_jaas(Some(JaasEntry::parse(&Password(jaas.to_owned())).unwrap()))
+        StaticUsers::from_jaas(Some(JaasEntry::parse(jaas).unwrap()))
     }
 
     #[test]

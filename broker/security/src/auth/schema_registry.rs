@@ -8,8 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use broker_config::properties;
-use broker_config::security::{self, SecuritySettings};
+use broker_config::security;
 use rustls::ClientConfig;
 use ureq::http::Uri;
 use wire_tls::keystore;
@@ -70,10 +69,7 @@ impl RegistryAccess {
             (Some(login), None) => Some(format!("Basic {}", BASE64_STANDARD.encode(login))),
             (None, token) => token.map(|token| format!("Bearer {token}")),
         };
-        let tls = urls.iter().any(is_https).then(|| {
-            SecuritySettings::from_properties(values)
-                .and_then(|settings| tls_settings::client_config(&settings))
-        });
+        let tls = urls.iter().any(is_https).then(|| tls_settings::client_config_from(values));
         let tls = tls.transpose().map_err(|(name, reason)| format!("{name}: {reason}"))?;
         Ok(Self { urls, authorization, tls })
     }
@@ -91,7 +87,7 @@ fn parse_url(text: &str) -> Result<String, String> {
 
 fn read_properties(file: &Path) -> Result<BTreeMap<String, String>, String> {
     let text = String::from_utf8(keystore::read(file)?).map_err(|_| "the file is not valid UTF-8")?;
-    let entries = properties::parse(&text).map_err(|error| error.to_string())?.into_iter();
+    let entries = wire_properties::parse(&text).map_err(|error| error.to_string())?.into_iter();
     Ok(entries
         .map(|entry| {
             (entry.key.trim_start_matches("schema.registry.").to_owned(), entry.value.trim().to_owned())

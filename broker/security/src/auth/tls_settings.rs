@@ -1,10 +1,11 @@
 //! Applies Kafka's `ssl.*` settings. They mean the same for a listener, for the JWKS endpoint and in the
 //! properties file of a client.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use broker_config::security::{Password, SecuritySettings, SettingError};
+use broker_config::security::{Password, SecuritySettings, SettingError, is_unknown_setting};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::CertificateDer;
 use rustls::sign::SingleCertAndKey;
@@ -46,6 +47,19 @@ pub(super) struct Identity {
 /// it trusts the system's root certificates.
 pub fn client_config(settings: &SecuritySettings) -> Result<Arc<ClientConfig>, SettingError> {
     Sources::read(settings)?.decode(settings)?.client_config(settings)
+}
+
+/// Like [`client_config`], for the `ssl.*` entries among a client's properties.
+pub fn client_config_from(properties: &BTreeMap<String, String>) -> Result<Arc<ClientConfig>, SettingError> {
+    client_config(&SecuritySettings::from_properties(properties)?)
+}
+
+/// Fails if a client's properties have an unknown `ssl.*` entry, which may be a misspelled restriction.
+pub fn check_client_properties(properties: &BTreeMap<String, String>) -> Result<(), String> {
+    match properties.keys().find(|key| key.starts_with("ssl.") && is_unknown_setting(key)) {
+        Some(key) => Err(format!("unknown security setting {key}; use the names of Kafka's Java client")),
+        None => Ok(()),
+    }
 }
 
 impl Sources {

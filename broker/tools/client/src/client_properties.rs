@@ -4,11 +4,10 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use broker_config::properties;
 use broker_config::security::{self, SecuritySettings, SettingError};
-use broker_security::auth::jaas::{JaasEntry, LoginModule};
 use broker_security::auth::tls_settings;
 use rustls::ClientConfig;
+use wire_properties::jaas::{JaasEntry, LoginModule};
 use wire_tls::keystore;
 
 use crate::args::SecurityArgs;
@@ -56,7 +55,7 @@ impl ClientProperties {
     fn read_file(&mut self) -> Result<(), String> {
         let Some(file) = &self.file else { return Ok(()) };
         let text = String::from_utf8(keystore::read(file)?).map_err(|_| "the file is not valid UTF-8")?;
-        let entries = properties::parse(&text).map_err(|error| error.to_string())?;
+        let entries = wire_properties::parse(&text).map_err(|error| error.to_string())?;
         self.values = entries.into_iter().map(|entry| (entry.key, entry.value.trim().to_owned())).collect();
         if let Some(key) =
             self.values.keys().find(|key| key.starts_with("ssl.") && security::is_unknown_setting(key))
@@ -99,7 +98,15 @@ impl ClientProperties {
     /// Returns the user name and the password in `sasl.jaas.config`.
     pub fn login(&self) -> Result<(String, String), CliError> {
         let entry = SecuritySettings::from_properties(&self.values)
-            .and_then(|settings| settings.jaas.as_ref().map(JaasEntry::parse).transpose())
+            .and_then(|settings| {
+                settings
+                    .jaas
+                    .as_ref()
+                    .map(|text| {
+                        JaasEntry::parse(&text.0).map_err(|error| ("sasl.jaas.config", error.to_string()))
+                    })
+                    .transpose()
+            })
             .map_err(|error| self.setting_error(error))?;
         let login = entry
             .filter(|entry| matches!(entry.module, LoginModule::Plain | LoginModule::Scram))

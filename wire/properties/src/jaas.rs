@@ -2,9 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use broker_config::security::{Password, SettingError};
-
-const SETTING: &str = "sasl.jaas.config";
 const CONTROL_FLAGS: [&str; 4] = ["required", "requisite", "sufficient", "optional"];
 
 /// One of Kafka's built-in login modules.
@@ -28,6 +25,20 @@ pub struct JaasEntry {
     pub options: BTreeMap<String, String>,
 }
 
+/// The reason why a JAAS entry is invalid.
+#[derive(Debug, thiserror::Error)]
+pub enum JaasError {
+    /// The text is not exactly one entry.
+    #[error("expected one entry of the form: LoginModule required NAME=\"VALUE\" ... ;")]
+    Malformed,
+    /// The entry names a class that is not a [`LoginModule`].
+    #[error(
+        "custom login modules are not supported; use Kafka's PlainLoginModule, ScramLoginModule or \
+         OAuthBearerLoginModule"
+    )]
+    CustomModule,
+}
+
 enum Token {
     Text(String),
     Equals,
@@ -36,33 +47,25 @@ enum Token {
 
 impl JaasEntry {
     /// Parses a configuration with exactly one entry. Errors never quote the text.
-    pub fn parse(config: &Password) -> Result<Self, SettingError> {
-        let malformed = || {
-            let reason = "expected one entry of the form: LoginModule required NAME=\"VALUE\" ... ;";
-            (SETTING, reason.to_owned())
-        };
-        let tokens = tokenize(&config.0).ok_or_else(malformed)?;
+    pub fn parse(text: &str) -> Result<Self, JaasError> {
+        let tokens = tokenize(text).ok_or(JaasError::Malformed)?;
         let [Token::Text(class), Token::Text(flag), options @ .., Token::Semicolon] = &tokens[..] else {
-            return Err(malformed());
+            return Err(JaasError::Malformed);
         };
         let option = |tokens: &[Token]| match tokens {
             [Token::Text(name), Token::Equals, Token::Text(value)] => Some((name.clone(), value.clone())),
             _ => None,
         };
-        let options = options.chunks(3).map(option).collect::<Option<_>>().ok_or_else(malformed)?;
+        let options = options.chunks(3).map(option).collect::<Option<_>>().ok_or(JaasError::Malformed)?;
         if !CONTROL_FLAGS.iter().any(|known| known.eq_ignore_ascii_case(flag)) {
-            return Err(malformed());
+            return Err(JaasError::Malformed);
         }
         let module = match class.strip_prefix("org.apache.kafka.common.security.").unwrap_or(class) {
             "plain.PlainLoginModule" | "PlainLoginModule" => LoginModule::Plain,
             "scram.ScramLoginModule" | "ScramLoginModule" => LoginModule::Scram,
             "oauthbearer.OAuthBearerLoginModule" | "OAuthBearerLoginModule" => LoginModule::OAuthBearer,
             "com.sun.security.auth.module.Krb5LoginModule" => LoginModule::Kerberos,
-            _ => {
-                let reason = "custom login modules are not supported; use Kafka's PlainLoginModule, \
-                     ScramLoginModule or OAuthBearerLoginModule";
-                return Err((SETTING, reason.to_owned()));
-            }
+            _ => return Err(JaasError::CustomModule),
         };
         Ok(Self { module, options })
     }
@@ -130,8 +133,8 @@ fn unquote(text: &str, quote: char) -> Option<(String, &str)> {
 mod tests {
     use super::*;
 
-    fn parse(text: &str) -> Result<JaasEntry, SettingError> {
-        JaasEntry::parse(&Password(text.to_owned()))
+    fn parse(text: &str) -> Result<JaasEntry, JaasError> {
+        JaasEntry::parse(text)
     }
 
     #[test]
