@@ -4,13 +4,12 @@
 //! protocol guarantees that responses arrive in the same order. API versions are negotiated per connection.
 //! [`Cluster`] tracks the brokers, creates topics, finds partition leaders and lists offsets.
 //! [`ConnectConfig`] holds the bootstrap address and the TLS and SASL settings. A client is confined to the
-//! reactor of one thread.
+//! reactor of one thread. The protocol logic is that of `wire_client`.
 
 mod cluster;
 mod connection;
 mod error;
 mod isolation;
-mod sasl;
 mod security;
 mod transport;
 
@@ -18,5 +17,4 @@ pub(crate) use cluster::{Cluster, ClusterInfo, EARLIEST, LATEST, PartitionLeader
 pub(crate) use connection::{Connection, PendingResponse};
 pub(crate) use error::ClientError;
 pub(crate) use isolation::IsolationLevel;
-pub(crate) use sasl::{Credentials, Mechanism, Secret};
 pub(crate) use security::{ClientCertificate, ConnectConfig, Security, Tls};

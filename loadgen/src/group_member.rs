@@ -20,6 +20,7 @@ use wire::kafka::join_group::{
 use wire::kafka::leave_group::{LeaveGroupRequest, MemberIdentity};
 use wire::kafka::sync_group::{SyncGroupRequest, SyncGroupRequestAssignment};
 use wire::kafka::{ErrorCode, Str};
+use wire_client::brokers::coordinator_address;
 
 use crate::client::{ClientError, ConnectConfig, Connection};
 use crate::limits::RETRY_BACKOFF;
@@ -182,16 +183,12 @@ impl Member {
         loop {
             let response = bootstrap.call_with_timeout(self.settings.timeout, &request).await?;
             self.tally.count_request();
-            let found = response.coordinators.first();
-            let (code, host, port) = match found {
-                Some(found) => (found.error_code, found.host.as_str().to_owned(), found.port),
-                None => (response.error_code, response.host.as_str().to_owned(), response.port),
+            let code = match coordinator_address(&response) {
+                Ok(address) => {
+                    return Connection::open(&address, &self.settings.connect_config.security).await;
+                }
+                Err(code) => code,
             };
-            if code == 0 {
-                let host = if host.contains(':') { format!("[{host}]") } else { host };
-                let address = format!("{host}:{port}");
-                return Connection::open(&address, &self.settings.connect_config.security).await;
-            }
             self.back_off("cannot find the coordinator of group", code, started).await?;
         }
     }

@@ -32,8 +32,8 @@ pub(crate) const REAUTH_TIMEOUT: Duration = Duration::from_secs(60);
 /// Backoff after a `CONCURRENT_TRANSACTIONS` error, as in the Java client.
 pub(crate) const CONCURRENT_TRANSACTIONS_BACKOFF: Duration = Duration::from_millis(20);
 
-/// Maximum round trips in a SASL exchange. SCRAM needs two.
-pub(crate) const SASL_ROUND_TRIPS_MAX: usize = 4;
+/// Maximum number of connections that wait for an OAuth token at once.
+pub(crate) const TOKEN_WAITERS_MAX: usize = 1 << 16;
 
 /// Backoff before a failed request is retried.
 pub(crate) const RETRY_BACKOFF: Duration = Duration::from_millis(100);

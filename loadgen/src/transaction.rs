@@ -16,6 +16,7 @@ use wire::kafka::end_txn::EndTxnRequest;
 use wire::kafka::find_coordinator::FindCoordinatorRequest;
 use wire::kafka::init_producer_id::InitProducerIdRequest;
 use wire::kafka::{ErrorCode, Request, Str};
+use wire_client::brokers::coordinator_address;
 
 use crate::client::{ClientError, ConnectConfig, Connection};
 use crate::limits::{CONCURRENT_TRANSACTIONS_BACKOFF, RETRY_BACKOFF};
@@ -284,15 +285,9 @@ impl Transaction {
             coordinator_keys: if is_v4_or_later { vec![self.id.clone()] } else { Vec::new() },
         };
         let response = bootstrap.call_with_timeout(self.connect_config.timeout, &request).await?;
-        let (code, host, port) = match response.coordinators.first() {
-            Some(coordinator) => (coordinator.error_code, coordinator.host.as_str(), coordinator.port),
-            None => (response.error_code, response.host.as_str(), response.port),
-        };
-        if code != 0 {
-            let context = format!("cannot find the coordinator of {}", self.id.as_str());
-            return Err(ClientError::broker(context, code, None));
-        }
-        let address = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
+        let address = coordinator_address(&response).map_err(|code| {
+            ClientError::broker(format!("cannot find the coordinator of {}", self.id.as_str()), code, None)
+        })?;
         let connection = Rc::new(Connection::open(&address, &self.connect_config.security).await?);
         *self.coordinator.borrow_mut() = Some(connection.clone());
         Ok(connection)

@@ -160,7 +160,7 @@ async fn probe(request: &Request) -> Result<Value, LinkError> {
     topics.retain(|name, topic| is_eligible(name, topic) && selection.topics.matches(name));
     if source.link.copies_acls {
         acls::read(&mut source).await?;
-        let address = source.brokers.values().next().cloned().unwrap_or_default();
+        let address = source.brokers.addresses().next().unwrap_or_default().to_owned();
         let links = source.acquire(&address).await?.links().await?;
         let own_id = request.context.shard.image().cluster_id().to_string();
         let is_copying = |link: &Value| {

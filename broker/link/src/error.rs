@@ -22,8 +22,10 @@ pub(crate) enum LinkError {
 
 /// Converts the error code of a response. `action` completes the phrase "cannot ...".
 pub(crate) fn check(code: i16, action: impl FnOnce() -> String) -> Result<(), LinkError> {
-    match ErrorCode::from_code(code).unwrap_or(ErrorCode::UnknownServerError) {
-        ErrorCode::None => Ok(()),
-        code => Err(LinkError::Rejected { action: action(), code }),
-    }
+    if code == 0 { Ok(()) } else { Err(rejected(code, action())) }
+}
+
+/// Like [`check`], for a code that is known to be an error.
+pub(crate) fn rejected(code: i16, action: String) -> LinkError {
+    LinkError::Rejected { action, code: ErrorCode::from_code(code).unwrap_or(ErrorCode::UnknownServerError) }
 }

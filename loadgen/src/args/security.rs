@@ -4,8 +4,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use wire_client::properties::{Login, Properties};
+use wire_client::sasl::{Credentials, Mechanism};
+use wire_tls::keystore;
 
-use crate::client::{ClientCertificate, ClientError, Credentials, Mechanism, Secret, Security, Tls};
+use crate::client::{ClientCertificate, ClientError, Security, Tls};
 
 /// Encryption and authentication options.
 #[derive(Debug, Clone, Default, Args)]
@@ -25,25 +28,31 @@ pub(crate) struct SecurityArgs {
     /// Server name to verify in broker certificates, if it differs from the broker's host name.
     #[arg(long, help_heading = "Security", value_name = "NAME")]
     tls_name: Option<String>,
-    /// SASL mechanism [default: SCRAM-SHA-256].
+    /// SASL mechanism: PLAIN, SCRAM-SHA-256, SCRAM-SHA-512 or OAUTHBEARER [default: SCRAM-SHA-256].
     #[arg(long, help_heading = "Security", value_name = "NAME", requires = "sasl_user")]
     sasl_mechanism: Option<Mechanism>,
     /// SASL user name.
     #[arg(long, help_heading = "Security", value_name = "USER", requires = "sasl_password_file")]
     sasl_user: Option<String>,
-    /// File whose first line is the SASL password. A file is used because other users can read command lines.
+    /// File whose first line is the SASL password or OAuth token. A file is used because other users can read
+    /// command lines.
     #[arg(long, help_heading = "Security", value_name = "FILE", requires = "sasl_user")]
     sasl_password_file: Option<PathBuf>,
+    /// Kafka client properties file with the sasl.* settings, such as an OAuth token endpoint. TLS still needs the
+    /// options above.
+    #[arg(long, help_heading = "Security", value_name = "FILE")]
+    #[arg(conflicts_with_all = ["sasl_user", "sasl_mechanism", "sasl_password_file"])]
+    sasl_config: Option<PathBuf>,
 }
 
 impl SecurityArgs {
     /// Returns Kafka's name for the security protocol, such as `SASL_SSL`.
     pub(crate) fn protocol(&self) -> &'static str {
-        match (self.uses_tls(), &self.sasl_user) {
-            (false, None) => "PLAINTEXT",
-            (true, None) => "SSL",
-            (false, Some(_)) => "SASL_PLAINTEXT",
-            (true, Some(_)) => "SASL_SSL",
+        match (self.uses_tls(), self.sasl_user.is_some() || self.sasl_config.is_some()) {
+            (false, false) => "PLAINTEXT",
+            (true, false) => "SSL",
+            (false, true) => "SASL_PLAINTEXT",
+            (true, true) => "SASL_SSL",
         }
     }
 
@@ -54,14 +63,14 @@ impl SecurityArgs {
             .map(|chain| ClientCertificate { chain, key: self.tls_key.as_deref().unwrap_or(chain) });
         let tls =
             self.uses_tls().then(|| Tls::new(self.tls_ca.as_deref(), client_cert, self.tls_name.as_deref()));
-        let mechanism = self.sasl_mechanism.unwrap_or(Mechanism::ScramSha256);
-        let credentials = match (&self.sasl_user, self.sasl_password_file.as_deref()) {
+        let mechanism = self.sasl_mechanism.unwrap_or(Mechanism::DEFAULT);
+        let login = match (&self.sasl_user, self.sasl_password_file.as_deref()) {
             (Some(user), Some(file)) => {
-                Some(Credentials { mechanism, user: user.clone(), password: read_password(file)? })
+                Some(Login::Fixed(Credentials::new(mechanism, user, &read_password(file)?)))
             }
-            _ => None,
+            _ => self.sasl_config.as_deref().map(|file| read_login(file, self.uses_tls())).transpose()?,
         };
-        Ok(Security { tls: tls.transpose()?, sasl: credentials })
+        Ok(Security { tls: tls.transpose()?, sasl: login })
     }
 
     /// Returns these options as command-line arguments.
@@ -75,7 +84,7 @@ impl SecurityArgs {
     }
 
     /// Returns these options as default settings for the parts of a scenario.
-    pub(super) fn scenario_defaults(&self) -> [(&'static str, Option<String>); 8] {
+    pub(super) fn scenario_defaults(&self) -> [(&'static str, Option<String>); 9] {
         let path = |path: &Option<PathBuf>| path.as_ref().map(|path| path.display().to_string());
         [
             ("tls", self.tls.then(|| true.to_string())),
@@ -86,6 +95,7 @@ impl SecurityArgs {
             ("sasl_mechanism", self.sasl_mechanism.map(|mechanism| mechanism.name().to_owned())),
             ("sasl_user", self.sasl_user.clone()),
             ("sasl_password_file", path(&self.sasl_password_file)),
+            ("sasl_config", path(&self.sasl_config)),
         ]
     }
 
@@ -94,12 +104,23 @@ impl SecurityArgs {
     }
 }
 
-fn read_password(file: &Path) -> Result<Secret, ClientError> {
+fn read_login(file: &Path, uses_tls: bool) -> Result<Login, ClientError> {
+    let login = keystore::read(file).and_then(|content| {
+        let properties = Properties::parse(&content)?;
+        if properties.protocol()?.unwrap_or_default().uses_tls && !uses_tls {
+            return Err("its security.protocol requires TLS; pass --tls or --tls-ca".to_owned());
+        }
+        properties.login(properties.mechanism()?.unwrap_or(Mechanism::DEFAULT))
+    });
+    login.map_err(|reason| ClientError::Usage(format!("cannot use {}: {reason}", file.display())))
+}
+
+fn read_password(file: &Path) -> Result<String, ClientError> {
     let text = fs::read_to_string(file);
     let text = text
         .map_err(|cause| ClientError::Local { context: format!("cannot read {}", file.display()), cause })?;
     match text.lines().next() {
-        Some(line) if !line.is_empty() => Ok(Secret::new(line.to_owned())),
+        Some(line) if !line.is_empty() => Ok(line.to_owned()),
         _ => Err(ClientError::Usage(format!(
             "the first line of {} is empty; expected a password",
             file.display()

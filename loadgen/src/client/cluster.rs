@@ -16,6 +16,7 @@ use wire::kafka::init_producer_id::InitProducerIdRequest;
 use wire::kafka::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 use wire::kafka::metadata::{MetadataRequest, MetadataRequestTopic, MetadataResponseTopic};
 use wire::kafka::{ErrorCode, Str, Uuid};
+use wire_client::brokers::{Brokers, address};
 
 use super::connection::Connection;
 use super::error::ClientError;
@@ -70,8 +71,7 @@ const GROUP_RESOURCE: i8 = 32;
 pub(crate) struct Cluster {
     config: ConnectConfig,
     timeout: Duration,
-    /// `host:port` by broker ID. Brokers that are missing from later Metadata responses are kept.
-    brokers: RefCell<HashMap<i32, String>>,
+    brokers: RefCell<Brokers>,
     metadata_connection: RefCell<Option<Rc<Connection>>>,
     /// The address that the next metadata connection tries first.
     last_reachable: RefCell<String>,
@@ -98,7 +98,7 @@ impl Cluster {
         if let Some(connection) = &*self.metadata_connection.borrow() {
             return Ok(connection.clone());
         }
-        let mut others: Vec<String> = self.brokers.borrow().values().cloned().collect();
+        let mut others: Vec<String> = self.brokers.borrow().addresses().map(str::to_owned).collect();
         let first = self.last_reachable.borrow().clone();
         others.retain(|other| *other != self.config.bootstrap);
         others.push(self.config.bootstrap.clone());
@@ -250,9 +250,7 @@ impl Cluster {
             ..MetadataRequest::default()
         };
         let response = self.connection().await?.call_with_timeout(self.timeout, &request).await?;
-        let brokers =
-            response.brokers.iter().map(|broker| (broker.node_id, address(&broker.host, broker.port)));
-        self.brokers.borrow_mut().extend(brokers);
+        self.brokers.borrow_mut().update(&response);
         let described = response.topics.into_iter().next();
         let described = described.ok_or_else(|| {
             ClientError::Corrupt(format!("Metadata response does not contain topic {name}"))
@@ -267,7 +265,7 @@ impl Cluster {
 
     /// Opens a new connection to the broker with the given ID.
     pub(crate) async fn connect_to(&self, broker: i32) -> Result<Rc<Connection>, ClientError> {
-        let address = self.brokers.borrow().get(&broker).cloned();
+        let address = self.brokers.borrow().address(broker).map(str::to_owned);
         let address = address.ok_or_else(|| {
             ClientError::broker(
                 format!("broker {broker} is not in the cluster metadata"),
@@ -434,10 +432,6 @@ impl Cluster {
         }
         Ok(offsets)
     }
-}
-
-fn address(host: &str, port: i32) -> String {
-    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
 /// Returns whether `error` is `LEADER_NOT_AVAILABLE`, which is expected during topic creation and leader

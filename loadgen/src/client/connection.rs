@@ -7,7 +7,7 @@
 mod authentication;
 
 use std::cell::{Cell, RefCell};
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::io;
 use std::marker::PhantomData;
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -19,8 +19,8 @@ use reactor::sync::{Notify, Queue, Receiver, Sender, oneshot};
 use reactor::{Priority, TcpStream};
 use wire::kafka::api_versions::ApiVersionsRequest;
 use wire::kafka::frame::{self, LENGTH_BYTES};
-use wire::kafka::header::ResponseHeader;
-use wire::kafka::{ErrorCode, Message, Reader, Request, Str};
+use wire::kafka::{ErrorCode, Reader, Request, Str};
+use wire_client::Session;
 
 use super::error::ClientError;
 use super::security::{Security, Tls};
@@ -38,17 +38,14 @@ pub(crate) struct Connection {
 struct Shared {
     address: String,
     transport: Transport,
-    /// The broker's minimum and maximum supported version, by API key.
-    versions: RefCell<HashMap<i16, (i16, i16)>>,
-    next_correlation: Cell<i32>,
+    session: RefCell<Session>,
     pending: RefCell<VecDeque<PendingRequest>>,
     outbox: Queue<Vec<Bytes>>,
     /// Whether frames taken from the outbox are still being written to the socket.
     writing: Cell<bool>,
     /// Notified after each completed write, and when the connection closes.
     written: Notify,
-    client_id: Str,
-    session: authentication::Session,
+    barrier: authentication::Barrier,
     close_reason: RefCell<Option<String>>,
 }
 
@@ -61,6 +58,7 @@ struct PendingRequest {
 pub(crate) struct PendingResponse<R: Request> {
     shared: Rc<Shared>,
     version: i16,
+    correlation_id: i32,
     response_rx: Receiver<Bytes>,
     request: PhantomData<R>,
 }
@@ -84,14 +82,12 @@ impl Connection {
         let shared = Rc::new(Shared {
             address: address.to_owned(),
             transport,
-            versions: RefCell::new(HashMap::new()),
-            next_correlation: Cell::new(0),
+            session: RefCell::new(Session::new("loadgen")),
             pending: RefCell::new(VecDeque::new()),
             outbox: Queue::new(OUTBOX_REQUESTS_MAX),
             writing: Cell::new(false),
             written: Notify::new(),
-            client_id: Str::from_static("loadgen"),
-            session: authentication::Session::default(),
+            barrier: authentication::Barrier::default(),
             close_reason: RefCell::new(None),
         });
         reactor::spawn(Priority::Latency, "client-write", write_frames(shared.clone())).detach();
@@ -100,8 +96,8 @@ impl Connection {
         reactor::timeout(CONNECT_TIMEOUT, connection.negotiate_versions()).await.unwrap_or_else(|_| {
             Err(ClientError::Timeout { address: address.to_owned(), context: "ApiVersions".to_owned() })
         })?;
-        if let Some(credentials) = &security.sasl {
-            authentication::start_session(&connection.shared, credentials).await?;
+        if let Some(login) = &security.sasl {
+            authentication::start_session(&connection.shared, login).await?;
         }
         Ok(connection)
     }
@@ -121,19 +117,18 @@ impl Connection {
             client_software_version: Str::from_static(env!("CARGO_PKG_VERSION")),
         };
         let mut version = PREFERRED_API_VERSIONS_VERSION;
-        let mut frame = self.send_version(version, &body).await?.frame().await?;
+        let (mut correlation_id, mut frame) = self.send_version(version, &body).await?.frame().await?;
         // A broker that does not support the version responds in version 0, where the error code directly
         // follows the correlation ID.
         if frame.get(4..6) == Some(&ErrorCode::UnsupportedVersion.code().to_be_bytes()) {
             version = 0;
-            frame = self.send_version(version, &body).await?.frame().await?;
+            (correlation_id, frame) = self.send_version(version, &body).await?.frame().await?;
         }
-        let response = decode::<ApiVersionsRequest>(frame, version)?;
+        let response = decode::<ApiVersionsRequest>(frame, version, correlation_id)?;
         if response.error_code != 0 {
             return Err(ClientError::broker("ApiVersions", response.error_code, None));
         }
-        let supported = response.api_keys.iter().map(|api| (api.api_key, (api.min_version, api.max_version)));
-        self.shared.versions.borrow_mut().extend(supported);
+        self.shared.session.borrow_mut().negotiate(&response);
         Ok(())
     }
 
@@ -199,15 +194,15 @@ impl Connection {
         version: i16,
         body: &R,
     ) -> Result<PendingResponse<R>, ClientError> {
-        let _permit = self.shared.session.acquire().await;
+        let _permit = self.shared.barrier.acquire().await;
         self.shared.send_version(version, body).await
     }
 
     /// Sends a request that has no response, that is, a Produce request with `acks=0`.
     pub(crate) async fn send_one_way<R: Request>(&self, body: &R) -> Result<(), ClientError> {
         let version = self.version::<R>()?;
-        let _permit = self.shared.session.acquire().await;
-        self.shared.push(version, self.shared.next_correlation(), body).await
+        let _permit = self.shared.barrier.acquire().await;
+        self.shared.push(version, body).await.map(drop)
     }
 
     /// Waits until all queued frames are written to the socket. Call this before dropping a connection that
@@ -240,18 +235,18 @@ impl<R: Request> PendingResponse<R> {
     /// Waits for the response and decodes it.
     pub(crate) async fn wait(self) -> Result<R::Response, ClientError> {
         let version = self.version;
-        decode::<R>(self.frame().await?, version)
+        let (correlation_id, frame) = self.frame().await?;
+        decode::<R>(frame, version, correlation_id)
     }
 
-    async fn frame(self) -> Result<Bytes, ClientError> {
-        self.response_rx.await.map_err(|_| self.shared.closed_error())
+    /// Waits for the response, and returns the request's correlation ID and the undecoded frame.
+    async fn frame(self) -> Result<(i32, Bytes), ClientError> {
+        Ok((self.correlation_id, self.response_rx.await.map_err(|_| self.shared.closed_error())?))
     }
 }
 
-fn decode<R: Request>(frame: Bytes, version: i16) -> Result<R::Response, ClientError> {
-    let mut reader = Reader::new(frame);
-    ResponseHeader::decode(&mut reader, R::API_KEY, version)
-        .and_then(|_| R::Response::decode(&mut reader, version))
+fn decode<R: Request>(frame: Bytes, version: i16, correlation_id: i32) -> Result<R::Response, ClientError> {
+    wire_client::decode_response::<R>(&mut Reader::new(frame), version, correlation_id)
         .map_err(|cause| ClientError::Decode { api: R::API_KEY, cause })
 }
 
@@ -259,10 +254,7 @@ impl Shared {
     /// Returns the highest version of `R` that both the client and the broker support.
     fn version<R: Request>(&self) -> Result<i16, ClientError> {
         let unsupported = || ClientError::Unsupported { address: self.address.clone(), api: R::API_KEY };
-        let versions = self.versions.borrow();
-        let (min, max) = versions.get(&R::API_KEY.key()).copied().ok_or_else(unsupported)?;
-        let version = max.min(*R::VERSIONS.end());
-        if version < min.max(*R::VERSIONS.start()) { Err(unsupported()) } else { Ok(version) }
+        self.session.borrow().version::<R>(i16::MAX).ok_or_else(unsupported)
     }
 
     /// Sends a request and waits for the response, bypassing the barrier that blocks requests during
@@ -277,25 +269,26 @@ impl Shared {
         version: i16,
         body: &R,
     ) -> Result<PendingResponse<R>, ClientError> {
-        let correlation_id = self.next_correlation();
         let (response_tx, response_rx) = oneshot();
-        self.push(version, correlation_id, body).await?;
+        let correlation_id = self.push(version, body).await?;
         // No other task runs between the two pushes, so both queues have the same order.
         self.pending.borrow_mut().push_back(PendingRequest { correlation_id, response_tx });
-        Ok(PendingResponse { shared: self.clone(), version, response_rx, request: PhantomData })
+        Ok(PendingResponse {
+            shared: self.clone(),
+            version,
+            correlation_id,
+            response_rx,
+            request: PhantomData,
+        })
     }
 
-    async fn push<R: Request>(&self, version: i16, correlation: i32, body: &R) -> Result<(), ClientError> {
-        let frame = frame::request(version, correlation, Some(&self.client_id), body);
+    /// Puts a request into the outbox, and returns its correlation ID.
+    async fn push<R: Request>(&self, version: i16, body: &R) -> Result<i32, ClientError> {
+        let (correlation_id, frame) = self.session.borrow_mut().encode(version, body);
         // Requests never contain file ranges, so every part is in memory.
         let parts = frame.parts().flatten().collect();
-        self.outbox.push(parts).await.map_err(|_| self.closed_error())
-    }
-
-    fn next_correlation(&self) -> i32 {
-        let id = self.next_correlation.get();
-        self.next_correlation.set(id.wrapping_add(1) & i32::MAX);
-        id
+        self.outbox.push(parts).await.map_err(|_| self.closed_error())?;
+        Ok(correlation_id)
     }
 
     fn closed_error(&self) -> ClientError {
@@ -309,7 +302,7 @@ impl Shared {
         self.outbox.close();
         while self.outbox.try_pop().is_some() {}
         self.written.notify_all();
-        self.session.shutdown();
+        self.barrier.shutdown();
         self.transport.shutdown();
         self.pending.borrow_mut().clear();
     }
@@ -347,7 +340,7 @@ async fn read_frames(shared: Rc<Shared>) {
             let _ = shared.outbox.try_push(Vec::new());
         }
         match received {
-            Ok(0) if shared.next_correlation.get() == 2 => {
+            Ok(0) if shared.session.borrow().requests_sent() == 2 => {
                 return shared.close(
                     "closed by the broker on the first request; it may require authentication \
                      (--sasl-user)",

@@ -3,7 +3,7 @@
 use std::io;
 
 use wire::kafka::frame::FrameError;
-use wire::kafka::{ApiKey, DecodeError, ErrorCode};
+use wire::kafka::{ApiKey, ErrorCode};
 
 /// An error that fails a request or the whole run.
 #[derive(Debug, thiserror::Error)]
@@ -30,7 +30,7 @@ pub(crate) enum ClientError {
     Frame { address: String, cause: FrameError },
     /// The response could not be decoded.
     #[error("cannot decode {} response: {cause}", .api.name())]
-    Decode { api: ApiKey, cause: DecodeError },
+    Decode { api: ApiKey, cause: wire_client::Error },
     /// The client and the broker have no version of the API in common.
     #[error("{address} supports no compatible version of {}", .api.name())]
     Unsupported { address: String, api: ApiKey },

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
+use wire_client::properties::Login;
 use wire_tls::keystore::{self, Keystore};
 use wire_tls::trust::{self, HostnameVerification, TrustStore};
 
 use super::error::ClientError;
-use super::sasl::Credentials;
 
 /// Everything needed to connect to a cluster.
 #[derive(Clone, Debug)]
@@ -26,7 +26,7 @@ pub(crate) struct ConnectConfig {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Security {
     pub(crate) tls: Option<Tls>,
-    pub(crate) sasl: Option<Credentials>,
+    pub(crate) sasl: Option<Login>,
 }
 
 /// Client settings for TLS 1.2 or 1.3.

@@ -70,7 +70,7 @@ pub(super) async fn read(
         return Err(no_leader(&(OFFSETS_TOPIC.into(), offline.partition_index)));
     }
     let (mut groups, mut count, mut metadata_bytes) = (Groups::new(), 0, 0);
-    for address in source.brokers.clone().values() {
+    for address in source.brokers.clone().addresses() {
         let mut connection = source.acquire(address).await?;
         let mut listed = connection.call(&ListGroupsRequest::default(), 0, 5).await?;
         check(listed.error_code, || "list the groups".to_owned())?;

@@ -133,7 +133,7 @@ impl Copier {
         }
         let partition = topic.partitions.get(key.1 as usize).ok_or_else(|| no_leader(key))?;
         cursor.leader_epoch = partition.leader_epoch;
-        Ok(source.brokers.get(&partition.leader_id).ok_or_else(|| no_leader(key))?.clone())
+        Ok(source.brokers.address(partition.leader_id).ok_or_else(|| no_leader(key))?.to_owned())
     }
 
     /// Advances log start offsets. That takes a checkpoint, for which the fetchers should not wait.

@@ -1,6 +1,5 @@
 //! A connection to one broker of the source. After an error or a canceled call, it must be dropped.
 
-use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs as _};
@@ -14,22 +13,24 @@ use broker_security::transport::handshake::tls_handshake;
 use broker_server::context::Context;
 use bytes::Bytes;
 use reactor::{BlockingThread, Instant, PoolBuffer, TcpStream};
-use wire::kafka::api_versions::{ApiVersionsRequest, CORELANE_CLIENT_NAME};
+use wire::kafka::api_versions::ApiVersionsRequest;
 use wire::kafka::management::{ManagementRequest, OPERATION_METHOD};
 use wire::kafka::sasl_authenticate::SaslAuthenticateRequest;
-use wire::kafka::sasl_handshake::SaslHandshakeRequest;
-use wire::kafka::{Reader, Request, frame};
-use wire::scram::client::ScramClient;
-use wire::scram::{Hash, to_alphanumeric};
+use wire::kafka::{Request, frame};
+use wire_client::Session;
+use wire_client::properties::Login;
+use wire_client::sasl::{Credentials, Exchange, SaslError, Step};
 
-use super::properties::{Login, Security};
-use crate::error::{LinkError, check};
+use super::properties::Security;
+use crate::error::{LinkError, check, rejected};
 use crate::limits::{
     BLOCKING_CALLS_MAX, CONNECT_TIMEOUT, RECEIVE_STEP_BYTES, RESPONSE_BYTES_MAX, RESPONSE_TIMEOUT,
 };
 
 /// Reads files, resolves names and hashes passwords. It starts on first use.
 static BLOCKING: BlockingThread = BlockingThread::new("link", BLOCKING_CALLS_MAX);
+/// Obtains OAuth tokens, so that a slow identity provider does not delay the links that need none.
+static TOKENS: BlockingThread = BlockingThread::new("link-tokens", BLOCKING_CALLS_MAX);
 
 const CLIENT_ID: &str = "corelane-link";
 const SECURITY_HINT: &str = "if it requires TLS or SASL, check the link's --config";
@@ -38,11 +39,7 @@ const SECURITY_HINT: &str = "if it requires TLS or SASL, check the link's --conf
 pub(crate) struct Connection {
     address: String,
     transport: Transport,
-    /// The broker's minimum and maximum version for each API key.
-    versions: BTreeMap<i16, (i16, i16)>,
-    /// The correlation IDs of the last request and of the last response.
-    sent: i32,
-    received: i32,
+    session: Session,
     /// When to authenticate again, if the SASL session has a limited lifetime (KIP-368).
     renewal: Option<(Instant, Login)>,
 }
@@ -59,14 +56,11 @@ impl Connection {
         let mut connection = Self {
             transport: transport.map_err(|error| failed(address, error))?,
             address: address.to_owned(),
-            versions: BTreeMap::new(),
-            sent: 0,
-            received: 0,
+            session: Session::new(CLIENT_ID),
             renewal: None,
         };
-        let apis = connection.exchange(&ApiVersionsRequest::default(), 0).await?.api_keys;
-        connection.versions =
-            apis.iter().map(|api| (api.api_key, (api.min_version, api.max_version))).collect();
+        let versions = connection.exchange(&ApiVersionsRequest::default(), 0).await?;
+        connection.session.negotiate(&versions);
         if let Some(login) = security.login {
             connection.authenticate(login).await?;
         }
@@ -75,8 +69,7 @@ impl Connection {
 
     /// Returns the highest version of an API within `min..=max` that the broker supports.
     pub(crate) fn version<R: Request>(&self, min: i16, max: i16) -> Result<i16, LinkError> {
-        let (oldest, newest) = self.versions.get(&R::API_KEY.key()).copied().unwrap_or((0, -1));
-        Some(newest.min(max)).filter(|version| *version >= oldest.max(min)).ok_or_else(|| {
+        self.session.version::<R>(max).filter(|version| *version >= min).ok_or_else(|| {
             self.failed(format!("the broker supports no version of {} from {min} to {max}", R::API_KEY))
         })
     }
@@ -94,13 +87,9 @@ impl Connection {
 
     /// Returns the summaries of the source's own links. Kafka has none.
     pub(crate) async fn links(&mut self) -> Result<Vec<serde_json::Value>, LinkError> {
-        // Corelane lists its own APIs only for a client that names itself.
-        let named = ApiVersionsRequest {
-            client_software_name: CORELANE_CLIENT_NAME.into(),
-            client_software_version: env!("CARGO_PKG_VERSION").into(),
-        };
-        let apis = self.call(&named, 0, 3).await?.api_keys;
-        if apis.iter().all(|api| api.api_key != ManagementRequest::API_KEY.key()) {
+        let versions = self.call(&Session::extensions_request(), 0, 3).await?;
+        self.session.negotiate(&versions);
+        if self.session.version::<ManagementRequest>(i16::MAX).is_none() {
             return Ok(Vec::new());
         }
         let request = ManagementRequest {
@@ -123,8 +112,7 @@ impl Connection {
 
     /// Sends a request without waiting for its response.
     pub(crate) async fn send<R: Request>(&mut self, request: &R, version: i16) -> Result<(), LinkError> {
-        self.sent = self.sent.wrapping_add(1);
-        let frame = frame::request(version, self.sent, Some(&CLIENT_ID.into()), request).into_contiguous();
+        let frame = self.session.encode(version, request).1.into_contiguous();
         timed(RESPONSE_TIMEOUT, self.transport.send(vec![frame])).await.map_err(|error| self.failed(error))
     }
 
@@ -148,10 +136,8 @@ impl Connection {
         version: i16,
         length: usize,
     ) -> Result<R::Response, LinkError> {
-        let mut reader = Reader::new(self.read(length).await?);
-        self.received = self.received.wrapping_add(1);
-        wire_client::decode_response::<R>(&mut reader, version, self.received)
-            .map_err(|error| self.failed(error))
+        let frame = self.read(length).await?;
+        self.session.decode_next::<R>(version, frame).map_err(|error| self.failed(error))
     }
 
     async fn exchange<R: Request>(&mut self, request: &R, version: i16) -> Result<R::Response, LinkError> {
@@ -172,7 +158,7 @@ impl Connection {
                 }
             };
             buffer = timed(RESPONSE_TIMEOUT, receive).await.map_err(|error| match error.kind() {
-                io::ErrorKind::UnexpectedEof if self.received <= 1 => {
+                io::ErrorKind::UnexpectedEof if self.session.requests_sent() <= 2 => {
                     self.failed(format!("the broker closed it; {SECURITY_HINT}"))
                 }
                 io::ErrorKind::UnexpectedEof => self.failed("the broker closed it"),
@@ -182,37 +168,38 @@ impl Connection {
         Ok(buffer.split_to(length))
     }
 
-    /// Runs a SASL exchange. The broker's error messages are dropped, because they can quote the credentials.
     async fn authenticate(&mut self, login: Login) -> Result<(), LinkError> {
-        let mechanism = login.scram.map_or("PLAIN", Hash::name);
-        let action = || format!("authenticate with {mechanism}");
-        check(
-            self.exchange(&SaslHandshakeRequest { mechanism: mechanism.into() }, 1).await?.error_code,
-            action,
-        )?;
-        let random = BLOCKING.call(reactor::blocking::random_bytes::<32>).await;
-        let nonce = to_alphanumeric(&random.map_err(|error| self.failed(error))?);
-        let mut scram = login.scram.map(|hash| ScramClient::new(hash, &login.user, nonce));
-        let plain = || format!("\0{}\0{}", login.user, login.password);
-        let mut next = Some(scram.as_ref().map_or_else(plain, ScramClient::first_message));
-        let (version, mut lifetime_ms) = (self.version::<SaslAuthenticateRequest>(0, 2)?, 0);
-        while let Some(message) = next.take() {
-            let response =
-                self.exchange(&SaslAuthenticateRequest { auth_bytes: message.into() }, version).await?;
-            check(response.error_code, action)?;
-            lifetime_ms = response.session_lifetime_ms.min(i32::MAX.into());
-            if let Some(mut client) = scram.take() {
-                let password = login.password.clone();
-                let step = move || {
-                    let next = client.respond(&response.auth_bytes, &password).map_err(io::Error::other)?;
-                    Ok((next, Some(client)))
-                };
-                (next, scram) = BLOCKING.call(step).await.map_err(|error| self.failed(error))?;
+        let credentials = match login.clone() {
+            Login::Fixed(credentials) => credentials,
+            Login::OAuth(source) => {
+                let fetch = TOKENS.call(move || source.credentials().map_err(io::Error::other));
+                timed(RESPONSE_TIMEOUT, fetch).await.map_err(|error| self.failed(error))?
+            }
+        };
+        let lifetime = self.run_sasl(&credentials).await.inspect_err(|_| login.report_failure())?;
+        self.renewal = lifetime.map(|lifetime| (reactor::now() + lifetime / 2, login));
+        Ok(())
+    }
+
+    /// Runs one SASL exchange, and returns the lifetime of the session. The broker's error messages are dropped,
+    /// because they can quote the credentials.
+    async fn run_sasl(&mut self, credentials: &Credentials) -> Result<Option<Duration>, LinkError> {
+        let (mechanism, address) = (credentials.mechanism, self.address.clone());
+        let explain = |error: SaslError| match error {
+            SaslError::Failed(reason) => failed(&address, reason),
+            _ => rejected(error.code(), format!("authenticate with {}", mechanism.name())),
+        };
+        let handshake = self.exchange(&mechanism.handshake(), 1).await?;
+        let mut exchange = Exchange::start(credentials, &handshake).map_err(explain)?;
+        let version = self.version::<SaslAuthenticateRequest>(0, 2)?;
+        loop {
+            let response = self.exchange(&exchange.request(), version).await?;
+            let step = BLOCKING.call(move || Ok(exchange.advance(&response))).await;
+            match step.map_err(|error| self.failed(error))?.map_err(explain)? {
+                Step::Continue(next) => exchange = next,
+                Step::Done(lifetime) => return Ok(lifetime),
             }
         }
-        self.renewal = (lifetime_ms > 0)
-            .then(|| (reactor::now() + Duration::from_millis(lifetime_ms as u64 / 2), login));
-        Ok(())
     }
 
     fn failed(&self, reason: impl Display) -> LinkError {

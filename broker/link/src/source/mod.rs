@@ -11,6 +11,7 @@ use broker_server::context::Context;
 use wire::kafka::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 use wire::kafka::metadata::{MetadataRequest, MetadataRequestTopic, MetadataResponseTopic};
 use wire::kafka::{ErrorCode, Request, Str};
+use wire_client::brokers::Brokers;
 
 use crate::error::{LinkError, check};
 pub(crate) use connection::Connection;
@@ -33,8 +34,7 @@ pub(crate) struct Source {
     context: Rc<Context>,
     /// The link. If its cluster ID is empty, the first metadata response sets it.
     pub(crate) link: LinkDefinition,
-    /// The advertised addresses, by broker ID.
-    pub(crate) brokers: BTreeMap<i32, String>,
+    pub(crate) brokers: Brokers,
     idle: BTreeMap<String, Connection>,
 }
 
@@ -43,7 +43,7 @@ impl Source {
         Self {
             context: Rc::clone(context),
             link: link.clone(),
-            brokers: BTreeMap::new(),
+            brokers: Brokers::default(),
             idle: BTreeMap::new(),
         }
     }
@@ -73,7 +73,7 @@ impl Source {
         max: i16,
     ) -> Result<R::Response, LinkError> {
         let mut others: Vec<String> =
-            self.link.bootstrap.split(',').map(str::to_owned).chain(self.brokers.values().cloned()).collect();
+            self.link.bootstrap.split(',').chain(self.brokers.addresses()).map(str::to_owned).collect();
         others.sort_unstable();
         others.dedup();
         // A random order keeps one unresponsive or stale broker from being asked first every time.
@@ -106,22 +106,15 @@ impl Source {
             ..Default::default()
         };
         let response = self.call(&request, 4, 12).await?;
-        let found = response.cluster_id.unwrap_or_default().to_string();
+        let found = response.cluster_id.as_deref().unwrap_or_default().to_owned();
         if self.link.cluster_id.is_empty() {
             self.link.cluster_id = found;
         } else if self.link.cluster_id != found {
             self.disconnect();
             return Err(LinkError::OtherCluster { expected: self.link.cluster_id.clone(), found });
         }
-        let brokers = response.brokers.iter().map(|broker| {
-            let (host, port) = (&broker.host, broker.port);
-            (
-                broker.node_id,
-                if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") },
-            )
-        });
-        self.brokers = brokers.collect();
-        self.idle.retain(|address, _| self.brokers.values().any(|known| known == address));
+        self.brokers = Brokers::from_metadata(&response);
+        self.idle.retain(|address, _| self.brokers.contains(address));
         let topics = response.topics.into_iter().filter_map(|mut topic| {
             topic.partitions.sort_unstable_by_key(|partition| partition.partition_index);
             Some((topic.name.take()?.detached(), topic))
@@ -139,8 +132,8 @@ impl Source {
         for (name, topic) in topics {
             for partition in &topic.partitions {
                 let key = (name.clone(), partition.partition_index);
-                let address = self.brokers.get(&partition.leader_id).ok_or_else(|| no_leader(&key))?;
-                by_leader.entry(address.clone()).or_default().push(key);
+                let address = self.brokers.address(partition.leader_id).ok_or_else(|| no_leader(&key))?;
+                by_leader.entry(address.to_owned()).or_default().push(key);
             }
         }
         let mut offsets = BTreeMap::new();

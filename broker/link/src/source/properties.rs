@@ -1,29 +1,25 @@
 //! Reads a link's Kafka client properties file. Every new connection reads it again, so credentials can be rotated.
 
-use std::collections::BTreeMap;
+use std::collections::VecDeque;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
-use broker_config::security::{self, SecuritySettings, SettingError};
 use broker_security::auth::tls_settings;
 use rustls::ClientConfig;
-use wire::scram::Hash;
-use wire_properties::jaas::JaasEntry;
+use wire_client::oauth::TokenSource;
+use wire_client::properties::{Login, Properties};
+use wire_client::sasl::Mechanism;
 
-/// How to secure the connections to a source. It does not implement `Debug`, because it holds a password.
+use crate::limits::LINKS_MAX;
+
+/// The token sources of this node, with the most recently used first. No shard locks it.
+static TOKEN_SOURCES: Mutex<VecDeque<Arc<TokenSource>>> = Mutex::new(VecDeque::new());
+
+/// How to secure the connections to a source.
 #[derive(Default)]
 pub(super) struct Security {
     pub(super) tls: Option<Arc<ClientConfig>>,
     pub(super) login: Option<Login>,
-}
-
-/// SASL credentials.
-#[derive(Clone)]
-pub(super) struct Login {
-    /// The hash function for SCRAM, or `None` for PLAIN.
-    pub(super) scram: Option<Hash>,
-    pub(super) user: String,
-    pub(super) password: String,
 }
 
 impl Security {
@@ -31,57 +27,45 @@ impl Security {
     pub(super) fn load(file: &Path, bootstrap: &str) -> Result<Self, String> {
         let suffixed = format!("{}.properties", file.display());
         let bytes = wire_tls::keystore::read(if file.is_file() { file } else { Path::new(&suffixed) })?;
-        let text = String::from_utf8(bytes).map_err(|_| "the file is not valid UTF-8")?;
-        let entries = wire_properties::parse(&text).map_err(|error| error.to_string())?;
-        let values: BTreeMap<_, _> =
-            entries.into_iter().map(|entry| (entry.key, entry.value.trim().to_owned())).collect();
-        if let Some(key) =
-            values.keys().find(|key| key.starts_with("ssl.") && security::is_unknown_setting(key))
-        {
-            return Err(format!("unknown security setting {key}; use the names of Kafka's Java client"));
-        }
+        let properties = Properties::parse(&bytes)?;
+        tls_settings::check_client_properties(&properties.values)?;
         // Otherwise a user who may create links could have the credentials sent to a server of their own.
-        if let Some(allowed) = values.get("bootstrap.servers")
+        if let Some(allowed) = properties.values.get("bootstrap.servers")
             && !bootstrap.split(',').all(|server| allowed.split(',').any(|entry| entry.trim() == server))
         {
             return Err("--from names a server that is not in the file's bootstrap.servers".to_owned());
         }
-        let protocol = values.get("security.protocol").map(|protocol| protocol.to_ascii_uppercase());
-        let (uses_tls, uses_sasl) = match protocol.as_deref() {
-            Some("PLAINTEXT") => (false, false),
-            Some("SSL") => (true, false),
-            Some("SASL_PLAINTEXT") => (false, true),
-            Some("SASL_SSL") => (true, true),
-            _ => {
-                return Err("security.protocol must be PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL".to_owned());
-            }
-        };
-        let settings = SecuritySettings::from_properties(&values).map_err(describe)?;
+        let protocol =
+            properties.protocol()?.ok_or("security.protocol must be set, for example to SASL_SSL")?;
+        let tls = protocol.uses_tls.then(|| tls_settings::client_config_from(&properties.values));
         Ok(Self {
-            tls: uses_tls.then(|| tls_settings::client_config(&settings)).transpose().map_err(describe)?,
-            login: uses_sasl.then(|| login(&values, &settings)).transpose()?,
+            tls: tls.transpose().map_err(|(name, reason)| format!("{name}: {reason}"))?,
+            login: protocol.uses_sasl.then(|| login(&properties)).transpose()?,
         })
     }
 }
 
-fn login(values: &BTreeMap<String, String>, settings: &SecuritySettings) -> Result<Login, String> {
-    let mechanism = values.get("sasl.mechanism").map_or("", String::as_str);
-    let scram = Hash::from_name(mechanism);
-    if scram.is_none() && mechanism != "PLAIN" {
-        return Err("sasl.mechanism must be PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512".to_owned());
+fn login(properties: &Properties) -> Result<Login, String> {
+    let mechanism =
+        properties.mechanism()?.ok_or("sasl.mechanism must be set, for example to SCRAM-SHA-512")?;
+    // A token may be valid for other services too, and may be the content of a local file.
+    if mechanism == Mechanism::OAuthBearer && !properties.values.contains_key("bootstrap.servers") {
+        return Err(
+            "with OAUTHBEARER, bootstrap.servers must list the servers that may receive the token".to_owned()
+        );
     }
-    let entry = settings
-        .jaas
-        .as_ref()
-        .map(|text| JaasEntry::parse(&text.0).map_err(|error| ("sasl.jaas.config", error.to_string())))
-        .transpose()
-        .map_err(describe)?;
-    let (user, password) = entry
-        .and_then(|mut entry| entry.options.remove("username").zip(entry.options.remove("password")))
-        .ok_or("sasl.jaas.config must have a username and a password")?;
-    Ok(Login { scram, user, password })
+    Ok(match properties.login(mechanism)? {
+        Login::OAuth(source) => Login::OAuth(share(source)),
+        fixed @ Login::Fixed(_) => fixed,
+    })
 }
 
-fn describe((name, reason): SettingError) -> String {
-    format!("{name}: {reason}")
+/// Returns an earlier source with the same settings if there is one, so that connections share its token.
+fn share(source: Arc<TokenSource>) -> Arc<TokenSource> {
+    let mut sources = TOKEN_SOURCES.lock().unwrap_or_else(PoisonError::into_inner);
+    let known = sources.iter().position(|known| *known == source);
+    let source = known.and_then(|index| sources.remove(index)).unwrap_or(source);
+    sources.push_front(Arc::clone(&source));
+    sources.truncate(LINKS_MAX);
+    source
 }

@@ -7,12 +7,15 @@
 //! and schema registry options are ignored. The rest of standard input is the command's input.
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use broker_client::client_settings::{self, ClientSettings, Credentials};
+use broker_client::client_settings::{self, ClientSettings};
 use broker_client::error::CliError;
 use broker_client::output::{self, OutputFormat};
 use broker_client::schemas;
 use clap::Parser as _;
 use serde_json::Value;
+use wire_client::properties::Login;
+use wire_client::sasl::Credentials;
+use wire_tls::trust;
 
 use crate::args::disks::DisksCommand;
 use crate::args::functions::FunctionCommand;
@@ -45,19 +48,12 @@ pub(crate) fn run() -> Result<(), CliError> {
     let trusted = strings(&endpoint["trusted"])
         .filter_map(|certificate| BASE64_STANDARD.decode(certificate).ok())
         .map(Into::into);
-    let tls = endpoint["trusted"]
-        .is_array()
-        .then(|| client_settings::tls_trusting(trusted.collect()))
-        .transpose()?;
+    let tls = endpoint["trusted"].is_array().then(|| trust::client_config(trusted.collect())).transpose()?;
     let address_overrides = endpoint["detours"].as_array().into_iter().flatten();
     client_settings::install(ClientSettings {
         server: text(&endpoint["detours"][0][0]),
         tls,
-        credentials: login.map(|login| Credentials {
-            mechanism: text(&login["mechanism"]),
-            user: text(&login["user"]),
-            password: text(&login["password"]),
-        }),
+        login: login.map(parse_login).transpose()?,
         address_overrides: address_overrides.map(|pair| (text(&pair[0]), text(&pair[1]))).collect(),
     });
     if let Some(urls) = endpoint["registry"]["url"].as_str() {
@@ -65,6 +61,12 @@ pub(crate) fn run() -> Result<(), CliError> {
     }
     output::set_format(OutputFormat::Json);
     super::execute(&command)
+}
+
+fn parse_login(login: &Value) -> Result<Login, CliError> {
+    let field = |name: &str| login[name].as_str().unwrap_or_default();
+    let mechanism = field("mechanism").parse().map_err(CliError::AccessDenied)?;
+    Ok(Login::Fixed(Credentials::new(mechanism, field("user"), field("password"))))
 }
 
 fn strings(list: &Value) -> impl Iterator<Item = &str> {

@@ -6,10 +6,10 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
-use rustls::pki_types::CertificateDer;
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
-use wire_tls::explain;
-use wire_tls::trust::{self, HostnameVerification, TrustStore};
+use wire_client::properties::Login;
+use wire_client::sasl::Credentials;
+use wire_tls::{explain, trust};
 
 use crate::args::{SecurityArgs, ServerArgs};
 use crate::client_properties::ClientProperties;
@@ -27,20 +27,9 @@ pub struct ClientSettings {
     /// The TLS configuration, or `None` for plaintext.
     pub tls: Option<Arc<ClientConfig>>,
     /// The SASL credentials, if any.
-    pub credentials: Option<Credentials>,
-    /// Pairs of an advertised address and the address to connect to in its place.
+    pub login: Option<Login>,
+    /// Pairs of an advertised address, without brackets around an IPv6 host, and the address to connect to in its place.
     pub address_overrides: Vec<(String, String)>,
-}
-
-/// SASL credentials.
-#[derive(PartialEq, Eq)]
-pub struct Credentials {
-    /// The name of the mechanism.
-    pub mechanism: String,
-    /// The user name.
-    pub user: String,
-    /// The password or token.
-    pub password: String,
 }
 
 /// A broker connection, either plaintext or TLS.
@@ -69,25 +58,19 @@ pub fn load(server: &str, args: &SecurityArgs) -> Result<ClientSettings, CliErro
     let properties = ClientProperties::load(args)?;
     let tls = properties.uses_tls.then(|| properties.tls_config()).transpose()?;
     let login = match (&args.sasl_user, &args.sasl_password_file) {
-        (Some(user), Some(file)) => Some((user.clone(), read_password(file)?)),
-        (None, None) => properties.uses_sasl.then(|| properties.login()).transpose()?,
+        (Some(user), Some(file)) => {
+            Some(Login::Fixed(Credentials::new(properties.mechanism(args)?, user, &read_password(file)?)))
+        }
+        (None, None) => {
+            properties.uses_sasl.then(|| properties.login(properties.mechanism(args)?)).transpose()?
+        }
         _ => {
             return Err(CliError::Usage(
                 "--sasl-user and --sasl-password-file must be used together".to_owned(),
             ));
         }
     };
-    let credentials = match login {
-        Some((user, password)) => {
-            let mechanism = match &args.sasl_mechanism {
-                Some(mechanism) => mechanism,
-                None => properties.mechanism()?.unwrap_or(wire::scram::Hash::Sha256.name()),
-            };
-            Some(Credentials { mechanism: mechanism.to_owned(), user, password })
-        }
-        None => None,
-    };
-    Ok(ClientSettings { server: server.to_owned(), tls, credentials, address_overrides: Vec::new() })
+    Ok(ClientSettings { server: server.to_owned(), tls, login, address_overrides: Vec::new() })
 }
 
 /// Sets the connection settings of this process. Only the first call has an effect.
@@ -102,23 +85,16 @@ pub fn server() -> &'static str {
 
 /// Returns the address to connect to for an advertised address.
 pub(crate) fn connect_address(address: &str) -> &str {
-    let entry = CLIENT_SETTINGS
-        .get()
-        .and_then(|settings| settings.address_overrides.iter().find(|(advertised, _)| advertised == address));
+    let unbracketed = address.replace(['[', ']'], "");
+    let entry = CLIENT_SETTINGS.get().and_then(|settings| {
+        settings.address_overrides.iter().find(|(advertised, _)| *advertised == unbracketed)
+    });
     entry.map_or(address, |(_, bound)| bound)
 }
 
-/// Returns a TLS configuration that trusts the given certificates and presents none.
-pub fn tls_trusting(trusted: Vec<CertificateDer<'static>>) -> io::Result<Arc<ClientConfig>> {
-    let builder = ClientConfig::builder_with_provider(trust::provider().into());
-    let builder = builder.with_safe_default_protocol_versions().map_err(io::Error::other)?;
-    let verifier = TrustStore::new(trusted).server_verifier(HostnameVerification::Enabled);
-    Ok(builder.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth().into())
-}
-
 /// Returns the SASL credentials of this process.
-pub fn credentials() -> Option<&'static Credentials> {
-    CLIENT_SETTINGS.get()?.credentials.as_ref()
+pub(crate) fn login() -> Option<&'static Login> {
+    CLIENT_SETTINGS.get()?.login.as_ref()
 }
 
 /// Reads a password from the first line of a file.

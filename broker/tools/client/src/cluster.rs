@@ -14,6 +14,7 @@ use wire::kafka::metadata::{
     ListingRequest, MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseTopic,
 };
 use wire::kafka::{ErrorCode, Str};
+use wire_client::brokers::{self, Brokers};
 
 use crate::connection::{Connection, RESPONSE_TIMEOUT};
 use crate::error::{CliError, is_retriable};
@@ -41,7 +42,7 @@ pub struct Cluster {
     /// The bootstrap servers as given on the command line.
     bootstrap_servers: String,
     bootstrap: Connection,
-    addresses: BTreeMap<i32, String>,
+    brokers: Brokers,
     connections: BTreeMap<i32, Connection>,
     /// Addresses that were reached before. Once an advertised address has worked, a connection failure means
     /// that a broker is down, not that `advertised.listeners` is wrong.
@@ -91,14 +92,14 @@ impl Cluster {
             CliError::check(|| format!("cannot find the coordinator of {id}"), found.error_code, None)
                 .map(|()| found)
         })?;
-        self.addresses.insert(found.node_id, format!("{}:{}", &*found.host, found.port));
+        self.brokers.insert(found.node_id, brokers::address(&found.host, found.port));
         Ok(found.node_id)
     }
 
     /// Opens a dedicated connection to a group's coordinator.
     pub fn open_coordinator(&mut self, group: &str) -> Result<Connection, CliError> {
         let id = self.coordinator(CoordinatorType::Group, group)?;
-        self.open(&self.addresses[&id].clone())
+        self.open_broker(id)
     }
 
     /// Connects to a bootstrap server.
@@ -112,7 +113,7 @@ impl Cluster {
         Ok(Self {
             bootstrap_servers: server.to_owned(),
             bootstrap,
-            addresses: BTreeMap::new(),
+            brokers: Brokers::default(),
             connections: BTreeMap::new(),
             reached,
             response_timeout,
@@ -163,9 +164,7 @@ impl Cluster {
             }
             response => response?,
         };
-        for broker in &response.brokers {
-            self.addresses.insert(broker.node_id, format!("{}:{}", &*broker.host, broker.port));
-        }
+        self.brokers.update(&response);
         Ok(response)
     }
 
@@ -258,7 +257,7 @@ impl Cluster {
         self.connections.clear();
         let last = self.bootstrap.address();
         let mut candidates: Vec<&str> =
-            self.addresses.values().map(String::as_str).filter(|_| self.addresses.len() > 1).collect();
+            self.brokers.addresses().filter(|_| self.brokers.addresses().len() > 1).collect();
         let next = candidates.iter().position(|address| *address == last).map_or(0, |index| index + 1);
         candidates.rotate_left(next);
         candidates.push(&self.bootstrap_servers);
@@ -273,11 +272,16 @@ impl Cluster {
                 self.reached.insert(address.to_owned());
                 Ok(connection)
             }
-            Err(error) if !self.addresses.values().any(|advertised| self.reached.contains(advertised)) => {
+            Err(error) if !self.brokers.addresses().any(|advertised| self.reached.contains(advertised)) => {
                 Err(self.blame_advertised_address(error))
             }
             Err(error) => Err(error),
         }
+    }
+
+    fn open_broker(&mut self, id: i32) -> Result<Connection, CliError> {
+        let address = self.brokers.address(id).map(str::to_owned);
+        self.open(&address.ok_or_else(|| CliError::Protocol(format!("broker {id} has no address")))?)
     }
 
     /// Attributes a failure to connect to an advertised address to the broker's configuration.
@@ -301,9 +305,7 @@ impl Cluster {
             });
         }
         if !self.connections.contains_key(&id) {
-            let address = self.addresses.get(&id).cloned();
-            let address = address.ok_or_else(|| CliError::Protocol(format!("broker {id} has no address")))?;
-            let connection = self.open(&address)?;
+            let connection = self.open_broker(id)?;
             self.connections.insert(id, connection);
         }
         self.connections.get_mut(&id).ok_or_else(|| CliError::Protocol(format!("broker {id} has no address")))

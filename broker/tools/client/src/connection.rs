@@ -1,24 +1,20 @@
 //! A blocking connection to one broker. It sends one request at a time, using the highest API version that
 //! both sides support.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::net::{TcpStream, ToSocketAddrs as _};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use wire::kafka::api_versions::{ApiVersionsRequest, CORELANE_CLIENT_NAME};
-use wire::kafka::sasl_authenticate::SaslAuthenticateRequest;
-use wire::kafka::sasl_handshake::SaslHandshakeRequest;
-use wire::kafka::{ErrorCode, Request, Str};
-use wire::scram::Hash;
-use wire_client::Client;
+use wire::kafka::Request;
+use wire::kafka::api_versions::ApiVersionsRequest;
+use wire_client::properties::Login;
+use wire_client::sasl::{Credentials, Exchange, Mechanism, SaslError, Step};
+use wire_client::{Client, Session};
 
-use crate::client_settings::{self, Credentials, Stream};
-use crate::error::CliError;
+use crate::client_settings::{self, Stream};
+use crate::error::{self, CliError};
 use crate::interrupt;
 use crate::output::note;
-use crate::sasl::Exchange;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The default response timeout. It exceeds every server-side wait that the commands request.
@@ -27,13 +23,6 @@ pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 const INTERRUPT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long to wait for a response before printing the reason for the delay, if one was given.
 const SLOW_NOTICE_DELAY: Duration = Duration::from_millis(500);
-
-static HAS_ANY_BROKER_RESPONDED: AtomicBool = AtomicBool::new(false);
-
-/// Returns whether this process has had a response from a broker, which shows that `--server` is correct.
-pub(crate) fn has_any_broker_responded() -> bool {
-    HAS_ANY_BROKER_RESPONDED.load(Ordering::Relaxed)
-}
 
 /// An open connection to a broker.
 #[derive(Debug)]
@@ -45,8 +34,6 @@ pub struct Connection {
     /// Whether a request other than `ApiVersions` has succeeded, which shows that the broker does not require
     /// further authentication.
     is_admitted: bool,
-    /// The broker's minimum and maximum version for each API key.
-    versions: BTreeMap<i16, (i16, i16)>,
     /// The message to print if the next response is slow.
     slow_notice: Option<String>,
     /// How long to wait for the first byte of a response.
@@ -96,55 +83,60 @@ impl Connection {
             client: Client::new(stream, "corelane-cli"),
             reauthenticate_at: None,
             is_admitted: false,
-            versions: BTreeMap::new(),
             slow_notice: None,
             timeout,
         };
         // Every broker supports version 0.
         let response = connection.exchange(&ApiVersionsRequest::default(), 0)?;
         CliError::check(|| "cannot negotiate API versions".to_owned(), response.error_code, None)?;
-        let versions = response.api_keys.iter().map(|api| (api.api_key, (api.min_version, api.max_version)));
-        connection.versions = versions.collect();
-        HAS_ANY_BROKER_RESPONDED.store(true, Ordering::Relaxed);
+        connection.client.session.negotiate(&response);
+        error::record_broker_response();
         connection.authenticate()?;
         Ok(connection)
     }
 
     /// Authenticates with SASL if credentials are configured.
     fn authenticate(&mut self) -> Result<(), CliError> {
-        let Some(credentials @ Credentials { mechanism, user, .. }) = client_settings::credentials() else {
-            return Ok(());
+        let Some(login) = client_settings::login() else { return Ok(()) };
+        let credentials = match login {
+            Login::Fixed(credentials) => credentials.clone(),
+            Login::OAuth(source) => source.credentials().map_err(CliError::AccessDenied)?,
         };
-        let context = format!("cannot authenticate as {user} at {}", self.address);
-        let offered = self.exchange(&SaslHandshakeRequest { mechanism: mechanism.as_str().into() }, 1)?;
-        let hint = if offered.error_code == ErrorCode::IllegalSaslState.code() {
-            "this listener does not use SASL; omit --sasl-user".to_owned()
-        } else {
-            format!(
-                "--sasl-mechanism must be one of {}",
-                offered.mechanisms.iter().map(Str::as_str).collect::<Vec<_>>().join(", ")
-            )
-        };
-        CliError::check(|| context.clone(), offered.error_code, Some(&hint))?;
-        let (mut exchange, first) = Exchange::start(credentials)?;
-        let mut next = Some(first);
-        while let Some(message) = next {
-            let response = self.call(&SaslAuthenticateRequest { auth_bytes: message.into() })?;
-            CliError::check(|| context.clone(), response.error_code, response.error_message.as_deref())?;
-            let step = exchange.respond(&response.auth_bytes);
-            next = step.map_err(|reason| CliError::AccessDenied(format!("{context}: {reason}")))?;
-            let lifetime =
-                u64::try_from(response.session_lifetime_ms).ok().filter(|ms| *ms > 0 && next.is_none());
-            self.reauthenticate_at =
-                lifetime.and_then(|ms| Instant::now().checked_add(Duration::from_millis(ms / 2)));
-        }
+        let lifetime = self.run_sasl(&credentials).inspect_err(|_| login.report_failure())?;
+        self.reauthenticate_at = lifetime.map(|lifetime| Instant::now() + lifetime / 2);
         Ok(())
+    }
+
+    /// Runs one SASL exchange, and returns the lifetime of the session.
+    fn run_sasl(&mut self, credentials: &Credentials) -> Result<Option<Duration>, CliError> {
+        let context = format!("cannot authenticate as {} at {}", credentials.user, self.address);
+        let explain = |error: SaslError| {
+            let code = error.code();
+            let message = match error {
+                SaslError::NotEnabled => Some("this listener does not use SASL; omit --sasl-user".to_owned()),
+                SaslError::OtherMechanisms(offered) => {
+                    Some(format!("--sasl-mechanism must be one of {offered}"))
+                }
+                SaslError::Rejected { message, .. } => message,
+                SaslError::Failed(reason) => return CliError::AccessDenied(format!("{context}: {reason}")),
+            };
+            CliError::Rejected { context: context.clone(), code, message }
+        };
+        let handshake = self.exchange(&credentials.mechanism.handshake(), 1)?;
+        let mut exchange = Exchange::start(credentials, &handshake).map_err(explain)?;
+        loop {
+            let response = self.call(&exchange.request())?;
+            match exchange.advance(&response).map_err(explain)? {
+                Step::Continue(next) => exchange = next,
+                Step::Done(lifetime) => return Ok(lifetime),
+            }
+        }
     }
 
     /// Probes whether the listener requires SASL, after the broker closed the connection on the first
     /// request. A listener without SASL offers no mechanisms in its handshake response.
     fn requires_sasl(&self) -> bool {
-        let request = SaslHandshakeRequest { mechanism: Hash::Sha256.name().into() };
+        let request = Mechanism::DEFAULT.handshake();
         let response = Self::open_with_timeout(&self.address, SLOW_NOTICE_DELAY * 4)
             .and_then(|mut probe| probe.exchange(&request, 1));
         response.is_ok_and(|response| !response.mechanisms.is_empty())
@@ -162,13 +154,9 @@ impl Connection {
 
     /// Returns the highest version of an API that both sides support, at most `max`.
     pub fn version<R: Request>(&self, max: i16) -> Result<i16, CliError> {
-        let known = self.versions.get(&R::API_KEY.key()).copied();
-        let (oldest, newest) = known.unwrap_or((0, -1));
-        let version = newest.min(*R::VERSIONS.end()).min(max);
-        if version < oldest.max(*R::VERSIONS.start()) {
-            return Err(CliError::Protocol(format!("{} does not support {:?}", self.address, R::API_KEY)));
-        }
-        Ok(version)
+        let unsupported =
+            || CliError::Protocol(format!("{} does not support {:?}", self.address, R::API_KEY));
+        self.client.session.version::<R>(max).ok_or_else(unsupported)
     }
 
     /// Returns whether the broker supports an API.
@@ -190,7 +178,7 @@ impl Connection {
     ) -> Result<R::Response, CliError> {
         let version = self.version::<R>(max)?;
         self.exchange(request, version).map_err(|error| {
-            let is_first = !self.is_admitted && client_settings::credentials().is_none();
+            let is_first = !self.is_admitted && client_settings::login().is_none();
             if is_first && error.is_transient() && self.requires_sasl() {
                 return CliError::AccessDenied(format!(
                     "{} requires authentication; pass --sasl-user and --sasl-password-file",
@@ -205,13 +193,8 @@ impl Connection {
     /// itself.
     pub fn supports_extension<R: Request>(&mut self) -> Result<bool, CliError> {
         if !self.supports::<R>() {
-            let response = self.call(&ApiVersionsRequest {
-                client_software_name: CORELANE_CLIENT_NAME.into(),
-                client_software_version: env!("CARGO_PKG_VERSION").into(),
-            })?;
-            self.versions.extend(
-                response.api_keys.iter().map(|api| (api.api_key, (api.min_version, api.max_version))),
-            );
+            let response = self.call(&Session::extensions_request())?;
+            self.client.session.negotiate(&response);
         }
         Ok(self.supports::<R>())
     }

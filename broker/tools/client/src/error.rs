@@ -1,11 +1,14 @@
 //! The error type of the client commands, with its messages and exit codes.
 
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use broker_metrics::health::Verdict;
 use wire::kafka::{DecodeError, ErrorCode};
 
-use crate::{connection, interrupt};
+use crate::interrupt;
+
+static HAS_ANY_BROKER_RESPONDED: AtomicBool = AtomicBool::new(false);
 
 /// The reason why a command failed.
 #[derive(Debug, thiserror::Error)]
@@ -160,8 +163,13 @@ impl From<DecodeError> for CliError {
     }
 }
 
+/// Notes that this process has had a response from a broker, which shows that `--server` is correct.
+pub(crate) fn record_broker_response() {
+    HAS_ANY_BROKER_RESPONDED.store(true, Ordering::Relaxed);
+}
+
 fn advice_for_unreachable() -> &'static str {
-    if connection::has_any_broker_responded() {
+    if HAS_ANY_BROKER_RESPONDED.load(Ordering::Relaxed) {
         "that broker may be down; see `corelane status`"
     } else {
         "check that the broker is running and that --server is correct; if it is, see `corelane health --ready`"

@@ -31,7 +31,6 @@ pub mod record_filter;
 pub mod record_id;
 pub mod retry;
 pub mod router;
-pub mod sasl;
 pub mod schemas;
 pub mod share_group;
 pub mod transaction;

@@ -9,17 +9,14 @@ use std::net::IpAddr;
 use std::rc::Rc;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use broker_client::client_settings::Credentials;
 use hyper::header::{AUTHORIZATION, HOST, HeaderValue, ORIGIN};
 use hyper::http::uri::Authority;
 use hyper::{HeaderMap, StatusCode};
-use wire::scram::Hash;
+use wire_client::sasl::{Credentials, Mechanism};
 
 use crate::args::HttpArgs;
 use crate::error::HttpError;
 use crate::limits::{LOGIN_BYTES_MAX, TOKEN_BYTES_MAX};
-
-pub(crate) const BEARER_MECHANISM: &str = "OAUTHBEARER";
 
 /// The sender of a request. Only equal callers share broker connections.
 #[derive(Clone, PartialEq, Eq)]
@@ -34,17 +31,20 @@ pub(crate) struct Policy {
     hosts: Vec<String>,
     origins: Vec<String>,
     /// The SASL mechanism for Basic credentials.
-    password_mechanism: String,
+    password_mechanism: Mechanism,
     hasher: RandomState,
 }
 
 impl Policy {
-    pub(crate) fn new(args: &HttpArgs, mechanism: Option<&str>) -> Self {
-        let mechanism = mechanism.filter(|name| *name != BEARER_MECHANISM).unwrap_or(Hash::Sha256.name());
+    pub(crate) fn new(args: &HttpArgs, mechanism: Mechanism) -> Self {
         Self {
             hosts: args.allow_host.clone(),
             origins: args.allow_origin.clone(),
-            password_mechanism: mechanism.to_owned(),
+            password_mechanism: if mechanism == Mechanism::OAuthBearer {
+                Mechanism::DEFAULT
+            } else {
+                mechanism
+            },
             hasher: RandomState::new(),
         }
     }
@@ -101,20 +101,15 @@ impl Policy {
 
     fn parse_credentials(&self, header: &HeaderValue) -> Option<Credentials> {
         let (scheme, secret) = header.to_str().ok()?.split_once(' ')?;
-        let credentials = |mechanism: &str, user: &str, password: &str| Credentials {
-            mechanism: mechanism.to_owned(),
-            user: user.to_owned(),
-            password: password.to_owned(),
-        };
         match scheme.to_ascii_lowercase().as_str() {
             "bearer" if secret.len() <= TOKEN_BYTES_MAX => {
-                Some(credentials(BEARER_MECHANISM, "", secret.trim()))
+                Some(Credentials::new(Mechanism::OAuthBearer, "", secret.trim()))
             }
             "basic" if secret.len() <= LOGIN_BYTES_MAX => {
                 let login = String::from_utf8(BASE64_STANDARD.decode(secret.trim()).ok()?).ok()?;
                 // A zero byte separates the fields of SASL/PLAIN.
                 let (user, password) = login.split_once(':').filter(|_| !login.contains('\0'))?;
-                Some(credentials(&self.password_mechanism, user, password))
+                Some(Credentials::new(self.password_mechanism, user, password))
             }
             _ => None,
         }

@@ -19,6 +19,7 @@ use tokio::time::{Instant, sleep, timeout};
 use wire::kafka::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 use wire::kafka::metadata::{MetadataRequest, MetadataRequestTopic, MetadataResponse};
 use wire::kafka::{ErrorCode, Request, Str, Uuid};
+use wire_client::brokers::Brokers as Advertised;
 
 use crate::access::Caller;
 use crate::connection::Connection;
@@ -81,14 +82,12 @@ impl Brokers {
         self.idle.remove_if(|(_, connected_to)| connected_to == address);
     }
 
-    fn record_advertised(&self, advertised: &BTreeMap<i32, Rc<str>>) {
+    fn record_advertised(&self, advertised: &Advertised) {
         let mut addresses = self.addresses.borrow_mut();
-        addresses.retain(|known| {
-            self.bootstrap.contains(known) || advertised.values().any(|new| **new == **known)
-        });
-        for new in advertised.values() {
-            if !addresses.iter().any(|known| **known == **new) {
-                addresses.push(new.to_string());
+        addresses.retain(|known| self.bootstrap.contains(known) || advertised.contains(known));
+        for new in advertised.addresses() {
+            if !addresses.iter().any(|known| known == new) {
+                addresses.push(new.to_owned());
             }
         }
     }
@@ -167,13 +166,10 @@ impl Client {
 
     /// Returns the current metadata of a topic, or fails with 404 if it does not exist.
     pub(crate) async fn topic(&self, name: &str, missing: IfMissing) -> Result<Topic, HttpError> {
-        let MetadataResponse { brokers, topics, .. } = self.metadata(Some(name), missing).await?;
-        let advertised: BTreeMap<_, Rc<str>> = brokers
-            .iter()
-            .map(|node| (node.node_id, format!("{}:{}", &*node.host, node.port).into()))
-            .collect();
+        let response = self.metadata(Some(name), missing).await?;
+        let advertised = Advertised::from_metadata(&response);
         self.brokers.record_advertised(&advertised);
-        let topic = CliError::single_result(topics)?;
+        let topic = CliError::single_result(response.topics)?;
         if topic.error_code == ErrorCode::UnknownTopicOrPartition.code() {
             return Err(HttpError::new(StatusCode::NOT_FOUND, format!("topic {name} does not exist")));
         }
@@ -181,10 +177,11 @@ impl Client {
         if topic.partitions.is_empty() {
             return Err(HttpError::unavailable(format!("topic {name} has no partitions yet")));
         }
-        let leaders = topic
-            .partitions
-            .iter()
-            .map(|each| (each.partition_index, advertised.get(&each.leader_id).cloned()));
+        // The partitions of one leader share its address, because thousands of long polls may each hold a topic.
+        let mut shared = BTreeMap::new();
+        let mut address =
+            |id| shared.entry(id).or_insert_with(|| advertised.address(id).map(Rc::from)).clone();
+        let leaders = topic.partitions.iter().map(|each| (each.partition_index, address(each.leader_id)));
         Ok(Topic { name: name.into(), id: topic.topic_id, leaders: leaders.collect() })
     }
 

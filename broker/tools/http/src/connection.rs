@@ -1,27 +1,22 @@
 //! An asynchronous connection to one broker, which carries one request at a time. The caller sets the timeouts.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 
-use broker_client::client_settings::{self, Credentials};
+use broker_client::client_settings;
 use broker_client::error::CliError;
-use broker_client::sasl::Exchange;
-use hyper::StatusCode;
+use bytes::Bytes;
 use rustls::ClientConfig;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 use wire::kafka::api_versions::ApiVersionsRequest;
-use wire::kafka::sasl_authenticate::SaslAuthenticateRequest;
-use wire::kafka::sasl_handshake::SaslHandshakeRequest;
-use wire::kafka::{ApiKey, ErrorCode, Reader, Request, Str, frame};
-use wire::scram::Hash;
+use wire::kafka::{ApiKey, Request, frame};
+use wire_client::Session;
+use wire_client::sasl::{Credentials, Exchange, Mechanism, SaslError, Step};
 use wire_tls::trust;
 
-use crate::access::BEARER_MECHANISM;
 use crate::error::HttpError;
 use crate::limits::{FRAME_BYTES_MAX, LOGIN_LIFETIME};
 use crate::memory::Reservation;
@@ -38,9 +33,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Stream for T {}
 pub(crate) struct Connection {
     address: String,
     stream: Box<dyn Stream>,
-    /// The broker's newest version of each API.
-    versions: BTreeMap<i16, i16>,
-    correlation_id: i32,
+    session: Session,
     /// The time after which the connection must not be reused.
     pub(crate) expires_at: Instant,
 }
@@ -51,85 +44,67 @@ impl Connection {
         let mut connection = Self {
             address: address.to_owned(),
             stream: connect(address, tls).await.map_err(|error| io_error(address, error))?,
-            versions: BTreeMap::new(),
-            correlation_id: 0,
+            session: Session::new(CLIENT_ID),
             expires_at: Instant::now() + LOGIN_LIFETIME,
         };
         let response = connection.call(&ApiVersionsRequest::default()).await?;
         CliError::check(|| "cannot negotiate API versions".to_owned(), response.error_code, None)?;
-        connection.versions = response.api_keys.iter().map(|api| (api.api_key, api.max_version)).collect();
+        connection.session.negotiate(&response);
         Ok(connection)
     }
 
     /// Logs in with SASL. This fails on a listener without SASL, on which the defense against DNS rebinding relies.
     pub(crate) async fn authenticate(&mut self, credentials: &Credentials) -> Result<(), HttpError> {
-        let context = || format!("cannot authenticate with {}", credentials.mechanism);
-        let offered =
-            self.call(&SaslHandshakeRequest { mechanism: credentials.mechanism.as_str().into() }).await?;
-        let hint = if offered.error_code == ErrorCode::IllegalSaslState.code() {
-            "the broker's listener does not use SASL; omit the Authorization header".to_owned()
-        } else if credentials.mechanism == BEARER_MECHANISM {
-            "enable that mechanism on the brokers, or send a user and password".to_owned()
-        } else {
-            let names: Vec<_> = offered.mechanisms.iter().map(Str::as_str).collect();
-            format!("the broker offers only {}; see the proxy's --sasl-mechanism", names.join(", "))
-        };
-        CliError::check(context, offered.error_code, Some(&hint))?;
-        let (mut exchange, first) = Exchange::start(credentials).map_err(CliError::Io)?;
-        let mut next = Some(first);
-        while let Some(message) = next {
-            let response = self.call(&SaslAuthenticateRequest { auth_bytes: message.into() }).await?;
-            CliError::check(context, response.error_code, response.error_message.as_deref())?;
-            if response.session_lifetime_ms > 0 {
-                let lifetime = Duration::from_millis(response.session_lifetime_ms as u64 / 2);
-                self.expires_at = Instant::now() + lifetime.min(LOGIN_LIFETIME);
+        let explain = |error| sasl_error(credentials.mechanism, error);
+        let handshake = self.call(&credentials.mechanism.handshake()).await?;
+        let mut exchange = Exchange::start(credentials, &handshake).map_err(explain)?;
+        let lifetime = loop {
+            let response = self.call(&exchange.request()).await?;
+            let step = tokio::task::spawn_blocking(move || exchange.advance(&response)).await;
+            match step.map_err(|error| HttpError::unavailable(error.to_string()))?.map_err(explain)? {
+                Step::Continue(next) => exchange = next,
+                Step::Done(lifetime) => break lifetime,
             }
-            let step = move || exchange.respond(&response.auth_bytes).map(|next| (exchange, next));
-            (exchange, next) = tokio::task::spawn_blocking(step)
-                .await
-                .map_err(|error| HttpError::unavailable(error.to_string()))?
-                .map_err(|reason| {
-                    HttpError::new(StatusCode::UNAUTHORIZED, format!("{}: {reason}", context()))
-                })?;
+        };
+        if let Some(lifetime) = lifetime {
+            self.expires_at = Instant::now() + LOGIN_LIFETIME.min(lifetime / 2);
         }
         Ok(())
     }
 
     /// Returns whether the listener requires SASL. A listener without SASL offers no mechanisms.
     pub(crate) async fn requires_sasl(mut self) -> Result<bool, HttpError> {
-        let request = SaslHandshakeRequest { mechanism: Hash::Sha256.name().into() };
-        Ok(!self.call(&request).await?.mechanisms.is_empty())
+        Ok(!self.call(&Mechanism::DEFAULT.handshake()).await?.mechanisms.is_empty())
     }
 
     /// Sends a request and waits for its response.
     pub(crate) async fn call<R: Request>(&mut self, request: &R) -> Result<R::Response, HttpError> {
-        let newest = self.versions.get(&R::API_KEY.key()).copied().unwrap_or(0);
-        let version = newest.min(*R::VERSIONS.end()).min(version_max(R::API_KEY));
-        if version < *R::VERSIONS.start() {
+        let Some(version) = self.session.version::<R>(version_max(R::API_KEY)) else {
             return Err(HttpError::bad_gateway(format!("{} does not support {}", self.address, R::API_KEY)));
-        }
-        self.correlation_id = self.correlation_id.wrapping_add(1);
-        let request = frame::request(version, self.correlation_id, Some(&Str::from(CLIENT_ID)), request);
-        let mut reader = self.exchange(&request.into_contiguous()).await?;
-        wire_client::decode_response::<R>(&mut reader, version, self.correlation_id)
+        };
+        let (_, request) = self.session.encode(version, request);
+        let response = self.exchange(&request.into_contiguous()).await?;
+        self.session
+            .decode_next::<R>(version, response)
             .map_err(|error| CliError::Protocol(error.to_string()).into())
     }
 
-    async fn exchange(&mut self, request: &[u8]) -> Result<Reader, HttpError> {
+    async fn exchange(&mut self, request: &[u8]) -> Result<Bytes, HttpError> {
         let failed = |error| io_error(&self.address, error);
         self.stream.write_all(request).await.map_err(failed)?;
         self.stream.flush().await.map_err(failed)?;
         let mut prefix = [0; frame::LENGTH_BYTES];
         self.stream.read_exact(&mut prefix).await.map_err(failed)?;
-        let length = frame::body_len(prefix, FRAME_BYTES_MAX).map_err(|_| match self.correlation_id {
-            1 => CliError::NotKafka { address: self.address.clone(), prefix },
-            _ => CliError::Protocol(format!("it exceeds {FRAME_BYTES_MAX} bytes")),
-        })?;
+        let length =
+            frame::body_len(prefix, FRAME_BYTES_MAX).map_err(|_| match self.session.requests_sent() {
+                1 => CliError::NotKafka { address: self.address.clone(), prefix },
+                _ => CliError::Protocol(format!("it exceeds {FRAME_BYTES_MAX} bytes")),
+            })?;
         let mut reservation = Reservation::default();
         reservation.resize(length)?;
         let mut body = vec![0; length];
         self.stream.read_exact(&mut body).await.map_err(failed)?;
-        Ok(Reader::new(reservation.attach(body)))
+        Ok(reservation.attach(body))
     }
 }
 
@@ -149,6 +124,24 @@ fn version_max(api: ApiKey) -> i16 {
         ApiKey::FindCoordinator => 3,
         _ => i16::MAX,
     }
+}
+
+fn sasl_error(mechanism: Mechanism, error: SaslError) -> HttpError {
+    let (context, code) = (format!("cannot authenticate with {}", mechanism.name()), error.code());
+    let message = match error {
+        SaslError::NotEnabled => {
+            "the broker's listener does not use SASL; omit the Authorization header".to_owned()
+        }
+        SaslError::OtherMechanisms(_) if mechanism == Mechanism::OAuthBearer => {
+            "enable that mechanism on the brokers, or send a user and password".to_owned()
+        }
+        SaslError::OtherMechanisms(offered) => {
+            format!("the broker offers only {offered}; see the proxy's --sasl-mechanism")
+        }
+        SaslError::Rejected { message, .. } => message.unwrap_or_default(),
+        SaslError::Failed(reason) => reason,
+    };
+    CliError::Rejected { context, code, message: Some(message) }.into()
 }
 
 fn io_error(address: &str, error: io::Error) -> HttpError {

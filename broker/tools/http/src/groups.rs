@@ -13,6 +13,7 @@ use wire::kafka::offset_commit::{
 };
 use wire::kafka::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestTopic};
 use wire::kafka::{ErrorCode, Request};
+use wire_client::brokers;
 
 use crate::body;
 use crate::client::{Client, Topic, with_retries};
@@ -135,7 +136,7 @@ async fn call<R: Request>(client: &Client, group: &str, request: &R) -> Result<R
 async fn coordinator(client: &Client, group: &str) -> Result<String, HttpError> {
     let found = client.call_any(&FindCoordinatorRequest { key: group.into(), ..Default::default() }).await?;
     CliError::check(|| format!("group {group}"), found.error_code, None)?;
-    Ok(format!("{}:{}", &*found.host, found.port))
+    Ok(brokers::address(&found.host, found.port))
 }
 
 fn check(group: &str, topic: &str, partition: i32, code: i16) -> Result<(), HttpError> {

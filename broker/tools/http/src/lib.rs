@@ -42,6 +42,7 @@ use broker_config::security::SecuritySettings;
 use broker_security::auth::certificates::Certificates;
 use reactor::signal;
 use tokio::sync::watch;
+use wire_client::sasl::Mechanism;
 
 use crate::args::HttpArgs;
 
@@ -63,7 +64,10 @@ pub fn run(args: &HttpArgs) -> Result<(), CliError> {
         return Err(CliError::Usage("--server expects host:port, such as 127.0.0.1:9092".to_owned()));
     }
     let properties = ClientProperties::load(&security)?;
-    if security.sasl_user.is_some() || security.sasl_password_file.is_some() || properties.login().is_ok() {
+    if security.sasl_user.is_some()
+        || security.sasl_password_file.is_some()
+        || properties.login(Mechanism::DEFAULT).is_ok()
+    {
         return Err(CliError::Usage(
             "the proxy logs in with the credentials of each request; remove the SASL user and password from its \
              options, environment, context and --command-config"
@@ -74,7 +78,7 @@ pub fn run(args: &HttpArgs) -> Result<(), CliError> {
     if tls.as_ref().is_some_and(|tls| tls.client_auth_cert_resolver.has_certs()) {
         note("unless the listener requires SASL, every caller has the permissions of the client certificate");
     }
-    let policy = access::Policy::new(args, security.sasl_mechanism.as_deref().or(properties.mechanism()?));
+    let policy = access::Policy::new(args, properties.mechanism(&security)?);
     let certificates = args.https_cert.is_some().then(|| load_certificates(args)).transpose()?;
     let listener = bind(args)?;
     reactor::process::raise_descriptor_limit()?;

@@ -4,19 +4,20 @@
 //! Requests that are already in flight get their responses first.
 
 use std::cell::{Cell, RefCell};
+use std::io;
 use std::rc::Rc;
 use std::time::Duration;
 
 use reactor::sync::Notify;
-use reactor::{Priority, Task};
-use wire::kafka::Str;
+use reactor::{BlockingThread, Priority, Task};
 use wire::kafka::sasl_authenticate::SaslAuthenticateRequest;
 use wire::kafka::sasl_handshake::SaslHandshakeRequest;
+use wire_client::properties::Login;
+use wire_client::sasl::{Credentials, Exchange, SaslError, Step};
 
 use super::super::error::{ClientError, describe_error_code};
-use super::super::sasl::Credentials;
 use super::Shared;
-use crate::limits::{CONNECT_TIMEOUT, REAUTH_TIMEOUT, SASL_ROUND_TRIPS_MAX};
+use crate::limits::{CONNECT_TIMEOUT, REAUTH_TIMEOUT, TOKEN_WAITERS_MAX};
 
 /// Fraction of the session lifetime after which the client re-authenticates, as in the Java client.
 const REAUTH_LIFETIME_FRACTION: f64 = 0.85;
@@ -24,9 +25,12 @@ const REAUTH_LIFETIME_FRACTION: f64 = 0.85;
 /// once. The Java client uses the same value.
 const REAUTH_JITTER_FRACTION: f64 = 0.1;
 
+/// Obtains OAuth tokens, so that no reactor waits for the identity provider.
+static TOKENS: BlockingThread = BlockingThread::new("tokens", TOKEN_WAITERS_MAX);
+
 /// A barrier that keeps ordinary requests from interleaving with a SASL exchange.
 #[derive(Default)]
-pub(super) struct Session {
+pub(super) struct Barrier {
     reauthenticating: Cell<bool>,
     reauthenticated: Notify,
     /// Number of outstanding [`SendPermit`]s.
@@ -36,9 +40,9 @@ pub(super) struct Session {
 }
 
 /// Permission to put one request into the outbox. Re-authentication waits until all permits are dropped.
-pub(super) struct SendPermit<'s>(&'s Session);
+pub(super) struct SendPermit<'s>(&'s Barrier);
 
-impl Session {
+impl Barrier {
     /// Waits until requests may be sent. Hold the returned permit until the request is in the outbox.
     pub(super) async fn acquire(&self) -> SendPermit<'_> {
         while self.reauthenticating.get() {
@@ -78,27 +82,43 @@ impl Drop for SendPermit<'_> {
 }
 
 /// Authenticates a new connection, and schedules re-authentication if the session has a limited lifetime.
-pub(super) async fn start_session(shared: &Rc<Shared>, credentials: &Credentials) -> Result<(), ClientError> {
-    if let Some(lifetime) = authenticate_with_timeout(CONNECT_TIMEOUT, shared, credentials).await? {
-        let renewal = reauthenticate_periodically(Rc::clone(shared), credentials.clone(), lifetime);
-        *shared.session.reauth_task.borrow_mut() =
+pub(super) async fn start_session(shared: &Rc<Shared>, login: &Login) -> Result<(), ClientError> {
+    let credentials = current_credentials(login).await?;
+    if let Some(lifetime) = authenticate_with_timeout(CONNECT_TIMEOUT, shared, &credentials).await? {
+        let renewal = reauthenticate_periodically(Rc::clone(shared), login.clone(), lifetime);
+        *shared.barrier.reauth_task.borrow_mut() =
             Some(reactor::spawn(Priority::Latency, "reauthenticate", renewal));
     }
     Ok(())
 }
 
-async fn reauthenticate_periodically(shared: Rc<Shared>, credentials: Credentials, lifetime: Duration) {
+async fn reauthenticate_periodically(shared: Rc<Shared>, login: Login, lifetime: Duration) {
     let mut lifetime = lifetime;
     loop {
         let jitter = reactor::random_u64() as f64 / u64::MAX as f64;
         reactor::sleep(lifetime.mul_f64(REAUTH_LIFETIME_FRACTION + REAUTH_JITTER_FRACTION * jitter)).await;
-        shared.session.block_requests().await;
+        // Requests continue while the token is fetched, so that this does not count toward their latency.
+        let credentials = match current_credentials(&login).await {
+            Ok(credentials) => credentials,
+            Err(error) => return shared.close(&error.to_string()),
+        };
+        shared.barrier.block_requests().await;
         match authenticate_with_timeout(REAUTH_TIMEOUT, &shared, &credentials).await {
             Ok(Some(next)) => lifetime = next,
-            Ok(None) => return shared.session.unblock_requests(),
+            Ok(None) => return shared.barrier.unblock_requests(),
             Err(error) => return shared.close(&error.to_string()),
         }
-        shared.session.unblock_requests();
+        shared.barrier.unblock_requests();
+    }
+}
+
+async fn current_credentials(login: &Login) -> Result<Credentials, ClientError> {
+    match login.clone() {
+        Login::Fixed(credentials) => Ok(credentials),
+        Login::OAuth(source) => {
+            let fetched = TOKENS.call(move || source.credentials().map_err(io::Error::other)).await;
+            fetched.map_err(|cause| ClientError::Local { context: "authentication failed".to_owned(), cause })
+        }
     }
 }
 
@@ -117,42 +137,34 @@ async fn authenticate(
     shared: &Rc<Shared>,
     credentials: &Credentials,
 ) -> Result<Option<Duration>, ClientError> {
-    let failed = |reason| ClientError::Authentication {
-        address: shared.address.clone(),
-        user: credentials.user.clone(),
-        reason,
+    let failed = |error| {
+        let reason = match error {
+            SaslError::NotEnabled => "SASL is not enabled on this listener".to_owned(),
+            SaslError::OtherMechanisms(offered) => format!(
+                "mechanism {} is not enabled; the broker supports {offered}",
+                credentials.mechanism.name()
+            ),
+            SaslError::Rejected { code, message } => message.unwrap_or_else(|| describe_error_code(code)),
+            SaslError::Failed(reason) => reason,
+        };
+        ClientError::Authentication {
+            address: shared.address.clone(),
+            user: credentials.user.clone(),
+            reason,
+        }
     };
     if shared.version::<SaslHandshakeRequest>().is_err()
         || shared.version::<SaslAuthenticateRequest>().is_err()
     {
-        return Err(failed("SASL is not enabled on this listener".to_owned()));
+        return Err(failed(SaslError::NotEnabled));
     }
-    let mechanism = Str::from_static(credentials.mechanism.name());
-    let handshake = shared.call(&SaslHandshakeRequest { mechanism }).await?;
-    if handshake.error_code != 0 {
-        if handshake.mechanisms.is_empty() {
-            return Err(failed("SASL is not enabled on this listener".to_owned()));
+    let handshake = shared.call(&credentials.mechanism.handshake()).await?;
+    let mut exchange = Exchange::start(credentials, &handshake).map_err(failed)?;
+    loop {
+        let response = shared.call(&exchange.request()).await?;
+        match exchange.advance(&response).map_err(failed)? {
+            Step::Continue(next) => exchange = next,
+            Step::Done(lifetime) => return Ok(lifetime),
         }
-        let enabled: Vec<&str> = handshake.mechanisms.iter().map(Str::as_str).collect();
-        let enabled = enabled.join(", ");
-        return Err(failed(format!(
-            "mechanism {} is not enabled; the broker supports {enabled}",
-            credentials.mechanism.name()
-        )));
     }
-    let mut exchange = credentials.begin();
-    let mut message = exchange.initial_response();
-    for _ in 0..SASL_ROUND_TRIPS_MAX {
-        let response = shared.call(&SaslAuthenticateRequest { auth_bytes: message }).await?;
-        if response.error_code != 0 {
-            let reason = response.error_message.as_ref().map(|reason| reason.as_str().to_owned());
-            return Err(failed(reason.unwrap_or_else(|| describe_error_code(response.error_code))));
-        }
-        let Some(next) = exchange.respond(&response.auth_bytes).map_err(failed)? else {
-            let lifetime = u64::try_from(response.session_lifetime_ms).unwrap_or(0);
-            return Ok((lifetime > 0).then(|| Duration::from_millis(lifetime)));
-        };
-        message = next;
-    }
-    Err(failed("too many SASL round trips".to_owned()))
 }

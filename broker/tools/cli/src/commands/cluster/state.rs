@@ -27,6 +27,7 @@ use wire::kafka::list_partition_reassignments::{
 };
 use wire::kafka::metadata::{ListingRequest, MetadataResponseBroker, MetadataResponseTopic};
 use wire::kafka::{Str, Uuid};
+use wire_client::brokers;
 
 use super::permissions;
 use super::replication::{self, ReplicationStatus};
@@ -175,7 +176,7 @@ impl ClusterState {
         let mut addresses = BTreeMap::new();
         for broker in &metadata.brokers {
             let (id, rack) = (self.node(broker.node_id), broker.rack.as_deref().map(str::to_owned));
-            let address = addresses.entry(id).or_insert_with(|| format!("{}:{}", &*broker.host, broker.port));
+            let address = addresses.entry(id).or_insert_with(|| brokers::address(&broker.host, broker.port));
             self.nodes.entry(id).or_insert(Node { address: Some(address.clone()), rack, ..Node::default() });
         }
         // Ask all nodes at once, so that the timeouts of several dead nodes do not add up.
@@ -364,7 +365,7 @@ impl ClusterState {
             self.brokers.push(Broker {
                 id,
                 node,
-                address: format!("{}:{}", &*broker.host, broker.port),
+                address: brokers::address(&broker.host, broker.port),
                 is_fenced: false,
             });
         }
