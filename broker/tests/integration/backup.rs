@@ -1,11 +1,8 @@
 //! Tests the contents of cluster backups and definitions files.
 
 mod faults;
-mod transactions;
 
-use std::ops::Range;
-
-use testkit::records::{Record, send_all};
+use testkit::backups::{dump, produce};
 use testkit::{Bucket, Cli, Cluster, LONG_TIMEOUT, PASSWORD, eventually_within};
 
 const SETTINGS: [&str; 3] = [
@@ -13,22 +10,6 @@ const SETTINGS: [&str; 3] = [
     "offsets.topic.num.partitions=2",
     "share.coordinator.state.topic.num.partitions=2",
 ];
-
-/// Produces a record of about 1 kB for each number.
-pub(crate) fn produce(cluster: &Cluster, topic: &str, numbers: Range<u32>) {
-    let padding = "0".repeat(990);
-    let record = |number: u32| Record {
-        key: Some((number % 100).to_string().into()),
-        ..Record::new(0, format!("{padding}{number:010}").into())
-    };
-    let mut records: Vec<_> = numbers.map(record).collect();
-    send_all(&cluster.bootstrap(), topic, &[("batch.size", "100000")], &mut records);
-}
-
-/// Returns the offset, key and number of each record of a topic with one partition.
-pub(crate) fn dump(cli: &Cli, topic: &str) -> String {
-    cli.ok(&format!("consume {topic} --exit --format %o,%k,%v\\n")).replace(&"0".repeat(990), "")
-}
 
 fn secure_cluster(nodes: usize, bucket: &Bucket, cores: &str) -> Cluster {
     Cluster::secure(nodes, &[&SETTINGS[..], &[&bucket.settings()[1], cores]].concat())

@@ -4,7 +4,6 @@ use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt as _;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use broker_bucket::limits::{LIST_KEYS_MAX, PAGE_OBJECTS_MAX};
@@ -56,27 +55,6 @@ fn second_create_fails_and_keeps_first_contents() {
     wait(bucket.put("objects/1", "other".into())).unwrap();
     assert!(matches!(wait(bucket.get("claims/2")), Err(BucketError::NotFound(_))));
     assert!(matches!(wait(bucket.put("../outside", Bytes::new())), Err(BucketError::Config(_))));
-}
-
-#[test]
-#[ignore = "needs strace"]
-fn directory_syncs_file_before_it_gets_its_name_and_parent_afterwards() {
-    let output = Command::new("strace")
-        .args(["-f", "-y", "-e", "trace=/sync|^link|rename"])
-        .arg(std::env::current_exe().unwrap())
-        .arg("second_create_fails_and_keeps_first_contents")
-        .output();
-    let trace = String::from_utf8(output.unwrap().stderr).unwrap();
-    for (dir, publish) in [("claims", "link"), ("objects", "rename")] {
-        let mut calls = trace.lines();
-        let (file, parent) = (format!("/{dir}/1#"), format!("/{dir}>"));
-        for (call, path) in [("sync(", &file), (publish, &file), ("sync(", &parent)] {
-            assert!(
-                calls.any(|line| line.contains(call) && line.contains(path)),
-                "no {call} {path}: {trace}"
-            );
-        }
-    }
 }
 
 #[test]

@@ -6,102 +6,16 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
-use rdkafka::error::{KafkaError, RDKafkaErrorCode};
+use rdkafka::error::RDKafkaErrorCode;
 use rdkafka::producer::{BaseProducer, Producer as _};
-use rdkafka::{Offset, TopicPartitionList};
-use serde_json::Value;
 use testkit::client::Client;
+use testkit::links::{Pair, QUICK, contents, dump};
 use testkit::records::{self, DeliveryCollector, Record, TIMEOUT};
-use testkit::{Cli, Cluster, LONG_TIMEOUT, PASSWORD, eventually_within, files_under, retry};
+use testkit::{Cluster, LONG_TIMEOUT, PASSWORD, eventually_within, files_under};
 use wire::kafka::Records;
 use wire::kafka::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use wire::kafka::offset_fetch::OffsetFetchRequest;
 use wire::kafka::record_batch::BatchHeader;
-
-/// Settings that make links and coordinators quick.
-pub(crate) const QUICK: [&str; 5] = [
-    "link.sync.interval.ms=200",
-    "offsets.topic.num.partitions=2",
-    "transaction.state.log.num.partitions=1",
-    "group.initial.rebalance.delay.ms=0",
-    "num.partitions=1",
-];
-
-/// A source and a target cluster, with a command line for each.
-pub(crate) struct Pair {
-    pub(crate) source: Cluster,
-    pub(crate) target: Cluster,
-    pub(crate) old: Cli,
-    pub(crate) new: Cli,
-}
-
-impl Pair {
-    pub(crate) fn start(source: &[&str], target: &[&str]) -> Self {
-        Self::of(Cluster::start(1, &[&QUICK, source].concat()), Cluster::start(1, &[&QUICK, target].concat()))
-    }
-
-    fn of(source: Cluster, target: Cluster) -> Self {
-        Self { old: source.cli(), new: target.cli(), source, target }
-    }
-
-    /// Creates the link `old`.
-    pub(crate) fn link(&self, options: &str) {
-        self.new.ok(&format!("link create old --from {} {options}", self.source.bootstrap()));
-    }
-
-    /// Waits until the link's status satisfies `condition`, and returns it.
-    #[track_caller]
-    pub(crate) fn await_status(&self, condition: impl Fn(&Value) -> bool) -> Value {
-        let status = retry(2 * TIMEOUT, || {
-            let text = self.new.attempt("link status old --json")?;
-            Some(serde_json::from_str(&text).unwrap()).filter(&condition).ok_or(text)
-        });
-        status.expect("unexpected status")
-    }
-
-    #[track_caller]
-    pub(crate) fn catch_up(&self) -> Value {
-        self.await_status(|status| status["lag"] == 0 && status["error"].is_null())
-    }
-
-    /// Asserts that a mirror shows the source's `count` committed records in both isolation levels.
-    #[track_caller]
-    fn assert_identical(&self, topic: &str, count: usize) {
-        let expected = dump(&self.source, topic, "read_committed");
-        assert_eq!(expected.len(), count);
-        for isolation in ["read_committed", "read_uncommitted"] {
-            assert_eq!(dump(&self.target, topic, isolation), expected, "{isolation}");
-        }
-    }
-}
-
-/// Returns the records of partition 0 as `OFFSET:VALUE`, separated by spaces.
-pub(crate) fn contents(cli: &Cli, topic: &str) -> String {
-    cli.ok(&format!("consume {topic} -p 0 --exit --format %o:%v\\n")).trim().replace('\n', " ")
-}
-
-/// Reads partition 0 to its end with librdkafka.
-fn dump(cluster: &Cluster, topic: &str, isolation: &str) -> Vec<Record> {
-    let settings = [
-        ("group.id", "dump"),
-        ("enable.auto.commit", "false"),
-        ("enable.partition.eof", "true"),
-        ("check.crcs", "true"),
-        ("fetch.wait.max.ms", "10"),
-        ("isolation.level", isolation),
-    ];
-    let consumer: BaseConsumer = records::client_config(&cluster.bootstrap(), &settings).create().unwrap();
-    let (mut partitions, mut found) = (TopicPartitionList::new(), Vec::new());
-    partitions.add_partition_offset(topic, 0, Offset::Beginning).unwrap();
-    consumer.assign(&partitions).unwrap();
-    loop {
-        match consumer.poll(TIMEOUT).expect("the consumer did not reach the end") {
-            Ok(message) => found.push(Record::from_message(&message)),
-            Err(KafkaError::PartitionEOF(_)) => return found,
-            Err(error) => assert!(records::is_transient(&error), "{error}"),
-        }
-    }
-}
 
 /// Starts a transaction that has written `value`.
 fn begin(cluster: &Cluster, topic: &str, value: &str) -> BaseProducer<DeliveryCollector> {
@@ -477,46 +391,4 @@ fn acls_are_copied_in_one_direction_and_only_for_mirrors() {
     eventually_within(LONG_TIMEOUT, "the ACL of the mirror is revoked", || !copied()[3]);
     pair.catch_up();
     assert_eq!(copied(), [false, false, true, false]);
-}
-
-#[test]
-#[ignore = "waits for a throttle that exceeds the response timeout"]
-fn link_outwaits_a_long_throttle() {
-    let pair = Pair::start(&[], &[]);
-    pair.old.ok("namespace create acme --consume 20KiB/s");
-    pair.old.ok("topic create acme.t");
-    pair.link("");
-    for _ in 0..2 {
-        records::send_all(&pair.source.bootstrap(), "acme.t", &[], &mut [Record::new(0, vec![7; 900_000])]);
-        eventually_within(LONG_TIMEOUT, "the record is copied", || {
-            pair.new.json("link status old")["lag"] == 0
-        });
-    }
-    assert_eq!(dump(&pair.target, "acme.t", "read_committed").len(), 2);
-}
-
-#[test]
-#[ignore = "starts six nodes"]
-fn link_between_clusters_survives_the_loss_of_any_node() {
-    let mut pair = Pair::of(Cluster::start(3, &QUICK), Cluster::start(3, &QUICK));
-    pair.old.ok("topic create t -p 3 -r 3");
-    pair.link("");
-    pair.catch_up();
-    for node in 0..3 {
-        pair.source.nodes[node].kill();
-        pair.target.nodes[node].kill();
-        for partition in 0..3 {
-            pair.old.ok_with_input(&format!("produce t -p {partition}"), &"value\n".repeat(100));
-        }
-        pair.catch_up();
-        pair.source.nodes[node].restart();
-        pair.target.nodes[node].restart();
-        pair.old.ok("cluster wait");
-        pair.new.ok("cluster wait");
-    }
-    pair.old.ok("group reset g -t t --to end --yes");
-    pair.new.ok("link promote old");
-    pair.assert_identical("t", 300);
-    pair.new.ok_with_input("produce t", "new");
-    assert_eq!(pair.new.ok("consume t --group g --exit"), "new\n");
 }

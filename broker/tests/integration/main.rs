@@ -1,6 +1,6 @@
 //! Black-box tests of the `corelane` binary. Each test starts its own brokers on free ports.
 //!
-//! The slower suites are separate targets, which `broker/Cargo.toml` lists and `.ci/long` runs.
+//! The slower suites are separate targets in `stress/`, which `.ci/long` runs.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests should panic on unexpected errors")]
 
 mod backup;
@@ -8,7 +8,6 @@ mod bucket;
 mod cli;
 mod compaction;
 mod cores;
-mod corruption;
 mod data_dirs;
 mod disks;
 mod failing_disk;
@@ -24,7 +23,6 @@ mod librdkafka;
 mod links;
 mod listen_modes;
 mod loadgen_commands;
-mod loadgen_profile;
 mod many_topics;
 mod memory_topics;
 mod metrics;
@@ -34,7 +32,6 @@ mod old_formats;
 mod protocol;
 mod queues;
 mod quotas;
-mod shared_address;
 mod shutdown;
 mod streams_groups;
 mod tiering;

@@ -2,7 +2,9 @@
 
 use std::fs;
 
+use testkit::backups::produce;
 use testkit::client::Client;
+use testkit::links::{Pair, QUICK, contents};
 use testkit::{Bucket, Cli, Cluster, LONG_TIMEOUT, eventually_within, files_under};
 use wire::kafka::ErrorCode;
 use wire::kafka::alter_partition_reassignments::{
@@ -12,9 +14,6 @@ use wire::kafka::batch_builder::{BatchBuilder, NewRecord};
 use wire::kafka::compression::Codec;
 use wire::kafka::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use wire::kafka::record_batch::{BatchHeader, HEADER_LEN, set_crc};
-
-use crate::backup::produce;
-use crate::links::{Pair, QUICK, contents};
 
 const CREATE: &str = "topic create t -c durability=memory";
 const OFFSETS_PER_EPOCH: i64 = 1 << 32;

@@ -62,8 +62,7 @@ impl CompactionPlan {
             builder = builder.producer(producer);
         }
         let records = random.range(1..9);
-        let value: Vec<u8> =
-            salt.to_le_bytes().into_iter().cycle().take((bytes / records) as usize).collect();
+        let value = crate::filler(salt, (bytes / records) as usize);
         for index in 0..records {
             let number = random.below(self.keys);
             // Keys have various lengths, including zero. A few records have no key, as if they predated

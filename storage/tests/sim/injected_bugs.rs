@@ -1,19 +1,13 @@
 //! Checks that the simulator can fail: each injected bug must be detected within a bounded number of seeds.
 //!
-//! Run it with `cargo test --profile sim -p storage --test injected_bugs -- --skip sim::`. Set
+//! Run it with `cargo test --profile sim -p storage --test sim injected_bugs::`. Set
 //! `INJECTED_BUGS=<name>` to search for a single bug.
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests should panic on unexpected errors")]
-
-// The simulator itself. Its modules refer to each other through the crate root.
-#[path = "main.rs"]
-mod sim;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use reactor::injected_bugs::InjectedBug;
 
-#[allow(clippy::wildcard_imports, reason = "makes the simulator's root items available as `crate::*`")]
-use sim::*;
+use crate::{compaction, run};
 
 /// Each injected bug must be detected within this many seeds.
 const INJECTED_BUG_SEEDS: u64 = 2000;

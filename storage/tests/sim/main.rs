@@ -9,22 +9,23 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "test code")]
 
-pub(crate) mod checks;
-pub(crate) mod commit_log_growth;
-pub(crate) mod compaction;
-pub(crate) mod crash_point;
-pub(crate) mod directories;
-pub(crate) mod fd_exhaustion;
-pub(crate) mod missing_files;
-pub(crate) mod model;
-pub(crate) mod obsolete_files;
-pub(crate) mod plan;
-pub(crate) mod replica;
-pub(crate) mod run;
-pub(crate) mod shutdown;
-pub(crate) mod unsynced;
-pub(crate) mod workload;
-pub(crate) mod zero_fill;
+mod checks;
+mod commit_log_growth;
+mod compaction;
+mod crash_point;
+mod directories;
+mod fd_exhaustion;
+mod missing_files;
+mod injected_bugs;
+mod model;
+mod obsolete_files;
+mod plan;
+mod replica;
+mod run;
+mod shutdown;
+mod unsynced;
+mod workload;
+mod zero_fill;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Instant;
@@ -80,6 +81,14 @@ const RARE_EVENTS: [&str; 13] = [
     "crashes at a checkpoint",
 ];
 const SEEDS_FOR_RARE: u64 = 250;
+
+/// Returns `length` bytes that repeat `salt`.
+pub(crate) fn filler(salt: u64, length: usize) -> Vec<u8> {
+    let mut bytes = salt.to_le_bytes().repeat(length.div_ceil(8));
+    bytes.truncate(length);
+    bytes
+}
+
 pub(crate) fn has_extension(path: &str, extension: &str) -> bool {
     std::path::Path::new(path).extension().is_some_and(|found| found == extension)
 }

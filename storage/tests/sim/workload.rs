@@ -93,7 +93,7 @@ pub(crate) fn batch(shard: &Shard, salt: u64, producer: Option<Producer>) -> Byt
         return compaction.batch(shard, salt, bytes.min(100_000), producer);
     }
     let records = random.range(1..6);
-    let value: Vec<u8> = salt.to_le_bytes().into_iter().cycle().take((bytes / records) as usize).collect();
+    let value = crate::filler(salt, (bytes / records) as usize);
     for _ in 0..records {
         let timestamp = shard.timestamps.at(salt);
         builder.push(&NewRecord { timestamp, value: Some(&value), ..NewRecord::default() });

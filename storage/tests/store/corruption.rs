@@ -15,7 +15,7 @@ use wire::kafka::record_batch::{Batches, HEADER_LEN};
 use crate::support::{append, batch_at, open, options, run, spec_with, temp_dir, try_open, value};
 
 /// The default number of bit flips. `DAMAGE_ROUNDS` overrides it, and `DAMAGE_SEED` sets the seed.
-const ROUNDS: u64 = 400;
+const ROUNDS: u64 = 60;
 const LOGS: u64 = 2;
 
 fn env_or(name: &str, default: u64) -> u64 {

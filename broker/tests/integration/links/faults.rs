@@ -6,11 +6,10 @@ use std::process::Command;
 use std::time::Duration;
 use std::{fs, io, thread};
 
+use testkit::links::{Pair, contents};
 use testkit::records::{self, Record};
 use testkit::{LONG_TIMEOUT, eventually_within};
 use wire::kafka::record_batch::BatchHeader;
-
-use crate::links::{Pair, contents};
 
 /// Waits until a mirror has stopped, and checks the reason.
 #[track_caller]

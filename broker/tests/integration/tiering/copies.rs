@@ -3,12 +3,11 @@
 use std::path::Path;
 use std::process::Command;
 
-use testkit::{Broker, Bucket, Cli, Cluster, LONG_TIMEOUT, eventually_within, free_port};
-
-use crate::tiering::{
+use testkit::tiering::{
     FAST, TIERED, assert_records, let_tiering_run, objects, produce, start_tiered, status, wait_for,
     wait_for_nodes,
 };
+use testkit::{Broker, Bucket, Cli, Cluster, LONG_TIMEOUT, eventually_within, free_port};
 
 fn copy(from: &Path, to: &Path) {
     assert!(Command::new("cp").arg("-aT").args([from, to]).status().unwrap().success());

@@ -14,6 +14,7 @@
 )]
 
 pub mod admin;
+pub mod backups;
 mod broker;
 mod bucket;
 mod cli;
@@ -21,6 +22,7 @@ pub mod client;
 mod cluster;
 pub mod disks;
 pub mod faults;
+pub mod links;
 pub mod metrics;
 pub mod mounts;
 pub mod mqtt_packet;
@@ -29,6 +31,7 @@ pub mod programs;
 pub mod queue_workload;
 pub mod records;
 pub mod share;
+pub mod tiering;
 mod wait;
 
 pub use broker::{Broker, free_port, serve_command};

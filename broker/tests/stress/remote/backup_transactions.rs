@@ -154,13 +154,11 @@ fn prove(backups: usize) {
 }
 
 #[test]
-#[ignore = "slow; .ci/long runs it"]
 fn sum_of_accounts_holds_after_all_disks_are_erased() {
     prove(2);
 }
 
 #[test]
-#[ignore = "takes minutes"]
 fn sum_of_accounts_holds_in_each_of_many_backups() {
     prove(10);
 }

@@ -1,5 +1,6 @@
 //! Runs the load generator's `profile` command against the broker binary. Its other commands are tested in
-//! `loadgen_commands.rs`.
+//! `integration/loadgen_commands.rs`.
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests should panic on unexpected errors")]
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};

@@ -4,16 +4,15 @@ use std::time::Duration;
 
 use rdkafka::producer::Producer as _;
 use testkit::client::Client;
+use testkit::tiering::{
+    FAST, TIERED, assert_records, let_tiering_run, lines, objects, produce, start_tiered, status, wait_for,
+    wait_for_nodes,
+};
 use testkit::{Bucket, Cluster, LONG_TIMEOUT, eventually_within, records};
 use wire::kafka::batch_builder::{BatchBuilder, NewRecord, Producer};
 use wire::kafka::compression::Codec;
 use wire::kafka::elect_leaders::ElectLeadersRequest;
 use wire::kafka::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
-
-use crate::tiering::{
-    FAST, TIERED, assert_records, let_tiering_run, lines, objects, produce, start_tiered, status, wait_for,
-    wait_for_nodes,
-};
 
 /// Returns the indexes of the leader and of the ISR members of a topic's first partition, as a node reports them.
 fn leader_and_isr(cluster: &Cluster, node: usize, topic: &str) -> Option<(usize, Vec<usize>)> {
@@ -136,7 +135,6 @@ fn elect_diverged_leader(bucket: &Bucket, own: std::ops::Range<i64>) -> Cluster 
 }
 
 #[test]
-#[ignore = "takes two unclean elections"]
 fn diverged_leader_that_reaches_the_buckets_end_keeps_its_records() {
     let bucket = Bucket::new();
     let cluster = elect_diverged_leader(&bucket, 100..130);
@@ -146,7 +144,6 @@ fn diverged_leader_that_reaches_the_buckets_end_keeps_its_records() {
 }
 
 #[test]
-#[ignore = "takes two unclean elections"]
 fn diverged_leader_behind_the_bucket_saves_its_records() {
     let bucket = Bucket::new();
     let cluster = elect_diverged_leader(&bucket, 100..105);

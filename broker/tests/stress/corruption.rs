@@ -5,6 +5,7 @@
 //! partition with a message that names the corrupt file or directory. It must never serve different data or
 //! lose data silently. `DAMAGE_ROUNDS` sets the number of bit flips per file, and `DAMAGE_SEED` selects their
 //! positions.
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests should panic on unexpected errors")]
 
 use std::collections::BTreeMap;
 use std::fs;

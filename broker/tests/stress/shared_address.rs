@@ -1,4 +1,5 @@
 //! Tests that many ordinary clients at one address, as behind NAT, are served.
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests should panic on unexpected errors")]
 
 use std::time::Duration;
 
