@@ -2,8 +2,8 @@
 
 #![allow(clippy::unwrap_used)]
 
-#[allow(dead_code, reason = "each test binary uses only part of the mock broker")]
 mod broker;
+mod run_files;
 
 use std::fmt::Write as _;
 use std::process::{Command, Output};

@@ -1,10 +1,5 @@
 //! Tests of the run file and the histogram log, including those of interrupted runs.
 
-#![allow(clippy::unwrap_used)]
-
-#[allow(dead_code, reason = "each test binary uses only part of the mock broker")]
-mod broker;
-
 use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::TcpListener;
@@ -14,9 +9,10 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use tempfile::TempDir;
+use testkit::{LONG_TIMEOUT, retry};
 use wire::kafka::ApiKey;
 
-use broker::{Broker, Fault};
+use crate::broker::{Broker, Fault};
 
 /// A temporary working directory and a mock broker.
 struct Fixture {
@@ -48,17 +44,17 @@ impl Fixture {
     fn spawn_and_wait_for(&self, line: &str, api: ApiKey) -> Child {
         let before = self.broker.response_count(api);
         let mut child = self.command(line).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-        let deadline = Instant::now() + Duration::from_secs(60);
-        while self.broker.response_count(api) == before {
-            if Instant::now() > deadline || child.try_wait().unwrap().is_some() {
-                child.kill().unwrap();
-                let output = child.wait_with_output().unwrap();
-                panic!(
-                    "{line}: the broker sent no {api:?} response\n{}",
-                    String::from_utf8_lossy(&output.stderr)
-                );
-            }
-            std::thread::sleep(Duration::from_millis(5));
+        let has_responded = || self.broker.response_count(api) != before;
+        let _ = retry(LONG_TIMEOUT, || {
+            (has_responded() || child.try_wait().unwrap().is_some()).then_some(()).ok_or(())
+        });
+        if !has_responded() {
+            child.kill().unwrap();
+            let output = child.wait_with_output().unwrap();
+            panic!(
+                "{line}: the broker sent no {api:?} response\n{}",
+                String::from_utf8_lossy(&output.stderr)
+            );
         }
         child
     }
