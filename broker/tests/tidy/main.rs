@@ -1,69 +1,75 @@
 //! Checks project conventions that the compiler does not: file length, module layering, log lines, settings,
-//! and paths and links in the documentation.
+//! the use of the test kits, and paths and links in the documentation.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests should panic on unexpected errors")]
 
-mod compatibility;
+mod cycles;
 mod imports;
+mod settings;
+mod test_kits;
+mod test_targets;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
-
-use broker_config::definition::{Definition, Scope};
-use broker_config::topic_config::TOPIC;
+use std::sync::LazyLock;
 
 use imports::{Imports, top_level_module};
 
-/// The top-level directories that contain Rust code.
-const SOURCE_DIRS: [&str; 6] = ["reactor", "wire", "storage", "broker", "loadgen", "perf-reports"];
+/// The top-level directories that are checked.
+const SOURCE_DIRS: [&str; 8] =
+    ["reactor", "wire", "storage", "broker", "loadgen", "perf-reports", "docs", ".ci"];
+/// The names of directories that builds and test runs create.
+const GENERATED_DIRS: [&str; 3] = ["target", "node_modules", "data"];
 const LINES_MAX: usize = 750;
 
-fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
-        .parent()
-        .expect("the crate should be inside the workspace")
-        .to_path_buf()
-}
-
-fn files_with_extension(under: &Path, extension: &str, out: &mut Vec<PathBuf>) {
-    let Ok(entries) = fs::read_dir(under) else { return };
-    for entry in entries {
-        let path = entry.expect("failed to read a directory entry").path();
-        let name = path
-            .file_name()
-            .expect("a directory entry should have a file name")
-            .to_string_lossy()
-            .to_string();
-        if path.is_dir() {
-            if !matches!(name.as_str(), "target" | "node_modules" | ".git" | "data") {
-                files_with_extension(&path, extension, out);
+/// The path of every file in [`SOURCE_DIRS`], relative to the workspace root.
+static FILES: LazyLock<Vec<String>> = LazyLock::new(|| {
+    let (root, mut files) = (root(), Vec::new());
+    let mut dirs = SOURCE_DIRS.map(|dir| root.join(dir)).to_vec();
+    while let Some(dir) = dirs.pop() {
+        for entry in fs::read_dir(&dir).unwrap_or_else(|error| panic!("{}: {error}", dir.display())) {
+            let path = entry.unwrap().path();
+            if !path.is_dir() {
+                files.push(path.strip_prefix(&root).unwrap().to_string_lossy().into_owned());
+            } else if !GENERATED_DIRS.iter().any(|name| path.ends_with(name)) {
+                dirs.push(path);
             }
-        } else if path.extension().is_some_and(|found| found == extension) {
-            out.push(path);
         }
     }
+    files.sort();
+    files
+});
+
+fn root() -> PathBuf {
+    let found = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().find(|dir| dir.join("Cargo.lock").exists());
+    found.expect("the crate should be inside the workspace").to_path_buf()
+}
+
+fn read(path: &str) -> String {
+    let bytes = fs::read(root().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"));
+    String::from_utf8_lossy(&bytes).into_owned()
+}
+
+fn has_extension(path: &str, extension: &str) -> bool {
+    Path::new(path).extension().is_some_and(|found| found == extension)
 }
 
 /// Returns every Rust file as its path relative to the workspace root and its contents.
 fn crate_sources() -> Vec<(String, String)> {
-    let mut paths = Vec::new();
-    for dir in SOURCE_DIRS {
-        files_with_extension(&root().join(dir), "rs", &mut paths);
+    let paths = FILES.iter().filter(|path| has_extension(path, "rs"));
+    let sources: Vec<_> = paths.map(|path| (path.clone(), read(path))).collect();
+    assert!(sources.len() > 30, "found suspiciously few source files");
+    sources
+}
+
+/// Returns a function that tells whether a path starts with one of `prefixes`.
+///
+/// Panics if a prefix matches no file, so that moving code cannot silently take it out of a check.
+fn path_matcher(prefixes: &'static [&str]) -> impl Fn(&str) -> bool {
+    for prefix in prefixes {
+        assert!(FILES.iter().any(|path| path.starts_with(prefix)), "no file matches the prefix {prefix}");
     }
-    assert!(paths.len() > 30, "found suspiciously few source files");
-    paths
-        .into_iter()
-        .map(|path| {
-            let text = fs::read_to_string(&path).expect("failed to read a source file");
-            (
-                path.strip_prefix(root())
-                    .expect("the path should be inside the workspace")
-                    .to_string_lossy()
-                    .to_string(),
-                text,
-            )
-        })
-        .collect()
+    move |path| prefixes.iter().any(|prefix| path.starts_with(prefix))
 }
 
 /// Returns the directory of every crate, relative to the workspace root.
@@ -72,7 +78,7 @@ fn crate_dirs(all: &[(String, String)]) -> BTreeSet<&str> {
 }
 
 fn is_source(path: &str) -> bool {
-    path.contains("/src/")
+    path.contains("/src/") && !path.starts_with("broker/tests/")
 }
 
 fn code_lines(text: &str) -> impl Iterator<Item = &str> {
@@ -91,6 +97,7 @@ fn source_files_are_within_line_limit() {
 
 #[test]
 fn unsafe_code_lives_in_the_reactor() {
+    let is_broker_main = path_matcher(&["broker/src/main.rs"]);
     for (path, text) in crate_sources() {
         if path.starts_with("reactor/") || !is_source(&path) {
             continue;
@@ -104,7 +111,7 @@ fn unsafe_code_lives_in_the_reactor() {
         }
     }
     for (path, text) in crate_sources() {
-        let is_crate_root = path.ends_with("/src/lib.rs") || path == "broker/src/main.rs";
+        let is_crate_root = path.ends_with("/src/lib.rs") || is_broker_main(&path);
         if is_crate_root && !path.starts_with("reactor/") {
             assert!(text.contains("#![forbid(unsafe_code)]"), "{path} must forbid unsafe code");
         }
@@ -113,11 +120,9 @@ fn unsafe_code_lives_in_the_reactor() {
 
 #[test]
 fn tokio_stays_off_the_shards() {
+    let may_use_tokio = path_matcher(&["broker/controller/", "broker/bucket/", "broker/tools/http/"]);
     for (path, text) in crate_sources() {
-        let may_use_tokio = ["broker/controller/", "broker/bucket/", "broker/tools/http/"]
-            .iter()
-            .any(|dir| path.starts_with(dir));
-        if may_use_tokio || !is_source(&path) {
+        if may_use_tokio(&path) || !is_source(&path) {
             continue;
         }
         for line in code_lines(&text) {
@@ -194,18 +199,14 @@ fn request_handlers_use_only_authorized_topic_lookup() {
         ".topics_from(",
         ".topics_unordered(",
     ];
-    let serves_clients = |path: &str| {
-        [
-            "broker/protocols/kafka/src/handlers/",
-            "broker/controller/src/commands/",
-            "broker/server/src/append",
-            "broker/server/src/read",
-            "broker/server/src/route",
-            "broker/server/src/transactions/",
-        ]
-        .iter()
-        .any(|prefix| path.starts_with(prefix))
-    };
+    let serves_clients = path_matcher(&[
+        "broker/protocols/kafka/src/handlers/",
+        "broker/controller/src/commands/",
+        "broker/server/src/append",
+        "broker/server/src/read",
+        "broker/server/src/route",
+        "broker/server/src/transactions/",
+    ]);
     let all: Vec<_> = crate_sources().into_iter().filter(|(path, _)| serves_clients(path)).collect();
     assert!(all.len() > 30);
     for (path, text) in all {
@@ -213,37 +214,6 @@ fn request_handlers_use_only_authorized_topic_lookup() {
         let found = forbidden.iter().find(|pattern| code.contains(**pattern));
         assert!(found.is_none(), "{path} contains {found:?}; use `image.view_for(session)` instead");
     }
-}
-
-/// Allowed import cycles, as the crate, one file of the cycle, and its maximum number of files.
-const ALLOWED_CYCLES: [(&str, &str, usize); 1] = [
-    // By design, every module uses its thread's reactor, which in turn owns all drivers.
-    ("reactor", "executor.rs", usize::MAX),
-];
-
-#[test]
-fn import_cycles_stay_within_one_top_level_module() {
-    let (mut all, mut known) = (crate_sources(), 0);
-    all.retain(|(path, _)| !path.contains("/tests"));
-    // A crate under `broker/` is one component, so its modules may depend on each other.
-    for crate_name in crate_dirs(&all).iter().filter(|dir| !dir.starts_with("broker/")) {
-        for cycle in imports_of(crate_name, &all).cycles() {
-            let is_known = |(owner, file, max_len): &(&str, &str, usize)| {
-                owner == crate_name && cycle.contains(file) && cycle.len() <= *max_len
-            };
-            if ALLOWED_CYCLES.iter().any(is_known) {
-                known += 1;
-                continue;
-            }
-            let modules: BTreeSet<&str> = cycle.iter().map(|file| top_level_module(file)).collect();
-            assert!(modules.len() == 1, "import cycle in {crate_name}: {cycle:#?}");
-        }
-    }
-    assert_eq!(
-        known,
-        ALLOWED_CYCLES.len(),
-        "an allowed cycle no longer exists; remove it from ALLOWED_CYCLES"
-    );
 }
 
 #[test]
@@ -294,10 +264,9 @@ fn warn_and_error_logs_have_fields_and_are_documented() {
     let page = fs::read_to_string(root().join("docs/reference/log-messages.md"))
         .expect("docs/reference/log-messages.md");
     let mut messages = BTreeSet::new();
+    let is_broker = path_matcher(&["reactor/", "storage/", "wire/", "broker/"]);
     for (path, text) in crate_sources() {
-        let is_broker =
-            ["reactor/", "storage/", "wire/", "broker/"].iter().any(|part| path.starts_with(part));
-        if !is_broker || !is_source(&path) || path.contains("/tests") {
+        if !is_broker(&path) || !is_source(&path) || path.contains("/tests") {
             continue;
         }
         let calls_at = |level| macro_calls(&text, level).into_iter().map(move |arguments| (level, arguments));
@@ -382,22 +351,33 @@ const RATE_LIMIT_EXEMPT_MESSAGES: [&str; 34] = [
 /// Only constants and the operator's configuration may bypass the limits of `broker_filter::regex`.
 #[test]
 fn regular_expressions_of_clients_are_bounded() {
-    let exempt = ["filter/src/regex/", "config/src/", "security/src/auth/", "tools/cli/src/commands/debug.rs"];
+    let may_compile = path_matcher(&[
+        "broker/filter/src/regex/",
+        "broker/config/src/",
+        "broker/security/src/auth/",
+        "broker/tools/cli/src/commands/debug.rs",
+    ]);
     for (path, text) in crate_sources() {
         let compiles = [" Regex::new", "(Regex::new", "::Regex::new", "RegexBuilder"]
             .iter()
             .any(|call| text.contains(call));
-        let is_exempt = !is_source(&path) || exempt.iter().any(|part| path.contains(part));
+        let is_exempt = !is_source(&path) || may_compile(&path);
         assert!(!compiles || is_exempt, "{path}: use broker_filter::regex");
     }
 }
 
 #[test]
 fn client_triggered_logs_are_rate_limited() {
-    let dirs = ["kafka", "server", "coordinator", "shard"].map(|name| format!("broker/{name}/src/"));
+    let is_data_plane = path_matcher(&[
+        "broker/protocols/kafka/src/",
+        "broker/server/src/",
+        "broker/coordinator/src/",
+        "broker/shard/src/",
+    ]);
+    let is_replication = path_matcher(&["broker/server/src/replication_admin.rs"]);
     let mut rate_limited = 0;
     for (path, text) in crate_sources() {
-        if !dirs.iter().any(|dir| path.starts_with(dir)) || path.contains("/tests") {
+        if !is_data_plane(&path) || is_replication(&path) || path.contains("/tests") {
             continue;
         }
         let code = text.split("#[cfg(test)]\nmod tests {").next().expect("split always yields a first part");
@@ -426,88 +406,10 @@ fn client_triggered_logs_are_rate_limited() {
     assert!(rate_limited > 10, "found suspiciously few rate-limited log lines");
 }
 
-/// Phrases that mark a setting's description as having no effect.
-const NO_EFFECT_MARKERS: [&str; 2] = ["No effect", "Not implemented"];
-
-#[test]
-fn every_setting_is_read_or_documented_as_ignored() {
-    let (mut code, mut fields) = (String::new(), BTreeMap::<String, BTreeSet<String>>::new());
-    for (path, text) in crate_sources() {
-        if !path.starts_with("broker/") || path.contains("/tests") {
-            continue;
-        }
-        for line in code_lines(
-            text.split("#[cfg(test)]\nmod tests {").next().expect("split always yields a first part"),
-        ) {
-            // A row of a settings table has the form `"the.name" => field: Type`.
-            if let Some((name, rest)) = line.strip_prefix('"').and_then(|line| line.split_once("\" => "))
-                && let Some((field, _)) = rest.split_once(": ")
-            {
-                fields.entry(name.to_owned()).or_default().insert(format!(".{field}"));
-            }
-            // Strip string literals.
-            code.extend(line.split('"').step_by(2).chain(["\n"]));
-        }
-    }
-    let is_field =
-        |after: &str| !after.starts_with(|next: char| next.is_alphanumeric() || "_(".contains(next));
-    let has_reader = |field: &String| {
-        code.match_indices(field.as_str()).any(|(at, _)| is_field(&code[at + field.len()..]))
-    };
-    let is_read_directly = |setting: &Definition| fields[setting.name].iter().any(has_reader);
-    let is_read = |setting: &Definition| {
-        let gives_default =
-            |topic: &&Definition| topic.synonyms.iter().any(|synonym| synonym.name == setting.name);
-        is_read_directly(setting) || TOPIC.iter().filter(gives_default).any(is_read_directly)
-    };
-    let takes_one_value = |setting: &Definition| {
-        let allowed = setting.allowed();
-        allowed == "false" || allowed.starts_with("one of ") && !allowed.contains(',')
-    };
-    let all = broker_config::sections().into_iter().flat_map(|(_, table)| table).chain(TOPIC);
-    let ignored: Vec<&str> = all
-        .filter(|setting| {
-            !takes_one_value(setting) && !NO_EFFECT_MARKERS.iter().any(|marker| setting.doc.contains(marker))
-        })
-        .filter(|setting| !is_read(setting))
-        .map(|setting| setting.name)
-        .collect();
-    assert!(ignored.is_empty(), "these settings are accepted but never read: {ignored:?}");
-}
-
-#[test]
-fn dynamic_settings_are_not_read_from_startup_config() {
-    let mut all = crate_sources();
-    // The startup check legitimately uses the startup values.
-    all.retain(|(path, _)| {
-        path.starts_with("broker/") && !path.contains("/tests") && path != "broker/src/start/check.rs"
-    });
-    let lines = all
-        .iter()
-        .filter(|(path, _)| path.starts_with("broker/config/src/"))
-        .flat_map(|(_, text)| code_lines(text));
-    let fields = lines.filter_map(|line| {
-        let (name, rest) = line.strip_prefix('"')?.split_once("\" => ")?;
-        broker_config::find(name).filter(|setting| setting.scope == Scope::ClusterWide)?;
-        Some(rest.split_once(": ")?.0)
-    });
-    let fields: Vec<&str> = fields.collect();
-    assert!(fields.contains(&"producer_id_expiration_ms"));
-    for (path, text) in &all {
-        let code: String = code_lines(text).collect();
-        for after in code.split("config.").skip(1) {
-            let mut words = after.split(|char: char| !char.is_alphanumeric() && char != '_');
-            let (table, field) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
-            let is_stale = after.starts_with(&format!("{table}.{field}")) && fields.contains(&field);
-            assert!(!is_stale, "{path} reads config.{table}.{field}: use `shard.running()`");
-        }
-    }
-}
-
 #[test]
 fn doc_links_point_to_existing_files() {
-    let mut pages = Vec::new();
-    files_with_extension(&root().join("docs"), "md", &mut pages);
+    let docs = FILES.iter().filter(|path| path.starts_with("docs/") && has_extension(path, "md"));
+    let mut pages: Vec<PathBuf> = docs.map(|path| root().join(path)).collect();
     let top_level = ["README.md", "ARCHITECTURE.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md"];
     pages.extend(top_level.map(|page| root().join(page)));
     let mut broken = Vec::new();

@@ -305,3 +305,6 @@ pub fn supports_api(key: ApiKey) -> bool {
 pub fn supports_version(key: ApiKey, version: i16) -> bool {
     row(key).is_some_and(|row| row.supported.contains(&version))
 }
+
+#[cfg(test)]
+mod tests;

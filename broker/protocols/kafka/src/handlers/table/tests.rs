@@ -3,13 +3,17 @@
 
 use std::fmt::Write as _;
 use std::fs;
+use std::path::{Path, PathBuf};
 
-use broker_kafka::handlers::table;
 use wire::kafka::api_versions::ApiVersionsResponse;
 use wire::kafka::header::ResponseHeader;
 use wire::kafka::{ApiKey, Message as _, Reader};
 
-use super::root;
+use crate::handlers::table;
+
+fn root() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..")
+}
 
 fn kafka_api_versions() -> ApiVersionsResponse {
     let text = fs::read_to_string(root().join("wire/tests/golden/kafka-4.3.1/api_versions.txt")).unwrap();
