@@ -4,7 +4,8 @@
 //! clients on a second machine. The seed determines when power failures, kills, full disks and disk errors
 //! occur, and checkers verify everything that the clients observe.
 //!
-//! * `cargo test --profile sim -p broker --test sim` runs a few seeds and checks their coverage.
+//! * `cargo test --profile sim -p broker --test sim -- --skip injected_bugs::` runs a few seeds of every
+//!   workload and checks their coverage.
 //! * `SIM_SEEDS=2000 cargo test --profile sim -p broker --test sim many` runs that many seeds, starting at `SIM_FROM` or at
 //!   a seed derived from the clock.
 //! * `SEED=7 cargo test --profile sim -p broker --test sim one_seed` runs one seed and prints the last events if it fails.
@@ -14,10 +15,10 @@
 mod checkers;
 mod client;
 mod cluster;
-mod disks;
 mod history;
 mod injected_bugs;
 mod model_check;
+mod multi_disk;
 mod nodes;
 mod other_protocol;
 mod plan;

@@ -1,6 +1,6 @@
 //! Checks that the simulator can fail: each injected bug must be detected within a bounded number of seeds.
 //!
-//! Run it with `cargo test --profile sim -p storage --test sim injected_bugs::`. Set
+//! Run it with `cargo test --profile sim -p storage --test storage_sim injected_bugs::`. Set
 //! `INJECTED_BUGS=<name>` to search for a single bug.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -9,7 +9,7 @@
 //! At least one of those replicas has every committed record, and the most complete one becomes leader. A
 //! follower truncates its log at the [divergence point](divergence) and [replicates](send_cursor) from there.
 //!
-//! This module is pure: it uses no I/O, clock or randomness, so `broker/tests/search/` can explore every
+//! This module is pure: it uses no I/O, clock or randomness, so `broker/tests/sim/model_check/` can explore every
 //! interleaving. It relies on three guarantees from the rest of the broker, which drives it from
 //! `broker/replication/src/`:
 //!

@@ -10,7 +10,7 @@
 //! Messages may be lost, delayed or duplicated. Only messages that promise durability wait for a sync, so
 //! heartbeats are acknowledged while the disk is busy.
 //!
-//! [`Raft`] has no notion of time, which lets `broker/tests/search/` explore every interleaving.
+//! [`Raft`] has no notion of time, which lets `broker/tests/sim/model_check/` explore every interleaving.
 //! [`TimedRaft`] adds the timers.
 
 mod election;

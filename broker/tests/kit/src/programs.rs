@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::LazyLock;
+use std::sync::{LazyLock, Once};
 
 /// Returns the path of the `corelane` binary under test, which `CORELANE_BIN` overrides.
 pub fn program() -> &'static str {
@@ -20,13 +20,22 @@ pub fn built_program() -> &'static str {
     BUILT.to_str().unwrap()
 }
 
-/// Builds the binary of `package` with the broker's profile and returns its path.
+/// Returns the path of the binary of `package`, built with the broker's profile.
 ///
-/// Cargo runs on every call, so the binary is never stale. The command is a subset of `cargo test
-/// --workspace` with the same features, so it has nothing to rebuild after that. It names a test target of
-/// these packages, because only test builds enable the test features.
+/// The first call runs Cargo, so that the binary is never stale. `BINARIES_BUILT=1` skips that, for a caller that
+/// has built the whole workspace and keeps Cargo's directory locked.
 pub fn build_binary(package: &str) -> PathBuf {
+    static BUILD: Once = Once::new();
     let dir = Path::new(built_program()).parent().unwrap();
+    if std::env::var_os("BINARIES_BUILT").is_none() {
+        BUILD.call_once(|| build_workspace_binaries(dir));
+    }
+    dir.join(package)
+}
+
+/// Runs a subset of `cargo test --workspace` with the same features, so there is nothing to rebuild after that. It
+/// names a test target of the packages, because only test builds enable the test features.
+fn build_workspace_binaries(dir: &Path) {
     let mut build = Command::new(std::env::var_os("CARGO").expect("tests should be run by cargo"));
     build.args(["test", "--quiet", "--locked", "--workspace", "--test", "black_box", "--no-run"]);
     build.arg("--target-dir").arg(dir.parent().unwrap()).current_dir(env!("CARGO_MANIFEST_DIR"));
@@ -40,6 +49,5 @@ pub fn build_binary(package: &str) -> PathBuf {
     if !dir.ends_with("debug") {
         build.arg("--profile").arg(dir.file_name().unwrap());
     }
-    assert!(build.status().unwrap().success(), "failed to build {package}");
-    dir.join(package)
+    assert!(build.status().unwrap().success(), "failed to build the binaries");
 }
