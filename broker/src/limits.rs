@@ -21,8 +21,6 @@ pub const ADMIN_PORT_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
 pub const ADDRESS_WAIT_SECONDS: u64 = 60;
 /// The retention check interval while the disk is full. Otherwise `log.retention.check.interval.ms` applies.
 pub const RETENTION_INTERVAL_DISK_FULL: Duration = Duration::from_secs(2);
-/// The minimum size of a shard's compaction key map, unless the broker's total is smaller.
-pub const CLEANER_BUFFER_BYTES_MIN: usize = 16 << 20;
 /// The minimum pause between a shard's searches for partitions to compact.
 pub const CLEANER_BACKOFF_MIN: Duration = Duration::from_millis(10);
 /// The maximum pause between a shard's searches for partitions to compact.
@@ -59,10 +57,6 @@ pub const DIRECTORY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 pub const CORES_PER_SPARE_CORE: usize = 16;
 /// Up to this many shards share physical cores by default, because a small machine has no CPU to spare.
 pub const SHARDS_ON_SMT_SIBLINGS_MAX: usize = 4;
-/// The fraction (1/N) of `memory.bytes` that is left for partitions, metadata, connections and oversized requests.
-pub const UNBUDGETED_MEMORY_DIVISOR: u64 = 4;
-/// A shard's buffers for commits, frames, files and decompression, which do not shrink with `memory.bytes`.
-pub const SHARD_BUFFERS_BYTES: u64 = 66 << 20;
 /// The fraction (1/N) of a disk that its commit logs take together by default.
 pub const COMMIT_LOG_DISK_DIVISOR: u64 = 16;
 /// The space that the commit logs of a disk may take together, however small the disk is.
@@ -89,40 +83,14 @@ pub const OFFSET_RESERVATION_INTERVAL: Duration = Duration::from_secs(1);
 #[cfg(test)]
 mod tests {
 
-    use broker_config::BrokerConfig;
     use broker_server::limits::{CONNECTION_BYTES, CONNECTION_SHARD_BYTES};
-    use broker_shard::limits::Budgets;
-
-    const MIB: u64 = 1 << 20;
-
-    /// The memory for the indexes of active segments and of segments that are being written.
-    const INDEXES_BYTES: u64 = 24 * MIB;
 
     #[test]
-    fn documented_memory_formula_matches_default_limits() {
-        let config = BrokerConfig::defaults().unwrap();
-        let frame_bytes_max = config.network.socket_request_max_bytes as u64;
-        let pending_offsets = broker_coordinator::limits::PENDING_BYTES_MAX as u64;
-        let clients = Budgets::default().total_bytes(frame_bytes_max) + pending_offsets + INDEXES_BYTES;
-        let retained_state = config.group.bytes_max
-            + config.transaction.bytes_max
-            + config.queue.bytes_max
-            + config.store.producer_state_bytes;
-        let shard = config.store.tail_bytes
-            + config.store.dirty_bytes
-            + super::SHARD_BUFFERS_BYTES
-            + retained_state
-            + clients;
-        let total = 60_000_000 + 2 * shard;
-        assert!(total < 1_450_000_000, "{total}");
+    fn documented_memory_of_connections_matches_the_limits() {
         let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/memory.md");
         let page = std::fs::read_to_string(page).unwrap();
-        let formula = format!("producer.state.bytes + {} MiB)", (clients - frame_bytes_max) / MIB);
-        assert!(page.contains(&formula), "docs/reference/memory.md lacks {formula:?}");
         let (per_connection, shard) = (CONNECTION_BYTES / 1000, CONNECTION_SHARD_BYTES / 1000);
-        let connections = format!("+ connections × ({per_connection} KB + {shard} KB × shards)");
+        let connections = format!("{per_connection} KB each, plus {shard} KB per shard");
         assert!(page.contains(&connections), "docs/reference/memory.md lacks {connections:?}");
-        let sum = format!("= {:.2} GB", total as f64 / 1e9);
-        assert!(page.contains(&sum), "docs/reference/memory.md lacks {sum:?}");
     }
 }

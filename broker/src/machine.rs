@@ -1,7 +1,6 @@
 //! Adapts the configuration to the machine: the number of shards, their CPUs, and their budgets. See
 //! docs/operations/cpu-and-memory.md.
 
-mod budgets;
 mod host_memory;
 mod placement;
 #[cfg(test)]
@@ -13,9 +12,10 @@ use std::path::Path;
 use broker_config::cpu_list::CpuList;
 use broker_config::memory::MemoryScale;
 use broker_config::{BrokerConfig, ConfigError, LoadedConfig};
+use broker_ledger::Plan;
 
-pub(crate) use budgets::cleaner_buffer_bytes;
-use topology::Cpu;
+use self::topology::Cpu;
+use crate::limits::{COMMIT_LOG_DISK_DIVISOR, COMMIT_LOG_TARGET_BYTES_MIN, COMMIT_LOGS_BYTES_MIN};
 
 const SYSFS: &str = "/sys";
 
@@ -69,22 +69,19 @@ impl Machine {
         if let Some(configured) = configured.filter(|configured| *configured > memory_bytes) {
             warnings.push(format!("memory.bytes={configured}, but {available}; the lower value applies"));
         }
-        if let Some(config) = budgets::fit(&config, memory_bytes, shards) {
-            return Ok(LoadedConfig { config, warnings });
+        if let Some(plan) = Plan::fit(&config, memory_bytes, shards) {
+            return Ok(LoadedConfig { config: plan.to_config(), warnings });
         }
         let needed = format!(
             "the budgets for cores={shards} need at least {} MiB",
-            budgets::required_mib(&config, shards)
+            Plan::required_mib(&config, shards)
         );
         let remedy = "allow more memory, or lower cores or per-shard settings such as dirty.bytes";
         if configured == Some(memory_bytes) {
             return Err(config.reject("memory.bytes", &format!("{needed}; {remedy}")));
         }
         warnings.push(format!("{needed}, but {available}, which a heavy load can exhaust; {remedy}"));
-        Ok(LoadedConfig {
-            config: budgets::scaled(&config, memory_bytes, shards, MemoryScale::MIN),
-            warnings,
-        })
+        Ok(LoadedConfig { config: Plan::smallest(&config, memory_bytes, shards).to_config(), warnings })
     }
 
     /// Returns the affinity of each shard, or nothing if shards are not pinned.
@@ -120,7 +117,8 @@ impl Machine {
         };
         let memory =
             config.server.memory_bytes.map_or("unknown".to_owned(), |bytes| format!("{} MiB", bytes >> 20));
-        let (shard_mib, percent) = (budgets::shard_bytes(config, shards) >> 20, config.memory_scale.of(100));
+        let (shard_mib, percent) =
+            (Plan::of(config, shards).shard_bytes() >> 20, config.memory_scale.of(100));
         format!(
             "shards: {shards}, {cpus}; memory: {memory}, with budgets of {shard_mib} MiB per shard (scale {percent}%)"
         )
@@ -157,8 +155,11 @@ impl Machine {
         } else {
             placement::preferred_shards(&self.cpus, config.disk_count())
         };
-        let fits =
-            |shards: &u32| memory_bytes.is_none_or(|bytes| budgets::fit(config, bytes, *shards).is_some());
+        let fits = |shards: &u32| {
+            memory_bytes.is_none_or(|bytes| {
+                Plan::fit(config, bytes, *shards).is_some_and(|plan| plan.scale() >= MemoryScale::ONE_EIGHTH)
+            })
+        };
         let preferred = (1..=by_cpus).rev().find(fits).unwrap_or(1);
         placement::default_shards(preferred, self.parallelism, existing_shards(config))
     }
@@ -186,6 +187,11 @@ fn commit_log_target_bytes(config: &BrokerConfig, shards: u32) -> u64 {
     let disks = if config.store.commit_log_dir.is_some() { 1 } else { config.server.data_dirs.len() as u32 };
     let space =
         reactor::fs::nearest_existing_path(config.commit_log_dir()).and_then(|dir| reactor::fs::space(&dir));
-    space
-        .map_or(u64::MAX, |space| budgets::commit_log_target_bytes(space.total_bytes, shards.div_ceil(disks)))
+    space.map_or(u64::MAX, |space| commit_log_share_bytes(space.total_bytes, shards.div_ceil(disks)))
+}
+
+/// Returns the target size of each commit log, if `shards` of them share a disk of `disk_bytes`.
+fn commit_log_share_bytes(disk_bytes: u64, shards: u32) -> u64 {
+    let total = (disk_bytes / COMMIT_LOG_DISK_DIVISOR).max(COMMIT_LOGS_BYTES_MIN);
+    (total / u64::from(shards)).max(COMMIT_LOG_TARGET_BYTES_MIN)
 }

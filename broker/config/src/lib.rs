@@ -308,7 +308,7 @@ pub struct BrokerConfig {
     /// `false` from a node's first start in a cluster until its shards have created their files. The cluster
     /// may already have topics during that time.
     pub has_served: bool,
-    /// The factor by which `memory.bytes` reduces each shard's budgets.
+    /// The factor by which `memory.bytes` shrinks or grows the budgets.
     pub memory_scale: memory::MemoryScale,
     /// The size beyond which a shard's commit log grows only for a batch that needs it.
     pub commit_log_target_bytes: u64,
@@ -387,7 +387,7 @@ impl BrokerConfig {
             administrators: Administrators::from_settings(&settings, &listeners).map_err(to_error)?,
             remote_storage: remote_storage::RemoteStorageSettings::from_settings(&settings)?,
             has_served: true,
-            memory_scale: memory::MemoryScale::FULL,
+            memory_scale: memory::MemoryScale::STANDARD,
             commit_log_target_bytes: u64::MAX,
             startup_disks: StartupDisks::default(),
             server,

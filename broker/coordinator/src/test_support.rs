@@ -121,7 +121,7 @@ pub async fn shard_with(dir: &std::path::Path, image: Arc<MetadataImage>) -> Sha
     let options = StoreOptions { free_bytes_min: 0, direct: DirectIo::Off, ..StoreOptions::new(dir, 1) };
     let catalog = Catalog { live: [].into(), issued_max: LogId(0) };
     let (store, _) = Store::open(options, &catalog).await.unwrap();
-    Shard::new(ShardId(0), store, image, 1 << 20, MemoryScale::FULL)
+    Shard::new(ShardId(0), store, image, 1 << 20, MemoryScale::STANDARD)
 }
 
 /// Builds a metadata image with the given topic names and IDs.

@@ -149,7 +149,7 @@ impl Budgets {
 
 impl Default for Budgets {
     fn default() -> Self {
-        Self::scaled(MemoryScale::FULL)
+        Self::scaled(MemoryScale::STANDARD)
     }
 }
 

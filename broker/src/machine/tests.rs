@@ -215,7 +215,7 @@ fn small_container_starts_but_an_impossible_limit_is_rejected() {
     }
     let with_mib =
         |mib: u64| adapt(&machine(hybrid(), 1 << 14), &["cores=8", &format!("memory.bytes={}", mib << 20)]);
-    let required = budgets::required_mib(&BrokerConfig::defaults().unwrap(), 8);
+    let required = Plan::required_mib(&BrokerConfig::defaults().unwrap(), 8);
     assert!(with_mib(required - 1).unwrap_err().contains(&format!("need at least {required} MiB")));
     assert!(with_mib(required).unwrap().warnings.is_empty());
 }
@@ -223,7 +223,7 @@ fn small_container_starts_but_an_impossible_limit_is_rejected() {
 #[test]
 fn little_memory_keeps_room_for_durable_state_and_slow_producers() {
     let limits = |config: BrokerConfig| {
-        let [_, medium_writes, _] = broker_shard::limits::Budgets::scaled(config.memory_scale).write_bytes;
+        let [_, medium_writes, _] = broker_ledger::Budget::Write.tiers_at(config.memory_scale);
         let BrokerConfig { store, group, transaction, queue, .. } = config;
         [store.producer_state_bytes, group.bytes_max, transaction.bytes_max, queue.bytes_max, medium_writes]
     };
@@ -234,15 +234,15 @@ fn little_memory_keeps_room_for_durable_state_and_slow_producers() {
 #[test]
 fn explicit_budget_and_amqp_shrink_the_other_budgets() {
     let config = |setting| adapt(&machine(hybrid(), 4096), &["cores=2", setting]).unwrap().config;
-    assert_eq!(config("node.id=1").memory_scale, MemoryScale::FULL);
-    assert!(config("enable=amqp").memory_scale < MemoryScale::FULL);
+    assert_eq!(config("node.id=1").memory_scale, MemoryScale::STANDARD);
+    assert!(config("enable=amqp").memory_scale < MemoryScale::STANDARD);
     let store = config("dirty.bytes=800000000").store;
     assert!(store.dirty_bytes == 800_000_000 && store.tail_bytes < 8 << 20);
 }
 
 #[test]
-fn all_protocols_fit_in_one_gibibyte() {
-    let settings = ["cores=1", "memory.bytes=1073741824", "enable=amqp,mqtt,stomp"];
+fn all_protocols_fit_in_half_a_gibibyte() {
+    let settings = ["cores=1", "memory.bytes=512MiB", "enable=amqp,mqtt,stomp"];
     adapt(&machine(hybrid(), 4096), &settings).unwrap();
 }
 
@@ -252,22 +252,6 @@ fn fetch_sessions_and_commit_logs_follow_the_shard_count() {
         |settings| adapt(&machine(hybrid(), 1 << 18), settings).unwrap().config.network.fetch_session_slots;
     let explicit = ["cores=128", "max.incremental.fetch.session.cache.slots=7"];
     assert_eq!([&["cores=1"][..], &["cores=128"], &explicit].map(slots), [1_000, 64_000, 7]);
-    let target_mib =
-        |(disk_gib, shards): (u64, u32)| budgets::commit_log_target_bytes(disk_gib << 30, shards) >> 20;
+    let target_mib = |(disk_gib, shards): (u64, u32)| commit_log_share_bytes(disk_gib << 30, shards) >> 20;
     assert_eq!([(10, 8), (100, 64), (10, 128), (512, 128)].map(target_mib), [256, 100, 56, 256]);
-}
-
-#[test]
-fn documented_budgets_match_the_code() {
-    let row = |(memory_gib, shards): (u64, u32)| {
-        let cells = ["node.id=1", "enable=amqp"].map(|setting| {
-            let settings = [&format!("cores={shards}"), setting];
-            let config = adapt(&machine(Vec::new(), memory_gib << 10), &settings).unwrap().config;
-            format!("{} MiB ({}%)", budgets::shard_bytes(&config, shards) >> 20, config.memory_scale.of(100))
-        });
-        format!("| {memory_gib} GiB | {shards} | {} |", cells.join(" | "))
-    };
-    let table = [(1, 1), (4, 2), (16, 4), (64, 60), (256, 60)].map(row).join("\n");
-    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/operations/cpu-and-memory.md");
-    assert!(std::fs::read_to_string(page).unwrap().contains(&table), "{page} lacks\n{table}");
 }

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use broker_config::BrokerConfig;
 use broker_config::ids::ShardId;
-use broker_config::memory::MemoryScale;
 use broker_config::running::DynamicSettings;
 use broker_config::server::ListenMode;
 use broker_config::store::SyncMethodSetting;
 use broker_controller::{ControlOptions, LoadedMetadata};
+use broker_ledger::{Budget, Plan};
 use broker_metadata::image::{MetadataImage, Topic};
 use broker_metadata::partition::Partition;
 use broker_metadata::topic_name;
@@ -25,7 +25,7 @@ use tracing::{info, warn};
 
 use super::disk_watchdog::unless_hung;
 use super::error::StartError;
-use crate::{limits, machine};
+use crate::limits;
 
 /// Loads the metadata for the configured number of shards and, if that number changed, prepares the data
 /// directory for redistributing the logs. If the disk cannot take the necessary writes, the node keeps its
@@ -176,7 +176,7 @@ pub(super) fn store_options(config: &BrokerConfig, data_dir: &Path, shard: Shard
         commit_log_dir: config.commit_log_dir.as_ref().map(PathBuf::from),
         commit_log_bytes: config.commit_log_bytes,
         commit_log_target_bytes,
-        index_bytes_max: Some(scale.of_usize(storage::limits::OPEN_INDEX_BYTES_MAX.count())),
+        index_bytes_max: Some(Budget::Indexes.bytes_at(scale)),
         // A separate commit log device is there to keep the syncs of the data disk out of the produce latency.
         bypass_bytes_min: config
             .commit_bypass_min_bytes
@@ -202,12 +202,11 @@ pub(super) fn store_options(config: &BrokerConfig, data_dir: &Path, shard: Shard
 pub(super) fn cleaner_config(
     DynamicSettings { log, store, .. }: &DynamicSettings,
     shards: u32,
-    scale: MemoryScale,
+    config: &BrokerConfig,
 ) -> Option<CleanerConfig> {
-    let (buffer, rate) =
-        (log.cleaner_buffer_bytes as usize, log.cleaner_bytes_per_second / f64::from(shards));
+    let (buffer, rate) = (log.cleaner_buffer_bytes as u64, log.cleaner_bytes_per_second / f64::from(shards));
     (log.cleaner_enable && store.retention).then(|| CleanerConfig {
-        buffer_bytes: machine::cleaner_buffer_bytes(buffer, shards, scale),
+        buffer_bytes: Plan::of(config, shards).part_of_shard(Budget::Compaction, buffer) as usize,
         bytes_per_second: Some(rate as u64).filter(|rate| *rate < u64::MAX),
         backoff: Duration::from_millis(log.cleaner_backoff_ms as u64)
             .clamp(limits::CLEANER_BACKOFF_MIN, limits::CLEANER_BACKOFF_MAX),

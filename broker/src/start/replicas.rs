@@ -131,7 +131,7 @@ pub(super) async fn apply_image_updates(context: Rc<Context>, updates: Receiver<
 fn configure_store(context: &Context) {
     let (store, settings, shards) =
         (&context.shard.store, context.shard.dynamic_settings(), context.mesh.shards());
-    store.set_cleaner(layout::cleaner_config(&settings, shards, context.config.memory_scale));
+    store.set_cleaner(layout::cleaner_config(&settings, shards, &context.config));
     store.set_scrubber(layout::scrubber_config(&settings, shards));
 }
 

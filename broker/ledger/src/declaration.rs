@@ -1,0 +1,145 @@
+//! The terms in which a [`Budget`] is declared, and the sizes that follow from them.
+
+use broker_config::BrokerConfig;
+use broker_config::memory::MemoryScale;
+use reactor::Knob;
+
+use crate::Budget;
+
+/// How a budget is sized and counted.
+#[derive(Clone, Copy)]
+pub(crate) struct Declaration {
+    pub(crate) meter: Meter,
+    pub(crate) size: Size,
+    pub(crate) scope: Scope,
+    pub(crate) counts: Counts,
+    /// The property that overrides `size`.
+    pub(crate) setting: Option<Setting>,
+}
+
+/// The source of a budget's metrics.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Meter {
+    /// Its [`Pool`](crate::Pool).
+    Pool,
+    /// A [`Report`](crate::Report) from durable or replicated state, which has its own counters because it must load
+    /// whatever the limit is.
+    Report,
+    /// The ledger only provides the size.
+    None,
+}
+
+/// The rule for the size of a budget.
+#[derive(Clone, Copy)]
+pub(crate) enum Size {
+    Scaled(Bounds),
+    /// The small, medium and large tiers of a request pool.
+    Tiers([Bounds; 3]),
+    /// A total for the node, or an amount for each shard if that is more.
+    NodeOrShards {
+        node: Bounds,
+        shard: Bounds,
+    },
+    /// The memory of the budget's scope divided by `divisor`. It does not depend on the other budgets, so enabling a
+    /// protocol cannot leave durable state above its limit.
+    Fraction {
+        divisor: u64,
+        min: u64,
+        max: u64,
+    },
+}
+
+/// A size in bytes that is `standard` times the [`MemoryScale`], between `min` and `max`.
+#[derive(Clone, Copy)]
+pub(crate) struct Bounds {
+    pub(crate) min: u64,
+    pub(crate) standard: u64,
+    pub(crate) max: u64,
+    /// Replaces `standard` in the simulator, also with less than `min`.
+    pub(crate) knob: Option<Knob>,
+}
+
+/// What has a budget of the declared size.
+#[derive(Clone, Copy)]
+pub(crate) enum Scope {
+    Shard,
+    Node,
+    /// The node, but each shard may use this much of it, regardless of the others.
+    NodeWithShardFloor(Bounds),
+    /// Each partition of `__mqtt_sessions`. After failovers, one node can lead all of them.
+    SessionPartition,
+}
+
+/// When a budget counts towards the startup sum.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Counts {
+    Always,
+    /// The default size comes out of the unbudgeted memory, and only the excess of a setting counts.
+    AboveDefault,
+    WithBucket,
+    WithTiering,
+    /// With an AMQP, MQTT, STOMP or management listener.
+    OnGateway,
+    /// On a gateway, and on every cluster node that holds data, because queues are placed regardless of listeners.
+    OnQueueHost,
+    OnMqttGateway,
+    /// Like [`Self::OnQueueHost`], for MQTT sessions.
+    OnSessionHost,
+}
+
+/// A property that holds the size of a budget.
+#[derive(Clone, Copy)]
+pub(crate) struct Setting {
+    pub(crate) name: &'static str,
+    pub(crate) get: fn(&BrokerConfig) -> u64,
+    pub(crate) set: fn(&mut BrokerConfig, u64),
+}
+
+impl Declaration {
+    pub(crate) const fn new(meter: Meter, size: Size) -> Self {
+        Self { meter, size, scope: Scope::Shard, counts: Counts::Always, setting: None }
+    }
+
+    pub(crate) const fn per(self, scope: Scope) -> Self {
+        Self { scope, ..self }
+    }
+
+    pub(crate) const fn counts(self, counts: Counts) -> Self {
+        Self { counts, ..self }
+    }
+
+    pub(crate) const fn set_by(self, setting: Setting) -> Self {
+        Self { setting: Some(setting), ..self }
+    }
+}
+
+impl Bounds {
+    pub(crate) fn at(&self, scale: MemoryScale) -> u64 {
+        let standard = self.knob.map_or(self.standard, |knob| knob.get());
+        scale.of(standard).clamp(self.min.min(standard), self.max.max(standard))
+    }
+}
+
+impl Budget {
+    /// Returns the size in bytes at `scale`.
+    ///
+    /// # Panics
+    /// Panics if the size depends on more than the scale. [`Plan::bytes`](crate::Plan::bytes) covers those budgets.
+    pub fn bytes_at(self, scale: MemoryScale) -> usize {
+        match self.declaration() {
+            Declaration { size: Size::Scaled(bounds), setting: None, .. } => bounds.at(scale) as usize,
+            _ => self.tiers_at(scale).iter().sum::<u64>() as usize,
+        }
+    }
+
+    /// Returns the sizes of the small, medium and large tiers in bytes.
+    ///
+    /// # Panics
+    /// Panics unless this is a request pool.
+    pub fn tiers_at(self, scale: MemoryScale) -> [u64; 3] {
+        let Size::Tiers(tiers) = self.declaration().size else {
+            unreachable!("{self:?} has another size rule")
+        };
+        tiers.map(|tier| tier.at(scale))
+    }
+}
