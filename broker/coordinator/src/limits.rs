@@ -62,14 +62,6 @@ pub const MEMBER_ID_PREFIX_BYTES_MAX: usize = 255;
 /// Maximum committed offsets per group. Further ones get `INVALID_COMMIT_OFFSET_SIZE`.
 pub const OFFSETS_PER_GROUP_MAX: usize = 1_000_000;
 
-/// Maximum bytes of in-flight records across all groups of a shard.
-///
-/// A request that exceeds this limit, or its client's part of it, gets `COORDINATOR_NOT_AVAILABLE`. One
-/// step's worth of offsets fits in a quarter of it. Above half, all commits must queue for a
-/// [permit](super::runtime::GroupRuntime::acquire_commit_permit). Member metadata is not counted: it is
-/// charged to group memory, and each group has at most one record in flight.
-pub const PENDING_BYTES_MAX: usize = 8 << 20;
-
 /// Estimated memory of an in-flight record, excluding its strings.
 pub const PENDING_RECORD_BYTES: usize = 256;
 

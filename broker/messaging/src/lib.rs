@@ -41,6 +41,7 @@ pub mod topology;
 use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::{Rc, Weak};
 
+use broker_ledger::{Budget, Pool};
 use broker_server::context::Context;
 use broker_server::net::unread::UnreadResponses;
 use reactor::resource::MemoryPool;
@@ -75,11 +76,12 @@ impl Messaging {
     /// the shard runs.
     pub fn start(context: &Rc<Context>) -> Rc<Self> {
         let budgets = budgets::Budgets::scaled(context.config.memory_scale);
+        let ledger = &context.shard.ledger;
         let messaging = Rc::new(Self {
             budgets,
             context: Rc::clone(context),
             stats: stats::Registry::default(),
-            unread: Rc::new(UnreadResponses::new(MemoryPool::new(budgets.unread))),
+            unread: Rc::new(UnreadResponses::new(ledger.pool(Budget::AmqpUnread).clone())),
             passwords: auth::PasswordCache::default(),
             topology: RefCell::default(),
             barrier: changes::Barrier::default(),
@@ -111,11 +113,9 @@ impl Messaging {
         self.is_shutting_down.get()
     }
 
-    /// Returns the memory that messages occupy on this shard. It is 0 without connections and queues.
-    pub fn message_bytes(&self) -> usize {
-        self.publishing.used_bytes()
-            + self.consuming.used_bytes()
-            + self.read_cache.used_bytes()
-            + self.temporary.message_bytes.get()
+    /// Returns this shard's pool for a budget.
+    #[inline]
+    pub fn pool(&self, budget: Budget) -> &Pool {
+        self.context.shard.ledger.pool(budget)
     }
 }

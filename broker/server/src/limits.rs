@@ -8,8 +8,7 @@ pub(crate) use broker_security::limits::SEND_CHUNK_BYTES;
 pub(crate) use broker_shard::limits::{
     BULK_BYTES, BULK_RECEIVES_IN_FLIGHT_MAX, BULK_STARTS_PER_ITERATION, FETCH_PARTS_UNCHARGED,
     FRAME_BUFFER_BYTES, FRAME_LARGE_BYTES, FRAME_RECEIVE_BYTES, FRAME_SMALL_BYTES, PARKED_UNCHARGED_BYTES,
-    PARTITIONS_PER_YIELD, PINNED_RECORDS_BYTES_MAX, RECORD_PIN_TIMEOUT, SEND_CHUNK_BYTES_UNCONTENDED,
-    SEND_PART_BYTES,
+    PARTITIONS_PER_YIELD, RECORD_PIN_TIMEOUT, SEND_CHUNK_BYTES_UNCONTENDED, SEND_PART_BYTES,
 };
 use reactor::Knob;
 
@@ -48,7 +47,7 @@ pub const SUBSCRIPTION_MEMORY_DIVISOR: usize = 8;
 /// How long a response may wait after its socket first fills up before its records are released. They are
 /// then read again chunk by chunk.
 pub const SLOW_READER_TIMEOUT: Duration = Duration::from_millis(200);
-/// A response counts toward [`PINNED_RECORDS_BYTES_MAX`] only if it pins at least 1/N of that limit. Smaller
+/// A response counts toward the `pinned_records` budget only if it pins at least 1/N of that limit. Smaller
 /// ones are sent immediately.
 pub const PINNED_RECORDS_MIN_DIVISOR: u64 = 256;
 /// An eviction of unread responses frees an extra 1/N of their pool, so that not every new response
@@ -218,8 +217,6 @@ pub(crate) const NAMESPACE_TURNS_PER_SECOND: u64 = 4;
 /// The largest batch with a commit, rollback or cancel command that a full namespace accepts.
 pub(crate) const NAMESPACE_COMMAND_BYTES_MAX: usize = 1 << 10;
 
-/// The memory for the objects that one shard is uploading, at the full memory scale.
-pub const UPLOAD_BYTES_MAX: u64 = 32 << 20;
 /// The size of one read of a log that is being uploaded.
 pub const TIERING_READ_BYTES: usize = 512 << 10;
 /// The maximum number of partitions or objects on which one task of tiered storage works at a time.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use broker_config::memory::MemoryScale;
+use broker_ledger::Budget;
 pub(crate) use broker_security::limits::SEND_CHUNK_BYTES;
 use reactor::Knob;
 use reactor::resource::SizeClass;
@@ -16,36 +16,6 @@ pub const REJECTED_BATCHES_MAX: Knob = Knob::new("REFUSED_BATCHES_KEPT", 8_192, 
 /// How long a rejected batch is tracked. The batches that were pipelined behind it have been processed by
 /// then.
 pub const REJECTED_BATCH_TTL: Duration = Duration::from_secs(120);
-/// The limits of the small, medium and large tiers of the `write` pool. The following constants are the
-/// defaults for the other fields of [`Budgets`].
-const WRITE_BYTES_MAX: [Knob; 3] = [
-    Knob::new("WRITE_SMALL_BYTES_MAX", 4 * MIB, 32 * KIB..256 * KIB),
-    Knob::new("WRITE_MEDIUM_BYTES_MAX", 32 * MIB, 64 * KIB..2 * MIB),
-    Knob::new("WRITE_LARGE_BYTES_MAX", 80 * MIB, 0..4 * MIB),
-];
-const READ_BYTES_MAX: [Knob; 3] = [
-    Knob::new("READ_SMALL_BYTES_MAX", 2 * MIB, 32 * KIB..128 * KIB),
-    Knob::new("READ_MEDIUM_BYTES_MAX", 3 * MIB, 64 * KIB..MIB),
-    Knob::new("READ_LARGE_BYTES_MAX", 4 * MIB, 0..4 * MIB),
-];
-const DESCRIBE_BYTES_MAX: [Knob; 3] = [
-    Knob::new("DESCRIBE_SMALL_BYTES_MAX", MIB, 32 * KIB..128 * KIB),
-    Knob::new("DESCRIBE_MEDIUM_BYTES_MAX", 2 * MIB, 64 * KIB..MIB),
-    Knob::new("DESCRIBE_LARGE_BYTES_MAX", 2 * MIB, 0..2 * MIB),
-];
-const CONTROLLER_BYTES_MAX: [Knob; 3] = [
-    Knob::new("CONTROLLER_SMALL_BYTES_MAX", MIB / 2, 32 * KIB..128 * KIB),
-    Knob::new("CONTROLLER_MEDIUM_BYTES_MAX", 3 * MIB / 2, 64 * KIB..MIB),
-    Knob::new("CONTROLLER_LARGE_BYTES_MAX", 2 * MIB, 0..2 * MIB),
-];
-/// The size of the pool for parked requests.
-pub const PARKED_BYTES_MAX: Knob = Knob::new("PARKED_BYTES_MAX", 12 * MIB, KIB..16 * KIB);
-/// The size of the pool for parked produce requests that wait for followers.
-pub const REPLICATING_BYTES_MAX: Knob = Knob::new("REPLICATING_BYTES_MAX", 16 * MIB, KIB..16 * KIB);
-/// The size of the pool for fetch sessions and share sessions.
-pub const SESSION_BYTES_MAX: Knob = Knob::new("SESSION_BYTES_MAX", 8 * MIB, KIB..16 * KIB);
-const RESPONSE_BYTES_MAX: Knob = Knob::new("RESPONSE_BYTES_MAX", 8 * MIB, 0..2 * KIB);
-const UNREAD_BYTES_MAX: Knob = Knob::new("UNREAD_BYTES_MAX", 8 * MIB, 16 * KIB..256 * KIB);
 /// The maximum size of a non-produce frame, regardless of `socket.request.max.bytes`. The strings in such
 /// requests are copied and echoed several times.
 pub const FRAME_WITHOUT_RECORDS_BYTES_MAX: usize = 16 << 20;
@@ -55,102 +25,32 @@ const DATA_WORK_BYTES_MAX: u64 = 32 * MIB;
 /// The bytes that a parked request may retain without a charge. A connection has at most one such request.
 pub const PARKED_UNCHARGED_BYTES: usize = 2 << 10;
 
-/// The sizes of a shard's memory pools, in bytes. They are described in `docs/reference/memory.md`.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Budgets {
-    /// The tiers of the pool for requests that wait for the disk.
-    pub write_bytes: [u64; 3],
-    /// The tiers of the pool for requests that park before they wait.
-    pub read_bytes: [u64; 3],
-    /// The tiers of the pool for requests that describe or list resources.
-    pub describe_bytes: [u64; 3],
-    /// The tiers of the pool for requests that wait for the controller.
-    pub controller_bytes: [u64; 3],
-    /// The pool for parked requests.
-    pub parked_bytes: u64,
-    /// The pool for parked produce requests that wait for followers.
-    pub replicating_bytes: u64,
-    /// The pool for fetch sessions.
-    pub session_bytes: u64,
-    /// The pool for responses that are built but not sent yet, excluding their records.
-    pub response_bytes: u64,
-    /// The limit for responses that their clients are not reading, excluding their records.
-    pub unread_bytes: u64,
-}
-
 /// The limits of one request pool, in bytes.
 #[derive(Debug, Clone, Copy)]
 pub struct RequestPoolLimits {
-    /// The limits of the small, medium and large tiers.
-    pub tier_bytes: [u64; 3],
+    /// The budget that sizes its tiers.
+    pub budget: Budget,
     /// The most that one request is charged.
     pub request_bytes_max: u64,
 }
 
 impl RequestPoolLimits {
-    /// Returns the most that the pool can hold: its tiers, and one overdrawn request in each.
-    pub fn total_bytes(&self) -> u64 {
-        let overdrafts = (FRAME_SMALL_BYTES + FRAME_LARGE_BYTES) as u64 + self.request_bytes_max;
-        self.tier_bytes.iter().sum::<u64>() + overdrafts
+    /// Returns the most by which the pool can exceed its budget: one overdrawn request in each tier.
+    pub fn overdraft_bytes(&self) -> usize {
+        FRAME_SMALL_BYTES + FRAME_LARGE_BYTES + self.request_bytes_max as usize
     }
 }
 
-impl Budgets {
-    /// Returns the budgets at a part of their full size.
-    pub fn scaled(scale: MemoryScale) -> Self {
-        let scaled = |knob: Knob| scale.of(knob.get());
-        let [write_small, write_medium, write_large] = WRITE_BYTES_MAX;
-        Self {
-            // Ordinary batches occupy the medium tier while they arrive. In a smaller one, a few slow producers
-            // would block all others at their address.
-            write_bytes: [scaled(write_small), write_medium.get(), scaled(write_large)],
-            read_bytes: READ_BYTES_MAX.map(scaled),
-            describe_bytes: DESCRIBE_BYTES_MAX.map(scaled),
-            controller_bytes: CONTROLLER_BYTES_MAX.map(scaled),
-            // A single query, and a single response to a share consumer, need several MiB of these two.
-            parked_bytes: PARKED_BYTES_MAX.get(),
-            unread_bytes: UNREAD_BYTES_MAX.get(),
-            replicating_bytes: scaled(REPLICATING_BYTES_MAX),
-            session_bytes: scaled(SESSION_BYTES_MAX),
-            response_bytes: scaled(RESPONSE_BYTES_MAX),
-        }
-    }
-
-    /// Returns the total of all pools without the requests that may exceed their tiers.
-    pub fn bytes_without_overdrafts(&self) -> u64 {
-        let tiers = [self.write_bytes, self.read_bytes, self.describe_bytes, self.controller_bytes];
-        tiers.iter().flatten().sum::<u64>() + self.other_pools_bytes()
-    }
-
-    /// Returns the limits of the request pools, indexed by [`RequestClass`](crate::budgets::requests::RequestClass).
-    /// `frame_bytes_max` is `socket.request.max.bytes`.
-    pub fn request_pools(&self, frame_bytes_max: u64) -> [RequestPoolLimits; 4] {
-        [
-            (self.write_bytes, frame_bytes_max.max(DATA_WORK_BYTES_MAX)),
-            (self.read_bytes, DATA_WORK_BYTES_MAX),
-            (self.describe_bytes, FRAME_WITHOUT_RECORDS_BYTES_MAX as u64),
-            (self.controller_bytes, FRAME_WITHOUT_RECORDS_BYTES_MAX as u64),
-        ]
-        .map(|(tier_bytes, request_bytes_max)| RequestPoolLimits { tier_bytes, request_bytes_max })
-    }
-
-    /// Returns the total of all pools, given `socket.request.max.bytes` as `frame_bytes_max`.
-    pub fn total_bytes(&self, frame_bytes_max: u64) -> u64 {
-        let requests: u64 =
-            self.request_pools(frame_bytes_max).iter().map(RequestPoolLimits::total_bytes).sum();
-        requests + self.other_pools_bytes()
-    }
-
-    fn other_pools_bytes(&self) -> u64 {
-        let responses = self.response_bytes + self.unread_bytes;
-        self.parked_bytes + self.replicating_bytes + self.session_bytes + responses
-    }
-}
-
-impl Default for Budgets {
-    fn default() -> Self {
-        Self::scaled(MemoryScale::STANDARD)
-    }
+/// Returns the limits of the request pools, indexed by [`RequestClass`](crate::budgets::requests::RequestClass).
+/// `frame_bytes_max` is `socket.request.max.bytes`.
+pub fn request_pools(frame_bytes_max: u64) -> [RequestPoolLimits; 4] {
+    [
+        (Budget::Write, frame_bytes_max.max(DATA_WORK_BYTES_MAX)),
+        (Budget::Read, DATA_WORK_BYTES_MAX),
+        (Budget::Describe, FRAME_WITHOUT_RECORDS_BYTES_MAX as u64),
+        (Budget::Controller, FRAME_WITHOUT_RECORDS_BYTES_MAX as u64),
+    ]
+    .map(|(budget, request_bytes_max)| RequestPoolLimits { budget, request_bytes_max })
 }
 
 /// The burst of produce bytes up to which a connection counts as a light producer. Its records then do not
@@ -173,10 +73,6 @@ pub const FRAME_LARGE_BYTES: usize = SizeClass::MEDIUM_BYTES_MAX;
 /// The number of chunks into which a large frame is divided. While others wait for memory, each must arrive
 /// within [`FRAME_STALL_TIMEOUT`].
 pub const LARGE_FRAME_CHUNKS: usize = 32;
-/// The total in-memory record bytes that a shard's responses may pin while they are sent. They occupy buffers
-/// that appends need. Above this limit, responses read their records again chunk by chunk. A single response
-/// may exceed the limit.
-pub const PINNED_RECORDS_BYTES_MAX: Knob = Knob::new("HELD_RECORDS_BYTES_MAX", 32 * MIB, 4 * KIB..64 * KIB);
 /// How long a fetch pins the records that it has read while it waits for a cold read. Reading them again
 /// afterwards has the same timeout, after which the client must fetch them again.
 pub const RECORD_PIN_TIMEOUT: Duration = Duration::from_millis(100);

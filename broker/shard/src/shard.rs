@@ -14,6 +14,7 @@ use broker_config::memory::MemoryScale;
 use broker_config::running::DynamicSettings;
 use broker_config::topic_config::TopicConfig;
 use broker_filter::Filter;
+use broker_ledger::{Budget, Ledger};
 use broker_metadata::acls::AclGeneration;
 use broker_metadata::client_quotas::{EffectiveQuota, Quota};
 use broker_metadata::image::{MetadataImage, Owner};
@@ -38,7 +39,7 @@ use super::budgets::requests::RequestBudget;
 use super::budgets::validation_limiter::ValidationLimiter;
 use super::partition::{Leadership, Partition, Role};
 use super::rejected_batches::RejectedBatches;
-use crate::limits::{self, Budgets};
+use crate::limits;
 use crate::remote::RemoteReader;
 pub use log_sizes::{LogSelection, LogSize, OTHER_LOGS};
 pub use on_demand::{OpenReplica, can_open_on_demand};
@@ -51,9 +52,11 @@ pub struct Shard {
     pub store: Store,
     /// The shard's metrics.
     pub metrics: Metrics,
+    /// The shard's memory budgets, and who holds them.
+    pub ledger: Ledger,
     /// The pools for the frames and working memory of requests.
     pub request_budget: Rc<RequestBudget>,
-    /// The pools for all other memory that is held on behalf of clients.
+    /// The pools for what requests hold while they wait, and for their responses.
     pub memory: ShardMemory,
     /// Pooled receive buffers for large frames.
     frame_buffers: Rc<BufferPool>,
@@ -106,12 +109,12 @@ impl Shard {
         frame_bytes_max: u64,
         scale: MemoryScale,
     ) -> Shard {
-        let budgets = &Budgets::scaled(scale);
+        let ledger = Ledger::new(scale);
         Shard {
             index,
             metrics: Metrics::default(),
-            request_budget: Rc::new(RequestBudget::new(budgets, frame_bytes_max)),
-            memory: ShardMemory::new(budgets),
+            request_budget: Rc::new(RequestBudget::new(&ledger, frame_bytes_max)),
+            memory: ShardMemory::new(&ledger),
             frame_buffers: BufferPool::new(
                 limits::FRAME_BUFFER_BYTES,
                 limits::FRAME_BUFFERS_BYTES_MAX,
@@ -121,10 +124,13 @@ impl Shard {
                 TRICKLE_BYTES_MAX as f64 / TRICKLE_PERIOD.as_secs_f64(),
                 TRICKLE_BYTES_MAX as f64,
             ),
-            validation_limiter: ValidationLimiter::new(store.large_decompression(), budgets.write_bytes),
+            validation_limiter: ValidationLimiter::new(
+                store.large_decompression(),
+                Budget::Write.tiers_at(scale),
+            ),
             large_responses: FairSemaphore::new(1),
             filtered_reads: FairSemaphore::new(limits::FILTERED_READS_MAX.count()),
-            pinned_records: Semaphore::new(scale.of(limits::PINNED_RECORDS_BYTES_MAX.get())),
+            pinned_records: Semaphore::new(ledger.limit(Budget::PinnedRecords) as u64),
             fetch_backoff: FetchBackoff::default(),
             log_limiter: LogRateLimiter::default(),
             rejected_batches: RejectedBatches::default(),
@@ -135,6 +141,7 @@ impl Shard {
             partitions: RefCell::default(),
             on_demand: on_demand::OnDemand::default(),
             remote_reader: OnceCell::new(),
+            ledger,
             store,
         }
     }

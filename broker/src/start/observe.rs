@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use async_channel::Receiver;
+use broker_ledger::{Budget, Report};
 use broker_messaging::Messaging;
 use broker_messaging::stats::metrics as amqp_metrics;
 use broker_metrics::{BudgetSnapshot, ConsumerLags, MemoryUse, Metrics, ShardSnapshot, SnapshotRequest};
@@ -79,7 +80,7 @@ fn snapshot(messaging: &Messaging, lags: Arc<ConsumerLags>) -> ShardSnapshot {
         connections: context.connections.count() as u64,
         mesh_queued: (context.mesh.queued_calls() + context.produce_mesh.queued_calls()) as u64,
         requests: request_budget(context, messaging),
-        memory: memory_usage(context).into_iter().chain(amqp_metrics::memory_usage(messaging)).collect(),
+        memory: memory_usage(messaging),
         partitions: shard.partition_count() as u64,
         groups: context.groups.group_count() as u64,
         lags,
@@ -103,20 +104,21 @@ fn request_budget(context: &Context, messaging: &Messaging) -> BudgetSnapshot {
     }
 }
 
-/// Returns the usage of each kind of memory that clients can make the shard hold. The kinds are described in
-/// docs/reference/memory.md.
-fn memory_usage(context: &Context) -> Vec<MemoryUse> {
-    let mut usage = context.shard.request_budget.usage().to_vec();
-    usage.extend(context.shard.memory.snapshot());
-    let groups = context.groups.memory();
-    let (used_bytes, limit_bytes) = (groups.used() as u64, groups.limit() as u64);
-    usage.push(MemoryUse { kind: "groups", used_bytes, limit_bytes });
-    let (used_bytes, limit_bytes) = (context.queues.used_bytes() as u64, context.config.queue.bytes_max);
-    usage.push(MemoryUse { kind: "queues", used_bytes, limit_bytes });
-    let store = context.shard.store.stats();
-    let (used_bytes, limit_bytes) = (store.producer_bytes, store.producer_bytes_max);
-    usage.push(MemoryUse { kind: "producers", used_bytes, limit_bytes });
-    let (used_bytes, limit_bytes) = (store.index_bytes, store.index_bytes_max);
-    usage.push(MemoryUse { kind: "indexes", used_bytes, limit_bytes });
-    usage
+/// Returns the usage of the shard's budgets, after asking the state that counts itself.
+fn memory_usage(messaging: &Messaging) -> Vec<MemoryUse> {
+    let Context { shard, config, groups, queues, transactions, .. } = &*messaging.context;
+    let store = shard.store.stats();
+    let state = [
+        (Budget::Groups, groups.memory().used(), groups.memory().limit()),
+        (Budget::Queues, queues.used_bytes(), config.queue.bytes_max as usize),
+        (Budget::Transactions, transactions.used_bytes(), transactions.limit_bytes()),
+        (Budget::Producers, store.producer_bytes as usize, store.producer_bytes_max as usize),
+        (Budget::Indexes, store.index_bytes as usize, store.index_bytes_max as usize),
+    ];
+    let mut reports = shard.request_budget.usage().to_vec();
+    reports.extend(state.map(|(budget, used_bytes, limit_bytes)| Report { budget, used_bytes, limit_bytes }));
+    reports.push(broker_messaging::temporary::memory_report(messaging));
+    reports.extend(Mqtt::memory_reports(messaging));
+    shard.memory.reads.apply_releases();
+    shard.ledger.usage(&reports)
 }

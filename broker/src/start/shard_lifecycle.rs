@@ -21,6 +21,7 @@ use broker_coordinator::{GroupPolicy, Record, partition_for};
 use broker_gateway::Gateway;
 use broker_kafka::handlers::KafkaProtocol;
 use broker_kafka::handlers::brokers::Brokers;
+use broker_ledger::Budget;
 use broker_management::Management;
 use broker_messaging::Messaging;
 use broker_metadata::acls::audit;
@@ -305,7 +306,7 @@ async fn recover(setup: &ShardSetup) -> Result<(Rc<Context>, ShardRecovery), Sta
             mesh.shards(),
             Some(Rc::clone(&shard)),
         )),
-        unread: Rc::new(UnreadResponses::new(Rc::clone(&shard.memory.unread))),
+        unread: Rc::new(UnreadResponses::new(shard.ledger.pool(Budget::Unread).clone())),
         shard,
         produce_mesh: Mesh::new(&setup.produce_mesh_end),
         mesh,

@@ -17,12 +17,13 @@ use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use broker_config::memory::MemoryScale;
+use broker_ledger::Budget;
 use broker_shard::budgets::log_rate_limiter::LogRateLimiter;
 use reactor::resource::{ClientKey, ClientUsage};
 use tracing::warn;
 
 use super::write_throttle::WriteThrottle;
-use crate::limits;
 
 /// Estimated memory of a group, excluding its ID, members and offsets.
 pub(super) const GROUP_BYTES: usize = 2_048;
@@ -71,7 +72,8 @@ impl GroupMemory {
         Rc::new(GroupMemory {
             usage: ClientUsage::new(limit),
             peak_by_client: RefCell::default(),
-            pending: ClientUsage::new(limits::PENDING_BYTES_MAX),
+            // This budget has the same size at every scale.
+            pending: ClientUsage::new(Budget::OffsetCommits.bytes_at(MemoryScale::MIN)),
             write_throttle: WriteThrottle::default(),
             txn_reserve: OnceCell::new(),
             has_warned: Cell::new(false),

@@ -82,6 +82,11 @@ impl TransactionRuntimes {
         self.runtimes.borrow().values().cloned().collect()
     }
 
+    /// Returns the limit on [`Self::used_bytes`].
+    pub fn limit_bytes(&self) -> usize {
+        self.shared.memory.limit()
+    }
+
     /// Returns the memory used by all transactional IDs, in bytes.
     pub fn used_bytes(&self) -> usize {
         self.shared.memory.used()

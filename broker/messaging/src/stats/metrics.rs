@@ -5,7 +5,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use broker_config::ids::ShardId;
-use broker_metrics::MemoryUse;
 use broker_metrics::amqp::AmqpSnapshot;
 use broker_metrics::queues::QueueTotals;
 use broker_server::monitor::MONITOR_SHARD;
@@ -80,17 +79,6 @@ pub fn snapshot(messaging: &Messaging) -> AmqpSnapshot {
         stomp_delivered: registry.stomp.delivered.get(),
         queues: registry.queue_series.borrow().clone(),
     }
-}
-
-/// Returns the memory that this shard holds for consumers, temporary queues, and messages in transit.
-pub fn memory_usage(messaging: &Messaging) -> [MemoryUse; 4] {
-    [
-        ("amqp_consumers", messaging.consumer_pool.used(), messaging.consumer_pool.limit()),
-        ("amqp_unread", messaging.unread.pool().used(), messaging.unread.pool().limit()),
-        ("amqp_temporary", messaging.temporary.message_bytes.get(), messaging.budgets.temporary_queues),
-        ("amqp_unconfirmed", messaging.publishing.pending_bytes(), messaging.budgets.pending),
-    ]
-    .map(|(kind, used, limit)| MemoryUse { kind, used_bytes: used as u64, limit_bytes: limit as u64 })
 }
 
 /// Adds up the reports of all shards periodically, but sleeps while there are neither queues nor series.

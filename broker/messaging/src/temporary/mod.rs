@@ -26,6 +26,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use broker_config::ids::ShardId;
+use broker_ledger::{Budget, Report};
 use broker_metadata::messaging::bindings::Binding;
 use broker_metadata::messaging::queue::{QueueDefinition, QueueStorage};
 use reactor::sync::Notify;
@@ -175,6 +176,13 @@ pub async fn disconnected(messaging: &Messaging) {
     while directory.status.get().is_connected_since(disconnections) {
         directory.status_changed.notified().await;
     }
+}
+
+/// Returns the memory of the definitions of temporary queues, which the first shard holds for its node.
+pub fn memory_report(messaging: &Messaging) -> Report {
+    let (budget, registry) = (Budget::AmqpDefinitions, messaging.temporary.registry.get());
+    let used_bytes = registry.map_or(0, |registry| registry.memory_bytes());
+    Report { budget, used_bytes, limit_bytes: messaging.context.shard.ledger.limit(budget) }
 }
 
 pub(crate) async fn serve(messaging: Rc<Messaging>, request: Request) -> Response {

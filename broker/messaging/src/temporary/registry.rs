@@ -146,6 +146,11 @@ impl Registry {
         }
     }
 
+    /// Returns the memory of the definitions in all tables.
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.tables.borrow().usage().bytes
+    }
+
     pub(super) fn serve_fetch(&self, from: Process) -> Response {
         self.tables.borrow().serve_fetch(from).map_or(Response::Unavailable, Response::Table)
     }

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 
 use broker_config::listener::ListenerId;
+use broker_ledger::Owner;
 use broker_security::transport::Transport;
 use reactor::{Shutdown, TcpStream};
 
@@ -29,6 +30,8 @@ pub struct Connection {
     pub activity: Rc<Activity>,
     /// Limits the frames that the client does not read. A protocol that pushes messages replaces it with a larger one.
     pub unread: Rc<UnreadResponses>,
+    /// The party that is charged for those frames. A protocol whose connections have a namespace replaces it.
+    pub owner: Owner,
 }
 
 impl Connection {
@@ -102,6 +105,7 @@ pub(super) async fn serve<P: Protocol>(
         stream,
         activity: registered.activity.clone(),
         unread: context.unread.clone(),
+        owner: Owner::BROKER,
     };
     protocol.serve(&connection).await;
     let _ = connection.stream.socket().shutdown(Shutdown::Both);

@@ -4,11 +4,12 @@
 //! ([`super::bulk`]). In-memory records are sent directly from large shared buffers. If a
 //! client has not read everything within [`limits::SLOW_READER_TIMEOUT`], the rest of its response is sent by
 //! [`slow_reader`], which pins none of those buffers. The same path is used when other responses already pin
-//! [`limits::PINNED_RECORDS_BYTES_MAX`].
+//! [`Budget::PinnedRecords`].
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use broker_ledger::Budget;
 use broker_security::transport::Transport;
 use broker_shard::budgets::permit::RequestPermit;
 use bytes::Bytes;
@@ -108,6 +109,7 @@ pub(super) async fn send_all(
             unsent.unread_guard = Some(unread.track_slow(
                 stream.socket(),
                 connection.peer().address(),
+                &connection.owner,
                 unsent.non_record_bytes(),
             ));
             unsent.permit.release();
@@ -169,7 +171,7 @@ impl Unsent {
     /// Tries to reserve capacity to keep the records pinned until they are sent, and returns whether that
     /// succeeded.
     fn try_pin_records(&mut self, context: &Context) -> bool {
-        let limit = context.config.memory_scale.of(limits::PINNED_RECORDS_BYTES_MAX.get());
+        let limit = context.shard.ledger.limit(Budget::PinnedRecords) as u64;
         self.records.is_empty()
             || try_pin(&context.shard.pinned_records, limit, self.memory_bytes() as u64, &mut self.pin_permit)
     }
@@ -254,7 +256,7 @@ mod tests {
 
     #[test]
     fn pinned_records_are_bounded() {
-        let limit = limits::PINNED_RECORDS_BYTES_MAX.get();
+        let limit = 32 << 20;
         let pinned_records = Semaphore::new(limit);
         let (mut first, mut second, mut third) = (None, None, None);
         assert!(

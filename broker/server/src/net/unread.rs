@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 
+use broker_ledger::{Charge, Owner, Pool};
 use broker_shard::budgets::log_rate_limiter::LogRateLimiter;
 use reactor::metrics::Counter;
-use reactor::resource::{MemoryPool, Reservation};
 use reactor::{Instant, Shutdown, TcpStream};
 use tracing::info;
 
@@ -18,7 +18,7 @@ use crate::limits;
 ///
 /// Record data is not counted, because it is released and read again when the client is ready.
 pub struct UnreadResponses {
-    pool: Rc<MemoryPool>,
+    pool: Pool,
     /// The tracked responses, keyed by an ID that increases with time.
     entries: RefCell<BTreeMap<u64, UnreadEntry>>,
     /// The ID and size of the one response that is exempt from the limit, as chosen by the last eviction
@@ -34,7 +34,7 @@ pub struct UnreadResponses {
 struct UnreadEntry {
     stream: Rc<TcpStream>,
     peer: SocketAddr,
-    charge: Reservation,
+    charge: Charge,
     /// The part of the charge that is for requests queued behind the response.
     queued_bytes: usize,
     /// When the client last read part of the response. `None` if it has read nothing since tracking began.
@@ -67,7 +67,7 @@ impl UnreadGuard {
                 return;
             };
             let increase = bytes - entry.queued_bytes;
-            entry.charge.force_resize(entry.charge.bytes() + increase);
+            entry.charge.add(increase);
             entry.queued_bytes = bytes;
             if entry.closing {
                 self.tracker.closing_bytes.set(self.tracker.closing_bytes.get() + increase as u64);
@@ -98,7 +98,7 @@ impl Drop for UnreadGuard {
 
 impl UnreadResponses {
     /// Creates a tracker that charges the responses to `pool`.
-    pub fn new(pool: Rc<MemoryPool>) -> UnreadResponses {
+    pub fn new(pool: Pool) -> UnreadResponses {
         UnreadResponses {
             pool,
             entries: RefCell::default(),
@@ -116,9 +116,10 @@ impl UnreadResponses {
         self: &Rc<Self>,
         stream: &Rc<TcpStream>,
         peer: SocketAddr,
+        owner: &Owner,
         bytes: usize,
     ) -> UnreadGuard {
-        self.track(stream, peer, bytes, None)
+        self.track(stream, peer, owner, bytes, None)
     }
 
     /// Like [`Self::track_stalled`], for a response whose client has been reading until now.
@@ -126,20 +127,22 @@ impl UnreadResponses {
         self: &Rc<Self>,
         stream: &Rc<TcpStream>,
         peer: SocketAddr,
+        owner: &Owner,
         bytes: usize,
     ) -> UnreadGuard {
-        self.track(stream, peer, bytes, Some(reactor::now()))
+        self.track(stream, peer, owner, bytes, Some(reactor::now()))
     }
 
     fn track(
         self: &Rc<Self>,
         stream: &Rc<TcpStream>,
         peer: SocketAddr,
+        owner: &Owner,
         bytes: usize,
         last_progress: Option<Instant>,
     ) -> UnreadGuard {
         let id = self.next_id.replace(self.next_id.get() + 1);
-        let charge = self.pool.force_reserve(bytes);
+        let charge = self.pool.force_charge(owner, bytes);
         let entry = UnreadEntry {
             stream: stream.clone(),
             peer,
@@ -154,7 +157,7 @@ impl UnreadResponses {
     }
 
     /// Returns the pool to which the responses are charged.
-    pub fn pool(&self) -> &MemoryPool {
+    pub fn pool(&self) -> &Pool {
         &self.pool
     }
 
@@ -237,6 +240,9 @@ fn choose_victims(mut open: Vec<Candidate>, limit_bytes: u64) -> (Option<(u64, u
 
 #[cfg(test)]
 mod tests {
+    use broker_ledger::Budget;
+    use reactor::resource::MemoryPool;
+
     use super::*;
 
     fn candidate(id: u64, bytes: u64, progress_ns: Option<u64>) -> Candidate {
@@ -284,15 +290,16 @@ mod tests {
         let address = listener.local_addr().unwrap();
         let test = move || async move {
             let stream = Rc::new(TcpStream::connect(address).await.unwrap());
-            let tracker = Rc::new(UnreadResponses::new(MemoryPool::new(1_000)));
-            let large = tracker.track_stalled(&stream, address, 5_000);
+            let tracker = Rc::new(UnreadResponses::new(Pool::new(Budget::Unread, MemoryPool::new(1_000))));
+            let large = tracker.track_stalled(&stream, address, &Owner::BROKER, 5_000);
             assert!(!tracker.is_full(), "the oversized response is exempt");
-            let mut small: Vec<_> = (0..10).map(|_| tracker.track_stalled(&stream, address, 100)).collect();
+            let mut small: Vec<_> =
+                (0..10).map(|_| tracker.track_stalled(&stream, address, &Owner::BROKER, 100)).collect();
             assert!(!tracker.is_full() && tracker.evicted_count() == 0);
-            small.push(tracker.track_stalled(&stream, address, 100));
+            small.push(tracker.track_stalled(&stream, address, &Owner::BROKER, 100));
             assert!(tracker.evicted_count() > 0 && !tracker.is_full());
             let closed = tracker.evicted_count();
-            small.push(tracker.track_stalled(&stream, address, 10));
+            small.push(tracker.track_stalled(&stream, address, &Owner::BROKER, 10));
             assert_eq!(tracker.evicted_count(), closed, "the previous eviction must have left some slack");
             drop((large, small));
             assert_eq!((tracker.pool.used(), tracker.closing_bytes.get()), (0, 0));

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use broker_bucket::{Aborted, EpochStart, Manifest, ObjectBuilder, ObjectEntry};
 use broker_controller::commands::tiering::PointerChange;
+use broker_ledger::Budget;
 use broker_metadata::records::remote::RemotePointer;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
@@ -19,7 +20,7 @@ use wire::kafka::record_batch::Batches;
 use super::leader::Leader;
 use super::{Result, TieringError, bucket, claims, may_write};
 use crate::context::Context;
-use crate::limits::{TIERING_READ_BYTES, TIERING_STEPS_MAX, UPLOAD_BYTES_MAX};
+use crate::limits::{TIERING_READ_BYTES, TIERING_STEPS_MAX};
 use crate::record_features::dedup;
 
 /// The memory for the objects that a shard is uploading.
@@ -31,7 +32,7 @@ struct UploadBudget {
 /// Checks the shard's tiered partitions in rounds. Each uploads at most one object per round.
 pub(super) async fn run(context: Rc<Context>) {
     let (settings, metrics) = (&context.config.tiering, &context.shard.metrics);
-    let memory_bytes = context.config.memory_scale.of(UPLOAD_BYTES_MAX);
+    let memory_bytes = context.shard.ledger.limit(Budget::Uploads) as u64;
     let budget = UploadBudget {
         memory: Semaphore::new(memory_bytes),
         object_bytes: settings.object_bytes.min(memory_bytes),

@@ -8,11 +8,10 @@
 
 use std::rc::Rc;
 
-use broker_metrics::MemoryUse;
+use broker_ledger::{Budget, Ledger};
 use reactor::resource::{ClientKey, MemoryPool, Reservation};
 
 use super::part_lists::PartLists;
-use crate::limits::Budgets;
 
 /// The memory pools of a shard, except for the request pools.
 pub struct ShardMemory {
@@ -25,22 +24,18 @@ pub struct ShardMemory {
     responses: Rc<MemoryPool>,
     /// Charges the part lists of reads to the `responses` pool.
     pub reads: PartLists,
-    /// Responses that their clients are not reading. The connection layer enforces this limit by closing
-    /// connections.
-    pub unread: Rc<MemoryPool>,
 }
 
 impl ShardMemory {
-    /// Creates empty pools with the given limits.
-    pub fn new(budgets: &Budgets) -> ShardMemory {
-        let responses = MemoryPool::new(budgets.response_bytes as usize);
+    /// Takes the pools from `ledger`.
+    pub fn new(ledger: &Ledger) -> ShardMemory {
+        let responses = ledger.pool(Budget::Responses).memory();
         ShardMemory {
-            parked: MemoryPool::new(budgets.parked_bytes as usize),
-            replicating: MemoryPool::new(budgets.replicating_bytes as usize),
-            sessions: MemoryPool::new(budgets.session_bytes as usize),
+            parked: ledger.pool(Budget::Parked).memory(),
+            replicating: ledger.pool(Budget::Replicating).memory(),
+            sessions: ledger.pool(Budget::Sessions).memory(),
             reads: PartLists::new(responses.clone()),
             responses,
-            unread: MemoryPool::new(budgets.unread_bytes as usize),
         }
     }
 
@@ -66,20 +61,4 @@ impl ShardMemory {
         }
         (bytes_max, None)
     }
-
-    /// Returns the usage of every pool.
-    pub fn snapshot(&self) -> [MemoryUse; 5] {
-        [
-            usage("parked", &self.parked),
-            usage("replicating", &self.replicating),
-            usage("sessions", &self.sessions),
-            usage("responses", self.responses()),
-            usage("unread", &self.unread),
-        ]
-    }
-}
-
-/// Returns the usage of `pool`, with `kind` as its metric label.
-pub fn usage(kind: &'static str, pool: &MemoryPool) -> MemoryUse {
-    MemoryUse { kind, used_bytes: pool.used() as u64, limit_bytes: pool.limit() as u64 }
 }

@@ -91,7 +91,7 @@ impl PartLists {
     }
 
     /// Releases the reservations of the lists that have been dropped.
-    pub(super) fn apply_releases(&self) {
+    pub fn apply_releases(&self) {
         while let Ok(id) = self.release_rx.try_recv() {
             self.charged.borrow_mut().remove(&id);
         }

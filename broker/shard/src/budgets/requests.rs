@@ -20,7 +20,8 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
-use broker_metrics::{BudgetSnapshot, MemoryUse};
+use broker_ledger::{Ledger, Report};
+use broker_metrics::BudgetSnapshot;
 use reactor::metrics::{Counter, Gauge, GaugeGuard};
 use reactor::resource::{ClientKey, Holding, MemoryPool, Reservation, SizeClass};
 use reactor::{Instant, Priority, SchedulingGroup, Shutdown, TcpStream};
@@ -31,7 +32,7 @@ use super::log_rate_limiter::LogRateLimiter;
 use super::network::network;
 use super::permit::RequestPermit;
 use super::producer_rate::{ProducerRate, ProducerRates};
-use crate::limits::{self, Budgets, RequestPoolLimits};
+use crate::limits::{self, RequestPoolLimits};
 
 /// Classifies a request by what it may wait for while it holds memory. Each class has its own pool, so a
 /// request never waits indirectly for a resource that it does not need.
@@ -50,16 +51,6 @@ pub enum RequestClass {
 impl RequestClass {
     /// All classes, in the order of their discriminants.
     pub const ALL: [RequestClass; 4] = [Self::Write, Self::Read, Self::Describe, Self::Controller];
-
-    /// Returns the name of the class's pool, which is used as a metric label.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Write => "write",
-            Self::Read => "read",
-            Self::Describe => "describe",
-            Self::Controller => "controller",
-        }
-    }
 }
 
 /// The request pools of one shard.
@@ -104,13 +95,11 @@ pub struct ConnectionBudget {
 }
 
 impl RequestBudget {
-    /// Creates empty pools. `frame_bytes_max` is `socket.request.max.bytes`.
-    pub fn new(budgets: &Budgets, frame_bytes_max: u64) -> RequestBudget {
-        let new_pool = |limits: RequestPoolLimits| {
-            (MemoryPool::with_tiers(limits.tier_bytes.map(|bytes| bytes as usize)), limits)
-        };
+    /// Takes the pools from `ledger`. `frame_bytes_max` is `socket.request.max.bytes`.
+    pub fn new(ledger: &Ledger, frame_bytes_max: u64) -> RequestBudget {
+        let with_pool = |limits: RequestPoolLimits| (ledger.pool(limits.budget).memory(), limits);
         RequestBudget {
-            pools: budgets.request_pools(frame_bytes_max).map(new_pool),
+            pools: limits::request_pools(frame_bytes_max).map(with_pool),
             open: Gauge::default(),
             readers: RefCell::default(),
             next_reader: Cell::new(0),
@@ -149,14 +138,11 @@ impl RequestBudget {
     }
 
     /// Returns the usage of each pool. The limits include the overdrafts.
-    pub fn usage(&self) -> [MemoryUse; 4] {
-        RequestClass::ALL.map(|class| {
-            let (pool, limits) = &self.pools[class as usize];
-            MemoryUse {
-                kind: class.name(),
-                used_bytes: pool.used() as u64,
-                limit_bytes: limits.total_bytes(),
-            }
+    pub fn usage(&self) -> [Report; 4] {
+        self.pools.each_ref().map(|(pool, limits)| Report {
+            budget: limits.budget,
+            used_bytes: pool.used(),
+            limit_bytes: pool.limit() + limits.overdraft_bytes(),
         })
     }
 
@@ -164,8 +150,8 @@ impl RequestBudget {
     pub fn snapshot(&self) -> BudgetSnapshot {
         let usage = self.usage();
         BudgetSnapshot {
-            limit_bytes: usage.iter().map(|pool| pool.limit_bytes).sum(),
-            used_bytes: usage.iter().map(|pool| pool.used_bytes).sum(),
+            limit_bytes: usage.iter().map(|pool| pool.limit_bytes as u64).sum(),
+            used_bytes: usage.iter().map(|pool| pool.used_bytes as u64).sum(),
             waiters: self.waiters() as u64,
             evicted: self.evicted.get(),
         }
@@ -341,6 +327,7 @@ impl Drop for ConnectionBudget {
 mod tests {
     use std::net::TcpListener;
 
+    use broker_config::memory::MemoryScale;
     use futures_util::FutureExt as _;
 
     use super::*;
@@ -353,7 +340,8 @@ mod tests {
         let address = listener.local_addr().unwrap();
         let run = move || async move {
             let stream = Rc::new(TcpStream::connect(address).await.unwrap());
-            let budget = Rc::new(RequestBudget::new(&Budgets::default(), FRAME_BYTES_MAX as u64));
+            let budget =
+                Rc::new(RequestBudget::new(&Ledger::new(MemoryScale::STANDARD), FRAME_BYTES_MAX as u64));
             test(&budget, &|| budget.register(stream.clone(), address));
         };
         reactor::Builder::new("test").run(run).unwrap();

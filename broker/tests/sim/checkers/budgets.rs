@@ -2,6 +2,7 @@
 //! client memory is released once the clients have disconnected.
 
 use broker_config::BrokerConfig;
+use broker_ledger::Budget;
 use broker_shard::shard::Shard;
 
 use super::Verdict;
@@ -13,6 +14,10 @@ const RESPONSE_BYTES_MAX: usize = 64 << 10;
 const APPEND_BYTES_MAX: u64 = 1 << 20;
 /// Minimum size of a commit log: four files of 64 KiB.
 const COMMIT_LOG_BYTES_MIN: u64 = 4 * (64 << 10);
+
+/// The pools that Kafka clients use in addition to the request pools.
+const CLIENT_POOLS: [Budget; 5] =
+    [Budget::Parked, Budget::Replicating, Budget::Sessions, Budget::Responses, Budget::Unread];
 
 /// Checks that `shard` is within all of its budgets.
 pub(crate) fn check(config: &BrokerConfig, shard: &Shard) -> Verdict {
@@ -39,12 +44,8 @@ pub(crate) fn check(config: &BrokerConfig, shard: &Shard) -> Verdict {
         return Err(format!("shard {}: {requests:?}", shard.index));
     }
     // Each connection may exceed the limit by one unread response until it is closed.
-    let connections = shard.request_budget.connections() as u64;
-    let slack = connections * RESPONSE_BYTES_MAX as u64;
-    match shard.memory.snapshot().into_iter().find(|usage| usage.used_bytes > usage.limit_bytes + slack) {
-        Some(usage) => Err(format!("shard {}: {usage:?} with {connections} connections", shard.index)),
-        None => Ok(()),
-    }
+    let slack = shard.request_budget.connections() * RESPONSE_BYTES_MAX;
+    check_pools(shard, &CLIENT_POOLS, |limit| limit + slack)
 }
 
 /// Checks that `shard` holds no client connections and no client memory.
@@ -53,8 +54,25 @@ pub(crate) fn check_released(shard: &Shard) -> Verdict {
     if requests.used_bytes > 0 || connections > 0 {
         return Err(format!("shard {} has {connections} connections, {requests:?}", shard.index));
     }
-    match shard.memory.snapshot().into_iter().find(|usage| usage.used_bytes > 0) {
-        Some(usage) => Err(format!("shard {}: {usage:?}", shard.index)),
-        None => Ok(()),
+    check_pools(shard, &CLIENT_POOLS, |_| 0)
+}
+
+/// Checks that `shard` holds no memory for AMQP clients and their messages.
+pub(crate) fn check_messages_released(shard: &Shard) -> Verdict {
+    let budgets: Vec<_> =
+        Budget::ALL.iter().copied().filter(|budget| budget.name().starts_with("amqp_")).collect();
+    check_pools(shard, &budgets, |_| 0)
+}
+
+/// Checks that no pool holds more than `allowed_bytes` returns for its limit.
+fn check_pools(shard: &Shard, budgets: &[Budget], allowed_bytes: impl Fn(usize) -> usize) -> Verdict {
+    shard.memory.reads.apply_releases();
+    for &budget in budgets.iter().filter(|budget| shard.ledger.used(**budget) > 0) {
+        let pool = shard.ledger.pool(budget);
+        let (used, allowed) = (pool.used(), allowed_bytes(pool.limit()));
+        if used > allowed {
+            return Err(format!("shard {}: {budget:?} holds {used} bytes, limit {allowed}", shard.index));
+        }
     }
+    Ok(())
 }

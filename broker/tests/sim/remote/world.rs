@@ -9,7 +9,7 @@ use std::time::Duration;
 use broker::start::simulated::{self, Broker};
 use broker_bucket::SimulatedStore;
 use broker_config::{BrokerConfig, Settings};
-use broker_shard::limits::{PARKED_BYTES_MAX, SESSION_BYTES_MAX};
+use broker_ledger::budgets::{PARKED_BYTES_MAX, SESSION_BYTES_MAX};
 use reactor::sim::{MachineId, Options, Random, Simulation};
 use storage::limits::{SEGMENT_OPEN_MS_MIN, SEGMENT_ROLL_BYTES_MIN};
 use tracing_subscriber::EnvFilter;

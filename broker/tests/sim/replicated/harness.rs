@@ -8,7 +8,7 @@ use std::fmt::Debug;
 use std::rc::Rc;
 use std::time::Duration;
 
-use broker_shard::limits::{PARKED_BYTES_MAX, SESSION_BYTES_MAX};
+use broker_ledger::budgets::{PARKED_BYTES_MAX, SESSION_BYTES_MAX};
 use reactor::injected_bugs::InjectedBug;
 use reactor::sim::Simulation;
 

@@ -2,7 +2,9 @@
 
 use std::fs;
 
-use broker_shard::limits::Budgets;
+use broker_config::memory::MemoryScale;
+use broker_ledger::Budget;
+use broker_shard::limits::request_pools;
 use testkit::Broker;
 
 use super::connections::MAX_IDLE_CONNECTIONS;
@@ -44,7 +46,13 @@ impl MemoryMonitor {
     /// Returns the RSS limit. Each shard is allowed its client memory budgets, its dirty bytes, its tail
     /// cache and its group state.
     fn bound_bytes(&self) -> usize {
-        let clients = Budgets::default().total_bytes(REQUEST_BYTES_MAX as u64) as usize;
+        let size = |budget: Budget| budget.bytes_at(MemoryScale::STANDARD);
+        let requests =
+            request_pools(REQUEST_BYTES_MAX as u64).map(|pool| size(pool.budget) + pool.overdraft_bytes());
+        let others =
+            [Budget::Parked, Budget::Replicating, Budget::Sessions, Budget::Responses, Budget::Unread]
+                .map(size);
+        let clients: usize = requests.iter().chain(&others).sum();
         let shard = clients + DIRTY_BYTES + TAIL_BYTES + GROUPS_BYTES;
         self.start_bytes + SHARDS * shard + MAX_IDLE_CONNECTIONS * CONNECTION_BYTES + SPARE_BYTES
     }
@@ -74,7 +82,7 @@ fn rss_bytes(pid: u32) -> usize {
 }
 
 /// Label values of the memory categories that stay in use after clients disconnect.
-const RETAINED_KINDS: [&str; 3] = ["\"producers\"", "\"groups\"", "\"indexes\""];
+const RETAINED_KINDS: [&str; 4] = ["\"transactions\"", "\"producers\"", "\"groups\"", "\"indexes\""];
 
 /// Returns the sum of a metric's samples, excluding those in `RETAINED_KINDS`.
 pub fn metric(broker: &Broker, name: &str) -> f64 {

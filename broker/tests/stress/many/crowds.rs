@@ -33,7 +33,7 @@ const SMALL: (usize, &[usize]) = (100, &[1 << 10]);
 const BUDGETS_MB: f64 = 50.0;
 /// The kinds of memory that outlive a connection. A generated `ShareGroupHeartbeat` is valid, so it creates a group
 /// and its queues, and writes to their logs.
-const RETAINED_STATE: [&str; 3] = ["\"groups\"", "\"queues\"", "\"indexes\""];
+const RETAINED_STATE: [&str; 4] = ["\"transactions\"", "\"groups\"", "\"queues\"", "\"indexes\""];
 
 /// Returns the longest request smaller than `bytes` in which array number `array` is stretched, or `None` if
 /// there is no such request.

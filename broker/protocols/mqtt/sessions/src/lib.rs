@@ -33,6 +33,7 @@ mod types;
 use std::cell::Cell;
 use std::rc::Rc;
 
+use broker_ledger::{Budget, Report};
 use broker_messaging::Messaging;
 use broker_metadata::topic_name::MQTT_SESSIONS_TOPIC;
 use broker_metrics::mqtt::MqttTraffic;
@@ -111,6 +112,27 @@ impl Mqtt {
             total.bytes += usage.bytes;
         }
         total
+    }
+
+    /// Returns the memory of the replicated state that a shard leads, which is none once MQTT has stopped there.
+    pub fn memory_reports(messaging: &Messaging) -> [Report; 4] {
+        let (mqtt, ledger) = (Self::of(messaging), &messaging.context.shard.ledger);
+        let coordinators = mqtt.as_ref().map(|mqtt| mqtt.coordinators.all()).unwrap_or_default();
+        let [sessions, backlog, relays] = std::array::from_fn(|index| {
+            coordinators.iter().map(|led| led.memory_bytes()[index]).sum::<usize>()
+        });
+        let partitions = coordinators.len().max(1);
+        [
+            (Budget::MqttSessions, sessions, partitions),
+            (Budget::MqttBacklog, backlog, partitions),
+            (Budget::MqttRelays, relays, partitions),
+            (Budget::MqttRetained, mqtt.map_or(0, |mqtt| mqtt.retained.totals().1), 1),
+        ]
+        .map(|(budget, used_bytes, count)| Report {
+            budget,
+            used_bytes,
+            limit_bytes: count * ledger.limit(budget),
+        })
     }
 
     async fn follow_leadership(self: Rc<Self>) {

@@ -25,7 +25,6 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use broker::start::simulated;
-use broker_messaging::Messaging;
 use reactor::injected_bugs::InjectedBug;
 use reactor::sim::Simulation;
 use reactor::sleep;
@@ -161,14 +160,10 @@ impl Workload {
 }
 
 fn check_released() -> Verdict {
-    simulated::contexts().iter().try_for_each(|context| {
-        let messages = context.messaging.get::<Messaging>().map_or(0, |messaging| messaging.message_bytes());
-        match (messages, context.queues.used_bytes()) {
-            (0, 0) => budgets::check_released(&context.shard),
-            (_, queues) => {
-                Err(format!("deleted queues use {queues} bytes, and their messages {messages} bytes"))
-            }
-        }
+    simulated::contexts().iter().try_for_each(|context| match context.queues.used_bytes() {
+        0 => budgets::check_released(&context.shard)
+            .and_then(|()| budgets::check_messages_released(&context.shard)),
+        bytes => Err(format!("deleted queues use {bytes} bytes")),
     })
 }
 

@@ -10,7 +10,6 @@ use broker_coordinator::transaction::limits::{
 use broker_metadata::topic_name::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 use broker_replication::limits::{STREAM_COLD_BYTES, STREAM_FRAME_BYTES, STREAM_WINDOW_BYTES};
 use broker_server::limits::PARK_FAILED_PRODUCE_TIMEOUT;
-use broker_shard::limits::REPLICATING_BYTES_MAX;
 use futures_util::future::join_all;
 use reactor::injected_bugs::InjectedBug;
 use reactor::resource::Reservation;
@@ -138,7 +137,7 @@ async fn count_served(clients: Vec<Client>) -> usize {
 fn exhaust_replicating_budget() -> Vec<Reservation> {
     shards()
         .iter()
-        .map(|shard| shard.memory.replicating.force_reserve(REPLICATING_BYTES_MAX.count()))
+        .map(|shard| shard.memory.replicating.force_reserve(shard.memory.replicating.limit()))
         .collect()
 }
 

@@ -486,8 +486,6 @@ mod tests {
 
     use super::*;
     use crate::handlers::request::heap_bytes_max;
-    use broker_shard::budgets::memory::ShardMemory;
-    use broker_shard::limits::Budgets;
 
     /// Creates up to `max` sessions for a client at an address, and returns how many succeeded.
     fn create_sessions(cache: &mut FetchSessions, client: u64, address: u64, max: usize) -> usize {
@@ -531,7 +529,7 @@ mod tests {
         let spec =
             FetchSpec { fetch_offset: 9, bytes_max: 1, current_leader_epoch: 2, last_fetched_epoch: 1 };
         let cached = CachedPartition { spec, high_watermark: 5, log_start_offset: 0 };
-        let charge = ShardMemory::new(&Budgets::default()).sessions.force_reserve(0);
+        let charge = MemoryPool::new(8 << 20).force_reserve(0);
         let mut session = FetchSession {
             charge,
             partitions: IndexMap::from([(key.clone(), cached)]),
@@ -549,7 +547,7 @@ mod tests {
     #[test]
     fn session_slots_are_shared_fairly() {
         let test = || async {
-            let mut cache = FetchSessions::new(100, ShardMemory::new(&Budgets::default()).sessions);
+            let mut cache = FetchSessions::new(100, MemoryPool::new(8 << 20));
             assert_eq!(create_sessions(&mut cache, 1, 1, 1_000), 100);
             assert_eq!(
                 create_sessions(&mut cache, 2, 2, 1_000),
@@ -570,7 +568,7 @@ mod tests {
     #[test]
     fn forgetting_partitions_releases_capacity() {
         let test = || async {
-            let charge = ShardMemory::new(&Budgets::default()).sessions.force_reserve(0);
+            let charge = MemoryPool::new(8 << 20).force_reserve(0);
             let partitions = IndexMap::with_capacity(60_000);
             let mut session = FetchSession { charge, partitions, first: 0, rotation: Rotation::Unchanged };
             let forgotten = wire::kafka::fetch::ForgottenTopic { partitions: vec![0], ..Default::default() };
@@ -590,7 +588,7 @@ mod tests {
         let first_after = |responses: [(usize, i64); 3]| {
             let partitions = (0..3)
                 .map(|index| (key(index), CachedPartition { spec, high_watermark: 0, log_start_offset: 0 }));
-            let charge = ShardMemory::new(&Budgets::default()).sessions.force_reserve(0);
+            let charge = MemoryPool::new(8 << 20).force_reserve(0);
             let mut session = FetchSession {
                 charge,
                 partitions: partitions.collect(),

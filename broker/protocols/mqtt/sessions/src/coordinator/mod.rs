@@ -59,6 +59,11 @@ impl SessionCoordinator {
         })
     }
 
+    /// See [`State::memory_bytes`].
+    pub(crate) fn memory_bytes(&self) -> [usize; 3] {
+        self.state.borrow().memory_bytes()
+    }
+
     pub(crate) fn usage(&self) -> Usage {
         self.state.borrow().usage()
     }

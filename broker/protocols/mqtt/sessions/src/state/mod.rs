@@ -183,12 +183,17 @@ impl State {
         self.journal.is_urgent || self.gateways.values().any(|gateway| !gateway.stream.is_empty())
     }
 
+    /// Returns the bytes that count against the budgets for sessions, backlogs and relays.
+    pub(crate) fn memory_bytes(&self) -> [usize; 3] {
+        [self.memory.total, self.messages.bytes(), self.relays.bytes]
+    }
+
     pub(crate) fn usage(&self) -> Usage {
         Usage {
             sessions: self.sessions.len(),
             subscriptions: self.subscription_count,
             queued_messages: self.messages.entries,
-            bytes: self.memory.total + self.messages.bytes() + self.relays.bytes,
+            bytes: self.memory_bytes().iter().sum(),
         }
     }
 
