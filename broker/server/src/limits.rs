@@ -146,16 +146,16 @@ pub const CHECKS_PER_BATCH_MAX: Knob = Knob::new("CHECKS_PER_BATCH_MAX", 1_024, 
 pub const CHECK_BATCHES_PER_SHARD_MAX: u64 = 8;
 /// The number of timers that a replica buffers in memory, at 16 bytes each, before it writes them to a file.
 pub const TIMERS_PER_RUN: Knob = Knob::new("TIMERS_PER_RUN", 65_536, 1..16);
-/// The number of buffered timers on a shard above which its replicas write smaller files.
-pub const BUFFERED_TIMERS_PER_SHARD_MAX: usize = 1 << 20;
+/// The memory that a buffered timer takes.
+pub const BUFFERED_TIMER_BYTES: usize = 16;
 /// The size of the log that a replica replays between two snapshots of its timers.
 pub const TIMER_SNAPSHOT_AFTER_BYTES: Knob = Knob::new("TIMER_SNAPSHOT_AFTER_BYTES", 64 << 20, 1..4_096);
 /// The number of words of a record's `x-keys` header that count as keys.
 pub const HEADER_KEYS_PER_RECORD_MAX: usize = 256;
 /// The number of entries that a key index buffers in memory, at 8 bytes each, before it writes them to a file.
 pub const KEYS_PER_RUN: Knob = Knob::new("KEYS_PER_RUN", 32_768, 1..16);
-/// The number of buffered entries on a shard above which its key indexes write smaller files.
-pub const BUFFERED_KEYS_PER_SHARD_MAX: usize = 1 << 20;
+/// The most memory that a buffered entry of a key index takes, with the spare capacity of its buffer.
+pub const BUFFERED_KEY_BYTES: usize = 16;
 /// The maximum number of entries in a file of a key index. It bounds the time and the disk space for one merge.
 pub const KEYS_PER_MERGED_RUN_MAX: u64 = 32 << 20;
 /// The size of the log that a replica indexes between two snapshots of its key index, if it writes no other file.
@@ -167,8 +167,6 @@ pub const KEY_INDEX_READS_MAX: u64 = 4;
 pub const KEY_INDEX_MERGES_MAX: u64 = 3;
 /// The most memory that a message ID takes.
 pub const MESSAGE_ID_BYTES: usize = 57;
-/// The number of message IDs on a shard above which deduplication windows are shortened.
-pub const MESSAGE_IDS_PER_SHARD_MAX: usize = 4 << 20;
 /// About how much of its log a new leader reads at most to load a deduplication window.
 pub const DEDUP_LOAD_BYTES_MAX: u64 = 1 << 30;
 /// The longest that a connection to the inter-node listener waits because of `max.connection.creation.rate`.

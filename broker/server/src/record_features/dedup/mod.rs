@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use broker_ledger::{Budget, Charge, Owner};
 use broker_shard::PartitionId;
 use broker_shard::batch_codec::RECORDS_PER_YIELD;
 use broker_shard::error_codes::AppendError;
@@ -41,8 +42,6 @@ const LOAD_RETRY_DELAY: Duration = Duration::from_millis(10);
 #[derive(Default)]
 pub struct Deduplication {
     windows: RefCell<BTreeMap<PartitionId, Rc<Window>>>,
-    /// The sum of [`Window::counted_ids`].
-    counted_ids: Cell<usize>,
 }
 
 /// The recent message IDs of one partition, for one leadership.
@@ -52,8 +51,8 @@ struct Window {
     /// Whether the topic was a mirror. A link does not record IDs, so they are loaded again after a promotion.
     is_mirror: bool,
     ids: RefCell<MessageIds>,
-    /// The size of `ids` when it was last counted, which is at least once a second.
-    counted_ids: Cell<usize>,
+    /// The memory of `ids`, which is updated at least once a second.
+    memory: RefCell<Charge>,
     /// The offset from which the log may have IDs that are not in `ids`.
     load_from: Cell<Option<i64>>,
     /// Held from the lookup of a batch's IDs until they are in `ids`.
@@ -175,7 +174,7 @@ impl Window {
             leadership: partition.leadership(),
             is_mirror: partition.is_mirror(),
             ids: RefCell::default(),
-            counted_ids: Cell::new(0),
+            memory: RefCell::new(context.shard.ledger.pool(Budget::MessageIds).empty_charge(&Owner::BROKER)),
             load_from: Cell::new(Some(0)),
             lock: Semaphore::new(1),
             changed: Notify::new(),
@@ -205,7 +204,7 @@ impl Window {
             }
         }
         self.ids.take();
-        self.count_ids(&context);
+        self.charge_ids();
         self.load_from.set(Some(0));
         self.changed.notify_all();
         let mut windows = context.deduplication.windows.borrow_mut();
@@ -260,9 +259,8 @@ impl Window {
                 offset = batch.header.next_offset();
                 budget.step().await;
             }
-            if self.count_ids(context)
-                > context.config.memory_scale.of_usize(limits::MESSAGE_IDS_PER_SHARD_MAX)
-            {
+            self.charge_ids();
+            if !context.shard.ledger.pool(Budget::MessageIds).has_room() {
                 self.sweep(context).await;
             }
         }
@@ -299,9 +297,10 @@ impl Window {
     /// Frees the memory of expired IDs. If the shard has too many, the largest windows are shortened.
     async fn sweep(&self, context: &Context) {
         self.expire();
-        let (total, windows) = (self.count_ids(context), context.deduplication.windows.borrow().len());
-        let is_over_limit = total > context.config.memory_scale.of_usize(limits::MESSAGE_IDS_PER_SHARD_MAX)
-            && self.ids.borrow().len() * windows >= total;
+        self.charge_ids();
+        let (pool, windows) =
+            (context.shard.ledger.pool(Budget::MessageIds), context.deduplication.windows.borrow().len());
+        let is_over_limit = !pool.has_room() && self.memory.borrow().bytes() * windows >= pool.used();
         if is_over_limit {
             self.ids.borrow_mut().expire_oldest();
             context.shard.metrics.dedup_windows_shortened.add(1);
@@ -316,13 +315,10 @@ impl Window {
             }
             reactor::yield_if_needed().await;
         }
-        self.count_ids(context);
+        self.charge_ids();
     }
 
-    /// Updates this window's part of the number of IDs on the shard, and returns that number.
-    fn count_ids(&self, context: &Context) -> usize {
-        let (total, len) = (&context.deduplication.counted_ids, self.ids.borrow().len());
-        total.set(total.get() - self.counted_ids.replace(len) + len);
-        total.get()
+    fn charge_ids(&self) {
+        self.memory.borrow_mut().resize(self.ids.borrow().len() * limits::MESSAGE_ID_BYTES);
     }
 }

@@ -6,6 +6,7 @@
 use std::io;
 use std::time::Duration;
 
+use broker_ledger::Budget;
 use broker_shard::batch_codec::RECORDS_PER_YIELD;
 use reactor::YieldBudget;
 use tracing::{debug, warn};
@@ -210,9 +211,10 @@ impl KeyIndex {
 /// equal share of the limit.
 fn buffered_keys_max(context: &Context) -> usize {
     let (shard, run_keys) = (&context.key_indexes, limits::KEYS_PER_RUN.count());
-    if shard.buffered_keys.get() <= limits::BUFFERED_KEYS_PER_SHARD_MAX {
+    let pool = context.shard.ledger.pool(Budget::KeyIndex);
+    if pool.has_room() {
         return run_keys;
     }
-    let share = limits::BUFFERED_KEYS_PER_SHARD_MAX / shard.replicas.borrow().len().max(1);
+    let share = pool.limit() / limits::BUFFERED_KEY_BYTES / shard.replicas.borrow().len().max(1);
     share.max(BUFFERED_KEYS_MIN).min(run_keys)
 }

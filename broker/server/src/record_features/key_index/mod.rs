@@ -25,6 +25,7 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use broker_ledger::{Budget, Charge, Owner};
 use broker_metadata::image::{MetadataImage, Topic};
 use broker_metadata::topic_name::is_internal;
 use broker_shard::PartitionId;
@@ -46,8 +47,6 @@ const FILES: CacheFiles = CacheFiles { name: "keys", format: 1 };
 /// The key indexes of the replicas on one shard.
 pub struct KeyIndexes {
     replicas: RefCell<BTreeMap<PartitionId, Rc<KeyIndex>>>,
-    /// The number of entries that all replicas buffer in memory.
-    buffered_keys: Cell<usize>,
     /// Limits the replicas that hold a part of their log in memory to index it.
     indexing: Semaphore,
     /// Limits the replicas that merge runs or write a snapshot.
@@ -66,6 +65,8 @@ pub struct KeyIndex {
     new_run: Cell<Option<u64>>,
     /// What this replica has added to the totals of the shard.
     usage: Cell<Usage>,
+    /// The memory of the buffered entries.
+    memory: RefCell<Charge>,
     /// Wakes the indexer.
     watch: Watch,
     /// Wakes the maintenance task.
@@ -85,7 +86,6 @@ impl Default for KeyIndexes {
     fn default() -> Self {
         Self {
             replicas: RefCell::default(),
-            buffered_keys: Cell::new(0),
             indexing: Semaphore::new(limits::KEY_INDEX_READS_MAX),
             maintaining: Semaphore::new(limits::KEY_INDEX_MERGES_MAX),
         }
@@ -162,6 +162,7 @@ impl KeyIndex {
             is_running: Cell::new(false),
             new_run: Cell::new(None),
             usage: Cell::default(),
+            memory: RefCell::new(context.shard.ledger.pool(Budget::KeyIndex).empty_charge(&Owner::BROKER)),
             watch: Watch::new(1),
             needs_maintenance: Notify::new(),
             progress: Notify::new(),
@@ -264,7 +265,7 @@ impl KeyIndex {
 
     fn set_usage(&self, context: &Context, new: Usage) {
         let (old, metrics) = (self.usage.replace(new), &context.shard.metrics);
-        context.key_indexes.buffered_keys.update(|total| total - old.buffered_keys + new.buffered_keys);
+        self.memory.borrow_mut().resize(new.buffered_keys * limits::BUFFERED_KEY_BYTES);
         metrics.key_index_bytes.change(old.file_bytes, new.file_bytes);
         metrics.key_index_backlog.change(old.backlog_records, new.backlog_records);
     }

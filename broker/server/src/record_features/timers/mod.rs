@@ -52,8 +52,6 @@ pub use state::{Status, TimerState};
 #[derive(Default)]
 pub struct Timers {
     replicas: RefCell<BTreeMap<PartitionId, Rc<ReplicaTimers>>>,
-    /// The number of timers that all replicas buffer in memory.
-    buffered_timers: Cell<usize>,
     /// The topics for which an ignored delay header has been logged.
     warned_topics: RefCell<BTreeSet<Uuid>>,
     check_permits: checks::CheckPermits,

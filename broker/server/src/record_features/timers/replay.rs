@@ -7,6 +7,7 @@ use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use broker_ledger::{Budget, Charge, Owner};
 use broker_shard::batch_codec::RECORDS_PER_YIELD;
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::{Instant, YieldBudget};
@@ -43,8 +44,8 @@ struct Replay<'a> {
     shard: &'a Timers,
     dir: PathBuf,
     index: TimerIndex,
-    /// The part of [`Timers::buffered_timers`] that is in `index`.
-    counted_timers: usize,
+    /// The memory of the timers that `index` buffers.
+    memory: Charge,
     /// The log start offset that the state has been trimmed to.
     log_start: i64,
     next_spill: Instant,
@@ -81,7 +82,7 @@ impl ReplicaTimers {
             shard: &context.timers,
             dir: self.partition.log.dir(),
             index: TimerIndex::default(),
-            counted_timers: 0,
+            memory: context.shard.ledger.pool(Budget::Timers).empty_charge(&Owner::BROKER),
             log_start: 0,
             next_spill: reactor::now(),
             bytes_since_snapshot: 0,
@@ -294,13 +295,14 @@ impl Replay<'_> {
     /// full disk, and before the log has a directory.
     async fn write_files(&mut self) {
         let ReplicaTimers { state, due, position, .. } = self.timers;
-        let is_shard_full = self.count_buffered() > limits::BUFFERED_TIMERS_PER_SHARD_MAX;
+        self.charge_buffered();
+        let is_shard_full = !self.memory.pool().has_room();
         let run_timers = limits::TIMERS_PER_RUN.count() / if is_shard_full { 32 } else { 1 };
         if self.index.buffered() >= run_timers.max(1) && reactor::now() >= self.next_spill {
             if self.index.spill(&self.dir, |offset| state.borrow().is_pending(offset)).await.is_err() {
                 self.next_spill = reactor::now() + RETRY_DELAY;
             }
-            self.count_buffered();
+            self.charge_buffered();
         }
         let is_stale =
             position.get().offset != self.snapshot_offset && self.snapshot_at.elapsed() >= SNAPSHOT_INTERVAL;
@@ -323,16 +325,7 @@ impl Replay<'_> {
         }
     }
 
-    /// Updates and returns the number of timers that the shard buffers.
-    fn count_buffered(&mut self) -> usize {
-        let counted = std::mem::replace(&mut self.counted_timers, self.index.buffered());
-        self.shard.buffered_timers.update(|total| total - counted + self.counted_timers);
-        self.shard.buffered_timers.get()
-    }
-}
-
-impl Drop for Replay<'_> {
-    fn drop(&mut self) {
-        self.shard.buffered_timers.update(|total| total - self.counted_timers);
+    fn charge_buffered(&mut self) {
+        self.memory.resize(self.index.buffered() * limits::BUFFERED_TIMER_BYTES);
     }
 }
