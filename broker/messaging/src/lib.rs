@@ -44,7 +44,6 @@ use std::rc::{Rc, Weak};
 use broker_ledger::{Budget, Pool};
 use broker_server::context::Context;
 use broker_server::net::unread::UnreadResponses;
-use reactor::resource::MemoryPool;
 
 pub use message::Message;
 pub use topology::Topology;
@@ -63,7 +62,6 @@ pub struct Messaging {
     barrier: changes::Barrier,
     publishing: publish::Publishing,
     consuming: consume::Consuming,
-    consumer_pool: Rc<MemoryPool>,
     hosts: host::Hosts,
     read_cache: Rc<store::ReadCache>,
     temporary: temporary::Directory,
@@ -87,7 +85,6 @@ impl Messaging {
             barrier: changes::Barrier::default(),
             publishing: publish::Publishing::new(budgets.expanded),
             consuming: consume::Consuming::default(),
-            consumer_pool: MemoryPool::new(budgets.consumers),
             hosts: host::Hosts::default(),
             read_cache: Rc::new(store::ReadCache::new(budgets.read_cache)),
             temporary: temporary::Directory::default(),

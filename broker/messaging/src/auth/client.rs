@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use broker_ledger::Owner;
 use broker_metadata::messaging::arguments::Subject;
 use broker_metadata::messaging::queue::{QueueDefinition, QueueStorage};
 use broker_metadata::messaging::vhost::{Permission, Permissions};
@@ -35,6 +36,8 @@ pub struct Client {
     pub user: User,
     /// The name of the virtual host.
     pub vhost: Str,
+    /// The party that is charged for the client's memory.
+    pub owner: Owner,
     /// The ID of the connection on this shard. `None` for a management request, which cannot own an exclusive queue.
     pub connection: Option<u64>,
     /// The client ID of an MQTT connection, which topic permissions can refer to.
@@ -68,6 +71,7 @@ impl Client {
             return Err(ReplyCode::NotAllowed.because(format!("vhost {vhost} not found")));
         }
         let client = Self {
+            owner: messaging.context.shard.ledger.owner(vhost, &user.name, user.key),
             user,
             vhost: vhost.into(),
             connection,

@@ -6,11 +6,11 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use broker_ledger::{Budget, Charge};
 use broker_metadata::messaging::queue::QueueDefinition;
 use futures_util::future::join_all;
 use reactor::Task;
 use reactor::injected_bugs::{InjectedBug, is_injected};
-use reactor::resource::Reservation;
 use wire::kafka::Uuid;
 
 use super::prefetch::Prefetch;
@@ -32,7 +32,7 @@ pub(super) struct Channel {
     pub(super) state: RefCell<State>,
     is_flush_scheduled: Cell<bool>,
     /// The bytes that were delivered since the sink ran out of capacity.
-    overshoot_bytes: Cell<usize>,
+    overshoot: RefCell<Charge>,
 }
 
 #[derive(Default)]
@@ -64,7 +64,7 @@ pub(super) struct Consumer {
     pub(super) positions: BTreeMap<i32, i64>,
     /// For a queue with `x-source`, the task that follows the topic's partitions and ACLs.
     pub(super) source_watcher: Option<Task<()>>,
-    pub(super) _memory: Reservation,
+    pub(super) _memory: Charge,
 }
 
 /// A subscription exists while its consumer uses it, a request is pending, or it has unsettled deliveries.
@@ -116,7 +116,7 @@ impl Channel {
             sink,
             state: RefCell::default(),
             is_flush_scheduled: Cell::new(false),
-            overshoot_bytes: Cell::new(0),
+            overshoot: RefCell::new(messaging.pool(Budget::AmqpOvershoot).empty_charge(&client.owner)),
         }
     }
 
@@ -290,8 +290,7 @@ impl Channel {
     }
 
     pub(super) fn clear_overshoot(&self) {
-        let total = &self.messaging.consuming.overshoot_bytes;
-        total.set(total.get() - self.overshoot_bytes.take());
+        self.overshoot.borrow_mut().resize(0);
     }
 
     /// Returns whether a message may go to the sink. Messages that were on their way when the sink filled up are
@@ -300,12 +299,10 @@ impl Channel {
         if self.sink.has_capacity() {
             return true;
         }
-        let (own, total) = (&self.overshoot_bytes, &self.messaging.consuming.overshoot_bytes);
-        let fits =
-            own.get() + bytes <= CREDIT_BYTES_MAX && total.get() + bytes <= self.messaging.budgets.overshoot;
+        let mut overshoot = self.overshoot.borrow_mut();
+        let fits = overshoot.bytes() + bytes <= CREDIT_BYTES_MAX && bytes <= overshoot.pool().free();
         if fits {
-            own.set(own.get() + bytes);
-            total.set(total.get() + bytes);
+            overshoot.add(bytes);
         }
         fits
     }

@@ -45,17 +45,10 @@ pub(crate) struct Consuming {
     /// The channels that may have settlements or credit to send.
     unflushed: RefCell<VecDeque<Weak<Channel>>>,
     has_unflushed: Notify,
-    /// The bytes that were delivered to sinks that still have no capacity.
-    overshoot_bytes: Cell<usize>,
     last_id: Cell<u64>,
 }
 
 impl Consuming {
-    /// Returns the size of the deliveries that exceed the capacity of their sinks.
-    pub(crate) fn used_bytes(&self) -> usize {
-        self.overshoot_bytes.get()
-    }
-
     fn next_id(&self) -> u64 {
         self.last_id.set(self.last_id.get() + 1);
         self.last_id.get()

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use broker_ledger::{Budget, Charge};
 use broker_metadata::messaging::queue::{QueueDefinition, QueueStorage};
 use broker_metadata::messaging::vhost::Permission;
 use broker_metadata::view::Operation;
 use futures_util::future::join_all;
-use reactor::resource::Reservation;
 use wire::amqp::{Exception, ReplyCode, Value};
 
 use super::channel::{Channel, Consumer, Subscription};
@@ -181,11 +181,11 @@ impl Channel {
     }
 
     /// Reserves the memory that a consumer needs here and at its hosts.
-    fn reserve_consumer(&self, options: &ConsumeOptions, parts: usize) -> Result<Reservation, Exception> {
+    fn reserve_consumer(&self, options: &ConsumeOptions, parts: usize) -> Result<Charge, Exception> {
         // At worst, each encoded byte is a value of its own.
         let encoded_bytes = options.arguments.to_bytes().len();
         let bytes = encoded_bytes * size_of::<Value>() + parts * (SUBSCRIPTION_BYTES + encoded_bytes);
-        self.messaging.consumer_pool.try_reserve(self.client.user.key, bytes).ok_or_else(|| {
+        self.messaging.pool(Budget::AmqpConsumers).try_charge(&self.client.owner, bytes).ok_or_else(|| {
             ReplyCode::PreconditionFailed
                 .because("reached the memory limit for consumers; cancel unused ones")
         })

@@ -173,6 +173,7 @@ impl Output {
     /// # Errors
     /// Fails if the connection does, and then closes the output.
     pub async fn write_to(self: &Rc<Self>, stream: &ByteStream) -> io::Result<()> {
+        let stream = stream.charged_to(&self.client.owner);
         while let Some(encoded) = self.begin_send().await {
             let bytes = encoded.len();
             self.charge_deliveries();

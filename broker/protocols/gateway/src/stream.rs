@@ -3,6 +3,7 @@
 use std::io;
 use std::rc::Rc;
 
+use broker_ledger::Owner;
 use broker_messaging::Messaging;
 use broker_messaging::auth::{self, GUEST, User};
 use broker_metrics::CloseReason;
@@ -30,6 +31,13 @@ impl ByteStream {
             connection.unread = Rc::clone(&messaging.unread);
         }
         Self { connection, websocket: None }
+    }
+
+    /// Returns a handle to the stream that charges `owner` for what the client does not read.
+    pub(crate) fn charged_to(&self, owner: &Owner) -> Self {
+        let mut stream = self.clone();
+        stream.connection.owner = owner.clone();
+        stream
     }
 
     /// Waits for the client's first bytes, and performs the WebSocket handshake if they start an HTTP request.
