@@ -132,6 +132,16 @@ impl Charge {
         self.resize(self.bytes() + bytes);
     }
 
+    /// Releases `bytes`.
+    ///
+    /// # Panics
+    /// Panics if the charge is smaller.
+    #[inline]
+    pub fn subtract(&mut self, bytes: usize) {
+        assert!(bytes <= self.bytes(), "releasing {bytes} bytes from {self:?}");
+        self.resize(self.bytes() - bytes);
+    }
+
     /// Changes the charge to `bytes`, regardless of the limit.
     pub fn resize(&mut self, bytes: usize) {
         let old_bytes = self.bytes();

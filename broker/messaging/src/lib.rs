@@ -83,7 +83,7 @@ impl Messaging {
             passwords: auth::PasswordCache::default(),
             topology: RefCell::default(),
             barrier: changes::Barrier::default(),
-            publishing: publish::Publishing::new(budgets.expanded),
+            publishing: publish::Publishing::default(),
             consuming: consume::Consuming::default(),
             hosts: host::Hosts::default(),
             read_cache: Rc::new(store::ReadCache::new(budgets.read_cache)),

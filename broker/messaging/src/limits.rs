@@ -58,6 +58,10 @@ pub(crate) const UNCONFIRMED_BYTES_MAX: usize = 4 << 20;
 pub(crate) const UNCONFIRMED_MESSAGES_MAX: usize = 64 << 10;
 /// The number of unconfirmed messages for which an idle publisher keeps memory.
 pub(crate) const IDLE_CONFIRM_SLOTS: usize = 1 << 10;
+/// Above 1/N of the `amqp_unconfirmed` budget in one outbox, each of its publishers may add only one message at a time.
+pub(crate) const OUTBOX_CONGESTED_DIVISOR: usize = 16;
+/// Above 1/N of that budget in all outboxes of a shard, this applies to every publisher.
+pub(crate) const SHARD_CONGESTED_DIVISOR: usize = 2;
 /// The size of an outbox above which each of its publishers may add only one message at a time.
 pub(crate) const OUTBOX_CONGESTED_BYTES: usize = 8 << 20;
 /// The size of all outboxes of a shard above which each publisher may add only one message at a time.

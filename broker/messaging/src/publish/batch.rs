@@ -49,7 +49,7 @@ pub(super) struct PendingBatch {
 
 /// The contents of a batch.
 pub(super) struct Records {
-    queue: Arc<QueueDefinition>,
+    pub(super) queue: Arc<QueueDefinition>,
     builder: BatchBuilder,
     /// The messages that follow the records in `builder`.
     shared: Vec<Rc<SharedMessage>>,

@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::rc::Rc;
 
+use broker_ledger::Charge;
 use reactor::sync::Notify;
 
 use crate::limits::{IDLE_CONFIRM_SLOTS, UNCONFIRMED_BYTES_MAX, UNCONFIRMED_MESSAGES_MAX};
@@ -44,6 +45,8 @@ pub(super) struct Confirms {
     origin: Origin,
     sink: Rc<dyn ConfirmSink>,
     state: RefCell<State>,
+    /// The memory of the copies that have no result.
+    memory: RefCell<Charge>,
     /// Notified whenever copies get their results.
     pub(super) progress: Notify,
 }
@@ -54,7 +57,6 @@ struct State {
     reported: u64,
     /// The messages that follow it.
     slots: VecDeque<Slot>,
-    pending_bytes: usize,
     /// The message that must be reported before another is sent.
     awaited: u64,
 }
@@ -67,8 +69,14 @@ struct Slot {
 }
 
 impl Confirms {
-    pub(super) fn new(origin: Origin, sink: Rc<dyn ConfirmSink>) -> Rc<Self> {
-        Rc::new(Self { origin, sink, state: RefCell::default(), progress: Notify::new() })
+    pub(super) fn new(origin: Origin, sink: Rc<dyn ConfirmSink>, memory: Charge) -> Rc<Self> {
+        Rc::new(Self {
+            origin,
+            sink,
+            state: RefCell::default(),
+            memory: RefCell::new(memory),
+            progress: Notify::new(),
+        })
     }
 
     /// Adds a message that needs the results of `copies` copies, and returns its number.
@@ -83,7 +91,7 @@ impl Confirms {
 
     /// Counts the memory of a copy until [`Self::release`].
     pub(super) fn charge(&self, bytes: usize) {
-        self.state.borrow_mut().pending_bytes += bytes;
+        self.memory.borrow_mut().add(bytes);
     }
 
     /// Records the result of one copy of each of these messages.
@@ -103,7 +111,7 @@ impl Confirms {
 
     /// Frees the memory of resolved copies, and reports the messages that are complete.
     pub(super) fn release(&self, bytes: usize) {
-        self.state.borrow_mut().pending_bytes -= bytes;
+        self.memory.borrow_mut().subtract(bytes);
         self.report();
         self.progress.notify_all();
     }
@@ -116,7 +124,7 @@ impl Confirms {
     /// Returns whether the sender may add a message.
     pub(super) fn has_room(&self) -> bool {
         let state = self.state.borrow();
-        state.pending_bytes < UNCONFIRMED_BYTES_MAX
+        self.memory.borrow().bytes() < UNCONFIRMED_BYTES_MAX
             && state.slots.len() < UNCONFIRMED_MESSAGES_MAX
             && state.reported >= state.awaited
     }
@@ -168,12 +176,19 @@ impl Slot {
 
 #[cfg(test)]
 mod tests {
+    use broker_config::memory::MemoryScale;
+    use broker_ledger::{Budget, Ledger, Owner};
+
     use super::*;
 
     impl ConfirmSink for RefCell<Vec<(u64, bool)>> {
         fn confirm(&self, last: u64, is_stored: bool) {
             self.borrow_mut().push((last, is_stored));
         }
+    }
+
+    fn memory() -> Charge {
+        Ledger::new(MemoryScale::STANDARD).pool(Budget::AmqpUnconfirmed).empty_charge(&Owner::BROKER)
     }
 
     fn finish(confirms: &Confirms, numbers: Range<u64>, outcome: Outcome) {
@@ -184,7 +199,7 @@ mod tests {
     #[test]
     fn messages_are_reported_in_order_once_all_copies_have_results() {
         let reports = Rc::new(RefCell::new(Vec::new()));
-        let confirms = Confirms::new(Origin::Client, reports.clone());
+        let confirms = Confirms::new(Origin::Client, reports.clone(), memory());
         assert_eq!([2, 1, 0, 1, 1].map(|copies| confirms.add(copies)), [1, 2, 3, 4, 5]);
         confirms.pause_until_reported(5);
         finish(&confirms, 1..3, Outcome::Stored);
@@ -207,7 +222,7 @@ mod tests {
         ] {
             for (origin, expected) in [(Origin::Broker, is_done), (Origin::Client, false)] {
                 let reports = Rc::new(RefCell::new(Vec::new()));
-                let confirms = Confirms::new(origin, reports.clone());
+                let confirms = Confirms::new(origin, reports.clone(), memory());
                 confirms.add(2);
                 for outcome in outcomes {
                     finish(&confirms, 1..2, outcome);

@@ -6,12 +6,11 @@ use std::rc::Rc;
 use broker_metadata::messaging::queue::{QueueDefinition, QueueStorage};
 use broker_metadata::session::{Principal, Session};
 use broker_metadata::view::Operation;
-use reactor::resource::ClientKey;
 use tracing::warn;
 use wire::amqp::{Exception, ReplyCode};
 use wire::kafka::Str;
 
-use super::confirms::{ConfirmSink, Confirms, Origin};
+use super::confirms::{ConfirmSink, Origin};
 use super::routing::Router;
 use super::sender::{Destinations, Routes, Sender};
 use crate::{Message, Messaging, Topology};
@@ -34,8 +33,8 @@ struct Results(RefCell<Vec<bool>>);
 impl Forwarder {
     pub(crate) fn new(messaging: &Rc<Messaging>, vhost: &Str, exchange: &Str) -> Self {
         let results = Rc::new(Results::default());
-        let sender =
-            Sender::new(messaging, ClientKey::UNKNOWN, Confirms::new(Origin::Broker, results.clone()));
+        let owner = messaging.context.shard.ledger.namespace_owner(vhost);
+        let sender = Sender::new(messaging, &owner, Origin::Broker, results.clone());
         Self { sender, vhost: vhost.clone(), exchange: exchange.clone(), results }
     }
 

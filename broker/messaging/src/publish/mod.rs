@@ -32,11 +32,10 @@ use broker_metadata::messaging::vhost::Permission;
 use broker_metadata::view::Operation;
 use broker_server::throttle;
 use reactor::Instant;
-use reactor::sync::{Notify, Semaphore};
 use wire::amqp::{Exception, ReplyCode};
 
 pub use self::confirms::ConfirmSink;
-use self::confirms::{Confirms, Origin};
+use self::confirms::Origin;
 pub(crate) use self::delayed::forward_delayed;
 use self::namespace_rate::NamespaceRate;
 use self::outbox::Outboxes;
@@ -53,48 +52,11 @@ use crate::limits::QUOTA_STEP_BYTES;
 use crate::{Message, Messaging, Topology};
 
 /// The publishing state of one shard.
+#[derive(Default)]
 pub(crate) struct Publishing {
     outboxes: Outboxes,
-    /// The memory that the batches of all outboxes are charged for.
-    pending_bytes: Cell<usize>,
-    /// Notified when `pending_bytes` falls below its hard limit.
-    drained: Notify,
-    /// Limits the copies of shared messages that exist at a time, in bytes.
-    expansion: Semaphore,
-    /// The size of the batches that this shard is appending as a host.
-    incoming_bytes: Cell<usize>,
     /// The hosts that have rejected a batch because their disk is full, and have not recovered since.
     full_hosts: RefCell<BTreeSet<ShardAddress>>,
-}
-
-impl Publishing {
-    pub(crate) fn new(expanded_bytes_max: usize) -> Self {
-        Self {
-            outboxes: Outboxes::default(),
-            pending_bytes: Cell::new(0),
-            drained: Notify::new(),
-            expansion: Semaphore::new(expanded_bytes_max as u64),
-            incoming_bytes: Cell::new(0),
-            full_hosts: RefCell::default(),
-        }
-    }
-
-    /// Returns the memory of the messages that this shard has accepted and their hosts have not yet stored.
-    pub(crate) fn pending_bytes(&self) -> usize {
-        self.pending_bytes.get()
-    }
-
-    /// Frees the memory of copies that have a result, and wakes the senders that wait at the limit `bytes_max`.
-    fn release(&self, bytes: usize, bytes_max: usize) {
-        if self.pending_bytes.replace(self.pending_bytes.get() - bytes) >= bytes_max {
-            self.drained.notify_all();
-        }
-    }
-
-    /// Returns the size of the batches that this shard is sending or appending.
-    pub(crate) fn used_bytes(&self) -> usize {
-        self.pending_bytes.get() + self.incoming_bytes.get()
-    }
 }
 
 /// Publishes the messages of one channel. Each queue receives them in order. Messages that were sent are still
@@ -125,7 +87,7 @@ impl Publisher {
     /// Creates a publisher.
     pub fn new(messaging: &Rc<Messaging>, client: &Rc<Client>, sink: Rc<dyn ConfirmSink>) -> Self {
         Self {
-            sender: Sender::new(messaging, client.user.key, Confirms::new(Origin::Client, sink)),
+            sender: Sender::new(messaging, &client.owner, Origin::Client, sink),
             client: Rc::clone(client),
             last_route: RefCell::default(),
             has_quota: Cell::new(false),

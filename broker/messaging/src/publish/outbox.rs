@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
 use broker_coordinator::producer_ids;
+use broker_ledger::Budget;
 use broker_metadata::messaging::queue::{Overflow, QueueStorage};
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::resource::ClientKey;
@@ -111,7 +112,6 @@ impl Outbox {
             reactor::spawn(Priority::Latency, "amqp-outbox", Rc::clone(self).run(Rc::clone(messaging)))
                 .detach();
         }
-        messaging.publishing.pending_bytes.update(|bytes| bytes + entry.charged_bytes);
         self.pending_bytes.update(|bytes| bytes + entry.charged_bytes);
         self.pending_bytes.get()
     }
@@ -126,7 +126,6 @@ impl Outbox {
             self.in_flight_bytes.set(0);
 
             let bytes = claims.charged_bytes();
-            messaging.publishing.release(bytes, messaging.budgets.pending);
             self.pending_bytes.update(|pending| pending - bytes);
             match result {
                 Ok(()) => claims.resolve(0, Outcome::Stored),
@@ -150,14 +149,15 @@ impl Outbox {
         mut deadline: Instant,
     ) -> Result<(), Failure> {
         let failed = |outcome| Failure { stored: 0, outcome };
-        let _permit = match records.expansion_bytes().min(messaging.budgets.expanded) {
+        let _memory = match records.expansion_bytes() {
             0 => None,
             bytes => {
                 let started = reactor::now();
-                let permit = messaging.publishing.expansion.acquire(bytes as u64).await;
+                let owner = messaging.context.shard.ledger.namespace_owner(&records.queue.vhost);
+                let memory = Box::pin(messaging.pool(Budget::AmqpCopies).charge(&owner, bytes)).await;
                 deadline = deadline + started.elapsed();
                 reactor::yield_if_needed().await;
-                Some(permit)
+                Some(memory)
             }
         };
         let producer = || self.producer(messaging).ok_or(failed(Outcome::Failed));

@@ -3,31 +3,24 @@
 use std::rc::Rc;
 
 use super::confirms::{Confirms, Outcome};
-use crate::Messaging;
 
 /// The copy of a message for MQTT subscribers. It delays the confirm, and counts against the memory limits of its
 /// publisher and its shard, until it is finished.
 #[must_use = "the message is not confirmed until the copy is finished"]
 pub struct PendingCopy {
-    messaging: Rc<Messaging>,
     confirms: Rc<Confirms>,
     number: u64,
     bytes: usize,
 }
 
 impl PendingCopy {
-    pub(super) fn new(messaging: &Rc<Messaging>, confirms: &Rc<Confirms>, number: u64, bytes: usize) -> Self {
+    pub(super) fn new(confirms: &Rc<Confirms>, number: u64, bytes: usize) -> Self {
         confirms.charge(bytes);
-        messaging.publishing.pending_bytes.update(|pending| pending + bytes);
-        if messaging.publishing.pending_bytes.get() > messaging.budgets.congested {
-            confirms.pause_until_reported(number);
-        }
-        Self { messaging: Rc::clone(messaging), confirms: Rc::clone(confirms), number, bytes }
+        Self { confirms: Rc::clone(confirms), number, bytes }
     }
 
     /// Reports whether the copy is committed for all subscribers.
     pub fn finish(self, is_stored: bool) {
-        self.messaging.publishing.release(self.bytes, self.messaging.budgets.pending);
         let outcome = if is_stored { Outcome::Stored } else { Outcome::Failed };
         self.confirms.resolve(self.number..self.number + 1, outcome);
         self.confirms.release(self.bytes);

@@ -1,9 +1,9 @@
 //! The calls from an outbox to the host of its queue, and the state of the hosts' disks.
 #![allow(missing_docs, reason = "the rkyv derives generate undocumented types")]
 
-use std::cell::Cell;
 use std::rc::Rc;
 
+use broker_ledger::{Budget, Owner};
 use broker_server::namespaces::{self, Subject};
 use bytes::Bytes;
 use reactor::Priority;
@@ -29,12 +29,6 @@ pub(crate) enum Request {
 /// The response to a [`Request`].
 #[derive(Archive, Serialize, Deserialize, Debug)]
 pub(crate) struct Response(Result<(), StoreError>);
-
-/// Counts the bytes of a batch until it is dropped.
-struct Charge<'a> {
-    total: &'a Cell<usize>,
-    bytes: usize,
-}
 
 /// Returns why publishing is blocked on this node, such as a full disk, for `connection.blocked`.
 pub fn blocked_reason(messaging: &Messaging) -> Option<Str> {
@@ -96,12 +90,12 @@ async fn append(
     batch: Bytes,
     client: ClientKey,
 ) -> Result<(), StoreError> {
-    let total = &messaging.publishing.incoming_bytes;
-    if total.get() >= messaging.budgets.incoming {
+    let pool = messaging.pool(Budget::AmqpIncoming);
+    if !pool.has_room() {
         return Err(StoreError::Unavailable);
     }
-    total.update(|bytes| bytes + batch.len());
-    let _charge = Charge { total, bytes: batch.len() };
+    // A batch mixes publishers, whose gateway charges each of them until this call returns.
+    let _memory = pool.force_charge(&Owner::BROKER, batch.len());
     host::append(messaging, part, batch, client).await
 }
 
@@ -127,11 +121,5 @@ fn result_of(response: Option<calls::Response>) -> Result<(), StoreError> {
     match response {
         Some(calls::Response::Publish(Response(result))) => result,
         _ => Err(StoreError::Unavailable),
-    }
-}
-
-impl Drop for Charge<'_> {
-    fn drop(&mut self) {
-        self.total.update(|bytes| bytes - self.bytes);
     }
 }

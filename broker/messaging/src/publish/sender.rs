@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use broker_ledger::{Budget, Owner, Pool};
 use broker_metadata::messaging::queue::{QueueDefinition, QueueStorage};
 use broker_metadata::messaging::vhost::Vhost;
 use broker_metadata::topic_name::MQTT_SESSIONS_TOPIC;
@@ -18,13 +19,13 @@ use smallvec::SmallVec;
 use wire::kafka::{Str, Uuid};
 
 use super::batch::{Entry, SharedMessage};
-use super::confirms::Confirms;
+use super::confirms::{ConfirmSink, Confirms, Origin};
 use super::outbox::{Outbox, Target};
 use super::pending_copy::PendingCopy;
 use super::routing::{BCC, Found};
 use crate::limits::{
     BATCH_BYTES_MAX, COPY_OVERHEAD_BYTES, EAGER_COPIES_BYTES_MAX, MQTT_COPY_OVERHEAD_BYTES,
-    ROUTING_LEASE_POLL_INTERVAL, STICKY_PARTITION_BYTES,
+    OUTBOX_CONGESTED_DIVISOR, ROUTING_LEASE_POLL_INTERVAL, SHARD_CONGESTED_DIVISOR, STICKY_PARTITION_BYTES,
 };
 use crate::stats::ExchangeCounters;
 use crate::temporary::reply;
@@ -63,6 +64,8 @@ pub(super) struct Sender {
     pub(super) messaging: Rc<Messaging>,
     pub(super) confirms: Rc<Confirms>,
     client: ClientKey,
+    /// The shard's memory for unconfirmed messages.
+    pool: Pool,
     /// The bytes sent so far, from a random start. It selects the partition of messages without a group.
     position: Cell<u64>,
 }
@@ -134,8 +137,20 @@ impl Destinations {
 }
 
 impl Sender {
-    pub(super) fn new(messaging: &Rc<Messaging>, client: ClientKey, confirms: Rc<Confirms>) -> Self {
-        Self { messaging: Rc::clone(messaging), confirms, client, position: Cell::new(reactor::random_u64()) }
+    pub(super) fn new(
+        messaging: &Rc<Messaging>,
+        owner: &Owner,
+        origin: Origin,
+        sink: Rc<dyn ConfirmSink>,
+    ) -> Self {
+        let pool = messaging.pool(Budget::AmqpUnconfirmed).clone();
+        Self {
+            messaging: Rc::clone(messaging),
+            confirms: Confirms::new(origin, sink, pool.empty_charge(owner)),
+            client: owner.client(),
+            pool,
+            position: Cell::new(reactor::random_u64()),
+        }
     }
 
     /// Gives a message the next number, and adds it to the outbox of each destination.
@@ -157,7 +172,9 @@ impl Sender {
         let number = self.confirms.add(copies as u32 + u32::from(mqtt.is_some()));
         if let Some((vhost, service)) = mqtt {
             let bytes = MQTT_COPY_OVERHEAD_BYTES + message.bytes();
-            service.publish(vhost, message, PendingCopy::new(&self.messaging, &self.confirms, number, bytes));
+            let copy = PendingCopy::new(&self.confirms, number, bytes);
+            self.pause_if_congested(number, 0);
+            service.publish(vhost, message, copy);
         }
         let (timestamp_ms, shared) = (reactor::wall_clock_ms(), OnceCell::new());
         let is_wide = copies > 1 && copies * message.bytes() > EAGER_COPIES_BYTES_MAX;
@@ -193,7 +210,7 @@ impl Sender {
     }
 
     pub(super) fn shard_has_room(&self) -> bool {
-        self.messaging.publishing.pending_bytes.get() < self.messaging.budgets.pending
+        self.pool.has_room()
     }
 
     /// Waits until [`Self::is_ready`].
@@ -202,7 +219,7 @@ impl Sender {
             if !self.confirms.has_room() {
                 self.confirms.progress.notified().await;
             } else if !self.shard_has_room() {
-                self.messaging.publishing.drained.notified().await;
+                self.pool.wait_for_room().await;
             } else {
                 reactor::sleep(ROUTING_LEASE_POLL_INTERVAL).await;
             }
@@ -219,11 +236,16 @@ impl Sender {
                 outbox.push(&self.messaging, entry, batch_bytes_max)
             }
         };
-        let shard_bytes = self.messaging.publishing.pending_bytes.get();
-        if outbox_bytes > self.messaging.budgets.outbox_congested
-            || shard_bytes > self.messaging.budgets.congested
+        self.pause_if_congested(entry.number, outbox_bytes);
+    }
+
+    /// Makes the sender wait for the result of a message if its shard, or the outbox that it went to, is congested.
+    fn pause_if_congested(&self, number: u64, outbox_bytes: usize) {
+        let limit = self.pool.limit();
+        if outbox_bytes > limit / OUTBOX_CONGESTED_DIVISOR
+            || self.pool.used() > limit / SHARD_CONGESTED_DIVISOR
         {
-            self.confirms.pause_until_reported(entry.number);
+            self.confirms.pause_until_reported(number);
         }
     }
 }
