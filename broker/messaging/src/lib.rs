@@ -86,7 +86,7 @@ impl Messaging {
             publishing: publish::Publishing::default(),
             consuming: consume::Consuming::default(),
             hosts: host::Hosts::default(),
-            read_cache: Rc::new(store::ReadCache::new(budgets.read_cache)),
+            read_cache: Rc::new(store::ReadCache::new(ledger.pool(Budget::AmqpReadCache).clone())),
             temporary: temporary::Directory::default(),
             mqtt: OnceCell::new(),
             is_shutting_down: Cell::new(false),
