@@ -14,7 +14,6 @@ use broker_metadata::messaging::queue::{QueueDefinition, QueueStorage};
 use broker_metadata::messaging::vhost::Vhost;
 use broker_metadata::topic_name::MQTT_SESSIONS_TOPIC;
 use bytes::Bytes;
-use reactor::resource::ClientKey;
 use smallvec::SmallVec;
 use wire::kafka::{Str, Uuid};
 
@@ -63,7 +62,7 @@ pub(super) enum Placement {
 pub(super) struct Sender {
     pub(super) messaging: Rc<Messaging>,
     pub(super) confirms: Rc<Confirms>,
-    client: ClientKey,
+    owner: Owner,
     /// The shard's memory for unconfirmed messages.
     pool: Pool,
     /// The bytes sent so far, from a random start. It selects the partition of messages without a group.
@@ -147,7 +146,7 @@ impl Sender {
         Self {
             messaging: Rc::clone(messaging),
             confirms: Confirms::new(origin, sink, pool.empty_charge(owner)),
-            client: owner.client(),
+            owner: owner.clone(),
             pool,
             position: Cell::new(reactor::random_u64()),
         }
@@ -165,7 +164,7 @@ impl Sender {
             counters.published_out.update(|count| count + copies as u64);
         }
         if let Some(vhost) = &destinations.reply_vhost {
-            reply::send(&self.messaging, vhost, message);
+            reply::send(&self.messaging, &self.owner, vhost, message);
         }
         let mqtt =
             destinations.mqtt_vhost.as_ref().and_then(|vhost| Some((vhost, mqtt::service(&self.messaging)?)));
@@ -189,7 +188,7 @@ impl Sender {
                 shared,
                 queue,
                 timestamp_ms,
-                client: self.client,
+                client: self.owner.client(),
                 confirms: &self.confirms,
                 number,
                 charged_bytes: COPY_OVERHEAD_BYTES + message.bytes() / shared.map_or(1, |_| copies),

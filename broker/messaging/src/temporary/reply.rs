@@ -3,12 +3,13 @@
 //! An address is `amq.rabbitmq.reply-to.<node>.<shard>.<nonce>`. The nonce is random, so only the receivers of a request
 //! can respond to it.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
 use broker_config::ids::NodeId;
+use broker_ledger::{Budget, Charge, Owner};
 use rkyv::{Archive, Deserialize, Serialize};
 use wire::kafka::Str;
 
@@ -33,15 +34,13 @@ pub(super) struct Replies {
     consumers: RefCell<BTreeMap<Recipient, Deliver>>,
     /// An outbox exists while its task runs.
     outboxes: RefCell<BTreeMap<ShardAddress, Outbox>>,
-    /// The size of all outboxes.
-    waiting_bytes: Cell<usize>,
 }
 
 type Deliver = Rc<dyn Fn(Message)>;
 
 #[derive(Default)]
 struct Outbox {
-    replies: VecDeque<Reply>,
+    replies: VecDeque<(Reply, Charge)>,
     bytes: usize,
 }
 
@@ -87,10 +86,11 @@ impl Drop for ReplyAddress {
 
 /// Sends a response to the address in its routing key, in order and without waiting. It is dropped if the address
 /// does not exist in this virtual host, or if too many are waiting.
-pub(crate) fn send(messaging: &Rc<Messaging>, vhost: &Str, message: &Message) {
+pub(crate) fn send(messaging: &Rc<Messaging>, owner: &Owner, vhost: &Str, message: &Message) {
     let Some((target, recipient)) = locate(messaging, vhost, &message.routing_key()) else { return };
     let (replies, bytes) = (&messaging.temporary.replies, retained_bytes(message));
-    if replies.waiting_bytes.get() + bytes > messaging.budgets.reply_outboxes {
+    let pool = messaging.pool(Budget::AmqpReplies);
+    if !pool.has_room() {
         return;
     }
     let mut outboxes = replies.outboxes.borrow_mut();
@@ -98,10 +98,12 @@ pub(crate) fn send(messaging: &Rc<Messaging>, vhost: &Str, message: &Message) {
         registry::spawn("replies", run_outbox(Rc::clone(messaging), target)).detach();
         Outbox::default()
     });
-    if outbox.bytes + bytes <= messaging.budgets.reply_outbox {
-        outbox.replies.push_back(Reply { recipient, message: message.detached() });
+    // An unresponsive shard leaves room for the others.
+    if outbox.bytes < pool.limit() / 2 {
+        outbox
+            .replies
+            .push_back((Reply { recipient, message: message.detached() }, pool.force_charge(owner, bytes)));
         outbox.bytes += bytes;
-        replies.waiting_bytes.set(replies.waiting_bytes.get() + bytes);
     }
 }
 
@@ -143,13 +145,12 @@ impl Replies {
         let Entry::Occupied(mut entry) = outboxes.entry(target) else { return None };
         let (outbox, mut batch, mut bytes) = (entry.get_mut(), Vec::new(), 0);
         while bytes < REPLY_BATCH_BYTES
-            && let Some(reply) = outbox.replies.pop_front()
+            && let Some((reply, memory)) = outbox.replies.pop_front()
         {
-            bytes += retained_bytes(&reply.message);
+            bytes += memory.bytes();
             batch.push(reply);
         }
         outbox.bytes -= bytes;
-        self.waiting_bytes.set(self.waiting_bytes.get() - bytes);
         if batch.is_empty() {
             entry.remove();
             return None;
