@@ -262,6 +262,8 @@ async fn create_queue(
         },
         settings,
     };
+    let _declaring =
+        messaging.temporary.declarers.borrow_mut().insert(&messaging.topology(), id, &client.owner);
     Ok(temporary::create(messaging, queue).await?.id == id)
 }
 

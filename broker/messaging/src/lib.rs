@@ -22,7 +22,6 @@
 
 pub mod admin;
 pub mod auth;
-pub mod budgets;
 pub mod calls;
 mod changes;
 pub mod consume;
@@ -56,7 +55,6 @@ pub struct Messaging {
     pub stats: stats::Registry,
     /// The deliveries that wait for busy clients. Unlike the records of a fetch, they cannot be read again.
     pub unread: Rc<UnreadResponses>,
-    budgets: budgets::Budgets,
     passwords: auth::PasswordCache,
     topology: RefCell<Option<Rc<Topology>>>,
     barrier: changes::Barrier,
@@ -73,10 +71,8 @@ impl Messaging {
     /// Creates the state of a shard and starts its background tasks. The caller must keep the result for as long as
     /// the shard runs.
     pub fn start(context: &Rc<Context>) -> Rc<Self> {
-        let budgets = budgets::Budgets::scaled(context.config.memory_scale);
         let ledger = &context.shard.ledger;
         let messaging = Rc::new(Self {
-            budgets,
             context: Rc::clone(context),
             stats: stats::Registry::default(),
             unread: Rc::new(UnreadResponses::new(ledger.pool(Budget::AmqpUnread).clone())),

@@ -26,6 +26,8 @@ pub(crate) const DECLARE_ATTEMPTS_MAX: usize = 16;
 
 /// The size of the largest message body, as in RabbitMQ 4.
 pub const BODY_BYTES_MAX: usize = 16 << 20;
+/// The memory of the largest message, with its properties and overhead.
+pub const LARGEST_MESSAGE_BYTES: usize = BODY_BYTES_MAX + (1 << 20);
 /// The number of a message's headers that are copied to its record as text.
 pub(crate) const COPIED_HEADERS_MAX: usize = 64;
 /// The total size of the names and values of those copies.
@@ -49,8 +51,6 @@ pub(crate) const COPY_OVERHEAD_BYTES: usize = 128;
 pub(crate) const MQTT_COPY_OVERHEAD_BYTES: usize = 512;
 /// The total size of the copies of one message above which its batches share it until they are sent.
 pub(crate) const EAGER_COPIES_BYTES_MAX: usize = 256 << 10;
-/// The size of the copies of shared messages that one shard has in flight.
-pub(crate) const EXPANDED_BYTES_MAX: usize = 64 << 20;
 /// The size of its unconfirmed messages at which a publisher waits.
 pub(crate) const UNCONFIRMED_BYTES_MAX: usize = 4 << 20;
 /// The number of its unconfirmed messages at which a publisher waits. They include stored messages that follow one
@@ -62,14 +62,6 @@ pub(crate) const IDLE_CONFIRM_SLOTS: usize = 1 << 10;
 pub(crate) const OUTBOX_CONGESTED_DIVISOR: usize = 16;
 /// Above 1/N of that budget in all outboxes of a shard, this applies to every publisher.
 pub(crate) const SHARD_CONGESTED_DIVISOR: usize = 2;
-/// The size of an outbox above which each of its publishers may add only one message at a time.
-pub(crate) const OUTBOX_CONGESTED_BYTES: usize = 8 << 20;
-/// The size of all outboxes of a shard above which each publisher may add only one message at a time.
-pub(crate) const SHARD_CONGESTED_BYTES: usize = 64 << 20;
-/// The size of all outboxes of a shard at which all publishers wait.
-pub(crate) const SHARD_PENDING_BYTES_MAX: usize = 128 << 20;
-/// The size of the batches that one host shard is appending at which further batches must be sent again later.
-pub(crate) const INCOMING_BYTES_MAX: usize = 64 << 20;
 /// How long a batch is retried while its queue is unavailable. Its messages are then nacked.
 pub(crate) const PUBLISH_TIMEOUT: Duration = Duration::from_secs(30);
 /// The delay before the first retry of a batch. It doubles with each further one.
@@ -103,9 +95,6 @@ pub const CHANNEL_UNSETTLED_MAX: u32 = 250_000;
 pub const CREDIT_MESSAGES_MAX: u32 = 2_048;
 /// The bytes that a host may send to one subscription before it needs more credit. One message may exceed it.
 pub const CREDIT_BYTES_MAX: usize = 512 << 10;
-/// The bytes that all channels of a shard may deliver to sinks that have no capacity. One channel may deliver
-/// [`CREDIT_BYTES_MAX`]. Further messages return to their queues.
-pub const SHARD_OVERSHOOT_BYTES_MAX: usize = 16 << 20;
 /// The bytes that a message or a session event counts for, in addition to its content.
 pub const ITEM_OVERHEAD_BYTES: usize = 256;
 /// The bytes that a host takes from its store at a time.
@@ -128,10 +117,6 @@ pub const HOST_WAIT_MAX: std::time::Duration = std::time::Duration::from_secs(30
 pub const CLOSE_WAIT_MAX: std::time::Duration = std::time::Duration::from_secs(10);
 /// The longest pause between two attempts to reach a host.
 pub const HOST_RETRY_PAUSE_MAX: std::time::Duration = std::time::Duration::from_millis(500);
-/// The memory of a shard for deliveries that their clients are not reading. Beyond it, connections are closed.
-pub(crate) const UNREAD_BYTES_MAX: usize = 256 << 20;
-/// The memory for the consumers whose connections are on one shard. One connection gets at most half of it.
-pub(crate) const CONSUMERS_BYTES_MAX: usize = 128 << 20;
 /// The memory that a consumer is charged for each part of its queue, in addition to its arguments.
 pub(crate) const SUBSCRIPTION_BYTES: usize = 1 << 10;
 /// How long an unused queue is kept after a failover, so that its consumers can subscribe again.
@@ -141,8 +126,6 @@ pub const HOSTS_LOADING_MAX: usize = 64;
 
 // Stores.
 
-/// The memory for the records that the stored queues of one shard have read.
-pub(crate) const READ_CACHE_BYTES_MAX: usize = 32 << 20;
 /// The size of the smallest read from a backlog. A consumer with a low prefetch limit uses the rest later.
 pub(crate) const CHUNK_BYTES_MIN: usize = 64 << 10;
 /// The size of the largest read, unless a single batch is larger. A batch of dead letters ends at this size too.
@@ -185,8 +168,6 @@ pub(crate) const TEMPORARY_RETRY_DELAYS: std::ops::RangeInclusive<Duration> =
 pub(crate) const TEMPORARY_ISOLATION_TIMEOUT: Duration = Duration::from_secs(5);
 /// The memory for the messages of one temporary queue. Further publishes are rejected.
 pub(crate) const MEMORY_QUEUE_BYTES_MAX: usize = 64 << 20;
-/// The memory for the messages of all temporary queues of a shard.
-pub(crate) const MEMORY_SHARD_BYTES_MAX: usize = 128 << 20;
 /// The memory that a retained message occupies in addition to its contents.
 pub(crate) const RETAINED_MESSAGE_BYTES: usize = 384;
 /// The number of publishers whose repeated batches a temporary queue recognizes.
@@ -197,10 +178,6 @@ pub(crate) const MEMORY_MESSAGES_PER_STEP: usize = 1_024;
 pub(crate) const MEMORY_DEAD_LETTER_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How long a temporary queue keeps a message for a waiting consumer, despite its time to live or a length limit.
 pub(crate) const IMMEDIATE_DELIVERY_MS: i64 = 1_000;
-/// The size of the direct replies that may wait for one target shard. It admits the largest message.
-pub(crate) const REPLY_OUTBOX_BYTES_MAX: usize = 2 * BODY_BYTES_MAX;
-/// The size of the direct replies that may wait on one shard.
-pub(crate) const REPLY_OUTBOXES_BYTES_MAX: usize = 2 * REPLY_OUTBOX_BYTES_MAX;
 /// The size from which a call takes no further direct reply.
 pub(crate) const REPLY_BATCH_BYTES: usize = 256 << 10;
 

@@ -15,6 +15,7 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 
+use broker_ledger::{Budget, Charge};
 use broker_metadata::messaging::queue::QueueDefinition;
 use bytes::Bytes;
 use futures_util::future::{LocalBoxFuture, ready};
@@ -32,7 +33,9 @@ use super::{
     Depth, HolderId, Settlement, Store, StoreCounters, StoreError, StoreFuture, StoredMessage, TakeLimits,
 };
 use crate::declare::{self, DELETE_WHEN_FULL};
-use crate::limits::{MEMORY_DEAD_LETTER_RETRY_DELAY, MEMORY_MESSAGES_PER_STEP};
+use crate::limits::{
+    LARGEST_MESSAGE_BYTES, MEMORY_DEAD_LETTER_RETRY_DELAY, MEMORY_MESSAGES_PER_STEP, MEMORY_QUEUE_BYTES_MAX,
+};
 use crate::{Message, Messaging, dead_letter};
 
 /// The longest time for which a timer is set. A time to live can exceed the range of the clock.
@@ -43,6 +46,8 @@ struct MemoryStore {
     messaging: Rc<Messaging>,
     queue: RefCell<Arc<QueueDefinition>>,
     list: RefCell<MessageList>,
+    /// The memory of `list`, for which the user who declared the queue is charged.
+    memory: RefCell<Charge>,
     producers: RefCell<Producers>,
     /// The task that trims the head, and the time at which it does.
     timer: Cell<Option<(i64, Task<()>)>>,
@@ -57,11 +62,13 @@ struct MemoryStore {
 pub(super) fn open(messaging: &Rc<Messaging>, queue: Arc<QueueDefinition>) -> Rc<dyn Store> {
     let mut list = MessageList::default();
     list.settings = queue.settings.clone();
+    let owner = messaging.temporary.declarers.borrow().get(&queue.id);
     Rc::<MemoryStore>::new_cyclic(|this| MemoryStore {
         this: Weak::clone(this),
         messaging: Rc::clone(messaging),
         queue: RefCell::new(queue),
         list: RefCell::new(list),
+        memory: RefCell::new(messaging.pool(Budget::AmqpTemporary).empty_charge(&owner)),
         producers: RefCell::default(),
         timer: Cell::new(None),
         is_forwarding: Cell::new(false),
@@ -75,14 +82,13 @@ impl MemoryStore {
     /// Changes the list, and then does everything that can follow from a change.
     fn update<T>(&self, change: impl FnOnce(&mut MessageList) -> T) -> T {
         let mut list = self.list.borrow_mut();
-        let (bytes_before, had_ready) = (list.retained_bytes(), list.has_ready());
+        let had_ready = list.has_ready();
         let result = change(&mut list);
         list.check_invariants();
         if let Some(due_ms) = list.trim(now_ms(), MEMORY_MESSAGES_PER_STEP) {
             self.set_timer(due_ms);
         }
-        let shard_bytes = &self.messaging.temporary.message_bytes;
-        shard_bytes.set(shard_bytes.get() - bytes_before + list.retained_bytes());
+        self.memory.borrow_mut().resize(list.retained_bytes());
         if list.has_dead_letters()
             && let Some(this) = self.this.upgrade()
             && !self.is_forwarding.replace(true)
@@ -148,22 +154,22 @@ impl MemoryStore {
         Some((batch.header, entries))
     }
 
+    /// Returns the memory for further messages. A queue leaves half of the budget to others, but an empty one has room
+    /// for the largest message.
     fn free_bytes(&self) -> usize {
-        let in_queue =
-            self.messaging.budgets.temporary_queue.saturating_sub(self.list.borrow().retained_bytes());
-        in_queue.min(
-            self.messaging
-                .budgets
-                .temporary_queues
-                .saturating_sub(self.messaging.temporary.message_bytes.get()),
-        )
+        let memory = self.memory.borrow();
+        let queue_bytes_max = MEMORY_QUEUE_BYTES_MAX.min(memory.pool().limit() / 2);
+        let in_queue = match memory.bytes() {
+            0 => queue_bytes_max.max(LARGEST_MESSAGE_BYTES),
+            used => queue_bytes_max.saturating_sub(used),
+        };
+        in_queue.min(memory.pool().free())
     }
 
     /// Applies [`DELETE_WHEN_FULL`]. A backlog may be at most half of the shard's free memory, so that the largest
     /// backlogs go first, while there is still space for the queues whose consumers keep up.
     fn must_evict(&self, entries: &[Entry]) -> bool {
-        let (list, Messaging { budgets, temporary, .. }) = (self.list.borrow(), &*self.messaging);
-        let shard_free_bytes = budgets.temporary_queues.saturating_sub(temporary.message_bytes.get());
+        let (list, shard_free_bytes) = (self.list.borrow(), self.memory.borrow().pool().free());
         self.queue.borrow().arguments.get(DELETE_WHEN_FULL) == Some(&Value::Boolean(true))
             && (list.retained_bytes() > shard_free_bytes / 2
                 || list.admits(entries, self.free_bytes()) < list.admits(entries, usize::MAX))
@@ -273,13 +279,6 @@ impl Store for MemoryStore {
             task.cancel();
         }
         self.signal.raise();
-    }
-}
-
-impl Drop for MemoryStore {
-    fn drop(&mut self) {
-        let shard_bytes = &self.messaging.temporary.message_bytes;
-        shard_bytes.set(shard_bytes.get() - self.list.get_mut().retained_bytes());
     }
 }
 

@@ -10,8 +10,10 @@
 //! | `table` | replicates the tables, without I/O |
 //! | `merge` | merges them into one snapshot, and decides between claims to the same name |
 //! | `registry` | runs both on the first shard of each node, and follows the metadata |
+//! | `declarers` | the users that are charged for the messages of queues |
 //! | [`reply`] | direct reply-to, which needs no table |
 
+mod declarers;
 mod item;
 mod merge;
 mod registry;
@@ -49,8 +51,7 @@ pub(crate) struct Directory {
     pub(crate) queues: RefCell<Arc<TemporaryQueues>>,
     /// Notified whenever `queues` is replaced.
     pub(crate) changed: Notify,
-    /// The memory that the messages in this shard's temporary queues occupy.
-    pub(crate) message_bytes: Cell<usize>,
+    pub(crate) declarers: RefCell<declarers::Declarers>,
     status: Cell<Status>,
     status_changed: Notify,
     /// The open connections of this shard that have declared an exclusive queue.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use broker_config::memory::MemoryScale;
-use broker_messaging::budgets::LARGEST_MESSAGE_BYTES;
+use broker_messaging::limits::LARGEST_MESSAGE_BYTES;
 
 /// The size of the largest WebSocket upgrade request. Browsers include their cookies.
 pub(crate) const UPGRADE_BYTES_MAX: usize = 32 << 10;

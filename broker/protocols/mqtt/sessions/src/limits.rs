@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use broker_config::memory::MemoryScale;
-use broker_messaging::budgets::LARGEST_MESSAGE_BYTES;
+use broker_messaging::limits::LARGEST_MESSAGE_BYTES;
 use broker_metadata::internal_topic::MQTT_SESSION_PARTITIONS;
 
 // Memory estimates.
