@@ -41,7 +41,7 @@ impl Protocol for AmqpProtocol {
             return connection.close(false).await;
         };
         connection.mark_authenticated();
-        let session = Rc::new(Session::new(Rc::clone(messaging), client, info, Rc::clone(content_pool)));
+        let session = Rc::new(Session::new(Rc::clone(messaging), client, info, content_pool.clone()));
         let id = connection.peer().connection;
         self.gateway.register(id, Rc::<Session>::downgrade(&session));
         connection::serve(&session, connection, reader, run).await;

@@ -4,12 +4,12 @@ use std::cell::{Cell, OnceCell};
 use std::rc::Rc;
 
 use broker_gateway::{ForcedClose, OpenConnection, Output};
+use broker_ledger::Pool;
 use broker_messaging::Messaging;
 use broker_messaging::auth::Client;
 use broker_messaging::stats::ConnectionInfo;
 use broker_messaging::temporary;
 use futures_util::FutureExt;
-use reactor::resource::{MemoryPool, Reservation};
 use wire::amqp::{Exception, ReplyCode, Table, Value};
 
 use crate::failure::Failure;
@@ -34,7 +34,8 @@ pub(crate) struct Session {
     pub(crate) backlog_bytes: Cell<usize>,
     /// Whether the broker is not reading, so that it cannot expect heartbeats.
     pub(crate) is_reading_paused: Cell<bool>,
-    content_pool: Rc<MemoryPool>,
+    /// The memory for messages that are incomplete or part of a transaction.
+    pub(crate) content_pool: Pool,
     ending: OnceCell<Ending>,
 }
 
@@ -43,7 +44,7 @@ impl Session {
         messaging: Rc<Messaging>,
         client: Rc<Client>,
         info: ConnectionInfo,
-        content_pool: Rc<MemoryPool>,
+        content_pool: Pool,
     ) -> Self {
         let info = Rc::new(info);
         Self {
@@ -105,11 +106,6 @@ impl Session {
             }
             self.info.close_requested.notified().await;
         }
-    }
-
-    /// Reserves memory for a message that is incomplete or part of a transaction.
-    pub(crate) fn try_reserve_content(&self, bytes: usize) -> Option<Reservation> {
-        self.content_pool.try_reserve(self.client.user.key, bytes)
     }
 }
 

@@ -6,13 +6,13 @@ use std::rc::{Rc, Weak};
 
 use broker_config::ids::ShardId;
 use broker_config::listener::ListenerId;
+use broker_ledger::{Budget, Pool};
 use broker_messaging::auth::Client;
 use broker_messaging::{Messaging, temporary};
 use broker_server::context::Context;
 use broker_server::net::admission::AcceptRateLimiter;
 use broker_server::net::listener;
 use broker_server::net::protocol::Protocol;
-use reactor::resource::MemoryPool;
 use reactor::{Priority, TcpListener, YieldBudget};
 use wire::amqp::{Exception, ReplyCode};
 
@@ -54,7 +54,7 @@ pub struct Gateway {
     /// The exchanges and queues, as this shard sees them.
     pub messaging: Rc<Messaging>,
     /// The memory for messages that are incomplete or part of an open transaction.
-    pub content_pool: Rc<MemoryPool>,
+    pub content_pool: Pool,
     /// The open connections, by their ID on this shard.
     connections: RefCell<BTreeMap<u64, Weak<dyn OpenConnection>>>,
     listeners: RefCell<Vec<Rc<TcpListener>>>,
@@ -65,7 +65,7 @@ impl Gateway {
     pub fn start(messaging: &Rc<Messaging>) -> Rc<Self> {
         let gateway = Rc::new(Self {
             messaging: Rc::clone(messaging),
-            content_pool: MemoryPool::new(limits::content_pool_bytes(messaging.context.config.memory_scale)),
+            content_pool: messaging.pool(Budget::AmqpContent).clone(),
             connections: RefCell::default(),
             listeners: RefCell::default(),
         });

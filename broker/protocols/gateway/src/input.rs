@@ -1,10 +1,8 @@
 //! Buffers received bytes until they form a frame, and charges large frames to the shard's content pool.
 
-use std::rc::Rc;
-
+use broker_ledger::{Charge, Owner, Pool};
 use bytes::BytesMut;
 use reactor::limits::RECV_BUFFER_BYTES;
-use reactor::resource::{ClientKey, MemoryPool, Reservation};
 
 use crate::{ByteStream, Gateway, limits};
 
@@ -28,8 +26,8 @@ pub struct Input {
     pub buffer: BytesMut,
     stream: ByteStream,
     /// The pool and the client that large frames are charged to, once the client has authenticated.
-    account: Option<(Rc<MemoryPool>, ClientKey)>,
-    memory: Option<Reservation>,
+    account: Option<(Pool, Owner)>,
+    memory: Option<Charge>,
 }
 
 impl Input {
@@ -41,8 +39,8 @@ impl Input {
     ///
     /// The connection counts as one request in progress until the input is dropped, because a subscriber may be
     /// silent for any length of time and must not be closed as idle.
-    pub fn authenticated(&mut self, gateway: &Gateway, client: ClientKey) {
-        let previous = self.account.replace((Rc::clone(&gateway.content_pool), client));
+    pub fn authenticated(&mut self, gateway: &Gateway, owner: &Owner) {
+        let previous = self.account.replace((gateway.content_pool.clone(), owner.clone()));
         assert!(previous.is_none(), "a connection authenticates once");
         self.stream.connection().mark_authenticated();
         self.stream.connection().activity.frame_read(false);
@@ -85,7 +83,7 @@ impl Input {
     }
 
     async fn reserve(&mut self, needed_bytes: usize) -> Result<(), InputError> {
-        let Some((pool, client)) = self.account.clone() else {
+        let Some((pool, owner)) = self.account.clone() else {
             return (needed_bytes <= limits::UNAUTHENTICATED_BYTES_MAX)
                 .then_some(())
                 .ok_or(InputError::TooLarge);
@@ -96,11 +94,12 @@ impl Input {
             self.release_previous_frames();
         }
         loop {
-            if self.memory.is_none() {
-                self.memory = pool.try_reserve(client, bytes);
-            }
-            if self.memory.as_mut().is_some_and(|memory| memory.bytes() == bytes || memory.try_resize(bytes))
+            if !self.memory.as_mut().is_some_and(|memory| memory.try_grow_to(bytes))
+                && let Some(memory) = pool.try_charge_message(&owner, bytes)
             {
+                self.memory = Some(memory);
+            }
+            if self.memory.as_ref().is_some_and(|memory| memory.bytes() == bytes) {
                 // The last receive may include the start of the next frame.
                 self.buffer.reserve(bytes + RECV_BUFFER_BYTES - self.buffer.len());
                 return Ok(());

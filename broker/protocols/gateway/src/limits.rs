@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use broker_config::memory::MemoryScale;
+use broker_ledger::Pool;
 use broker_messaging::limits::LARGEST_MESSAGE_BYTES;
 
 /// The size of the largest WebSocket upgrade request. Browsers include their cookies.
@@ -25,25 +25,15 @@ pub(crate) const UNSENT_RESPONSE_BYTES_MAX: usize = 4 << 20;
 /// The largest capacity with which an output buffer starts.
 pub(crate) const OUTPUT_CAPACITY_BYTES_MAX: usize = 256 << 10;
 
-/// The memory of a shard for messages that are incomplete or part of an open transaction. One connection gets at
-/// most half of it.
-const CONTENT_POOL_BYTES: usize = 256 << 20;
 /// The memory that a message needs in addition to its properties and body.
 pub const CONTENT_OVERHEAD_BYTES: usize = 768;
 /// How long a message waits for memory before its connection is closed.
 pub const CONTENT_MEMORY_TIMEOUT: Duration = Duration::from_secs(30);
-/// The memory that the messages of one transaction may use.
-const TRANSACTION_BYTES_MAX: usize = 96 << 20;
 
-/// Returns the size of a shard's content pool, which covers incomplete messages and open transactions. The largest
-/// transaction fits in half of the pool, which is the most that one connection can reserve.
-pub fn content_pool_bytes(scale: MemoryScale) -> usize {
-    scale.of_usize(CONTENT_POOL_BYTES).max(3 * LARGEST_MESSAGE_BYTES)
-}
-
-/// Returns the size of the largest transaction.
-pub fn transaction_bytes_max(scale: MemoryScale) -> usize {
-    scale.of_usize(TRANSACTION_BYTES_MAX).max(LARGEST_MESSAGE_BYTES)
+/// Returns the size of the largest transaction. It fits in half of the content pool, which is the most that one
+/// connection can hold.
+pub fn transaction_bytes_max(content_pool: &Pool) -> usize {
+    (content_pool.limit() / 8 * 3).max(LARGEST_MESSAGE_BYTES).min(content_pool.limit() / 2)
 }
 
 /// The number of frames, or other small steps, between two checks of whether a task must yield.

@@ -90,7 +90,7 @@ impl Handshake<'_> {
         self.encoder.packet_bytes_max = connect.packet_bytes_max;
         let client_id = self.client_id(&connect)?;
         let (client, mechanism) = before_deadline(connection, self.authenticate(&connect)).await??;
-        self.input.authenticated(&self.protocol.gateway, client.user.key);
+        self.input.authenticated(&self.protocol.gateway, &client.owner);
         client.mqtt_client_id.get_or_init(|| client_id.clone());
 
         let mqtt = &self.protocol.mqtt;

@@ -57,7 +57,7 @@ impl Protocol for StompProtocol {
 
 async fn serve(gateway: &Rc<Gateway>, stream: &ByteStream, mut input: Input, negotiated: Negotiated) {
     let (id, heartbeats) = (stream.connection().peer().connection, negotiated.heartbeats);
-    input.authenticated(gateway, negotiated.client.user.key);
+    input.authenticated(gateway, &negotiated.client.owner);
     let outlet = Outlet::open(&gateway.messaging, stream, negotiated);
     let mut session = Session::open(gateway, &outlet);
     gateway.register(id, Rc::<Outlet>::downgrade(&outlet));

@@ -1,9 +1,9 @@
 //! Assembles a published message from its method frame, content header frame and body frames.
 
+use broker_ledger::Charge;
 use broker_messaging::Message;
 use broker_messaging::limits::BODY_BYTES_MAX;
 use bytes::Bytes;
-use reactor::resource::Reservation;
 use wire::amqp::ReplyCode;
 use wire::amqp::frame::{ContentHeader, FrameKind};
 use wire::amqp::method::{BASIC_CLASS, BasicPublish};
@@ -17,7 +17,7 @@ pub(super) struct Content {
     pub(super) message: Message,
     pub(super) is_mandatory: bool,
     /// The memory for the whole message, if it is charged.
-    pub(super) memory: Option<Reservation>,
+    pub(super) memory: Option<Charge>,
     /// The size of the body, once the header has arrived.
     body_bytes: Option<usize>,
     /// The start of a body that has several frames.

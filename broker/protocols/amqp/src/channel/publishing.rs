@@ -151,7 +151,8 @@ impl OpenChannel {
     /// Reserves the memory for a whole message, and returns whether that was possible.
     fn try_reserve(&self, content: &mut Content) -> Result<bool, Exception> {
         let bytes = content.memory_bytes();
-        let bytes_max = limits::transaction_bytes_max(self.session.messaging.context.config.memory_scale);
+        let pool = &self.session.content_pool;
+        let bytes_max = limits::transaction_bytes_max(pool);
         match &*self.transaction.borrow() {
             None if bytes <= limits::UNCHARGED_CONTENT_BYTES_MAX => return Ok(true),
             Some(transaction) if transaction.bytes + bytes > bytes_max => {
@@ -160,7 +161,7 @@ impl OpenChannel {
             }
             _ => {}
         }
-        content.memory = self.session.try_reserve_content(bytes);
+        content.memory = pool.try_charge_message(&self.session.client.owner, bytes);
         Ok(content.memory.is_some())
     }
 

@@ -8,12 +8,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use broker_gateway::Gateway;
+use broker_ledger::Pool;
 use broker_messaging::consume::{Inbox, Settlement};
 use broker_messaging::publish::Publisher;
 use broker_messaging::stats::Event;
 use broker_messaging::temporary;
 use reactor::YieldBudget;
-use reactor::resource::MemoryPool;
 use wire::amqp::ReplyCode;
 use wire::kafka::Str;
 
@@ -30,7 +30,7 @@ const CHANNEL: u16 = 1;
 /// The state of a connection that only its reader uses.
 pub(crate) struct Session {
     outlet: Rc<Outlet>,
-    content_pool: Rc<MemoryPool>,
+    content_pool: Pool,
     publisher: Publisher,
     inbox: Rc<Inbox>,
     /// The subscriptions by ID, including those of temporary queues. The shard's memory for consumers limits them.
@@ -53,7 +53,7 @@ impl Session {
         messaging.stats.add_connection(Rc::clone(info));
         Self {
             outlet: Rc::clone(outlet),
-            content_pool: Rc::clone(&gateway.content_pool),
+            content_pool: gateway.content_pool.clone(),
             publisher: Publisher::new(messaging, client, outlet.clone()),
             inbox,
             subscriptions: BTreeMap::new(),

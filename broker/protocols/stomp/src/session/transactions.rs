@@ -3,9 +3,9 @@
 //! A transaction buffers messages and acknowledgements until it is committed. As with AMQP, a commit is not atomic: if
 //! it fails, some messages may have been stored. Acknowledgements are applied only after all messages.
 
+use broker_ledger::Charge;
 use broker_messaging::Message;
 use broker_messaging::consume::Settlement;
-use reactor::resource::Reservation;
 use wire::amqp::ReplyCode;
 use wire::kafka::Str;
 
@@ -23,7 +23,7 @@ pub(super) struct Transaction {
     /// The messages with their receipts, which are sent only once the messages are stored.
     pub(super) messages: Vec<(Message, Option<Str>)>,
     pub(super) settlements: Vec<(DeliveryId, Settlement)>,
-    memory: Option<Reservation>,
+    memory: Option<Charge>,
 }
 
 impl Session {
@@ -74,11 +74,11 @@ impl Session {
         let Some(id) = frame.header(HEADER) else { return Ok(None) };
         let transaction = self.transactions.get_mut(id).ok_or_else(|| bad_transaction(id, "is not open"))?;
         let total = bytes + transaction.memory.take().map_or(0, |memory| memory.bytes());
-        let bytes_max = limits::transaction_bytes_max(self.outlet.messaging.context.config.memory_scale);
+        let bytes_max = limits::transaction_bytes_max(&self.content_pool);
         if total > bytes_max {
             return Err(bad_transaction(id, &format!("is larger than the maximum of {bytes_max} bytes")));
         }
-        transaction.memory = self.content_pool.try_reserve(self.outlet.client.user.key, total);
+        transaction.memory = self.content_pool.try_charge(&self.outlet.client.owner, total);
         if transaction.memory.is_none() {
             let reason = "too much memory is held by incomplete messages and open transactions";
             return Err(ReplyCode::ResourceError.because(reason).into());
