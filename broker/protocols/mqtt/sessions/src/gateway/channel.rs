@@ -207,7 +207,7 @@ impl Channel {
     async fn dispatch(&self, mqtt: &Mqtt, notice: Notice, budget: &mut YieldBudget) {
         match notice {
             Notice::Deliver(publication, recipients) => {
-                let publication = SharedPublication::new(publication, &mqtt.gateway.inbox_bytes);
+                let publication = SharedPublication::new(publication, &mqtt.messaging.context.shard.ledger);
                 for recipient in recipients {
                     self.with_connection(recipient.connection, |connection| {
                         connection.receive(|inbox| inbox.deliver(&publication, recipient));

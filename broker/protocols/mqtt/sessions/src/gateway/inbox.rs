@@ -3,10 +3,11 @@
 //! A coordinator resends unacknowledged deliveries whenever its stream of notices restarts. MQTT 5 forbids redelivery
 //! within a connection (MQTT-4.4.0-1), so the inbox deduplicates deliveries by sequence number.
 
-use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
+
+use broker_ledger::{Budget, Charge, Ledger};
 
 use crate::limits::{
     IDLE_SLOTS, IN_FLIGHT_MESSAGES_MAX, INBOX_BYTES_MAX, INBOX_CONGESTED_BYTES, ITEM_BYTES, RESPONSES_MAX,
@@ -55,12 +56,11 @@ pub struct Delivery {
     shared: Rc<SharedPublication>,
 }
 
-/// A publication whose memory counts once for all inboxes of a shard.
+/// A publication whose memory counts once for all inboxes of a shard, and is charged to their namespace.
 #[derive(Debug)]
 pub(crate) struct SharedPublication {
     publication: Arc<Publication>,
-    bytes: usize,
-    shard_bytes: Rc<Cell<usize>>,
+    memory: Charge,
 }
 
 /// The result of passing a notice to an inbox.
@@ -88,8 +88,8 @@ pub(crate) struct Inbox {
     end: Sequence,
     /// One past the highest sequence number that was passed on to the client.
     pub(crate) sent_below: Sequence,
-    shard_bytes: Rc<Cell<usize>>,
-    shard_bytes_max: usize,
+    /// The memory of the entries in `deliveries` and `held`, without their publications.
+    memory: Charge,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -117,22 +117,16 @@ impl Delivery {
 }
 
 impl SharedPublication {
-    pub(crate) fn new(publication: Arc<Publication>, shard_bytes: &Rc<Cell<usize>>) -> Rc<Self> {
-        let bytes = publication.bytes();
-        shard_bytes.update(|total| total + bytes);
-        Rc::new(Self { publication, bytes, shard_bytes: Rc::clone(shard_bytes) })
-    }
-}
-
-impl Drop for SharedPublication {
-    fn drop(&mut self) {
-        self.shard_bytes.update(|total| total - self.bytes);
+    pub(crate) fn new(publication: Arc<Publication>, ledger: &Ledger) -> Rc<Self> {
+        let owner = ledger.namespace_owner(&publication.origin.vhost);
+        let memory = ledger.pool(Budget::MqttInboxes).force_charge(&owner, publication.bytes());
+        Rc::new(Self { publication, memory })
     }
 }
 
 impl Inbox {
-    /// Creates an inbox that adds its memory to `shard_bytes`, whose limit is `shard_bytes_max`.
-    pub(crate) fn new(receive_maximum: u16, shard_bytes: Rc<Cell<usize>>, shard_bytes_max: usize) -> Self {
+    /// Creates an inbox that adds its entries to the empty charge `memory`.
+    pub(crate) fn new(receive_maximum: u16, memory: Charge) -> Self {
         Self {
             responses: VecDeque::new(),
             deliveries: VecDeque::new(),
@@ -142,8 +136,7 @@ impl Inbox {
             in_flight: BTreeMap::new(),
             end: Sequence::default(),
             sent_below: Sequence::default(),
-            shard_bytes,
-            shard_bytes_max,
+            memory,
         }
     }
 
@@ -173,7 +166,7 @@ impl Inbox {
             _ if sequence < self.end => return self.admit_repetition(sequence),
             _ => sequence.packet_id(),
         };
-        self.bytes += publication.bytes;
+        self.bytes += publication.memory.bytes();
         let shared = Rc::clone(publication);
         let event =
             Event::Message(Delivery { packet_id, qos, retain, is_duplicate, subscription_ids, shared });
@@ -203,10 +196,10 @@ impl Inbox {
             self.deliveries.shrink_to(IDLE_SLOTS);
             return None;
         };
-        self.shard_bytes.update(|total| total - ITEM_BYTES);
+        self.charge_entries();
         let (packet_id, next_stage) = match &event {
             Event::Message(delivery) => {
-                self.bytes -= delivery.shared.bytes;
+                self.bytes -= delivery.shared.memory.bytes();
                 (delivery.packet_id, Stage::Published(delivery.qos))
             }
             Event::Release(packet_id) => (*packet_id, Stage::Released),
@@ -240,9 +233,10 @@ impl Inbox {
 
     /// Returns whether a delivery at QoS 0 must be dropped. The fuller the shard is, the less a client may fall behind.
     fn is_full(&self) -> bool {
-        match self.shard_bytes.get() {
-            total if total >= self.shard_bytes_max => self.bytes > 0,
-            total if total >= self.shard_bytes_max / 2 => self.is_congested(),
+        let pool = self.memory.pool();
+        match pool.used() {
+            total if total >= pool.limit() => self.bytes > 0,
+            total if total >= pool.limit() / 2 => self.is_congested(),
             _ => self.bytes >= INBOX_BYTES_MAX,
         }
     }
@@ -267,6 +261,7 @@ impl Inbox {
         assert!(sequence >= self.end, "a connection receives each delivery once, in order");
         self.end = sequence.next();
         self.held.push_back((sequence, event));
+        self.charge_entries();
         self.fill_window();
         Admission::Accepted
     }
@@ -284,18 +279,16 @@ impl Inbox {
     }
 
     fn push(&mut self, event: Event) -> Admission {
-        self.shard_bytes.update(|total| total + ITEM_BYTES);
         assert!(
             self.in_flight.len() <= usize::from(self.window),
             "deliveries stay within the Receive Maximum"
         );
         self.deliveries.push_back(event);
+        self.charge_entries();
         Admission::Accepted
     }
-}
 
-impl Drop for Inbox {
-    fn drop(&mut self) {
-        self.shard_bytes.update(|total| total - self.deliveries.len() * ITEM_BYTES);
+    fn charge_entries(&mut self) {
+        self.memory.resize((self.deliveries.len() + self.held.len()) * ITEM_BYTES);
     }
 }

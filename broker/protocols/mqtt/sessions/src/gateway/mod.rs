@@ -24,7 +24,7 @@ use broker_controller::commands::ensure_topic::EnsureTopic;
 use broker_messaging::Message;
 use broker_messaging::mqtt::{MqttService, PendingCopy};
 use broker_metadata::topic_name::{MQTT_RETAINED_TOPIC, MQTT_SESSIONS_TOPIC};
-use reactor::sync::{Notify, Semaphore};
+use reactor::sync::Semaphore;
 use tracing::warn;
 use wire::kafka::{ErrorCode, Str};
 
@@ -43,24 +43,11 @@ pub(crate) struct ShardState {
     has_topics: Cell<bool>,
     /// Lets one connection at a time create those topics.
     topic_creation: Semaphore,
-    /// The memory of the unfinished publications of all connections.
-    publishing_bytes: Cell<usize>,
-    /// Notified when `publishing_bytes` falls below its limit.
-    drained: Notify,
-    /// The memory of the deliveries in all inboxes.
-    inbox_bytes: Rc<Cell<usize>>,
 }
 
 impl Default for ShardState {
     fn default() -> Self {
-        Self {
-            channels: OnceCell::new(),
-            has_topics: Cell::new(false),
-            topic_creation: Semaphore::new(1),
-            publishing_bytes: Cell::new(0),
-            drained: Notify::new(),
-            inbox_bytes: Rc::default(),
-        }
+        Self { channels: OnceCell::new(), has_topics: Cell::new(false), topic_creation: Semaphore::new(1) }
     }
 }
 

@@ -5,6 +5,7 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use broker_ledger::Budget;
 use broker_messaging::publish::ConfirmSink;
 use futures_util::future::select;
 use wire::amqp::Exception;
@@ -81,7 +82,7 @@ impl Session {
                 if !connection.has_room() {
                     connection.has_progressed.notified().await;
                 } else if !connection.shard_has_room() {
-                    connection.mqtt.gateway.drained.notified().await;
+                    connection.mqtt.messaging.pool(Budget::MqttPublishing).wait_for_room().await;
                 } else {
                     Box::pin(self.publisher.ready()).await;
                 }
@@ -110,11 +111,7 @@ impl Connection {
                 Action::Close => self.close(SessionError::Unavailable),
             }
         }
-        let (gateway, shard_had_room) = (&self.mqtt.gateway, self.shard_has_room());
-        gateway.publishing_bytes.update(|total| total + self.pipeline.borrow().bytes - bytes_before);
-        if !shard_had_room && self.shard_has_room() {
-            gateway.drained.notify_all();
-        }
+        self.pipeline_memory.borrow_mut().resize(self.pipeline.borrow().bytes);
         if bytes_before >= PUBLISHING_BYTES_MAX {
             self.has_progressed.notify_all();
         }
@@ -137,6 +134,6 @@ impl Connection {
     }
 
     fn shard_has_room(&self) -> bool {
-        self.mqtt.gateway.publishing_bytes.get() < self.mqtt.budgets.publishing
+        self.pipeline_memory.borrow().pool().has_room()
     }
 }

@@ -4,6 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
+use broker_ledger::{Budget, Charge};
 use broker_messaging::auth::Client;
 use broker_messaging::publish::Publisher;
 use futures_util::future::try_join_all;
@@ -36,6 +37,8 @@ pub(super) struct Connection {
     pub(super) id: ConnectionId,
     pub(super) inbox: RefCell<Inbox>,
     pub(super) pipeline: RefCell<Pipeline>,
+    /// The memory of the packets in `pipeline`.
+    pub(super) pipeline_memory: RefCell<Charge>,
     phase: Cell<Phase>,
     close_reason: Cell<Option<SessionError>>,
     is_superseded: Cell<bool>,
@@ -268,16 +271,14 @@ impl Session {
     fn new(mqtt: &Rc<Mqtt>, client: &Rc<Client>, key: &Arc<SessionKey>, receive_maximum: u16) -> Self {
         let channels = mqtt.channels();
         let channel = &channels[partition_for(&key.vhost, &key.client_id, channels.len() as i32) as usize];
+        let empty_charge = |budget| mqtt.messaging.pool(budget).empty_charge(&client.owner);
         let connection = Rc::new_cyclic(|connection| Connection {
             mqtt: Rc::clone(mqtt),
             channel: Rc::clone(channel),
             id: channel.register(Weak::clone(connection)),
-            inbox: RefCell::new(Inbox::new(
-                receive_maximum,
-                Rc::clone(&mqtt.gateway.inbox_bytes),
-                mqtt.budgets.inboxes,
-            )),
+            inbox: RefCell::new(Inbox::new(receive_maximum, empty_charge(Budget::MqttInboxes))),
             pipeline: RefCell::default(),
+            pipeline_memory: RefCell::new(empty_charge(Budget::MqttPublishing)),
             phase: Cell::new(Phase::Open),
             close_reason: Cell::new(None),
             is_superseded: Cell::new(false),

@@ -2,9 +2,20 @@
 
 use std::collections::BTreeSet;
 
+use broker_config::memory::MemoryScale;
+use broker_ledger::{Budget, Ledger, Owner};
+
 use super::*;
 use crate::gateway::inbox::{Admission, Event, Inbox, SharedPublication};
 use crate::state::Cursor;
+
+thread_local! {
+    static LEDGER: Ledger = Ledger::new(MemoryScale::STANDARD);
+}
+
+fn new_inbox(window: u16) -> Inbox {
+    LEDGER.with(|ledger| Inbox::new(window, ledger.pool(Budget::MqttInboxes).empty_charge(&Owner::BROKER)))
+}
 
 /// A QoS 2 subscriber with its gateway's inbox.
 struct Subscriber {
@@ -51,7 +62,7 @@ impl World {
         let subscribers = [("plain", "#"), ("shared", "$share/g/#")].map(|(client_id, filter)| Subscriber {
             client_id,
             connection: harness.subscriber(client_id, filter),
-            inbox: Inbox::new(4, Rc::default(), usize::MAX),
+            inbox: new_inbox(4),
             reserved: BTreeSet::new(),
             received: Vec::new(),
         });
@@ -72,7 +83,7 @@ impl World {
         for notice in self.harness.poll() {
             match notice {
                 Notice::Deliver(publication, recipients) => {
-                    let publication = SharedPublication::new(publication, &Rc::default());
+                    let publication = LEDGER.with(|ledger| SharedPublication::new(publication, ledger));
                     for recipient in recipients {
                         self.receive(recipient.connection, |inbox| inbox.deliver(&publication, recipient));
                     }
@@ -98,7 +109,7 @@ impl World {
         let subscriber = &mut self.subscribers[index];
         (subscriber.connection, _) =
             self.harness.connect(Connect { is_forced: true, ..client(subscriber.client_id) });
-        subscriber.inbox = Inbox::new(2, Rc::default(), usize::MAX);
+        subscriber.inbox = new_inbox(2);
     }
 
     /// Writes one item of a snapshot. After the last, deletes the log before that snapshot.
