@@ -34,11 +34,6 @@ impl MemoryScale {
     pub const fn of(self, standard: u64) -> u64 {
         standard * self.0 / Self::STANDARD.0
     }
-
-    /// Like [`Self::of`], for a `usize`.
-    pub const fn of_usize(self, full: usize) -> usize {
-        self.of(full as u64) as usize
-    }
 }
 
 impl BrokerConfig {

@@ -81,7 +81,7 @@ impl Mqtt {
             retained: retained::Retained::default(),
             counters: Rc::default(),
             traffic: MqttTraffic::default(),
-            budgets: Budgets::scaled(messaging.context.config.memory_scale),
+            budgets: Budgets::of(&messaging.context.shard.ledger),
             gateway: gateway::ShardState::default(),
             coordinators: Leaders::default(),
         });

@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use broker_config::memory::MemoryScale;
+use broker_ledger::{Budget, Ledger};
 use broker_messaging::limits::LARGEST_MESSAGE_BYTES;
-use broker_metadata::internal_topic::MQTT_SESSION_PARTITIONS;
 
 // Memory estimates.
 
@@ -19,10 +18,6 @@ pub(crate) const ITEM_BYTES: usize = 96;
 
 // Sessions.
 
-/// The memory for the sessions and subscriptions of one partition. Further ones are rejected.
-const SESSIONS_BYTES_MAX: usize = 96 << 20;
-/// The memory for the queued messages of one partition. Beyond it, the largest backlogs are shortened.
-const BACKLOG_BYTES_MAX: usize = 128 << 20;
 /// The number of queued messages of one session. Further messages are dropped.
 pub const QUEUED_MESSAGES_MAX: usize = 100_000;
 /// The number of subscriptions of one session.
@@ -105,45 +100,33 @@ pub(crate) const TAKEOVER_DELAY_MIN: Duration = Duration::from_millis(2);
 pub(crate) const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 /// The size of a connection's unfinished publications at which the connection must stop publishing.
 pub(crate) const PUBLISHING_BYTES_MAX: usize = 2 << 20;
-/// The size of the unfinished publications of a shard at which all its connections wait.
-const SHARD_PUBLISHING_BYTES_MAX: usize = 32 << 20;
 /// The number of unsent acknowledgements at which a connection may not publish.
 pub(crate) const RESPONSES_MAX: usize = 4_096;
 /// The size of the unsent deliveries of a connection from which deliveries at QoS 0 are dropped.
 pub(crate) const INBOX_BYTES_MAX: usize = 16 << 20;
 /// The value of [`INBOX_BYTES_MAX`] while the inboxes of the shard use more than half of their memory.
 pub(crate) const INBOX_CONGESTED_BYTES: usize = 256 << 10;
-/// The memory for the unsent deliveries of a shard. Beyond it, only empty inboxes accept deliveries at QoS 0.
-const SHARD_INBOX_BYTES_MAX: usize = 128 << 20;
 /// The number of items for which the queues of an idle connection keep memory.
 pub(crate) const IDLE_SLOTS: usize = 16;
 
-/// The limits that depend on the memory of the node, in bytes.
+/// The limits of one session coordinator, in bytes. Only a leader consults them, and it logs what it decides, so a log
+/// replays to the same state on a node with other limits.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Budgets {
     pub(crate) sessions: usize,
     pub(crate) backlog: usize,
-    pub(crate) publishing: usize,
-    pub(crate) inboxes: usize,
+    pub(crate) relays: usize,
 }
 
 impl Budgets {
-    pub(crate) fn scaled(scale: MemoryScale) -> Self {
+    pub(crate) fn of(ledger: &Ledger) -> Self {
         Self {
-            sessions: scale.of_usize(SESSIONS_BYTES_MAX),
-            backlog: scale.of_usize(BACKLOG_BYTES_MAX).max(LARGEST_MESSAGE_BYTES),
-            publishing: scale.of_usize(SHARD_PUBLISHING_BYTES_MAX),
-            inboxes: scale.of_usize(SHARD_INBOX_BYTES_MAX),
+            sessions: ledger.limit(Budget::MqttSessions),
+            backlog: ledger.limit(Budget::MqttBacklog),
+            // One large message in transit must not cause the rejection of others.
+            relays: ledger.limit(Budget::MqttRelays) + LARGEST_MESSAGE_BYTES,
         }
     }
-}
-
-/// Returns the average memory of a node's `shards` if all MQTT budgets are exhausted, and the node leads the default
-/// number of partitions.
-pub fn shard_bytes(scale: MemoryScale, shards: u32) -> usize {
-    let Budgets { sessions, backlog, publishing, inboxes } = Budgets::scaled(scale);
-    let stored = MQTT_SESSION_PARTITIONS as usize * (sessions + backlog) + crate::retained::bytes_max(scale);
-    publishing + inboxes + stored / shards as usize
 }
 
 /// The number of sessions, subscriptions and messages up to which debug builds check all of them before each step.

@@ -2,10 +2,6 @@
 
 use std::time::Duration;
 
-use broker_config::memory::MemoryScale;
-
-/// The memory limit for the retained messages of all virtual hosts, before [`MemoryScale`] is applied.
-const BYTES_MAX: usize = 256 << 20;
 /// The size at which a page or a batch of changes ends. One message can exceed it.
 pub(super) const PAGE_BYTES: usize = 256 << 10;
 /// The number of messages that a scan examines between two checks for a yield.
@@ -16,8 +12,3 @@ pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The interval at which expired messages are deleted. Reads skip them in the meantime.
 pub(super) const EXPIRY_SWEEP_INTERVAL: Duration = Duration::from_secs(10);
-
-/// Returns the memory in bytes that the retained messages of all virtual hosts may occupy on their leader.
-pub fn bytes_max(scale: MemoryScale) -> usize {
-    scale.of_usize(BYTES_MAX)
-}

@@ -14,6 +14,7 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use broker_ledger::Budget;
 use broker_messaging::calls::ShardAddress;
 use broker_metadata::topic_name::MQTT_RETAINED_TOPIC;
 use reactor::Instant;
@@ -24,7 +25,6 @@ use self::runtime::RetainedRuntime;
 use crate::leaders::Leaders;
 use crate::{Mqtt, Publication, calls};
 
-pub use self::limits::bytes_max;
 pub(crate) use self::table::deletion_of;
 
 /// The state of one shard, as a gateway and possibly as the leader.
@@ -116,7 +116,7 @@ pub(crate) fn store(mqtt: &Rc<Mqtt>, publication: Arc<Publication>, done: Box<dy
 
 /// Starts or stops this shard's runtime according to the current metadata.
 pub(crate) fn follow_leadership(mqtt: &Rc<Mqtt>) {
-    let bytes_max = bytes_max(mqtt.messaging.context.config.memory_scale);
+    let bytes_max = mqtt.messaging.context.shard.ledger.limit(Budget::MqttRetained);
     mqtt.retained
         .leaders
         .update(mqtt, MQTT_RETAINED_TOPIC, |log| Rc::new(RetainedRuntime::new(log, bytes_max)));

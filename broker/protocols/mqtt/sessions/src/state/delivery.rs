@@ -67,7 +67,7 @@ impl State {
 
     /// Returns whether the disk and the pending relays have room for new publications.
     pub(super) fn can_store(&self) -> bool {
-        !self.step.rejects_storage && self.relays.bytes < self.budgets.backlog
+        !self.step.rejects_storage && self.relays.bytes < self.budgets.relays
     }
 
     /// Delivers a publication to the matching sessions and shared subscriptions of this partition.

@@ -95,8 +95,9 @@ impl State {
 
     /// Passes a publication to one member of a group of this coordinator.
     pub(super) fn assign(&mut self, group: &Arc<GroupKey>, publication: &Arc<Publication>) {
-        // `can_store` rejects publications once the pending relays reach the backlog budget. This second limit is
-        // needed because one accepted publication creates a relay for every group that it matches.
+        // `can_store` rejects publications once the pending relays reach their own budget. This second limit is
+        // needed because one accepted publication creates a relay for every group that it matches. It can be
+        // far higher, because those relays share their payload.
         if self.relays.bytes >= 2 * self.budgets.backlog {
             self.counters.dropped_messages.update(|count| count + 1);
         } else if let Some(member) = self.groups.by_key.get_mut(group).and_then(Group::choose) {

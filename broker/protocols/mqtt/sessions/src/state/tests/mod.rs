@@ -19,7 +19,7 @@ use crate::protocol::{
 use crate::{Publication, Qos, SessionKey, Subscription};
 
 const GATEWAY: ChannelId = ChannelId { address: ShardAddress { node: 1, shard: 0 }, nonce: 7 };
-const BUDGETS: Budgets = Budgets { sessions: 1 << 20, backlog: 1 << 20, publishing: 0, inboxes: 0 };
+const BUDGETS: Budgets = Budgets { sessions: 1 << 20, backlog: 1 << 20, relays: 1 << 20 };
 
 /// The only coordinator of a cluster, with one gateway.
 struct Harness {
