@@ -4,12 +4,13 @@
 //! metadata that exceeds them still loads.
 
 use broker_config::BrokerConfig;
+use broker_ledger::{Budget, Plan};
 use broker_metadata::image::MetadataImage;
 use broker_metadata::version::WITH_COMPACT_TOPICS;
 
 use crate::limits::{
     ASSUMED_REPLICATION_FACTOR, CLUSTER_PARTITIONS_MAX, MEMORY_BYTES_PER_PARTITION, MEMORY_BYTES_PER_REPLICA,
-    METADATA_BYTES_MAX, METADATA_BYTES_PER_TOPIC, SHARD_PARTITIONS_FALLBACK, STANDALONE_PARTITIONS_MAX,
+    METADATA_BYTES_PER_TOPIC, SHARD_PARTITIONS_FALLBACK, STANDALONE_PARTITIONS_MAX,
 };
 
 /// The lowest of the limits on the total number of partitions.
@@ -63,7 +64,7 @@ pub(crate) fn metadata_bytes(image: &MetadataImage, config: &BrokerConfig) -> u6
 pub(crate) fn metadata_bytes_limit(image: &MetadataImage, config: &BrokerConfig) -> u64 {
     // Views have no partitions, so the partition limit alone would not bound the number of topics.
     let topics = if config.cluster.is_some() { 0 } else { image.topic_count().min(image.partition_count()) };
-    METADATA_BYTES_MAX + topics as u64 * METADATA_BYTES_PER_TOPIC
+    Plan::of(config, image.shards()).bytes(Budget::Metadata) + topics as u64 * METADATA_BYTES_PER_TOPIC
 }
 
 fn may_have_older_nodes(image: &MetadataImage, config: &BrokerConfig) -> bool {

@@ -64,10 +64,7 @@ pub const CONFIG_VALUE_BYTES_MAX: usize = 32_767;
 /// The maximum number of elements in a list setting, which is about as many partition replicas as fit in a
 /// value.
 pub const LIST_ELEMENTS_MAX: usize = 4_096;
-/// The memory limit for names, configuration overrides and quotas, as counted by
-/// `broker/metadata/src/accounting.rs`. Internal topics are exempt.
-pub const METADATA_BYTES_MAX: u64 = 256 << 20;
-/// How much each topic raises [`METADATA_BYTES_MAX`] on a standalone node. This covers a name and a few settings.
+/// How much each topic raises the `metadata` budget on a standalone node. This covers a name and a few settings.
 pub const METADATA_BYTES_PER_TOPIC: u64 = 512;
 /// The maximum number of groups with configuration overrides.
 pub const CONFIGURED_GROUPS_MAX: usize = 10_000;
@@ -82,7 +79,7 @@ pub const QUOTA_ENTITIES_MAX: usize = 10_000;
 pub const USERS_MAX: usize = 10_000;
 /// The maximum number of tiered partitions. Every claim in the bucket lists all of them.
 pub const TIERED_PARTITIONS_MAX: usize = 100_000;
-/// The maximum number of virtual hosts. Exchanges, queues and bindings are limited by [`METADATA_BYTES_MAX`].
+/// The maximum number of virtual hosts. Exchanges, queues and bindings are limited by the `metadata` budget.
 pub const VHOSTS_MAX: usize = 10_000;
 /// The maximum number of users with a role in one namespace.
 pub const NAMESPACE_USERS_MAX: usize = 500;

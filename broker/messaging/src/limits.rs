@@ -155,7 +155,7 @@ pub(crate) const EXPIRY_TIMER_MAX: Duration = Duration::from_secs(60);
 pub(crate) const TEMPORARY_QUEUES_MAX: usize = 50_000;
 /// The number of bindings to the temporary queues of one node.
 pub(crate) const TEMPORARY_BINDINGS_MAX: usize = 100_000;
-/// The total size of the definitions of those queues and bindings.
+/// The encoded size of those queues and bindings, which a peer fetches in one call.
 pub(crate) const TEMPORARY_TABLE_BYTES_MAX: usize = 32 << 20;
 /// The size of the changes that are kept for a peer. A peer that falls further behind fetches the whole table.
 pub(crate) const TEMPORARY_UPDATE_BYTES_MAX: usize = 512 << 10;

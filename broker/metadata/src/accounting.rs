@@ -8,6 +8,7 @@ use broker_filter::regex::FILTER_COMPILED_BYTES_MAX;
 
 use crate::client_quotas::{QuotaEntity, Quotas};
 use crate::image::Topic;
+use crate::messaging::footprint;
 use crate::records::messaging::MessagingRecord;
 use crate::view_topic::VIEW_FILTER;
 
@@ -21,10 +22,8 @@ pub(crate) const OVERRIDES_OVERHEAD_BYTES: u64 = 1_200;
 const SETTING_OVERHEAD_BYTES: u64 = 64;
 /// The overhead of one quota entity, excluding its names.
 const QUOTA_ENTITY_OVERHEAD_BYTES: u64 = 256;
-/// The overhead of one AMQP definition with its index entries, excluding its strings.
-const DEFINITION_OVERHEAD_BYTES: u64 = 768;
 /// The size of the exchanges that a new virtual host has.
-const PREDECLARED_EXCHANGES_BYTES: u64 = 2 << 10;
+const PREDECLARED_EXCHANGES_BYTES: usize = 2 << 10;
 
 /// Returns the bytes charged for a topic's name and overrides.
 pub(crate) fn topic_bytes(topic: &Topic) -> u64 {
@@ -49,9 +48,15 @@ pub(crate) fn quota_bytes(entity: QuotaEntity<'_>, quotas: Option<&Quotas>) -> u
 pub(crate) fn definition_bytes(record: &MessagingRecord) -> u64 {
     let derived = match record {
         MessagingRecord::Namespace { .. } => PREDECLARED_EXCHANGES_BYTES,
+        MessagingRecord::Exchange(exchange) => footprint::table_bytes(&exchange.arguments),
+        MessagingRecord::Queue(queue) => footprint::table_bytes(&queue.arguments),
+        MessagingRecord::Policy { definition, .. } => footprint::table_bytes(definition),
+        MessagingRecord::Binding(binding) => {
+            footprint::binding_bytes(&binding.routing_key, &binding.arguments)
+        }
         _ => 0,
     };
-    DEFINITION_OVERHEAD_BYTES + derived + record.bytes() as u64 * STRING_COPIES
+    (footprint::DEFINITION_BYTES + derived) as u64 + record.bytes() as u64 * STRING_COPIES
 }
 
 fn overrides_bytes(overrides: &Overrides) -> u64 {

@@ -12,9 +12,7 @@ use reactor::resource::ClientKey;
 use super::*;
 use crate::command::{Command, CommandContext};
 use crate::commands::alter_client_quotas::AlterClientQuotas;
-use crate::limits::{
-    METADATA_BYTES_MAX, PARTITIONS_PER_REQUEST_MAX, STANDALONE_PARTITIONS_MAX, VIEW_PARTITIONS_MAX,
-};
+use crate::limits::{PARTITIONS_PER_REQUEST_MAX, STANDALONE_PARTITIONS_MAX, VIEW_PARTITIONS_MAX};
 
 const THROTTLED: &str = "leader.replication.throttled.replicas";
 
@@ -194,7 +192,7 @@ fn full_metadata_stays_usable_after_restart() {
     let list = "x".repeat(32_000);
     let (mut created, mut error) = (0, None);
     while error.is_none() {
-        assert!(created < 4_000, "the limit of {METADATA_BYTES_MAX} bytes was never reached");
+        assert!(created < 4_000, "the limit on the size of the metadata was never reached");
         let topics =
             (created..created + 100).map(|number| with_setting(&format!("t{number}"), THROTTLED, &list));
         let outcomes = wait(control.client().propose(topics.collect(), Mode::Apply)).unwrap();

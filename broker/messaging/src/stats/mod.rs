@@ -18,7 +18,6 @@ use broker_metrics::queues::QueueSeries;
 use broker_server::peer::Peer;
 use reactor::Priority;
 use reactor::sync::Notify;
-use wire::amqp::Table;
 use wire::kafka::Str;
 
 pub use self::rates::Count;
@@ -62,7 +61,9 @@ pub struct ConnectionInfo {
     /// The SASL mechanism.
     pub mechanism: Str,
     /// The properties that the client has sent.
-    pub client_properties: Table,
+    ///
+    /// The table stays encoded, because its decoded form can be many times larger.
+    pub client_properties: Vec<u8>,
     /// The negotiated `channel_max`, `frame_max` and heartbeat interval in seconds. Protocols other than AMQP have a
     /// `channel_max` of 0, and put their name in the client property `protocol`.
     pub tuning: (u16, u32, u16),

@@ -265,7 +265,7 @@ fn connection(messaging: &Messaging, connection: &RegisteredConnection) -> Conne
         user: info.user.to_string(),
         vhost: info.vhost.to_string(),
         mechanism: info.mechanism.to_string(),
-        client_properties: info.client_properties.to_bytes(),
+        client_properties: info.client_properties.clone(),
         tuning: info.tuning,
         is_blocked: info.is_blocked.get(),
         connected_at_ms: connection.connected_at_ms,

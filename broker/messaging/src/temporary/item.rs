@@ -5,6 +5,7 @@ use std::sync::Arc;
 use broker_config::ids::{NodeId, ShardId};
 use broker_metadata::messaging::bindings::{Binding, Destination};
 use broker_metadata::messaging::exchange::ExchangeKind;
+use broker_metadata::messaging::footprint;
 use broker_metadata::messaging::queue::{QueueDefinition, QueueSettings, QueueStorage, QueueType};
 use rkyv::{Archive, Deserialize, Serialize};
 use wire::amqp::Table;
@@ -90,7 +91,17 @@ impl Item {
         if let Content::Binding(binding) = &self.content { Some(binding) } else { None }
     }
 
-    /// Returns the approximate size.
+    /// Returns the estimated memory of the item together with its decoded and indexed form.
+    pub(super) fn memory_bytes(&self) -> usize {
+        let decoded_bytes = match &self.content {
+            Content::Queue(queue) => footprint::table_bytes(&queue.arguments),
+            Content::Binding(binding) => footprint::binding_bytes(&binding.routing_key, &binding.arguments),
+        };
+        // The item, the definition and the key of its index each have the strings.
+        footprint::DEFINITION_BYTES + 3 * self.bytes() + decoded_bytes
+    }
+
+    /// Returns the approximate size in a call to another node.
     pub(super) fn bytes(&self) -> usize {
         let content_bytes = match &self.content {
             Content::Queue(queue) => queue.name.len() + queue.arguments.len(),

@@ -14,6 +14,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use broker_config::ids::{NodeId, ShardId};
+use broker_ledger::Budget;
 use broker_metadata::messaging::queue::QueueDefinition;
 use futures_util::future::{join_all, select};
 use reactor::injected_bugs::{InjectedBug, is_injected};
@@ -186,7 +187,10 @@ impl Registry {
             Content::Queue(_) => ("temporary queues", usage.queues, TEMPORARY_QUEUES_MAX),
             Content::Binding(_) => ("bindings of temporary queues", usage.bindings, TEMPORARY_BINDINGS_MAX),
         };
-        if (count >= count_max || usage.bytes + item.bytes() > TEMPORARY_TABLE_BYTES_MAX)
+        let bytes_max = self.messaging.context.shard.ledger.limit(Budget::AmqpDefinitions);
+        if (count >= count_max
+            || usage.bytes + item.memory_bytes() > bytes_max
+            || usage.encoded_bytes + item.bytes() > TEMPORARY_TABLE_BYTES_MAX)
             && !tables.own().contains(&item)
         {
             return Err(ReplyCode::PreconditionFailed

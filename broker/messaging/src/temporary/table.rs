@@ -79,6 +79,8 @@ pub(super) struct Tables {
 pub(super) struct Usage {
     pub(super) queues: usize,
     pub(super) bindings: usize,
+    pub(super) encoded_bytes: usize,
+    /// The memory of the definitions. It includes the copies of other tables, as far as they have been merged.
     pub(super) bytes: usize,
 }
 
@@ -179,7 +181,12 @@ impl Tables {
 
     /// Returns the next change to any of the tables, with the node that owns it.
     pub(super) fn next_change(&mut self) -> Option<(NodeId, Change)> {
-        self.unapplied.pop_front()
+        let (node, change) = self.unapplied.pop_front()?;
+        if node.0 != self.local.node {
+            let (total, bytes) = (self.usage.bytes, change.item.memory_bytes());
+            self.usage.bytes = if change.is_added { total + bytes } else { total - bytes };
+        }
+        Some((node, change))
     }
 
     /// Returns whether there is a copy of every peer's table that lacks no announced change.
@@ -262,12 +269,13 @@ impl Tables {
     }
 
     fn record(&mut self, change: Change) {
-        let (Usage { queues, bindings, bytes }, item_bytes) = (&mut self.usage, change.item.bytes());
+        let (Usage { queues, bindings, encoded_bytes, bytes }, item_bytes) =
+            (&mut self.usage, change.item.bytes());
         let count = if change.item.as_binding().is_some() { bindings } else { queues };
-        (*count, *bytes) = if change.is_added {
-            (*count + 1, *bytes + item_bytes)
+        (*count, *encoded_bytes, *bytes) = if change.is_added {
+            (*count + 1, *encoded_bytes + item_bytes, *bytes + change.item.memory_bytes())
         } else {
-            (*count - 1, *bytes - item_bytes)
+            (*count - 1, *encoded_bytes - item_bytes, *bytes - change.item.memory_bytes())
         };
         assert_eq!(self.usage.queues + self.usage.bindings, self.own.len(), "each change is recorded once");
         self.version += 1;

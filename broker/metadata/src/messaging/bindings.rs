@@ -19,7 +19,7 @@ use super::exchange::ExchangeKind;
 /// The length of the longest routing key of a binding. It also bounds the depth of the trie of patterns.
 const ROUTING_KEY_BYTES_MAX: usize = 255;
 /// The argument that holds the selector of a binding from an `x-jms-topic` exchange.
-const JMS_SELECTOR: &str = "rjms_erlang_selector";
+pub(super) const JMS_SELECTOR: &str = "rjms_erlang_selector";
 
 /// The target of a binding, by name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

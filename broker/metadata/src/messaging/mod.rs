@@ -8,6 +8,7 @@ pub mod arguments;
 pub mod bindings;
 pub mod declaration;
 pub mod exchange;
+pub mod footprint;
 mod pattern;
 pub mod policy;
 pub mod queue;

@@ -119,7 +119,7 @@ impl<P: Protocol> Handshake<'_, P> {
             vhost: client.vhost.clone(),
             // A slice would keep the password in memory.
             mechanism: start_ok.mechanism.detached(),
-            client_properties: start_ok.client_properties,
+            client_properties: start_ok.client_properties.to_bytes(),
             tuning,
             is_blocked: Cell::new(false),
             bytes: Default::default(),
@@ -151,7 +151,7 @@ impl<P: Protocol> Handshake<'_, P> {
             let reason = format!(
                 "Login was refused using authentication mechanism {mechanism}. For details see the broker logfile."
             );
-            let expects_error = has_capability(client_properties, "authentication_failure_close");
+            let expects_error = has_capability(&client_properties.to_bytes(), "authentication_failure_close");
             Rejection::Login(expects_error.then(|| ReplyCode::AccessRefused.because(reason).into()))
         })
     }

@@ -10,7 +10,8 @@ use broker_messaging::auth::Client;
 use broker_messaging::stats::ConnectionInfo;
 use broker_messaging::temporary;
 use futures_util::FutureExt;
-use wire::amqp::{Exception, ReplyCode, Table, Value};
+use wire::amqp::table::{self, ValueView};
+use wire::amqp::{Exception, ReplyCode, Value};
 
 use crate::failure::Failure;
 
@@ -119,8 +120,10 @@ impl OpenConnection for Session {
     }
 }
 
-/// Returns whether a client has announced a capability in its properties.
-pub(crate) fn has_capability(client_properties: &Table, name: &str) -> bool {
-    let Some(Value::Table(capabilities)) = client_properties.get("capabilities") else { return false };
-    capabilities.get(name).and_then(Value::as_bool) == Some(true)
+/// Returns whether a client has announced a capability in its encoded properties.
+pub(crate) fn has_capability(client_properties: &[u8], name: &str) -> bool {
+    let Some(ValueView::Table(capabilities)) = table::find(client_properties, "capabilities") else {
+        return false;
+    };
+    table::find(capabilities, name) == Some(ValueView::Scalar(Value::Boolean(true)))
 }

@@ -234,7 +234,8 @@ fn describe(connection: &Connection, client: &Client, mechanism: &str, terms: &T
         mechanism: mechanism.into(),
         client_properties: Table::default()
             .with("client_id", terms.key.client_id.as_str())
-            .with("protocol", terms.encoder.version.name()),
+            .with("protocol", terms.encoder.version.name())
+            .to_bytes(),
         tuning: (0, PACKET_BYTES_MAX as u32, terms.keep_alive_s),
         is_blocked: Cell::new(false),
         bytes: Default::default(),

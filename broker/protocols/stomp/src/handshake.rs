@@ -122,7 +122,8 @@ async fn negotiate(
         mechanism: mechanism.into(),
         client_properties: Table::default()
             .with("product", "STOMP client")
-            .with("protocol", protocol.as_str()),
+            .with("protocol", protocol.as_str())
+            .to_bytes(),
         tuning: (0, 0, heartbeat_s),
         is_blocked: Cell::new(false),
         bytes: Default::default(),

@@ -8,7 +8,8 @@ use broker_messaging::temporary::reply::{PSEUDO_QUEUE, ReplyAddress};
 use wire::amqp::method::{
     BasicCancel, BasicCancelOk, BasicConsume, BasicConsumeOk, BasicGet, BasicGetEmpty, BasicQos, BasicQosOk,
 };
-use wire::amqp::{Exception, ReplyCode, Value};
+use wire::amqp::table::{self, ValueView};
+use wire::amqp::{Exception, ReplyCode};
 use wire::kafka::{Str, Uuid};
 
 use super::open::OpenChannel;
@@ -32,7 +33,8 @@ impl OpenChannel {
         prefetch.update(|(_, shared)| (count, shared));
         // The limit normally applies only to later consumers. A Celery worker raises it for each scheduled task that
         // it holds, and would receive no other tasks if its running consumers kept their limits.
-        if self.session.info.client_properties.get("product").and_then(Value::as_str) == Some("py-amqp") {
+        if table::find(&self.session.info.client_properties, "product") == Some(ValueView::String(b"py-amqp"))
+        {
             for consumer in self.outlet.consumers() {
                 self.inbox().set_prefetch(consumer, count);
             }
