@@ -3,7 +3,6 @@
 use broker_controller::command::{Command, CommandContext, Decision, DecisionResult, Mode};
 use broker_metadata::records::Record;
 use broker_metadata::records::backup::{BackupState, Operation, OperationKind, Phase};
-use broker_metadata::version::WITH_REMOTE;
 use broker_server::context::Context;
 
 use crate::error::{Error, Result, failed};
@@ -35,14 +34,10 @@ impl<T: Send + 'static> Decide<T> {
     /// the proposer has all earlier metadata.
     pub(crate) fn update(change: impl Fn(&mut BackupState) -> Result<T> + Send + 'static) -> Self {
         Self::new(move |context| {
-            let version = context.require_versions([("A cluster backup", WITH_REMOTE)].into_iter())?;
             let mut state = context.image.backups().clone();
             let response = change(&mut state)?;
             assert_transition(context.image.backups(), &state);
-            Ok(Decision {
-                records: version.into_iter().chain([Record::Backup(Box::new(state))]).collect(),
-                response,
-            })
+            Ok(Decision { records: vec![Record::Backup(Box::new(state))], response })
         })
     }
 

@@ -4,8 +4,8 @@
 
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// The oldest cluster version that this binary supports.
-pub const OLDEST: u8 = 2;
+/// The oldest cluster version at which this binary serves. It raises older metadata to this version at startup.
+pub const OLDEST: u8 = 13;
 /// The newest cluster version that this binary supports.
 pub const NEWEST: u8 = 14;
 

@@ -6,7 +6,6 @@
 use broker_config::BrokerConfig;
 use broker_ledger::{Budget, Plan};
 use broker_metadata::image::MetadataImage;
-use broker_metadata::version::WITH_COMPACT_TOPICS;
 
 use crate::limits::{
     ASSUMED_REPLICATION_FACTOR, CLUSTER_PARTITIONS_MAX, MEMORY_BYTES_PER_PARTITION, MEMORY_BYTES_PER_REPLICA,
@@ -40,10 +39,6 @@ pub(crate) fn partition_limit(image: &MetadataImage, config: &BrokerConfig) -> P
             let nodes = (hosts().count() as u64).max(ASSUMED_REPLICATION_FACTOR);
             lower_to(memory_bytes / MEMORY_BYTES_PER_REPLICA * nodes / ASSUMED_REPLICATION_FACTOR, remedy);
         }
-        if may_have_older_nodes(image, config) {
-            let remedy = "Delete topics, run `corelane cluster upgrade`, or set shard.partitions.max.";
-            lower_to(SHARD_PARTITIONS_FALLBACK * shards, remedy);
-        }
     } else {
         let per_shard = config.store.shard_partitions_max.unwrap_or(SHARD_PARTITIONS_FALLBACK);
         lower_to(per_shard.saturating_mul(shards), "Delete topics or raise shard.partitions.max.");
@@ -51,24 +46,11 @@ pub(crate) fn partition_limit(image: &MetadataImage, config: &BrokerConfig) -> P
     limit
 }
 
-/// Returns the bytes that count against [`metadata_bytes_limit`].
-pub(crate) fn metadata_bytes(image: &MetadataImage, config: &BrokerConfig) -> u64 {
-    if may_have_older_nodes(image, config) {
-        image.unshared_accounted_bytes()
-    } else {
-        image.accounted_bytes()
-    }
-}
-
-/// Returns the limit on names, configuration overrides, quotas and AMQP definitions.
+/// Returns the limit on [`MetadataImage::accounted_bytes`].
 pub(crate) fn metadata_bytes_limit(image: &MetadataImage, config: &BrokerConfig) -> u64 {
     // Views have no partitions, so the partition limit alone would not bound the number of topics.
     let topics = if config.cluster.is_some() { 0 } else { image.topic_count().min(image.partition_count()) };
     Plan::of(config, image.shards()).bytes(Budget::Metadata) + topics as u64 * METADATA_BYTES_PER_TOPIC
-}
-
-fn may_have_older_nodes(image: &MetadataImage, config: &BrokerConfig) -> bool {
-    config.cluster.is_some() && image.cluster_version() < WITH_COMPACT_TOPICS
 }
 
 #[cfg(test)]
@@ -79,18 +61,15 @@ mod tests {
     use super::*;
     use crate::membership::local_context;
 
-    const OLD: u8 = WITH_COMPACT_TOPICS - 1;
-    const NEW: u8 = WITH_COMPACT_TOPICS;
-
     /// Returns a cluster whose nodes have one shard each, and which has two topics with the same setting.
-    fn cluster(nodes: i32, version: u8, memory_gib: u64) -> (MetadataImage, BrokerConfig) {
+    fn cluster(nodes: i32, memory_gib: u64) -> (MetadataImage, BrokerConfig) {
         let mut settings = Settings::default();
         if nodes > 1 {
             settings.set("cluster", "127.0.0.1:9092,127.0.0.1:9093,127.0.0.1:9094", None).unwrap();
         }
         let mut config = BrokerConfig::new(settings).unwrap();
         config.server.memory_bytes = Some(memory_gib << 30);
-        let mut records = vec![Record::Version { version }];
+        let mut records = Vec::new();
         for node in 1..=nodes {
             records.extend([
                 Record::Node { node, rack: None, endpoints: Vec::new() },
@@ -114,28 +93,24 @@ mod tests {
 
     #[test]
     fn default_partition_limit_follows_memory() {
-        assert_eq!([1, 8, 64].map(|gib| partitions(cluster(1, OLD, gib))), [131_072, 1_048_576, 4_000_000]);
-        assert_eq!([1, 8, 64].map(|gib| partitions(cluster(3, NEW, gib))), [65_536, 524_288, 1_000_000]);
-        assert_eq!([5, 30].map(|nodes| partitions(cluster(nodes, NEW, 1))), [109_226, 131_072]);
+        assert_eq!([1, 8, 64].map(|gib| partitions(cluster(1, gib))), [131_072, 1_048_576, 4_000_000]);
+        assert_eq!([1, 8, 64].map(|gib| partitions(cluster(3, gib))), [65_536, 524_288, 1_000_000]);
+        assert_eq!([5, 30].map(|nodes| partitions(cluster(nodes, 1))), [109_226, 131_072]);
     }
 
     #[test]
     fn configured_partition_limit_replaces_the_default() {
-        for (version, per_shard, expected) in
-            [(NEW, 5, 15), (OLD, 200_000, 600_000), (OLD, 500_000, 1_000_000)]
-        {
-            let (image, mut config) = cluster(3, version, 1);
+        for (per_shard, expected) in [(5, 15), (200_000, 600_000), (500_000, 1_000_000)] {
+            let (image, mut config) = cluster(3, 1);
             config.store.shard_partitions_max = Some(per_shard);
             assert_eq!(partitions((image, config)), expected);
         }
     }
 
     #[test]
-    fn cluster_keeps_the_limits_of_older_nodes_until_it_is_upgraded() {
-        assert_eq!(partitions(cluster(3, OLD, 64)), 3 * 131_072);
-        let [old, new, standalone] = [cluster(3, OLD, 64), cluster(3, NEW, 64), cluster(1, OLD, 64)]
-            .map(|(image, config)| (metadata_bytes(&image, &config), metadata_bytes_limit(&image, &config)));
-        assert_eq!(old, (new.0 + 1_200, 256 << 20));
-        assert_eq!(standalone, (new.0, new.1 + 1_024));
+    fn metadata_limit_grows_with_the_topics_of_a_standalone_node() {
+        let [clustered, standalone] =
+            [cluster(3, 64), cluster(1, 64)].map(|(image, config)| metadata_bytes_limit(&image, &config));
+        assert_eq!([clustered, standalone], [256 << 20, (256 << 20) + 1_024]);
     }
 }

@@ -98,34 +98,24 @@ impl<'a> CommandContext<'a> {
         self.work += values.map(work).sum::<u64>();
     }
 
-    /// Checks that the cluster version supports some features, each given by its name and its first version.
-    /// Returns the record with which a standalone node adopts a newer version, if it has to.
+    /// Checks that the cluster version supports the regular expressions in `records`. Returns the record with
+    /// which a standalone node adopts a newer version, if it has to.
     ///
     /// # Errors
     /// Fails with `UNSUPPORTED_VERSION` if a cluster must be upgraded first.
-    pub fn require_versions<'t>(
-        &self,
-        features: impl Iterator<Item = (&'t str, u8)>,
-    ) -> Result<Option<Record>, CommandError> {
-        let missing = features.filter(|(_, version)| *version > self.image.cluster_version());
-        let Some((name, version)) = missing.max_by_key(|(_, version)| *version) else { return Ok(None) };
+    pub fn require_regex_version(&self, records: &[Record]) -> Result<Option<Record>, CommandError> {
+        let version = WITH_SELF_RECOVERY;
+        if self.image.cluster_version() >= version || !records.iter().any(Record::has_newer_regex) {
+            return Ok(None);
+        }
         if self.config.cluster.is_some() {
             let message = format!(
-                "{name} requires cluster version {version}. Upgrade all nodes and run `corelane cluster upgrade` \
-                 first."
+                "This regular expression requires cluster version {version}. Upgrade all nodes and run \
+                 `corelane cluster upgrade` first."
             );
             return Err(CommandError::new(ErrorCode::UnsupportedVersion, message));
         }
         Ok(Some(Record::Version { version }))
-    }
-
-    /// Like [`Self::require_versions`], for the regular expressions in `records`.
-    pub fn require_regex_version(&self, records: &[Record]) -> Result<Option<Record>, CommandError> {
-        let is_missing =
-            self.image.cluster_version() < WITH_SELF_RECOVERY && records.iter().any(Record::has_newer_regex);
-        self.require_versions(
-            is_missing.then_some(("This regular expression", WITH_SELF_RECOVERY)).into_iter(),
-        )
     }
 }
 

@@ -476,7 +476,7 @@ impl Round {
         is_internal_topic: bool,
         has_quotas: bool,
     ) -> Result<Vec<TopicChange>, CommandError> {
-        let bytes_before = capacity::metadata_bytes(&self.image, &self.config);
+        let bytes_before = self.image.accounted_bytes();
         let namespaces_before = self.image.namespaces().clone();
         let changes = self.image.apply_in_place(records).map_err(|fault| {
             error!(%fault, "a command produced records that are inconsistent with the metadata image");
@@ -488,8 +488,7 @@ impl Round {
             namespaces::check_quotas(&self.image, &namespaces_before, records, &changes)?;
         }
         let limit = capacity::metadata_bytes_limit(&self.image, &self.config);
-        if capacity::metadata_bytes(&self.image, &self.config) > limit.max(bytes_before) && !is_internal_topic
-        {
+        if self.image.accounted_bytes() > limit.max(bytes_before) && !is_internal_topic {
             let text = format!(
                 "Names, configuration and quotas in the metadata have a hard limit of {limit} bytes. Delete \
                  topics or configuration overrides first."

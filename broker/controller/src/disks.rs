@@ -7,7 +7,6 @@ use broker_config::ids::DiskSet;
 use broker_metadata::disks::NodeDisks;
 use broker_metadata::image::{LocalContext, MetadataImage};
 use broker_metadata::records::Record;
-use broker_metadata::version::WITH_DISKS;
 
 use crate::command::{Command, CommandContext, Decision, DecisionResult};
 use crate::membership::{self, Membership};
@@ -27,7 +26,7 @@ impl Command for FailDisk {
         let (image, node) = (context.image, context.image.local_node());
         let mut disks = NodeDisks { count: context.config.disk_count(), ..image.disks_of(node) };
         disks.offline.insert(self.0);
-        let is_news = disks != image.disks_of(node) && image.cluster_version() >= WITH_DISKS;
+        let is_news = disks != image.disks_of(node);
         let records = Vec::from_iter(is_news.then(|| disks.to_record(node, DiskSet::default())));
         Ok(Decision { records, response: () })
     }

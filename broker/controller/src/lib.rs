@@ -48,7 +48,6 @@ use broker_metadata::apply::Replay;
 use broker_metadata::image::{InconsistentMetadata, LocalContext, MetadataImage, TopicChange};
 use broker_metadata::records::{EndpointRecord, Record};
 use broker_metadata::session::Session;
-use broker_metadata::version::{WITH_DISKS, WITH_USERS};
 use broker_metrics::SnapshotRequest;
 use futures_util::future::Either;
 use reactor::resource::ClientKey;
@@ -499,12 +498,7 @@ fn initial_image(
         }
     }
     startup_records.extend(placement::rebalance_records(&image, options.config.disk_count()));
-    if let Some(record) = disks::startup_record(&options.config, &image) {
-        startup_records.extend(
-            (image.cluster_version() < WITH_DISKS).then_some(Record::Version { version: WITH_DISKS }),
-        );
-        startup_records.push(record);
-    }
+    startup_records.extend(disks::startup_record(&options.config, &image));
     if image.topics_unordered().any(|topic| topic.config.is_in_memory()) {
         // As in the registration of a cluster node, this record gives the memory partitions new offsets.
         startup_records.push(Record::Liveness { node: node.0, is_live: true });
@@ -520,7 +514,7 @@ fn initial_image(
 
 /// Returns the records that bring the image up to date with the node's startup configuration.
 fn node_records(config: &BrokerConfig, image: &MetadataImage) -> Result<Vec<Record>, ControlError> {
-    let mut startup_records = Vec::new();
+    let mut startup_records = Vec::from_iter(image.version_floor_record());
     if image.cluster_id().is_empty() {
         let id = random::uuid().map_err(ControlError::Io)?;
         startup_records.push(Record::Cluster { id: id.to_string() });
@@ -542,10 +536,6 @@ fn node_records(config: &BrokerConfig, image: &MetadataImage) -> Result<Vec<Reco
     if !is_unchanged {
         startup_records.push(Record::Node { node: node.0, rack, endpoints });
     }
-    let user_records = bootstrap_user::records(config, image).map_err(ControlError::Io)?;
-    if !user_records.is_empty() && image.cluster_version() < WITH_USERS {
-        startup_records.push(Record::Version { version: WITH_USERS });
-    }
-    startup_records.extend(user_records);
+    startup_records.extend(bootstrap_user::records(config, image).map_err(ControlError::Io)?);
     Ok(startup_records)
 }

@@ -44,7 +44,7 @@ pub const CLUSTER_PARTITIONS_MAX: u64 = 1_000_000;
 /// The maximum number of partitions on a standalone node. Changing its shard count can take a record for each,
 /// and those must fit in [`FRAME_BYTES_MAX`].
 pub const STANDALONE_PARTITIONS_MAX: u64 = 4_000_000;
-/// The default of `shard.partitions.max` on older nodes, and on a node without a memory limit.
+/// The default of `shard.partitions.max` on a node without a memory limit.
 pub const SHARD_PARTITIONS_FALLBACK: u64 = 131_072;
 /// The part of the node's memory limit that each partition requires by default. An unused one takes less than 1 KB,
 /// but clients may write to all of them, and each then takes about 5 KB.

@@ -10,7 +10,7 @@ use broker_metadata::records::Record;
 use broker_metadata::records::registration::{
     DiskProgress, NodeJoinRequest, NodeRegistration, Registrations,
 };
-use broker_metadata::version::{NEWEST, NodeRoles, WITH_NODE_ROLES};
+use broker_metadata::version::{NEWEST, NodeRoles};
 use reactor::Instant;
 use tracing::{info, warn};
 
@@ -169,12 +169,6 @@ fn admission_records(image: &MetadataImage, request: &NodeJoinRequest) -> Result
     // Set the roles now, before any topic assigns replicas to the node.
     let roles = image.node(registration.node).map(|node| node.roles).unwrap_or_default();
     if roles.is_voter_only != request.is_vote_only {
-        if image.cluster_version() < WITH_NODE_ROLES {
-            return Err(
-                "vote-only nodes require a newer cluster version: run `corelane cluster upgrade` first"
-                    .to_owned(),
-            );
-        }
         records.push(Record::Roles {
             node: registration.node.0,
             roles: NodeRoles { is_voter_only: request.is_vote_only, ..roles },

@@ -11,7 +11,6 @@ use std::sync::Arc;
 use broker_config::ids::{NodeId, ShardId};
 use broker_config::{BrokerConfig, Settings};
 use broker_metadata::image::{LogStatus, MetadataImage, Owner, TopicChange};
-use broker_metadata::version::WITH_NODE_ROLES;
 use wire::kafka::{ErrorCode, Str};
 
 use super::command::{CommandError, Mode};
@@ -113,7 +112,6 @@ fn vote_change_for_unknown_node_reports_that_it_is_not_a_member() {
     let dir = tempfile::tempdir().unwrap();
     let control = start(dir.path(), 1, &[]);
     let change = |change| wait(control.client().propose(vec![change], Mode::Apply)).unwrap().remove(0);
-    change(ChangeCluster::Version(WITH_NODE_ROLES, 1)).unwrap();
     let error = change(ChangeCluster::Vote(NodeId(7), true)).unwrap_err();
     assert_eq!(error.message, "Node 7 is not a member of the cluster.");
     control.stop();

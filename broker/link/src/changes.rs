@@ -9,7 +9,6 @@ use broker_metadata::image::{MetadataImage, Topic};
 use broker_metadata::links::Link;
 use broker_metadata::records::Record;
 use broker_metadata::records::link::{LinkChange, LinkDefinition, LinkState, Mirror};
-use broker_metadata::version::WITH_REMOTE;
 use broker_server::context::Context;
 use broker_server::operations::invalid;
 use wire::kafka::Uuid;
@@ -44,7 +43,6 @@ impl Change {
     /// Creates a link.
     pub(crate) fn create(name: String, definition: LinkDefinition) -> Self {
         Self(Box::new(move |context| {
-            let version = context.require_versions([("A link", WITH_REMOTE)].into_iter())?;
             if context.image.links().get(&name).is_some() {
                 return Err(invalid(format!("The link '{name}' already exists.")));
             }
@@ -52,7 +50,7 @@ impl Change {
                 return Err(invalid(format!("A cluster can have at most {LINKS_MAX} links.")));
             }
             let records = [LinkChange::Define(definition.clone()).into_record(&name)];
-            Ok(context.require_regex_version(&records)?.or(version).into_iter().chain(records).collect())
+            Ok(context.require_regex_version(&records)?.into_iter().chain(records).collect())
         }))
     }
 

@@ -91,13 +91,10 @@ pub(crate) async fn serve(messaging: Rc<Messaging>, Request(version): Request) {
 async fn run_barrier(messaging: Rc<Messaging>) {
     let image = messaging.context.shard.image();
     let version = image.version();
-    // Older nodes cannot decode the call, and vote-only nodes have no clients.
-    let others = image.nodes().filter(|node| {
-        image.supports_messaging()
-            && node.id != image.local_node()
-            && !node.is_fenced
-            && !node.roles.is_voter_only
-    });
+    // Vote-only nodes have no clients.
+    let others = image
+        .nodes()
+        .filter(|node| node.id != image.local_node() && !node.is_fenced && !node.roles.is_voter_only);
     let others = join_all(others.map(|node| wait_for_node(&messaging, node.id, version)));
     let local = serve(Rc::clone(&messaging), Request(version));
     let _ = reactor::timeout(BARRIER_TIMEOUT, join(local, others)).await;

@@ -34,7 +34,7 @@ pub fn get<S: MqttService>(messaging: &Messaging) -> Option<Rc<S>> {
 }
 
 /// Sends a request to the MQTT state of a shard. Returns `None` if there is no response. The request may have been
-/// served nevertheless. This requires cluster version 13.
+/// served nevertheless.
 pub async fn call(messaging: &Messaging, to: ShardAddress, request: Bytes) -> Option<Bytes> {
     match messaging.call(to, Request::Mqtt(request)).await? {
         Response::Mqtt(response) => response,

@@ -223,7 +223,7 @@ impl MetadataImage {
             listen_mode: ListenMode::read(local.settings.text("listen")).ok(),
             local,
             cluster_id: Str::default(),
-            cluster_version: version::OLDEST,
+            cluster_version: version::IMPLIED,
             initial_version: None,
             nodes: BTreeMap::new(),
             topics: TopicTable::new(),
@@ -441,14 +441,14 @@ impl MetadataImage {
         self.topics.by_name(topic_name::OFFSETS_TOPIC)
     }
 
-    /// Returns `__transaction_state` if it exists and the cluster version supports transactions.
+    /// Returns `__transaction_state` if it exists.
     pub fn transactions_topic(&self) -> Option<&Arc<Topic>> {
-        self.topics.by_name(topic_name::TRANSACTIONS_TOPIC).filter(|_| self.supports_transactions())
+        self.topics.by_name(topic_name::TRANSACTIONS_TOPIC)
     }
 
-    /// Returns `__share_group_state` if it exists and the cluster version supports share groups.
+    /// Returns `__share_group_state` if it exists.
     pub fn share_state_topic(&self) -> Option<&Arc<Topic>> {
-        self.topics.by_name(topic_name::SHARE_TOPIC).filter(|_| self.supports_share_groups())
+        self.topics.by_name(topic_name::SHARE_TOPIC)
     }
 
     /// Returns all topics in name order.
@@ -479,12 +479,8 @@ impl MetadataImage {
     /// Returns the estimated memory, in bytes, used by topic names, configuration overrides, quotas and AMQP
     /// definitions.
     pub fn accounted_bytes(&self) -> u64 {
-        self.unshared_accounted_bytes() - self.override_sets.saved_copies() as u64 * OVERRIDES_OVERHEAD_BYTES
-    }
-
-    /// Like [`Self::accounted_bytes`], for an older node, on which topics do not share their overrides.
-    pub fn unshared_accounted_bytes(&self) -> u64 {
         self.accounted_bytes + self.messaging.bytes
+            - self.override_sets.saved_copies() as u64 * OVERRIDES_OVERHEAD_BYTES
     }
 
     /// Returns the number of replicas on each local shard. Trailing shards without replicas may be omitted.

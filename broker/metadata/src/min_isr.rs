@@ -7,7 +7,6 @@ use broker_config::topic_config::Overrides;
 
 use crate::image::{MetadataImage, Topic};
 use crate::topic_name::OFFSETS_TOPIC;
-use crate::version::WITH_MIN_ISR_DEFAULT;
 
 /// The name of the setting, for both topics and brokers.
 pub const MIN_ISR: &str = "min.insync.replicas";
@@ -27,7 +26,8 @@ impl MetadataImage {
         let dynamic = |node: Option<NodeId>| self.broker_overrides(node)?.get(MIN_ISR).map(String::as_str);
         let configured =
             dynamic(Some(self.local_node())).or(dynamic(None)).or(self.settings().explicit(MIN_ISR));
-        if self.initial_version.is_some_and(|version| version >= WITH_MIN_ISR_DEFAULT) {
+        // Clusters have recorded their initial version since version 7, which introduced the default.
+        if self.initial_version.is_some() {
             (configured.is_none() && replicas >= REPLICAS_MIN).then_some(REPLICATED_MIN_ISR)
         } else {
             // In older clusters, the offsets topic ignores the broker's setting.
@@ -62,7 +62,7 @@ mod tests {
     fn cluster(is_new: bool, configured: Option<&str>) -> MetadataImage {
         let mut settings = Settings::default();
         configured.map_or(Ok(()), |value| settings.set(MIN_ISR, value, None)).unwrap();
-        let version = WITH_MIN_ISR_DEFAULT;
+        let version = 7;
         let mut records = vec![Record::Version { version }];
         records.extend(is_new.then_some(Record::InitialVersion { version }));
         for (number, (name, replicas)) in (0_u8..).zip(TOPICS) {

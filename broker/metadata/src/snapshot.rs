@@ -14,9 +14,8 @@ impl MetadataImage {
     /// Like [`Self::snapshot_records`], but creates the records of each topic only when they are needed.
     pub fn snapshot_iter(&self) -> impl Iterator<Item = Record> {
         let mut records = vec![Record::Cluster { id: self.cluster_id.as_str().to_owned() }];
-        // Omit the version record at the oldest version, so that older programs can still read the snapshot.
         let version = self.cluster_version;
-        records.extend((version > version::OLDEST).then_some(Record::Version { version }));
+        records.extend((version > version::IMPLIED).then_some(Record::Version { version }));
         records.extend(self.initial_version.map(|version| Record::InitialVersion { version }));
         for node in self.nodes.values() {
             records.extend(node.registration.clone().map(Box::new).map(Record::Registration));

@@ -82,9 +82,6 @@ pub struct ClusterReport {
     pub health: Health,
     /// The recent activity, oldest first.
     pub history: Arc<VecDeque<HistorySample>>,
-    /// Whether the cluster version allows collecting [`NodeReport`]s. If not, the history, the storage faults
-    /// and the settings are those of this node only.
-    pub includes_peers: bool,
 }
 
 impl Traffic {

@@ -12,7 +12,7 @@ use std::rc::Rc;
 use async_channel::Receiver;
 use broker_controller::cluster::messages::ConnectionKind;
 use broker_controller::cluster::{InboundConnection, frame};
-use broker_metadata::version::{WITH_CORRUPTION_REPORTS, WITH_SELF_RECOVERY};
+use broker_metadata::version::WITH_SELF_RECOVERY;
 use broker_security::transport::Transport;
 use broker_shard::partition::Role;
 use broker_shard::shard::Shard;
@@ -404,8 +404,7 @@ impl FollowerStream {
     async fn report_corrupt_replicas(&self) {
         let (mut from, mut budget) = (LogId(0), YieldBudget::every(PARTITIONS_PER_YIELD));
         // `Corrupt` is repeated in every round, so it must not pile up behind unsent responses.
-        let may_repeat = self.unsolicited.borrow().is_empty()
-            && self.manager.shard.image().cluster_version() >= WITH_CORRUPTION_REPORTS;
+        let may_repeat = self.unsolicited.borrow().is_empty();
         loop {
             let Some(log) = self.manager.damaged.borrow().range(from..).next().copied() else { return };
             if let Some(replica) = self.manager.replica(log)

@@ -50,7 +50,6 @@ use broker_controller::commands::alter_partitions::LeaderRequest;
 use broker_metadata::image::{MetadataImage, Topic};
 use broker_metadata::partition as described;
 use broker_metadata::topic_name;
-use broker_metadata::version::WITH_REPLICA_CONFIRMATION;
 use broker_shard::leader_status::{ChangedLogs, CorruptLogs};
 use broker_shard::partition::{Leadership, Partition, Role};
 use broker_shard::shard::Shard;
@@ -83,9 +82,6 @@ pub struct ReplicaManager {
     leaders_return_after: Duration,
     /// The first log id that was allocated after this process started.
     first_new_log: LogId,
-    /// Whether replicas that existed before this process started begin as unconfirmed. Below the cluster
-    /// version that introduced this, no leader would ever confirm them.
-    requires_confirmation: bool,
     truncated_records: truncated_records::TruncatedRecords,
     /// This shard's replicas of replicated partitions, by log id.
     replicas: RefCell<BTreeMap<LogId, Rc<HostedReplica>>>,
@@ -217,7 +213,6 @@ impl ReplicaManager {
     ) -> Rc<Self> {
         let manager = Rc::new(Self {
             first_new_log: shard.image().next_log(),
-            requires_confirmation: shard.image().cluster_version() >= WITH_REPLICA_CONFIRMATION,
             truncated_records: truncated_records::TruncatedRecords::new(config.data_dir(), shard.index),
             timeouts: ShardTimeouts {
                 configured: ClusterTimeouts::new(&config.server),
@@ -421,9 +416,7 @@ impl ReplicaManager {
                 metadata,
                 min_isr,
                 is_internal,
-                confirming_epoch: Cell::new(
-                    (log >= self.first_new_log || !self.requires_confirmation).then_some(LeaderEpoch::NONE),
-                ),
+                confirming_epoch: Cell::new((log >= self.first_new_log).then_some(LeaderEpoch::NONE)),
                 uncleanable_until: Cell::new(None),
                 lock,
                 session,

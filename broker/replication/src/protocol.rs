@@ -58,7 +58,6 @@ pub(crate) enum ReplicaRequest {
     /// own progress.
     Cleaned(i64),
     /// The session has sent the marker and every record that the follower has acknowledged to this leader.
-    /// Requires cluster version 7.
     CaughtUp,
 }
 
@@ -86,7 +85,6 @@ pub(crate) enum ReplicaResponse {
     /// The session has ended, and a new one would fail too, because the replica's files have failed.
     Offline,
     /// The replica has corrupt records but keeps following, because too few others are in sync to discard it.
-    /// Requires cluster version 7.
     Corrupt,
     /// The follower's shard cannot store records, so none of its replicas should lead. This belongs to no session,
     /// and is repeated while the fault lasts. Requires cluster version 14.

@@ -9,7 +9,6 @@ use broker_consensus::isr::divergence::{Divergence, EpochHistory, find_divergenc
 use broker_consensus::isr::in_sync::IsrChange;
 use broker_consensus::isr::send_cursor::{SendCursor, SendItem};
 use broker_controller::cluster::frame::malformed;
-use broker_metadata::version::WITH_REPLICA_CONFIRMATION;
 use bytes::Bytes;
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use storage::ReadError;
@@ -149,7 +148,7 @@ fn replicate_from_memory(
     match pending_item(leader, cursor) {
         Some(SendItem::EpochMarker) => {
             frame.push_request(follower, ReplicaRequest::WriteMarker);
-            push_caught_up(manager, leader, follower, next, frame);
+            push_caught_up(leader, follower, next, frame);
             cursor.sent(&SendItem::EpochMarker);
             follower.state.set(SessionState::WritingMarker(cursor));
             return Backlog::Empty;
@@ -171,7 +170,7 @@ fn replicate_from_memory(
     }
     push_offsets(leader, follower, next, frame);
     if follower.has_marker.get() {
-        push_caught_up(manager, leader, follower, next, frame);
+        push_caught_up(leader, follower, next, frame);
     }
     if let Some(cleaned) =
         leader.cleaned.get().filter(|cleaned| follower.sent_cleaned.replace(Some(*cleaned)) != Some(*cleaned))
@@ -187,18 +186,10 @@ fn replicate_from_memory(
 
 /// Tells a follower that was sent the marker and the records below `next` that it has caught up, once per
 /// session. Unless it has lost records, that happens together with the marker.
-fn push_caught_up(
-    manager: &ReplicaManager,
-    leader: &LeaderState,
-    follower: &FollowerProgress,
-    next: Offset,
-    frame: &mut FrameBuilder,
-) {
+fn push_caught_up(leader: &LeaderState, follower: &FollowerProgress, next: Offset, frame: &mut FrameBuilder) {
     if !follower.sent_caught_up.get() && leader.tracker.borrow().has_all_acknowledged(follower.log, next) {
         follower.sent_caught_up.set(true);
-        if manager.shard.image().cluster_version() >= WITH_REPLICA_CONFIRMATION {
-            frame.push_request(follower, ReplicaRequest::CaughtUp);
-        }
+        frame.push_request(follower, ReplicaRequest::CaughtUp);
     }
 }
 

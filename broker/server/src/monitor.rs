@@ -14,7 +14,6 @@ use std::sync::Arc;
 use broker_config::ids::{NodeId, ShardId};
 use broker_controller::cluster::messages::QuorumStatus;
 use broker_metadata::image::{MetadataImage, Node};
-use broker_metadata::version::WITH_NODE_REPORTS;
 use broker_metrics::activity::{ClusterReport, HistorySample, NodeReport, PartitionScan};
 use broker_metrics::health::{Facts, NodeFacts, NodeState, PartitionFacts, PartitionTallies};
 use broker_shard::traffic::PartitionScanner;
@@ -97,7 +96,6 @@ async fn watch_cluster(context: Rc<Context>) {
             return;
         }
         let facts = watcher.facts(&context.shard.image(), quorum.as_ref()).await;
-        let includes_peers = quorum.is_none() || context.shard.image().cluster_version() >= WITH_NODE_REPORTS;
         if is_sample_due {
             sampled_at = reactor::now();
             watcher.record_history();
@@ -107,7 +105,6 @@ async fn watch_cluster(context: Rc<Context>) {
             health: facts.assess(),
             facts,
             history: Arc::clone(&watcher.history),
-            includes_peers,
         })));
         reactor::sleep(HEALTH_CHECK_INTERVAL).await;
     }
@@ -139,8 +136,7 @@ impl ClusterWatcher {
     async fn collect_reports(&mut self, context: &Context) {
         let (local, nodes) = {
             let image = context.shard.image();
-            let has_reports = image.cluster_version() >= WITH_NODE_REPORTS;
-            let is_asked = |node: &&Node| node.id == image.local_node() || has_reports && !node.is_fenced;
+            let is_asked = |node: &&Node| node.id == image.local_node() || !node.is_fenced;
             (image.local_node(), image.nodes().filter(is_asked).map(|node| node.id).collect::<Vec<_>>())
         };
         let fetch = async |node: NodeId| {

@@ -12,7 +12,6 @@ use std::rc::Rc;
 use broker_config::ids::{NodeId, ShardId};
 use broker_controller::command::{Command, CommandError, Mode};
 use broker_metadata::session::Session;
-use broker_metadata::version::WITH_REMOTE;
 use broker_metadata::view::Access;
 use broker_shard::transactions::{ShardRequest, ShardResponse};
 use bytes::Bytes;
@@ -135,13 +134,6 @@ pub async fn serve_client(
 /// # Errors
 /// Fails with `BROKER_NOT_AVAILABLE` if there is no response. The call may have been served nevertheless.
 pub async fn call(context: &Rc<Context>, to: (NodeId, ShardId), operation: &str, body: &Value) -> Reply {
-    let is_remote = to.0 != context.shard.image().local_node();
-    if is_remote && context.shard.image().cluster_version() < WITH_REMOTE {
-        let message = format!(
-            "This requires cluster version {WITH_REMOTE}. Upgrade all nodes and run `corelane cluster upgrade` first."
-        );
-        return Err(CommandError::new(ErrorCode::UnsupportedVersion, message));
-    }
     let request = ShardRequest::Operation(Box::new(encode(&json!([operation, body]))?));
     let ShardResponse::Operation(response) = calls::call(context, to, request).await else {
         return Err(no_response(to.0));

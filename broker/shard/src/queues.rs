@@ -1,4 +1,4 @@
-//! Messages about queues between shards, which may be on different nodes. They require cluster version 8.
+//! Messages about queues between shards, which may be on different nodes.
 //!
 //! A *queue* is the delivery state of one partition for one share group, and lives on the partition's leader.
 //! Any message can be lost, delayed or duplicated.
@@ -123,7 +123,7 @@ pub enum QueueRequest {
     Registration { group: String, partition: PartitionKey },
     /// Asks the leader of a partition which groups have a queue on it.
     Groups(PartitionKey),
-    /// Lets a replica remove the records that its partition's only queue has finished. It requires cluster version 10.
+    /// Lets a replica remove the records that its partition's only queue has finished.
     Reclaim(UnfinishedOffsets),
 }
 

@@ -1,4 +1,4 @@
-//! Messages from the owner of a partition's queues to its share coordinator. They require cluster version 8.
+//! Messages from the owner of a partition's queues to its share coordinator.
 //!
 //! The coordinator stores the state of each partition as a *chain*: a byte string that holds a snapshot followed
 //! by the updates after it. The bytes mean nothing to the coordinator. Any message can be lost, delayed or

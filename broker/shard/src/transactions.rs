@@ -101,13 +101,12 @@ pub enum ShardRequest {
     /// Requests consumer lag for metrics. Each entry is a topic ID, a partition index and a group's committed
     /// offset.
     Lag(Vec<([u8; 16], i32, i64)>),
-    /// Requests the node's health, settings and activity. Requires cluster version 7.
+    /// Requests the node's health, settings and activity.
     NodeReport,
-    /// Requires cluster version 8.
     Queue(Box<QueueRequest>),
-    /// An encoded request to the messaging layer. Requires cluster version 10.
+    /// An encoded request to the messaging layer.
     Messaging(Box<Bytes>),
-    /// An encoded administrative operation. Requires cluster version 12.
+    /// An encoded administrative operation.
     Operation(Box<Bytes>),
 }
 

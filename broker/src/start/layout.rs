@@ -99,9 +99,7 @@ pub(super) async fn adopt_replacements(disks: &mut Disks, image: &MetadataImage)
     let recorded = image.disks_of(image.local_node());
     for (index, _) in disks.replacements() {
         let disk = Arc::clone(&disks.all()[index as usize]);
-        if recorded.count as usize != disks.all().len() {
-            disk.fail("replacing a disk requires cluster version 11; run `corelane cluster upgrade` and restart this node");
-        } else if recorded.offline.contains(index) {
+        if recorded.offline.contains(index) {
             let mut at_risk = Tally::default();
             for (topic, partition) in image.partitions_needing_disk(recorded, index) {
                 at_risk.add(|| format!("{}-{}", topic.name, partition.index));

@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use testkit::{Broker, eventually, free_port};
+use testkit::{Broker, free_port};
 use wire::kafka::api_versions::ApiVersionsRequest;
 
 /// Returns the value that `DescribeConfigs` reports. `target` holds the arguments of `corelane config get`.
@@ -61,31 +61,6 @@ fn kraft_configuration_forms_one_cluster_with_safe_defaults() {
     nodes[0].restart();
     nodes[0].cli().attempt("cluster wait").unwrap();
     assert_eq!(min_isr(&nodes[0]), ["2", "1", "1", "2"]);
-}
-
-#[test]
-fn upgraded_cluster_keeps_its_min_isr_default_and_gains_subnet_acls() {
-    let settings =
-        ["cluster.version.max=6", "authorizer.class.name=StandardAuthorizer", "super.users=User:ANONYMOUS"];
-    let mut nodes: [Broker; 3] = Broker::launch_cluster(|_| settings.map(str::to_owned).to_vec());
-    nodes.iter().for_each(Broker::wait_ready);
-    let deny = "acl deny ann all --topic t --host 10.0.0.0/8";
-    assert!(nodes[0].cli().attempt(deny).unwrap_err().contains("require cluster version 7"));
-    let create_queue = "topic create jobs --config retention.consumed=true";
-    for rejected in [create_queue, "topic create __share_group_state"] {
-        let error = nodes[0].cli().attempt(rejected).unwrap_err();
-        assert!(error.contains("requires cluster version 8") && error.contains("cluster upgrade"), "{error}");
-    }
-    for node in &mut nodes {
-        node.stop();
-        node.unset("cluster.version.max");
-        node.restart();
-    }
-    eventually("the cluster is upgraded", || nodes[0].cli().attempt("cluster upgrade").is_ok());
-    eventually("the subnet ACL is accepted", || nodes[0].cli().attempt(deny).is_ok());
-    nodes[0].cli().attempt(create_queue).unwrap();
-    nodes[0].cli().attempt("topic create t").unwrap();
-    assert_eq!(described(&nodes[0], "min.insync.replicas --topic t"), "1");
 }
 
 #[test]

@@ -185,15 +185,9 @@ fn reassign(cluster: &Cluster, replicas: Vec<i32>) -> i16 {
 #[test]
 #[ignore = "restarts a cluster"]
 fn partition_is_recreated_after_a_reassignment_a_failure_and_a_decommission() {
-    let mut cluster = Cluster::start(3, &["cluster.version.max=12"]);
+    let mut cluster = Cluster::start(3, &[]);
     let cli = cluster.cli();
-    assert!(cli.fails(CREATE).contains("cluster version 13"));
-    cluster.kill_all();
-    cluster.nodes.iter_mut().for_each(|node| node.unset("cluster.version.max"));
-    cluster.restart_all();
-    eventually_within(LONG_TIMEOUT, "the cluster is upgraded", || {
-        cli.attempt("cluster upgrade").is_ok() && cli.attempt(CREATE).is_ok()
-    });
+    cli.ok(CREATE);
     let mut last_start = -1;
     // Waits until the partition is empty at a higher offset, writes to it, and returns its node.
     let mut await_recreation = || {

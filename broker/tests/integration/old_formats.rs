@@ -1,6 +1,6 @@
 //! Checks that data directories in every past on-disk format can still be opened.
 //!
-//! Each archive in `broker/tests/fixtures` is the data directory of a killed two-core broker, with metadata,
+//! Each `v*` archive in `broker/tests/fixtures` is the data directory of a killed two-core broker, with metadata,
 //! rolled and active segments, commits to replay, and groups. `v1` was written by the first version that used
 //! format 1, and `v1-last` by the last.
 //!
@@ -16,7 +16,7 @@ use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer as _};
 use rdkafka::{Offset, TopicPartitionList};
 use testkit::admin::Admin;
 use testkit::records::{Record, TIMEOUT, assert_same, client_config, poll, reader, send_all};
-use testkit::{Broker, eventually, program, run_to_exit, serve_command};
+use testkit::{Broker, eventually, free_port, program, run_to_exit, serve_command};
 
 const TOPIC: &str = "orders";
 const PARTITIONS: i32 = 2;
@@ -128,6 +128,41 @@ fn save_fixture(broker: &Broker, archive: &Path) {
 fn format_v1_data_dir_opens_with_all_data() {
     check_fixture("v1");
     check_fixture("v1-last");
+}
+
+/// The fixture has the directories of three killed one-core nodes of commit 93ae520b, which ran with [`SETTINGS`] and
+/// `cluster.version.max=2`. `orders` has the values 0 to 99, of which the group `billing` has consumed 40.
+#[test]
+fn cluster_at_a_dropped_version_is_raised_by_a_full_restart_and_keeps_its_defaults() {
+    let dir = tempfile::tempdir().unwrap();
+    tar(&["-xzf", archive("cluster-version-2").to_str().unwrap(), "-C", dir.path().to_str().unwrap()]);
+    let ports = [(); 3].map(|()| free_port());
+    let list = format!("cluster={}", ports.map(|port| format!("127.0.0.1:{port}")).join(","));
+    let acls = ["authorizer.class.name=StandardAuthorizer", "super.users=User:ANONYMOUS"];
+    let settings = [&[list.as_str(), "cores=1"][..], &acls, &SETTINGS].concat();
+    let nodes = [1, 2, 3].map(|node| {
+        Broker::launch(ports[node - 1], Some(&dir.path().join(format!("node-{node}"))), &[], &settings)
+    });
+    nodes.iter().for_each(Broker::wait_ready);
+    let cli = nodes[0].cli();
+    cli.ok("cluster wait --timeout 60");
+    assert_eq!(cli.json("cluster status")["version"], 13);
+
+    cli.ok_with_input("produce orders", "100\n");
+    let values = cli.ok("consume orders --from beginning --exit");
+    assert!(values.lines().eq((0..=100).map(|value| value.to_string())), "{values}");
+    assert_eq!(cli.json("group describe billing")["partitions"][0]["position"], 40);
+
+    cli.ok("acl deny ann all --topic t --host 10.0.0.0/8");
+    cli.ok("topic create jobs --config retention.consumed=true");
+    let table = cli.ok("config get min.insync.replicas --topic jobs");
+    assert_eq!(table.lines().last().unwrap().split_whitespace().nth(1), Some("1"), "{table}");
+
+    let newer_regex = r"amqp policy set limits [\w-.] max-length=10";
+    assert!(cli.fails(newer_regex).contains("requires cluster version 14"));
+    eventually("the cluster is upgraded", || {
+        cli.attempt("cluster upgrade").is_ok() && cli.attempt(newer_regex).is_ok()
+    });
 }
 
 #[test]

@@ -170,21 +170,3 @@ fn topic_describe_shows_the_size_in_the_bucket() {
     let (_cluster, cli) = start_tiered(1, &bucket);
     assert!(cli.json("topic describe t")["partitions"][0]["remote_bytes"].as_u64().unwrap() > 6000);
 }
-
-#[test]
-#[ignore = "restarts a cluster"]
-fn tiering_waits_for_cluster_version_12() {
-    let bucket = Bucket::new();
-    let mut cluster = Cluster::with_bucket(3, &bucket, &[&FAST[..], &["cluster.version.max=11"]].concat());
-    let cli = cluster.cli();
-    assert!(cli.fails(&format!("topic create t {TIERED}")).contains("cluster version 12"));
-    for node in &mut cluster.nodes {
-        node.stop();
-        node.unset("cluster.version.max");
-        node.restart();
-    }
-    eventually_within(LONG_TIMEOUT, "the cluster is upgraded", || cli.attempt("cluster upgrade").is_ok());
-    cli.ok(&format!("topic create t {TIERED}"));
-    produce(&cli, "t", 0..10);
-    wait_for(&cli, "t", "local_start", 10);
-}

@@ -44,11 +44,6 @@ export function overview() {
     [chart("Produce latency", ["p50", "p99"], duration), (sample) => sample[4] ?? []],
     [chart("fsync latency", ["p50", "p99"], duration), (sample) => sample[5] ?? []],
   ];
-  const partial = h(
-    "p",
-    { class: "notice", hidden: true },
-    "The charts cover only this node until the cluster has been upgraded to cluster version 7.",
-  );
   const diskUsage = ({ free_bytes, disk_bytes }) =>
     disk_bytes
       ? [`${size(free_bytes)} free of ${size(disk_bytes)}`, usageBar(disk_bytes - free_bytes, disk_bytes)]
@@ -75,7 +70,6 @@ export function overview() {
   );
   async function refreshCharts() {
     const history = await fetchJson("console/history");
-    partial.hidden = history?.includes_peers ?? true;
     for (const [node, select] of charts)
       node.show((history?.samples ?? []).map((sample) => ({ at: sample[0], values: select(sample) })));
   }
@@ -103,7 +97,6 @@ export function overview() {
     title: "Overview",
     parts: [
       summary,
-      partial,
       h(
         "div",
         { class: "charts" },

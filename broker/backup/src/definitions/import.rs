@@ -25,7 +25,6 @@ use broker_metadata::records::Record;
 use broker_metadata::records::acl::{Access, Pattern, Permission, Resource};
 use broker_metadata::records::messaging::{ExchangeRecord, MessagingRecord, QueueRecord};
 use broker_metadata::topic_name;
-use broker_metadata::version::{WITH_MQTT, WITH_REMOTE};
 use broker_server::operations::Request;
 use reactor::resource::ClientKey;
 use serde_json::{Value, json};
@@ -84,15 +83,10 @@ pub(crate) async fn serve(request: Request) -> Result<Value> {
 /// Returns the command that adds a definition.
 pub(crate) fn command(definition: Definition, origin: Origin) -> Decide<Outcome> {
     Decide::new(move |context| {
-        let required = match definition {
-            Definition::TopicPermissions { .. } => ("MQTT", WITH_MQTT),
-            _ => ("Importing definitions", WITH_REMOTE),
-        };
-        let version = context.require_versions([required].into_iter())?;
         let planned = plan(context, &definition, origin).and_then(|mut records| {
             records.retain(|record| !matches!(record, Record::Version { .. }));
             if !records.is_empty() {
-                let version = context.require_regex_version(&records)?.or(version);
+                let version = context.require_regex_version(&records)?;
                 records.splice(..0, version);
                 context.image.apply(&records).map_err(|inconsistency| failed(inconsistency.0))?;
             }

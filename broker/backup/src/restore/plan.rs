@@ -209,7 +209,7 @@ fn create_as_it_was(context: &mut CommandContext<'_>, mut topic: TopicDefinition
     if is_tiered && !context.config.remote_storage.enable {
         return Err(failed("it is tiered, so set remote.log.storage.system.enable=true on all nodes"));
     }
-    // The command needs this setting to check the replicas and the cluster version.
+    // The command needs this setting to check the replicas.
     topic.configs.extend(configs.remove_entry(topic_config::DURABILITY));
     let mut created = import::create_topic(context, &topic)?;
     let topic = created.response.0;

@@ -347,5 +347,5 @@ fn describe_history(report: &ClusterReport) -> Value {
             .map(|latency| latency.map(|both| both.map(round)));
         json!([sample.at_ms, round(bytes_in), round(bytes_out), round(records_in), produce, fsync])
     };
-    json!({ "includes_peers": report.includes_peers, "samples": report.history.iter().map(sample).collect::<Value>() })
+    json!({ "samples": report.history.iter().map(sample).collect::<Value>() })
 }

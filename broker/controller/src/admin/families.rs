@@ -140,9 +140,7 @@ pub(super) const FAMILIES: &[Family] = &[
             alert_hint: "near `corelane_metadata_limit_bytes`: further changes are rejected with POLICY_VIOLATION. \
              A client is creating topics with large configurations; see [too many topics](../operations/troubleshooting.md#the-partition-limit-is-reached)",
         },
-        read: Reader::Integer(|Scrape { published, .. }| {
-            unlabeled(capacity::metadata_bytes(&published.image, &published.config))
-        }),
+        read: Reader::Integer(|Scrape { published, .. }| unlabeled(published.image.accounted_bytes())),
     },
     Family {
         metric: Metric {

@@ -16,7 +16,6 @@ use broker_config::cluster::ClusterConfig;
 use broker_config::ids::NodeId;
 use broker_metadata::records::local::{ClusterBootstrap, DiskInfo, InitialNode};
 use broker_metadata::records::registration::{NodeJoinRequest, Registrations};
-use broker_metadata::version::WITH_NODE_ROLES;
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
@@ -203,13 +202,6 @@ fn plan_bootstrap(local: &Identity, config: &ClusterConfig, probes: &ProbeResult
             "the cluster lists differ: {entry} has {:?}, this node has {:?}",
             other.seeds, local.seeds
         ));
-    }
-    // Older programs would derive a different bootstrap.
-    let is_old = |(_, other): &(&String, &Identity)| other.capabilities.version < WITH_NODE_ROLES;
-    if let Some((entry, _)) =
-        responders().find(is_old).filter(|_| responders().any(|(_, other)| other.capabilities.is_vote_only))
-    {
-        return Outcome::Wait(format!("{entry} does not support vote-only nodes; upgrade it"));
     }
     let missing = local
         .seeds

@@ -16,7 +16,7 @@ use broker_config::cluster_timeouts::ClusterTimeouts;
 use broker_config::ids::NodeId;
 use broker_consensus::quorum::{self, Index, LogPosition, Member, Message, Raft, Term, TimedRaft};
 use broker_metadata::records::registration::{DiskProgress, Registrations};
-use broker_metadata::version::WITH_REPLICA_CONFIRMATION;
+use broker_metadata::version::OLDEST;
 use broker_security::transport::Transport;
 use bytes::Bytes;
 use reactor::{Instant, TcpListener};
@@ -219,10 +219,6 @@ impl QuorumDriver {
             ClusterRequest::Dial { from, to: (node, shard), kind, reply } => {
                 self.links.dial(from, node, shard, kind, reply);
             }
-            ClusterRequest::ElectionReports(reports) if self.nodes.version < WITH_REPLICA_CONFIRMATION => {
-                let reports = reports.into_iter().map(Into::into).collect();
-                self.send_to_controller(PeerMessage::LegacyElectionReports(reports));
-            }
             ClusterRequest::ElectionReports(reports) => {
                 self.send_to_controller(PeerMessage::ElectionReports(reports));
             }
@@ -248,7 +244,7 @@ impl QuorumDriver {
                 }
             }
             ClusterRequest::UpdateNodes(nodes) => {
-                self.local.version.set(nodes.version);
+                self.local.version.set(nodes.version.max(OLDEST));
                 self.nodes = nodes;
             }
             ClusterRequest::ImageApplied { version, response } => {
@@ -332,9 +328,7 @@ impl QuorumDriver {
             }
             PeerMessage::ElectionReports(_) if self.events.len() >= ELECTION_EVENTS_MAX => {}
             PeerMessage::ElectionReports(reports) => self.emit(ClusterEvent::ElectionReports(reports)),
-            PeerMessage::LegacyElectionReports(reports) => {
-                self.emit(ClusterEvent::ElectionReports(reports.into_iter().map(Into::into).collect()));
-            }
+            PeerMessage::Reserved => {}
         }
     }
 

@@ -88,7 +88,7 @@ impl Capabilities {
 
     fn decode(body: &[u8]) -> Self {
         Self {
-            version: body.first().copied().unwrap_or(version::OLDEST),
+            version: body.first().copied().unwrap_or(version::IMPLIED),
             is_vote_only: body.get(1) == Some(&1),
         }
     }
@@ -154,7 +154,7 @@ pub(super) enum Purpose {
     Quorum,
     /// Replicate records to one of the peer's shards.
     Replication { from: u32, to: u32 },
-    /// Send transaction RPCs to one of the peer's shards. Requires cluster version 5.
+    /// Send transaction RPCs to one of the peer's shards.
     Rpc { from: u32, to: u32 },
 }
 
@@ -180,7 +180,7 @@ pub(super) struct LocalNode {
     /// Set when the registrations change, and cleared by the quorum driver.
     pub(super) registrations_changed: Cell<bool>,
     is_exiting: Cell<bool>,
-    /// The cluster version in this node's metadata image.
+    /// The cluster version that peers must support: that of this node's image, but at least [`version::OLDEST`].
     pub(super) version: Cell<u8>,
     /// The addresses of the seeds and of the registered nodes.
     pub(super) resolver: Resolver,

@@ -202,33 +202,6 @@ pub struct ReplicaReport {
     pub has_write_fault: bool,
 }
 
-/// A [`ReplicaReport`] as it is sent below cluster version 7. Only candidates have a `log_state`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct LegacyReplicaReport {
-    log: u64,
-    epoch_bump_version: u64,
-    log_state: Option<(i32, i64, i64)>,
-}
-
-impl From<ReplicaReport> for LegacyReplicaReport {
-    fn from(ReplicaReport { log, epoch_bump_version, log_state, is_candidate, .. }: ReplicaReport) -> Self {
-        Self { log, epoch_bump_version, log_state: log_state.filter(|_| is_candidate) }
-    }
-}
-
-impl From<LegacyReplicaReport> for ReplicaReport {
-    fn from(LegacyReplicaReport { log, epoch_bump_version, log_state }: LegacyReplicaReport) -> Self {
-        Self {
-            log,
-            epoch_bump_version,
-            log_state,
-            is_confirmed: true,
-            is_candidate: log_state.is_some(),
-            has_write_fault: false,
-        }
-    }
-}
-
 /// A message between nodes. Any message may be lost.
 #[derive(Debug, Archive, Serialize, Deserialize)]
 pub enum PeerMessage {
@@ -240,8 +213,8 @@ pub enum PeerMessage {
     LeaseGranted(LogPosition),
     /// Forwards [`ClusterRequest::Propose`] to the controller.
     Propose { after: LogPosition, batches: Option<Bytes> },
-    /// Forwards election reports to the controller, below cluster version 7.
-    LegacyElectionReports(Vec<LegacyReplicaReport>),
+    /// No node sends this variant. It keeps the tags of the following ones.
+    Reserved,
     /// The image version that the sender's shards have applied, and the progress of its disk. The frame body
     /// carries its wall clock and its disk latency.
     Status(u64, DiskProgress),

@@ -11,7 +11,6 @@ use broker_metadata::acls::host::Host;
 use broker_metadata::records::Record;
 use broker_metadata::records::acl::{Access, Acl, CLUSTER, Pattern, Permission, Resource, WILDCARD};
 use broker_metadata::topic_name;
-use broker_metadata::version::{WITH_ACLS, WITH_SUBNET_ACLS};
 use wire::kafka::ErrorCode;
 use wire::kafka::create_acls::AclCreation;
 use wire::kafka::delete_acls::DeleteAclsFilter;
@@ -36,24 +35,12 @@ impl Command for CreateAcl {
     fn decide(&self, context: &mut CommandContext<'_>) -> DecisionResult<()> {
         let acl =
             validate_acl(&self.0).map_err(|message| CommandError::new(ErrorCode::InvalidRequest, message))?;
-        let (acls, mut records) = (context.image.acls(), Vec::new());
-        // The version is checked even for an existing ACL, because older nodes store subnets but ignore them.
-        let (feature, version) =
-            if acl.host.contains('/') { ("ACLs for subnets", WITH_SUBNET_ACLS) } else { ("ACLs", WITH_ACLS) };
-        if context.image.cluster_version() < version {
-            if context.config.cluster.is_some() {
-                let message = format!(
-                    "{feature} require cluster version {version}. Run `corelane cluster upgrade` first."
-                );
-                return Err(CommandError::new(ErrorCode::UnsupportedVersion, message));
-            }
-            records.push(Record::Version { version });
-        }
+        let acls = context.image.acls();
         let siblings = acls.siblings(&acl).count();
         context.work +=
             siblings as u64 / ACLS_FILTERED_PER_UNIT + (acl.text_bytes() / TEXT_BYTES_PER_UNIT) as u64;
         if acls.siblings(&acl).any(|existing| *existing == acl) {
-            return Ok(Decision { records, response: () });
+            return Ok(Decision { records: Vec::new(), response: () });
         }
         if siblings >= ACLS_PER_PATTERN_MAX {
             return Err(policy_violation(format!(
@@ -65,8 +52,7 @@ impl Command for CreateAcl {
                 "ACLs are limited to {ACLS_BYTES_MAX} bytes in total. Delete some, or use prefixed ACLs."
             )));
         }
-        records.push(Record::Acl(Box::new(acl)));
-        Ok(Decision { records, response: () })
+        Ok(Decision { records: vec![Record::Acl(Box::new(acl))], response: () })
     }
 }
 

@@ -6,7 +6,6 @@
 use std::hash::Hash;
 
 use broker_metadata::client_quotas::{EntityPart, Quota, QuotaEntity};
-use broker_metadata::records::Record;
 use wire::kafka::{ErrorCode, Str};
 
 use crate::command::{Command, CommandContext, CommandError, Decision, DecisionResult};
@@ -46,7 +45,7 @@ impl Command for AlterClientQuotas {
             return Ok(Decision { records: Vec::new(), response: () });
         }
         let entity = parse_entity(&self.entity)?;
-        let (mut records, mut version) = (Vec::new(), image.cluster_version());
+        let mut records = Vec::new();
         for (index, (name, value)) in self.operations.iter().enumerate() {
             if self.operations[..index].iter().any(|(earlier, _)| earlier == name) {
                 return Err(duplicate_entity_error(&self.entity));
@@ -55,17 +54,6 @@ impl Command for AlterClientQuotas {
             let current = image.client_quotas().entity(entity).and_then(|quotas| quotas.get(&quota)).copied();
             if current == *value {
                 continue;
-            }
-            if version < quota.min_cluster_version() {
-                version = quota.min_cluster_version();
-                if context.config.cluster.is_some() {
-                    let message = format!(
-                        "The quota {name} requires cluster version {version}. Upgrade all nodes and run \
-                         `corelane cluster upgrade` first."
-                    );
-                    return Err(CommandError::new(ErrorCode::UnsupportedVersion, message));
-                }
-                records.push(Record::Version { version });
             }
             records.push(entity.to_record(quota, *value));
         }

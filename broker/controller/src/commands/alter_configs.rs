@@ -12,7 +12,6 @@ use broker_config::{definition, group_config, kafka_settings};
 use broker_metadata::describe;
 use broker_metadata::image::{MetadataImage, Topic};
 use broker_metadata::records::Record;
-use broker_metadata::version::min_version_of_setting;
 use broker_metadata::view::{Access, AccessError, Operation, TopicRef};
 use broker_metadata::{internal_topic, topic_name};
 use wire::kafka::{ErrorCode, Str};
@@ -154,11 +153,9 @@ impl Command for AlterConfigs {
             .filter(|name| !updated.contains_key(*name))
             .map(|name| resource.record(name, None));
         let set = updated.iter().filter(|(name, value)| current.get(*name) != Some(*value));
-        let adopted_version = context
-            .require_versions(set.clone().map(|(name, _)| (name.as_str(), min_version_of_setting(name))))?;
         let set = set.map(|(name, value)| resource.record(name, Some(value)));
         let mut records: Vec<_> = removed.chain(set).collect();
-        records.extend(context.require_regex_version(&records)?.or(adopted_version));
+        records.extend(context.require_regex_version(&records)?);
         Ok(Decision { records, response: () })
     }
 }

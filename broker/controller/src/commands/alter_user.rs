@@ -3,8 +3,6 @@
 
 use std::num::NonZeroU32;
 
-use broker_metadata::records::Record;
-use broker_metadata::version::WITH_USERS;
 use bytes::Bytes;
 use wire::kafka::{ErrorCode, Str};
 use wire::scram::{Credential, Hash, ITERATIONS_MAX, ITERATIONS_MIN, SALT_BYTES_MAX};
@@ -68,16 +66,6 @@ impl Command for AlterUser {
                 ErrorCode::PolicyViolation,
                 format!("The limit of {USERS_MAX} users has been reached."),
             ));
-        }
-        if context.image.cluster_version() < WITH_USERS {
-            if context.config.cluster.is_some() {
-                let message = format!(
-                    "SCRAM users require cluster version {WITH_USERS}. Run `corelane cluster upgrade` \
-                     first."
-                );
-                return Err(CommandError::new(ErrorCode::UnsupportedVersion, message));
-            }
-            records.push(Record::Version { version: WITH_USERS });
         }
         let random_secret = reactor::blocking::random_bytes()
             .map_err(|error| CommandError::new(ErrorCode::UnknownServerError, error.to_string()))?;

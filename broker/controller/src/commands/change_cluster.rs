@@ -4,7 +4,7 @@
 use broker_config::ids::NodeId;
 use broker_metadata::image::{MetadataImage, Node};
 use broker_metadata::records::Record;
-use broker_metadata::version::{NodeRoles, WITH_NODE_ROLES};
+use broker_metadata::version::NodeRoles;
 use wire::kafka::ErrorCode;
 
 use crate::command::{Command, CommandContext, CommandError, Decision, DecisionResult, Mode};
@@ -46,13 +46,6 @@ impl Command for ChangeCluster {
 }
 
 fn set_vote_record(image: &MetadataImage, id: NodeId, votes: bool) -> Result<Record, CommandError> {
-    if image.cluster_version() < WITH_NODE_ROLES {
-        let message = format!(
-            "Choosing voters requires cluster version {WITH_NODE_ROLES}. Run `corelane cluster \
-             upgrade` first."
-        );
-        return Err(CommandError::new(ErrorCode::UnsupportedVersion, message));
-    }
     let invalid = |message: String| CommandError::new(ErrorCode::InvalidRequest, message);
     let node = image.node(id).ok_or_else(|| invalid(format!("Node {id} is not a member of the cluster.")))?;
     if node.is_decommissioning() {

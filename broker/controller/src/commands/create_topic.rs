@@ -7,9 +7,6 @@ use std::sync::Arc;
 use broker_config::topic_config::{self, Overrides};
 use broker_metadata::image::MetadataImage;
 use broker_metadata::records::Record;
-use broker_metadata::version::{
-    WITH_HIDDEN_RECORDS, WITH_MEMORY_TOPICS, WITH_MQTT, WITH_SHARE_GROUPS, min_version_of_setting,
-};
 use broker_metadata::view::Operation;
 use broker_metadata::{internal_topic, topic_name};
 use wire::kafka::{ErrorCode, Str, Uuid};
@@ -118,17 +115,6 @@ pub(super) fn create(context: &mut CommandContext<'_>, topic: &CreateTopic) -> D
     } else {
         (replicas.len(), replicas.first().map_or(0, |assignment| assignment.nodes.len()))
     };
-    // An older node would treat these as ordinary topics: compact the state of queues, or let clients write.
-    let internal_topic = match name {
-        topic_name::SHARE_TOPIC => Some((name, WITH_SHARE_GROUPS)),
-        topic_name::MQTT_SESSIONS_TOPIC | topic_name::MQTT_RETAINED_TOPIC => Some((name, WITH_MQTT)),
-        topic_name::HALF_CHECKS_TOPIC => Some((name, WITH_HIDDEN_RECORDS)),
-        _ => None,
-    };
-    let settings = overrides.keys().map(|name| (name.as_str(), min_version_of_setting(name)));
-    let in_memory =
-        topic_config::is_in_memory(&overrides).then_some(("durability=memory", WITH_MEMORY_TOPICS));
-    let adopted_version = context.require_versions(settings.chain(internal_topic).chain(in_memory))?;
     let id = fresh_id(context.image)?;
     context.partitions_left -= replicas.len();
     if !topic_name::is_internal(name) {
@@ -141,7 +127,7 @@ pub(super) fn create(context: &mut CommandContext<'_>, topic: &CreateTopic) -> D
         name: name.clone(),
         value: Some(value.clone()),
     }));
-    records.extend(context.require_regex_version(&records)?.or(adopted_version));
+    records.extend(context.require_regex_version(&records)?);
     let response = CreatedTopic {
         id: if context.mode == Mode::Apply { id } else { Uuid::ZERO },
         name: topic.name.detached(),

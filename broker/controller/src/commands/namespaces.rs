@@ -15,7 +15,6 @@ use broker_metadata::namespaces::{
 use broker_metadata::records::Record;
 use broker_metadata::records::acl::{Acl, WILDCARD};
 use broker_metadata::records::messaging::MessagingRecord;
-use broker_metadata::version::WITH_REMOTE;
 use broker_metadata::view::Access;
 use wire::kafka::ErrorCode;
 
@@ -76,8 +75,7 @@ impl Command for ChangeNamespace {
         if !is_delegated {
             context.view().authorize_cluster(Access::Alter)?;
         }
-        let mut records =
-            Vec::from_iter(context.require_versions([("A namespace", WITH_REMOTE)].into_iter())?);
+        let mut records = Vec::new();
         let existing =
             || image.namespace(name).zip(image.messaging().vhost(name)).ok_or_else(|| not_found(name));
         match &self.change {

@@ -9,7 +9,6 @@ use broker_metadata::records::remote::{
     ClaimId, NodeIdentity, Offer, OfferState, PartitionKey, PointerStage, RemotePointer, RemoteRecord,
 };
 use broker_metadata::topic_name;
-use broker_metadata::version::WITH_REMOTE;
 use storage::types::{LeaderEpoch, LogId};
 use wire::kafka::{ErrorCode, Uuid};
 
@@ -95,7 +94,7 @@ impl Command for ChangePointer {
         if let Some(current) = current {
             assert_successor(current, &records);
         }
-        decision(context, records)
+        Ok(Decision { records, response: () })
     }
 }
 
@@ -158,7 +157,7 @@ impl Command for ChangeOwnership {
             }
             _ => Vec::new(),
         };
-        decision(context, records.into_iter().map(Record::from).collect())
+        Ok(Decision { records: records.into_iter().map(Record::from).collect(), response: () })
     }
 }
 
@@ -216,7 +215,7 @@ impl Command for Adopt {
                 records.push(offer_record(*key, pointer, self.on_conflict));
             }
         }
-        Ok(Decision { records: decision(context, records)?.records, response: unknown })
+        Ok(Decision { records, response: unknown })
     }
 }
 
@@ -245,7 +244,7 @@ pub(super) fn check_settings(
             "remote.storage.enable=true requires tiered storage. Start every node with \
              remote.log.storage.system.enable=true and remote.log.storage.url.",
         ),
-        (false, true) => decision(context, Vec::new()).and_then(|_| check_capacity(context.image)),
+        (false, true) => check_capacity(context.image),
         _ => Ok(()),
     }
 }
@@ -275,11 +274,6 @@ fn check_capacity(image: &MetadataImage) -> Result<(), CommandError> {
 
 fn offer_record(partition: PartitionKey, pointer: &RemotePointer, state: OfferState) -> Record {
     RemoteRecord::Offer { partition, offer: Some(Offer { pointer: pointer.clone(), state }) }.into()
-}
-
-fn decision(context: &CommandContext<'_>, records: Vec<Record>) -> DecisionResult<()> {
-    let version = context.require_versions([("Tiered storage", WITH_REMOTE)].into_iter())?;
-    Ok(Decision { records: version.into_iter().chain(records).collect(), response: () })
 }
 
 fn outdated() -> CommandError {

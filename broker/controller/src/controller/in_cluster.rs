@@ -19,7 +19,7 @@ use broker_metadata::apply::ImageDelta;
 use broker_metadata::image::{InconsistentMetadata, MetadataImage};
 use broker_metadata::records::Record;
 use broker_metadata::records::local::{InitialNode, LocalRecord};
-use broker_metadata::version::{NodeRoles, OLDEST, WITH_DISKS, WITH_MIN_ISR_DEFAULT, WITH_USERS};
+use broker_metadata::version::NodeRoles;
 use bytes::{Buf as _, Bytes};
 use futures_util::future::{Either, select};
 use reactor::Instant;
@@ -374,8 +374,7 @@ impl ClusterController {
         }
         let (configured, version) = self.configured_roles_and_version();
         if image.registrations().is_none() {
-            records.extend((version > OLDEST).then_some(Record::Version { version }));
-            records.extend((version >= WITH_MIN_ISR_DEFAULT).then_some(Record::InitialVersion { version }));
+            records.extend([Record::Version { version }, Record::InitialVersion { version }]);
             records
                 .extend(bootstrap.registrations().nodes.into_iter().map(Box::new).map(Record::Registration));
             let unknown = bootstrap.initial_nodes.iter().filter(|initial| image.node(initial.node).is_none());
@@ -384,11 +383,13 @@ impl ClusterController {
                 records.push(Record::Shards { node: *node, count: disk.shards.max(1) });
                 records.extend((disk.shards == 0).then_some(Record::Roles { node: *node, roles }));
             }
+        } else {
+            // The shards start after this registration, so they never see an older version.
+            records.extend(image.version_floor_record());
         }
         records.push(self.state.registrar.registration_record(image, after.index));
         // Another node may have created the bootstrap user since this node prepared its records.
-        let cluster_version = if image.registrations().is_none() { version } else { image.cluster_version() };
-        let creates_user = bootstrap_user::is_needed(image) && cluster_version >= WITH_USERS;
+        let creates_user = bootstrap_user::is_needed(image);
         let prepared = self.state.registration.0.iter();
         records.extend(prepared.filter(|record| creates_user || !matches!(record, Record::User(_))).cloned());
         let (node, current) =
@@ -396,7 +397,7 @@ impl ClusterController {
         let roles = NodeRoles { voter_override: current.voter_override, ..configured };
         records.extend((roles != current).then_some(Record::Roles { node, roles }));
         // A process that registers again after it was fenced has been using its disks since.
-        if self.state.registration.1.is_some() && cluster_version >= WITH_DISKS {
+        if self.state.registration.1.is_some() {
             records.extend(crate::disks::startup_record(&self.controller.config, image));
         }
         records.push(Record::Liveness { node, is_live: true });

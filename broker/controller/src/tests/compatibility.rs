@@ -2,7 +2,7 @@
 //! could never take effect.
 
 use broker_metadata::records::acl::{Access, Pattern, Permission, Resource};
-use broker_metadata::version::{OLDEST, WITH_ACLS, WITH_SHARE_GROUPS, WITH_SUBNET_ACLS};
+use broker_metadata::version::OLDEST;
 use bytes::Bytes;
 use wire::kafka::create_acls::AclCreation;
 
@@ -67,40 +67,11 @@ fn acl_that_can_never_apply_is_rejected() {
 }
 
 #[test]
-fn subnet_acl_keeps_older_binaries_from_opening_a_standalone_node() {
+fn standalone_node_records_the_oldest_version_so_that_older_binaries_reject_its_directory() {
     let dir = tempfile::tempdir().unwrap();
-    for (host, version) in [("10.0.0.1", WITH_ACLS), ("10.0.0.0/8", WITH_SUBNET_ACLS)] {
-        let control = start(dir.path(), 1, &[]);
-        submit(&control, CreateAcl(AclCreation { host: host.into(), ..deny_read() })).unwrap();
-        control.stop();
-        assert_eq!(
-            LoadedMetadata::open(&options(dir.path(), 1, &[])).unwrap().image().cluster_version(),
-            version
-        );
-    }
-}
-
-#[test]
-fn queues_and_their_settings_keep_older_binaries_from_opening_a_standalone_node() {
-    let version_after = |change: &dyn Fn(&RunningControl)| {
-        let dir = tempfile::tempdir().unwrap();
-        let control = start(dir.path(), 1, &[]);
-        create(&control, topic("t", 1, 1)).unwrap();
-        change(&control);
-        control.stop();
-        LoadedMetadata::open(&options(dir.path(), 1, &[])).unwrap().image().cluster_version()
-    };
-    let after_setting = |kind, name, value| {
-        version_after(&|control| alter(control, kind, "t", &[(name, 0, Some(value))]).unwrap())
-    };
-    let after_creation =
-        |spec: CreateTopic| version_after(&|control| drop(create(control, spec.clone()).unwrap()));
-    let configs = vec![("retention.consumed".into(), Some("true".into()))];
-    assert_eq!(after_setting(32, "share.isolation.level", "read_committed"), OLDEST);
-    assert_eq!(after_setting(32, "share.ordering", "key"), WITH_SHARE_GROUPS);
-    assert_eq!(after_setting(2, "message.ttl.ms", "1000"), WITH_SHARE_GROUPS);
-    assert_eq!(after_creation(CreateTopic { configs, ..topic("u", 1, 1) }), WITH_SHARE_GROUPS);
-    assert_eq!(after_creation(topic("__share_group_state", -1, -1)), WITH_SHARE_GROUPS);
+    start(dir.path(), 1, &[]).stop();
+    let reopened = LoadedMetadata::open(&options(dir.path(), 1, &[])).unwrap();
+    assert_eq!((reopened.image().cluster_version(), reopened.startup_records.len()), (OLDEST, 0));
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use broker_metadata::messaging::declaration::QueueDeclaration;
 use broker_metadata::messaging::policy::Policy;
 use broker_metadata::messaging::vhost::VhostAttributes;
-use broker_metadata::version::{OLDEST, WITH_MESSAGING, WITH_SELF_RECOVERY};
+use broker_metadata::version::WITH_SELF_RECOVERY;
 use bytes::Bytes;
 use wire::amqp::{Exception, Table};
 
@@ -37,14 +37,6 @@ fn image_after(changes: impl FnOnce(&RunningControl)) -> MetadataImage {
     changes(&control);
     control.stop();
     LoadedMetadata::open(&options(dir.path(), 1, &[])).unwrap().image().clone()
-}
-
-#[test]
-fn standalone_node_adopts_the_version_with_its_first_definition() {
-    let unchanged =
-        image_after(|control| _ = change(control, "/", VhostChange::DeleteQueue(wire::kafka::Uuid::ZERO)));
-    let changed = image_after(|control| _ = change(control, "/", queue("q", true, Table::default())));
-    assert_eq!([unchanged.cluster_version(), changed.cluster_version()], [OLDEST, WITH_MESSAGING]);
 }
 
 #[test]

@@ -122,8 +122,7 @@ impl Destinations {
             message.edit_headers(|headers| headers.0.retain(|(name, _)| name != BCC));
         }
         let image = &topology.image;
-        let has_mqtt =
-            found.reaches_mqtt && image.supports_mqtt() && image.topic(MQTT_SESSIONS_TOPIC).is_some();
+        let has_mqtt = found.reaches_mqtt && image.topic(MQTT_SESSIONS_TOPIC).is_some();
         Self {
             mqtt_vhost: has_mqtt.then(|| vhost.name.clone()),
             is_routable: found.has_reply_address || !queues.is_empty(),

@@ -95,7 +95,7 @@ fn equal_overrides_are_shared_and_charged_once() {
     let image = empty().apply_all(&equal_topics()).unwrap().image;
     let [one, other] = ["t2", "t250"].map(|name| image.topic(name).unwrap());
     assert!(Arc::ptr_eq(&one.overrides, &other.overrides) && Arc::ptr_eq(&one.config, &other.config));
-    assert_eq!(image.unshared_accounted_bytes() - image.accounted_bytes(), 249 * 1_200);
+    assert_eq!(image.accounted_bytes - image.accounted_bytes(), 249 * 1_200);
 
     let altered = image.apply(&[set_retention(2, "6"), set_retention(3, "5")]).unwrap().image;
     assert_eq!(["t2", "t3"].map(|name| altered.topic(name).unwrap().config.retention_ms), [6, 5]);

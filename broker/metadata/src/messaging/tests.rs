@@ -12,7 +12,6 @@ use super::vhost::{Permission, Permissions, Vhost};
 use crate::image::{LocalContext, MetadataImage};
 use crate::records::messaging::{BindingRecord, ExchangeRecord, MessagingRecord, QueueRecord};
 use crate::records::{self, Record};
-use crate::version::WITH_MESSAGING;
 
 /// A pattern that versions before decision 0085 accepted.
 const REFUSED: &str = r"(a\g<1>?\g<1>?)";
@@ -22,9 +21,7 @@ fn empty() -> MetadataImage {
 }
 
 fn apply(image: &MetadataImage, records: impl IntoIterator<Item = MessagingRecord>) -> MetadataImage {
-    let version =
-        (image.cluster_version() < WITH_MESSAGING).then_some(Record::Version { version: WITH_MESSAGING });
-    let records: Vec<_> = version.into_iter().chain(records.into_iter().map(Record::from)).collect();
+    let records: Vec<_> = records.into_iter().map(Record::from).collect();
     image.apply(&records).unwrap().image
 }
 

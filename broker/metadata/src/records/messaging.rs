@@ -115,11 +115,6 @@ impl MessagingRecord {
         )
     }
 
-    /// Returns whether the record sets or removes MQTT topic permissions.
-    pub fn is_for_mqtt(&self) -> bool {
-        matches!(self, Self::TopicPermissions { .. } | Self::RemoveTopicPermissions { .. })
-    }
-
     /// Returns the size of the record's variable-length content in bytes.
     pub fn bytes(&self) -> usize {
         let total =

@@ -105,11 +105,6 @@ impl<P: Protocol> Handshake<'_, P> {
 
         let method = self.receive().await?;
         let Method::ConnectionOpen(open) = &method else { return Err(unexpected(&method, "opening")) };
-        if !messaging.context.shard.image().supports_messaging() {
-            let reason = "the cluster version is too old for AMQP: upgrade all nodes, then run `corelane cluster \
-                          upgrade`";
-            return Err(Failure::new(method.id(), ReplyCode::NotAllowed, reason).into());
-        }
         temporary::synchronized(messaging).await;
         let client = Client::open(messaging, user, &open.virtual_host, Some(peer.connection))
             .map_err(|exception| Failure { exception, method: method.id() })?;

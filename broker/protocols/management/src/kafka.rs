@@ -48,14 +48,12 @@ impl Management {
             shard.with_view(&session, |view| view.unaudited().authorize_cluster(Access::Alter)).is_ok();
         let user = User::of_kafka_client(session, key, is_superuser);
         let (method, target) = (request.method.to_string(), request.path.to_string());
-        let error =
-            if shard.image().supports_messaging() { ErrorCode::None } else { ErrorCode::UnsupportedVersion };
         // The Kafka connection accounts for the response, so its permit is not needed any further.
         let response =
             self.handle(&user, &Request { method, target, body: request.body, ..Request::default() }).await;
         ManagementResponse {
             throttle_time_ms: 0,
-            error_code: error.code(),
+            error_code: ErrorCode::None.code(),
             status: response.status as i16,
             body: response.body,
         }

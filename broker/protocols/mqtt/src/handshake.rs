@@ -102,11 +102,6 @@ impl Handshake<'_> {
                 format!("user '{}' may not publish a will to '{topic:.100}'", access.client.user.name);
             return Err(ReasonCode::NotAuthorized.because(reason).into());
         }
-        if !connection.context.shard.image().supports_mqtt() {
-            let reason = "the cluster version is too old for MQTT: upgrade all nodes, then run `corelane cluster \
-                          upgrade`";
-            return Err(ReasonCode::ServerUnavailable.because(reason).into());
-        }
         before_deadline(connection, temporary::synchronized(&mqtt.messaging)).await?;
         let connecting =
             Session::connect(mqtt, &access.client, session_options(&connect, &key, self.encoder.version));

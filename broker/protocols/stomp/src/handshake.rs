@@ -101,11 +101,6 @@ async fn negotiate(
         Some((header("login"), header("passcode").as_bytes())).filter(|(name, _)| !name.is_empty());
     let (user, mechanism) = stream.login(messaging, credentials).await.ok_or(Rejection::Login)?;
     let denied = |reason: &str| Rejection::Failed(CloseReason::Authentication, bad_connect(reason));
-    if !messaging.context.shard.image().supports_messaging() {
-        return Err(denied(
-            "the cluster version is too old: upgrade all nodes, then run `corelane cluster upgrade`",
-        ));
-    }
     temporary::synchronized(messaging).await;
     // Many clients send the broker's host name, as the specification recommends.
     let host = header("host");

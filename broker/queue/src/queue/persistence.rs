@@ -44,7 +44,7 @@ const RUN_BACKOFF: u8 = 4;
 const RUN_REJECTED: u8 = 5;
 const RUN_AT_LIMIT: u8 = 6;
 const RUN_EXPIRED: u8 = 7;
-/// Only AMQP queues have this state, so it is written from cluster version 10 on.
+/// Only AMQP queues have this state.
 const RUN_OVERFLOW: u8 = 8;
 
 /// A reading of both clocks. Timers use the monotonic one; the wall clock only carries backoffs over a

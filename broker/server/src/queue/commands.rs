@@ -36,7 +36,7 @@ pub type CommandResult = Result<Option<QueueStats>, ErrorCode>;
 ///
 /// A partition that does not exist gives `UNKNOWN_TOPIC_OR_PARTITION`, and a command that a later one has
 /// superseded gives `FENCED_STATE_EPOCH`. After any other error, the command may still take effect and should
-/// be retried. The caller must have authorized the client and checked the cluster version.
+/// be retried. The caller must have authorized the client.
 pub async fn execute(
     context: &Rc<Context>,
     group: &str,

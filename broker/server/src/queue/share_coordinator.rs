@@ -43,10 +43,8 @@ pub(crate) async fn run_maintenance(context: Rc<Context>) {
         } else {
             let _ = reactor::timeout(MAINTENANCE_INTERVAL, coordinators.wait_for_load()).await;
         }
-        if context.shard.image().supports_share_groups() {
-            request_loads(&context).await;
-            let _ = reactor::timeout(STEP_TIMEOUT, sweep(&context)).await;
-        }
+        request_loads(&context).await;
+        let _ = reactor::timeout(STEP_TIMEOUT, sweep(&context)).await;
     }
 }
 

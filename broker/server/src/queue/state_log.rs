@@ -147,7 +147,7 @@ pub(super) fn find_coordinator(context: &Context, partition: PartitionId) -> Opt
 /// Like [`find_coordinator`], but creates the topic, with the broker's own permissions, if it is missing.
 async fn ensure_coordinator(context: &Context, partition: PartitionId) -> Result<PartitionId, Fenced> {
     let shard = &context.shard;
-    while shard.image().supports_share_groups() {
+    loop {
         let _permit = context.share_coordinators.topic_creation.acquire(ClientKey::UNKNOWN).await;
         if let Some(coordinator) = find_coordinator(context, partition) {
             return Ok(coordinator);
@@ -163,7 +163,6 @@ async fn ensure_coordinator(context: &Context, partition: PartitionId) -> Result
         }
         let _ = reactor::timeout(CREATION_RETRY_DELAY, shard.wait_for_image(version + 1)).await;
     }
-    Err(Fenced)
 }
 
 /// Splits a chain into its writes, without the last if that is incomplete.

@@ -91,9 +91,10 @@ async fn query_lags(
             continue;
         };
         if let Ok(topic) = image.operator_view().find(TopicRef::Name(&key.topic), Operation::Describe)
-            && let Some(leader) = image.source_of(topic).partition(key.partition).and_then(|partition| leader_of(&image, partition))
-            // Nodes at an older cluster version do not accept these calls.
-            && image.supports_transactions()
+            && let Some(leader) = image
+                .source_of(topic)
+                .partition(key.partition)
+                .and_then(|partition| leader_of(&image, partition))
             && !unresponsive.contains(&leader)
         {
             by_leader.entry(leader).or_default().extend([(slot, (topic.id.0, key.partition, offset))]);

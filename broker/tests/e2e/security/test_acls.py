@@ -290,13 +290,6 @@ class Acls(BrokerTestCase):
         for node in (nodes[2], nodes[0]):
             self.assertEqual(parse_fetch(authenticated(node).exchange(fetch()))[0], TOPIC_AUTHORIZATION_FAILED)
 
-    def test_acls_are_rejected_until_the_cluster_is_upgraded(self):
-        node = self.spawn_cluster(ENFORCED | {"cluster.version.max": 4}, {})[0]
-        node.cli("cluster", "wait")
-        self.assert_exit(
-            run_cli("acl", "allow", "pat", "all", "--cluster", "-s", node.address("PLAINTEXT")), 1, "cluster upgrade"
-        )
-
     def test_security_guide_sets_up_tls_scram_and_acls_from_the_first_start(self):
         page = (ROOT / "docs/operations/security.md").read_text()
         address, work_dir = f"127.0.0.1:{free_port()}", WORK / "page"

@@ -246,7 +246,7 @@ fn new_coordinator_assigns_the_online_partition_first() {
 }
 
 #[test]
-fn share_groups_need_only_the_cluster_version() {
+fn share_groups_do_not_depend_on_the_rebalance_protocols() {
     let is_advertised = |broker: &Broker| {
         let request =
             ApiVersionsRequest { client_software_name: "a".into(), client_software_version: "1".into() };
@@ -254,12 +254,4 @@ fn share_groups_need_only_the_cluster_version() {
         features.iter().any(|feature| feature.name == "share.version")
     };
     assert!(is_advertised(&Broker::spawn(&["group.coordinator.rebalance.protocols=classic,consumer"])));
-    let nodes = Broker::launch_cluster::<2>(|_| vec!["cluster.version.max=7".to_owned()]);
-    nodes.iter().for_each(Broker::wait_ready);
-    for broker in &nodes {
-        let group = new_group(broker, 1);
-        assert_eq!(code(heartbeat(&group, "member", 0).error_code), ErrorCode::UnsupportedVersion);
-        assert_eq!(code(alter(&group, &[(0, 0)], false).error_code), ErrorCode::UnsupportedVersion);
-        assert!(!is_advertised(broker));
-    }
 }

@@ -12,7 +12,7 @@ use wire::kafka::alter_client_quotas::{AlterClientQuotasRequest, EntityData, Ent
 use wire::kafka::create_acls::{AclCreation, CreateAclsRequest};
 use wire::kafka::{ErrorCode, Float64};
 
-use super::{attempt, shared_broker, start_cluster};
+use super::{attempt, shared_broker};
 
 fn await_waiting(group: &ShareGroup, fetches: i32) {
     eventually("the fetches wait", || group.stats().waiting_consumers == fetches);
@@ -229,20 +229,4 @@ fn deliveries_count_as_consumed_traffic_and_against_the_quota() {
     assert!(delivered(&response).is_empty() && response.throttle_time_ms > 0);
     assert_eq!(group.describe(0).start_offset, 1);
     metrics::wait_for(&broker, "corelane_fetch_read_bytes_total", 500_000.0);
-}
-
-#[test]
-fn share_requests_need_the_cluster_version() {
-    let nodes = start_cluster(&["cluster.version.max=7"]);
-    let (bootstrap, name) = (nodes[0].bootstrap().to_owned(), "early".to_owned());
-    let group = ShareGroup {
-        bootstrap,
-        topic: name.clone(),
-        name,
-        topic_id: wire::kafka::Uuid([7; 16]),
-        partitions: 1,
-    };
-    let mut consumer = group.consumer_at(&group.bootstrap, "member");
-    assert_eq!(code(consumer.fetch(Duration::ZERO).error_code), ErrorCode::UnsupportedVersion);
-    assert_eq!(code(consumer.send_acknowledge(Vec::new(), false).error_code), ErrorCode::UnsupportedVersion);
 }

@@ -1,6 +1,5 @@
 //! Tests the quotas `request_percentage` (KIP-124) and `controller_mutation_rate` (KIP-599).
 
-use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -186,31 +185,11 @@ fn old_versions_and_auto_creation_are_delayed_instead_of_rejected() {
     assert_eq!(Client::new(&broker, "old").call(9, &request).throttle_time_ms, 0, "nothing was created");
 }
 
-/// `CORELANE_BEFORE` may name a binary that supports cluster version 5. If it is unset, the current binary
-/// stands in, capped at that version.
 #[test]
-fn cluster_accepts_the_quotas_after_an_upgrade_and_every_node_enforces_them() {
-    let mut nodes: [Broker; 3] = Broker::launch_cluster(|_| vec!["cluster.version.max=5".to_owned()]);
+fn every_node_of_a_cluster_enforces_the_quotas() {
+    let nodes: [Broker; 3] = Broker::launch_cluster(|_| Vec::new());
     nodes.iter().for_each(Broker::wait_ready);
-    let reinstall = |node: &mut Broker, old_binary: Option<PathBuf>| {
-        node.stop();
-        node.unset("cluster.version.max");
-        node.set_program(old_binary);
-        node.restart();
-    };
-    if let Some(old_binary) = std::env::var_os("CORELANE_BEFORE") {
-        reinstall(&mut nodes[2], Some(old_binary.into()));
-    }
-    nodes[..2].iter_mut().for_each(|node| reinstall(node, None));
-    assert!(!cli(&nodes[0], "cluster upgrade").0);
-    for option in ["--request-percentage", "--mutation-rate"] {
-        let (is_ok, output) = cli(&nodes[0], &format!("quota set --client-id limited {option} 1"));
-        assert!(!is_ok && output.contains("requires cluster version 6"), "{output}");
-    }
     Client::new(&nodes[0], "admin").set(Some("other"), &[(PRODUCER_RATE, Some(1e9))]);
-
-    reinstall(&mut nodes[2], None);
-    eventually("the cluster is upgraded", || cli(&nodes[0], "cluster upgrade").0);
     let quotas = [(REQUEST_PERCENTAGE, Some(TINY_PERCENTAGE)), (MUTATION_RATE, Some(TINY_RATE))];
     Client::new(&nodes[0], "admin").set(Some("limited"), &quotas);
     for (index, node) in nodes.iter().enumerate() {

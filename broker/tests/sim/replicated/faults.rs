@@ -163,7 +163,6 @@ impl World {
         injected.inspect(|bug| sim.inject_bug(*bug));
         let count = *random.pick(&[3, 3, 3, 3, 3, 4, 5, 2]);
         let (are_old, has_witness) = (random.one_in(4), count > 2 && random.one_in(6));
-        let has_witness = has_witness && !are_old;
         // No data may be deleted because of this node's clock or the timestamps that it assigns.
         let skewed_node = (count > 2 && random.one_in(3)).then(|| random.below(count as u64) as usize);
         let years_ms = *random.pick(&[100_000_000_000, -100_000_000_000]);
@@ -269,9 +268,9 @@ impl World {
         }
         let (node, (stop, stopping)) = (&mut self.nodes[index], async_channel::bounded(1));
         // Do not upgrade during bootstrap, because the first node to register determines the cluster version.
-        if let Some(image) = inspect::newest_image().filter(|_| self.ledger.borrow().is_created) {
+        if inspect::newest_image().is_some() && self.ledger.borrow().is_created {
             node.options.is_old &= self.random.one_in(4);
-            node.options.is_direct ^= image.cluster_version() == NEWEST && self.random.one_in(5);
+            node.options.is_direct ^= self.random.one_in(5);
             self.ledger.borrow_mut().counts.add("direct starts", node.options.is_direct.into());
         }
         let config = config(self.shared.seed, index, self.initial_nodes.max(index + 1), node.options);

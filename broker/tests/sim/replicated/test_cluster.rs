@@ -130,7 +130,7 @@ impl TestCluster {
         receiver.recv().await.unwrap()
     }
 
-    /// Makes elections rely on restarted replicas, as they do below cluster version 7. This exposes bugs in
+    /// Makes elections rely on restarted replicas. This exposes bugs in
     /// which a leader steps down in favor of a follower that has just returned.
     pub(super) async fn trust_restarted_replicas(&self) {
         self.apply(|sim, _| sim.inject_bug(InjectedBug::RestartedReplicaTrusted)).await;

@@ -26,11 +26,11 @@ fn rolling_upgrade_can_be_rolled_back_until_finalized() {
         node.unset("cluster.version.max");
         node.set_program(old_binary.clone().filter(|_| is_old));
         if is_old && old_binary.is_none() {
-            node.set("cluster.version.max=2");
+            node.set("cluster.version.max=13");
         }
         node.try_restart()
     };
-    let (mut nodes, mut sent) = (ready_with([&["cluster.version.max=2"]; 3]), Vec::new());
+    let (mut nodes, mut sent) = (ready_with([&["cluster.version.max=13"]; 3]), Vec::new());
     let steps = [(0, true), (1, true), (2, true), (0, false), (1, false), (0, true), (2, false), (0, false)];
     for (step, (node, is_old)) in steps.into_iter().enumerate() {
         if step == 3 {
@@ -39,9 +39,8 @@ fn rolling_upgrade_can_be_rolled_back_until_finalized() {
         if step == 7 {
             let (code, output) = cluster_command(&nodes[1], &["upgrade"]);
             assert!(code == 1 && output.contains("Node 1 only supports versions up to"), "{output}");
-            assert!(
-                cluster_command(&nodes[1], &["vote", "3", "--stop"]).1.contains("corelane cluster upgrade")
-            );
+            let error = nodes[1].cli().fails(r"amqp policy set limits [\w-.] max-length=10");
+            assert!(error.contains("corelane cluster upgrade"), "{error}");
         }
         install(&mut nodes[node], is_old).unwrap();
         cluster_command_ok(&nodes[node], &["wait"]);
@@ -51,7 +50,7 @@ fn rolling_upgrade_can_be_rolled_back_until_finalized() {
     }
     let status = cluster_command_ok(&nodes[0], &["status"]);
     assert!(
-        status.contains("nodes, cluster version 2")
+        status.contains("nodes, cluster version 13")
             && status.matches("supports cluster version 14").count() == 3,
         "{status}"
     );
@@ -59,7 +58,7 @@ fn rolling_upgrade_can_be_rolled_back_until_finalized() {
     assert!(cluster_command_ok(&nodes[0], &["upgrade"]).contains("nothing to upgrade"));
     let error = install(&mut nodes[1], true).unwrap_err();
     assert!(old_binary.is_some() || error.contains("upgrade the node"), "{error}");
-    let new_node = Broker::launch_joining(&[&nodes[0]], &["cluster.version.max=2"]);
+    let new_node = Broker::launch_joining(&[&nodes[0]], &["cluster.version.max=13"]);
     nodes[0].await_log("upgrade the node");
     new_node.await_log("upgrade the node");
     assert_topic_contains(nodes[0].bootstrap(), TOPIC, PARTITIONS, &sent);
@@ -155,17 +154,16 @@ fn voters_can_be_chosen_manually_but_keep_fault_tolerance() {
 
 #[test]
 fn node_that_cannot_serve_leads_no_partitions() {
-    let mut nodes = ready_with([&["cluster.version.max=2"]; 3]);
+    // With `listen=direct`, a shard of node 3 would have the broker ID 3001.
+    let mut nodes = ready_with([&["node.id=1"], &["node.id=3001"], &["node.id=3"]]);
     let mut sent = create_and_fill_topic(&nodes[0]);
     nodes.iter_mut().for_each(Broker::kill);
-    for node in &mut nodes {
-        node.unset("cluster.version.max");
-    }
     nodes[2].set("listen=direct");
     for node in &mut nodes {
         node.relaunch(std::time::Duration::ZERO);
     }
     nodes[..2].iter().for_each(Broker::wait_ready);
+    nodes[2].await_log("broker ids may conflict");
     produce(&nodes[0], TOPIC, PARTITIONS, 60, &mut sent);
     assert_topic_contains(nodes[0].bootstrap(), TOPIC, PARTITIONS, &sent);
 }

@@ -180,12 +180,12 @@ fn deliveries_resume_soon_after_the_leader_dies() {
     }
 }
 
-/// `CORELANE_BEFORE` names a binary without share groups. If it is unset, the current binary stands in, capped at
+/// `CORELANE_BEFORE` names the old binary. If it is unset, the current binary stands in, capped at
 /// the previous cluster version.
 #[test]
-fn share_groups_are_refused_until_a_rolling_upgrade_is_finalized() {
+fn share_group_receives_the_records_from_before_a_rolling_upgrade() {
     let old_binary = std::env::var_os("CORELANE_BEFORE").map(std::path::PathBuf::from);
-    let mut nodes: [Broker; 3] = start_cluster(&["cluster.version.max=7"]);
+    let mut nodes: [Broker; 3] = start_cluster(&["cluster.version.max=13"]);
     if old_binary.is_some() {
         for node in &mut nodes {
             node.kill();
@@ -206,9 +206,6 @@ fn share_groups_are_refused_until_a_rolling_upgrade_is_finalized() {
         cluster_command_ok(node, &["wait"]);
     }
     let args = format!("--topic {TOPIC} --group workers --records 600 --size 100 --consumers 2");
-    let mut refused = QueueWorkload::start(&nodes[0], &args);
-    assert_eq!(refused.wait(), Some(2), "{}", refused.output());
-    assert!(refused.output().contains("corelane cluster upgrade"), "{}", refused.output());
 
     assert!(cluster_command_ok(&nodes[1], &["upgrade"]).contains("cluster version 14"));
     eventually("all nodes have the new version", || {

@@ -17,7 +17,6 @@ use broker_metadata::messaging::topic_permissions::TopicPermissions;
 use broker_metadata::messaging::vhost::{Vhost, VhostAttributes};
 use broker_metadata::records::Record;
 use broker_metadata::records::messaging::MessagingRecord;
-use broker_metadata::version::{WITH_MESSAGING, WITH_MQTT};
 use wire::amqp::{Exception, ReplyCode};
 use wire::kafka::{Str, Uuid};
 
@@ -103,19 +102,10 @@ impl Command for ChangeDefinitions {
     type Response = Result<Effect, Exception>;
 
     fn decide(&self, context: &mut CommandContext<'_>) -> DecisionResult<Self::Response> {
-        let required = match self {
-            Self::InVhost(_, VhostChange::SetTopicPermissions(..)) => ("MQTT", WITH_MQTT),
-            _ => ("AMQP", WITH_MESSAGING),
-        };
-        let adopted_version = context.require_versions([required].into_iter())?;
         match self.plan(context) {
             Ok((mut records, effect)) => {
-                // The commands for topics and users may have adopted an older version.
-                records.retain(|record| !matches!(record, Record::Version { .. }));
-                let adopted_version = context.require_regex_version(&records)?.or(adopted_version);
-                if let Some(version) = adopted_version.filter(|_| !records.is_empty()) {
-                    records.insert(0, version);
-                }
+                let adopted_version = context.require_regex_version(&records)?;
+                records.splice(..0, adopted_version);
                 Ok(Decision { records, response: Ok(effect) })
             }
             Err(Rejection::Invalid(error)) => Ok(Decision { records: Vec::new(), response: Err(error) }),

@@ -150,10 +150,9 @@ impl Registry {
     /// Drops the tables of fenced and restarted nodes, or all tables if this node is out of contact.
     fn update_peers(self: &Rc<Self>, image: &MetadataImage) {
         let is_disconnected = self.followed.is_isolated.get() || !image.is_live(image.local_node());
-        let has_peers = !is_disconnected && image.supports_messaging();
         let peers: Vec<Process> = image
             .nodes()
-            .filter(|node| has_peers && !node.is_fenced && node.id != image.local_node())
+            .filter(|node| !is_disconnected && !node.is_fenced && node.id != image.local_node())
             .filter_map(|node| Some(Process { node: node.id.0, incarnation: image.incarnation_of(node.id)? }))
             .collect();
         let (status, mut peer_tasks) = (self.status.get(), self.peer_tasks.borrow_mut());

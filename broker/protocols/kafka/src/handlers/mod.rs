@@ -20,7 +20,6 @@ pub mod share;
 pub mod table;
 pub mod topics;
 pub mod transactions;
-pub mod unsupported;
 
 pub use broker_server::context::Context;
 pub use broker_server::peer::Peer;

@@ -45,12 +45,6 @@ struct Call<'a> {
 pub(crate) async fn handle(management: &Management, user: &User, request: &Request) -> Result {
     let messaging = &management.messaging;
     let topology = messaging.topology();
-    if !topology.image.supports_messaging() {
-        return Err(Failure::unavailable(format!(
-            "the management API requires cluster version 10, but the cluster has version {}; finish the upgrade first",
-            topology.image.cluster_version()
-        )));
-    }
     require_role(messaging, user, Role::Management)?;
     let segments = request.segments()?;
     let segments: Vec<&str> = segments.iter().map(String::as_str).collect();

@@ -68,7 +68,7 @@ impl Mqtt {
     /// Returns the number of session coordinators. It is 0 until their topic is created, and then never changes.
     pub(crate) fn partition_count(&self) -> i32 {
         let image = self.messaging.context.shard.image();
-        let topic = image.topic(MQTT_SESSIONS_TOPIC).filter(|_| image.supports_mqtt());
+        let topic = image.topic(MQTT_SESSIONS_TOPIC);
         topic.map_or(0, |topic| topic.partitions.len() as i32)
     }
 

@@ -27,7 +27,7 @@ impl<C: Coordinator + 'static> Leaders<C> {
             deposed.log().stop();
         }
         let image = shard.image();
-        let Some(topic) = image.topic(topic).filter(|_| image.supports_mqtt()) else { return };
+        let Some(topic) = image.topic(topic) else { return };
         for described in &topic.partitions {
             let index = described.index;
             let leadership = Leadership { role: Role::Leader, epoch: described.leader_epoch };

@@ -496,11 +496,3 @@ class Cluster(RawTest):
             node.resume()
         client.expect(Exchange.DeclareOk)
         client.expect(Basic.QosOk)
-
-
-class OldCluster(RawTest):
-    settings, nodes = {"cluster.version.max": 9}, 3
-
-    def test_rejection_names_the_upgrade_command(self):
-        with self.assertRaisesRegex(Exception, "corelane cluster upgrade"):
-            self.connect()

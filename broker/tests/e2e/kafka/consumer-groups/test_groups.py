@@ -248,7 +248,3 @@ class ThreeNodes(GroupTestCase):
             self.leave("c")
             self.start_nodes(node)
             self.assert_stable("CONSUMER", 3, 3)
-
-    def test_consumer_protocol_is_rejected_until_the_cluster_is_upgraded(self):
-        self.start(3, "cluster.version.max=4")
-        self.assertIn("version", self.join_error(CONSUMER_PROTOCOL))

@@ -29,7 +29,7 @@ use wire::kafka::txn_offset_commit::{
 };
 use wire::kafka::{ErrorCode, Request, Str};
 
-use super::{REQUEST_TIMEOUT, RoutingClient, Shared, commit_request, inspect, produce_request};
+use super::{REQUEST_TIMEOUT, RoutingClient, Shared, commit_request, produce_request};
 use crate::workload::consumer::concat_records;
 use crate::workload::pause;
 
@@ -73,19 +73,12 @@ pub(in super::super) async fn run(shared: Shared) {
     let compacted =
         [("cleanup.policy", "compact"), ("min.cleanable.dirty.ratio", "0"), ("max.compaction.lag.ms", "500")];
     admin.create_with_retry(TOTALS, 1, factor, &compacted).await;
-    let has_transactions = || inspect::newest_image().is_some_and(|image| image.supports_transactions());
-    while !has_transactions() && !admin.is_draining() {
-        pause(&admin.random, 500_000).await;
-    }
-    if has_transactions() {
-        let copiers = join_all((0..COPIERS).map(|number| Copier::new(&shared, number).run()));
-        let (committed, readers) =
-            join(copiers, join_all((0..OUTPUTS.len()).map(|output| Reader::new(&shared, output).follow())))
-                .await;
-        let (committed, fresh) =
-            (committed.concat(), (0..OUTPUTS.len()).map(|output| Reader::new(&shared, output)));
-        join_all(readers.into_iter().chain(fresh).map(|reader| reader.verify(&committed))).await;
-    }
+    let copiers = join_all((0..COPIERS).map(|number| Copier::new(&shared, number).run()));
+    let (committed, readers) =
+        join(copiers, join_all((0..OUTPUTS.len()).map(|output| Reader::new(&shared, output).follow()))).await;
+    let (committed, fresh) =
+        (committed.concat(), (0..OUTPUTS.len()).map(|output| Reader::new(&shared, output)));
+    join_all(readers.into_iter().chain(fresh).map(|reader| reader.verify(&committed))).await;
     shared.ledger.borrow_mut().transactions_active = false;
 }
 

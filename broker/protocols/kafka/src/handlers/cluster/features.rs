@@ -95,7 +95,6 @@ pub fn finalized(context: &Context) -> Vec<FinalizedFeatureKey> {
     cluster_feature
         .iter()
         .chain(&FEATURES)
-        .filter(|feature| feature.name != TRANSACTIONS.name || context.shard.image().supports_transactions())
         .filter(|feature| feature.name != GROUPS.name || is_enabled(GroupType::Consumer))
         .filter(|feature| feature.name != SHARE_GROUPS.name || is_enabled(GroupType::Share))
         .filter(|feature| feature.name != STREAMS_GROUPS.name || is_enabled(GroupType::Streams))

@@ -6,7 +6,6 @@ use broker_coordinator::group::consumer::{GroupError, GroupType, check_heartbeat
 use broker_coordinator::runtime::Token;
 use broker_coordinator::{GroupCoordinator, Reply};
 use broker_metadata::session::Session;
-use broker_metadata::version::WITH_CONSUMER_GROUPS;
 use broker_metadata::view::{Access, AccessError, Operation, Resource, TopicRef, View};
 use broker_shard::codec_yield::CodecYield;
 use reactor::YieldBudget;
@@ -24,23 +23,15 @@ use crate::limits;
 
 /// Checks that the protocol of a group type is enabled. Fails with `UNSUPPORTED_VERSION`, as Kafka does.
 pub fn check_protocol_enabled(context: &Context, group_type: GroupType) -> Result<(), GroupError> {
-    let (image, name) = (context.shard.image(), group_type.name());
-    let (is_supported, advice) = match group_type {
-        GroupType::Consumer => (
-            context.replica_manager.is_none() || image.cluster_version() >= WITH_CONSUMER_GROUPS,
-            " Set group.protocol=classic on the client.",
-        ),
-        GroupType::Share => (image.supports_share_groups(), ""),
-        GroupType::Streams => (image.supports_streams_groups(), " Set group.protocol=classic on the client."),
-    };
+    let name = group_type.name();
     // Kafka ignores this setting for share groups, so configurations from Kafka rarely list them.
-    let reason = if group_type != GroupType::Share && !context.config.group.has_protocol(name) {
-        format!("The {name} protocol is not enabled in group.coordinator.rebalance.protocols.{advice}")
-    } else if !is_supported {
-        format!("The {name} protocol requires a newer cluster version. Run `corelane cluster upgrade` first.")
-    } else {
+    if group_type == GroupType::Share || context.config.group.has_protocol(name) {
         return Ok(());
-    };
+    }
+    let reason = format!(
+        "The {name} protocol is not enabled in group.coordinator.rebalance.protocols. Set \
+         group.protocol=classic on the client."
+    );
     Err(GroupError::new(ErrorCode::UnsupportedVersion, reason))
 }
 

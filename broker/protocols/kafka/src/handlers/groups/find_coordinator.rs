@@ -16,7 +16,6 @@ use crate::handlers::brokers::AsBroker as _;
 use crate::handlers::brokers::Broker;
 use crate::handlers::response::{Response, respond, respond_yielding};
 use crate::handlers::topics::auto_create;
-use crate::handlers::unsupported::{self, UnsupportedFeature};
 use crate::handlers::{Context, IncomingRequest, RequestError, yielding};
 use crate::limits;
 
@@ -38,7 +37,7 @@ pub async fn handle(
         let image = context.shard.image();
         match body.key_type {
             KEY_TYPE_GROUP => image.offsets_topic().is_none(),
-            KEY_TYPE_TRANSACTION => image.transactions_topic().is_none() && image.supports_transactions(),
+            KEY_TYPE_TRANSACTION => image.transactions_topic().is_none(),
             _ => false,
         }
     };
@@ -47,7 +46,7 @@ pub async fn handle(
         create_internal_topic(context, request, &mut body).await;
     }
     let request = &*request;
-    let ready = check_key_type(context, request, body.key_type);
+    let ready = check_key_type(body.key_type);
     let coordinator = |key: Str| {
         let found = context
             .shard
@@ -118,15 +117,16 @@ async fn create_internal_topic(
 }
 
 /// Checks that this key type is supported.
-fn check_key_type(context: &Context, request: &IncomingRequest, key_type: i8) -> Result<(), Failure> {
-    let missing = match key_type {
-        KEY_TYPE_GROUP => return Ok(()),
-        KEY_TYPE_TRANSACTION if context.shard.image().supports_transactions() => return Ok(()),
-        KEY_TYPE_TRANSACTION => UnsupportedFeature::Transactions,
-        KEY_TYPE_SHARE => UnsupportedFeature::ShareCoordinator,
-        _ => return Err((ErrorCode::InvalidRequest, "Unknown coordinator key type.")),
-    };
-    Err((unsupported::reject(context, request, missing), missing.message()))
+fn check_key_type(key_type: i8) -> Result<(), Failure> {
+    match key_type {
+        KEY_TYPE_GROUP | KEY_TYPE_TRANSACTION => Ok(()),
+        // Only Kafka's own brokers look for it. Clients do not retry this error.
+        KEY_TYPE_SHARE => Err((
+            ErrorCode::UnsupportedVersion,
+            "The share coordinator of this broker is internal and serves no Kafka API.",
+        )),
+        _ => Err((ErrorCode::InvalidRequest, "Unknown coordinator key type.")),
+    }
 }
 
 fn find(context: &Context, request: &IncomingRequest, key_type: i8, key: &str) -> Result<Broker, Failure> {

@@ -54,10 +54,6 @@ fn admit(
     member_id: Option<Str>,
     topics: &[ShareTopic],
 ) -> Result<Consumer, Rejection> {
-    if !context.shard.image().supports_share_groups() {
-        let message = "share groups are unavailable until every node of the cluster is upgraded";
-        return Err(Rejection { code: ErrorCode::UnsupportedVersion, message });
-    }
     let group = group_id.ok_or(Rejection::invalid("the group ID must not be null"))?;
     request.authorize_group(context, &group, Access::Read)?;
     let name = member_id.filter(|id| !id.is_empty() && id.chars().nth(MEMBER_ID_CHARS_MAX).is_none());

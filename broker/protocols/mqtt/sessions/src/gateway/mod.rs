@@ -96,9 +96,6 @@ impl Mqtt {
 
     async fn ensure_topic(&self, topic: &'static str) -> Result<(), String> {
         let (context, started) = (&self.messaging.context, reactor::now());
-        if !context.shard.image().supports_mqtt() {
-            return Err("MQTT needs cluster version 13; finish the upgrade of all nodes".to_owned());
-        }
         while context.shard.image().topic(topic).is_none() {
             let version = context.shard.image_version();
             let outcomes =

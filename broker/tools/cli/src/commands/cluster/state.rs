@@ -385,7 +385,7 @@ impl ClusterState {
                 .map(|member| (member, true))
                 .chain(quorum.observers.iter().map(|member| (member, false)))
         };
-        self.version = quorum.cluster_version.max(version::OLDEST.into());
+        self.version = quorum.cluster_version.max(version::IMPLIED.into());
         let known: Vec<i32> = members().map(|(member, _)| self.node(member.replica_id)).collect();
         for ((member, is_voter), id) in members().zip(&known) {
             // The quorum of a Kafka cluster includes controllers that are not brokers.
