@@ -13,6 +13,7 @@ mod control;
 mod copy;
 mod error;
 mod limits;
+pub mod metrics;
 mod selector;
 mod source;
 
@@ -24,15 +25,15 @@ use futures_util::future::select;
 use reactor::Priority;
 
 /// Registers the link operations on a shard, and keeps its tasks in line with the metadata until it stops.
-pub fn start(context: &Rc<Context>) {
+pub fn start(context: &Rc<Context>, metrics: Rc<metrics::LinkMetrics>) {
     let (context, links) = (Rc::clone(context), Rc::new(admin::Links::default()));
     context.operations.register("link", links.clone());
     let task = async move {
         let supervise = async {
             loop {
                 let version = context.shard.image_version();
-                links.copiers.reconcile(&context).await;
-                links.controllers.reconcile(&context);
+                links.copiers.reconcile(&context, &metrics).await;
+                links.controllers.reconcile(&context, &metrics);
                 context.shard.wait_for_image(version + 1).await;
                 reactor::sleep(limits::RECONCILE_DELAY).await;
             }

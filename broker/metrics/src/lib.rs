@@ -7,9 +7,7 @@
 #![forbid(unsafe_code)]
 
 pub mod activity;
-pub mod amqp;
 pub mod health;
-pub mod mqtt;
 pub mod queues;
 pub mod timers;
 
@@ -17,7 +15,7 @@ use std::cell::{OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use reactor::metrics::{Counter, Gauge};
+use reactor::metrics::{Aggregation, Counter, Gauge, Metric, ShardMetric};
 use storage::StoreStats;
 use wire::kafka::ApiKey;
 use wire::kafka::Str;
@@ -282,20 +280,6 @@ reactor::metrics! {
         duplicate_records: Counter => Timers Summed "corelane_dedup_duplicate_records_total"
             "records that were acknowledged but not delivered, because they repeat a message ID"
             "a large part of all records: a producer may be using one ID for different records";
-        link_fetched_bytes: Counter => Links Summed "corelane_link_fetched_bytes_total"
-            "record bytes that links have fetched from their sources" "";
-        link_lag: Gauge => Links Summed "corelane_link_lag_records"
-            "offsets that the mirrors of all links lacked at the last contact with their sources"
-            "keeps growing: see [A link is behind](../operations/troubleshooting.md#a-link-is-behind-or-failing)";
-        links_failing: Gauge => Links Summed "corelane_links_failing"
-            "links that cannot reach their source, or cannot copy some topic, group or ACL"
-            "above 0 for minutes: run `corelane link status`";
-        link_stopped_partitions: Gauge => Links Summed "corelane_link_stopped_partitions"
-            "mirror partitions that have stopped and need an operator"
-            "above 0: see [A mirror has stopped](../operations/troubleshooting.md#a-mirror-has-stopped)";
-        link_written_topics: Gauge => Links Summed "corelane_link_written_source_topics"
-            "promoted topics whose source has received records since the promotion"
-            "above 0: a producer still uses the old cluster";
         message_ids: Gauge => Timers ByShard "corelane_dedup_message_ids"
             "message IDs that a `shard` holds in memory for deduplication"
             "near 4194304: windows are about to be [shortened](../guides/deduplication.md#limits)";
@@ -475,6 +459,32 @@ impl ConsumerLags {
     }
 }
 
+/// One shard's value of a metric, with its declaration. It lets the admin port export the metrics of crates
+/// that it does not depend on.
+#[derive(Debug, Clone, Copy)]
+pub struct Sample {
+    /// The description of the metric.
+    pub metric: &'static Metric,
+    /// How the values of the shards are combined.
+    pub aggregation: Aggregation,
+    /// The value, in the unit of [`ShardMetric::read`].
+    pub value: u64,
+}
+
+impl Sample {
+    /// Reads each of `metrics` from `snapshot`.
+    pub fn read_all<C>(metrics: &'static [ShardMetric<C>], snapshot: &C) -> Vec<Self> {
+        metrics
+            .iter()
+            .map(|ShardMetric { metric, aggregation, read }| Self {
+                metric,
+                aggregation: *aggregation,
+                value: read(snapshot),
+            })
+            .collect()
+    }
+}
+
 /// A snapshot of one shard's metrics and state.
 #[derive(Debug, Clone, Default)]
 pub struct ShardSnapshot {
@@ -506,10 +516,11 @@ pub struct ShardSnapshot {
     pub lags: std::sync::Arc<ConsumerLags>,
     /// The series of all queues on the node, as computed a few seconds ago. Only one shard has them.
     pub queues: Option<std::sync::Arc<queues::QueueSeries>>,
-    /// The AMQP connections and queues.
-    pub amqp: amqp::AmqpSnapshot,
-    /// The MQTT sessions and retained messages.
-    pub mqtt: mqtt::MqttSnapshot,
+    /// Like `queues`, for AMQP queues.
+    pub amqp_queues: Option<std::sync::Arc<queues::QueueSeries>>,
+    /// The metrics that features declare in their own crates, in the same order on every shard. Empty until the
+    /// shard has started.
+    pub features: Vec<Sample>,
     /// The timers of the partitions that the shard leads, as measured a few seconds ago.
     pub timers: std::sync::Arc<timers::TimersByTopic>,
     /// The bytes that each namespace stores in the cluster, by prefix.

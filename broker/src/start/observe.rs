@@ -1,15 +1,21 @@
 //! Serves a shard's metrics snapshots to the admin port, and logs reactor stalls.
 
+#[cfg(test)]
+mod open_metrics_tests;
+
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 
 use async_channel::Receiver;
 use broker_ledger::{Budget, Report};
+use broker_link::metrics::{LinkMetrics, LinkSnapshot};
 use broker_messaging::Messaging;
-use broker_messaging::stats::metrics as amqp_metrics;
-use broker_metrics::{BudgetSnapshot, ConsumerLags, MemoryUse, Metrics, ShardSnapshot, SnapshotRequest};
-use broker_mqtt_sessions::Mqtt;
+use broker_messaging::stats::metrics::{self as amqp_metrics, AmqpSnapshot, StompSnapshot};
+use broker_metrics::{
+    BudgetSnapshot, ConsumerLags, MemoryUse, Metrics, Sample, ShardSnapshot, SnapshotRequest,
+};
+use broker_mqtt_sessions::{Mqtt, MqttSnapshot};
 use broker_server::context::Context;
 use broker_server::queue;
 use broker_server::record_features::timers;
@@ -18,7 +24,11 @@ use broker_server::transactions::lag;
 use crate::limits::{STALL_LOG_INTERVAL, STALL_LOG_THRESHOLD};
 
 /// Serves snapshot requests until the request channel closes.
-pub(super) async fn serve_snapshots(messaging: Rc<Messaging>, requests: Receiver<SnapshotRequest>) {
+pub(super) async fn serve_snapshots(
+    messaging: Rc<Messaging>,
+    links: Rc<LinkMetrics>,
+    requests: Receiver<SnapshotRequest>,
+) {
     let context = Rc::clone(&messaging.context);
     let lags = Rc::<RefCell<Arc<ConsumerLags>>>::default();
     if context.config.admin_address.is_some() && context.config.operation.lag_series_max > 0 {
@@ -36,7 +46,7 @@ pub(super) async fn serve_snapshots(messaging: Rc<Messaging>, requests: Receiver
     }
     while let Ok(reply) = requests.recv().await {
         // The requester may have timed out.
-        let _ = reply.try_send(Box::new(snapshot(&messaging, lags.borrow().clone())));
+        let _ = reply.try_send(Box::new(snapshot(&messaging, &links, lags.borrow().clone())));
     }
 }
 
@@ -53,7 +63,18 @@ pub(super) async fn log_stalls(context: Rc<Context>) {
     }
 }
 
-fn snapshot(messaging: &Messaging, lags: Arc<ConsumerLags>) -> ShardSnapshot {
+fn feature_samples(messaging: &Messaging, links: &LinkMetrics) -> Vec<Sample> {
+    let mqtt = Mqtt::of(messaging).map(|mqtt| mqtt.metrics()).unwrap_or_default();
+    [
+        Sample::read_all(AmqpSnapshot::METRICS, &messaging.stats.amqp_metrics()),
+        Sample::read_all(StompSnapshot::METRICS, &messaging.stats.stomp_metrics()),
+        Sample::read_all(MqttSnapshot::METRICS, &mqtt),
+        Sample::read_all(LinkSnapshot::METRICS, &links.snapshot()),
+    ]
+    .concat()
+}
+
+fn snapshot(messaging: &Messaging, links: &LinkMetrics, lags: Arc<ConsumerLags>) -> ShardSnapshot {
     let context = &*messaging.context;
     let shard = &context.shard;
     // Node-wide metrics are summed across shards like all others, so only shard 0 reports them.
@@ -85,8 +106,8 @@ fn snapshot(messaging: &Messaging, lags: Arc<ConsumerLags>) -> ShardSnapshot {
         groups: context.groups.group_count() as u64,
         lags,
         queues: context.queues.series(),
-        amqp: amqp_metrics::snapshot(messaging),
-        mqtt: Mqtt::of(messaging).map(|mqtt| mqtt.metrics()).unwrap_or_default(),
+        amqp_queues: messaging.stats.queue_series(),
+        features: feature_samples(messaging, links),
         timers: context.timers.gauges(),
         namespace_storage: context.namespace_storage.totals(),
         partition_scan: context.monitor.partition_scan(),

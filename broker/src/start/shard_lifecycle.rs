@@ -131,7 +131,9 @@ pub(super) async fn run(setup: ShardSetup) {
     context::spawn_mesh_servers(&context);
     reactor::spawn(Priority::Latency, "group-relocation", relocate_misplaced_groups(context.clone()))
         .detach();
-    let observing = observe::serve_snapshots(messaging.clone(), snapshot_requests.clone());
+    let link_metrics = Rc::default();
+    let observing =
+        observe::serve_snapshots(messaging.clone(), Rc::clone(&link_metrics), snapshot_requests.clone());
     reactor::spawn(Priority::Latency, "observe", observing).detach();
     spawn_background_tasks(&context, &setup.disk);
     // If any shard fails, the main thread aborts startup. That closes this channel, and this shard exits too.
@@ -156,7 +158,7 @@ pub(super) async fn run(setup: ShardSetup) {
     let rate = context.config.network.max_connection_creation_rate;
     let rate_limiter = Rc::new(AcceptRateLimiter::for_shard(rate, context.mesh.shards()));
     broker_server::tiering::start(&context);
-    broker_link::start(&context);
+    broker_link::start(&context, link_metrics);
     broker_backup::start(&context);
     let management = Management::new(&messaging);
     let kafka = Rc::new(KafkaProtocol::new(&context, setup.brokers.clone(), management.kafka_handler()));

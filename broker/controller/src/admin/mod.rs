@@ -19,7 +19,6 @@ mod console;
 mod families;
 mod joining;
 mod listener;
-mod mqtt_families;
 mod namespace_families;
 mod observer;
 mod open_metrics;
@@ -55,6 +54,7 @@ use super::limits::{ADMIN_CONNECTIONS_MAX, ADMIN_SHARD_TIMEOUT, SHARD_LIVENESS_T
 pub use console::Console;
 use listener::{BoundedListener, PeerInfo};
 use observer::{Observer, ShardView};
+pub use open_metrics::core_metrics;
 
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 const PLAIN_TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";

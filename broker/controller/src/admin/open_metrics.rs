@@ -1,9 +1,9 @@
 //! Renders the metric declarations in the `OpenMetrics` text format. A metric's type and unit are derived
-//! from its name. A test keeps the tables in `docs/reference/metrics.md` in sync with the declarations.
+//! from its name.
 
 use std::fmt;
 
-use broker_metrics::{CountersSnapshot, HISTOGRAM_BUCKETS, HistogramSnapshot, ShardSnapshot};
+use broker_metrics::{CountersSnapshot, HISTOGRAM_BUCKETS, HistogramSnapshot, Sample, ShardSnapshot};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{
     DescriptorEncoder, EncodeCounterValue, EncodeGaugeValue, MetricEncoder, NoLabelSet, text,
@@ -17,7 +17,6 @@ use super::amqp_families::AMQP_FAMILIES;
 use super::backup_families::BACKUP_FAMILIES;
 use super::cluster_families::CLUSTER_FAMILIES;
 use super::families::{FAMILIES, Family, Reader, Scrape, Series, by_shard, sum, unlabeled};
-use super::mqtt_families::MQTT_FAMILIES;
 use super::namespace_families::NAMESPACE_FAMILIES;
 use super::queue_families::QUEUE_FAMILIES;
 use super::timer_families::TIMER_FAMILIES;
@@ -71,9 +70,26 @@ impl Collector for Scrape {
                 }
             }
         }
+        page.feature_metrics(self)?;
         page.shard_metrics(self, CountersSnapshot::METRICS, |shard| &shard.counters)?;
         page.shard_metrics(self, StoreStats::METRICS, |shard| &shard.store)?;
         page.shard_metrics(self, reactor::Stats::METRICS, |shard| &shard.reactor)
+    }
+}
+
+/// Returns the declarations of all metrics except those in [`ShardSnapshot::features`].
+pub fn core_metrics() -> Vec<Metric> {
+    let mut metrics: Vec<Metric> = families().map(|family| family.metric).collect();
+    metrics.extend(CountersSnapshot::METRICS.iter().map(|shard_metric| shard_metric.metric));
+    metrics.extend(StoreStats::METRICS.iter().map(|shard_metric| shard_metric.metric));
+    metrics.extend(reactor::Stats::METRICS.iter().map(|shard_metric| shard_metric.metric));
+    metrics
+}
+
+fn aggregate(scrape: &Scrape, aggregation: Aggregation, read: &dyn Fn(&ShardSnapshot) -> u64) -> Series<u64> {
+    match aggregation {
+        Aggregation::ByShard => by_shard(scrape, |shard| read(&shard.last)),
+        Aggregation::Summed => unlabeled(sum(scrape, read)),
     }
 }
 
@@ -85,7 +101,6 @@ fn families() -> impl Iterator<Item = &'static Family> {
         NAMESPACE_FAMILIES,
         QUEUE_FAMILIES,
         AMQP_FAMILIES,
-        MQTT_FAMILIES,
         TIMER_FAMILIES,
     ]
     .into_iter()
@@ -113,13 +128,19 @@ impl PageEncoder<'_> {
         metrics: &[ShardMetric<C>],
         select: fn(&ShardSnapshot) -> &C,
     ) -> fmt::Result {
-        metrics.iter().try_for_each(|ShardMetric { metric, aggregation: shown, read }| {
-            let series = match shown {
-                Aggregation::ByShard => by_shard(scrape, |shard| read(select(&shard.last))),
-                Aggregation::Summed => unlabeled(sum(scrape, |shard| read(select(shard)))),
-            };
-            self.integers(metric, series)
+        metrics.iter().try_for_each(|ShardMetric { metric, aggregation, read }| {
+            self.integers(metric, aggregate(scrape, *aggregation, &|shard| read(select(shard))))
         })
+    }
+
+    fn feature_metrics(&mut self, scrape: &Scrape) -> fmt::Result {
+        let declared =
+            scrape.shards.iter().map(|shard| &shard.last.features).find(|samples| !samples.is_empty());
+        for (index, Sample { metric, aggregation, .. }) in declared.into_iter().flatten().enumerate() {
+            let read = |shard: &ShardSnapshot| shard.features.get(index).map_or(0, |sample| sample.value);
+            self.integers(metric, aggregate(scrape, *aggregation, &read))?;
+        }
+        Ok(())
     }
 
     fn integers(&mut self, metric: &Metric, series: Series<u64>) -> fmt::Result {
@@ -173,84 +194,5 @@ impl PageEncoder<'_> {
             }
         }
         Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::collections::{BTreeMap, BTreeSet};
-    use std::fmt::Write as _;
-
-    use reactor::metrics::Section;
-
-    use super::*;
-
-    const TABLE_HEAD: &str = "| metric | meaning | when to worry |\n|---|---|---|\n";
-
-    fn all_metrics() -> Vec<Metric> {
-        let mut metrics: Vec<Metric> = families().map(|family| family.metric).collect();
-        metrics.extend(CountersSnapshot::METRICS.iter().map(|shard_metric| shard_metric.metric));
-        metrics.extend(StoreStats::METRICS.iter().map(|shard_metric| shard_metric.metric));
-        metrics.extend(reactor::Stats::METRICS.iter().map(|shard_metric| shard_metric.metric));
-        metrics
-    }
-
-    fn heading(section: Section) -> &'static str {
-        match section {
-            Section::Cluster => "The cluster",
-            Section::Topics => "Topics",
-            Section::Queues => "Queues",
-            Section::Amqp => "AMQP",
-            Section::Mqtt => "MQTT",
-            Section::Timers => "Delays, half messages, filters and deduplication",
-            Section::Links => "Links",
-            Section::Node => "The node",
-            Section::Requests => "Requests",
-            Section::Connections => "Connections and memory for clients",
-            Section::Traffic => "Traffic",
-            Section::CommitLog => "Commit log",
-            Section::Storage => "Storage",
-            Section::Cores => "Cores",
-            Section::Process => "The process",
-        }
-    }
-
-    #[test]
-    fn metric_names_are_unique_and_help_needs_no_escaping() {
-        let mut stems = BTreeSet::new();
-        for metric in all_metrics() {
-            assert!(
-                stems.insert(metric.name.trim_end_matches("_total")),
-                "{} is declared twice",
-                metric.name
-            );
-            assert!(
-                !metric.help.is_empty() && !metric.help.contains(['"', '\\', '\n', '[', '|']),
-                "{metric:?}"
-            );
-        }
-    }
-
-    #[test]
-    fn operations_manual_matches_metric_declarations() {
-        let mut tables = BTreeMap::new();
-        for Metric { section, name, help: meaning, alert_hint: worry } in all_metrics() {
-            let table = tables.entry(section).or_insert_with(|| TABLE_HEAD.to_owned());
-            writeln!(table, "| `{name}` | {meaning} | {}|", format!("{worry} ").trim_start()).unwrap();
-        }
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/metrics.md");
-        let found = std::fs::read_to_string(path).unwrap();
-        let mut page = found.clone();
-        for (section, table) in tables {
-            let heading = format!("\n### {}\n\n", heading(section));
-            let begin = page.find(&heading).unwrap() + heading.len();
-            let end = begin + page[begin..].find("\n\n").unwrap() + 1;
-            assert!(page[begin..].starts_with(TABLE_HEAD), "section {section:?} must start with its table");
-            page.replace_range(begin..end, &table);
-        }
-        if std::env::var_os("UPDATE_DOCS").is_some() {
-            return std::fs::write(path, page).unwrap();
-        }
-        assert!(page == found, "run: UPDATE_DOCS=1 cargo test --workspace --lib open_metrics");
     }
 }

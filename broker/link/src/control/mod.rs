@@ -23,6 +23,7 @@ use tracing::warn;
 
 use crate::changes::find;
 use crate::limits::{RECONCILE_DELAY, STATUS_WAIT, sync_interval};
+use crate::metrics::LinkMetrics;
 use crate::selector::Selector;
 use report::{Report, Totals};
 use synchronizer::Synchronizer;
@@ -35,6 +36,7 @@ type Running = (Rc<Controller>, Task<()>);
 
 struct Controller {
     context: Rc<Context>,
+    metrics: Rc<LinkMetrics>,
     name: String,
     definition: LinkDefinition,
     /// The lock keeps a round from committing older offsets during a promotion.
@@ -48,7 +50,7 @@ struct Controller {
 
 impl Controllers {
     /// Starts and cancels control loops to match the shard's metadata.
-    pub(crate) fn reconcile(&self, context: &Rc<Context>) {
+    pub(crate) fn reconcile(&self, context: &Rc<Context>, metrics: &Rc<LinkMetrics>) {
         let image = context.shard.image();
         let is_here = coordinator(context) == (image.local_node(), context.shard.index);
         let mut previous = self.0.take();
@@ -61,7 +63,7 @@ impl Controllers {
             let kept = if is_same { previous.remove(&link.name) } else { None };
             self.0
                 .borrow_mut()
-                .insert(link.name.clone(), kept.unwrap_or_else(|| Controller::start(context, link)));
+                .insert(link.name.clone(), kept.unwrap_or_else(|| Controller::start(context, metrics, link)));
         }
         for (_, task) in previous.into_values() {
             task.cancel();
@@ -118,10 +120,11 @@ impl Controllers {
 }
 
 impl Controller {
-    fn start(context: &Rc<Context>, link: &Link) -> Running {
+    fn start(context: &Rc<Context>, metrics: &Rc<LinkMetrics>, link: &Link) -> Running {
         let report = Rc::<RefCell<Report>>::default();
         let controller = Rc::new(Self {
             context: Rc::clone(context),
+            metrics: Rc::clone(metrics),
             name: link.name.clone(),
             definition: link.definition.clone(),
             synchronizer: Mutex::new(Synchronizer::new(context, link, Rc::clone(&report))),
@@ -163,11 +166,11 @@ impl Controller {
     }
 
     fn publish(&self, new: Totals) {
-        let (old, metrics) = (self.published.replace(new), &self.context.shard.metrics);
-        metrics.link_lag.change(old.lag, new.lag);
-        metrics.link_stopped_partitions.change(old.stopped_partitions, new.stopped_partitions);
-        metrics.links_failing.change(old.is_failing.into(), new.is_failing.into());
-        metrics.link_written_topics.change(old.written_after_promotion, new.written_after_promotion);
+        let (old, metrics) = (self.published.replace(new), &self.metrics);
+        metrics.lag.change(old.lag, new.lag);
+        metrics.stopped_partitions.change(old.stopped_partitions, new.stopped_partitions);
+        metrics.failing.change(old.is_failing.into(), new.is_failing.into());
+        metrics.written_topics.change(old.written_after_promotion, new.written_after_promotion);
     }
 }
 

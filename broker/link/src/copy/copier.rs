@@ -24,11 +24,13 @@ use super::fetcher;
 use crate::changes::{Change, has_source};
 use crate::error::check;
 use crate::limits::{RETRY_DELAY, sync_interval};
+use crate::metrics::LinkMetrics;
 use crate::source::{Source, Topics, no_leader};
 
 /// The state that the router and the fetchers of a link share on one shard.
 pub(super) struct Copier {
     pub(super) context: Rc<Context>,
+    pub(super) metrics: Rc<LinkMetrics>,
     pub(super) name: String,
     pub(super) link: LinkDefinition,
     /// The shard's allowance for fetch responses, in bytes.

@@ -57,7 +57,7 @@ impl Fetcher<'_> {
             check(response.error_code, || "fetch".to_owned())?;
             let partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
             let record_bytes: usize = partitions.map(|partition| partition.records.len()).sum();
-            context.shard.metrics.link_fetched_bytes.add(record_bytes as u64);
+            self.copier.metrics.fetched_bytes.add(record_bytes as u64);
             // A source that throttles the link does not read its next request for that long (KIP-219).
             let mut pause = Duration::from_millis(response.throttle_time_ms.max(0) as u64);
             if let Some(bucket) = throttle {

@@ -24,6 +24,7 @@ use serde_json::{Value, json};
 
 use crate::changes::read_only;
 use crate::limits::{FETCH_BYTES_MAX, FETCH_BYTES_MIN, FETCHED_BYTES_MAX};
+use crate::metrics::LinkMetrics;
 use copier::Copier;
 use cursor::{Assignment, Cursor};
 
@@ -58,7 +59,7 @@ impl Default for Copiers {
 
 impl Copiers {
     /// Starts and cancels tasks to match the shard's metadata.
-    pub(crate) async fn reconcile(&self, context: &Rc<Context>) {
+    pub(crate) async fn reconcile(&self, context: &Rc<Context>, metrics: &Rc<LinkMetrics>) {
         let image = context.shard.image();
         let names: Vec<_> = self.running.borrow().keys().cloned().collect();
         for name in names.iter().filter(|name| image.links().get(name).is_none()) {
@@ -75,6 +76,7 @@ impl Copiers {
             }
             let copier = Copier {
                 context: Rc::clone(context),
+                metrics: Rc::clone(metrics),
                 name: link.name.clone(),
                 link: link.definition.clone(),
                 memory: Rc::clone(&self.memory),

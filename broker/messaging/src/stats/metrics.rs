@@ -5,27 +5,102 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use broker_config::ids::ShardId;
-use broker_metrics::amqp::AmqpSnapshot;
-use broker_metrics::queues::QueueTotals;
+use broker_metrics::queues::{QueueSeries, QueueTotals};
 use broker_server::monitor::MONITOR_SHARD;
 use broker_server::queue::metrics::pause;
 use broker_server::yielding;
 use reactor::Priority;
 use reactor::metrics::{Counter, Gauge};
 
-use super::{ConnectionInfo, Event};
+use super::{ConnectionInfo, Event, Registry};
 use crate::Messaging;
 use crate::host::metrics::report_queues;
 
-/// The metrics of a shard's STOMP clients.
-#[derive(Debug, Default)]
-pub struct StompMetrics {
-    /// The open connections.
-    pub connections: Gauge,
-    /// The messages that the clients have published.
-    pub published: Counter,
-    /// The `MESSAGE` frames that were sent to them.
-    pub delivered: Counter,
+reactor::metrics! {
+    /// The counters of a shard that are not [`Event`]s.
+    #[derive(Debug, Default)]
+    pub struct Counters {
+        connections_opened: Counter => Amqp Summed "corelane_amqp_connections_opened_total"
+            "AMQP, MQTT and STOMP connections that have completed their handshake"
+            "close to the rate of messages: clients connect for every message";
+    }
+    also {}
+    /// The AMQP metrics of one shard at a point in time.
+    #[derive(Debug)]
+    pub struct AmqpSnapshot of (registry: &Registry) counted in registry.counters, {
+        connections: u64 = registry.connections.borrow().len() as u64
+            => Amqp Summed "corelane_amqp_connections"
+            "open AMQP, MQTT and STOMP connections"
+            "";
+        blocked_connections: u64 = registry.connection_gauges.get().blocked
+            => Amqp Summed "corelane_amqp_blocked_connections"
+            "connections that may not publish because a disk is full"
+            "above 0: free disk space, or consume or purge the longest queues";
+        channels: u64 = registry.connection_gauges.get().channels => Amqp Summed "corelane_amqp_channels"
+            "open channels"
+            "keeps growing: a client leaks channels";
+        consumers: u64 = registry.connection_gauges.get().consumers => Amqp Summed "corelane_amqp_consumers"
+            "consumers on the connections of this node"
+            "";
+        published: u64 = registry.total(Event::Publish)
+            => Amqp Summed "corelane_amqp_published_messages_total"
+            "messages that clients have published"
+            "";
+        confirmed: u64 = registry.total(Event::Confirm)
+            => Amqp Summed "corelane_amqp_confirmed_messages_total"
+            "published messages that the broker has confirmed"
+            "";
+        nacked: u64 = registry.total(Event::PublishFailed)
+            => Amqp Summed "corelane_amqp_nacked_messages_total"
+            "published messages that the broker has nacked"
+            "grows: a queue or a disk is full, or a queue is unavailable";
+        returned: u64 = registry.total(Event::Return) => Amqp Summed "corelane_amqp_returned_messages_total"
+            "mandatory messages that were returned because no queue was bound"
+            "";
+        unroutable_dropped: u64 = registry.total(Event::DropUnroutable)
+            => Amqp Summed "corelane_amqp_unroutable_dropped_messages_total"
+            "other messages that were dropped because no queue was bound"
+            "grows unexpectedly: a binding is missing, or a routing key is wrong";
+        delivered: u64 = registry.total(Event::Deliver) + registry.total(Event::DeliverNoAck)
+            => Amqp Summed "corelane_amqp_delivered_messages_total"
+            "deliveries to consumers, including redeliveries"
+            "";
+        delivered_by_get: u64 = registry.total(Event::Get) + registry.total(Event::GetNoAck)
+            => Amqp Summed "corelane_amqp_get_messages_total"
+            "deliveries for `basic.get`, including redeliveries"
+            "";
+        empty_gets: u64 = registry.total(Event::GetEmpty) => Amqp Summed "corelane_amqp_empty_gets_total"
+            "`basic.get` requests that found no message"
+            "grows quickly: clients poll, and should use `basic.consume`";
+        redelivered: u64 = registry.total(Event::Redeliver)
+            => Amqp Summed "corelane_amqp_redelivered_messages_total"
+            "deliveries of either kind that were marked as redelivered"
+            "";
+        acknowledged: u64 = registry.total(Event::Acknowledge)
+            => Amqp Summed "corelane_amqp_acknowledged_messages_total"
+            "deliveries that clients have acknowledged"
+            "";
+    }
+}
+
+reactor::metrics! {
+    /// The metrics of a shard's STOMP clients.
+    #[derive(Debug, Default)]
+    pub struct StompMetrics {
+        connections: Gauge => Amqp Summed "corelane_stomp_connections"
+            "open STOMP connections"
+            "";
+        published: Counter => Amqp Summed "corelane_stomp_published_messages_total"
+            "messages that STOMP clients have published"
+            "";
+        delivered: Counter => Amqp Summed "corelane_stomp_delivered_messages_total"
+            "deliveries to STOMP clients"
+            "";
+    }
+    also {}
+    /// A point-in-time copy of [`StompMetrics`].
+    #[derive(Debug)]
+    pub struct StompSnapshot of (registry: &Registry) counted in registry.stomp, {}
 }
 
 /// Sums over the connections of a shard.
@@ -53,31 +128,24 @@ pub fn spawn(messaging: &Rc<Messaging>) {
     }
 }
 
-/// Returns the metrics of this shard.
-pub fn snapshot(messaging: &Messaging) -> AmqpSnapshot {
-    let registry = &messaging.stats;
-    let (gauges, totals) = (registry.connection_gauges.get(), registry.events.totals());
-    let total = |event: Event| totals[event as usize];
-    AmqpSnapshot {
-        connections: registry.connections.borrow().len() as u64,
-        connections_opened: registry.connections_opened.get(),
-        blocked_connections: gauges.blocked,
-        channels: gauges.channels,
-        consumers: gauges.consumers,
-        published: total(Event::Publish),
-        confirmed: total(Event::Confirm),
-        nacked: total(Event::PublishFailed),
-        returned: total(Event::Return),
-        unroutable_dropped: total(Event::DropUnroutable),
-        delivered: total(Event::Deliver) + total(Event::DeliverNoAck),
-        delivered_by_get: total(Event::Get) + total(Event::GetNoAck),
-        empty_gets: total(Event::GetEmpty),
-        redelivered: total(Event::Redeliver),
-        acknowledged: total(Event::Acknowledge),
-        stomp_connections: registry.stomp.connections.get(),
-        stomp_published: registry.stomp.published.get(),
-        stomp_delivered: registry.stomp.delivered.get(),
-        queues: registry.queue_series.borrow().clone(),
+impl Registry {
+    /// Returns the AMQP metrics of this shard.
+    pub fn amqp_metrics(&self) -> AmqpSnapshot {
+        AmqpSnapshot::of(self)
+    }
+
+    /// Returns the STOMP metrics of this shard.
+    pub fn stomp_metrics(&self) -> StompSnapshot {
+        StompSnapshot::of(self)
+    }
+
+    /// Returns the series of all queues on the node, if this is the shard that exports them.
+    pub fn queue_series(&self) -> Option<Arc<QueueSeries>> {
+        self.queue_series.borrow().clone()
+    }
+
+    fn total(&self, event: Event) -> u64 {
+        self.events.totals()[event as usize]
     }
 }
 

@@ -35,8 +35,7 @@ pub struct Registry {
     /// The share of STOMP clients in the connections and events.
     pub stomp: metrics::StompMetrics,
     connections: RefCell<BTreeMap<u64, Rc<RegisteredConnection>>>,
-    /// The number of connections that were ever added.
-    connections_opened: Cell<u64>,
+    counters: metrics::Counters,
     connection_added: Notify,
     events: EventCounters,
     /// The exchanges that have had messages, by virtual host and name.
@@ -161,7 +160,7 @@ impl Registry {
         let connection =
             RegisteredConnection { info, connected_at_ms: reactor::wall_clock_ms(), meter: Meter::default() };
         self.connections.borrow_mut().insert(connection.info.peer.connection, Rc::new(connection));
-        self.connections_opened.set(self.connections_opened.get() + 1);
+        self.counters.connections_opened.add(1);
         self.connection_added.notify_all();
     }
 

@@ -235,7 +235,7 @@ pub async fn local_totals(messaging: &Messaging) -> Totals {
         totals.channels += connection.info.channels.borrow().len() as u64;
     })
     .await;
-    Totals { connections_opened: registry.connections_opened.get(), ..totals }
+    Totals { connections_opened: registry.counters.connections_opened.get(), ..totals }
 }
 
 async fn connections(messaging: &Messaging, filter: &ConnectionFilter) -> Vec<ConnectionReport> {

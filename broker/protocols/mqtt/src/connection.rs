@@ -104,7 +104,7 @@ impl MqttConnection {
     /// Serves the connection until it is closed.
     pub(crate) async fn serve(self: &Rc<Self>, gateway: &Gateway, input: &mut Input) {
         let (id, stats) = (self.info.peer.connection, &gateway.messaging.stats);
-        let _open = self.mqtt.traffic.connections.enter();
+        let _open = self.mqtt.counters.connections.enter();
         stats.add_connection(Rc::clone(&self.info));
         gateway.register(id, Rc::<Self>::downgrade(self));
         // The gateway checks only registered connections, so it misses access that was revoked during the handshake.

@@ -117,7 +117,7 @@ impl MqttConnection {
             }
             Event::Published { packet_id, qos, is_stored } => {
                 let result = is_stored.then_some(()).ok_or_else(|| {
-                    self.mqtt.traffic.rejected.add(1);
+                    self.mqtt.counters.rejected.add(1);
                     ReasonCode::QuotaExceeded.because("a message could not be stored")
                 });
                 if let Err(failure) = self.respond_to_publish(qos, packet_id, result) {
@@ -164,11 +164,11 @@ impl MqttConnection {
             });
         }
         if !is_sent {
-            self.mqtt.traffic.withheld.add(1);
+            self.mqtt.counters.withheld.add(1);
             self.session.acknowledge(id);
             return &[];
         }
-        self.mqtt.traffic.sent.add(1);
+        self.mqtt.counters.sent.add(1);
         self.output.count_delivery(message.topic.len() + message.properties.len() + message.payload.len());
         rest
     }

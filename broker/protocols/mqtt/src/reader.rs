@@ -135,7 +135,7 @@ impl<'a> Reader<'a> {
     /// message is rejected: pausing the reader instead would also block the acknowledgements that free space.
     fn publish(&self, publication: Publication, id: u16) -> Result<(), Failure> {
         let (connection, name) = (self.connection, &publication.topic);
-        connection.mqtt.traffic.received.add(1);
+        connection.mqtt.counters.received.add(1);
         if !connection.session.is_repetition(publication.qos, id) {
             if !connection.access.may_publish(name) {
                 return Err(self.deny("publish", name));
@@ -155,14 +155,14 @@ impl<'a> Reader<'a> {
 
     /// Counts an operation for which the client lacks permission, and returns its error.
     fn deny(&self, operation: &str, topic: &str) -> Failure {
-        self.connection.mqtt.traffic.denied.add(1);
+        self.connection.mqtt.counters.denied.add(1);
         ReasonCode::NotAuthorized.because(format!("the user may not {operation} to '{topic:.100}'"))
     }
 
     /// Reports a message that was not published. Acknowledgements keep the order of their messages (section 4.6).
     async fn reject(&self, qos: Qos, id: u16, failure: Failure) -> Result<(), Failure> {
         let connection = self.connection;
-        connection.mqtt.traffic.rejected.add(1);
+        connection.mqtt.counters.rejected.add(1);
         connection.log_rejection(&failure);
         if qos == Qos::AtMostOnce {
             return Ok(());

@@ -1,4 +1,4 @@
-//! The operations behind `corelane mqtt`, and the metrics of a shard.
+//! The operations behind `corelane mqtt`.
 //!
 //! Listing sessions requires `Describe` on the cluster. All other operations require `Alter`, including the listing
 //! of retained messages, because it reveals payloads regardless of topic permissions.
@@ -8,7 +8,6 @@ use std::rc::{Rc, Weak};
 use broker_controller::command::CommandError;
 use broker_metadata::topic_name::MQTT_RETAINED_TOPIC;
 use broker_metadata::view::Access;
-use broker_metrics::mqtt::MqttSnapshot;
 use broker_server::operations::{Feature, Reply, Request, invalid};
 use futures_channel::oneshot;
 use futures_util::future::{LocalBoxFuture, join_all};
@@ -28,31 +27,6 @@ struct Admin(Weak<Mqtt>);
 /// Registers the operations `mqtt/*` on this shard.
 pub(crate) fn register(mqtt: &Rc<Mqtt>) {
     mqtt.messaging.context.operations.register("mqtt", Rc::new(Admin(Rc::downgrade(mqtt))));
-}
-
-impl Mqtt {
-    /// Returns the metrics of this shard.
-    pub fn metrics(&self) -> MqttSnapshot {
-        let (usage, (retained_messages, retained_bytes)) = (self.usage(), self.retained.totals());
-        MqttSnapshot {
-            connections: self.traffic.connections.get(),
-            received: self.traffic.received.get(),
-            rejected: self.traffic.rejected.get(),
-            sent: self.traffic.sent.get(),
-            withheld: self.traffic.withheld.get(),
-            denied: self.traffic.denied.get(),
-            sessions: usage.sessions as u64,
-            subscriptions: usage.subscriptions as u64,
-            queued_messages: usage.queued_messages as u64,
-            session_bytes: usage.bytes as u64,
-            dropped_messages: self.counters.dropped_messages.get(),
-            expired_messages: self.counters.expired_messages.get(),
-            wills: self.counters.wills.get(),
-            retained_messages: retained_messages as u64,
-            retained_bytes: retained_bytes as u64,
-            retained_rejected: self.retained.rejected.get(),
-        }
-    }
 }
 
 impl Feature for Admin {

@@ -25,24 +25,24 @@ mod gateway;
 mod leaders;
 pub mod limits;
 pub mod mapping;
+mod metrics;
 mod protocol;
 pub mod retained;
 mod state;
 mod types;
 
-use std::cell::Cell;
 use std::rc::Rc;
 
 use broker_ledger::{Budget, Report};
 use broker_messaging::Messaging;
 use broker_metadata::topic_name::MQTT_SESSIONS_TOPIC;
-use broker_metrics::mqtt::MqttTraffic;
 use reactor::{Priority, SchedulingGroup};
 
 use self::coordinator::SessionCoordinator;
 pub use self::gateway::{Delivery, Event, Session};
 use self::leaders::Leaders;
 use self::limits::Budgets;
+pub use self::metrics::{Counters, MqttSnapshot};
 pub use self::types::{
     ConnectOptions, Publication, Qos, SessionError, SessionKey, SessionSummary, Subscription, Usage, Will,
 };
@@ -55,22 +55,9 @@ pub struct Mqtt {
     pub retained: retained::Retained,
     /// The counts for the shard's metrics.
     pub counters: Rc<Counters>,
-    /// The counts of the shard's connections.
-    pub traffic: MqttTraffic,
     budgets: Budgets,
     gateway: gateway::ShardState,
     coordinators: Leaders<SessionCoordinator>,
-}
-
-/// The numbers of events since the shard started.
-#[derive(Debug, Default)]
-pub struct Counters {
-    /// Deliveries that were discarded because their subscriber had fallen too far behind.
-    pub dropped_messages: Cell<u64>,
-    /// Deliveries that were discarded because their Message Expiry Interval had passed.
-    pub expired_messages: Cell<u64>,
-    /// Wills that were published.
-    pub wills: Cell<u64>,
 }
 
 impl Mqtt {
@@ -80,7 +67,6 @@ impl Mqtt {
             messaging: Rc::clone(messaging),
             retained: retained::Retained::default(),
             counters: Rc::default(),
-            traffic: MqttTraffic::default(),
             budgets: Budgets::of(&messaging.context.shard.ledger),
             gateway: gateway::ShardState::default(),
             coordinators: Leaders::default(),

@@ -63,7 +63,7 @@ async fn store_copies(mqtt: &Rc<Mqtt>, DueWill { owner, will }: &DueWill) -> Opt
         report("it could not be stored as a retained message");
     }
     publisher.flush().await;
-    mqtt.counters.wills.update(|count| count + 1);
+    mqtt.counters.wills.add(1);
     Some(publication)
 }
 

@@ -212,7 +212,7 @@ impl Session {
         while self.connection.is_open() {
             match self.pop_event()? {
                 Event::Message(delivery) if delivery.is_expired(reactor::wall_clock_ms) => {
-                    self.connection.mqtt.counters.expired_messages.update(|count| count + 1);
+                    self.connection.mqtt.counters.expired_messages.add(1);
                     self.acknowledge(delivery.packet_id);
                 }
                 event => return Some(event),
@@ -320,7 +320,7 @@ impl Connection {
         }
         match admission {
             Admission::Accepted => {}
-            Admission::Dropped => self.mqtt.counters.dropped_messages.update(|count| count + 1),
+            Admission::Dropped => self.mqtt.counters.dropped_messages.add(1),
             Admission::Finished(sequence) => self.submit(Operation::Acknowledge(sequence)),
         }
     }

@@ -35,8 +35,6 @@ pub struct Retained {
     pending: RefCell<VecDeque<PendingChange>>,
     incarnation: OnceCell<u64>,
     next_sequence: Cell<u64>,
-    /// The number of messages that this shard has rejected as the leader.
-    pub(crate) rejected: Cell<u64>,
 }
 
 /// Some of the retained messages that match a filter, in the order of their topics.
@@ -136,7 +134,7 @@ pub(crate) async fn serve(mqtt: Rc<Mqtt>, request: Request) -> Response {
         }
         Action::Store { batch, publications } => runtime.store(batch, publications).await.map(|results| {
             let rejected = results.iter().filter(|is_accepted| !**is_accepted).count();
-            mqtt.retained.rejected.update(|total| total + rejected as u64);
+            mqtt.counters.retained_rejected.add(rejected as u64);
             Response::Stored(results)
         }),
     };

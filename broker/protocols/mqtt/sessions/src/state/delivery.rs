@@ -126,7 +126,7 @@ impl State {
                     let recipient =
                         Recipient { connection, sequence: Sequence::default(), is_duplicate: false, options };
                     if !self.gateways.entry(gateway).or_default().stream.deliver(publication, recipient) {
-                        self.counters.dropped_messages.update(|count| count + 1);
+                        self.counters.dropped_messages.add(1);
                     }
                 }
             } else if queue.entries.len() >= QUEUED_MESSAGES_MAX {
@@ -196,7 +196,7 @@ impl State {
     }
 
     fn count_overflow(&mut self, id: SessionId, messages: usize) {
-        self.counters.dropped_messages.update(|count| count + messages as u64);
+        self.counters.dropped_messages.add(messages as u64);
         self.overflowed = Some(Arc::clone(&self.sessions[&id].metadata.key));
     }
 
@@ -228,7 +228,7 @@ impl State {
     }
 
     fn discard_expired(&mut self, id: SessionId, sequence: Sequence) {
-        self.counters.expired_messages.update(|count| count + 1);
+        self.counters.expired_messages.add(1);
         self.record_deferred(Record::Dequeue(id, sequence));
     }
 

@@ -99,7 +99,7 @@ impl State {
         // needed because one accepted publication creates a relay for every group that it matches. It can be
         // far higher, because those relays share their payload.
         if self.relays.bytes >= 2 * self.budgets.backlog {
-            self.counters.dropped_messages.update(|count| count + 1);
+            self.counters.dropped_messages.add(1);
         } else if let Some(member) = self.groups.by_key.get_mut(group).and_then(Group::choose) {
             self.relay(Relay::Assign(Arc::clone(group), member, Arc::clone(publication)));
         }

@@ -1,0 +1,72 @@
+//! The metrics of a shard's MQTT connections, sessions and retained messages.
+
+use reactor::metrics::{Counter, Gauge};
+
+use crate::Mqtt;
+
+reactor::metrics! {
+    /// The MQTT counters of one shard.
+    #[derive(Debug, Default)]
+    pub struct Counters {
+        connections: Gauge => Mqtt Summed "corelane_mqtt_connections"
+            "open MQTT connections"
+            "";
+        received: Counter => Mqtt Summed "corelane_mqtt_received_messages_total"
+            "PUBLISH packets from clients"
+            "";
+        rejected: Counter => Mqtt Summed "corelane_mqtt_rejected_messages_total"
+            "received messages that were not permitted or could not be stored"
+            "grows: look for `rejected MQTT request` in the log, and check disks and queue length limits";
+        sent: Counter => Mqtt Summed "corelane_mqtt_sent_messages_total"
+            "PUBLISH packets to clients"
+            "";
+        withheld: Counter => Mqtt Summed "corelane_mqtt_withheld_messages_total"
+            "deliveries that the subscriber may not read or that exceed its maximum packet size"
+            "";
+        denied: Counter => Mqtt Summed "corelane_mqtt_denied_total"
+            "publishes and subscriptions to topics for which the user has no permission"
+            "grows: a device is misconfigured; the log names its user and topic";
+        dropped_messages: Counter => Mqtt Summed "corelane_mqtt_dropped_messages_total"
+            "messages that a subscriber lost because its backlog was at a limit"
+            "grows: a subscriber is too slow, or has been offline for too long";
+        expired_messages: Counter => Mqtt Summed "corelane_mqtt_expired_messages_total"
+            "queued messages that expired before their delivery"
+            "";
+        wills: Counter => Mqtt Summed "corelane_mqtt_wills_total"
+            "will messages that were published"
+            "jumps: many clients have lost their connections";
+        retained_rejected: Counter => Mqtt Summed "corelane_mqtt_retained_rejected_total"
+            "messages that were not retained because of a limit or a full disk"
+            "grows: delete some with `corelane mqtt retained clear`";
+    }
+    also {}
+    /// The MQTT metrics of one shard at a point in time.
+    #[derive(Debug, Default)]
+    pub struct MqttSnapshot of (mqtt: &Mqtt) counted in mqtt.counters, {
+        sessions: usize = mqtt.usage().sessions => Mqtt Summed "corelane_mqtt_sessions"
+            "sessions that this node coordinates, connected or offline"
+            "keeps growing: clients leave persistent sessions behind under random client IDs";
+        subscriptions: usize = mqtt.usage().subscriptions => Mqtt Summed "corelane_mqtt_subscriptions"
+            "subscriptions of these sessions"
+            "";
+        queued_messages: usize = mqtt.usage().queued_messages => Mqtt Summed "corelane_mqtt_queued_messages"
+            "messages that these sessions have not acknowledged"
+            "keeps growing: find the session with `corelane mqtt session list`";
+        session_bytes: usize = mqtt.usage().bytes => Mqtt Summed "corelane_mqtt_session_bytes"
+            "estimated memory of these sessions and their messages"
+            "";
+        retained_messages: usize = mqtt.retained.totals().0 => Mqtt Summed "corelane_mqtt_retained_messages"
+            "retained messages of the whole cluster, on the node that leads `__mqtt_retained`"
+            "";
+        retained_bytes: usize = mqtt.retained.totals().1 => Mqtt Summed "corelane_mqtt_retained_bytes"
+            "estimated memory of the retained messages"
+            "";
+    }
+}
+
+impl Mqtt {
+    /// Returns the metrics of this shard.
+    pub fn metrics(&self) -> MqttSnapshot {
+        MqttSnapshot::of(self)
+    }
+}
