@@ -79,7 +79,7 @@ impl GroupRuntime {
         }
     }
 
-    /// Writes one snapshot, or two if `duplicate_entity_error`, and trims the log to the start of the previous snapshot.
+    /// Writes one snapshot, or two if `twice`, and trims the log to the start of the previous snapshot.
     ///
     /// A reload of the coordinator abandons the operation.
     async fn snapshot_and_trim(self: Rc<Self>, generation: u64, mark: SnapshotMark, twice: bool) {
