@@ -35,6 +35,7 @@
 
 pub mod group;
 pub mod jobs;
+pub mod leaders;
 pub mod limits;
 mod load;
 pub mod log_runtime;

@@ -37,6 +37,9 @@ const FULL_DISK_DIVISOR: usize = 16;
 /// The part of a coordinator that knows what its records mean.
 #[allow(async_fn_in_trait, reason = "a coordinator never leaves its shard")]
 pub trait Coordinator {
+    /// The name of the coordinator's task in stall reports.
+    const TASK_NAME: &'static str;
+
     /// A decoded record.
     type Record;
     /// The position of a snapshot that is being written. The default is the beginning.
@@ -98,7 +101,7 @@ pub struct CoordinatorLog {
 
 impl CoordinatorLog {
     /// Creates the log of a coordinator that has yet to be loaded by [`run`].
-    pub fn new(partition: Rc<Partition>, shard: Rc<Shard>) -> Self {
+    pub(crate) fn new(partition: Rc<Partition>, shard: Rc<Shard>) -> Self {
         Self {
             epoch: partition.leadership().epoch,
             partition,
@@ -197,7 +200,7 @@ impl CoordinatorLog {
 /// Loads a coordinator's log and runs its maintenance until it stops.
 ///
 /// First waits for metadata `version`, which has all the topics that the previous coordinator knew.
-pub async fn run<C: Coordinator>(coordinator: Rc<C>, version: u64) {
+pub(crate) async fn run<C: Coordinator>(coordinator: Rc<C>, version: u64) {
     let log = coordinator.log();
     log.shard.wait_for_image(version).await;
     if let Some(can_trim) = load(&*coordinator).await.filter(|_| !log.is_stopped()) {

@@ -46,8 +46,8 @@ impl<'a> ShardParts<'a> {
     fn stop_coordinator(self, topic: &Topic, index: i32) {
         match topic.name.as_str() {
             OFFSETS_TOPIC => self.groups.stop(index),
-            TRANSACTIONS_TOPIC => self.transactions.stop(index),
-            SHARE_TOPIC => self.share_coordinators.stop(index),
+            TRANSACTIONS_TOPIC => self.transactions.leaders.stop(index),
+            SHARE_TOPIC => self.share_coordinators.leaders.stop(index),
             _ => {}
         }
     }

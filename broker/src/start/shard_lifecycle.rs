@@ -452,8 +452,8 @@ async fn shut_down(context: &Rc<Context>, mqtt: &Mqtt, listeners: &Listeners) {
     connections.stop_reading();
     context.groups.stop_all();
     context.queues.stop_all();
-    context.share_coordinators.stop_all();
-    context.transactions.stop_all();
+    context.share_coordinators.leaders.stop_all();
+    context.transactions.leaders.stop_all();
     let deadline = reactor::now() + Duration::from_secs(limits::SHUTDOWN_GRACE_SECONDS);
     connections.finish_authentications().await;
     while connections.any_active() && reactor::now() < deadline {

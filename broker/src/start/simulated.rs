@@ -70,8 +70,9 @@ pub fn serves_uncommitted() -> bool {
 
 /// Returns whether any shard still holds transaction memory although it coordinates no transactions.
 pub fn leaks_transaction_memory() -> bool {
-    let leaks =
-        |context: Rc<Context>| context.transactions.all().is_empty() && context.transactions.used_bytes() > 0;
+    let leaks = |context: Rc<Context>| {
+        context.transactions.leaders.all().is_empty() && context.transactions.used_bytes() > 0
+    };
     SHARDS.with_borrow(|shards| shards.iter().filter_map(Weak::upgrade).any(leaks))
 }
 

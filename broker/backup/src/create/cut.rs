@@ -150,7 +150,7 @@ fn time_limit(image: &MetadataImage) -> Duration {
 
 /// Performs step 1 on a shard. Returns the number of its transaction coordinators and the version of its metadata.
 pub(crate) async fn defer_commits(context: &Context) -> Result<Value> {
-    let (limit, runtimes) = (time_limit(&context.shard.image()), context.transactions.all());
+    let (limit, runtimes) = (time_limit(&context.shard.image()), context.transactions.leaders.all());
     context.transactions.deferral().begin(reactor::now() + limit);
     let markers = try_join_all(runtimes.iter().map(|runtime| runtime.wait_for_commit_markers()));
     reactor::timeout(limit, markers)

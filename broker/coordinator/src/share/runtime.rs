@@ -4,10 +4,8 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use broker_shard::PartitionId;
-use broker_shard::partition::Partition;
 use broker_shard::share_state::{StateRequest, StateResponse};
 use bytes::Bytes;
-use reactor::Priority;
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::resource::ClientKey;
 use tracing::{error, warn};
@@ -17,7 +15,7 @@ use super::limits::{ENTRIES_PER_STEP, LOAD_WAIT_TIMEOUT, PART_BYTES_MAX};
 use super::records;
 use super::runtimes::Shared;
 use super::state::{Decision, Owner, Record, ShareState};
-use crate::log_runtime::{self, Coordinator, CoordinatorLog};
+use crate::log_runtime::{Coordinator, CoordinatorLog};
 
 /// The share coordinator of one `__share_group_state` partition.
 pub struct ShareRuntime {
@@ -27,12 +25,8 @@ pub struct ShareRuntime {
 }
 
 impl ShareRuntime {
-    pub(super) fn start(partition: Rc<Partition>, shared: Rc<Shared>, version: u64) -> Rc<Self> {
-        let log = CoordinatorLog::new(partition, Rc::clone(&shared.shard));
-        let runtime = Rc::new(Self { log, shared, state: RefCell::default() });
-        reactor::spawn(Priority::Latency, "share-state", log_runtime::run(Rc::clone(&runtime), version))
-            .detach();
-        runtime
+    pub(super) fn new(log: CoordinatorLog, shared: Rc<Shared>) -> Rc<Self> {
+        Rc::new(Self { log, shared, state: RefCell::default() })
     }
 
     /// Handles a request about the state of the data partition `key`. The shard's metadata must be at least as new
@@ -152,6 +146,8 @@ impl ShareRuntime {
 }
 
 impl Coordinator for ShareRuntime {
+    const TASK_NAME: &'static str = "share-state";
+
     type Record = Record;
     type Cursor = Option<PartitionId>;
 

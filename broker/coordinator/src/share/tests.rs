@@ -219,14 +219,14 @@ async fn wait_until(condition: impl Fn() -> bool) {
 impl Fixture {
     /// Replaces the runtime, and checks that the old one has released its memory.
     async fn reload(&self) {
-        self.runtimes.stop(0);
+        self.runtimes.leaders.stop(0);
         wait_until(|| self.used_bytes.get() == 0).await;
         self.runtimes.start(&self.partition, 0);
         self.runtimes.wait_for_load().await;
     }
 
     async fn call(&self, key: PartitionId, request: StateRequest) -> StateResponse {
-        self.runtimes.get(0).unwrap().handle(key, request).await
+        self.runtimes.leaders.get(0).unwrap().handle(key, request).await
     }
 
     /// Opens an entry, and returns the token and the whole chain.
@@ -272,7 +272,7 @@ fn state_and_token_survive_trimming_and_reload() {
         fixture.reload().await;
         let next = || part(token, (1, large.len() as u64), true, b"!");
         assert_eq!(fixture.write(KEY, next()).await, StateResponse::Written);
-        assert_eq!(fixture.runtimes.get(0).unwrap().partitions_with_queues().await, [KEY, busy]);
+        assert_eq!(fixture.runtimes.leaders.get(0).unwrap().partitions_with_queues().await, [KEY, busy]);
         assert!(fixture.open(KEY).await.1 == [&large[..], b"!"].concat());
         assert!(fixture.open(busy).await.1 == vec![number as u8; size / 2]);
         assert_eq!(fixture.write(KEY, next()).await, StateResponse::Fenced);
@@ -284,10 +284,10 @@ fn state_of_deleted_topic_is_swept() {
     with_fixture(usize::MAX, async |fixture| {
         let (token, _) = fixture.open(KEY).await;
         fixture.write(KEY, part(token, (1, 0), true, b"a")).await;
-        fixture.runtimes.get(0).unwrap().sweep_deleted_topics().await.unwrap();
+        fixture.runtimes.leaders.get(0).unwrap().sweep_deleted_topics().await.unwrap();
         assert!(fixture.used_bytes.get() > 0);
         fixture.shard.set_image(image(&[("orders", 8)]));
-        fixture.runtimes.get(0).unwrap().sweep_deleted_topics().await.unwrap();
+        fixture.runtimes.leaders.get(0).unwrap().sweep_deleted_topics().await.unwrap();
         fixture.reload().await;
         assert_eq!(fixture.used_bytes.get(), 0);
         assert_eq!(fixture.call(KEY, StateRequest::Open { leader_epoch: 1 }).await, StateResponse::Fenced);

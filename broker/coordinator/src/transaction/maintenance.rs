@@ -24,6 +24,8 @@ const MEMORY_PRESSURE_PERMILLE: (i64, i64) = (200, 350);
 const SMALL_CLIENT_DIVISOR: usize = 64;
 
 impl Coordinator for TransactionRuntime {
+    const TASK_NAME: &'static str = "transactions";
+
     type Record = Record;
     type Cursor = Option<Str>;
 

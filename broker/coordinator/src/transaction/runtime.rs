@@ -8,9 +8,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::rc::Rc;
 
-use broker_shard::partition::Partition;
 use broker_shard::transactions::{Marker, Stamp, TxnProducer};
-use reactor::Priority;
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::resource::ClientKey;
 use storage::types::Offset;
@@ -22,7 +20,7 @@ use super::limits::{IDS_PER_STEP, PARK_TIMEOUT};
 use super::records;
 use super::runtimes::Shared;
 use super::state::{Decision, DecisionContext, Partitions, Status, Transaction, TxnRequest, decide};
-use crate::log_runtime::{self, CoordinatorLog};
+use crate::log_runtime::CoordinatorLog;
 use crate::producer_ids;
 use crate::timers::Timers;
 
@@ -51,19 +49,16 @@ pub(super) struct TransactionEntry {
 }
 
 impl TransactionRuntime {
-    pub(super) fn start(partition: Rc<Partition>, shared: Rc<Shared>, version: u64) -> Rc<Self> {
-        let runtime = Rc::new(Self {
-            log: CoordinatorLog::new(partition, Rc::clone(&shared.shard)),
+    pub(super) fn new(log: CoordinatorLog, shared: Rc<Shared>) -> Rc<Self> {
+        Rc::new(Self {
+            log,
             shared,
             entries: RefCell::default(),
             timeouts: RefCell::default(),
             next_wake_ms: Cell::new(0),
             appended_by_address: RefCell::default(),
             spare_producer_id: Cell::new(None),
-        });
-        reactor::spawn(Priority::Latency, "transactions", log_runtime::run(Rc::clone(&runtime), version))
-            .detach();
-        runtime
+        })
     }
 
     /// Handles a request. Returns the producer ID and epoch that the client must use, and the log position of

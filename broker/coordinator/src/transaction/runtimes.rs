@@ -1,7 +1,5 @@
 //! The transaction runtimes of one shard: one for each `__transaction_state` partition that the shard leads.
 
-use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use async_channel::{Receiver, Sender};
@@ -15,6 +13,7 @@ use wire::kafka::Str;
 use super::deferral::CommitDeferral;
 use super::limits::{PARKED_REQUESTS_MAX, VERIFICATIONS_MAX};
 use super::runtime::TransactionRuntime;
+use crate::leaders::Leaders;
 
 /// A prepared transaction whose markers must be sent. Each transactional ID has at most one.
 pub type PreparedTransaction = (Rc<TransactionRuntime>, Str);
@@ -32,7 +31,8 @@ pub(super) struct Shared {
 /// The transaction runtimes of one shard, by partition index.
 pub struct TransactionRuntimes {
     shared: Rc<Shared>,
-    runtimes: RefCell<BTreeMap<i32, Rc<TransactionRuntime>>>,
+    /// The running coordinators.
+    pub leaders: Leaders<TransactionRuntime>,
     /// Receives the prepared transactions of all runtimes.
     pub prepared: Receiver<PreparedTransaction>,
     /// Limits concurrent verification calls to other nodes. See [`VERIFICATIONS_MAX`].
@@ -54,7 +54,7 @@ impl TransactionRuntimes {
         });
         Self {
             shared,
-            runtimes: RefCell::default(),
+            leaders: Leaders::default(),
             prepared,
             verifications: FairSemaphore::new(VERIFICATIONS_MAX),
         }
@@ -63,23 +63,13 @@ impl TransactionRuntimes {
     /// Starts a runtime for `partition` unless one is running. `version` is the metadata version that made
     /// this shard the leader.
     pub fn start(&self, partition: &Rc<Partition>, version: u64) {
-        let start = || TransactionRuntime::start(Rc::clone(partition), Rc::clone(&self.shared), version);
-        self.runtimes.borrow_mut().entry(partition.id.index).or_insert_with(start);
-    }
-
-    /// Returns the runtime of a partition, if this shard leads it.
-    pub fn get(&self, index: i32) -> Option<Rc<TransactionRuntime>> {
-        self.runtimes.borrow().get(&index).cloned()
+        let create = |log| TransactionRuntime::new(log, Rc::clone(&self.shared));
+        self.leaders.start(&self.shared.shard, partition, version, create);
     }
 
     /// Returns the switch with which a backup defers the commits of all runtimes.
     pub fn deferral(&self) -> &CommitDeferral {
         &self.shared.deferral
-    }
-
-    /// Returns all runtimes.
-    pub fn all(&self) -> Vec<Rc<TransactionRuntime>> {
-        self.runtimes.borrow().values().cloned().collect()
     }
 
     /// Returns the limit on [`Self::used_bytes`].
@@ -90,15 +80,5 @@ impl TransactionRuntimes {
     /// Returns the memory used by all transactional IDs, in bytes.
     pub fn used_bytes(&self) -> usize {
         self.shared.memory.used()
-    }
-
-    /// Stops the runtime of a partition, if there is one, after leadership loss.
-    pub fn stop(&self, index: i32) {
-        self.runtimes.borrow_mut().remove(&index).inspect(|runtime| runtime.log.stop());
-    }
-
-    /// Stops all runtimes when the shard shuts down.
-    pub fn stop_all(&self) {
-        self.runtimes.take().values().for_each(|runtime| runtime.log.stop());
     }
 }

@@ -27,7 +27,7 @@ const PARTITIONS_PER_LOAD: usize = 4_096;
 /// Serves an owner's request about the state of its partition.
 pub(super) async fn serve(context: &Context, partition: PartitionId, request: StateRequest) -> StateResponse {
     let coordinator = find_coordinator(context, partition);
-    match coordinator.and_then(|coordinator| context.share_coordinators.get(coordinator.index)) {
+    match coordinator.and_then(|coordinator| context.share_coordinators.leaders.get(coordinator.index)) {
         Some(runtime) => runtime.handle(partition, request).await,
         None => StateResponse::Unavailable(ErrorCode::NotCoordinator.into()),
     }
@@ -38,7 +38,7 @@ pub(super) async fn serve(context: &Context, partition: PartitionId, request: St
 pub(crate) async fn run_maintenance(context: Rc<Context>) {
     let coordinators = &context.share_coordinators;
     loop {
-        if coordinators.all().is_empty() {
+        if coordinators.leaders.all().is_empty() {
             coordinators.wait_for_load().await;
         } else {
             let _ = reactor::timeout(MAINTENANCE_INTERVAL, coordinators.wait_for_load()).await;
@@ -50,7 +50,7 @@ pub(crate) async fn run_maintenance(context: Rc<Context>) {
 
 async fn request_loads(context: &Rc<Context>) {
     let mut by_leader = BTreeMap::<Leader, Vec<PartitionKey>>::new();
-    for runtime in context.share_coordinators.all() {
+    for runtime in context.share_coordinators.leaders.all() {
         yielding::for_each(runtime.partitions_with_queues().await, |partition| {
             if let Some((leader, _)) = find_leader(context, partition) {
                 by_leader.entry(leader).or_default().push(partition.into());
@@ -69,7 +69,7 @@ async fn request_loads(context: &Rc<Context>) {
 }
 
 async fn sweep(context: &Context) {
-    for runtime in context.share_coordinators.all() {
+    for runtime in context.share_coordinators.leaders.all() {
         // In outdated metadata, a new topic would look deleted.
         if context.replica_manager.as_ref().is_none_or(|manager| manager.is_metadata_current()) {
             // If an append fails, the next round finds those partitions again.

@@ -199,7 +199,7 @@ pub(super) async fn handle_verification(
 ) -> Result<Stamp, ErrorCode> {
     let (id, mut requested) = (Str::from(txn.transactional_id), Partitions::new());
     let runtime = coordinator_partition(&context.shard.image(), &id)
-        .and_then(|home| context.transactions.get(home.index))
+        .and_then(|home| context.transactions.leaders.get(home.index))
         .ok_or(ErrorCode::NotCoordinator)?;
     yielding::for_each(partitions, |(topic, index)| {
         _ = requested.entry(topic.into()).or_default().insert(index);

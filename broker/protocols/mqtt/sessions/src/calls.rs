@@ -97,7 +97,7 @@ impl Mqtt {
     fn dispatch(self: Rc<Self>, request: Request) -> LocalBoxFuture<'static, Option<Response>> {
         match request {
             Request::Sessions(index, request) => Box::pin(async move {
-                let coordinator = self.coordinators.get(index)?;
+                let coordinator = self.coordinators.current(index)?;
                 let response = reactor::timeout(
                     self.messaging.context.shard.disk_timeout(REQUEST_TIMEOUT),
                     coordinator.serve(request),

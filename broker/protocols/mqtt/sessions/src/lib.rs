@@ -22,7 +22,6 @@ mod calls;
 mod coordinator;
 mod filter;
 mod gateway;
-mod leaders;
 pub mod limits;
 pub mod mapping;
 mod metrics;
@@ -33,6 +32,7 @@ mod types;
 
 use std::rc::Rc;
 
+use broker_coordinator::leaders::Leaders;
 use broker_ledger::{Budget, Report};
 use broker_messaging::Messaging;
 use broker_metadata::topic_name::MQTT_SESSIONS_TOPIC;
@@ -40,7 +40,6 @@ use reactor::{Priority, SchedulingGroup};
 
 use self::coordinator::SessionCoordinator;
 pub use self::gateway::{Delivery, Event, Session};
-use self::leaders::Leaders;
 use self::limits::Budgets;
 pub use self::metrics::{Counters, MqttSnapshot};
 pub use self::types::{
@@ -124,7 +123,8 @@ impl Mqtt {
     async fn follow_leadership(self: Rc<Self>) {
         let context = &self.messaging.context;
         while !context.stopping.has_begun() {
-            self.coordinators.update(&self, MQTT_SESSIONS_TOPIC, |log| SessionCoordinator::new(&self, log));
+            self.coordinators
+                .update(&context.shard, MQTT_SESSIONS_TOPIC, |log| SessionCoordinator::new(&self, log));
             retained::follow_leadership(&self);
             context.shard.wait_for_image(context.shard.image_version() + 1).await;
         }

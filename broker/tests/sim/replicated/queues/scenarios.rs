@@ -319,9 +319,9 @@ async fn call_coordinator(request: StateRequest) -> StateResponse {
     let partition = partition_id(TOPIC, 0).unwrap();
     let index = broker_coordinator::share::partition_for(partition, replicas(STATE_TOPIC).len());
     let call = move |context: Rc<broker_server::context::Context>| async move {
-        context.share_coordinators.get(index).unwrap().handle(partition, request).await
+        context.share_coordinators.leaders.get(index).unwrap().handle(partition, request).await
     };
-    on_shard(|context| context.share_coordinators.get(index).is_some(), call).await.unwrap()
+    on_shard(|context| context.share_coordinators.leaders.get(index).is_some(), call).await.unwrap()
 }
 
 /// Becomes the owner of the first partition. Returns the token and the stored state.

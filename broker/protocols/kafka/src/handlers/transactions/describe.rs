@@ -214,7 +214,7 @@ impl Filter {
         if owner.is_disk_offline() {
             return Ok(Vec::new());
         }
-        for runtime in owner.transactions.all() {
+        for runtime in owner.transactions.leaders.all() {
             runtime.list(&mut visit).await.map_err(|_| ErrorCode::CoordinatorLoadInProgress)?;
         }
         Ok(matches)

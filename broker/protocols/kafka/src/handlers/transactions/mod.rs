@@ -53,7 +53,7 @@ where
     };
     let work = move |owner: Rc<Context>| async move {
         owner.shard.wait_for_image(version).await;
-        let runtime = owner.transactions.get(index).ok_or(ErrorCode::NotCoordinator)?;
+        let runtime = owner.transactions.leaders.get(index).ok_or(ErrorCode::NotCoordinator)?;
         reactor::timeout(owner.shard.disk_timeout(OFFSET_COMMIT_TIMEOUT), work(runtime))
             .await
             .unwrap_or(Err(ErrorCode::CoordinatorNotAvailable))

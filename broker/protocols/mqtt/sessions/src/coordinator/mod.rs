@@ -135,6 +135,8 @@ impl SessionCoordinator {
 }
 
 impl Coordinator for SessionCoordinator {
+    const TASK_NAME: &'static str = "mqtt-coordinator";
+
     type Record = Fragment;
     type Cursor = Cursor;
 

@@ -14,6 +14,7 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use broker_coordinator::leaders::Leaders;
 use broker_ledger::Budget;
 use broker_messaging::calls::ShardAddress;
 use broker_metadata::topic_name::MQTT_RETAINED_TOPIC;
@@ -22,7 +23,6 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use self::limits::{CALL_TIMEOUT, PAGE_BYTES, RETRY_DELAY};
 use self::runtime::RetainedRuntime;
-use crate::leaders::Leaders;
 use crate::{Mqtt, Publication, calls};
 
 pub(crate) use self::table::deletion_of;
@@ -84,7 +84,7 @@ struct PendingChange {
 impl Retained {
     /// Returns the number and the memory in bytes of all retained messages, or zeros unless this shard is the leader.
     pub(crate) fn totals(&self) -> (usize, usize) {
-        self.leaders.get(0).map_or((0, 0), |runtime| runtime.totals())
+        self.leaders.current(0).map_or((0, 0), |runtime| runtime.totals())
     }
 }
 
@@ -114,10 +114,11 @@ pub(crate) fn store(mqtt: &Rc<Mqtt>, publication: Arc<Publication>, done: Box<dy
 
 /// Starts or stops this shard's runtime according to the current metadata.
 pub(crate) fn follow_leadership(mqtt: &Rc<Mqtt>) {
-    let bytes_max = mqtt.messaging.context.shard.ledger.limit(Budget::MqttRetained);
+    let shard = &mqtt.messaging.context.shard;
+    let bytes_max = shard.ledger.limit(Budget::MqttRetained);
     mqtt.retained
         .leaders
-        .update(mqtt, MQTT_RETAINED_TOPIC, |log| Rc::new(RetainedRuntime::new(log, bytes_max)));
+        .update(shard, MQTT_RETAINED_TOPIC, |log| Rc::new(RetainedRuntime::new(log, bytes_max)));
 }
 
 /// Stops this shard's runtime at shutdown.
@@ -126,7 +127,8 @@ pub(crate) fn stop(mqtt: &Mqtt) {
 }
 
 pub(crate) async fn serve(mqtt: Rc<Mqtt>, request: Request) -> Response {
-    let runtime = mqtt.retained.leaders.get(0).filter(|runtime| runtime.log.epoch.0 == request.leader_epoch);
+    let runtime =
+        mqtt.retained.leaders.current(0).filter(|runtime| runtime.log.epoch.0 == request.leader_epoch);
     let Some(runtime) = runtime else { return Response::Unavailable };
     let response = match request.action {
         Action::Read { vhost, filter, after } => {

@@ -9,6 +9,7 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use broker_config::ids::ShardAddress;
 use broker_coordinator::log_runtime::{Coordinator, CoordinatorLog};
 use broker_messaging::calls::ShardAddress;
 use broker_metadata::image::MetadataImage;
@@ -153,6 +154,8 @@ impl RetainedRuntime {
 }
 
 impl Coordinator for RetainedRuntime {
+    const TASK_NAME: &'static str = "mqtt-coordinator";
+
     type Record = Changes;
     type Cursor = Option<Arc<Publication>>;
 
