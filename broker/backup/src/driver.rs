@@ -8,7 +8,7 @@ use std::pin::pin;
 use std::rc::Rc;
 
 use broker_bucket::Bucket;
-use broker_config::ids::{NodeId, ShardId};
+use broker_config::ids::{NodeId, ShardAddress, ShardId};
 use broker_metadata::image::MetadataImage;
 use broker_metadata::records::backup::{BackupState, Operation, OperationKind, Phase};
 use broker_server::context::Context;
@@ -25,9 +25,6 @@ use crate::job::{Progress, Report};
 use crate::limits::{CALL_TIMEOUT, FAILED_BACKUP_DELAY_MS, POLL_INTERVAL, PROGRESS_INTERVAL, RETRY_DELAY};
 use crate::state::{self, Decide};
 use crate::{catalog, create, restore};
-
-/// A shard of any node.
-pub(crate) type Target = (NodeId, ShardId);
 
 /// One node's attempt at an operation.
 pub(crate) struct Driver {
@@ -224,7 +221,7 @@ impl Driver {
     }
 
     /// Calls a shard, and repeats the call for a while if its node is live but does not respond.
-    pub(crate) async fn call(&self, target: Target, action: &str, argument: &Value) -> Result<Value> {
+    pub(crate) async fn call(&self, target: ShardAddress, action: &str, argument: &Value) -> Result<Value> {
         let (name, body) =
             (format!("backup/{action}"), json!({ "token": self.operation.token, "argument": argument }));
         let call = async {
@@ -232,7 +229,7 @@ impl Driver {
                 match operations::call(&self.context, target, &name, &body).await {
                     Err(error)
                         if error.code == ErrorCode::BrokerNotAvailable
-                            && self.context.shard.image().is_live(target.0) =>
+                            && self.context.shard.image().is_live(target.node) =>
                     {
                         reactor::sleep(POLL_INTERVAL).await;
                     }
@@ -241,12 +238,12 @@ impl Driver {
             }
         };
         let reply = reactor::timeout(CALL_TIMEOUT, call).await;
-        Ok(reply.map_err(|_| failed(format!("Node {} did not respond.", target.0)))??)
+        Ok(reply.map_err(|_| failed(format!("Node {} did not respond.", target.node)))??)
     }
 
     pub(crate) async fn call_all(
         &self,
-        targets: &[Target],
+        targets: &[ShardAddress],
         action: &str,
         argument: &Value,
     ) -> Result<Vec<Value>> {
@@ -257,7 +254,7 @@ impl Driver {
     /// is added to `earlier`.
     pub(crate) async fn await_jobs(
         &self,
-        targets: impl Fn() -> Vec<Target>,
+        targets: impl Fn() -> Vec<ShardAddress>,
         action: &str,
         earlier: Progress,
     ) -> Result<Vec<String>> {
@@ -274,7 +271,7 @@ impl Driver {
 }
 
 /// Returns the shards of the nodes that satisfy `include`.
-pub(crate) fn shards_of(image: &MetadataImage, include: impl Fn(NodeId) -> bool) -> Vec<Target> {
+pub(crate) fn shards_of(image: &MetadataImage, include: impl Fn(NodeId) -> bool) -> Vec<ShardAddress> {
     let nodes = image.nodes().filter(|node| include(node.id));
-    nodes.flat_map(|node| (0..node.shards).map(|shard| (node.id, ShardId(shard)))).collect()
+    nodes.flat_map(|node| (0..node.shards).map(|shard| ShardAddress::new(node.id, ShardId(shard)))).collect()
 }

@@ -19,8 +19,31 @@ use std::fmt;
 pub struct NodeId(pub i32);
 
 /// The zero-based index of a shard within its node. A shard is one core with its partitions.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(
+    Debug,
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    rkyv::Archive,
+    rkyv::Serialize,
+    rkyv::Deserialize,
+)]
 pub struct ShardId(pub u32);
+
+/// Identifies a shard of any node. Its rkyv layout is part of RPCs and of the records of MQTT sessions.
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, rkyv::Archive, rkyv::Serialize, rkyv::Deserialize,
+)]
+pub struct ShardAddress {
+    /// The node.
+    pub node: NodeId,
+    /// The shard within that node.
+    pub shard: ShardId,
+}
 
 /// A replica's placement within its node. It maps to a shard for any shard count.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -57,6 +80,13 @@ impl ShardId {
     /// Returns the shard's index for use with a slice of all shards.
     pub fn index(self) -> usize {
         self.0 as usize
+    }
+}
+
+impl ShardAddress {
+    /// Creates the address of `shard` on `node`.
+    pub const fn new(node: NodeId, shard: ShardId) -> Self {
+        Self { node, shard }
     }
 }
 

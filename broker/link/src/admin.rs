@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use broker_config::ids::ShardAddress;
 use broker_controller::command::CommandError;
 use broker_metadata::records::link::{LinkDefinition, LinkState};
 use broker_metadata::topic_name;
@@ -130,7 +131,9 @@ async fn create(request: &Request) -> Reply {
         ));
     }
     let mut probed = Value::Null;
-    for ((node, _), reply) in gather_nodes(&request.context, "link/probe", &request.body).await {
+    for (ShardAddress { node, .. }, reply) in
+        gather_nodes(&request.context, "link/probe", &request.body).await
+    {
         let failed = |error: CommandError| {
             let hint = if error.code == wire::kafka::ErrorCode::BrokerNotAvailable {
                 " The source may be unresponsive."

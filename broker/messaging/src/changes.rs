@@ -10,9 +10,10 @@ use std::cell::Cell;
 use std::pin::pin;
 use std::rc::Rc;
 
-use broker_config::ids::{NodeId, ShardId};
+use broker_config::ids::{NodeId, ShardAddress, ShardId};
 use broker_controller::command::{CommandError, Mode};
 use broker_controller::commands::messaging::{ChangeDefinitions, Effect};
+use broker_server::rpc;
 use futures_util::future::{join, join_all, select};
 use reactor::Priority;
 use reactor::sync::Notify;
@@ -22,7 +23,6 @@ use wire::kafka::ErrorCode;
 
 use crate::Messaging;
 use crate::auth::User;
-use crate::calls::{self, ShardAddress};
 use crate::limits::{BARRIER_TIMEOUT, CHANGE_RETRY_DELAY, CHANGE_TIMEOUT};
 
 /// The barriers of one shard. One runs at a time, for all callers that were waiting when it started.
@@ -107,7 +107,7 @@ async fn run_barrier(messaging: Rc<Messaging>) {
 async fn wait_for_node(messaging: &Messaging, node: NodeId, version: u64) {
     let (shard, address) = (&messaging.context.shard, ShardAddress::new(node, ShardId(0)));
     let applied = async {
-        while messaging.call(address, calls::Request::Barrier(Request(version))).await.is_none() {
+        while rpc::call(&messaging.context, address, Request(version)).await.is_none() {
             reactor::sleep(CHANGE_RETRY_DELAY).await;
         }
     };

@@ -7,7 +7,6 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use broker_config::ids::NodeId;
 use broker_controller::commands::messaging::{ChangeDefinitions, Effect, VhostChange, find_vhost};
 use broker_metadata::messaging::arguments::{
     ALTERNATE_EXCHANGE, DEAD_LETTER_EXCHANGE, Subject, check_table, precondition_failed,
@@ -256,7 +255,7 @@ async fn create_queue(
         is_delay_queue: false,
         arguments: declaration.arguments.clone(),
         storage: QueueStorage::Temporary {
-            node: NodeId(messaging.address().node),
+            node: messaging.context.address().node,
             shard: messaging.context.shard.index,
             owner: client.connection.filter(|_| declaration.is_exclusive),
         },

@@ -17,12 +17,12 @@
 //! | `store` | host | a queue's messages: in a partition, in a stream or in memory |
 //! | [`temporary`] | all | tells every shard about temporary queues and their bindings |
 //! | [`mqtt`] | all | passes the messages of `amq.topic` on to MQTT subscribers |
+//! | `service` | all | passes the requests of other shards to these modules |
 //! | [`stats`] | all | connections, channels and message counts, for the management API |
 #![forbid(unsafe_code)]
 
 pub mod admin;
 pub mod auth;
-pub mod calls;
 mod changes;
 pub mod consume;
 pub mod dead_letter;
@@ -32,6 +32,7 @@ pub mod limits;
 pub mod message;
 pub mod mqtt;
 pub mod publish;
+mod service;
 pub mod stats;
 mod store;
 pub mod temporary;
@@ -40,9 +41,11 @@ pub mod topology;
 use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::{Rc, Weak};
 
+use broker_config::ids::ShardId;
 use broker_ledger::{Budget, Pool};
 use broker_server::context::Context;
 use broker_server::net::unread::UnreadResponses;
+use broker_server::rpc::ServiceSlot;
 
 pub use message::Message;
 pub use topology::Topology;
@@ -63,7 +66,8 @@ pub struct Messaging {
     hosts: host::Hosts,
     read_cache: Rc<store::ReadCache>,
     temporary: temporary::Directory,
-    mqtt: OnceCell<Weak<dyn mqtt::MqttService>>,
+    mqtt: ServiceSlot<service::Response>,
+    mqtt_subscribers: OnceCell<Weak<dyn mqtt::Subscribers>>,
     is_shutting_down: Cell<bool>,
 }
 
@@ -84,15 +88,30 @@ impl Messaging {
             hosts: host::Hosts::default(),
             read_cache: Rc::new(store::ReadCache::new(ledger.pool(Budget::AmqpReadCache).clone())),
             temporary: temporary::Directory::default(),
-            mqtt: OnceCell::new(),
+            mqtt: ServiceSlot::default(),
+            mqtt_subscribers: OnceCell::new(),
             is_shutting_down: Cell::new(false),
         });
-        context.messaging.register(&messaging);
+        context.messaging.register::<service::MessagingService>(&messaging);
         auth::start(&messaging);
         consume::start(&messaging);
         host::start(&messaging);
         stats::start(&messaging);
         messaging
+    }
+
+    /// Runs `work` on a shard of this node. Returns `None` if that shard has stopped.
+    pub async fn on_shard<T, Fut>(
+        &self,
+        shard: ShardId,
+        work: impl FnOnce(Rc<Self>) -> Fut + Send + 'static,
+    ) -> Option<T>
+    where
+        T: Send + 'static,
+        Fut: Future<Output = T> + 'static,
+    {
+        let run = move |context: Rc<Context>| async move { Some(work(context.messaging.get()?).await) };
+        self.context.on_shard_uncounted(shard, run).await.ok().flatten()
     }
 
     /// Records that the broker is about to close this shard's connections. Stored auto-delete queues survive the loss

@@ -3,43 +3,46 @@
 //! MQTT subscriptions are not bindings. Once a cluster has had an MQTT client, every message that passes [`EXCHANGE`]
 //! has one more copy, which the session coordinators match against their subscriptions.
 
-use std::any::Any;
-use std::rc::{Rc, Weak};
+use std::rc::Rc;
 
-use broker_server::service::Service;
+use broker_server::rpc::Service;
+use broker_shard::rpc::{ShardRequest, ShardResponse};
 use bytes::Bytes;
 
-use crate::calls::{Request, Response, ShardAddress};
 pub use crate::publish::PendingCopy;
+use crate::service::{MessagingService, Request, Response};
 use crate::{Message, Messaging, changes};
 
 /// The exchange that MQTT clients publish to and subscribe to.
 pub const EXCHANGE: &str = "amq.topic";
 
-/// The MQTT state of a shard. As a [`Service`], it serves the requests of [`call`].
-pub trait MqttService: Service {
+/// The MQTT subscribers of the cluster, as one shard reaches them.
+pub trait Subscribers: 'static {
     /// Sends a message of another protocol to the subscribers in a virtual host, in the order of the calls.
     fn publish(self: Rc<Self>, vhost: &str, message: &Message, copy: PendingCopy);
 }
 
-/// Sets the MQTT state of a shard. The reference is weak, because that state owns the [`Messaging`].
-pub fn register<S: MqttService>(messaging: &Messaging, service: &Rc<S>) {
-    let service: Weak<S> = Rc::downgrade(service);
-    assert!(messaging.mqtt.set(service).is_ok(), "a shard registers its MQTT state once");
+/// Sets the MQTT state of a shard and its RPC service. The reference is weak, because that state owns the
+/// [`Messaging`].
+pub fn register<S: Service>(messaging: &Messaging, state: &Rc<impl Subscribers>) {
+    messaging.mqtt.register::<S>(state);
+    let state = Rc::downgrade(state);
+    messaging.mqtt_subscribers.get_or_init(|| state);
 }
 
 /// Returns the registered state, unless the shard has stopped.
-pub fn get<S: MqttService>(messaging: &Messaging) -> Option<Rc<S>> {
-    (service(messaging)? as Rc<dyn Any>).downcast().ok()
+pub fn get<T: Subscribers>(messaging: &Messaging) -> Option<Rc<T>> {
+    messaging.mqtt.get()
 }
 
-/// Sends a request to the MQTT state of a shard. Returns `None` if there is no response. The request may have been
-/// served nevertheless.
-pub async fn call(messaging: &Messaging, to: ShardAddress, request: Bytes) -> Option<Bytes> {
-    match messaging.call(to, Request::Mqtt(request)).await? {
-        Response::Mqtt(response) => response,
-        _ => None,
-    }
+/// Wraps the archive of an MQTT request for another node. It travels inside a request of this layer.
+pub fn encode_request(archive: Bytes) -> Option<ShardRequest> {
+    MessagingService::encode(Request::Mqtt(archive))
+}
+
+/// Returns the archive of the MQTT response that another node has sent, if any.
+pub fn decode_response(response: ShardResponse) -> Option<Bytes> {
+    if let Response::Mqtt(archive) = MessagingService::decode(response)? { archive } else { None }
 }
 
 /// Waits until all live nodes have this shard's metadata, so that they route to a sessions topic that it contains.
@@ -47,10 +50,6 @@ pub async fn wait_for_routing(messaging: &Rc<Messaging>) {
     changes::barrier(messaging).await;
 }
 
-pub(crate) async fn serve(messaging: Rc<Messaging>, request: Bytes) -> Option<Bytes> {
-    service(&messaging)?.serve(request).await
-}
-
-pub(crate) fn service(messaging: &Messaging) -> Option<Rc<dyn MqttService>> {
-    messaging.mqtt.get()?.upgrade()
+pub(crate) fn subscribers(messaging: &Messaging) -> Option<Rc<dyn Subscribers>> {
+    messaging.mqtt_subscribers.get()?.upgrade()
 }

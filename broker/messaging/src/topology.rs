@@ -5,17 +5,21 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use broker_config::ids::ShardAddress;
 use broker_metadata::image::MetadataImage;
 use broker_metadata::messaging::bindings::Bindings;
 use broker_metadata::messaging::exchange::Exchange;
 use broker_metadata::messaging::queue::{QueueDefinition, QueueStorage};
 use broker_metadata::messaging::vhost::Vhost;
+use broker_server::context::Context;
+use broker_server::route::Leader;
+use broker_server::rpc::HasLeader;
 use futures_util::future::select;
 use rkyv::{Archive, Deserialize, Serialize};
+use storage::types::LeaderEpoch;
 use wire::kafka::Uuid;
 
 use crate::Messaging;
-use crate::calls::ShardAddress;
 use crate::temporary::TemporaryQueues;
 
 /// The unit that has one host: a queue, or one partition of a queue with `x-source`.
@@ -27,13 +31,8 @@ pub struct QueuePart {
     pub partition: i32,
 }
 
-/// The host of a queue. A host with another address or epoch knows nothing about this one's consumers.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct HostLocation {
-    pub address: ShardAddress,
-    /// The leader epoch of the partition, or 0 for a temporary queue.
-    pub epoch: i32,
-}
+/// Addresses an RPC to whichever shard hosts a part.
+pub(crate) struct HostOf<'a>(pub(crate) &'a Messaging, pub(crate) QueuePart);
 
 /// An immutable snapshot of the topology.
 pub struct Topology {
@@ -66,6 +65,16 @@ impl Messaging {
             pin!(self.temporary.changed.notified()),
         )
         .await;
+    }
+}
+
+impl HasLeader for HostOf<'_> {
+    fn leader(&self, _: &Context) -> Option<Leader> {
+        self.0.topology().host_of(self.1)
+    }
+
+    async fn changed(&self, _: &Context) {
+        self.0.topology_changed().await;
     }
 }
 
@@ -114,16 +123,15 @@ impl Topology {
     }
 
     /// Returns the host of a part, or `None` if the queue does not exist or its partition has no live leader.
-    pub fn host_of(&self, part: QueuePart) -> Option<HostLocation> {
+    ///
+    /// A host with another address or epoch knows nothing about this one's consumers. A temporary queue has epoch 0.
+    pub fn host_of(&self, part: QueuePart) -> Option<Leader> {
         match self.queue_by_id(&Uuid(part.queue))?.storage {
             QueueStorage::Temporary { node, shard, .. } => {
-                Some(HostLocation { address: ShardAddress::new(node, shard), epoch: 0 })
+                Some(Leader { address: ShardAddress::new(node, shard), epoch: LeaderEpoch(0) })
             }
             QueueStorage::Topic(topic) | QueueStorage::Source(topic) => {
-                let partition = self.image.topic_by_id(&topic)?.partition(part.partition)?;
-                let leader = self.image.live_leader(partition)?;
-                let address = ShardAddress::new(leader.node, self.image.shard_of(leader));
-                Some(HostLocation { address, epoch: partition.leader_epoch.0 })
+                Leader::of(&self.image, self.image.topic_by_id(&topic)?.partition(part.partition)?)
             }
         }
     }

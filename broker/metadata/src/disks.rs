@@ -4,7 +4,7 @@
 //! ignored, and its leader removes it from the ISR. A replica's disk is its slot modulo the number of disks. That
 //! holds for any shard count, because the shard count is a multiple of the number of disks.
 
-use broker_config::ids::{DiskSet, NodeId, ShardId, ShardSlot};
+use broker_config::ids::{DiskSet, NodeId, ShardAddress, ShardId, ShardSlot};
 
 use crate::image::{MetadataImage, Topic};
 use crate::partition::{Partition, Replica};
@@ -74,7 +74,7 @@ impl MetadataImage {
     }
 
     /// Returns whether a shard's node is live and its disk is online.
-    pub fn is_shard_live(&self, (node, shard): (NodeId, ShardId)) -> bool {
+    pub fn is_shard_live(&self, ShardAddress { node, shard }: ShardAddress) -> bool {
         self.node(node).is_some_and(|node| !node.is_fenced && node.disks.is_shard_online(shard))
     }
 

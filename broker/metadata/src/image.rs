@@ -12,7 +12,7 @@ use broker_config::Settings;
 use broker_config::authorizer::Authorizer;
 use broker_config::broker_ids::BrokerIds;
 use broker_config::definition::Setting as _;
-use broker_config::ids::{NodeId, ShardId, ShardSlot};
+use broker_config::ids::{NodeId, ShardAddress, ShardId, ShardSlot};
 use broker_config::running::DynamicSettings;
 use broker_config::server::ListenMode;
 use broker_config::topic_config::{self, Layers, Overrides, TopicConfig};
@@ -394,6 +394,16 @@ impl MetadataImage {
     /// Returns the shard that hosts `replica` on its node.
     pub fn shard_of(&self, replica: &Replica) -> ShardId {
         replica.slot.shard(self.node(replica.node).map_or(0, |node| node.shards))
+    }
+
+    /// Returns the node and shard that host `replica`.
+    pub fn address_of(&self, replica: &Replica) -> ShardAddress {
+        ShardAddress::new(replica.node, self.shard_of(replica))
+    }
+
+    /// Returns the node and shard of the partition's leader, if it is live.
+    pub fn leader_address(&self, partition: &Partition) -> Option<ShardAddress> {
+        self.live_leader(partition).map(|leader| self.address_of(leader))
     }
 
     /// Returns the location of the partition's leader.

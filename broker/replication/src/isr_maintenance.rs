@@ -97,13 +97,13 @@ fn backlog(manager: &ReplicaManager) -> usize {
 async fn check_streams(manager: &ReplicaManager) {
     let streams: Vec<_> =
         manager.outgoing.borrow().iter().map(|(peer, stream)| (*peer, Rc::clone(stream))).collect();
-    for ((node, shard), stream) in streams {
-        let is_fenced = !manager.shard.image().is_shard_live((node, shard));
+    for (peer, stream) in streams {
+        let is_fenced = !manager.shard.image().is_shard_live(peer);
         let is_silent = stream
             .waiting_since
             .get()
             .is_some_and(|since| since.elapsed() >= manager.timeouts.scale(STREAM_RESPONSE_TIMEOUT));
-        let has_restarted = stream.incarnation.get() != manager.shard.image().incarnation_of(node);
+        let has_restarted = stream.incarnation.get() != manager.shard.image().incarnation_of(peer.node);
         if is_fenced || is_silent || (has_restarted && !is_injected(InjectedBug::StreamOutlivesNode)) {
             stream.disconnect.notify_all();
         }
@@ -271,7 +271,7 @@ fn check_leader(manager: &ReplicaManager, leader: &LeaderState) -> Activity {
         .sum();
     manager.shard.metrics.followers_lag.change(leader.lag.replace(lag), lag);
     let nearly_caught_up = views.iter().filter(|view| view.in_isr && view.is_nearly_caught_up());
-    leader.status.caught_up_nodes.replace(nearly_caught_up.map(|view| view.follower.peer.0).collect());
+    leader.status.caught_up_nodes.replace(nearly_caught_up.map(|view| view.follower.peer.node).collect());
     adjust_isr(manager, leader, &views, stalled_for);
     hand_over(manager, leader, &views);
     maybe_elect_self_unclean(manager, leader, &views);

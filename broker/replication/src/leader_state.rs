@@ -6,6 +6,7 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
+use broker_config::ids::ShardAddress;
 use broker_consensus::isr::divergence::Divergence;
 use broker_consensus::isr::in_sync::Isr;
 use broker_consensus::isr::leader::{DurableState, IsrTracker};
@@ -22,7 +23,7 @@ use wire::kafka::record_batch::Batches;
 
 use crate::limits::{HIGH_WATERMARK_STALL_TIMEOUT, UNREACHABLE_FOLLOWER_TIMEOUT};
 use crate::verification::Verification;
-use crate::{HostedReplica, Peer, ReplicaManager, leader_stream};
+use crate::{HostedReplica, ReplicaManager, leader_stream};
 
 /// The time limit for reading the uncommitted tail. See [`LeaderState::may_continue_alone`].
 const TAIL_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
@@ -74,7 +75,7 @@ pub(crate) struct LeaderState {
 /// The leader's view of one follower.
 pub(crate) struct FollowerProgress {
     pub(crate) log: LogId,
-    pub(crate) peer: Peer,
+    pub(crate) peer: ShardAddress,
     pub(crate) session_id: Cell<u64>,
     pub(crate) state: Cell<SessionState>,
     /// Whether the follower has synced the epoch start marker in this session.
@@ -352,7 +353,7 @@ impl LeaderState {
         for (follower, assigned) in self
             .followers
             .iter()
-            .filter_map(|follower| Some((follower, metadata.replica_on(follower.peer.0)?)))
+            .filter_map(|follower| Some((follower, metadata.replica_on(follower.peer.node)?)))
         {
             follower.is_adding.set(assigned.is_adding);
             follower.is_removing.set(metadata.is_removing(assigned));

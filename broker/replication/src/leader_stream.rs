@@ -12,6 +12,7 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
+use broker_config::ids::ShardAddress;
 use broker_controller::cluster::frame;
 use broker_controller::cluster::messages;
 use broker_security::transport::Transport;
@@ -22,6 +23,7 @@ use reactor::sync::Notify;
 use reactor::{Instant, Priority, YieldBudget};
 use storage::types::{LogId, Offset};
 
+use crate::ReplicaManager;
 use crate::leader_state::{FollowerProgress, LeaderState, SessionState};
 use crate::limits::{
     DIAL_BACKOFF, FOLLOWER_STARTUP_GRACE_PERIOD, PARTITIONS_PER_YIELD, PEER_FRAME_BYTES_MAX,
@@ -30,7 +32,6 @@ use crate::limits::{
 use crate::protocol::{FollowerFrame, ReplicaResponse};
 use crate::session::{self, Backlog, ColdRead, FrameBuilder};
 use crate::unique_queue::UniqueQueue;
-use crate::{Peer, ReplicaManager};
 
 type FollowerEntry = (Rc<LeaderState>, Rc<FollowerProgress>);
 
@@ -71,7 +72,7 @@ pub(crate) struct LeaderStream {
 }
 
 /// Returns the stream to `peer`, creating it if necessary.
-pub(crate) fn stream_to(manager: &Rc<ReplicaManager>, peer: Peer) -> Rc<LeaderStream> {
+pub(crate) fn stream_to(manager: &Rc<ReplicaManager>, peer: ShardAddress) -> Rc<LeaderStream> {
     let create = || {
         let stream = Rc::new(LeaderStream::default());
         reactor::spawn(
@@ -271,10 +272,10 @@ impl LeaderStream {
 }
 
 /// Keeps the stream connected, reconnecting as needed, until it has no followers left.
-async fn maintain_stream(manager: Rc<ReplicaManager>, stream: Rc<LeaderStream>, peer: Peer) {
+async fn maintain_stream(manager: Rc<ReplicaManager>, stream: Rc<LeaderStream>, peer: ShardAddress) {
     while !stream.followers.borrow().is_empty() {
         let is_live = manager.shard.image().is_shard_live(peer);
-        let incarnation = manager.shard.image().incarnation_of(peer.0);
+        let incarnation = manager.shard.image().incarnation_of(peer.node);
         if stream.incarnation.replace(incarnation).is_some_and(|before| Some(before) != incarnation)
             || !is_live
         {

@@ -42,7 +42,7 @@ use std::time::Duration;
 use async_channel::Receiver;
 use broker_config::BrokerConfig;
 use broker_config::cluster_timeouts::ClusterTimeouts;
-use broker_config::ids::{NodeId, ShardId};
+use broker_config::ids::{NodeId, ShardAddress};
 use broker_controller::ControlClient;
 use broker_controller::cluster::messages::ClusterRequest;
 use broker_controller::cluster::{self, InboundConnection};
@@ -68,9 +68,6 @@ use leader_stream::LeaderStream;
 use timeouts::{CommitProbe, ShardTimeouts};
 use unique_queue::UniqueQueue;
 
-/// A shard of another node.
-type Peer = (NodeId, ShardId);
-
 /// The replication state of one shard.
 pub struct ReplicaManager {
     shard: Rc<Shard>,
@@ -85,7 +82,7 @@ pub struct ReplicaManager {
     truncated_records: truncated_records::TruncatedRecords,
     /// This shard's replicas of replicated partitions, by log id.
     replicas: RefCell<BTreeMap<LogId, Rc<HostedReplica>>>,
-    outgoing: RefCell<BTreeMap<Peer, Rc<LeaderStream>>>,
+    outgoing: RefCell<BTreeMap<ShardAddress, Rc<LeaderStream>>>,
     grown: Rc<ChangedLogs>,
     damaged: Rc<CorruptLogs>,
     /// Held while a chunk of a replica is verified, so that only one is read at a time.
@@ -130,7 +127,7 @@ pub struct ReplicaManager {
 struct HostedReplica {
     partition: Rc<Partition>,
     /// The partition's metadata in the newest image, and the shard of each of its replicas.
-    metadata: RefCell<(described::Partition, Vec<Peer>)>,
+    metadata: RefCell<(described::Partition, Vec<ShardAddress>)>,
     /// `min.insync.replicas`, capped at the number of replicas.
     min_isr: Cell<usize>,
     /// Whether the partition belongs to a coordinator's topic.
@@ -401,11 +398,7 @@ impl ReplicaManager {
         }
         let current = (
             metadata.clone(),
-            metadata
-                .replicas
-                .iter()
-                .map(|replica| (replica.node, image.shard_of(replica)))
-                .collect::<Vec<_>>(),
+            metadata.replicas.iter().map(|replica| image.address_of(replica)).collect::<Vec<_>>(),
         );
         let replica = existing.unwrap_or_else(|| {
             let (metadata, lock) = (RefCell::new(current.clone()), Semaphore::new(1));
@@ -537,7 +530,7 @@ impl ReplicaManager {
         self.replicas.borrow().get(&log)?.leader.borrow().clone()
     }
 
-    fn stream(&self, to: Peer) -> Option<Rc<LeaderStream>> {
+    fn stream(&self, to: ShardAddress) -> Option<Rc<LeaderStream>> {
         self.outgoing.borrow().get(&to).cloned()
     }
 

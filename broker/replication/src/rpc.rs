@@ -1,4 +1,4 @@
-//! RPCs between this shard and the shards of other nodes (see [`broker_shard::transactions`]).
+//! RPCs between this shard and the shards of other nodes (see [`broker_shard::rpc`]).
 //!
 //! There is one connection per peer shard, opened on first use. Many requests can be in flight, and responses
 //! arrive in any order. A request may be lost, or be served after its caller has given up. The server sends
@@ -14,18 +14,18 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
-use broker_config::ids::{NodeId, ShardId};
+use broker_config::ids::{ShardAddress, ShardId};
 use broker_controller::cluster::frame;
 use broker_controller::cluster::messages::ConnectionKind;
 use broker_security::transport::Transport;
-use broker_shard::transactions::{ShardRequest, ShardResponse};
+use broker_shard::rpc::{ShardRequest, ShardResponse};
 use futures_channel::oneshot;
 use futures_util::future::select;
 use reactor::Priority;
 use reactor::sync::{Notify, Queue};
 
+use crate::ReplicaManager;
 use crate::limits::PEER_FRAME_BYTES_MAX;
-use crate::{Peer, ReplicaManager};
 
 /// The limit on requests in flight per connection, and on requests that a shard serves concurrently. Further
 /// requests fail without a result.
@@ -43,13 +43,13 @@ const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// A request on the wire: its id, the caller's image version, the request and its relay target.
 type RequestEnvelope = (u64, u64, ShardRequest, RelayTarget);
 /// The node and shard that the receiver should relay the request to, if any.
-type RelayTarget = Option<(i32, u32)>;
+type RelayTarget = Option<ShardAddress>;
 
 /// The RPC state of one shard.
 pub(crate) struct RpcState {
-    outgoing: RefCell<BTreeMap<Peer, Rc<OutgoingChannel>>>,
+    outgoing: RefCell<BTreeMap<ShardAddress, Rc<OutgoingChannel>>>,
     /// The peers whose last connection failed or ended.
-    unreachable: RefCell<BTreeSet<Peer>>,
+    unreachable: RefCell<BTreeSet<ShardAddress>>,
     incoming: Queue<(u64, ShardRequest, RelayTarget, Responder)>,
     in_service: Rc<Cell<usize>>,
 }
@@ -99,11 +99,11 @@ impl Responder {
 
 impl ReplicaManager {
     /// Sends a request to a shard of another node, which serves it once it has this shard's image version.
-    pub async fn call(self: &Rc<Self>, to: Peer, call: ShardRequest) -> ShardResponse {
+    pub async fn call(self: &Rc<Self>, to: ShardAddress, call: ShardRequest) -> ShardResponse {
         let version = self.shard.image_version();
         let Some(relay) = self.choose_relay(to) else { return self.send_rpc(to, version, call, None).await };
         self.channel_to(to);
-        self.send_rpc(relay, version, call, Some((to.0.0, to.1.0))).await
+        self.send_rpc(relay, version, call, Some(to)).await
     }
 
     /// Returns the next request from another node, with the caller's image version. Every request must get a
@@ -111,8 +111,8 @@ impl ReplicaManager {
     pub async fn next_rpc(self: &Rc<Self>) -> Option<(u64, ShardRequest, Responder)> {
         loop {
             let (version, call, relay_to, responder) = self.rpc.incoming.pop().await?;
-            let Some((node, shard)) = relay_to else { return Some((version, call, responder)) };
-            let (manager, to) = (Rc::clone(self), (NodeId(node), ShardId(shard)));
+            let Some(to) = relay_to else { return Some((version, call, responder)) };
+            let manager = Rc::clone(self);
             let relay = async move { responder.respond(manager.send_rpc(to, version, call, None).await) };
             reactor::spawn(Priority::Latency, "call", relay).detach();
             reactor::yield_if_needed().await;
@@ -121,16 +121,16 @@ impl ReplicaManager {
 
     /// Picks a relay if `to` is unreachable. The choice is random, because the relay may be partitioned too
     /// and the caller will retry.
-    fn choose_relay(&self, to: Peer) -> Option<Peer> {
+    fn choose_relay(&self, to: ShardAddress) -> Option<ShardAddress> {
         let image = self.rpc.unreachable.borrow().contains(&to).then(|| self.shard.image())?;
         let others =
-            image.nodes().filter(|node| !node.is_fenced && ![to.0, image.local_node()].contains(&node.id));
-        others.map(|node| (node.id, ShardId(0))).min_by_key(|_| reactor::random_u64())
+            image.nodes().filter(|node| !node.is_fenced && ![to.node, image.local_node()].contains(&node.id));
+        others.map(|node| ShardAddress::new(node.id, ShardId(0))).min_by_key(|_| reactor::random_u64())
     }
 
     async fn send_rpc(
         self: &Rc<Self>,
-        to: Peer,
+        to: ShardAddress,
         version: u64,
         call: ShardRequest,
         relay_to: RelayTarget,
@@ -149,7 +149,7 @@ impl ReplicaManager {
     }
 
     /// Returns the channel to `to`, and starts connecting if there is none.
-    fn channel_to(self: &Rc<Self>, to: Peer) -> Rc<OutgoingChannel> {
+    fn channel_to(self: &Rc<Self>, to: ShardAddress) -> Rc<OutgoingChannel> {
         Rc::clone(self.rpc.outgoing.borrow_mut().entry(to).or_insert_with(|| {
             let channel = Rc::new(OutgoingChannel {
                 unsent: Queue::new(RPCS_IN_FLIGHT_MAX),
@@ -207,7 +207,7 @@ impl ReplicaManager {
         select(pin!(receive), pin!(queue.send_all(&connection))).await;
     }
 
-    async fn run_channel(self: Rc<Self>, to: Peer, channel: Rc<OutgoingChannel>) {
+    async fn run_channel(self: Rc<Self>, to: ShardAddress, channel: Rc<OutgoingChannel>) {
         let timeout = self.timeouts.configured.scale(HEARTBEAT_TIMEOUT);
         let mut dial = pin!(self.cluster.dial(self.shard.index, to, ConnectionKind::Rpc));
         // Let the callers retry through a relay, but do not abandon a slow dial: the next would be no faster.

@@ -515,7 +515,7 @@ fn check_for_lost_records(
     if let Some(acknowledged) = follower.end.get().filter(|known| *known > end.max(log.start_offset())) {
         follower.end.set(None);
         if manager.shard.log_limiter.allows() {
-            let node = follower.peer.0;
+            let node = follower.peer.node;
             warn!(partition = %log.name(), %node, %acknowledged, %end, "a follower has lost records that it had acknowledged");
         }
     }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use async_channel::Receiver;
 use broker_config::BrokerConfig;
-use broker_config::ids::ShardId;
+use broker_config::ids::{NodeId, ShardAddress, ShardId};
 use broker_controller::ControlClient;
 use broker_coordinator::runtimes::GroupRuntimes;
 use broker_coordinator::share::runtimes::ShareRuntimes;
@@ -20,6 +20,7 @@ use broker_security::auth::crypto_pool::CryptoPool;
 use broker_security::auth::listener_security::ListenerSecurity;
 use broker_shard::budgets::connection_counts::ConnectionCounts;
 use broker_shard::mesh::{Mesh, ShardGone};
+use broker_shard::rpc::ShardResponse;
 use broker_shard::shard::Shard;
 use futures_channel::oneshot;
 use futures_util::future::{Either, select};
@@ -41,8 +42,8 @@ use crate::queue::{Queues, lifecycle, share_coordinator};
 use crate::record_features::dedup::Deduplication;
 use crate::record_features::key_index::KeyIndexes;
 use crate::record_features::timers::Timers;
-use crate::service::ServiceSlot;
-use crate::transactions::{calls, markers};
+use crate::rpc::{self, ServiceSlot};
+use crate::transactions::markers;
 
 /// The per-shard state that all connections and handlers of the shard share.
 pub struct Context {
@@ -73,7 +74,7 @@ pub struct Context {
     /// The uploads of this shard's tiered partitions.
     pub tiering: crate::tiering::Tiering,
     /// The state of the messaging layer, which serves AMQP queues.
-    pub messaging: ServiceSlot,
+    pub messaging: ServiceSlot<ShardResponse>,
     /// The handlers of the administrative operations for which Kafka has no API.
     pub operations: Operations,
     /// The storage that each namespace uses.
@@ -157,6 +158,11 @@ pub struct MeshCall {
 type MeshTask = Box<dyn FnOnce(Rc<Context>) -> Pin<Box<dyn Future<Output = ()>>> + Send>;
 
 impl Context {
+    /// Returns the address of this shard.
+    pub fn address(&self) -> ShardAddress {
+        ShardAddress::new(NodeId(self.config.server.node_id), self.shard.index)
+    }
+
     /// Returns whether this shard's disk is one of several and has failed.
     pub fn is_disk_offline(&self) -> bool {
         self.config.disk_count() > 1 && self.shard.store.is_poisoned()
@@ -262,7 +268,7 @@ pub fn spawn_mesh_servers(context: &Rc<Context>) {
     reactor::spawn(Priority::Latency, "queue-loads", share_coordinator::run_maintenance(context.clone()))
         .detach();
     reactor::spawn(Priority::Latency, "queue-jobs", lifecycle::run_jobs(context.clone())).detach();
-    reactor::spawn(Priority::Latency, "calls-serve", calls::serve_peers(context.clone())).detach();
+    reactor::spawn(Priority::Latency, "calls-serve", rpc::serve_peers(context.clone())).detach();
     reactor::spawn(Priority::Latency, "mesh-produce", accept_produce_channels(context.clone())).detach();
     reactor::spawn(Priority::Latency, "mesh", accept_call_channels(context.clone())).detach();
 }

@@ -2,7 +2,8 @@
 //!
 //! A protocol implements [`net::protocol::Protocol`] and is handed each connection once [`net`] has admitted
 //! it. It identifies its client through [`auth`], writes records through [`append`] and consumes them through
-//! [`read`]. [`route`] reports where a partition is led. All of these run on a shard's [`context::Context`].
+//! [`read`]. [`route`] reports where a partition is led, and [`rpc`] calls a shard of any node. All of these
+//! run on a shard's [`context::Context`].
 //!
 //! Record batches and Kafka error codes are the internal format for all protocols (decision 0036).
 #![forbid(unsafe_code)]
@@ -22,7 +23,7 @@ pub mod read;
 pub mod record_features;
 pub mod replication_admin;
 pub mod route;
-pub mod service;
+pub mod rpc;
 pub mod throttle;
 pub mod tiering;
 pub mod transactions;

@@ -195,6 +195,8 @@ pub const TOKEN_FRAME_BYTES_MAX: usize = 16 << 10;
 pub const SESSION_EXPIRY_GRACE_PERIOD: Duration = Duration::from_secs(10);
 const _: () = assert!(IDLE_SWEEP_MIN.as_nanos() <= IDLE_SWEEP_MAX.as_nanos());
 
+/// How long a shard waits for the metadata of a caller before it lets the call fail.
+pub(crate) const RPC_METADATA_TIMEOUT: Duration = Duration::from_secs(1);
 /// The largest request for an administrative operation that requires the permission to alter the cluster.
 pub(crate) const OPERATION_BYTES_MAX: usize = 4 << 20;
 /// The largest request for any other administrative operation.

@@ -11,14 +11,13 @@ use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use broker_config::ids::{NodeId, ShardId};
+use broker_config::ids::{NodeId, ShardAddress, ShardId};
 use broker_controller::cluster::messages::QuorumStatus;
-use broker_metadata::image::{MetadataImage, Node};
+use broker_metadata::image::MetadataImage;
 use broker_metrics::activity::{ClusterReport, HistorySample, NodeReport, PartitionScan};
 use broker_metrics::health::{Facts, NodeFacts, NodeState, PartitionFacts, PartitionTallies};
+use broker_shard::rpc::NodeReportRequest;
 use broker_shard::traffic::PartitionScanner;
-use broker_shard::transactions::{ShardRequest, ShardResponse};
-use futures_util::future::join_all;
 use reactor::{Instant, Priority, YieldBudget};
 use tracing::warn;
 
@@ -27,6 +26,7 @@ use crate::limits::{
     ACTIVITY_INTERVAL, HEALTH_CHECK_INTERVAL, HISTORY_SAMPLES_MAX, NODE_REPORT_AGE_MAX, NODE_REPORT_TIMEOUT,
     PARTITION_SCAN_PAUSE, PARTITION_TALLY_PAUSE, PARTITIONS_PER_YIELD,
 };
+use crate::rpc;
 use local::LocalReporter;
 
 /// The shard that publishes the reports.
@@ -133,26 +133,13 @@ struct TallyInputs {
 }
 
 impl ClusterWatcher {
-    async fn collect_reports(&mut self, context: &Context) {
-        let (local, nodes) = {
-            let image = context.shard.image();
-            let is_asked = |node: &&Node| node.id == image.local_node() || !node.is_fenced;
-            (image.local_node(), image.nodes().filter(is_asked).map(|node| node.id).collect::<Vec<_>>())
-        };
-        let fetch = async |node: NodeId| {
-            let Some(replica_manager) = context.replica_manager.as_ref().filter(|_| node != local) else {
-                return context.monitor.node_report();
-            };
-            let call = replica_manager.call((node, MONITOR_SHARD), ShardRequest::NodeReport);
-            match reactor::timeout(NODE_REPORT_TIMEOUT, call).await {
-                Ok(ShardResponse::NodeReport(report)) => Some(*report),
-                _ => None,
-            }
-        };
-        let responses = join_all(nodes.iter().map(|node| fetch(*node))).await;
+    async fn collect_reports(&mut self, context: &Rc<Context>) {
+        let request = |first: ShardAddress| (ShardAddress::new(first.node, MONITOR_SHARD), NodeReportRequest);
+        let requests = rpc::live_nodes(context).into_iter().map(request).collect();
+        let responses = rpc::gather(context, requests, NODE_REPORT_TIMEOUT).await;
         let mut previous = std::mem::take(&mut self.reports);
-        for (node, response) in nodes.into_iter().zip(responses) {
-            let latest = response.map(|report| (reactor::now(), report)).or_else(|| previous.remove(&node));
+        for (ShardAddress { node, .. }, response) in responses {
+            let latest = response.map(|report| (reactor::now(), *report)).or_else(|| previous.remove(&node));
             self.reports.insert(node, latest.unwrap_or_else(|| (reactor::now(), NodeReport::default())));
         }
     }

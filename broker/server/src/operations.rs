@@ -9,13 +9,13 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use broker_config::ids::{NodeId, ShardId};
+use broker_config::ids::{NodeId, ShardAddress, ShardId};
 use broker_controller::command::{Command, CommandError, Mode};
 use broker_metadata::session::Session;
 use broker_metadata::view::Access;
-use broker_shard::transactions::{ShardRequest, ShardResponse};
+use broker_shard::rpc::OperationRequest;
 use bytes::Bytes;
-use futures_util::future::{LocalBoxFuture, join_all};
+use futures_util::future::LocalBoxFuture;
 use reactor::resource::ClientKey;
 use serde_json::{Value, json};
 use wire::kafka::ErrorCode;
@@ -24,7 +24,7 @@ use crate::context::Context;
 use crate::limits::{
     GATHER_TIMEOUT, OPERATION_BYTES_MAX, OPERATION_CALL_BYTES_MAX, UNPRIVILEGED_OPERATION_BYTES_MAX,
 };
-use crate::transactions::calls;
+use crate::rpc;
 
 /// The result of an operation.
 pub type Reply = Result<Value, CommandError>;
@@ -133,17 +133,9 @@ pub async fn serve_client(
 ///
 /// # Errors
 /// Fails with `BROKER_NOT_AVAILABLE` if there is no response. The call may have been served nevertheless.
-pub async fn call(context: &Rc<Context>, to: (NodeId, ShardId), operation: &str, body: &Value) -> Reply {
-    let request = ShardRequest::Operation(Box::new(encode(&json!([operation, body]))?));
-    let ShardResponse::Operation(response) = calls::call(context, to, request).await else {
-        return Err(no_response(to.0));
-    };
-    let (code, body): (i16, Value) = serde_json::from_slice(&response).map_err(|_| no_response(to.0))?;
-    if code == 0 {
-        return Ok(body);
-    }
-    let code = ErrorCode::from_code(code).unwrap_or(ErrorCode::UnknownServerError);
-    Err(CommandError::new(code, body.as_str().unwrap_or_default()))
+pub async fn call(context: &Rc<Context>, to: ShardAddress, operation: &str, body: &Value) -> Reply {
+    let request = encode_request(operation, body)?;
+    decode_reply(to, rpc::call(context, to, request).await.as_deref())
 }
 
 /// Makes a [`call`] to the first shard of every live node, and waits a limited time for the replies.
@@ -151,8 +143,8 @@ pub async fn gather_nodes(
     context: &Rc<Context>,
     operation: &str,
     body: &Value,
-) -> Vec<((NodeId, ShardId), Reply)> {
-    gather(context, 1, operation, body).await
+) -> Vec<(ShardAddress, Reply)> {
+    gather(context, rpc::live_nodes(context), operation, body).await
 }
 
 /// Makes a [`call`] to every shard of every live node, and waits a limited time for the replies.
@@ -160,59 +152,67 @@ pub async fn gather_shards(
     context: &Rc<Context>,
     operation: &str,
     body: &Value,
-) -> Vec<((NodeId, ShardId), Reply)> {
-    gather(context, u32::MAX, operation, body).await
+) -> Vec<(ShardAddress, Reply)> {
+    gather(context, rpc::live_shards(context), operation, body).await
 }
 
 /// Returns the shard that runs cluster-wide background work: the first shard of the live node with the lowest ID.
 ///
 /// Two nodes can disagree for a while, so the work must be fenced by the metadata changes that it proposes.
-pub fn coordinator(context: &Context) -> (NodeId, ShardId) {
+pub fn coordinator(context: &Context) -> ShardAddress {
     let image = context.shard.image();
     let live = image.nodes().filter(|node| !node.is_fenced).map(|node| node.id);
-    (live.min().unwrap_or(image.local_node()), ShardId(0))
+    ShardAddress::new(live.min().unwrap_or(image.local_node()), ShardId(0))
 }
 
 /// Returns whether this shard is the [`coordinator`] and is in contact with the cluster.
 pub fn is_coordinator(context: &Context) -> bool {
-    coordinator(context) == (context.shard.image().local_node(), context.mesh.local_shard())
-        && !context.is_isolated()
+    coordinator(context) == context.address() && !context.is_isolated()
 }
 
-pub(crate) async fn serve_peer(context: &Rc<Context>, request: &[u8]) -> ShardResponse {
-    let Ok((operation, body)) = serde_json::from_slice::<(String, Value)>(request) else {
-        return ShardResponse::Retry;
-    };
+pub(crate) async fn serve_peer(context: Rc<Context>, request: OperationRequest) -> Option<Bytes> {
+    let (operation, body) = serde_json::from_slice::<(String, Value)>(&request.0).ok()?;
     // A shard that is still starting has not registered its features.
-    let Ok((feature, action)) = context.operations.find(&operation) else { return ShardResponse::Retry };
-    let request =
-        Request { context: Rc::clone(context), session: Session::INTERNAL, client_key: None, action, body };
+    let (feature, action) = context.operations.find(&operation).ok()?;
+    let request = Request { context, session: Session::INTERNAL, client_key: None, action, body };
     let reply =
         feature.serve_peer(request).await.and_then(|body| encode(&Value::Array(vec![0.into(), body])));
-    let reply = reply.unwrap_or_else(|error| json!([error.code.code(), error.message]).to_string().into());
-    ShardResponse::Operation(Box::new(reply))
+    Some(reply.unwrap_or_else(|error| json!([error.code.code(), error.message]).to_string().into()))
 }
 
-async fn gather(
-    context: &Rc<Context>,
-    shards_max: u32,
+#[inline(never)]
+fn gather<'a>(
+    context: &'a Rc<Context>,
+    targets: Vec<ShardAddress>,
     operation: &str,
     body: &Value,
-) -> Vec<((NodeId, ShardId), Reply)> {
-    let image = context.shard.image();
-    let others = image.nodes().filter(|node| !node.is_fenced && node.id != image.local_node());
-    let mut nodes: Vec<_> = others.map(|node| (node.id, node.shards)).collect();
-    nodes.push((image.local_node(), context.mesh.shards()));
-    nodes.sort_unstable();
-    drop(image);
-    let targets = nodes
-        .into_iter()
-        .flat_map(|(node, shards)| (0..shards.min(shards_max)).map(move |shard| (node, ShardId(shard))));
-    join_all(targets.map(|to| async move {
-        let reply = reactor::timeout(GATHER_TIMEOUT, call(context, to, operation, body)).await;
-        (to, reply.unwrap_or_else(|_| Err(no_response(to.0))))
-    }))
-    .await
+) -> LocalBoxFuture<'a, Vec<(ShardAddress, Reply)>> {
+    let request = encode_request(operation, body);
+    Box::pin(async move {
+        let requests = match request {
+            Ok(request) => targets.into_iter().map(|to| (to, request.clone())).collect(),
+            Err(error) => return targets.into_iter().map(|to| (to, Err(error.clone()))).collect(),
+        };
+        let responses = rpc::gather(context, requests, GATHER_TIMEOUT).await;
+        responses
+            .into_iter()
+            .map(|(from, response)| (from, decode_reply(from, response.as_deref())))
+            .collect()
+    })
+}
+
+fn encode_request(operation: &str, body: &Value) -> Result<OperationRequest, CommandError> {
+    encode(&json!([operation, body])).map(OperationRequest)
+}
+
+fn decode_reply(from: ShardAddress, response: Option<&Bytes>) -> Reply {
+    let decoded = response.and_then(|response| serde_json::from_slice::<(i16, Value)>(response).ok());
+    let (code, body) = decoded.ok_or_else(|| no_response(from.node))?;
+    if code == 0 {
+        return Ok(body);
+    }
+    let code = ErrorCode::from_code(code).unwrap_or(ErrorCode::UnknownServerError);
+    Err(CommandError::new(code, body.as_str().unwrap_or_default()))
 }
 
 /// Encodes a message to another shard.

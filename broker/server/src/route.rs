@@ -1,6 +1,8 @@
 //! Finds the shard or node that leads a partition, after authorizing the client's access to it.
 
-use broker_config::ids::{NodeId, ShardId};
+use broker_config::ids::ShardAddress;
+use broker_metadata::image::MetadataImage;
+use broker_metadata::partition::Partition;
 use broker_metadata::session::Session;
 use broker_metadata::view::PartitionAccess;
 use broker_shard::shard::ResolvedPartition;
@@ -32,10 +34,8 @@ pub enum Reach {
 /// The current leader of a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Leader {
-    /// The leader's node.
-    pub node: NodeId,
-    /// The shard that owns the partition on that node.
-    pub shard: ShardId,
+    /// The shard that owns the partition.
+    pub address: ShardAddress,
     /// The leader epoch.
     pub epoch: LeaderEpoch,
 }
@@ -48,6 +48,13 @@ pub struct RoutingError {
     /// The partition's leader, if it has one that is out of reach. The protocol redirects its client there,
     /// or forwards the request.
     pub leader: Option<Box<Leader>>,
+}
+
+impl Leader {
+    /// Returns the leader of `partition`, if it is live.
+    pub fn of(image: &MetadataImage, partition: &Partition) -> Option<Self> {
+        Some(Self { address: image.leader_address(partition)?, epoch: partition.leader_epoch })
+    }
 }
 
 impl From<ErrorCode> for RoutingError {
@@ -85,8 +92,7 @@ pub fn resolve(
     let leader = match (route(context, session, requested)?, reach) {
         (Route::Local(target), _) | (Route::Shard(target), Reach::Node) => return Ok(target),
         (Route::Shard(target), Reach::Shard) => Leader {
-            node: context.shard.image().local_node(),
-            shard: target.shard,
+            address: ShardAddress::new(context.address().node, target.shard),
             epoch: target.leader_epoch,
         },
         (Route::Node(leader), _) => leader,
@@ -97,6 +103,5 @@ pub fn resolve(
 fn find_leader(context: &Context, session: &Session, requested: PartitionAccess<'_>) -> Option<Leader> {
     let image = context.shard.image();
     let (_, partition) = image.view_for(session).find_partition(requested).ok()?;
-    let replica = image.live_leader(partition)?;
-    Some(Leader { node: replica.node, shard: image.shard_of(replica), epoch: partition.leader_epoch })
+    Leader::of(&image, partition)
 }

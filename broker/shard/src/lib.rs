@@ -14,6 +14,7 @@ pub mod partition;
 pub mod queues;
 pub mod rejected_batches;
 mod remote;
+pub mod rpc;
 pub mod shard;
 pub mod share_state;
 pub mod traffic;

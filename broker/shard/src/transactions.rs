@@ -9,12 +9,8 @@
 // The rkyv derives generate undocumented types.
 #![allow(missing_docs)]
 
-use broker_metrics::activity::NodeReport;
-use bytes::Bytes;
 use rkyv::{Archive, Deserialize, Serialize};
 use wire::kafka::record_batch::BatchHeader;
-
-use crate::queues::{QueueRequest, QueueResponse};
 
 /// The ID and epoch of a transactional producer.
 #[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, PartialEq, Eq)]
@@ -93,58 +89,8 @@ pub enum MarkerResult {
     Failed(i16),
 }
 
-/// A request from one shard to another, which may be on a different node.
-#[derive(Archive, Serialize, Deserialize, Debug)]
-pub enum ShardRequest {
-    Verify(VerifyRequest),
-    WriteMarker(MarkerRequest),
-    /// Requests consumer lag for metrics. Each entry is a topic ID, a partition index and a group's committed
-    /// offset.
-    Lag(Vec<([u8; 16], i32, i64)>),
-    /// Requests the node's health, settings and activity.
-    NodeReport,
-    Queue(Box<QueueRequest>),
-    /// An encoded request to the messaging layer.
-    Messaging(Box<Bytes>),
-    /// An encoded administrative operation.
-    Operation(Box<Bytes>),
-}
-
-/// The response to a [`ShardRequest`].
-#[derive(Archive, Serialize, Deserialize, Debug)]
-pub enum ShardResponse {
-    /// The stamp of a successful verification, or a Kafka error code.
-    Verified(Result<Stamp, i16>),
-    /// The marker result for each partition.
-    MarkerResults(Vec<MarkerResult>),
-    /// The request was not served and should be retried.
-    Retry,
-    /// The distance from each committed offset to the high watermark. `Retry` for a partition that the shard
-    /// does not have.
-    Lag(Vec<Option<u64>>),
-    /// The report is boxed because the size of this enum is part of the format that older nodes read.
-    NodeReport(Box<NodeReport>),
-    Queue(Box<QueueResponse>),
-    Messaging(Box<Bytes>),
-    Operation(Box<Bytes>),
-}
-
-impl ShardRequest {
-    /// Returns the size of the record batch that the request carries, or 0 if it has none.
-    pub fn batch_bytes(&self) -> usize {
-        match self {
-            Self::Queue(request) => match &**request {
-                QueueRequest::Append(_, batch) => batch.len(),
-                _ => 0,
-            },
-            Self::Messaging(request) | Self::Operation(request) => request.len(),
-            _ => 0,
-        }
-    }
-}
-
 impl TxnProducer {
-    /// Returns the producer of a transactional data batch, or `Retry` for any other batch.
+    /// Returns the producer of a transactional data batch, or `None` for any other batch.
     pub fn from_header(header: &BatchHeader) -> Option<Self> {
         let is_txn_data = header.attributes.is_transactional() && !header.attributes.is_control();
         is_txn_data.then_some(Self { id: header.producer_id, epoch: header.producer_epoch })

@@ -45,7 +45,7 @@ use broker_server::queue::Queues;
 use broker_server::record_features::dedup::Deduplication;
 use broker_server::record_features::key_index::KeyIndexes;
 use broker_server::record_features::timers::Timers;
-use broker_server::service::ServiceSlot;
+use broker_server::rpc::ServiceSlot;
 use broker_shard::PartitionId;
 use broker_shard::budgets::connection_counts::ConnectionCounts;
 use broker_shard::mesh::{Mesh, MeshEnd};

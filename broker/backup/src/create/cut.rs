@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use broker_config::ids::ShardAddress;
 use broker_metadata::image::{MetadataImage, Topic};
 use broker_metadata::records::remote::RemotePointer;
 use broker_metadata::topic_name::{OFFSETS_TOPIC, SHARE_TOPIC, TRANSACTIONS_TOPIC};
@@ -22,7 +23,7 @@ use storage::Log;
 use storage::types::{LeaderEpoch, Offset};
 use wire::kafka::{ErrorCode, Uuid};
 
-use crate::driver::{self, Driver, Target};
+use crate::driver::{self, Driver};
 use crate::error::{Result, failed};
 use crate::format::StoredPartition;
 use crate::job::Job;
@@ -31,7 +32,7 @@ use crate::limits::{CUT_ATTEMPTS, CUT_TIME_PER_PARTITION, CUT_TIMEOUT, PAGE_ITEM
 /// The driver's view of a cut. The offsets stay on the shards.
 pub(super) struct Cut {
     pub(super) image: Arc<MetadataImage>,
-    pub(super) shards: Vec<Target>,
+    pub(super) shards: Vec<ShardAddress>,
     pub(super) time_ms: i64,
 }
 
@@ -93,7 +94,11 @@ async fn attempt(driver: &Driver) -> Result<Cut> {
 }
 
 /// Performs steps 1 and 2, and returns the metadata whose partitions the cut covers.
-async fn record(driver: &Driver, before: &MetadataImage, shards: &[Target]) -> Result<Arc<MetadataImage>> {
+async fn record(
+    driver: &Driver,
+    before: &MetadataImage,
+    shards: &[ShardAddress],
+) -> Result<Arc<MetadataImage>> {
     let shard = &driver.context.shard;
     let replies = driver.call_all(shards, "defer", &Value::Null).await?;
     let replies: Vec<(usize, u64)> = serde_json::from_value(replies.into()).map_err(failed)?;
@@ -117,8 +122,8 @@ async fn record(driver: &Driver, before: &MetadataImage, shards: &[Target]) -> R
 }
 
 /// Returns the partitions of each stage of step 2. A backup has only the definition of a memory topic.
-async fn group_by_leader(image: &MetadataImage) -> Result<[BTreeMap<Target, Vec<Wanted>>; 3]> {
-    let mut stages: [BTreeMap<Target, Vec<Wanted>>; 3] = Default::default();
+async fn group_by_leader(image: &MetadataImage) -> Result<[BTreeMap<ShardAddress, Vec<Wanted>>; 3]> {
+    let mut stages: [BTreeMap<ShardAddress, Vec<Wanted>>; 3] = Default::default();
     for (topic, partition) in image.partitions().filter(|(topic, _)| !topic.config.is_in_memory()) {
         let leader = image.live_leader(partition);
         let leader = leader
@@ -130,7 +135,7 @@ async fn group_by_leader(image: &MetadataImage) -> Result<[BTreeMap<Target, Vec<
             _ => 2,
         };
         let wanted = (topic.id.0, partition.index, partition.leader_epoch.0);
-        stages[stage].entry((leader.node, image.shard_of(leader))).or_default().push(wanted);
+        stages[stage].entry(image.address_of(leader)).or_default().push(wanted);
         reactor::yield_if_needed().await;
     }
     Ok(stages)

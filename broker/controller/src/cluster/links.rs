@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use async_channel::{Receiver, Sender};
 use broker_config::cluster::normalize_address;
-use broker_config::ids::{NodeId, ShardId};
+use broker_config::ids::{NodeId, ShardAddress, ShardId};
 use broker_config::listener::ListenerId;
 use broker_consensus::quorum::Member;
 use broker_metadata::records::registration::{NodeJoinRequest, NodeRegistration};
@@ -429,7 +429,7 @@ impl PeerLinks {
                     };
                     if let (Some(shard), Ok(stream)) = (links.inbound.get(to as usize), stream.detach()) {
                         let _ = shard.try_send(InboundConnection {
-                            from: (member.node, ShardId(from)),
+                            from: ShardAddress::new(member.node, ShardId(from)),
                             stream,
                             kind,
                         });

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use broker_config::ids::{NodeId, ShardId};
+use broker_config::ids::{NodeId, ShardAddress, ShardId};
 use broker_config::listener::ListenerId;
 use broker_consensus::quorum::{
     Entry, Index, LogPosition, Member, Message, PersistentState, RaftWrite, Term,
@@ -30,12 +30,7 @@ pub enum ClusterRequest {
     /// See [`ClusterClient::admit_peer`](super::ClusterClient::admit_peer).
     AdmitPeer { stream: DetachedTransport, listener: ListenerId, has_magic: bool },
     /// See [`ClusterClient::dial`](super::ClusterClient::dial).
-    Dial {
-        from: ShardId,
-        to: (NodeId, ShardId),
-        kind: ConnectionKind,
-        reply: oneshot::Sender<DetachedTransport>,
-    },
+    Dial { from: ShardId, to: ShardAddress, kind: ConnectionKind, reply: oneshot::Sender<DetachedTransport> },
     /// See [`ClusterClient::send_election_reports`](super::ClusterClient::send_election_reports).
     ElectionReports(Vec<ReplicaReport>),
     /// See [`ClusterClient::status`](super::ClusterClient::status).

@@ -31,7 +31,7 @@ use std::time::Duration;
 
 use async_channel::{Receiver, Sender};
 use broker_config::cluster::ClusterConfig;
-use broker_config::ids::{NodeId, ShardId};
+use broker_config::ids::{NodeId, ShardAddress, ShardId};
 use broker_config::listener::ListenerId;
 use broker_consensus::quorum::Index;
 use broker_metadata::records::local::{ClusterBootstrap, DiskInfo};
@@ -52,7 +52,7 @@ use messages::{ClusterEvent, ClusterRequest, ConnectionKind, QuorumStatus, Repli
 #[derive(Debug)]
 pub struct InboundConnection {
     /// The connecting node and shard.
-    pub from: (NodeId, ShardId),
+    pub from: ShardAddress,
     /// The transport, ready to be adopted by the receiving shard.
     pub stream: DetachedTransport,
     /// The purpose of the connection.
@@ -198,7 +198,7 @@ impl ClusterClient {
     pub async fn dial(
         &self,
         from: ShardId,
-        to: (NodeId, ShardId),
+        to: ShardAddress,
         kind: ConnectionKind,
     ) -> Option<DetachedTransport> {
         let (reply, response) = oneshot::channel();

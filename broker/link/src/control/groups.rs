@@ -159,7 +159,7 @@ async fn send(context: &Rc<Context>, link: &str, id: &str, group: &Group) -> ope
         topic.partition(index).and_then(|partition| image.live_leader(partition)).ok_or_else(unavailable)?;
     let offsets: Vec<_> = group.offsets.iter().map(|(topic, offsets)| (topic.as_str(), offsets)).collect();
     let body = json!({ "name": link, "group": id, "partition": index, "offsets": offsets });
-    let call = operations::call(context, (leader.node, image.shard_of(leader)), "link/commit", &body);
+    let call = operations::call(context, image.address_of(leader), "link/commit", &body);
     reactor::timeout(RESPONSE_TIMEOUT, call).await.map_err(|_| unavailable())?
 }
 

@@ -52,7 +52,7 @@ impl Controllers {
     /// Starts and cancels control loops to match the shard's metadata.
     pub(crate) fn reconcile(&self, context: &Rc<Context>, metrics: &Rc<LinkMetrics>) {
         let image = context.shard.image();
-        let is_here = coordinator(context) == (image.local_node(), context.shard.index);
+        let is_here = coordinator(context) == context.address();
         let mut previous = self.0.take();
         for link in image.links().all().filter(|_| is_here) {
             // A link with another definition was deleted and created again.

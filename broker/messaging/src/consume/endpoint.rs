@@ -7,15 +7,16 @@
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 
+use broker_config::ids::ShardAddress;
+use broker_server::rpc::{self, Request};
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::sync::{Notify, Permit};
 use reactor::{Priority, SchedulingGroup, Task};
 
 use super::protocol::Batch;
 use super::retry::Backoff;
-use crate::calls::{Request, Response, ShardAddress};
+use crate::Messaging;
 use crate::limits::{ITEM_OVERHEAD_BYTES, SESSION_BATCH_BYTES, SESSION_TIMEOUT};
-use crate::{Messaging, consume, host};
 
 /// One end of a session, which sends items of type `T`.
 pub(crate) struct Endpoint<T> {
@@ -81,7 +82,13 @@ impl<T: Clone> Endpoint<T> {
     }
 
     /// Sends batches until the endpoint is ended, the peer has ended the session, or a batch times out.
-    pub(crate) async fn run(&self, messaging: &Messaging, session: u64, wrap: impl Fn(Batch<T>) -> Request) {
+    pub(crate) async fn run<R: Request>(
+        &self,
+        messaging: &Messaging,
+        session: u64,
+        wrap: impl Fn(Batch<T>) -> R,
+        is_accepted: fn(R::Response) -> bool,
+    ) {
         let mut permits = Vec::new();
         for sequence in 0.. {
             while self.unsent.borrow().is_empty() {
@@ -92,37 +99,35 @@ impl<T: Clone> Endpoint<T> {
             }
             let items = self.next_batch(&mut permits);
             self.is_sending.set(true);
-            let response = if self.is_remote && is_injected(InjectedBug::SessionBatchNotRetried) {
-                let response = messaging.call(self.peer, wrap(Batch { session, sequence, items })).await;
-                response.or(Some(Response::Host(host::Response::Accepted)))
+            let is_open = if self.is_remote && is_injected(InjectedBug::SessionBatchNotRetried) {
+                let request = wrap(Batch { session, sequence, items });
+                rpc::call(&messaging.context, self.peer, request).await.is_none_or(is_accepted)
             } else if self.is_remote {
                 let request = || wrap(Batch { session, sequence, items: items.clone() });
-                self.call_repeatedly(messaging, request).await
+                self.call_repeatedly(messaging, request).await.is_some_and(is_accepted)
             } else {
-                messaging.call(self.peer, wrap(Batch { session, sequence, items })).await
+                let request = wrap(Batch { session, sequence, items });
+                rpc::call(&messaging.context, self.peer, request).await.is_some_and(is_accepted)
             };
             self.is_sending.set(false);
             permits.clear();
-            let Some(
-                Response::Host(host::Response::Accepted) | Response::Consume(consume::Response::Accepted),
-            ) = response
-            else {
+            if !is_open {
                 return;
-            };
+            }
             reactor::yield_if_needed().await;
         }
     }
 
     /// Repeats a call until there is a response, the endpoint is ended, or the session timeout has passed.
-    pub(crate) async fn call_repeatedly(
+    pub(crate) async fn call_repeatedly<R: Request>(
         &self,
         messaging: &Messaging,
-        request: impl Fn() -> Request,
-    ) -> Option<Response> {
+        request: impl Fn() -> R,
+    ) -> Option<R::Response> {
         let attempts = async {
             let mut backoff = Backoff::default();
             while !self.is_ended.get() {
-                if let Some(response) = messaging.call(self.peer, request()).await {
+                if let Some(response) = rpc::call(&messaging.context, self.peer, request()).await {
                     return Some(response);
                 }
                 backoff.wait().await;
@@ -153,10 +158,12 @@ pub(crate) fn spawn(name: &'static str, task: impl Future<Output = ()> + 'static
 
 #[cfg(test)]
 mod tests {
+    use broker_config::ids::{NodeId, ShardId};
+
     use super::*;
 
     fn endpoint() -> Endpoint<usize> {
-        Endpoint::new(ShardAddress { node: 1, shard: 0 }, ShardAddress { node: 2, shard: 0 })
+        Endpoint::new(ShardAddress::new(NodeId(1), ShardId(0)), ShardAddress::new(NodeId(2), ShardId(0)))
     }
 
     #[test]

@@ -20,6 +20,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::{Rc, Weak};
 
+use broker_config::ids::ShardAddress;
 use broker_metadata::messaging::queue::QueueDefinition;
 use broker_metadata::messaging::vhost::Permission;
 use broker_metadata::view::Operation;
@@ -32,7 +33,6 @@ use self::channel::Channel;
 use self::protocol::{Batch, Command, Event, SubscriptionId};
 use self::session::Session;
 use crate::auth::{Client, Resource};
-use crate::calls::ShardAddress;
 use crate::limits::{CLOSE_WAIT_MAX, HOST_WAIT_MAX};
 pub use crate::store::Settlement;
 use crate::{Message, Messaging};

@@ -5,15 +5,16 @@ use std::collections::BTreeMap;
 use std::pin::pin;
 use std::rc::{Rc, Weak};
 
+use broker_config::ids::ShardAddress;
+use broker_server::route::Leader;
 use futures_util::future::select;
 use reactor::sync::{self, oneshot};
 
 use super::channel::Channel;
 use super::endpoint::{self, Endpoint};
 use super::protocol::{Batch, Command, Event, Reply, RequestId, SubscriptionId};
-use crate::calls::{Request, Response, ShardAddress};
 use crate::limits::SESSION_KEEP_ALIVE_INTERVAL;
-use crate::topology::{HostLocation, QueuePart};
+use crate::topology::QueuePart;
 use crate::{Messaging, host};
 
 /// The subscriptions and pending requests of this shard at the hosts on one other shard, or on itself.
@@ -27,14 +28,14 @@ pub(super) struct Session {
 }
 
 /// A part, and where it was hosted when a subscription or request was made.
-type Target = (QueuePart, HostLocation);
+type Target = (QueuePart, Leader);
 
 /// The way to one host. Its session stays open for as long as this value exists, unless it fails.
 #[derive(Clone)]
 pub(super) struct Route {
     pub(super) session: Rc<Session>,
     pub(super) part: QueuePart,
-    location: HostLocation,
+    location: Leader,
     /// The instance number of the host, once it has accepted a subscription.
     pub(super) instance: u64,
 }
@@ -96,7 +97,7 @@ impl Session {
             return session;
         }
         let session = Rc::new(Self {
-            endpoint: Endpoint::new(peer, messaging.address()),
+            endpoint: Endpoint::new(peer, messaging.context.address()),
             id: Cell::new(None),
             subscriptions: RefCell::default(),
             requests: RefCell::default(),
@@ -160,12 +161,11 @@ impl Session {
     }
 
     async fn send_commands(&self, messaging: &Messaging) {
-        let open = || Request::Host(host::Request::Open(messaging.address()));
-        if let Some(Response::Host(host::Response::Opened(id))) =
-            self.endpoint.call_repeatedly(messaging, open).await
-        {
+        let open = || host::Request::Open(messaging.context.address());
+        if let Some(host::Response::Opened(id)) = self.endpoint.call_repeatedly(messaging, open).await {
             self.id.set(Some(id));
-            self.endpoint.run(messaging, id, |batch| Request::Host(host::Request::Commands(batch))).await;
+            let is_accepted = |response| matches!(response, host::Response::Accepted);
+            self.endpoint.run(messaging, id, host::Request::Commands, is_accepted).await;
         }
     }
 

@@ -258,7 +258,7 @@ impl Channel {
             arguments.set("x-stream-offset", Value::Long(*position));
         }
         ConsumerStatus {
-            gateway: self.messaging.address(),
+            gateway: self.messaging.context.address(),
             connection: self.client.connection.unwrap_or_default(),
             channel: self.number,
             tag: consumer.options.tag.to_string(),

@@ -14,7 +14,9 @@ mod session;
 
 use std::rc::Rc;
 
+use broker_config::ids::ShardAddress;
 use broker_metadata::messaging::queue::{QueueDefinition, QueueType};
+use broker_server::rpc;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use reactor::resource::ClientKey;
@@ -25,13 +27,12 @@ use wire::kafka::record_batch::single_batch;
 
 pub(crate) use self::registry::{Hosts, start};
 use crate::Messaging;
-use crate::calls::{self, ShardAddress};
 use crate::consume::protocol::{Batch, Command};
 use crate::consume::retry::{self, describe};
 use crate::limits::HOST_WAIT_MAX;
 use crate::store::{self, StoreError};
 pub use crate::store::{Depth, StoreCounters, StoredMessage};
-use crate::topology::QueuePart;
+use crate::topology::{HostOf, QueuePart};
 
 /// The state of a queue, or of one of its parts.
 #[derive(Archive, Serialize, Deserialize, Debug, Clone, Default)]
@@ -46,7 +47,7 @@ pub struct QueueStatus {
 #[derive(Archive, Serialize, Deserialize, Debug, Clone)]
 pub struct ConsumerStatus {
     /// The shard of its connection.
-    pub gateway: crate::calls::ShardAddress,
+    pub gateway: ShardAddress,
     /// The ID of its connection on that shard.
     pub connection: u64,
     pub channel: u16,
@@ -234,15 +235,12 @@ async fn query(
     part: QueuePart,
     query: Query,
 ) -> Result<Response, Exception> {
-    let attempt =
-        async || match messaging.call_host(part, calls::Request::Host(Request::Query(part, query))).await {
-            Some(calls::Response::Host(Response::Failed(StoreError::Unavailable | StoreError::Deleted))) => {
-                Ok(None)
-            }
-            Some(calls::Response::Host(Response::Failed(error))) => Err(store_failure(queue, error)),
-            Some(calls::Response::Host(response)) => Ok(Some(response)),
-            _ => Ok(None),
-        };
+    let call = || rpc::call_leader(&messaging.context, HostOf(messaging, part), Request::Query(part, query));
+    let attempt = async || match call().await {
+        Some(Response::Failed(StoreError::Unavailable | StoreError::Deleted)) => Ok(None),
+        Some(Response::Failed(error)) => Err(store_failure(queue, error)),
+        response => Ok(response),
+    };
     let result = reactor::timeout(HOST_WAIT_MAX, retry::until_available(messaging, queue, attempt)).await;
     result.unwrap_or_else(|_| Err(retry::timed_out(queue)))
 }

@@ -100,8 +100,8 @@ fn assignment<'a>(
     part: QueuePart,
 ) -> Result<(&'a Arc<QueueDefinition>, i32), StoreError> {
     let queue = topology.queue_by_id(&Uuid(part.queue)).ok_or(StoreError::Deleted)?;
-    let location = topology.host_of(part).filter(|location| location.address == messaging.address());
-    Ok((queue, location.ok_or(StoreError::Unavailable)?.epoch))
+    let location = topology.host_of(part).filter(|location| location.address == messaging.context.address());
+    Ok((queue, location.ok_or(StoreError::Unavailable)?.epoch.0))
 }
 
 /// Loads and serves a host. Afterwards, another one is started if this shard should still have one.
@@ -171,7 +171,7 @@ async fn scan(messaging: &Rc<Messaging>, topology: &Topology, has_new_image: boo
         let stored = has_new_image.then(|| vhost.queues.values().chain(delay_queues));
         for queue in stored.into_iter().flatten().chain(topology.temporary.queues(&vhost.name)) {
             for part in topology.parts_of(queue) {
-                if topology.host_of(part).is_some_and(|location| location.address == messaging.address()) {
+                if topology.host_of(part).is_some_and(|host| host.address == messaging.context.address()) {
                     messaging.hosts.start_later(part);
                 }
                 visited += 1;

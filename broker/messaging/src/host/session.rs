@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::pin::pin;
 use std::rc::{Rc, Weak};
 
-use broker_config::ids::NodeId;
+use broker_config::ids::ShardAddress;
 use futures_util::future::select;
 use reactor::Instant;
 use reactor::sync::Semaphore;
@@ -13,7 +13,6 @@ use wire::amqp::Exception;
 
 use super::queue::{Host, Job};
 use super::{Response, registry};
-use crate::calls::{Request, ShardAddress};
 use crate::consume::endpoint::{self, Endpoint};
 use crate::consume::protocol::{Batch, Command, Event, Reply, RequestId, SubscriptionId};
 use crate::limits::{
@@ -61,7 +60,7 @@ impl Drop for Responder {
 pub(super) fn open(messaging: &Rc<Messaging>, gateway: ShardAddress) -> u64 {
     let id = messaging.hosts.next_id();
     let session = Rc::new(Session {
-        endpoint: Endpoint::new(gateway, messaging.address()),
+        endpoint: Endpoint::new(gateway, messaging.context.address()),
         window: Semaphore::new(SESSION_WINDOW_BYTES),
         subscriptions: RefCell::default(),
         last_contact: Cell::new(reactor::now()),
@@ -149,9 +148,10 @@ impl Session {
     }
 
     async fn run(self: Rc<Self>, messaging: Rc<Messaging>, id: u64) {
-        let from = messaging.address();
+        let from = messaging.context.address();
+        let is_accepted = |response| matches!(response, consume::Response::Accepted);
         let send_events =
-            self.endpoint.run(&messaging, id, |batch| Request::Consume(consume::Request { from, batch }));
+            self.endpoint.run(&messaging, id, |batch| consume::Request { from, batch }, is_accepted);
         if self.endpoint.is_remote {
             select(pin!(send_events), pin!(self.wait_for_silence(&messaging))).await;
         } else {
@@ -164,7 +164,7 @@ impl Session {
     async fn wait_for_silence(&self, messaging: &Messaging) {
         loop {
             reactor::sleep(SESSION_KEEP_ALIVE_INTERVAL).await;
-            let is_live = messaging.topology().image.is_live(NodeId(self.endpoint.peer.node));
+            let is_live = messaging.topology().image.is_live(self.endpoint.peer.node);
             if self.last_contact.get().elapsed()
                 > if is_live { SESSION_TIMEOUT } else { SESSION_FENCED_TIMEOUT }
             {

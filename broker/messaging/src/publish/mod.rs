@@ -27,6 +27,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::rc::{Rc, Weak};
 
+use broker_config::ids::ShardAddress;
 use broker_metadata::client_quotas::{EffectiveQuota, Quota};
 use broker_metadata::messaging::vhost::Permission;
 use broker_metadata::view::Operation;
@@ -47,7 +48,6 @@ use self::routing::Router;
 pub use self::sender::Routes;
 use self::sender::{Destinations, Sender};
 use crate::auth::{Client, Resource};
-use crate::calls::ShardAddress;
 use crate::limits::QUOTA_STEP_BYTES;
 use crate::{Message, Messaging, Topology};
 

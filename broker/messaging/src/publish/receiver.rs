@@ -3,18 +3,19 @@
 
 use std::rc::Rc;
 
+use broker_config::ids::ShardAddress;
 use broker_ledger::{Budget, Owner};
 use broker_server::namespaces::{self, Subject};
+use broker_server::rpc;
 use bytes::Bytes;
 use reactor::Priority;
 use reactor::resource::ClientKey;
 use rkyv::{Archive, Deserialize, Serialize};
 use wire::kafka::Str;
 
-use crate::calls::{self, ShardAddress};
 use crate::limits::DISK_PROBE_INTERVAL;
 use crate::store::StoreError;
-use crate::topology::QueuePart;
+use crate::topology::{HostOf, QueuePart};
 use crate::{Messaging, host};
 
 /// The requests that this module serves.
@@ -73,7 +74,7 @@ pub(super) async fn append_on_host(
     client: ClientKey,
 ) -> Result<(), StoreError> {
     let request = Request::Append { part, batch, client: client.to_bits() };
-    let result = result_of(messaging.call_host(part, calls::Request::Publish(request)).await);
+    let result = result_of(rpc::call_leader(&messaging.context, HostOf(messaging, part), request).await);
     if result == Err(StoreError::DiskFull)
         && let Some(host) = messaging.topology().host_of(part)
         && messaging.publishing.full_hosts.borrow_mut().insert(host.address)
@@ -103,7 +104,7 @@ async fn append(
 async fn watch_disk(messaging: Rc<Messaging>, part: QueuePart, host: ShardAddress) {
     loop {
         reactor::sleep(DISK_PROBE_INTERVAL).await;
-        let response = messaging.call(host, calls::Request::Publish(Request::CheckDisk)).await;
+        let response = rpc::call(&messaging.context, host, Request::CheckDisk).await;
         let has_moved = messaging.topology().host_of(part).is_none_or(|current| current.address != host);
         if has_moved || result_of(response) != Err(StoreError::DiskFull) {
             break;
@@ -117,9 +118,6 @@ fn is_disk_full(messaging: &Messaging) -> bool {
     messaging.context.shard.store.is_full() && !messaging.context.is_disk_offline()
 }
 
-fn result_of(response: Option<calls::Response>) -> Result<(), StoreError> {
-    match response {
-        Some(calls::Response::Publish(Response(result))) => result,
-        _ => Err(StoreError::Unavailable),
-    }
+fn result_of(response: Option<Response>) -> Result<(), StoreError> {
+    response.map_or(Err(StoreError::Unavailable), |Response(result)| result)
 }

@@ -165,8 +165,10 @@ impl Sender {
         if let Some(vhost) = &destinations.reply_vhost {
             reply::send(&self.messaging, &self.owner, vhost, message);
         }
-        let mqtt =
-            destinations.mqtt_vhost.as_ref().and_then(|vhost| Some((vhost, mqtt::service(&self.messaging)?)));
+        let mqtt = destinations
+            .mqtt_vhost
+            .as_ref()
+            .and_then(|vhost| Some((vhost, mqtt::subscribers(&self.messaging)?)));
         let number = self.confirms.add(copies as u32 + u32::from(mqtt.is_some()));
         if let Some((vhost, service)) = mqtt {
             let bytes = MQTT_COPY_OVERHEAD_BYTES + message.bytes();

@@ -5,18 +5,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use broker_config::ids::ShardAddress;
 use broker_metadata::messaging::queue::QueueDefinition;
-use broker_server::yielding;
-use futures_util::future::join_all;
+use broker_server::{rpc, yielding};
 
 use super::report::{ConnectionFilter, ConnectionReport, NodeReport, QueueReport, Totals};
 use super::{Count, Request, Response};
-use crate::calls::{self, ShardAddress};
 use crate::{Messaging, limits};
 
 /// Returns the reports of the nodes that respond.
 pub async fn nodes(messaging: &Messaging) -> Vec<NodeReport> {
-    let first_shards = live_shards(messaging).into_iter().filter(|address| address.shard == 0);
+    let first_shards = rpc::live_nodes(&messaging.context).into_iter();
     let responses = call_each(messaging, first_shards.map(|address| (address, Request::Node))).await;
     responses
         .filter_map(|response| if let Response::Node(node) = response { Some(node) } else { None })
@@ -103,7 +102,8 @@ pub async fn queues(messaging: &Messaging, queues: &[Arc<QueueDefinition>]) -> V
 pub async fn close_connection(messaging: &Messaging, connection: &ConnectionReport, reason: &str) -> bool {
     let request =
         Request::Close { id: connection.id, name: connection.name.clone(), reason: reason.to_owned() };
-    call(messaging, connection.gateway, request).await.is_some()
+    let call = rpc::call(&messaging.context, connection.gateway, request);
+    matches!(reactor::timeout(limits::REPORT_TIMEOUT, call).await, Ok(Some(_)))
 }
 
 /// Adds a part to a queue. A consumer is subscribed to every part, but is listed once.
@@ -119,28 +119,15 @@ fn connections_in(response: Response) -> Vec<ConnectionReport> {
     if let Response::Connections(connections) = response { connections } else { Vec::new() }
 }
 
-fn live_shards(messaging: &Messaging) -> Vec<ShardAddress> {
-    let (image, local) = (messaging.context.shard.image(), messaging.address().node);
-    let others = image.nodes().filter(|node| node.id.0 != local && image.is_live(node.id));
-    let nodes = others.map(|node| (node.id.0, node.shards)).chain([(local, messaging.context.mesh.shards())]);
-    nodes.flat_map(|(node, shards)| (0..shards).map(move |shard| ShardAddress { node, shard })).collect()
-}
-
 async fn call_all(messaging: &Messaging, request: Request) -> impl Iterator<Item = Response> {
-    call_each(messaging, live_shards(messaging).into_iter().map(move |address| (address, request.clone())))
-        .await
+    let shards = rpc::live_shards(&messaging.context).into_iter();
+    call_each(messaging, shards.map(move |address| (address, request.clone()))).await
 }
 
 async fn call_each(
     messaging: &Messaging,
     requests: impl Iterator<Item = (ShardAddress, Request)>,
 ) -> impl Iterator<Item = Response> {
-    join_all(requests.map(|(to, request)| call(messaging, to, request))).await.into_iter().flatten()
-}
-
-async fn call(messaging: &Messaging, to: ShardAddress, request: Request) -> Option<Response> {
-    match reactor::timeout(limits::REPORT_TIMEOUT, messaging.call(to, calls::Request::Stats(request))).await {
-        Ok(Some(calls::Response::Stats(response))) => Some(response),
-        _ => None,
-    }
+    let responses = rpc::gather(&messaging.context, requests.collect(), limits::REPORT_TIMEOUT).await;
+    responses.into_iter().filter_map(|(_, response)| response)
 }

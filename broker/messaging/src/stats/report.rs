@@ -4,13 +4,13 @@
 use std::net::SocketAddr;
 use std::rc::Rc;
 
+use broker_config::ids::ShardAddress;
 use broker_config::listener::{Listener, Service};
 use futures_util::{StreamExt as _, stream};
 use rkyv::{Archive, Deserialize, Serialize};
 
 use super::rates::queue_values;
 use super::{ChannelInfo, Count, EVENTS, RegisteredConnection, for_each_entry};
-use crate::calls::ShardAddress;
 use crate::host::{self, ConsumerStatus, QueueStatus};
 use crate::topology::QueuePart;
 use crate::{Messaging, limits, publish};
@@ -217,7 +217,7 @@ pub fn local_node(messaging: &Messaging) -> NodeReport {
         has_tls: listener.protocol.has_tls(),
     });
     NodeReport {
-        id: messaging.address().node,
+        id: messaging.context.address().node.0,
         uptime_ms: (reactor::wall_clock_ms() - messaging.stats.started_ms.get()).max(0),
         process_id: std::process::id(),
         descriptors_max: reactor::process::descriptors_max(),
@@ -256,7 +256,7 @@ fn connection(messaging: &Messaging, connection: &RegisteredConnection) -> Conne
     let (info, peer) = (&connection.info, connection.info.peer.address());
     let listener = listener_of(messaging, connection);
     ConnectionReport {
-        gateway: messaging.address(),
+        gateway: messaging.context.address(),
         id: info.peer.connection,
         name: connection_name(messaging, connection),
         peer: (peer.ip().to_canonical().to_string(), peer.port()),

@@ -27,10 +27,11 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use broker_config::ids::ShardId;
+use broker_config::ids::{ShardAddress, ShardId};
 use broker_ledger::{Budget, Report};
 use broker_metadata::messaging::bindings::Binding;
 use broker_metadata::messaging::queue::{QueueDefinition, QueueStorage};
+use broker_server::rpc;
 use reactor::sync::Notify;
 use rkyv::{Archive, Deserialize, Serialize};
 use wire::amqp::{Exception, ReplyCode};
@@ -39,7 +40,6 @@ use self::item::{Item, QueueId};
 pub(crate) use self::merge::TemporaryQueues;
 use self::registry::Registry;
 use crate::Messaging;
-use crate::calls::{self, ShardAddress};
 use crate::limits::{TEMPORARY_CHANGE_TIMEOUT, TEMPORARY_RETRY_DELAYS};
 
 /// The shard that owns the tables of its node.
@@ -228,8 +228,8 @@ async fn edit(messaging: &Rc<Messaging>, queue: &QueueDefinition, edit: Edit) ->
     };
     let attempts = async {
         loop {
-            match call(messaging, ShardAddress::new(node, REGISTRY_SHARD), Request::Edit(edit.clone())).await
-            {
+            let registry = ShardAddress::new(node, REGISTRY_SHARD);
+            match rpc::call(&messaging.context, registry, Request::Edit(edit.clone())).await {
                 Some(Response::Done) => return Ok(()),
                 Some(Response::Failed(code, reason)) => {
                     return Err(ReplyCode::from_code(code)
@@ -247,13 +247,6 @@ async fn edit(messaging: &Rc<Messaging>, queue: &QueueDefinition, edit: Edit) ->
         }
     };
     reactor::timeout(TEMPORARY_CHANGE_TIMEOUT, attempts).await.unwrap_or_else(|_| Err(timed_out()))
-}
-
-async fn call(messaging: &Messaging, to: ShardAddress, request: Request) -> Option<Response> {
-    match messaging.call(to, calls::Request::Temporary(request)).await? {
-        calls::Response::Temporary(response) => Some(response),
-        _ => None,
-    }
 }
 
 fn not_found(kind: &str, name: &str, vhost: &str) -> Exception {

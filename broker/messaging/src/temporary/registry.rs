@@ -13,9 +13,10 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use broker_config::ids::{NodeId, ShardId};
+use broker_config::ids::{NodeId, ShardAddress, ShardId};
 use broker_ledger::Budget;
 use broker_metadata::messaging::queue::QueueDefinition;
+use broker_server::rpc;
 use futures_util::future::{join_all, select};
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::sync::{Notify, Semaphore};
@@ -27,7 +28,6 @@ use super::merge::Merged;
 use super::table::{Call, Process, Tables, Update};
 use super::{Edit, REGISTRY_SHARD, Request, Response, Status, not_found};
 use crate::Messaging;
-use crate::calls::ShardAddress;
 use crate::limits::{
     TEMPORARY_BINDINGS_MAX, TEMPORARY_CHANGE_TIMEOUT, TEMPORARY_QUEUES_MAX, TEMPORARY_RETRY_DELAYS,
     TEMPORARY_TABLE_BYTES_MAX,
@@ -298,7 +298,7 @@ impl Registry {
                     continue;
                 }
             };
-            let has_progressed = match super::call(&self.messaging, address, request).await {
+            let has_progressed = match rpc::call(&self.messaging.context, address, request).await {
                 Some(Response::Table(table)) => self.tables.borrow_mut().receive_table(table),
                 Some(Response::Acknowledged(it)) => self.tables.borrow_mut().receive_acknowledgement(it),
                 _ => false,

@@ -8,13 +8,13 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
-use broker_config::ids::NodeId;
+use broker_config::ids::{NodeId, ShardAddress, ShardId};
 use broker_ledger::{Budget, Charge, Owner};
+use broker_server::rpc;
 use rkyv::{Archive, Deserialize, Serialize};
 use wire::kafka::Str;
 
 use super::{Request, Response, registry};
-use crate::calls::ShardAddress;
 use crate::limits::{REPLY_BATCH_BYTES, RETAINED_MESSAGE_BYTES};
 use crate::{Message, Messaging};
 
@@ -66,7 +66,7 @@ impl ReplyAddress {
         );
         let recipient = Recipient { nonce: nonce.to_be_bytes(), vhost: vhost.as_bytes().clone() };
         messaging.temporary.replies.consumers.borrow_mut().insert(recipient.clone(), deliver.into());
-        let ShardAddress { node, shard } = messaging.address();
+        let ShardAddress { node, shard } = messaging.context.address();
         let name = format!("{PSEUDO_QUEUE}.{node}.{shard}.{nonce:032x}").into();
         Self { messaging: Rc::clone(messaging), recipient, name }
     }
@@ -110,7 +110,10 @@ pub(crate) fn send(messaging: &Rc<Messaging>, owner: &Owner, vhost: &Str, messag
 /// Returns whether an address exists in a virtual host.
 pub(crate) async fn exists(messaging: &Rc<Messaging>, vhost: &Str, address: &str) -> bool {
     let Some((target, recipient)) = locate(messaging, vhost, address) else { return false };
-    matches!(super::call(messaging, target, Request::HasReplyAddress(recipient)).await, Some(Response::Done))
+    matches!(
+        rpc::call(&messaging.context, target, Request::HasReplyAddress(recipient)).await,
+        Some(Response::Done)
+    )
 }
 
 pub(super) fn serve_lookup(messaging: &Messaging, recipient: &Recipient) -> Response {
@@ -134,7 +137,7 @@ pub(super) async fn deliver(messaging: &Messaging, replies: Vec<Reply>) -> Respo
 /// served.
 async fn run_outbox(messaging: Rc<Messaging>, target: ShardAddress) {
     while let Some(batch) = messaging.temporary.replies.next_batch(target) {
-        super::call(&messaging, target, Request::Replies(batch)).await;
+        rpc::call(&messaging.context, target, Request::Replies(batch)).await;
     }
 }
 
@@ -162,14 +165,14 @@ impl Replies {
 /// Parses an address. Returns `None` unless it names a shard of a live node.
 fn locate(messaging: &Messaging, vhost: &Str, address: &str) -> Option<(ShardAddress, Recipient)> {
     let mut parts = address.strip_prefix(PSEUDO_QUEUE)?.strip_prefix('.')?.splitn(3, '.');
-    let target = ShardAddress { node: parts.next()?.parse().ok()?, shard: parts.next()?.parse().ok()? };
+    let target = ShardAddress::new(NodeId(parts.next()?.parse().ok()?), ShardId(parts.next()?.parse().ok()?));
     let nonce = u128::from_str_radix(parts.next()?, 16).ok()?.to_be_bytes();
     let image = &messaging.topology().image;
-    let shards = match NodeId(target.node) {
+    let shards = match target.node {
         node if node == image.local_node() => image.shards(),
         node => image.node(node).filter(|node| !node.is_fenced)?.shards,
     };
-    (target.shard < shards).then(|| (target, Recipient { nonce, vhost: vhost.as_bytes().clone() }))
+    (target.shard.0 < shards).then(|| (target, Recipient { nonce, vhost: vhost.as_bytes().clone() }))
 }
 
 fn retained_bytes(message: &Message) -> usize {

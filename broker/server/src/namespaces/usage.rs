@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use broker_config::ids::{NodeId, ShardId};
+use broker_config::ids::{NodeId, ShardAddress, ShardId};
 use broker_metadata::namespaces::NamespaceQuota;
 use broker_shard::partition::Role;
 use futures_util::future::join_all;
@@ -70,7 +70,9 @@ pub(super) async fn run(context: Rc<Context>) {
         let pause = started.elapsed() * NAMESPACE_SCAN_IDLE_FACTOR;
 
         let mut previous = std::mem::take(&mut reports);
-        for ((node, _), reply) in operations::gather_nodes(&context, "namespace/usage", &Value::Null).await {
+        for (ShardAddress { node, .. }, reply) in
+            operations::gather_nodes(&context, "namespace/usage", &Value::Null).await
+        {
             // A node that does not respond keeps its last report until it is fenced and its partitions move.
             let sizes = reply.ok().and_then(|sizes| serde_json::from_value(sizes).ok());
             reports.extend(sizes.or_else(|| previous.remove(&node)).map(|sizes| (node, sizes)));

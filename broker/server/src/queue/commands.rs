@@ -18,11 +18,10 @@ use tracing::warn;
 use wire::kafka::{ErrorCode, Str};
 
 use super::handle::{Queue, resolve_config};
-use super::leader_call::call_leader;
 use super::owner::Owner;
 use super::registration;
 use crate::context::Context;
-use crate::transactions::calls;
+use crate::rpc;
 
 /// How long a leader works on a command before it reports a timeout.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
@@ -48,7 +47,7 @@ pub async fn execute(
         match image.topic_by_id(&id.topic).and_then(|topic| topic.partition(id.index)) {
             None => results[index] = Err(ErrorCode::UnknownTopicOrPartition),
             Some(partition) => {
-                if let Some(leader) = calls::leader_of(&image, partition) {
+                if let Some(leader) = image.leader_address(partition) {
                     by_leader.entry(leader).or_default().push(index);
                 }
             }
@@ -62,7 +61,8 @@ pub async fn execute(
             let commands =
                 indexes.iter().map(|&index| (commands[index].0.into(), commands[index].1)).collect();
             let request = QueueRequest::Commands { group: group.to_owned(), commands };
-            let Some(QueueResponse::Commands(outcomes)) = call_leader(context, first, request).await else {
+            let Some(QueueResponse::Commands(outcomes)) = rpc::call_leader(context, first, request).await
+            else {
                 break;
             };
             results.extend(indexes.iter().copied().zip(outcomes));

@@ -18,7 +18,6 @@ pub mod fetch;
 mod handle;
 mod inspection;
 mod journal;
-mod leader_call;
 pub(crate) mod lifecycle;
 pub mod metrics;
 mod owner;

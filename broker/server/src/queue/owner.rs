@@ -25,12 +25,12 @@ use wire::kafka::{ErrorCode, Str};
 use super::dead_letters;
 use super::handle::Queue;
 use super::journal::{Journal, now_ms};
-use super::leader_call::call_leader;
 use super::reclaim::Reclaim;
 use super::state_log::{StateWriter, WriteKind};
 use crate::context::Context;
 use crate::limits::QUEUE_SNAPSHOT_AFTER_BYTES_MIN;
 use crate::record_features::dedup;
+use crate::rpc;
 
 /// The longest time between two runs of the maintenance task, unless the owner is idle.
 const MAINTENANCE_INTERVAL_MS: i64 = 1_000;
@@ -367,7 +367,7 @@ impl Owner {
         if self.partition.id == first || self.partition.log_start_offset() > 0 {
             return true;
         }
-        let response = call_leader(context, first, QueueRequest::Groups(first.into())).await;
+        let response = rpc::call_leader(context, first, QueueRequest::Groups(first.into())).await;
         let Some(QueueResponse::Groups(Some(groups))) = response else { return false };
         groups.iter().all(|group| self.queue(group).is_some())
     }

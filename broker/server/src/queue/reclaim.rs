@@ -12,8 +12,6 @@ use std::time::Duration;
 use broker_metadata::messaging::queue::QueueStorage;
 use broker_shard::partition::Role;
 use broker_shard::queues::{QueueRequest, UnfinishedOffsets};
-use broker_shard::transactions::ShardRequest;
-use futures_util::future::join_all;
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use storage::NeededOffsets;
 use storage::types::LeaderEpoch;
@@ -22,7 +20,7 @@ use super::handle::Queue;
 use super::journal::now_ms;
 use super::owner::{Owner, spawn};
 use crate::context::Context;
-use crate::transactions::calls;
+use crate::rpc;
 
 /// The shortest time between two rounds.
 const INTERVAL_MS: i64 = 5_000;
@@ -100,11 +98,8 @@ impl Owner {
         let Some(partition) = image.topic_by_id(&id.topic).and_then(|topic| topic.partition(id.index)) else {
             return;
         };
-        let calls = partition.replicas.iter().map(|replica| {
-            let request = ShardRequest::Queue(Box::new(QueueRequest::Reclaim(offsets.clone())));
-            calls::call(context, (replica.node, image.shard_of(replica)), request)
-        });
-        let _ = reactor::timeout(CALL_TIMEOUT, join_all(calls)).await;
+        let request = |replica| (image.address_of(replica), QueueRequest::Reclaim(offsets.clone()));
+        rpc::gather(context, partition.replicas.iter().map(request).collect(), CALL_TIMEOUT).await;
     }
 }
 

@@ -10,8 +10,8 @@ use broker_shard::queues::{QueueRequest, QueueResponse, QueueStamp};
 use wire::kafka::{ErrorCode, Str};
 
 use super::journal::now_ms;
-use super::leader_call::call_leader;
 use crate::context::Context;
+use crate::rpc;
 
 /// How long the absence of a queue is remembered, at most.
 const ABSENCE_LIFETIME_MS: i64 = 1_000;
@@ -65,7 +65,7 @@ async fn ask_coordinator(
 ) -> Result<Option<QueueStamp>, ErrorCode> {
     let Some(coordinator) = coordinator_partition(context, group) else { return Ok(None) };
     let request = QueueRequest::Registration { group: group.to_owned(), partition: partition.into() };
-    match call_leader(context, coordinator, request).await {
+    match rpc::call_leader(context, coordinator, request).await {
         Some(QueueResponse::Registration(Ok(stamp))) => Ok(stamp),
         _ => Err(ErrorCode::CoordinatorNotAvailable),
     }

@@ -4,17 +4,16 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use broker_config::ids::ShardAddress;
 use broker_shard::PartitionId;
 use broker_shard::queues::{PartitionKey, QueueRequest};
 use broker_shard::share_state::{StateRequest, StateResponse};
-use broker_shard::transactions::ShardRequest;
 use futures_util::future::join_all;
 use wire::kafka::ErrorCode;
 
-use super::leader_call::find_leader;
 use super::state_log::find_coordinator;
 use crate::context::Context;
-use crate::transactions::calls::{self, Leader};
+use crate::rpc::{self, HasLeader};
 use crate::yielding;
 
 /// The interval at which leaders are told about their queues, and the state of deleted topics is swept.
@@ -49,20 +48,20 @@ pub(crate) async fn run_maintenance(context: Rc<Context>) {
 }
 
 async fn request_loads(context: &Rc<Context>) {
-    let mut by_leader = BTreeMap::<Leader, Vec<PartitionKey>>::new();
+    let mut by_leader = BTreeMap::<ShardAddress, Vec<PartitionKey>>::new();
     for runtime in context.share_coordinators.leaders.all() {
         yielding::for_each(runtime.partitions_with_queues().await, |partition| {
-            if let Some((leader, _)) = find_leader(context, partition) {
-                by_leader.entry(leader).or_default().push(partition.into());
+            if let Some(leader) = partition.leader(context) {
+                by_leader.entry(leader.address).or_default().push(partition.into());
             }
         })
         .await;
     }
-    let request = async |(leader, partitions): (Leader, Vec<PartitionKey>)| {
+    let request = async |(leader, partitions): (ShardAddress, Vec<PartitionKey>)| {
         for partitions in partitions.chunks(PARTITIONS_PER_LOAD) {
-            let request = ShardRequest::Queue(Box::new(QueueRequest::Load(partitions.to_vec())));
+            let request = QueueRequest::Load(partitions.to_vec());
             // The next round repeats the request, so a failure does not matter.
-            let _ = reactor::timeout(STEP_TIMEOUT, calls::call(context, leader, request)).await;
+            let _ = reactor::timeout(STEP_TIMEOUT, rpc::call(context, leader, request)).await;
         }
     };
     join_all(by_leader.into_iter().map(request)).await;

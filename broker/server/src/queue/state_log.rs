@@ -20,8 +20,8 @@ use storage::types::LeaderEpoch;
 use tracing::warn;
 use wire::kafka::{ErrorCode, Str};
 
-use super::leader_call::call_leader;
 use crate::context::Context;
+use crate::rpc;
 
 /// The initial and maximum delay before a request is repeated. New metadata ends the delay.
 const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(250));
@@ -119,7 +119,7 @@ impl StateWriter {
         loop {
             let version = shard.image_version();
             let request = QueueRequest::State(self.partition.into(), request.clone());
-            let cause = match call_leader(&self.context, self.coordinator, request).await {
+            let cause = match rpc::call_leader(&self.context, self.coordinator, request).await {
                 Some(QueueResponse::State(StateResponse::Unavailable(code))) => ErrorCode::from_code(code),
                 Some(QueueResponse::State(response)) => return response,
                 _ => None,

@@ -15,10 +15,10 @@ use bytes::Bytes;
 use reactor::resource::ClientKey;
 use wire::kafka::ErrorCode;
 
-use super::leader_call::call_leader;
 use crate::append::local::{self, APPEND_TIMEOUT};
 use crate::append::record_append_metrics;
 use crate::context::Context;
+use crate::rpc;
 
 /// Makes one attempt, of a few seconds at most, to append `batch` with `acks=all`.
 ///
@@ -30,7 +30,7 @@ pub(crate) async fn append_once(
     target: PartitionId,
     batch: Bytes,
 ) -> Result<(), ErrorCode> {
-    match call_leader(context, target, QueueRequest::Append(target.into(), batch)).await {
+    match rpc::call_leader(context, target, QueueRequest::Append(target.into(), batch)).await {
         Some(QueueResponse::Appended(result)) => {
             result.map_err(|code| ErrorCode::from_code(code).unwrap_or(ErrorCode::UnknownServerError))
         }

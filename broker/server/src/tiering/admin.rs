@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use broker_bucket::{BucketError, Manifest};
+use broker_config::ids::ShardAddress;
 use broker_controller::command::CommandError;
 use broker_controller::commands::tiering::Adopt;
 use broker_metadata::records::remote::{OfferState, PartitionKey, RemotePointer};
@@ -88,7 +89,9 @@ async fn status(request: &Request) -> Result<Value> {
     let page: Vec<_> = pointers.by_ref().take(REMOTE_STATUS_ROWS_MAX).collect();
     let range = json!(page.last().map(|(last, _)| (first, last)));
     let (mut nodes, mut logs) = (Vec::new(), BTreeMap::new());
-    for ((node, shard), reply) in operations::gather_shards(context, "remote/report", &range).await {
+    for (ShardAddress { node, shard }, reply) in
+        operations::gather_shards(context, "remote/report", &range).await
+    {
         let mut report = reply.unwrap_or_else(|error| json!({ "problem": error.message }));
         if shard.0 == 0 {
             nodes.push(json!({ "node": node.0, "problem": report["problem"] }));

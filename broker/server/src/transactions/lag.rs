@@ -9,16 +9,17 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use broker_config::ids::ShardAddress;
 use broker_coordinator::group::records::OffsetKey;
 use broker_metadata::view::{Operation, TopicRef};
 use broker_metrics::ConsumerLags;
 use broker_shard::PartitionId;
-use broker_shard::transactions::{ShardRequest, ShardResponse};
+use broker_shard::rpc::LagRequest;
 use reactor::resource::ClientKey;
 use wire::kafka::{Str, Uuid};
 
 use crate::context::Context;
-use crate::transactions::calls::{Leader, call, leader_of};
+use crate::rpc;
 
 /// The base delay between two scans.
 const SCAN_INTERVAL: Duration = Duration::from_secs(5);
@@ -65,7 +66,7 @@ pub async fn run_lag_monitor(context: Rc<Context>, latest: Rc<RefCell<Arc<Consum
 
 /// Returns the lag of each `(topic ID, partition, committed offset)`, or `None` if the partition is not on
 /// this shard. Hidden records that directly follow a committed offset do not count.
-pub(super) async fn local_lags(context: &Context, offsets: &[([u8; 16], i32, i64)]) -> Vec<Option<u64>> {
+pub(crate) async fn local_lags(context: &Context, offsets: &[([u8; 16], i32, i64)]) -> Vec<Option<u64>> {
     let (mut lags, deadline) = (Vec::with_capacity(offsets.len()), reactor::now() + HIDDEN_SCAN_TIME);
     for &(topic, index, offset) in offsets {
         let id = PartitionId { topic: Uuid(topic), index };
@@ -81,10 +82,10 @@ pub(super) async fn local_lags(context: &Context, offsets: &[([u8; 16], i32, i64
 async fn query_lags(
     context: &Rc<Context>,
     offsets: &[(OffsetKey, Option<i64>)],
-    unresponsive: &mut BTreeSet<Leader>,
+    unresponsive: &mut BTreeSet<ShardAddress>,
 ) -> Vec<Option<u64>> {
     let (image, mut lags) = (context.shard.image(), vec![None; offsets.len()]);
-    let mut by_leader = BTreeMap::<Leader, (Vec<usize>, Vec<_>)>::new();
+    let mut by_leader = BTreeMap::<ShardAddress, (Vec<usize>, Vec<_>)>::new();
     for (slot, (key, offset)) in offsets.iter().enumerate() {
         let Some(offset @ 0..) = *offset else {
             lags[slot] = Some(0);
@@ -94,15 +95,15 @@ async fn query_lags(
             && let Some(leader) = image
                 .source_of(topic)
                 .partition(key.partition)
-                .and_then(|partition| leader_of(&image, partition))
+                .and_then(|partition| image.leader_address(partition))
             && !unresponsive.contains(&leader)
         {
             by_leader.entry(leader).or_default().extend([(slot, (topic.id.0, key.partition, offset))]);
         }
     }
     for (leader, (slots, queries)) in by_leader {
-        match reactor::timeout(LEADER_TIMEOUT, call(context, leader, ShardRequest::Lag(queries))).await {
-            Ok(ShardResponse::Lag(results)) => {
+        match reactor::timeout(LEADER_TIMEOUT, rpc::call(context, leader, LagRequest(queries))).await {
+            Ok(Some(results)) => {
                 slots.into_iter().zip(results).for_each(|(slot, lag)| lags[slot] = lag);
             }
             _ => _ = unresponsive.insert(leader),

@@ -5,9 +5,9 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::pin::pin;
 use std::rc::Rc;
 
+use broker_config::ids::ShardAddress;
 use broker_coordinator::transaction::limits::{
     COMPLETING_TRANSACTIONS_MAX, COMPLETING_WIDE_TRANSACTIONS_MAX, CONCURRENT_MARKERS_MAX,
     LEADER_CHECK_INTERVAL, MARKER_FOLLOWUP_TIMEOUT, MARKER_RETRY_BACKOFF, MARKER_TIMEOUT,
@@ -18,10 +18,8 @@ use broker_metadata::image::MetadataImage;
 use broker_metadata::session::Session;
 use broker_metadata::view::{Operation, PartitionAccess, TopicRef};
 use broker_shard::PartitionId;
-use broker_shard::transactions::{
-    Marker, MarkerRequest, MarkerResult, ObservedTxnState, ShardRequest, ShardResponse,
-};
-use futures_util::future::{Either, join_all, select};
+use broker_shard::transactions::{Marker, MarkerRequest, MarkerResult, ObservedTxnState};
+use futures_util::future::join_all;
 use reactor::Priority;
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::resource::ClientKey;
@@ -30,9 +28,8 @@ use storage::Purpose;
 use tracing::warn;
 use wire::kafka::{ErrorCode, Str, Uuid};
 
-use super::calls::{Leader, call, leader_of};
 use crate::context::Context;
-use crate::yielding;
+use crate::{rpc, yielding};
 
 const NOT_LEADER: MarkerResult = MarkerResult::Failed(ErrorCode::NotLeaderOrFollower.code());
 const TIMED_OUT: MarkerResult = MarkerResult::Failed(ErrorCode::RequestTimedOut.code());
@@ -200,7 +197,7 @@ async fn send(context: &Rc<Context>, marker: Marker, markers: Vec<PendingMarker>
 
 async fn send_to(
     context: &Rc<Context>,
-    leader: Leader,
+    leader: ShardAddress,
     marker: Marker,
     markers: Vec<(Uuid, PendingMarker)>,
 ) -> Vec<PendingMarker> {
@@ -218,15 +215,8 @@ async fn send_to(
             .await;
         }
     };
-    let outcomes = match select(
-        pin!(call(context, leader, ShardRequest::WriteMarker(MarkerRequest { marker, partitions }))),
-        pin!(replaced),
-    )
-    .await
-    {
-        Either::Left((ShardResponse::MarkerResults(outcomes), _)) => outcomes,
-        _ => Vec::new(),
-    };
+    let request = MarkerRequest { marker, partitions };
+    let outcomes = rpc::call_until(context, leader, request, replaced).await.unwrap_or_default();
     let results = markers.into_iter().zip(outcomes.into_iter().chain(std::iter::repeat(NOT_LEADER)));
     // If a later epoch has already written to the partition, this epoch has no open transaction there.
     let done = [MarkerResult::Committed, MarkerResult::Failed(ErrorCode::InvalidProducerEpoch.code())];
@@ -238,7 +228,7 @@ async fn send_to(
 
 impl PendingMarker {
     /// Returns the topic ID and the current leader, or `None` if the partition has been deleted.
-    fn locate(&self, image: &MetadataImage) -> Option<(Uuid, Option<Leader>)> {
+    fn locate(&self, image: &MetadataImage) -> Option<(Uuid, Option<ShardAddress>)> {
         let (lookup, session) = (
             PartitionAccess {
                 topic: TopicRef::Name(&self.topic),
@@ -251,7 +241,7 @@ impl PendingMarker {
             .view_for(&session)
             .find_partition(lookup)
             .ok()
-            .map(|(topic, partition)| (topic.id, leader_of(image, partition)))
+            .map(|(topic, partition)| (topic.id, image.leader_address(partition)))
     }
 
     fn seen(&self) -> Option<ObservedTxnState> {

@@ -2,9 +2,8 @@
 //!
 //! A partition leader checks with the transaction coordinator before a transaction's first batch
 //! ([`verification`]) and receives [`markers`] from it. A group coordinator queries the leaders for consumer
-//! [`lag`]. All of them reach the other shard, on any node, through [`calls`].
+//! [`lag`]. All of them reach the other shard, on any node, through [`rpc`](crate::rpc).
 
-pub mod calls;
 pub mod lag;
 pub mod markers;
 pub mod verification;

@@ -15,9 +15,7 @@ use broker_coordinator::transaction::state::{Partitions, TxnRequest};
 use broker_metadata::session::Session;
 use broker_metadata::view::{Access, Operation, PartitionAccess, TopicRef};
 use broker_shard::PartitionId;
-use broker_shard::transactions::{
-    ShardRequest, ShardResponse, Stamp, TxnContext, TxnProducer, TxnProtocol, VerifyRequest,
-};
+use broker_shard::transactions::{Stamp, TxnContext, TxnProducer, TxnProtocol, VerifyRequest};
 use futures_util::future::join_all;
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::resource::ClientKey;
@@ -25,12 +23,11 @@ use sha2::{Digest as _, Sha256};
 use wire::kafka::record_batch::BatchHeader;
 use wire::kafka::{ErrorCode, Str};
 
-use super::calls::{call, leader_of};
 use super::{check_transactional_id, coordinator_partition};
 use crate::context::Context;
 use crate::peer::Caller;
 use crate::route::{self, Reach};
-use crate::yielding;
+use crate::{rpc, yielding};
 
 /// The first `Produce` version that supports `TRANSACTION_ABORTABLE`.
 const ABORTABLE_MIN_VERSION: i16 = 11;
@@ -165,11 +162,11 @@ fn verification_timeout(context: &Context) -> Duration {
 async fn call_coordinator(owner: &Rc<Context>, request: VerifyRequest) -> Result<Stamp, ErrorCode> {
     let (image, unavailable) = (owner.shard.image(), ErrorCode::CoordinatorNotAvailable);
     let coordinator = coordinator_partition(&image, &request.transaction.transactional_id)
-        .and_then(|home| leader_of(&image, home))
+        .and_then(|home| image.leader_address(home))
         .ok_or(unavailable)?;
     let exchange = async {
-        if coordinator.0 == image.local_node() {
-            return call(owner, coordinator, ShardRequest::Verify(request)).await;
+        if coordinator.node == image.local_node() {
+            return rpc::call(owner, coordinator, request).await;
         }
         let permit = owner
             .transactions
@@ -178,12 +175,10 @@ async fn call_coordinator(owner: &Rc<Context>, request: VerifyRequest) -> Result
             .await;
         let owner = Rc::clone(owner);
         // A call occupies its slot even if the caller times out, so it must keep its permit too.
-        let calling =
-            async move { (call(&owner, coordinator, ShardRequest::Verify(request)).await, permit).0 };
+        let calling = async move { (rpc::call(&owner, coordinator, request).await, permit).0 };
         reactor::spawn(reactor::Priority::Latency, "call", calling).await
     };
-    let Ok(ShardResponse::Verified(stamp)) = reactor::timeout(verification_timeout(owner), exchange).await
-    else {
+    let Ok(Some(stamp)) = reactor::timeout(verification_timeout(owner), exchange).await else {
         return Err(unavailable);
     };
     stamp.map_err(|code| match ErrorCode::from_code(code) {
@@ -193,7 +188,7 @@ async fn call_coordinator(owner: &Rc<Context>, request: VerifyRequest) -> Result
 }
 
 /// Verifies or adds the partitions. Runs on the coordinator's shard.
-pub(super) async fn handle_verification(
+pub(crate) async fn handle_verification(
     context: &Context,
     VerifyRequest { transaction: txn, partitions }: VerifyRequest,
 ) -> Result<Stamp, ErrorCode> {

@@ -110,10 +110,10 @@ impl Brokers {
     /// Returns the broker to which a client is redirected for `leader`, or `None` if the leader's node does
     /// not have this listener.
     pub fn redirect_to(&self, image: &MetadataImage, leader: &Leader) -> Option<Broker> {
-        if leader.node == image.local_node() {
-            Some(self.local_broker(image, leader.shard))
+        if leader.address.node == image.local_node() {
+            Some(self.local_broker(image, leader.address.shard))
         } else {
-            self.remote_broker(image, leader.node, leader.shard)
+            self.remote_broker(image, leader.address.node, leader.address.shard)
         }
     }
 

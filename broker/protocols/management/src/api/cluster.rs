@@ -54,7 +54,7 @@ pub(super) async fn overview(call: &Call<'_>) -> Result {
     let mut overview = json!({
         "management_version": RABBITMQ_VERSION, "rabbitmq_version": RABBITMQ_VERSION,
         "corelane_version": CORELANE_VERSION, "product_name": "Corelane", "product_version": CORELANE_VERSION,
-        "cluster_name": cluster_name(call), "node": node_name(call.messaging.address().node),
+        "cluster_name": cluster_name(call), "node": node_name(call.messaging.context.address().node.0),
         "rates_mode": "basic", "disable_stats": false, "default_queue_type": "classic",
         "exchange_types": exchange_types, "listeners": listeners.collect::<Value>(), "contexts": [],
         "message_stats": connections::message_stats(&totals.events), "queue_totals": queues::lengths(&queue_totals),

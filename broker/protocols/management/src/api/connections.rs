@@ -82,7 +82,7 @@ pub(super) fn message_stats(events: &[Count; EVENTS]) -> Value {
 pub(super) fn channel_details(connection: &ConnectionReport, number: u16) -> Value {
     json!({
         "name": channel_name(connection, number), "number": number, "connection_name": connection.name,
-        "node": node_name(connection.gateway.node), "user": connection.user,
+        "node": node_name(connection.gateway.node.0), "user": connection.user,
         "peer_host": connection.peer.0, "peer_port": connection.peer.1,
     })
 }
@@ -130,7 +130,7 @@ async fn close_all(call: &Call<'_>, connections: Vec<ConnectionReport>) -> Resul
 
 fn identity(connection: &ConnectionReport) -> Value {
     json!({
-        "name": connection.name, "node": node_name(connection.gateway.node), "user": connection.user,
+        "name": connection.name, "node": node_name(connection.gateway.node.0), "user": connection.user,
         "vhost": connection.vhost,
     })
 }

@@ -99,7 +99,7 @@ fn certificates(call: &Call<'_>, within: &str, unit: &str) -> Result {
             .as_ref()
             .is_some_and(|it| it.seconds_until_expiry() <= u64::from(within) * days * 86_400)
     });
-    let node = node_name(call.messaging.address().node);
+    let node = node_name(call.messaging.context.address().node.0);
     let expired: Vec<Value> =
         expiring.map(|(listener, _)| json!({ "node": node, "port": listener.address.port() })).collect();
     let details = if expired.is_empty() { json!({}) } else { json!({ "expired": expired }) };

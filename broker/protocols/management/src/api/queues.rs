@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use broker_messaging::calls::ShardAddress;
+use broker_config::ids::ShardAddress;
 use broker_messaging::declare;
 use broker_messaging::host::ConsumerStatus;
 use broker_messaging::stats::gather;

@@ -8,7 +8,7 @@
 //! | module | runs on | purpose |
 //! |---|---|---|
 //! | `gateway` | gateway | the [`Session`] of a connection, and the channels to the coordinators |
-//! | `protocol`, `calls` | both | the messages between gateways and coordinators, and their transport |
+//! | `protocol`, `service` | both | the messages between gateways and coordinators, and their dispatch |
 //! | `state` | coordinator | all decisions about sessions, as a state machine without I/O |
 //! | `coordinator` | coordinator | writes that state to the log, and serves requests |
 //! | [`retained`] | both | the last retained message of each topic |
@@ -18,7 +18,6 @@
 #![forbid(unsafe_code)]
 
 mod admin;
-mod calls;
 mod coordinator;
 mod filter;
 mod gateway;
@@ -27,6 +26,7 @@ pub mod mapping;
 mod metrics;
 mod protocol;
 pub mod retained;
+mod service;
 mod state;
 mod types;
 
@@ -70,7 +70,7 @@ impl Mqtt {
             gateway: gateway::ShardState::default(),
             coordinators: Leaders::default(),
         });
-        broker_messaging::mqtt::register(messaging, &mqtt);
+        broker_messaging::mqtt::register::<service::MqttService>(messaging, &mqtt);
         admin::register(&mqtt);
         spawn("mqtt-leadership", Rc::clone(&mqtt).follow_leadership());
         mqtt
@@ -118,6 +118,12 @@ impl Mqtt {
             used_bytes,
             limit_bytes: count * ledger.limit(budget),
         })
+    }
+
+    /// Returns the number of session coordinators. It is 0 until their topic is created, and then never changes.
+    fn partition_count(&self) -> i32 {
+        let image = self.messaging.context.shard.image();
+        image.topic(MQTT_SESSIONS_TOPIC).map_or(0, |topic| topic.partitions.len() as i32)
     }
 
     async fn follow_leadership(self: Rc<Self>) {

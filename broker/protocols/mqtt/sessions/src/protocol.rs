@@ -12,7 +12,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use broker_messaging::calls::ShardAddress;
+use broker_config::ids::ShardAddress;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::limits::ITEM_BYTES;

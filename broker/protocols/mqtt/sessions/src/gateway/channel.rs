@@ -9,6 +9,7 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
 use broker_metadata::topic_name::MQTT_SESSIONS_TOPIC;
+use broker_server::rpc::HasLeader;
 use futures_channel::oneshot;
 use reactor::YieldBudget;
 use reactor::sync::Notify;
@@ -84,7 +85,10 @@ impl Channel {
     pub(super) fn start(mqtt: &Rc<Mqtt>, partition: i32) -> Rc<Self> {
         let channel = Rc::new(Self {
             partition,
-            id: Cell::new(ChannelId { address: mqtt.messaging.address(), nonce: reactor::random_u64() }),
+            id: Cell::new(ChannelId {
+                address: mqtt.messaging.context.address(),
+                nonce: reactor::random_u64(),
+            }),
             waiting: RefCell::default(),
             submitted: Cell::new(0),
             resolved: Cell::new(0),
@@ -144,8 +148,9 @@ impl Channel {
             let (batch, mut waiters) = self.next_batch();
             let mut first_epoch = None;
             let request = || {
-                first_epoch =
-                    first_epoch.or_else(|| Some(mqtt.leader_of(MQTT_SESSIONS_TOPIC, self.partition)?.epoch));
+                first_epoch = first_epoch.or_else(|| {
+                    Some((MQTT_SESSIONS_TOPIC, self.partition).leader(&mqtt.messaging.context)?.epoch.0)
+                });
                 Request::Submit { batch: Arc::clone(&batch), first_epoch }
             };
             let (replies, otherwise) = if let Some(Response::Replies(replies)) =

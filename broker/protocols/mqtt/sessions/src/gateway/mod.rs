@@ -22,7 +22,7 @@ use std::sync::Arc;
 use broker_controller::command::Mode;
 use broker_controller::commands::ensure_topic::EnsureTopic;
 use broker_messaging::Message;
-use broker_messaging::mqtt::{MqttService, PendingCopy};
+use broker_messaging::mqtt::{PendingCopy, Subscribers};
 use broker_metadata::topic_name::{MQTT_RETAINED_TOPIC, MQTT_SESSIONS_TOPIC};
 use reactor::sync::Semaphore;
 use tracing::warn;
@@ -111,7 +111,7 @@ impl Mqtt {
     }
 }
 
-impl MqttService for Mqtt {
+impl Subscribers for Mqtt {
     fn publish(self: Rc<Self>, vhost: &str, message: &Message, copy: PendingCopy) {
         let origin = Arc::new(SessionKey { vhost: vhost.to_owned(), client_id: String::new() });
         match mapping::from_message(origin, message) {

@@ -14,16 +14,17 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use broker_config::ids::ShardAddress;
 use broker_coordinator::leaders::Leaders;
 use broker_ledger::Budget;
-use broker_messaging::calls::ShardAddress;
 use broker_metadata::topic_name::MQTT_RETAINED_TOPIC;
+use broker_server::rpc;
 use reactor::Instant;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use self::limits::{CALL_TIMEOUT, PAGE_BYTES, RETRY_DELAY};
 use self::runtime::RetainedRuntime;
-use crate::{Mqtt, Publication, calls};
+use crate::{Mqtt, Publication};
 
 pub(crate) use self::table::deletion_of;
 
@@ -157,7 +158,7 @@ async fn send_pending(mqtt: Rc<Mqtt>) {
             deadline = change.deadline;
         }
         let batch = BatchId {
-            gateway: mqtt.messaging.address(),
+            gateway: mqtt.messaging.context.address(),
             incarnation: *retained.incarnation.get_or_init(reactor::random_u64),
             sequence: retained.next_sequence.replace(retained.next_sequence.get() + 1),
         };
@@ -181,12 +182,11 @@ async fn call(mqtt: &Rc<Mqtt>, action: Action, deadline: Instant) -> Response {
     let attempt = async || {
         let shard = &mqtt.messaging.context.shard;
         let leader_epoch = shard.image().topic(MQTT_RETAINED_TOPIC)?.partition(0)?.leader_epoch.0;
-        let request = calls::Request::Retained(Request { leader_epoch, action: action.clone() });
-        mqtt.call_leader(MQTT_RETAINED_TOPIC, 0, request).await
+        let request = Request { leader_epoch, action: action.clone() };
+        rpc::call_leader(&mqtt.messaging.context, (MQTT_RETAINED_TOPIC, 0), request).await
     };
     while reactor::now() < deadline {
-        if let Ok(Some(calls::Response::Retained(response))) =
-            reactor::timeout(deadline.since(reactor::now()), attempt()).await
+        if let Ok(Some(response)) = reactor::timeout(deadline.since(reactor::now()), attempt()).await
             && !matches!(response, Response::Unavailable)
         {
             return response;

@@ -11,7 +11,6 @@ use std::sync::Arc;
 
 use broker_config::ids::ShardAddress;
 use broker_coordinator::log_runtime::{Coordinator, CoordinatorLog};
-use broker_messaging::calls::ShardAddress;
 use broker_metadata::image::MetadataImage;
 use broker_metadata::namespaces::NamespaceQuota;
 use bytes::Bytes;

@@ -32,7 +32,7 @@ impl State {
         let mut forgotten = Vec::new();
         for (id, gateway) in &mut self.gateways {
             gateway.silent_ticks += 1;
-            if gateway.silent_ticks >= GATEWAY_UNRESPONSIVE_TICKS && !is_node_live(id.address.node) {
+            if gateway.silent_ticks >= GATEWAY_UNRESPONSIVE_TICKS && !is_node_live(id.address.node.0) {
                 gateway.silent_ticks = gateway.silent_ticks.max(GATEWAY_LOST_TICKS);
             }
             if gateway.silent_ticks >= GATEWAY_FORGOTTEN_TICKS && gateway.connections.is_empty() {

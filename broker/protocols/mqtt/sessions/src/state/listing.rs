@@ -37,7 +37,7 @@ fn summarize(session: &Session) -> SessionSummary {
         key: SessionKey::clone(&metadata.key),
         user: metadata.owner.name.clone(),
         node: match metadata.presence {
-            Presence::Online { gateway, .. } => Some(gateway.address.node),
+            Presence::Online { gateway, .. } => Some(gateway.address.node.0),
             Presence::Offline { .. } => None,
         },
         expiry_s: metadata.expiry_s,

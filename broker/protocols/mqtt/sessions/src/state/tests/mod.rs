@@ -7,7 +7,7 @@ mod random;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use broker_messaging::calls::ShardAddress;
+use broker_config::ids::{NodeId, ShardAddress, ShardId};
 
 use super::State;
 use super::access::Access;
@@ -18,7 +18,7 @@ use crate::protocol::{
 };
 use crate::{Publication, Qos, SessionKey, Subscription};
 
-const GATEWAY: ChannelId = ChannelId { address: ShardAddress { node: 1, shard: 0 }, nonce: 7 };
+const GATEWAY: ChannelId = ChannelId { address: ShardAddress::new(NodeId(1), ShardId(0)), nonce: 7 };
 const BUDGETS: Budgets = Budgets { sessions: 1 << 20, backlog: 1 << 20, relays: 1 << 20 };
 
 /// The only coordinator of a cluster, with one gateway.

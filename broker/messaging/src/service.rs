@@ -1,0 +1,81 @@
+//! The [RPCs](broker_server::rpc) that this crate serves. The layout of both enums is part of the peer format.
+
+use std::rc::Rc;
+
+use broker_server::context::Context;
+use broker_server::rpc::{Message as _, Service, Serving};
+use broker_shard::rpc::{ShardRequest, ShardResponse};
+use bytes::Bytes;
+use futures_util::FutureExt as _;
+use rkyv::{Archive, Deserialize, Serialize};
+
+use crate::{Messaging, changes, consume, host, publish, stats, temporary};
+
+pub(crate) struct MessagingService;
+
+#[derive(Archive, Serialize, Deserialize, Debug)]
+pub(crate) enum Request {
+    Publish(publish::Request),
+    Consume(consume::Request),
+    Host(host::Request),
+    Temporary(temporary::Request),
+    Stats(stats::Request),
+    Barrier(changes::Request),
+    Mqtt(Bytes),
+}
+
+#[derive(Archive, Serialize, Deserialize, Debug)]
+pub(crate) enum Response {
+    Publish(publish::Response),
+    Consume(consume::Response),
+    Host(host::Response),
+    Temporary(temporary::Response),
+    Stats(stats::Response),
+    Barrier(()),
+    Mqtt(Option<Bytes>),
+}
+
+broker_server::rpc_requests! { MessagingService:
+    Request::Publish(publish::Request) => Response::Publish(publish::Response),
+    Request::Consume(consume::Request) => Response::Consume(consume::Response),
+    Request::Host(host::Request) => Response::Host(host::Response),
+    Request::Temporary(temporary::Request) => Response::Temporary(temporary::Response),
+    Request::Stats(stats::Request) => Response::Stats(stats::Response),
+    Request::Barrier(changes::Request) => Response::Barrier(()),
+}
+
+impl Service for MessagingService {
+    type Request = Request;
+    type Response = Response;
+
+    #[inline(never)]
+    fn dispatch(context: Rc<Context>, request: Request) -> Option<Serving<Response>> {
+        let messaging = context.messaging.get::<Messaging>()?;
+        Some(match request {
+            Request::Publish(request) => boxed(publish::serve(messaging, request).map(Response::Publish)),
+            Request::Consume(request) => boxed(consume::serve(messaging, request).map(Response::Consume)),
+            Request::Host(request) => boxed(host::serve(messaging, request).map(Response::Host)),
+            Request::Temporary(request) => {
+                boxed(temporary::serve(messaging, request).map(Response::Temporary))
+            }
+            Request::Stats(request) => boxed(stats::serve(messaging, request).map(Response::Stats)),
+            Request::Barrier(request) => boxed(changes::serve(messaging, request).map(Response::Barrier)),
+            Request::Mqtt(request) => {
+                messaging.mqtt.dispatch(&context, &request, |response| Response::Mqtt(Some(response)))?
+            }
+        })
+    }
+
+    fn encode(request: Request) -> Option<ShardRequest> {
+        Some(ShardRequest::Messaging(Box::new(request.to_archive()?)))
+    }
+
+    fn decode(response: ShardResponse) -> Option<Response> {
+        let ShardResponse::Messaging(archive) = response else { return None };
+        Response::from_archive(&archive)
+    }
+}
+
+fn boxed(response: impl Future<Output = Response> + 'static) -> Serving<Response> {
+    Box::pin(response.map(Some))
+}

@@ -1,0 +1,89 @@
+//! The requests that this crate serves.
+
+use std::future::ready;
+use std::rc::Rc;
+use std::time::Duration;
+
+use broker_metrics::activity::NodeReport;
+use broker_shard::queues::{QueueRequest, QueueResponse};
+use broker_shard::rpc::{LagRequest, NodeReportRequest, OperationRequest, ShardRequest, ShardResponse};
+use broker_shard::transactions::{MarkerRequest, MarkerResult, Stamp, VerifyRequest};
+use bytes::Bytes;
+
+use super::service::{Request, Service, Serving};
+use crate::context::Context;
+use crate::limits::RPC_METADATA_TIMEOUT;
+use crate::transactions::{lag, markers, verification};
+use crate::{operations, queue};
+
+/// Serves transactions, queues, monitoring and administrative operations. Between nodes, it also carries the
+/// requests of the other services.
+pub struct CoreService;
+
+crate::rpc_requests! { CoreService:
+    ShardRequest::Verify(VerifyRequest) => ShardResponse::Verified(Result<Stamp, i16>),
+    ShardRequest::WriteMarker(MarkerRequest) => ShardResponse::MarkerResults(Vec<MarkerResult>),
+    ShardRequest::Lag(LagRequest) => ShardResponse::Lag(Vec<Option<u64>>),
+    ShardRequest::NodeReport(NodeReportRequest) => ShardResponse::NodeReport(Box<NodeReport>),
+    ShardRequest::Operation(OperationRequest) => ShardResponse::Operation(Box<Bytes>),
+}
+
+// The response is unboxed, so that callers can match on it.
+impl Request for QueueRequest {
+    type Service = CoreService;
+    type Response = QueueResponse;
+
+    fn wrap(self) -> ShardRequest {
+        ShardRequest::Queue(Box::new(self))
+    }
+
+    fn extract(response: ShardResponse) -> Option<QueueResponse> {
+        if let ShardResponse::Queue(response) = response { Some(*response) } else { None }
+    }
+}
+
+impl Service for CoreService {
+    type Request = ShardRequest;
+    type Response = ShardResponse;
+
+    const METADATA_TIMEOUT: Option<Duration> = Some(RPC_METADATA_TIMEOUT);
+
+    #[inline(never)]
+    fn dispatch(context: Rc<Context>, request: ShardRequest) -> Option<Serving<ShardResponse>> {
+        Some(match request {
+            ShardRequest::Verify(request) => Box::pin(async move {
+                let stamp = verification::handle_verification(&context, request).await;
+                Some(ShardResponse::Verified(stamp.map_err(i16::from)))
+            }),
+            ShardRequest::WriteMarker(request) => Box::pin(async move {
+                Some(ShardResponse::MarkerResults(markers::write(&context, request).await))
+            }),
+            ShardRequest::Lag(LagRequest(offsets)) => {
+                Box::pin(async move { Some(ShardResponse::Lag(lag::local_lags(&context, &offsets).await)) })
+            }
+            ShardRequest::NodeReport(NodeReportRequest) => {
+                let report = context.monitor.node_report()?;
+                Box::pin(ready(Some(ShardResponse::NodeReport(Box::new(report)))))
+            }
+            ShardRequest::Queue(request) => Box::pin(async move {
+                Some(ShardResponse::Queue(Box::new(queue::serve(&context, *request).await)))
+            }),
+            ShardRequest::Messaging(request) => {
+                context
+                    .messaging
+                    .dispatch(&context, &request, |response| ShardResponse::Messaging(Box::new(response)))?
+            }
+            ShardRequest::Operation(request) => Box::pin(async move {
+                Some(ShardResponse::Operation(Box::new(operations::serve_peer(context, *request).await?)))
+            }),
+        })
+    }
+
+    fn encode(request: ShardRequest) -> Option<ShardRequest> {
+        Some(request)
+    }
+
+    fn decode(response: ShardResponse) -> Option<ShardResponse> {
+        Some(response)
+    }
+}

@@ -1,0 +1,157 @@
+//! Calls to a shard of this node or of another (decision 0087).
+//!
+//! A [`Request`] names its response type and the [`Service`] that handles it. Send it to one shard with [`call`], to
+//! the leader of a partition with [`call_leader`], or to many shards with [`gather`].
+//!
+//! - The target serves a request once its metadata is as recent as the caller's. Otherwise a new topic would look
+//!   deleted.
+//! - Only calls between nodes are serialized. A call to the caller's own shard runs inline.
+//! - `None` means that there was no response. The request may have been served nevertheless, even after its caller
+//!   gave up, so it must be safe to repeat. Retries are up to the caller.
+//! - Concurrent calls can be served in any order. The appends of clients need an order, and use the produce mesh.
+
+mod core_service;
+mod encoding;
+mod service;
+
+use std::pin::pin;
+use std::rc::Rc;
+use std::time::Duration;
+
+use broker_config::ids::{ShardAddress, ShardId};
+use broker_shard::PartitionId;
+use broker_shard::rpc::ShardResponse;
+use futures_util::future::{Either, join_all, select};
+use reactor::Priority;
+
+use crate::context::Context;
+use crate::route::Leader;
+pub use core_service::CoreService;
+pub use encoding::Message;
+pub use service::{Request, Service, ServiceSlot, Serving};
+
+/// Something that one shard leads at a time, such as a partition.
+#[allow(async_fn_in_trait, reason = "the future never leaves its shard")]
+pub trait HasLeader {
+    /// Returns the live leader, as far as this shard knows.
+    fn leader(&self, context: &Context) -> Option<Leader>;
+
+    /// Waits until the leader may have changed.
+    async fn changed(&self, context: &Context) {
+        context.shard.wait_for_image(context.shard.image_version() + 1).await;
+    }
+}
+
+impl HasLeader for PartitionId {
+    fn leader(&self, context: &Context) -> Option<Leader> {
+        let image = context.shard.image();
+        Leader::of(&image, image.topic_by_id(&self.topic)?.partition(self.index)?)
+    }
+}
+
+/// A topic name and a partition index.
+impl HasLeader for (&str, i32) {
+    fn leader(&self, context: &Context) -> Option<Leader> {
+        let image = context.shard.image();
+        Leader::of(&image, image.topic(self.0)?.partition(self.1)?)
+    }
+}
+
+/// Sends a request to a shard and waits for its response, without a time limit.
+///
+/// Returns `None` if the shard is unreachable, overloaded or stopped, or lacks this shard's metadata for too long.
+pub async fn call<R: Request>(context: &Rc<Context>, to: ShardAddress, request: R) -> Option<R::Response> {
+    R::extract(send::<R::Service>(context, to, request.wrap()).await?)
+}
+
+/// Like [`call`], but returns `None` as soon as `give_up` completes.
+pub async fn call_until<R: Request>(
+    context: &Rc<Context>,
+    to: ShardAddress,
+    request: R,
+    give_up: impl Future<Output = ()>,
+) -> Option<R::Response> {
+    match select(pin!(call(context, to, request)), pin!(give_up)).await {
+        Either::Left((response, _)) => response,
+        Either::Right(_) => None,
+    }
+}
+
+/// Makes one [`call`] to the leader of `target`. Also returns `None` if there is no leader, and as soon as the leader
+/// or its epoch changes, because a paused leader never responds.
+pub async fn call_leader<R: Request>(
+    context: &Rc<Context>,
+    target: impl HasLeader,
+    request: R,
+) -> Option<R::Response> {
+    let leader = target.leader(context)?;
+    let replaced = async {
+        while target.leader(context) == Some(leader) {
+            target.changed(context).await;
+        }
+    };
+    call_until(context, leader.address, request, replaced).await
+}
+
+/// Makes concurrent calls, and waits up to `timeout` for them. Returns the results in the order of the requests.
+pub async fn gather<R: Request>(
+    context: &Rc<Context>,
+    requests: Vec<(ShardAddress, R)>,
+    timeout: Duration,
+) -> Vec<(ShardAddress, Option<R::Response>)> {
+    let calls = requests.into_iter().map(|(to, request)| async move {
+        (to, reactor::timeout(timeout, call(context, to, request)).await.ok().flatten())
+    });
+    join_all(calls).await
+}
+
+/// Returns every shard of this node and of the other live nodes, in ascending order.
+pub fn live_shards(context: &Context) -> Vec<ShardAddress> {
+    let (image, local) = (context.shard.image(), context.address().node);
+    let others = image.nodes().filter(|node| !node.is_fenced && node.id != local);
+    let mut nodes: Vec<_> = others.map(|node| (node.id, node.shards)).collect();
+    nodes.push((local, context.mesh.shards()));
+    nodes.sort_unstable();
+    let shards_of = |(node, shards)| (0..shards).map(move |shard| ShardAddress::new(node, ShardId(shard)));
+    nodes.into_iter().flat_map(shards_of).collect()
+}
+
+/// Returns the first shard of this node and of the other live nodes, in ascending order.
+pub fn live_nodes(context: &Context) -> Vec<ShardAddress> {
+    live_shards(context).into_iter().filter(|address| address.shard == ShardId(0)).collect()
+}
+
+/// Serves calls from other nodes for the lifetime of the shard.
+pub(crate) async fn serve_peers(context: Rc<Context>) {
+    let Some(replica_manager) = &context.replica_manager else { return };
+    while let Some((version, request, responder)) = replica_manager.next_rpc().await {
+        let served = serve::<CoreService>(Rc::clone(&context), version, request);
+        let respond = async move { responder.respond(served.await.unwrap_or(ShardResponse::Retry)) };
+        reactor::spawn(Priority::Latency, "call", respond).detach();
+        reactor::yield_if_needed().await;
+    }
+}
+
+/// The part of [`call`] that all requests of a service share.
+async fn send<S: Service>(
+    context: &Rc<Context>,
+    to: ShardAddress,
+    request: S::Request,
+) -> Option<S::Response> {
+    if let Some(replica_manager) = &context.replica_manager
+        && to.node != context.address().node
+    {
+        return S::decode(replica_manager.call(to, S::encode(request)?).await);
+    }
+    let version = context.shard.image_version();
+    context.on_shard_uncounted(to.shard, move |target| serve::<S>(target, version, request)).await.ok()?
+}
+
+/// Serves a request once this shard has the metadata image with `version`.
+async fn serve<S: Service>(context: Rc<Context>, version: u64, request: S::Request) -> Option<S::Response> {
+    match S::METADATA_TIMEOUT {
+        Some(timeout) => reactor::timeout(timeout, context.shard.wait_for_image(version)).await.ok()?,
+        None => context.shard.wait_for_image(version).await,
+    }
+    S::dispatch(context, request)?.await
+}
