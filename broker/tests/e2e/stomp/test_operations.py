@@ -68,7 +68,8 @@ class OnlyStomp(StompTest):
 
 @slow
 class Limits(StompTest):
-    nodes, settings = 1, {"cores": 1}
+    # With this memory, the budgets have their standard size.
+    nodes, settings = 1, {"cores": 1, "memory.bytes": "6GiB"}
 
     def test_stalled_subscribers_are_disconnected_and_delay_no_other_client(self):
         for mode in ("auto", "client") * 5:

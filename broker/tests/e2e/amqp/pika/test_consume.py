@@ -334,7 +334,7 @@ class Bounds(ConsumerTest):
         connection = self.connect()
         channel, arguments = connection.channel(), {"padding": "x" * 100_000}
         queue = self.declare(channel)
-        consume_many = lambda: [Consumer(channel, queue, arguments=arguments) for _ in range(100)]
+        consume_many = lambda: [Consumer(channel, queue, arguments=arguments) for _ in range(200)]
         self.assert_rejected(406, "memory limit for consumers", consume_many)
         Consumer(connection.channel(), queue, arguments=arguments)
 

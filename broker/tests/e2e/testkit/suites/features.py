@@ -29,6 +29,13 @@ def stomp(*arguments):
     run_unittest(*arguments)
 
 
+@suite("memory", seconds=1800)
+def memory(*arguments):
+    """The resident memory of a small node under every protocol at once, with stalled consumers."""
+    use_python(*requirements.CLIENTS)
+    run_unittest(*arguments)
+
+
 @suite("http")
 def http(*arguments):
     """The HTTP proxy with curl, requests, confluent-kafka and Chromium."""
