@@ -81,7 +81,7 @@ impl Keystore {
     /// Opens a store. As in Java, the integrity of a PKCS12 or JKS file is verified only if `password` is
     /// given. PEM has no store password.
     pub fn open(bytes: &[u8], password: Option<&str>) -> Result<Self, String> {
-        let store = if bytes.starts_with(&::jks::common::MAGIC.to_be_bytes()) {
+        let store = if bytes.starts_with(&jks::MAGIC) {
             jks::open(bytes, password)?
         } else if bytes.starts_with(&JCEKS_MAGIC) {
             return Err(

@@ -254,3 +254,16 @@ fn truncated_or_modified_stores_are_rejected() {
         assert!(Keystore::open(&bytes, STORE_PASSWORD).is_err());
     }
 }
+
+#[test]
+fn huge_lengths_in_an_unverified_jks_file_are_rejected() {
+    let intact = file("keytool.jks");
+    let chain = Keystore::open(&intact, None).unwrap().chain().unwrap();
+    let certificate_at = intact.windows(chain[0].len()).position(|bytes| bytes == &chain[0][..]).unwrap();
+    // The entry count, the certificate count, and the length of the first certificate, whose type is "X.509".
+    for at in [8, certificate_at - 15, certificate_at - 4] {
+        let mut bytes = intact.clone();
+        bytes[at..at + 4].fill(0xff);
+        assert!(Keystore::open(&bytes, None).err().unwrap().contains("truncated or corrupt"), "{at}");
+    }
+}

@@ -22,7 +22,7 @@ const JKS_KEY_PROTECTOR: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.
 pub(super) fn decrypt_key(key: &[u8], password: &str) -> Result<Vec<u8>, String> {
     let info = EncryptedPrivateKeyInfo::from_der(key).map_err(|_| NO_KEY)?;
     let decrypted = if info.encryption_algorithm.oid == JKS_KEY_PROTECTOR {
-        jks::decrypt_key(key, password)
+        jks::decrypt_key(info.encrypted_data.as_bytes(), password)
     } else {
         decrypt(&info.encryption_algorithm, info.encrypted_data.as_bytes(), password)?
     };
