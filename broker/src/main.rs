@@ -3,10 +3,10 @@
 
 use std::process::ExitCode;
 
-use broker::serve;
 use broker_cli::args::disks::DisksCommand;
 use broker_cli::args::{Args, Command, compat};
 use broker_client::output::OutputFormat;
+use broker_node::serve;
 use clap::Parser as _;
 
 fn main() -> ExitCode {

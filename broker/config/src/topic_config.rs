@@ -12,7 +12,7 @@
 //!    `Scope::ClusterWide` and list it in `synonyms`.
 //! 3. Read the setting where it takes effect. On a shard, use `Partition::config`. Record validation rules go
 //!    through `broker/shard/src/validate.rs` into the `ValidationRules` of `wire`. Storage settings go
-//!    through `log_config` in `broker/src/start/layout.rs` into `LogConfig`.
+//!    through `log_config` in `broker/node/src/start/layout.rs` into `LogConfig`.
 //! 4. Run `corelane config-docs > docs/reference/configuration.md`.
 //!
 //! Tests fail if the page is out of date or if no code reads the setting.

@@ -7,9 +7,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use async_channel::{Receiver, Sender};
-use broker::start::ShardRecovery;
-use broker::start::simulated::{self, Broker};
 use broker_config::BrokerConfig;
+use broker_node::start::ShardRecovery;
+use broker_node::start::simulated::{self, Broker};
 use reactor::Instant;
 use reactor::sim::{Fault, FaultOp, MachineId, Options, Random, Simulation};
 use storage::StoreStats;

@@ -10,9 +10,9 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 
-use broker::start::disk_commands;
-use broker::start::simulated::{self, Broker};
 use broker_config::{BrokerConfig, Settings};
+use broker_node::start::disk_commands;
+use broker_node::start::simulated::{self, Broker};
 use bytes::Bytes;
 use reactor::injected_bugs::InjectedBug;
 use reactor::sim::{Fault, FaultOp, MachineId, Options, Random, Simulation};

@@ -8,8 +8,8 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
-use broker::start::simulated::Broker;
 use broker_config::BrokerConfig;
+use broker_node::start::simulated::Broker;
 use bytes::Bytes;
 use reactor::sim::{Link, MachineId, Options, Random, Simulation};
 use wire::kafka::batch_builder::{BatchBuilder, NewRecord};

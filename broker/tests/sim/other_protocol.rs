@@ -7,11 +7,11 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
-use broker::start::simulated::{self, Broker};
 use broker_config::ids::ShardId;
 use broker_config::listener::ListenerId;
 use broker_config::{BrokerConfig, Settings};
 use broker_metadata::view::TopicRef;
+use broker_node::start::simulated::{self, Broker};
 use broker_server::append::{AppendRequest, LATEST_PRODUCE_VERSION, TopicKey, append};
 use broker_server::auth::Authenticator;
 use broker_server::context::Context;

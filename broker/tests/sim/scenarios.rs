@@ -3,7 +3,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
-use broker::start::simulated;
+use broker_node::start::simulated;
 use reactor::injected_bugs::InjectedBug;
 use wire::kafka::Records;
 use wire::kafka::fetch::{FetchPartition, FetchRequest, FetchTopic};

@@ -60,7 +60,7 @@ fn every_setting_is_read_or_documented_as_ignored() {
 fn dynamic_settings_are_not_read_from_startup_config() {
     let mut all = crate_sources();
     // The startup check legitimately uses the startup values.
-    let is_startup_check = path_matcher(&["broker/src/start/check.rs"]);
+    let is_startup_check = path_matcher(&["broker/node/src/start/check.rs"]);
     all.retain(|(path, _)| {
         path.starts_with("broker/") && !path.contains("/tests") && !is_startup_check(path)
     });

@@ -4,10 +4,10 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use broker::start::simulated;
 use broker_bucket::{Manifest, SimulatedStore};
 use broker_metadata::image::MetadataImage;
 use broker_metadata::records::remote::{ClaimId, RemotePointer};
+use broker_node::start::simulated;
 use broker_shard::partition::Partition;
 use broker_shard::shard::Shard;
 

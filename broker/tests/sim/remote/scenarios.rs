@@ -3,9 +3,9 @@
 use std::path::Path;
 use std::rc::Rc;
 
-use broker::start::simulated;
 use broker_config::ids::NodeId;
 use broker_controller::recovery;
+use broker_node::start::simulated;
 use reactor::sim::Link;
 use serde_json::{Value, json};
 

@@ -6,10 +6,10 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
-use broker::start::simulated::{self, Broker};
 use broker_bucket::SimulatedStore;
 use broker_config::{BrokerConfig, Settings};
 use broker_ledger::budgets::{PARKED_BYTES_MAX, SESSION_BYTES_MAX};
+use broker_node::start::simulated::{self, Broker};
 use reactor::sim::{MachineId, Options, Random, Simulation};
 use storage::limits::{SEGMENT_OPEN_MS_MIN, SEGMENT_ROLL_BYTES_MIN};
 use tracing_subscriber::EnvFilter;

@@ -12,8 +12,8 @@ mod transactions;
 
 use std::time::Duration;
 
-use broker::start::simulated;
 use broker_metadata::topic_name::OFFSETS_TOPIC;
+use broker_node::start::simulated;
 use broker_server::limits::LEADERSHIP_CHECKS_PER_REQUEST;
 use broker_shard::limits::{APPEND_PAUSE_MAX, OFFSET_COMMIT_TIMEOUT, REJECTED_BATCHES_MAX};
 use reactor::injected_bugs::InjectedBug;

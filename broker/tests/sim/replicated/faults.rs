@@ -10,12 +10,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_channel::Sender;
-use broker::start::simulated::{self, Broker};
 use broker_config::BrokerConfig;
 use broker_config::cluster::Secret;
 use broker_config::ids::NodeId;
 use broker_metadata::image::MetadataImage;
 use broker_metadata::version::{NEWEST, OLDEST};
+use broker_node::start::simulated::{self, Broker};
 use reactor::injected_bugs::InjectedBug;
 use reactor::sim::{Fault, FaultOp, Link, MachineId, Options, Random, Simulation};
 use wire::kafka::unregister_broker::{REMOVE, REPLACE_AND_LOSE};

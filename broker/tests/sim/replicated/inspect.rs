@@ -6,11 +6,13 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use broker::start::simulated::{connectivity_states, leaks_transaction_memory, serves_uncommitted, shards};
 use broker_config::ids::NodeId;
 use broker_metadata::image::{MetadataImage, Topic};
 use broker_metadata::partition::Partition;
 use broker_metadata::records::Record;
+use broker_node::start::simulated::{
+    connectivity_states, leaks_transaction_memory, serves_uncommitted, shards,
+};
 use broker_shard::PartitionId;
 use broker_shard::partition::Role;
 use broker_shard::shard::{Shard, can_open_on_demand};

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use broker::start::simulated::connectivity_states;
 use broker_config::ids::NodeId;
+use broker_node::start::simulated::connectivity_states;
 use reactor::Instant;
 
 use crate::checkers::Verdict;

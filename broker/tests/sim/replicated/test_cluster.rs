@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_channel::{Receiver, Sender};
-use broker::start::simulated::{self, Broker};
 use broker_config::ids::NodeId;
 use broker_controller::recovery;
+use broker_node::start::simulated::{self, Broker};
 use futures_util::future::{LocalBoxFuture, join_all};
 use reactor::injected_bugs::InjectedBug;
 use reactor::sim::{DetachedDisk, MachineId, Options, Simulation};

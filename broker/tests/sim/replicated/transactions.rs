@@ -8,8 +8,8 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use broker::start::simulated::Broker;
 use broker_coordinator::limits::SNAPSHOT_APPENDED_MIN;
+use broker_node::start::simulated::Broker;
 use reactor::injected_bugs::InjectedBug;
 use reactor::sim::{Options, Random, Simulation};
 

@@ -1,7 +1,7 @@
 //! `corelane backup`: creates, verifies and restores crash-consistent, checksummed copies of a standalone
 //! broker's files (decision 0031).
 //!
-//! While the broker is frozen (`broker/src/start/backups.rs`), this command copies the files that the broker
+//! While the broker is frozen (`broker/node/src/start/backups.rs`), this command copies the files that the broker
 //! overwrites in place: commit logs and checkpoints. Segments are only opened during the freeze and are
 //! copied afterwards, because their existing bytes never change and an open file survives being unlinked.
 //! Metadata is read last, because it may be newer than the logs but must never be older: a topic that was

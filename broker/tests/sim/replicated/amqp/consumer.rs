@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use broker::start::simulated;
+use broker_node::start::simulated;
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 use reactor::sim::Random;

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use broker::start::simulated;
+use broker_node::start::simulated;
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 use reactor::sleep;

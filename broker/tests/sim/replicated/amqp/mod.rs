@@ -24,7 +24,7 @@ mod topology;
 use std::rc::Rc;
 use std::time::Duration;
 
-use broker::start::simulated;
+use broker_node::start::simulated;
 use reactor::injected_bugs::InjectedBug;
 use reactor::sim::Simulation;
 use reactor::sleep;

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use broker::start::simulated::shards;
+use broker_node::start::simulated::shards;
 use broker_replication::limits::FOLLOWER_STARTUP_GRACE_PERIOD;
 use futures_util::future::join;
 use reactor::injected_bugs::InjectedBug;

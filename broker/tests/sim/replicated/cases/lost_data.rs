@@ -6,8 +6,8 @@
 
 use std::path::Path;
 
-use broker::start::simulated::shards;
 use broker_metadata::partition::Partition;
+use broker_node::start::simulated::shards;
 use broker_replication::limits::TRUNCATED_BYTES_MAX;
 use reactor::injected_bugs::InjectedBug;
 use reactor::{blocking, sleep};

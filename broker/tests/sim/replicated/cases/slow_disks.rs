@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use broker::start::simulated::shards;
+use broker_node::start::simulated::shards;
 use futures_util::future::{join, join_all};
 use reactor::sim::Simulation;
 use reactor::sleep;

@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
-use broker::start::simulated::shards;
 use broker_coordinator::transaction::limits::{
     COMPLETING_WIDE_TRANSACTIONS_MAX, WIDE_TRANSACTION_PARTITIONS,
 };
 use broker_metadata::topic_name::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
+use broker_node::start::simulated::shards;
 use broker_replication::limits::{STREAM_COLD_BYTES, STREAM_FRAME_BYTES, STREAM_WINDOW_BYTES};
 use broker_server::limits::PARK_FAILED_PRODUCE_TIMEOUT;
 use futures_util::future::join_all;

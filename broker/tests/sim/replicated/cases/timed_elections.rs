@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use broker::start::simulated::{contexts, controller};
 use broker_metrics::health::ProblemKind;
+use broker_node::start::simulated::{contexts, controller};
 use reactor::sim::{Link, Simulation};
 use reactor::sleep;
 use serde_json::{Value, json};

@@ -79,7 +79,7 @@ async fn read_committed(node: usize) -> PartitionData {
 /// offset is below the log start offset.
 pub(super) fn open_transactions(topic: &str) -> Vec<bool> {
     let id = inspect::newest_image().unwrap().topic(topic).unwrap().id;
-    let replicas = broker::start::simulated::shards()
+    let replicas = broker_node::start::simulated::shards()
         .into_iter()
         .flat_map(|shard| shard.partitions())
         .filter(|partition| partition.id.topic == id);

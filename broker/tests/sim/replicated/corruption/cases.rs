@@ -1,7 +1,7 @@
 //! Scripted regression cases for corrupt replicas. Most run both without and with the bug that they once
 //! exposed.
 
-use broker::start::simulated::{leaks_transaction_memory, shards};
+use broker_node::start::simulated::{leaks_transaction_memory, shards};
 use reactor::injected_bugs::InjectedBug;
 use reactor::sleep;
 use wire::kafka::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};

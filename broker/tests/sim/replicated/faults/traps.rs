@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use broker::start::simulated::{self, shards};
 use broker_config::ids::NodeId;
+use broker_node::start::simulated::{self, shards};
 use broker_shard::partition::Role;
 use reactor::sim::{Link, Simulation};
 

@@ -21,7 +21,7 @@ mod share_consumer;
 
 use std::rc::Rc;
 
-use broker::start::simulated;
+use broker_node::start::simulated;
 use broker_server::record_features::timers::ReplicaTimers;
 use reactor::injected_bugs::InjectedBug;
 use reactor::sim::Simulation;

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use broker::start::simulated;
+use broker_node::start::simulated;
 use broker_server::context::Context;
 use broker_server::queue::commands;
 use broker_shard::queues::{QueueCommand, QueueStamp, QueueStats};

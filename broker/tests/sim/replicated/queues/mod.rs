@@ -22,7 +22,7 @@ pub(crate) mod scenarios;
 
 use std::rc::Rc;
 
-use broker::start::simulated;
+use broker_node::start::simulated;
 use reactor::Priority;
 use reactor::injected_bugs::InjectedBug;
 use reactor::sim::Simulation;

@@ -6,7 +6,7 @@
 use std::net::SocketAddr;
 use std::rc::{Rc, Weak};
 
-use broker::start::simulated;
+use broker_node::start::simulated;
 use broker_server::queue::Queue;
 use broker_shard::partition::Partition;
 use reactor::{Instant, sleep};

@@ -281,7 +281,7 @@ fn full_disk_accepts_acknowledgements(seed: u64, injected: Option<InjectedBug>) 
         sleep(3 * SECOND).await;
         // This is just below `free.bytes.min`. Coordinators may use half of that reserve.
         faults.fill_disk(0, 1_000 << 10).await;
-        let is_full = || broker::start::simulated::shards().iter().all(|shard| shard.store.is_full());
+        let is_full = || broker_node::start::simulated::shards().iter().all(|shard| shard.store.is_full());
         workload.within("the disk to count as full", until(is_full)).await;
         resume(workload, 0);
         for _ in 0..3 {

@@ -87,7 +87,7 @@ mod tests {
 
     #[test]
     fn documented_memory_of_connections_matches_the_limits() {
-        let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/memory.md");
+        let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/memory.md");
         let page = std::fs::read_to_string(page).unwrap();
         let (per_connection, shard) = (CONNECTION_BYTES / 1000, CONNECTION_SHARD_BYTES / 1000);
         let connections = format!("{per_connection} KB each, plus {shard} KB per shard");

@@ -59,7 +59,7 @@ fn operations_manual_matches_metric_declarations() {
         let table = tables.entry(section).or_insert_with(|| TABLE_HEAD.to_owned());
         writeln!(table, "| `{name}` | {meaning} | {}|", format!("{worry} ").trim_start()).unwrap();
     }
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/metrics.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/metrics.md");
     let found = std::fs::read_to_string(path).unwrap();
     let mut page = found.clone();
     for (section, table) in tables {
