@@ -1,6 +1,8 @@
 //! The `corelane` binary: the broker and its command-line client.
 #![forbid(unsafe_code)]
 
+mod disks;
+
 use std::process::ExitCode;
 
 use broker_cli::args::disks::DisksCommand;
@@ -14,9 +16,10 @@ fn main() -> ExitCode {
     match command.unwrap_or(Command::Serve(serve)) {
         Command::Serve(mut serve) => {
             serve.set.extend(json.then(|| "log.format=json".to_owned()));
-            serve::run(&serve)
+            let run = if serve.check { serve::check } else { serve::run };
+            run(&serve.sources(), broker_bucket_stores::open)
         }
-        Command::Disks(DisksCommand::Local(command)) => serve::disks::run(command, json),
+        Command::Disks(DisksCommand::Local(command)) => disks::run(command, json),
         command => broker_cli::run(&command, if json { OutputFormat::Json } else { OutputFormat::Text }),
     }
 }

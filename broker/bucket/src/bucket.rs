@@ -10,12 +10,14 @@ use async_channel::Sender;
 use bytes::Bytes;
 use futures_channel::oneshot;
 
-use crate::backend::Backend;
 use crate::error::BucketError;
 use crate::limits::{BLOCKS_PER_GET, DEFAULT_TIMEOUT};
 use crate::object::{Block, Footer, Object, ObjectEntry};
-use crate::request::{Call, Listed, Request, Response};
+use crate::request::{Backend, Call, Listed, Request, Response};
 use crate::threads;
+
+/// Opens the bucket at a URL, in a real store or a simulated one.
+pub type OpenBucket = fn(&str, &BucketOptions) -> Result<Bucket, BucketError>;
 
 /// The settings of a [`Bucket`].
 #[derive(Clone)]
@@ -54,7 +56,7 @@ impl Default for BucketOptions {
 pub struct Bucket {
     pub(crate) url: Arc<str>,
     pub(crate) options: Arc<BucketOptions>,
-    pub(crate) backend: Option<Arc<Backend>>,
+    pub(crate) backend: Option<Arc<dyn Backend>>,
     pub(crate) calls: Sender<Call>,
 }
 
@@ -65,15 +67,15 @@ impl fmt::Debug for Bucket {
 }
 
 impl Bucket {
-    /// Validates the URL and the options and starts the threads, without contacting the store.
-    pub fn open(url: &str, options: &BucketOptions) -> Result<Self, BucketError> {
-        #[cfg(feature = "simulator")]
-        if let Some(bucket) = crate::simulated::registered(url) {
-            return Ok(bucket);
-        }
-        let backend = Some(Arc::new(Backend::new(url, options, true)?));
+    /// Starts the threads that call `backend`, which is a client for `url`.
+    pub fn start(url: &str, options: &BucketOptions, backend: Arc<dyn Backend>) -> Result<Self, BucketError> {
         let calls = threads::start(options).map_err(|error| BucketError::Unavailable(error.to_string()))?;
-        Ok(Self { url: url.trim_end_matches('/').into(), options: Arc::new(options.clone()), backend, calls })
+        Ok(Self {
+            url: url.trim_end_matches('/').into(),
+            options: Arc::new(options.clone()),
+            backend: Some(backend),
+            calls,
+        })
     }
 
     /// Opens another existing location with the same credentials, threads and rate limits.
@@ -81,14 +83,15 @@ impl Bucket {
         if url.trim_end_matches('/') == self.url() {
             return Ok(self.clone());
         }
+        #[cfg(feature = "simulator")]
         if self.backend.is_none() {
-            return Self::open(url, &self.options);
+            return crate::SimulatedStore::open(url, &self.options);
         }
         let mut options = BucketOptions { state_file: None, ..BucketOptions::clone(&self.options) };
         if url.split(':').next() != self.url.split(':').next() {
             options.properties.clear();
         }
-        let backend = Some(Arc::new(Backend::new(url, &options, false)?));
+        let backend = self.backend.as_ref().map(|backend| backend.open_other(url, &options)).transpose()?;
         Ok(Self { url: url.trim_end_matches('/').into(), backend, ..self.clone() })
     }
 

@@ -1,7 +1,5 @@
 //! The errors of object storage, and the removal of credentials from their messages.
 
-use crate::limits::ERROR_CHARS_MAX;
-
 /// The reason why a call failed. No message contains a credential.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BucketError {
@@ -32,22 +30,4 @@ impl BucketError {
     pub fn corrupt(key: &str, reason: impl Into<String>) -> Self {
         Self::Corrupt { key: key.to_owned(), reason: reason.into() }
     }
-}
-
-/// Returns a message of the storage library without anything that may be a credential: `secrets`, the user and
-/// query of a URL, and the body of a response, in which servers repeat the request's headers.
-pub(crate) fn redact(message: &str, secrets: &[String]) -> String {
-    let message = secrets.iter().fold(message.to_owned(), |text, secret| text.replace(secret, "[hidden]"));
-    let after_status = message.split_once("status code: ").and_then(|(_, rest)| rest.split_once(':'));
-    let head = &message[..message.len() - after_status.map_or(0, |(_, body)| body.len())];
-    let head = head.split(['<', '{', '\n']).next().unwrap_or_default();
-    let code = message.split_once("<Code>").and_then(|(_, rest)| rest.split_once('<')).map(|(code, _)| code);
-    let words = head.split_whitespace().chain(code).map(|word| {
-        let word = word.split('?').next().unwrap_or_default();
-        match (word.split_once("://"), word.rsplit_once('@')) {
-            (Some((scheme, _)), Some((_, host))) => format!("{scheme}://{host}"),
-            _ => word.to_owned(),
-        }
-    });
-    words.collect::<Vec<_>>().join(" ").chars().take(ERROR_CHARS_MAX).collect()
 }

@@ -8,14 +8,8 @@ pub(crate) const QUEUED_CALLS_MAX: usize = 256;
 pub(crate) const RUNNING_CALLS_MAX: usize = 128;
 /// The threads that one bucket thread starts for file access and name resolution.
 pub(crate) const BLOCKING_THREADS_MAX: usize = 8;
-/// The unused block buffers that a bucket keeps.
-pub(crate) const FREE_BUFFERS_MAX: usize = 8;
-/// How often a failed HTTP request is repeated within one call.
-pub(crate) const RETRIES_MAX: usize = 3;
 /// The default time after which a call fails.
 pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
-/// The length to which an error message is truncated.
-pub(crate) const ERROR_CHARS_MAX: usize = 600;
 
 /// The keys that one call of [`Bucket::list`](crate::Bucket::list) returns.
 pub const LIST_KEYS_MAX: usize = 1000;

@@ -229,7 +229,7 @@ impl ObjectBuilder {
 }
 
 /// Checks that `data` has the contents of all `blocks`.
-pub(crate) fn verify_blocks(key: &str, blocks: &[Block], data: &[Bytes]) -> Result<(), BucketError> {
+pub fn verify_blocks(key: &str, blocks: &[Block], data: &[Bytes]) -> Result<(), BucketError> {
     for (index, block) in blocks.iter().enumerate() {
         let is_intact =
             |data: &Bytes| data.len() == block.bytes as usize && crc32c::crc32c(data) == block.crc;

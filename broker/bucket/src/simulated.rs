@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use reactor::Priority;
 
-use crate::bucket::Bucket;
+use crate::bucket::{Bucket, BucketOptions};
 use crate::error::BucketError;
 use crate::limits::{LIST_KEYS_MAX, QUEUED_CALLS_MAX};
 use crate::object::{Block, verify_blocks};
@@ -85,11 +85,17 @@ impl SimulatedStore {
         Bucket { url: "sim://".into(), options: Arc::default(), backend: None, calls }
     }
 
-    /// Like [`Self::connect`], but makes the bucket available to [`Bucket::open`] as `sim://NAME`.
+    /// Like [`Self::connect`], but makes the bucket available to [`Self::open`] as `sim://NAME`.
     pub fn register(&self, name: &str) {
         let url = format!("sim://{name}");
         let bucket = Bucket { url: url.as_str().into(), ..self.connect() };
         REGISTERED.with_borrow_mut(|registered| registered.insert(url, bucket));
+    }
+
+    /// Opens a bucket that was [registered](Self::register) on this thread.
+    pub fn open(url: &str, _options: &BucketOptions) -> Result<Bucket, BucketError> {
+        let bucket = REGISTERED.with_borrow(|registered| registered.get(url).cloned());
+        bucket.ok_or_else(|| BucketError::Config(format!("no simulated store is registered as {url}")))
     }
 
     /// Lets `hook` decide the fate of each call from its kind and its key.
@@ -188,8 +194,4 @@ impl SimulatedStore {
         }
         Ok(response)
     }
-}
-
-pub(crate) fn registered(url: &str) -> Option<Bucket> {
-    REGISTERED.with_borrow(|registered| registered.get(url).cloned())
 }

@@ -18,10 +18,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::time::{Duration, Instant};
 
-use broker_cli::args::ServeArgs;
+use broker_bucket::OpenBucket;
 use broker_config::listener::{Addresses, Listener, Service};
 use broker_config::operation::ConsoleAccess;
-use broker_config::{BrokerConfig, ConfigError, LoadedConfig, absolute_path};
+use broker_config::{BrokerConfig, ConfigError, LoadedConfig, Sources, absolute_path};
 use reactor::{SyncMethod, signal};
 use tracing::{Level, error, info, warn};
 
@@ -38,22 +38,17 @@ const CONFIGURATION_EXIT_CODE: u8 = 78;
 
 /// Runs the broker until SIGTERM or SIGINT. A second signal exits immediately, like a crash, and the next
 /// start recovers.
-pub fn run(args: &ServeArgs) -> ExitCode {
+pub fn run(sources: &Sources, open_bucket: OpenBucket) -> ExitCode {
     let started = Instant::now();
     abort_on_panic();
-    let sources = args.sources();
-    let machine = Machine::detect();
-    let loaded = sources.load().and_then(|loaded| machine.adapt(loaded));
-    if args.check {
-        return check(loaded, &machine);
-    }
+    let loaded = sources.load().and_then(|loaded| Machine::detect().adapt(loaded));
     let (style, logging) = match &loaded {
         Ok(loaded) => logging::init(Some(&loaded.config.operation)),
         Err(_) => logging::init(sources.operation().as_ref()),
     };
     let loaded = loaded.map_err(StartupFailure::from);
     let loaded = loaded.and_then(|loaded| logging.map_err(StartupFailure::configuration).map(|()| loaded));
-    match loaded.and_then(|loaded| start(loaded, style)) {
+    match loaded.and_then(|loaded| start(loaded, style, open_bucket)) {
         Ok((broker, config, signals)) => {
             print_banner(&broker, &config, started);
             supervisor::notify(supervisor::READY);
@@ -138,19 +133,22 @@ impl From<StartError> for StartupFailure {
 
 /// Prints a message to standard error. Write errors are ignored, because a closed pipe must not stop the
 /// broker.
-fn print_stderr(message: &str) {
+pub fn print_stderr(message: &str) {
     let _ = writeln!(logging::stderr(), "corelane: {message}");
 }
 
 /// Implements `--check`: validates the configuration without changing anything, and exits with the code that
 /// a real start would fail with.
-fn check(loaded: Result<LoadedConfig, ConfigError>, machine: &Machine) -> ExitCode {
+pub fn check(sources: &Sources, open_bucket: OpenBucket) -> ExitCode {
+    abort_on_panic();
+    let machine = Machine::detect();
+    let loaded = sources.load().and_then(|loaded| machine.adapt(loaded));
     let checked = loaded.map_err(StartupFailure::from).and_then(|mut loaded| {
         logging::filter(&loaded.config.operation.log_level).map_err(StartupFailure::configuration)?;
         // Like a start, the check opens all files of a commit log at once.
         let _ = reactor::process::raise_descriptor_limit();
         loaded.warnings.extend(Broker::prepare(&mut loaded.config)?);
-        loaded.warnings.extend(Broker::check(&loaded.config)?);
+        loaded.warnings.extend(Broker::check(&loaded.config, open_bucket)?);
         Ok(loaded)
     });
     let LoadedConfig { config, warnings } = match checked {
@@ -208,6 +206,7 @@ fn abort_on_panic() {
 fn start(
     mut loaded: LoadedConfig,
     style: MessageStyle,
+    open_bucket: OpenBucket,
 ) -> Result<(Broker, BrokerConfig, Signals), StartupFailure> {
     log_warnings(&loaded.warnings, style);
     // Block signals before starting any thread. A thread without the mask would receive the signal and
@@ -220,7 +219,7 @@ fn start(
         warn!(%error, "failed to raise the open file limit");
     }
     log_warnings(&Broker::prepare(&mut loaded.config)?, style);
-    let broker = Broker::start(loaded.config.clone())?;
+    let broker = Broker::start(loaded.config.clone(), open_bucket)?;
     info!(backend = %loaded.config.server.io_backend.word(), "I/O backend selected");
     signals.serving.store(true, Ordering::SeqCst);
     Ok((broker, loaded.config, signals))

@@ -32,6 +32,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use broker_bucket::OpenBucket;
 use broker_config::BrokerConfig;
 use broker_config::broker_ids::IDS_PER_NODE;
 use broker_config::listener::{Addresses, Listener, ListenerId, Service, find_conflict};
@@ -80,7 +81,7 @@ impl Broker {
     }
 
     /// Starts the broker with a [prepared](Self::prepare) configuration, and returns once clients can connect.
-    pub fn start(config: BrokerConfig) -> Result<Broker, StartError> {
+    pub fn start(config: BrokerConfig, open_bucket: OpenBucket) -> Result<Broker, StartError> {
         // Wait for a port only if a killed predecessor may still hold it. A new data directory has no
         // predecessor, unless it replaces the disk of a cluster node.
         let used_before = config.data_dir().join("format").exists();
@@ -118,7 +119,7 @@ impl Broker {
             heartbeats: Vec::new(),
         };
         let result = Builder::new("start").run(move || async move {
-            let up = bring_up(config, addresses.clone(), security, shards, &mut threads).await?;
+            let up = bring_up(config, addresses.clone(), security, shards, open_bucket, &mut threads).await?;
             threads.set_phase(Phase::Serving);
             backups::listen(
                 dirs,
@@ -132,7 +133,7 @@ impl Broker {
 
     /// Runs the checks of [`Broker::start`] that need no changes on disk, and returns any warnings. It does
     /// not disturb a running broker that uses the same directories and addresses.
-    pub fn check(config: &BrokerConfig) -> Result<Vec<String>, StartError> {
+    pub fn check(config: &BrokerConfig, open_bucket: OpenBucket) -> Result<Vec<String>, StartError> {
         let addresses = all_addresses(config, shard_count(config))?;
         let taken = check::addresses_in_use(&addresses, config.admin_address)?;
         let security = ListenerSecurity::for_all_listeners(config).map_err(StartError::Security)?;
@@ -140,7 +141,7 @@ impl Broker {
         let inspect = || check::check_contents(Arc::new(config.clone()));
         let check::Contents { holder, mut warnings } =
             Builder::new("check").run(inspect).map_err(StartError::Reactor)??;
-        object_storage::open(config, 1)?;
+        object_storage::open(config, 1, open_bucket)?;
         let taken: Vec<String> = taken.iter().map(ToString::to_string).collect();
         match holder {
             Some(holder) => {

@@ -20,7 +20,7 @@ fn wait<T>(future: impl Future<Output = T>) -> T {
 
 fn open() -> (Directory, Bucket) {
     let directory = Directory::new();
-    let bucket = Bucket::open(&directory.url(), &BucketOptions::default()).unwrap();
+    let bucket = broker_bucket_stores::open(&directory.url(), &BucketOptions::default()).unwrap();
     (directory, bucket)
 }
 
@@ -43,7 +43,11 @@ fn s3_at(server: &TcpListener, timeout: Duration) -> Bucket {
     let properties = [("endpoint", endpoint.as_str()), ("allow_http", "true")];
     let properties =
         properties.into_iter().chain(secrets).map(|(name, value)| (name.into(), value.into())).collect();
-    Bucket::open("s3://bucket/prefix", &BucketOptions { properties, timeout, ..Default::default() }).unwrap()
+    broker_bucket_stores::open(
+        "s3://bucket/prefix",
+        &BucketOptions { properties, timeout, ..Default::default() },
+    )
+    .unwrap()
 }
 
 #[test]
@@ -61,7 +65,7 @@ fn second_create_fails_and_keeps_first_contents() {
 fn unmounted_directory_is_unavailable_and_stays_empty() {
     let (directory, data) = (Directory::new(), tempfile::tempdir().unwrap());
     let options = BucketOptions { state_file: Some(data.path().join("state")), ..Default::default() };
-    let open = |url: String| Bucket::open(&url, &options).unwrap();
+    let open = |url: String| broker_bucket_stores::open(&url, &options).unwrap();
     let running = open(directory.url());
     wait(running.put("a/b", "contents".into())).unwrap();
     let elsewhere = directory.path().with_file_name("unmounted");
@@ -174,7 +178,7 @@ fn transfers_stay_within_their_rates() {
     let (directory, object) = (Directory::new(), object(0, &[0; 10_000]));
     let options =
         BucketOptions { copy_bytes_per_second: 20_000, fetch_bytes_per_second: 20_000, ..Default::default() };
-    let (bucket, started) = (Bucket::open(&directory.url(), &options).unwrap(), Instant::now());
+    let (bucket, started) = (broker_bucket_stores::open(&directory.url(), &options).unwrap(), Instant::now());
     (0..2).for_each(|_| wait(bucket.put_object(&object)).unwrap());
     (0..2).for_each(|_| wait(bucket.verify_object(&object.entry)).unwrap());
     assert!(started.elapsed() >= Duration::from_secs(1));

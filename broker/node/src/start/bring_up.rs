@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_channel::{Receiver, Sender, bounded};
+use broker_bucket::OpenBucket;
 use broker_config::BrokerConfig;
 use broker_config::broker_ids::BrokerIds;
 use broker_config::ids::ShardId;
@@ -95,6 +96,7 @@ pub(super) async fn bring_up(
     addresses: Vec<Addresses>,
     security: Vec<Arc<ListenerSecurity>>,
     shards: u32,
+    open_bucket: OpenBucket,
     spawner: &mut impl Spawner,
 ) -> Result<Started, StartError> {
     assert!(shards.is_multiple_of(config.disk_count()), "all disks must have equally many shards");
@@ -114,7 +116,7 @@ pub(super) async fn bring_up(
     };
     let (client, mut image, shards) = (control.client(), Arc::clone(control.image()), control.shards());
     let (mut setups, stops, channels) =
-        shard_setups(&config, &disks, &mut control, &addresses, &security, shards)?;
+        shard_setups(&config, &disks, &mut control, &addresses, &security, shards, open_bucket)?;
     spawner.start_control(control)?;
     if let Some(joined) = &joined {
         image = joined.wait_for_registration(&mut setups).await?;
@@ -166,6 +168,7 @@ fn shard_setups(
     addresses: &[Addresses],
     security: &[Arc<ListenerSecurity>],
     count: u32,
+    open_bucket: OpenBucket,
 ) -> Result<ShardSetups, StartError> {
     let (recovered_tx, recovered) = bounded(count as usize);
     let (listening_tx, listening) = bounded(count as usize);
@@ -175,7 +178,7 @@ fn shard_setups(
     let brokers: Vec<Brokers> =
         listeners.map(|(listener, bound)| Brokers::new(ids, listener, bound)).collect();
     let dir_listings: Vec<_> = disks.all().iter().map(|_| SharedDirListing::default()).collect();
-    let bucket = super::object_storage::open(config, count)?;
+    let bucket = super::object_storage::open(config, count, open_bucket)?;
     let client_key_hasher = ClientKeyHasher::new(reactor::random_u64());
     let mesh_ends = mesh::<MeshCall>(count, limits::MESH_CALLS_MAX.count());
     let produce_mesh_ends = mesh::<ProduceCall>(count, limits::MESH_CALLS_MAX.count());

@@ -2,13 +2,17 @@
 
 use std::time::Duration;
 
-use broker_bucket::{Bucket, BucketError, BucketOptions};
+use broker_bucket::{Bucket, BucketError, BucketOptions, OpenBucket};
 use broker_config::BrokerConfig;
 
 use crate::limits::SHARDS_PER_BUCKET_THREAD;
 
 /// Returns the configured bucket, if there is one. This does not contact the store.
-pub(super) fn open(config: &BrokerConfig, shards: u32) -> Result<Option<Bucket>, BucketError> {
+pub(super) fn open(
+    config: &BrokerConfig,
+    shards: u32,
+    open_bucket: OpenBucket,
+) -> Result<Option<Bucket>, BucketError> {
     let settings = &config.remote_storage;
     let options = BucketOptions {
         properties: config.settings.remote_storage_properties(),
@@ -18,5 +22,5 @@ pub(super) fn open(config: &BrokerConfig, shards: u32) -> Result<Option<Bucket>,
         threads: shards.div_ceil(SHARDS_PER_BUCKET_THREAD) as usize,
         state_file: Some(config.data_dir().join("remote-directory")),
     };
-    settings.url().map(|url| Bucket::open(url, &options)).transpose()
+    settings.url().map(|url| open_bucket(url, &options)).transpose()
 }

@@ -5,6 +5,7 @@ use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
 use std::rc::{Rc, Weak};
 
+use broker_bucket::SimulatedStore;
 use broker_controller::ControlPlane;
 use reactor::sync::Notify;
 
@@ -157,7 +158,8 @@ impl Broker {
             addresses.push(super::listener_addresses(&config, listener, shared, shards)?);
         }
         let security = load_security(&config)?;
-        let started = bring_up(config, addresses, security, shards, &mut threads).await?;
+        let started =
+            bring_up(config, addresses, security, shards, SimulatedStore::open, &mut threads).await?;
         Ok(Broker { started, running })
     }
 

@@ -10,7 +10,6 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use broker_client::client_settings::{self, ClientSettings};
 use broker_client::error::CliError;
 use broker_client::output::{self, OutputFormat};
-use broker_client::schemas;
 use clap::Parser as _;
 use serde_json::Value;
 use wire_client::properties::Login;
@@ -57,7 +56,10 @@ pub(crate) fn run() -> Result<(), CliError> {
         address_overrides: address_overrides.map(|pair| (text(&pair[0]), text(&pair[1]))).collect(),
     });
     if let Some(urls) = endpoint["registry"]["url"].as_str() {
-        schemas::init_for_console(urls, endpoint["registry"]["config"].as_str().map(std::path::Path::new));
+        broker_schema::printing::init_for_console(
+            urls,
+            endpoint["registry"]["config"].as_str().map(std::path::Path::new),
+        );
     }
     output::set_format(OutputFormat::Json);
     super::execute(&command)

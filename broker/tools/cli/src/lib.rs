@@ -20,7 +20,7 @@ use std::process::ExitCode;
 
 use broker_client::error::CliError;
 use broker_client::output::{self, OutputFormat, note};
-use broker_client::{client_settings, progress, schemas};
+use broker_client::{client_settings, progress};
 use broker_transfer::{consume, produce, redrive, search};
 use clap::CommandFactory as _;
 
@@ -50,8 +50,8 @@ pub fn run(command: &Command, format: OutputFormat) -> ExitCode {
         .server()
         .map_or(Ok(()), client_settings::init)
         .and_then(|()| match command {
-            Command::Consume(args) => schemas::init(&args.schemas),
-            Command::Search(args) => schemas::init(&args.schemas),
+            Command::Consume(args) => broker_schema::printing::init(&args.schemas),
+            Command::Search(args) => broker_schema::printing::init(&args.schemas),
             _ => Ok(()),
         })
         .and_then(|()| execute(command));

@@ -13,6 +13,7 @@ mod error;
 mod implicit_imports;
 mod json;
 mod limits;
+pub mod printing;
 mod protobuf;
 mod registry;
 #[cfg(test)]

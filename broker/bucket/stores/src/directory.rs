@@ -10,9 +10,8 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use broker_bucket::BucketError;
 use tokio::sync::Mutex;
-
-use crate::error::BucketError;
 
 /// The name of the marker file.
 pub(crate) const MARKER: &str = ".corelane-bucket";
@@ -22,7 +21,7 @@ pub(crate) struct Directory(Arc<Mutex<State>>);
 
 struct State {
     path: PathBuf,
-    /// See [`BucketOptions::state_file`](crate::BucketOptions::state_file).
+    /// See [`BucketOptions::state_file`](broker_bucket::BucketOptions::state_file).
     state_file: Option<PathBuf>,
     may_initialize: bool,
 }

@@ -1,9 +1,10 @@
 //! Reuses the buffers of full blocks. The allocator would map each one again, at a page fault for every 4 KiB.
 
 use async_channel::{Receiver, Sender};
+use broker_bucket::limits::BLOCK_BYTES_MAX;
 use bytes::Bytes;
 
-use crate::limits::{BLOCK_BYTES_MAX, FREE_BUFFERS_MAX};
+use crate::limits::FREE_BUFFERS_MAX;
 
 /// A bounded list of free buffers, which any thread can return to.
 #[derive(Clone)]

@@ -3,9 +3,13 @@
 use std::collections::BTreeMap;
 use std::error::Error as _;
 use std::io::{Read, Seek, SeekFrom};
+use std::sync::Arc;
 
+use broker_bucket::limits::{GET_BYTES_MAX, LIST_KEYS_MAX};
+use broker_bucket::{Backend, Block, BucketError, BucketOptions, Listed, Request, Response, verify_blocks};
 use bytes::Bytes;
 use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
 use object_store::aws::AmazonS3Builder;
 use object_store::azure::MicrosoftAzureBuilder;
 use object_store::gcp::GoogleCloudStorageBuilder;
@@ -16,13 +20,9 @@ use object_store::{
     RetryConfig,
 };
 
-use crate::bucket::BucketOptions;
 use crate::buffers::BlockBuffers;
 use crate::directory::{Directory, MARKER};
-use crate::error::{BucketError, redact};
-use crate::limits::{GET_BYTES_MAX, LIST_KEYS_MAX, RETRIES_MAX};
-use crate::object::{Block, verify_blocks};
-use crate::request::{Listed, Request, Response};
+use crate::limits::{ERROR_CHARS_MAX, RETRIES_MAX};
 
 /// The property that names a PEM file with additional trusted certificates.
 const CA_LOCATION: &str = "ssl_ca_location";
@@ -30,7 +30,7 @@ const URL_FORMS: &str = "the URL must be s3://BUCKET/PREFIX, gs://BUCKET/PREFIX,
                          file:///DIRECTORY, without a user or a query";
 
 /// A store, and the prefix of all keys in it.
-pub(crate) struct Backend {
+pub(crate) struct Store {
     store: Box<dyn ObjectStore>,
     prefix: Path,
     directory: Option<Directory>,
@@ -39,7 +39,17 @@ pub(crate) struct Backend {
     secrets: Vec<String>,
 }
 
-impl Backend {
+impl Backend for Store {
+    fn execute<'a>(&'a self, key: &'a str, request: Request) -> BoxFuture<'a, Result<Response, BucketError>> {
+        Box::pin(self.run(key, request))
+    }
+
+    fn open_other(&self, url: &str, options: &BucketOptions) -> Result<Arc<dyn Backend>, BucketError> {
+        Ok(Arc::new(Self::new(url, options, false)?))
+    }
+}
+
+impl Store {
     /// Creates the client for `url`. `may_initialize` allows creating the marker file of a `file://` bucket.
     pub(crate) fn new(url: &str, options: &BucketOptions, may_initialize: bool) -> Result<Self, BucketError> {
         let invalid_url = || BucketError::Config(URL_FORMS.to_owned());
@@ -68,7 +78,7 @@ impl Backend {
         }
     }
 
-    pub(crate) async fn execute(&self, key: &str, request: Request) -> Result<Response, BucketError> {
+    async fn run(&self, key: &str, request: Request) -> Result<Response, BucketError> {
         if let Some(directory) = &self.directory {
             match request {
                 Request::Put(_) | Request::PutObject(_) | Request::Create(_) | Request::CopyFrom(_) => {
@@ -277,4 +287,22 @@ fn cloud_store(scheme: &str, bucket: &str, options: &BucketOptions) -> Result<Bo
         "gs" => build!(GoogleCloudStorageBuilder, "GOOGLE_"),
         _ => build!(MicrosoftAzureBuilder, "AZURE_"),
     })
+}
+
+/// Returns a message of the storage library without anything that may be a credential: `secrets`, the user and
+/// query of a URL, and the body of a response, in which servers repeat the request's headers.
+fn redact(message: &str, secrets: &[String]) -> String {
+    let message = secrets.iter().fold(message.to_owned(), |text, secret| text.replace(secret, "[hidden]"));
+    let after_status = message.split_once("status code: ").and_then(|(_, rest)| rest.split_once(':'));
+    let head = &message[..message.len() - after_status.map_or(0, |(_, body)| body.len())];
+    let head = head.split(['<', '{', '\n']).next().unwrap_or_default();
+    let code = message.split_once("<Code>").and_then(|(_, rest)| rest.split_once('<')).map(|(code, _)| code);
+    let words = head.split_whitespace().chain(code).map(|word| {
+        let word = word.split('?').next().unwrap_or_default();
+        match (word.split_once("://"), word.rsplit_once('@')) {
+            (Some((scheme, _)), Some((_, host))) => format!("{scheme}://{host}"),
+            _ => word.to_owned(),
+        }
+    });
+    words.collect::<Vec<_>>().join(" ").chars().take(ERROR_CHARS_MAX).collect()
 }

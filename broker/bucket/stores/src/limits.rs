@@ -1,0 +1,8 @@
+//! The limits of requests to a store.
+
+/// The unused block buffers that a bucket keeps.
+pub(crate) const FREE_BUFFERS_MAX: usize = 8;
+/// How often a failed HTTP request is repeated within one call.
+pub(crate) const RETRIES_MAX: usize = 3;
+/// The length to which an error message is truncated.
+pub(crate) const ERROR_CHARS_MAX: usize = 600;
