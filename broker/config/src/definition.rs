@@ -419,6 +419,13 @@ macro_rules! settings {
             pub fn read<'a>(
                 lookup: impl Fn(&'static str) -> Option<std::borrow::Cow<'a, str>>,
             ) -> Result<Self, $crate::definition::InvalidValue> {
+                Self::read_fields(&lookup)
+            }
+
+            // This is not generic, because its error paths make it large.
+            fn read_fields<'a>(
+                lookup: &dyn Fn(&'static str) -> Option<std::borrow::Cow<'a, str>>,
+            ) -> Result<Self, $crate::definition::InvalidValue> {
                 Ok(Self { $($field: $crate::definition::read_field($key, lookup($key).as_deref())?,)* })
             }
         }

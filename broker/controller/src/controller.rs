@@ -59,8 +59,15 @@ impl Proposal {
         mutation_quota: Option<Arc<MutationQuota>>,
     ) -> (Self, Receiver<Outcomes<C::Response>>) {
         let (reply, receiver) = async_channel::bounded(1);
-        let mut partitions_left = PARTITIONS_PER_REQUEST_MAX;
         let client = session.clone();
+        let mut request = RequestState {
+            mode,
+            session,
+            mutation_quota,
+            has_namespace_quotas: C::HAS_NAMESPACE_QUOTAS,
+            is_from_client: C::IS_CLIENT_REQUEST,
+            partitions_left: PARTITIONS_PER_REQUEST_MAX,
+        };
         let log_and_respond = move |(response, changes): (C::Response, Vec<String>)| {
             for change in changes {
                 audit::log_change(&client, &change);
@@ -75,31 +82,14 @@ impl Proposal {
                 return Err(error);
             }
             let mut context = CommandContext {
-                partitions_left,
-                ..CommandContext::new(&round.image, &round.config, &session, mode)
+                partitions_left: request.partitions_left,
+                ..CommandContext::new(&round.image, &round.config, &request.session, mode)
             };
             let decision = command.decide(&mut context);
-            partitions_left = context.partitions_left;
+            request.partitions_left = context.partitions_left;
             round.work += context.work;
-            let (decision, image, mutated) = (decision?, &round.image, context.mutated_partitions);
-            let quota = mutation_quota.as_ref().filter(|_| mode == Mode::Apply && mutated > 0);
-            if let Some(Err(error)) = quota.map(|quota| quota.admit(&round.mutation_buckets)) {
-                // The partitions have already been assigned, so the rejection was not free.
-                round.work += mutated as u64;
-                return Err(error);
-            }
-            let is_audited =
-                mode == Mode::Apply && image.acls().are_enforced() && session.principal.user().is_some();
-            let changes = if is_audited {
-                audit_summary::describe_changes(image, &decision.records)
-            } else {
-                Vec::new()
-            };
-            let response = round.accept(decision, mode, C::HAS_NAMESPACE_QUOTAS)?;
-            if let Some(quota) = quota {
-                quota.record(&round.mutation_buckets, mutated);
-            }
-            round.has_client_success |= mode == Mode::Apply && C::IS_CLIENT_REQUEST;
+            let (Decision { records, response }, mutated) = (decision?, context.mutated_partitions);
+            let changes = request.accept(round, records, mutated)?;
             Ok((response, changes))
         };
         let admit =
@@ -126,6 +116,45 @@ impl Proposal {
     /// Adds the request to the job queue.
     fn admit(self, jobs: &mut Jobs, image: &MetadataImage) {
         self.0(jobs, image);
+    }
+}
+
+/// What the commands of one [`Proposal`] share, whatever their type.
+struct RequestState {
+    mode: Mode,
+    session: Session,
+    mutation_quota: Option<Arc<MutationQuota>>,
+    has_namespace_quotas: bool,
+    is_from_client: bool,
+    partitions_left: usize,
+}
+
+impl RequestState {
+    /// Adds the records of a command that creates or deletes `mutated` partitions to the round, if the quotas allow it.
+    /// Returns the changes for the audit log.
+    fn accept(
+        &self,
+        round: &mut Round,
+        records: Vec<Record>,
+        mutated: usize,
+    ) -> Result<Vec<String>, CommandError> {
+        let applies = self.mode == Mode::Apply;
+        let quota = self.mutation_quota.as_ref().filter(|_| applies && mutated > 0);
+        if let Some(Err(error)) = quota.map(|quota| quota.admit(&round.mutation_buckets)) {
+            // The partitions have already been assigned, so the rejection was not free.
+            round.work += mutated as u64;
+            return Err(error);
+        }
+        let is_audited =
+            applies && round.image.acls().are_enforced() && self.session.principal.user().is_some();
+        let changes =
+            if is_audited { audit_summary::describe_changes(&round.image, &records) } else { Vec::new() };
+        round.accept(records, self.mode, self.has_namespace_quotas)?;
+        if let Some(quota) = quota {
+            quota.record(&round.mutation_buckets, mutated);
+        }
+        round.has_client_success |= applies && self.is_from_client;
+        Ok(changes)
     }
 }
 
@@ -442,11 +471,10 @@ impl Round {
         Self::new(&config, &MetadataImage::empty(local).unwrap(), Capacity::Unrestricted)
     }
 
-    /// Applies a decision to the round's image, or only checks it for a validate-only request.
-    fn accept<T>(&mut self, decision: Decision<T>, mode: Mode, has_quotas: bool) -> Result<T, CommandError> {
-        let Decision { records, response } = decision;
+    /// Applies a command's records to the round's image, or only checks them for a validate-only request.
+    fn accept(&mut self, records: Vec<Record>, mode: Mode, has_quotas: bool) -> Result<(), CommandError> {
         if records.is_empty() {
-            return Ok(response);
+            return Ok(());
         }
         let is_internal_topic =
             matches!(&records[0], Record::Topic { name, .. } if topic_name::is_internal(name));
@@ -459,11 +487,11 @@ impl Round {
                     records.iter().any(|record| matches!(record, Record::BrokerConfig { .. }));
                 self.changes.extend(changes);
                 self.batches.push(records);
-                Ok(response)
+                Ok(())
             }
             (result, _) => {
                 self.roll_back();
-                result.map(|_| response)
+                result.map(drop)
             }
         }
     }

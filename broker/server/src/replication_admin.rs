@@ -18,13 +18,14 @@ use broker_metadata::image::MetadataImage;
 use broker_metadata::partition::{Partition, Replica};
 use broker_metadata::version::WITH_SELF_RECOVERY;
 use broker_metadata::view::{Access, Operation};
-use futures_util::future::{LocalBoxFuture, join_all};
+use futures_util::future::LocalBoxFuture;
 use reactor::YieldBudget;
 use serde_json::{Value, json};
 use tracing::info;
 use wire::kafka::ErrorCode;
 
 use crate::context::Context;
+use crate::join::join_all;
 use crate::limits::PARTITIONS_PER_YIELD;
 use crate::operations::{Feature, Reply, Request, invalid};
 

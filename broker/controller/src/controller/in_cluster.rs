@@ -33,7 +33,7 @@ use crate::cluster::messages::{
     ClusterEvent, ClusterRequest, ControllerState, DeferredResponse, NodeSummary,
 };
 use crate::cluster::{ClusterClient, EvictionReason, exit_evicted};
-use crate::command::{CommandError, Decision, Mode};
+use crate::command::{CommandError, Mode};
 use crate::elections::Elections;
 use crate::jobs::{Job, Jobs};
 use crate::limits::{JOBS_MAX, METADATA_PASS_ALLOWANCE};
@@ -677,7 +677,7 @@ impl Round {
 
     /// Applies records that no client requested. Returns whether they were accepted.
     fn accept_internal(&mut self, records: Vec<Record>) -> bool {
-        self.accept(Decision { records, response: () }, Mode::Apply, false).is_ok()
+        self.accept(records, Mode::Apply, false).is_ok()
     }
 }
 

@@ -24,7 +24,7 @@ use broker_config::ids::ShardAddress;
 use broker_metadata::messaging::queue::QueueDefinition;
 use broker_metadata::messaging::vhost::Permission;
 use broker_metadata::view::Operation;
-use futures_util::future::join_all;
+use broker_server::join::join_all;
 use reactor::sync::Notify;
 use wire::amqp::{Exception, Table};
 use wire::kafka::Str;

@@ -8,7 +8,7 @@ use broker_ledger::{Budget, Charge};
 use broker_metadata::messaging::queue::{QueueDefinition, QueueStorage};
 use broker_metadata::messaging::vhost::Permission;
 use broker_metadata::view::Operation;
-use futures_util::future::join_all;
+use broker_server::join::join_all;
 use wire::amqp::{Exception, ReplyCode, Value};
 
 use super::channel::{Channel, Consumer, Subscription};

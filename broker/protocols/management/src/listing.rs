@@ -90,11 +90,15 @@ impl Listing {
 
     /// Responds with a list.
     pub(crate) async fn all(&self, items: impl IntoIterator<Item = Value>) -> Result {
-        self.remaining(items, 0).await
+        self.respond(&mut items.into_iter(), 0).await
     }
 
     /// Responds with a list from which the caller has removed `removed` items that fail [`Self::matches`].
     pub(crate) async fn remaining(&self, items: impl IntoIterator<Item = Value>, removed: usize) -> Result {
+        self.respond(&mut items.into_iter(), removed).await
+    }
+
+    async fn respond(&self, items: &mut dyn Iterator<Item = Value>, removed: usize) -> Result {
         let (mut sorted, mut total) = (BTreeMap::new(), removed);
         for item in items {
             total += 1;

@@ -6,11 +6,11 @@ use broker_config::ids::ShardId;
 use broker_metadata::shared_settings::shared_settings;
 use broker_metrics::activity::{Activity, LatencyBuckets, NodeReport, Traffic};
 use broker_metrics::health::StorageFaults;
-use futures_util::future::join_all;
 use reactor::Instant;
 use wire::kafka::ApiKey;
 
 use crate::context::Context;
+use crate::join::join_all;
 
 /// Produces this node's reports.
 #[derive(Default)]

@@ -11,13 +11,13 @@ use std::sync::Arc;
 use broker_config::ids::{NodeId, ShardAddress, ShardId};
 use broker_metadata::namespaces::NamespaceQuota;
 use broker_shard::partition::Role;
-use futures_util::future::join_all;
 use reactor::YieldBudget;
 use serde_json::Value;
 use storage::types::Offset;
 
 use super::{Subject, exist, for_each};
 use crate::context::Context;
+use crate::join::join_all;
 use crate::limits::{
     NAMESPACE_SCAN_IDLE_FACTOR, NAMESPACE_USAGE_INTERVAL, NAMESPACE_USAGE_INTERVAL_MAX, PARTITIONS_PER_YIELD,
 };

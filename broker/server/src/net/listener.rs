@@ -10,12 +10,12 @@ use broker_config::listener::{Addresses, ListenerId};
 use broker_metrics::CloseReason;
 use broker_security::transport::Transport;
 use broker_shard::budgets::connection_counts::ConnectionPriority;
-use futures_util::future::join_all;
 use reactor::{ListenOptions, Priority, TcpListener, TcpStream};
 use tracing::{info, warn};
 
 use crate::client_keys::scheduling_group_for;
 use crate::context::Context;
+use crate::join::join_all;
 use crate::limits;
 use crate::net::admission::{self, AcceptRateLimiter, ConnectionPermit};
 use crate::net::connection;

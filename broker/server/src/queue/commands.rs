@@ -11,7 +11,6 @@ use broker_shard::partition::{Isolation, LogBoundary, OffsetQuery, Partition};
 use broker_shard::queues::{
     PartitionKey, QueueCommand, QueueRequest, QueueResponse, QueueStamp, QueueStart, QueueStats,
 };
-use futures_util::future::join_all;
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::resource::ClientKey;
 use tracing::warn;
@@ -21,6 +20,7 @@ use super::handle::{Queue, resolve_config};
 use super::owner::Owner;
 use super::registration;
 use crate::context::Context;
+use crate::join::join_all;
 use crate::rpc;
 
 /// How long a leader works on a command before it reports a timeout.

@@ -12,13 +12,13 @@ use std::sync::Arc;
 
 use broker_config::ids::ShardId;
 use broker_shard::PartitionId;
-use futures_util::future::join_all;
 use reactor::resource::Reservation;
 use wire::kafka::ErrorCode;
 
 use super::Departure;
 use super::consumer::{self, Consumer};
 use crate::context::Context;
+use crate::join::join_all;
 use crate::limits::{SHARE_SESSION_BYTES, SHARE_SESSION_PARTITION_BYTES, SHARE_SESSION_PARTITIONS_MAX};
 use crate::peer::Caller;
 use crate::route::Reach;

@@ -8,11 +8,11 @@ use broker_config::ids::ShardAddress;
 use broker_shard::PartitionId;
 use broker_shard::queues::{PartitionKey, QueueRequest};
 use broker_shard::share_state::{StateRequest, StateResponse};
-use futures_util::future::join_all;
 use wire::kafka::ErrorCode;
 
 use super::state_log::find_coordinator;
 use crate::context::Context;
+use crate::join::join_all;
 use crate::rpc::{self, HasLeader};
 use crate::yielding;
 

@@ -21,10 +21,11 @@ use std::time::Duration;
 use broker_config::ids::{ShardAddress, ShardId};
 use broker_shard::PartitionId;
 use broker_shard::rpc::ShardResponse;
-use futures_util::future::{Either, join_all, select};
+use futures_util::future::{Either, select};
 use reactor::Priority;
 
 use crate::context::Context;
+use crate::join::join_all;
 use crate::route::Leader;
 pub use core_service::CoreService;
 pub use encoding::Message;

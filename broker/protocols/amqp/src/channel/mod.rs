@@ -15,8 +15,8 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use broker_server::join::join_all;
 use bytes::Bytes;
-use futures_util::future::join_all;
 use reactor::{Priority, YieldBudget};
 use tracing::debug;
 use wire::amqp::ReplyCode;

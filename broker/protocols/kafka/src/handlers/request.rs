@@ -301,14 +301,7 @@ pub fn heap_bytes_max(key: ApiKey, frame_bytes: usize) -> usize {
 /// Acquires the resources that the [`table`] declares for a request, and decodes its body. Decoding a large
 /// body yields periodically.
 pub async fn decode<M: Message>(context: &Context, request: &mut IncomingRequest) -> Result<M, RequestError> {
-    if let MemoryEstimate::FromFrame { threshold_bytes, factor } = request.api.memory
-        && request.frame_bytes >= threshold_bytes
-    {
-        request.grow(context, request.frame_bytes * factor).await?;
-    }
-    if request.api.response == ResponseSize::Large {
-        request.grow_for_large_response(context).await?;
-    }
+    reserve_for_decoding(context, request).await?;
     let body = decode_body(request).await?;
     if let MemoryEstimate::FromArrays { threshold_bytes, factor } = request.api.memory
         && request.body.heap_bytes() >= threshold_bytes
@@ -319,7 +312,24 @@ pub async fn decode<M: Message>(context: &Context, request: &mut IncomingRequest
     Ok(body)
 }
 
-async fn decode_body<M: Message>(request: &mut IncomingRequest) -> Result<M, RequestError> {
+/// Acquires the resources that depend only on the API and the size of the frame.
+pub(super) async fn reserve_for_decoding(
+    context: &Context,
+    request: &mut IncomingRequest,
+) -> Result<(), RequestError> {
+    if let MemoryEstimate::FromFrame { threshold_bytes, factor } = request.api.memory
+        && request.frame_bytes >= threshold_bytes
+    {
+        request.grow(context, request.frame_bytes * factor).await?;
+    }
+    if request.api.response == ResponseSize::Large {
+        request.grow_for_large_response(context).await?;
+    }
+    Ok(())
+}
+
+/// Decodes the body of a request that has passed [`reserve_for_decoding`].
+pub(super) async fn decode_body<M: Message>(request: &mut IncomingRequest) -> Result<M, RequestError> {
     let version = request.header.api_version;
     let decoded = if request.body.remaining() > limits::DECODE_STEP_BYTES {
         let mut codec_yield = CodecYield::default();

@@ -20,7 +20,7 @@ use super::groups::{self, find_coordinator, offset_commit, offset_delete, offset
 use super::records::{
     delete_records, describe_producers, fetch, list_offsets, offset_for_leader_epoch, query,
 };
-use super::request::decode;
+use super::request::{decode, decode_body, reserve_for_decoding};
 use super::response::Response;
 use super::security::{acls, cluster_authorization, sasl, scram_credentials};
 use super::share;
@@ -60,7 +60,8 @@ pub enum MemoryEstimate {
         /// The bytes to reserve per byte of the frame.
         factor: usize,
     },
-    /// A multiple of the size of the decoded arrays, for frames that consist mostly of records.
+    /// A multiple of the size of the decoded arrays, for frames that consist mostly of records. Only Produce
+    /// supports it.
     FromArrays {
         /// Smaller arrays reserve nothing.
         threshold_bytes: usize,
@@ -147,9 +148,10 @@ macro_rules! table {
         /// Decodes a request and runs its handler. Handlers are boxed to keep the future of every connection small.
         #[allow(clippy::unnecessary_mut_passed, reason = "handlers that grow or park need mutable access to the request")]
         async fn run_handler(context: &Rc<Context>, request: &mut IncomingRequest) -> Result<Response, RequestError> {
+            reserve_for_decoding(context, request).await?;
             $(if request.key == wire::kafka::$module::$request::API_KEY {
                 let handle = async {
-                    let body: wire::kafka::$module::$request = decode(context, request).await?;
+                    let body: wire::kafka::$module::$request = decode_body(request).await?;
                     $handler(context, request, body).await
                 };
                 return Box::pin(handle).await;

@@ -8,9 +8,10 @@ use std::rc::{Rc, Weak};
 use broker_controller::command::CommandError;
 use broker_metadata::topic_name::MQTT_RETAINED_TOPIC;
 use broker_metadata::view::Access;
+use broker_server::join::join_all;
 use broker_server::operations::{Feature, Reply, Request, invalid};
 use futures_channel::oneshot;
-use futures_util::future::{LocalBoxFuture, join_all};
+use futures_util::future::LocalBoxFuture;
 use serde_json::{Value, json};
 use wire::kafka::ErrorCode;
 

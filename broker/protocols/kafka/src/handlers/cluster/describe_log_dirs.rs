@@ -19,9 +19,9 @@ use broker_config::absolute_path;
 use broker_config::ids::ShardId;
 use broker_metadata::view::{Operation, TopicRef};
 use broker_metrics::activity::Rates;
+use broker_server::join::join_all;
 use broker_shard::PartitionId;
 use broker_shard::shard::{LogSelection, OTHER_LOGS};
-use futures_util::future::join_all;
 use reactor::YieldBudget;
 use wire::kafka::describe_log_dirs::{
     DescribeLogDirsPartition, DescribeLogDirsRequest, DescribeLogDirsResponse, DescribeLogDirsResult,

@@ -25,8 +25,9 @@ use broker_coordinator::{
 };
 use broker_metadata::image::Owner;
 use broker_metadata::view::{Access, Resource};
+use broker_server::join::join_all;
 use futures_channel::oneshot;
-use futures_util::future::{Either, join_all, select};
+use futures_util::future::{Either, select};
 use reactor::YieldBudget;
 use wire::kafka::delete_groups::{DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse};
 use wire::kafka::describe_groups::{DescribeGroupsRequest, DescribeGroupsResponse, DescribedGroup};

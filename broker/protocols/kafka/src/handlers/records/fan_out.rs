@@ -4,7 +4,7 @@
 //! a time fits in the per-connection allowance. More run concurrently if the `parked` pool has
 //! spare memory for them, but a request never waits for that memory.
 
-use futures_util::future::join_all;
+use broker_server::join::join_all;
 use reactor::resource::Reservation;
 
 use crate::handlers::{Context, IncomingRequest};

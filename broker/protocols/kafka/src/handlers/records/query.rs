@@ -7,11 +7,11 @@ use std::rc::Rc;
 
 use broker_metadata::client_quotas::Quota;
 use broker_metadata::view::{Access, AccessError, Operation, PartitionAccess, TopicRef, View};
+use broker_server::join::join_all;
 use broker_server::namespaces::{Charges, Subject};
 use broker_server::record_features::query::{self, Query};
 use broker_server::throttle;
 use broker_shard::PartitionId;
-use futures_util::future::join_all;
 use wire::kafka::describe_record::{DescribeRecordRequest, DescribeRecordResponse};
 use wire::kafka::query_records::{
     QueriedPartition, QueryPartition, QueryRecordsRequest, QueryRecordsResponse, QueryScope,

@@ -9,8 +9,8 @@ use broker_coordinator::transaction::limits::FILTERS_WITH_PATTERN_MAX;
 use broker_coordinator::transaction::state::{Status, Transaction};
 use broker_metadata::image::Owner;
 use broker_metadata::view::{Access, Operation};
+use broker_server::join::join_all;
 use broker_server::transactions::coordinator_partition;
-use futures_util::future::join_all;
 use indexmap::IndexSet;
 use wire::kafka::describe_transactions::{
     self as described, DescribeTransactionsRequest, DescribeTransactionsResponse, TopicData,

@@ -1,7 +1,7 @@
 //! Runs the timers of a coordinator, follows the metadata, and sends its relays.
 
 use broker_config::ids::NodeId;
-use futures_util::future::join_all;
+use broker_server::join::join_all;
 use tracing::warn;
 
 use super::SessionCoordinator;

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use broker_messaging::auth::{Client, User};
 use broker_messaging::publish::{ConfirmSink, Publisher};
+use broker_server::join::join_all;
 use futures_channel::oneshot;
-use futures_util::future::join_all;
 use tracing::warn;
 use wire::amqp::Exception;
 
