@@ -87,6 +87,17 @@ impl Mqtt {
         retained::stop(self);
     }
 
+    /// Returns the metrics of this shard.
+    pub fn metrics(&self) -> MqttSnapshot {
+        let (usage, (retained_messages, retained_bytes)) = (self.usage(), self.retained.totals());
+        MqttSnapshot::of(&metrics::Sources {
+            counters: &self.counters,
+            usage,
+            retained_messages,
+            retained_bytes,
+        })
+    }
+
     /// Returns the totals of the sessions that this shard coordinates.
     pub fn usage(&self) -> Usage {
         let mut total = Usage::default();

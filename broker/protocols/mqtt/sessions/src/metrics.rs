@@ -2,7 +2,15 @@
 
 use reactor::metrics::{Counter, Gauge};
 
-use crate::Mqtt;
+use crate::types::Usage;
+
+/// What an [`MqttSnapshot`] is read from.
+pub(crate) struct Sources<'a> {
+    pub(crate) counters: &'a Counters,
+    pub(crate) usage: Usage,
+    pub(crate) retained_messages: usize,
+    pub(crate) retained_bytes: usize,
+}
 
 reactor::metrics! {
     /// The MQTT counters of one shard.
@@ -42,31 +50,24 @@ reactor::metrics! {
     also {}
     /// The MQTT metrics of one shard at a point in time.
     #[derive(Debug, Default)]
-    pub struct MqttSnapshot of (mqtt: &Mqtt) counted in mqtt.counters, {
-        sessions: usize = mqtt.usage().sessions => Mqtt Summed "corelane_mqtt_sessions"
+    pub struct MqttSnapshot of (mqtt: &Sources<'_>) counted in *mqtt.counters, {
+        sessions: usize = mqtt.usage.sessions => Mqtt Summed "corelane_mqtt_sessions"
             "sessions that this node coordinates, connected or offline"
             "keeps growing: clients leave persistent sessions behind under random client IDs";
-        subscriptions: usize = mqtt.usage().subscriptions => Mqtt Summed "corelane_mqtt_subscriptions"
+        subscriptions: usize = mqtt.usage.subscriptions => Mqtt Summed "corelane_mqtt_subscriptions"
             "subscriptions of these sessions"
             "";
-        queued_messages: usize = mqtt.usage().queued_messages => Mqtt Summed "corelane_mqtt_queued_messages"
+        queued_messages: usize = mqtt.usage.queued_messages => Mqtt Summed "corelane_mqtt_queued_messages"
             "messages that these sessions have not acknowledged"
             "keeps growing: find the session with `corelane mqtt session list`";
-        session_bytes: usize = mqtt.usage().bytes => Mqtt Summed "corelane_mqtt_session_bytes"
+        session_bytes: usize = mqtt.usage.bytes => Mqtt Summed "corelane_mqtt_session_bytes"
             "estimated memory of these sessions and their messages"
             "";
-        retained_messages: usize = mqtt.retained.totals().0 => Mqtt Summed "corelane_mqtt_retained_messages"
+        retained_messages: usize = mqtt.retained_messages => Mqtt Summed "corelane_mqtt_retained_messages"
             "retained messages of the whole cluster, on the node that leads `__mqtt_retained`"
             "";
-        retained_bytes: usize = mqtt.retained.totals().1 => Mqtt Summed "corelane_mqtt_retained_bytes"
+        retained_bytes: usize = mqtt.retained_bytes => Mqtt Summed "corelane_mqtt_retained_bytes"
             "estimated memory of the retained messages"
             "";
-    }
-}
-
-impl Mqtt {
-    /// Returns the metrics of this shard.
-    pub fn metrics(&self) -> MqttSnapshot {
-        MqttSnapshot::of(self)
     }
 }
