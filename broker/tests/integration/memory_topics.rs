@@ -183,7 +183,6 @@ fn reassign(cluster: &Cluster, replicas: Vec<i32>) -> i16 {
 }
 
 #[test]
-#[ignore = "restarts a cluster"]
 fn partition_is_recreated_after_a_reassignment_a_failure_and_a_decommission() {
     let mut cluster = Cluster::start(3, &[]);
     let cli = cluster.cli();
