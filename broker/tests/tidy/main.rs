@@ -4,7 +4,9 @@
 
 mod budgets;
 mod cycles;
+mod documentation;
 mod imports;
+mod profiles;
 mod settings;
 mod test_kits;
 mod test_targets;

@@ -1,0 +1,51 @@
+//! Checks the length of the README, and that the documentation follows the layout of the code.
+
+use super::{FILES, SOURCE_DIRS, crate_dirs, crate_sources, has_extension, read, root};
+
+const README_WORDS_MAX: usize = 1_000;
+
+#[test]
+fn readme_is_within_word_limit() {
+    let words = read("README.md").split_whitespace().count();
+    assert!(words <= README_WORDS_MAX, "README.md has {words} words; move details to docs/");
+}
+
+#[test]
+fn code_map_lists_every_crate() {
+    let map = read("ARCHITECTURE.md");
+    for dir in crate_dirs(&crate_sources()) {
+        let is_test_code = dir.contains("/tests/") || dir.contains("/benches/");
+        let is_listed =
+            [format!("| `{dir}/` |"), format!("| `{dir}/src/` |")].iter().any(|row| map.contains(row));
+        assert!(is_test_code || is_listed, "the code map in ARCHITECTURE.md lacks {dir}/");
+    }
+}
+
+/// Returns whether a code span names a Rust file, or anything below a top-level directory.
+fn is_source_path(span: &str) -> bool {
+    let is_plain = span.chars().all(|char| char.is_ascii_alphanumeric() || "/._-".contains(char));
+    let is_rooted = span.split_once('/').is_some_and(|(first, _)| SOURCE_DIRS.contains(&first));
+    is_plain && (is_rooted || has_extension(span, "rs"))
+}
+
+#[test]
+fn source_paths_in_pages_and_comments_exist() {
+    let (mut named, mut missing) = (0, Vec::new());
+    let files = FILES.iter().map(String::as_str).chain(["README.md", "CONTRIBUTING.md", "SECURITY.md"]);
+    for file in files.filter(|file| has_extension(file, "md") || has_extension(file, "rs")) {
+        let (text, is_page) = (read(file), has_extension(file, "md"));
+        let prose = text.lines().filter(|line| is_page || line.trim_start().starts_with("//"));
+        for path in
+            prose.flat_map(|line| line.split('`').skip(1).step_by(2)).filter(|span| is_source_path(span))
+        {
+            named += 1;
+            // A path may be relative to a directory that the context implies.
+            let tail = format!("/{}", path.trim_start_matches("../"));
+            if !root().join(path).exists() && !FILES.iter().any(|file| file.contains(&tail)) {
+                missing.push(format!("{file}: {path}"));
+            }
+        }
+    }
+    assert!(named > 100, "found suspiciously few paths");
+    assert!(missing.is_empty(), "these paths do not exist: {missing:#?}");
+}
