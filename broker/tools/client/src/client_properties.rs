@@ -86,7 +86,13 @@ impl ClientProperties {
 
     /// Returns the login that the file has for `mechanism`.
     pub fn login(&self, mechanism: Mechanism) -> Result<Login, CliError> {
-        self.properties.login(mechanism).map_err(|reason| self.file_error(&reason))
+        let hint = match mechanism {
+            Mechanism::OAuthBearer => {
+                "; to use a token that you have, pass --sasl-user and --sasl-password-file"
+            }
+            _ => "",
+        };
+        self.properties.login(mechanism).map_err(|reason| self.file_error(&format!("{reason}{hint}")))
     }
 
     fn setting_error(&self, (name, reason): SettingError) -> CliError {
