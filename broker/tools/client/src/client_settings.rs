@@ -28,7 +28,7 @@ pub struct ClientSettings {
     pub tls: Option<Arc<ClientConfig>>,
     /// The SASL credentials, if any.
     pub login: Option<Login>,
-    /// Pairs of an advertised address, without brackets around an IPv6 host, and the address to connect to in its place.
+    /// Pairs of an advertised address, without brackets around its host, and the address to connect to in its place.
     pub address_overrides: Vec<(String, String)>,
 }
 

@@ -78,3 +78,20 @@ pub fn reject_commands_by_offset(headers: &[(&str, Option<&[u8]>)]) -> Result<()
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sequence_number_wraps_to_zero() {
+        let mut idempotence =
+            Idempotence { id: 1, epoch: 0, next_sequence: BTreeMap::from([(0, i32::MAX - 1)]) };
+        idempotence.advance(0, 2);
+        idempotence.advance(1, 5);
+        assert_eq!(
+            (idempotence.for_partition(0).base_sequence, idempotence.for_partition(1).base_sequence),
+            (0, 5)
+        );
+    }
+}

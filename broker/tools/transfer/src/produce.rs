@@ -387,16 +387,4 @@ mod tests {
         assert_eq!(split(b"abc", b":"), None);
         assert_eq!(split(b"", b":"), None);
     }
-
-    #[test]
-    fn sequence_number_wraps_to_zero() {
-        let mut idempotence =
-            Idempotence { id: 1, epoch: 0, next_sequence: BTreeMap::from([(0, i32::MAX - 1)]) };
-        idempotence.advance(0, 2);
-        idempotence.advance(1, 5);
-        assert_eq!(
-            (idempotence.for_partition(0).base_sequence, idempotence.for_partition(1).base_sequence),
-            (0, 5)
-        );
-    }
 }
