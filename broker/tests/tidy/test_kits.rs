@@ -39,11 +39,13 @@ fn scripts_where(matches: impl Fn(&str) -> bool) -> Vec<&'static str> {
 #[test]
 fn scripts_start_brokers_through_the_kit() {
     let launchers = scripts_where(|text| {
-        let has = |words: &[&str]| words.iter().any(|word| text.contains(word));
+        // `corelane backup` also takes a data directory.
+        let lines = || text.split_inclusive('\n').filter(|line| !line.contains("backup"));
+        let has = |words: &[&str]| lines().any(|line| words.iter().any(|word| line.contains(word)));
         has(&["log.dirs=", "--set=", "LOG_DIRS", "--data ", "--data=", "--data\""])
             && has(&["Popen(", " &\n"])
     });
-    // The first passes `--data` to `corelane backup`, and to a start that must fail.
+    // The first only checks that a start fails.
     assert_eq!(
         launchers,
         ["broker/tests/e2e/operations/test_backup.py", "broker/tests/e2e/testkit/servers.py"]
