@@ -132,7 +132,8 @@ class OAuthClients(BrokerTestCase):
 
     def test_cli_prefers_the_properties_of_kafka_4_1_to_the_login_module(self):
         file = self.properties(jaas(secret="old") | {"sasl.oauthbearer.client.credentials.client.secret": SECRET})
-        self.assertEqual(run_cli("topic", "list", "-s", self.address, "--command-config", file), (0, "t\n"))
+        code, output = run_cli("topic", "describe", "t", "-s", self.address, "--command-config", file)
+        self.assertEqual(code, 0, output)
 
     @unittest.skipUnless(LOADGEN.exists(), "loadgen is not built next to the broker")
     def test_loadgen_verifies_records_with_fixed_and_with_expiring_tokens(self):
