@@ -5,7 +5,7 @@
 //! have separate budgets, so that they cannot deadlock.
 
 use broker_config::BrokerConfig;
-use broker_config::memory::MEMORY_TOPICS_DIVISOR;
+use broker_config::memory::{MEMORY_TOPICS_DIVISOR, MemoryScale};
 use reactor::Knob;
 use storage::limits::{COLD_INDEX_BYTES_MAX, OPEN_INDEX_BYTES_MAX};
 
@@ -251,6 +251,28 @@ budgets! {
     MqttRetained "mqtt_retained" = reported(scaled(4, 256, 1024)).per(Node).counts(OnSessionHost),
         holds: "Retained messages",
         full: "New ones are rejected";
+}
+
+impl Budget {
+    /// Returns the size in bytes at `scale`.
+    ///
+    /// # Panics
+    /// Panics if the size depends on more than the scale. [`Plan::bytes`](crate::Plan::bytes) covers those budgets.
+    pub fn bytes_at(self, scale: MemoryScale) -> usize {
+        match self.declaration() {
+            Declaration { size: Scaled(bounds), setting: None, .. } => bounds.at(scale) as usize,
+            _ => self.tiers_at(scale).iter().sum::<u64>() as usize,
+        }
+    }
+
+    /// Returns the sizes of the small, medium and large tiers in bytes.
+    ///
+    /// # Panics
+    /// Panics unless this is a request pool.
+    pub fn tiers_at(self, scale: MemoryScale) -> [u64; 3] {
+        let Tiers(tiers) = self.declaration().size else { unreachable!("{self:?} has another size rule") };
+        tiers.map(|tier| tier.at(scale))
+    }
 }
 
 const fn pool(size: Size) -> Declaration {

@@ -1,10 +1,8 @@
-//! The terms in which a [`Budget`] is declared, and the sizes that follow from them.
+//! The terms in which a budget is declared.
 
 use broker_config::BrokerConfig;
 use broker_config::memory::MemoryScale;
 use reactor::Knob;
-
-use crate::Budget;
 
 /// How a budget is sized and counted.
 #[derive(Clone, Copy)]
@@ -117,29 +115,5 @@ impl Bounds {
     pub(crate) fn at(&self, scale: MemoryScale) -> u64 {
         let standard = self.knob.map_or(self.standard, |knob| knob.get());
         scale.of(standard).clamp(self.min.min(standard), self.max.max(standard))
-    }
-}
-
-impl Budget {
-    /// Returns the size in bytes at `scale`.
-    ///
-    /// # Panics
-    /// Panics if the size depends on more than the scale. [`Plan::bytes`](crate::Plan::bytes) covers those budgets.
-    pub fn bytes_at(self, scale: MemoryScale) -> usize {
-        match self.declaration() {
-            Declaration { size: Size::Scaled(bounds), setting: None, .. } => bounds.at(scale) as usize,
-            _ => self.tiers_at(scale).iter().sum::<u64>() as usize,
-        }
-    }
-
-    /// Returns the sizes of the small, medium and large tiers in bytes.
-    ///
-    /// # Panics
-    /// Panics unless this is a request pool.
-    pub fn tiers_at(self, scale: MemoryScale) -> [u64; 3] {
-        let Size::Tiers(tiers) = self.declaration().size else {
-            unreachable!("{self:?} has another size rule")
-        };
-        tiers.map(|tier| tier.at(scale))
     }
 }

@@ -13,7 +13,7 @@ use crate::declaration::Scope;
 
 const MIB: u64 = 1 << 20;
 const ALL_PROTOCOLS: &str = "enable=amqp,mqtt,stomp";
-const IN_CLUSTER: [&str; 2] = ["node.id=1", "controller.quorum.voters=1@127.0.0.1:9093"];
+const IN_CLUSTER: [&str; 2] = ["node.id=1", "cluster=127.0.0.1:9092,127.0.0.1:9094"];
 
 struct Woken(AtomicBool);
 
