@@ -22,7 +22,6 @@ mod key_index;
 mod librdkafka;
 mod links;
 mod listen_modes;
-mod loadgen_commands;
 mod many_topics;
 mod memory_topics;
 mod metrics;

@@ -22,14 +22,11 @@ pub fn built_program() -> &'static str {
 
 /// Returns the path of the binary of `package`, built with the broker's profile.
 ///
-/// The first call runs Cargo, so that the binary is never stale. `BINARIES_BUILT=1` skips that, for a caller that
-/// has built the whole workspace and keeps Cargo's directory locked.
+/// The first call runs Cargo, so that the binary is never stale.
 pub fn build_binary(package: &str) -> PathBuf {
     static BUILD: Once = Once::new();
     let dir = Path::new(built_program()).parent().unwrap();
-    if std::env::var_os("BINARIES_BUILT").is_none() {
-        BUILD.call_once(|| build_workspace_binaries(dir));
-    }
+    BUILD.call_once(|| build_workspace_binaries(dir));
     dir.join(package)
 }
 

@@ -1,5 +1,5 @@
 //! Runs each load generator command against the broker binary and checks the results in its run file.
-//! Profiles are tested in `stress/loadgen_profile.rs`.
+//! Profiles are tested in `profile.rs`.
 
 use std::fs;
 use std::path::PathBuf;

@@ -1,6 +1,5 @@
 //! Runs the load generator's `profile` command against the broker binary. Its other commands are tested in
-//! `integration/loadgen_commands.rs`.
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests should panic on unexpected errors")]
+//! `commands.rs`.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};

@@ -1,0 +1,5 @@
+//! Runs the load generator against real brokers. The first test builds it.
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests should panic on unexpected errors")]
+
+mod commands;
+mod profile;
