@@ -64,7 +64,13 @@ def record_of(m):
 
 
 def poll_once(c, timeout_ms=100):
-    return [record_of(m) for messages in c.poll(timeout_ms=timeout_ms).values() for m in messages]
+    try:
+        return [record_of(m) for messages in c.poll(timeout_ms=timeout_ms).values() for m in messages]
+    except errors.KafkaConnectionError:
+        # While it looks for its coordinator, the client does not retry a metadata request to a node that stops.
+        if "RESTART_SECONDS" not in os.environ:
+            raise
+        return []
 
 
 def poll(c, count):
