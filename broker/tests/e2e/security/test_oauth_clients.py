@@ -143,9 +143,9 @@ class OAuthClients(BrokerTestCase):
             return result.stdout + result.stderr
 
         fixed = ["--sasl-mechanism", "OAUTHBEARER", "--sasl-user", "ann", "--sasl-password-file"]
-        self.assertRegex(verify("--tls", "--records", "50", *fixed, write_file("token", token())), "verdict +clean")
+        self.assertRegex(verify("--tls", "--records", "50", *fixed, write_file("token", token())), "Verdict +clean")
         self.provider.seconds = 8
         expiring = ["--sasl-config", self.properties({}), "--seconds", "12"]
         self.assertIn("pass --tls", verify(*expiring))
-        self.assertRegex(verify("--tls", *expiring), "verdict +clean")
+        self.assertRegex(verify("--tls", *expiring), "Verdict +clean")
         self.assertGreater(self.provider.requests, 1)
