@@ -2,13 +2,13 @@
 
 use std::process::Command;
 
-use broker_bucket::{Bucket, BucketOptions};
+use broker_bucket::BucketOptions;
 
 /// The next test traces this one.
 #[test]
 fn directory_accepts_create_and_put() {
     let directory = testkit::Bucket::new();
-    let bucket = Bucket::open(&directory.url(), &BucketOptions::default()).unwrap();
+    let bucket = broker_bucket_stores::open(&directory.url(), &BucketOptions::default()).unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     runtime.block_on(bucket.create("claims/1", "first".into())).unwrap();
     runtime.block_on(bucket.put("objects/1", "other".into())).unwrap();
