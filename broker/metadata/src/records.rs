@@ -541,8 +541,7 @@ pub(crate) mod tests {
         state.replicas[0].reserved_logs = logs.map(|(kind, log)| ReservedLogRecord { kind, log }).to_vec();
         batch.push(Record::Partition { topic: [7; 16], index: 1, state: Box::new(state) });
         batch.push(Record::Slot { topic: [7; 16], index: 1, node: Some(2), slot: 9 });
-        let fixture =
-            std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("src/metadata/fixtures/records.v2");
+        let fixture = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("src/fixtures/records.v2");
         let Ok(bytes) = std::fs::read(&fixture) else {
             std::fs::write(&fixture, encode(&batch).unwrap()).unwrap();
             panic!(

@@ -268,10 +268,11 @@ class Sasl(BrokerTestCase):
         conn.exchange()
         self.assertEqual((conn.exchange(), "kept" in node.cli("topic", "list").split()), (None, True))
 
-    def test_client_id_cannot_inject_log_lines(self):
-        node, name = self.start_node({}), b"x\nforged"
-        # FindCoordinator for a share coordinator is unsupported, so the broker logs the client ID.
-        RawClient(node, "PLAINTEXT").exchange(sized(b"\0\x0a\0\1\0\0\0\1\0" + bytes([len(name)]) + name + b"\0\1g\2"))
+    def test_group_id_cannot_inject_log_lines(self):
+        node = self.start_node({})
+        node.cli("topic", "create", "t")
+        # The coordinator logs the group ID when it rebalances.
+        node.cli("consume", "t", "--exit", "--group", "x\nforged")
         self.assertIn("x\\nforged", node.log_text())
 
     def test_password_guessing_does_not_delay_other_addresses(self):

@@ -160,6 +160,8 @@ fn node_that_cannot_serve_leads_no_partitions() {
     nodes.iter_mut().for_each(Broker::kill);
     nodes[2].set("listen=direct");
     for node in &mut nodes {
+        // All replicas restart, so the elections wait for the third one.
+        node.set("leader.election.wait.ms=1000");
         node.relaunch(std::time::Duration::ZERO);
     }
     nodes[..2].iter().for_each(Broker::wait_ready);
