@@ -36,6 +36,16 @@ fn node_depends_on_no_unoptimized_crate() {
 }
 
 #[test]
+fn record_decoders_are_optimized() {
+    let unoptimized = packages_at("release", 0);
+    for decoder in ["prost-reflect", "serde_avro_fast"] {
+        let dependencies = dependencies_of(decoder);
+        assert!(!dependencies.is_empty(), "{decoder} is no longer used");
+        assert!(!unoptimized.contains(decoder) && unoptimized.is_disjoint(&dependencies), "{decoder}");
+    }
+}
+
+#[test]
 fn dist_optimizes_every_crate() {
     assert_eq!(packages_at("release", 0), packages_at("dist", 3));
 }
