@@ -154,7 +154,7 @@ pub(super) async fn delay_disk(cluster: &TestCluster, node: usize, delay: Durati
 
 /// Returns the bytes charged to the `write` pool and to the `replicating` pool.
 fn charged() -> [u64; 2] {
-    let writing = shards().iter().map(|shard| shard.request_budget.usage()[0].used_bytes).sum();
+    let writing = shards().iter().map(|shard| shard.request_budget.usage()[0].used_bytes as u64).sum();
     [writing, shards().iter().map(|shard| shard.memory.replicating.used() as u64).sum()]
 }
 
