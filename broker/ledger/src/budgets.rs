@@ -18,6 +18,8 @@ use crate::declaration::{Bounds, Declaration, Meter, Setting, Size};
 
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
+/// The memory of the largest AMQP, MQTT or STOMP message.
+const LARGEST_MESSAGE_BYTES: u64 = 17 * MIB;
 
 /// The size of [`Budget::Parked`], for simulations that set it.
 pub const PARKED_BYTES_MAX: Knob = Knob::new("PARKED_BYTES_MAX", 12 * MIB, KIB..16 * KIB);
@@ -175,10 +177,10 @@ budgets! {
             }),
         holds: "Records of memory topics",
         full: "The oldest are evicted";
-    Timers "timers" = pool(scaled(1, 16, 16)),
+    Timers "timers" = pool(scaled(1, 16, 16)).in_headroom(),
         holds: "New timers",
         full: "Smaller files are written";
-    KeyIndex "key_index" = pool(scaled(1, 16, 16)),
+    KeyIndex "key_index" = pool(scaled(1, 16, 16)).in_headroom(),
         holds: "New entries of key indexes",
         full: "Smaller files are written";
     MessageIds "message_ids" = pool(scaled(4, 228, 912)),
@@ -197,7 +199,7 @@ budgets! {
     // AMQP, and what MQTT and STOMP share with it. Where a message is only passing through, one may exceed the budget.
     // Where it can stay, the minimum has room for the largest.
 
-    AmqpContent "amqp_content" = pool(scaled(8, 256, 256)).counts(OnGateway),
+    AmqpContent "amqp_content" = pool(for_messages(3, bounds(8, 256, 256))).counts(OnGateway),
         holds: "Partly received messages and open transactions",
         full: "Connections wait, and are closed after 30 seconds";
     AmqpUnconfirmed "amqp_unconfirmed" = pool(scaled(4, 128, 128)).counts(OnQueueHost),
@@ -218,16 +220,16 @@ budgets! {
     AmqpOvershoot "amqp_overshoot" = pool(scaled(1, 16, 16)).counts(OnGateway),
         holds: "Deliveries to paused connections",
         full: "Messages return to their queues";
-    AmqpUnread "amqp_unread" = pool(scaled(8, 256, 1024)).counts(OnGateway),
+    AmqpUnread "amqp_unread" = pool(for_messages(2, bounds(8, 256, 1024))).counts(OnGateway),
         holds: "Output that clients are not reading",
         full: "Stalled connections are closed";
-    AmqpTemporary "amqp_temporary" = pool(scaled(18, 128, 2048)).counts(OnGateway),
+    AmqpTemporary "amqp_temporary" = pool(for_messages(2, bounds(18, 128, 2048))).counts(OnGateway),
         holds: "Messages in temporary queues",
         full: "Publishes are nacked";
-    AmqpReplies "amqp_replies" = pool(scaled(2, 64, 64)).counts(OnGateway),
+    AmqpReplies "amqp_replies" = pool(for_messages(2, bounds(2, 64, 64))).counts(OnGateway),
         holds: "Direct replies in transit",
         full: "Replies are dropped";
-    AmqpDefinitions "amqp_definitions" = reported(scaled(4, 192, 1024)).per(Node).counts(OnQueueHost),
+    AmqpDefinitions "amqp_definitions" = reported(scaled(4, 192, 1024)).per(Node).counts(OnQueueHost).in_headroom(),
         holds: "The cluster's temporary queues and their bindings",
         full: "Declarations fail";
 
@@ -245,7 +247,8 @@ budgets! {
     MqttBacklog "mqtt_backlog" = reported(scaled(17, 128, 512)).per(SessionPartition).counts(OnSessionHost),
         holds: "Queued messages",
         full: "The largest backlogs lose their newest messages, or their sessions";
-    MqttRelays "mqtt_relays" = reported(scaled(1, 32, 128)).per(SessionPartition).counts(OnSessionHost),
+    MqttRelays "mqtt_relays" =
+        reported(scaled(1, 32, 128)).per(SessionPartition).counts(OnSessionHost).in_headroom(),
         holds: "Messages between coordinators, for QoS 2 and shared subscriptions",
         full: "Publishes are rejected";
     MqttRetained "mqtt_retained" = reported(scaled(4, 256, 1024)).per(Node).counts(OnSessionHost),
@@ -291,8 +294,13 @@ const fn scaled(min_mib: u64, standard_mib: u64, max_mib: u64) -> Size {
     Scaled(bounds(min_mib, standard_mib, max_mib))
 }
 
+/// Returns a size with room for `count` of the largest messages, except on the smallest nodes.
+const fn for_messages(count: u64, bounds: Bounds) -> Size {
+    Scaled(Bounds { preferred_min: count * LARGEST_MESSAGE_BYTES, ..bounds })
+}
+
 const fn fixed_bytes(bytes: u64) -> Size {
-    Scaled(Bounds { min: bytes, standard: bytes, max: bytes, knob: None })
+    Scaled(Bounds { min: bytes, preferred_min: bytes, standard: bytes, max: bytes, knob: None })
 }
 
 const fn fraction(divisor: u64, min_mib: u64, max_mib: u64) -> Size {
@@ -300,11 +308,13 @@ const fn fraction(divisor: u64, min_mib: u64, max_mib: u64) -> Size {
 }
 
 const fn bounds(min_mib: u64, standard_mib: u64, max_mib: u64) -> Bounds {
-    Bounds { min: min_mib * MIB, standard: standard_mib * MIB, max: max_mib * MIB, knob: None }
+    let min = min_mib * MIB;
+    Bounds { min, preferred_min: min, standard: standard_mib * MIB, max: max_mib * MIB, knob: None }
 }
 
 /// Returns the bounds of a size that shrinks from `knob` to 1/`divisor` of it, and does not grow.
 const fn down_to(divisor: u64, knob: Knob) -> Bounds {
     let standard = knob.default_value();
-    Bounds { min: standard / divisor, standard, max: standard, knob: Some(knob) }
+    let min = standard / divisor;
+    Bounds { min, preferred_min: min, standard, max: standard, knob: Some(knob) }
 }

@@ -11,6 +11,8 @@ pub(crate) struct Declaration {
     pub(crate) size: Size,
     pub(crate) scope: Scope,
     pub(crate) counts: Counts,
+    /// Whether the budget is rarely full, and so comes out of the node's headroom instead of shrinking the others.
+    pub(crate) is_in_headroom: bool,
     /// The property that overrides `size`.
     pub(crate) setting: Option<Setting>,
 }
@@ -51,6 +53,8 @@ pub(crate) enum Size {
 #[derive(Clone, Copy)]
 pub(crate) struct Bounds {
     pub(crate) min: u64,
+    /// Replaces `min` from [`MemoryScale::ONE_EIGHTH`] on.
+    pub(crate) preferred_min: u64,
     pub(crate) standard: u64,
     pub(crate) max: u64,
     /// Replaces `standard` in the simulator, also with less than `min`.
@@ -78,7 +82,8 @@ pub(crate) enum Counts {
     WithTiering,
     /// With an AMQP, MQTT, STOMP or management listener.
     OnGateway,
-    /// On a gateway, and on every cluster node that holds data, because queues are placed regardless of listeners.
+    /// On a gateway. Queues are placed regardless of listeners, so above the standard scale it also counts on every
+    /// cluster node that holds data.
     OnQueueHost,
     OnMqttGateway,
     /// Like [`Self::OnQueueHost`], for MQTT sessions.
@@ -95,7 +100,14 @@ pub(crate) struct Setting {
 
 impl Declaration {
     pub(crate) const fn new(meter: Meter, size: Size) -> Self {
-        Self { meter, size, scope: Scope::Shard, counts: Counts::Always, setting: None }
+        Self {
+            meter,
+            size,
+            scope: Scope::Shard,
+            counts: Counts::Always,
+            is_in_headroom: false,
+            setting: None,
+        }
     }
 
     pub(crate) const fn per(self, scope: Scope) -> Self {
@@ -106,6 +118,10 @@ impl Declaration {
         Self { counts, ..self }
     }
 
+    pub(crate) const fn in_headroom(self) -> Self {
+        Self { is_in_headroom: true, ..self }
+    }
+
     pub(crate) const fn set_by(self, setting: Setting) -> Self {
         Self { setting: Some(setting), ..self }
     }
@@ -114,6 +130,7 @@ impl Declaration {
 impl Bounds {
     pub(crate) fn at(&self, scale: MemoryScale) -> u64 {
         let standard = self.knob.map_or(self.standard, |knob| knob.get());
-        scale.of(standard).clamp(self.min.min(standard), self.max.max(standard))
+        let min = if scale >= MemoryScale::ONE_EIGHTH { self.preferred_min } else { self.min };
+        scale.of(standard).clamp(min.min(standard), self.max.max(standard))
     }
 }

@@ -8,11 +8,11 @@ use broker_metadata::internal_topic::MQTT_SESSION_PARTITIONS;
 use crate::Budget;
 use crate::declaration::{Counts, Scope, Size};
 
-/// The eighths of the memory that the budgets may take. The rest is for partitions, metadata, connections and the
-/// messages that exceed a budget.
+/// The eighths of the memory that the budgets may take. The rest is headroom for partitions, metadata, connections,
+/// the messages that exceed a budget, and the budgets that are rarely full.
 const BUDGETED_EIGHTHS: u64 = 6;
-/// The same for budgets that cannot shrink any further.
-const SMALLEST_EIGHTHS: u64 = 7;
+/// The same including those budgets. It is the only limit once nothing can shrink any further.
+const TOTAL_EIGHTHS: u64 = 7;
 /// The same for budgets above their standard size, which compete with the page cache.
 const GROWN_EIGHTHS: u64 = 4;
 
@@ -45,12 +45,12 @@ impl<'a> Plan<'a> {
     pub fn fit(config: &'a BrokerConfig, memory_bytes: u64, shards: u32) -> Option<Self> {
         let smallest = Self::smallest(config, memory_bytes, shards);
         let fits = |plan: &Self| {
-            let eighths = match plan.scale {
-                MemoryScale::MIN => SMALLEST_EIGHTHS,
-                scale if scale > MemoryScale::STANDARD => GROWN_EIGHTHS,
-                _ => BUDGETED_EIGHTHS,
-            };
-            plan.shard_bytes() <= memory_bytes / 8 * eighths / plan.shards
+            let share = |eighths: u64| memory_bytes / 8 * eighths / plan.shards;
+            let total_eighths =
+                if plan.scale > MemoryScale::STANDARD { GROWN_EIGHTHS } else { TOTAL_EIGHTHS };
+            let budgeted_bytes = plan.sum(|budget| !budget.declaration().is_in_headroom);
+            plan.shard_bytes() <= share(total_eighths)
+                && (plan.scale == MemoryScale::MIN || budgeted_bytes <= share(BUDGETED_EIGHTHS))
         };
         MemoryScale::ascending().map(|scale| Self { scale, ..smallest }).take_while(fits).last()
     }
@@ -81,7 +81,11 @@ impl<'a> Plan<'a> {
 
     /// Returns the average memory of a shard in bytes if all budgets are full.
     pub fn shard_bytes(&self) -> u64 {
-        let counted = |&budget: &Budget| {
+        self.sum(|_| true)
+    }
+
+    fn sum(&self, includes: fn(&Budget) -> bool) -> u64 {
+        let counted = |budget: Budget| {
             let bytes = match budget.declaration().counts {
                 Counts::AboveDefault => self.bytes(budget).saturating_sub(self.default_bytes(budget)),
                 counts if self.applies(counts) => self.bytes(budget),
@@ -89,7 +93,7 @@ impl<'a> Plan<'a> {
             };
             self.part_of_shard(budget, bytes)
         };
-        Budget::ALL.iter().map(counted).fold(0, u64::saturating_add)
+        Budget::ALL.iter().copied().filter(includes).map(counted).fold(0, u64::saturating_add)
     }
 
     /// Returns the bytes that fall to each shard if `budget` has the size `bytes`.
@@ -142,8 +146,8 @@ impl<'a> Plan<'a> {
     fn applies(&self, counts: Counts) -> bool {
         let config = self.config;
         let mut services = config.listeners.iter().map(|listener| listener.protocol.service());
-        // A protocol that the node may never see must not keep it from starting.
-        let hosts_for_peers = self.scale > MemoryScale::MIN
+        // A protocol that the node may never see limits the growth of its budgets, but must not shrink them.
+        let hosts_for_peers = self.scale > MemoryScale::STANDARD
             && config.cluster.as_ref().is_some_and(|cluster| !cluster.traits.is_voter_only);
         match counts {
             Counts::Always | Counts::AboveDefault => true,

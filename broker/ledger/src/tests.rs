@@ -79,28 +79,41 @@ fn all_protocols_fit_in_512_mib() {
     assert!(required_mib <= 512, "{required_mib} MiB");
 }
 
-/// Earlier versions needed more than these amounts.
+/// A lower scale after an upgrade would shorten MQTT backlogs, and the memory that reaches one eighth decides the
+/// default number of shards. The expected values come from the last version without the ledger.
 #[test]
-fn configurations_of_earlier_versions_still_fit() {
-    for (setting, shard_mib, node_mib) in
-        [("node.id=1", 430, 20), ("enable=amqp", 720, 0), (ALL_PROTOCOLS, 750, 200)]
-    {
-        for config in [config(&[setting]), config(&[setting, IN_CLUSTER[0], IN_CLUSTER[1]])] {
-            for shards in [1, 2, 64] {
-                let required_mib = Plan::required_mib(&config, shards);
-                assert!(
-                    required_mib <= node_mib + shard_mib * u64::from(shards),
-                    "{setting}, {shards}: {required_mib}"
-                );
+fn scales_of_earlier_versions_are_unchanged() {
+    for cluster in [&[][..], &IN_CLUSTER] {
+        let scale = |setting, mib: u64, shards| {
+            Plan::fit(&config(&[&[setting][..], cluster].concat()), mib * MIB, shards).unwrap().scale()
+        };
+        for (setting, least_mib) in
+            [("node.id=1", [887, 6_953]), ("enable=amqp", [1_489, 11_771]), (ALL_PROTOCOLS, [1_773, 12_459])]
+        {
+            for (mib, shards) in least_mib.into_iter().zip([2, 16]) {
+                assert_eq!(scale(setting, mib, shards), MemoryScale::ONE_EIGHTH, "{setting}, {shards}");
+                assert!(scale(setting, mib - 1, shards) < MemoryScale::ONE_EIGHTH, "{setting}, {shards}");
             }
+        }
+        for (gib, shards, percent) in [(1, 1, [76, 25]), (4, 2, [100, 62]), (64, 60, [100, 29])] {
+            assert_eq!(
+                ["node.id=1", "enable=amqp"].map(|setting| scale(setting, gib << 10, shards).of(100)),
+                percent
+            );
         }
     }
 }
 
 #[test]
-fn cluster_node_without_listeners_counts_what_it_can_host() {
-    let total = |settings| Plan::of(&config(settings), 1).shard_bytes() as usize;
-    assert!(total(&IN_CLUSTER) > total(&[]) + 4 * Budget::MqttBacklog.bytes_at(MemoryScale::STANDARD));
+fn hosting_for_peers_limits_growth_but_shrinks_nothing() {
+    let scales = |mib: u64| {
+        [&[][..], &IN_CLUSTER].map(|settings| Plan::fit(&config(settings), mib * MIB, 1).unwrap().scale())
+    };
+    for [standalone, in_cluster] in [512, 1 << 10, 2 << 10].map(scales) {
+        assert_eq!(in_cluster, standalone);
+    }
+    let [standalone, in_cluster] = scales(8 << 10);
+    assert!((MemoryScale::STANDARD..standalone).contains(&in_cluster));
 }
 
 #[test]
