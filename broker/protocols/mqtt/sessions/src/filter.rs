@@ -8,13 +8,20 @@ use std::str::Split;
 ///
 /// The operations recurse once per level, so the number of levels must have been limited.
 pub(crate) struct FilterTree<K, V> {
-    children: BTreeMap<Box<str>, Box<Self>>,
+    children: Children<Self>,
     values: BTreeMap<K, V>,
+}
+
+/// The next levels by name. Most levels have only one, for which a map would allocate more than a level is charged.
+enum Children<T> {
+    One(Box<str>, Box<T>),
+    /// None, or at least two.
+    Map(BTreeMap<Box<str>, Box<T>>),
 }
 
 impl<K, V> Default for FilterTree<K, V> {
     fn default() -> Self {
-        Self { children: BTreeMap::new(), values: BTreeMap::new() }
+        Self { children: Children::NONE, values: BTreeMap::new() }
     }
 }
 
@@ -22,7 +29,7 @@ impl<K: Ord, V> FilterTree<K, V> {
     pub(crate) fn insert(&mut self, vhost: &str, filter: &str, key: K, value: V) {
         let mut node = self;
         for level in once(vhost).chain(filter.split('/')) {
-            node = node.children.entry(level.into()).or_default();
+            node = node.children.get_or_insert(level);
         }
         node.values.insert(key, value);
     }
@@ -64,6 +71,54 @@ impl<K: Ord, V> FilterTree<K, V> {
     }
 }
 
+impl<T: Default> Children<T> {
+    const NONE: Self = Self::Map(BTreeMap::new());
+
+    fn is_empty(&self) -> bool {
+        matches!(self, Self::Map(map) if map.is_empty())
+    }
+
+    fn get(&self, level: &str) -> Option<&T> {
+        match self {
+            Self::One(name, child) => (**name == *level).then_some(&**child),
+            Self::Map(map) => map.get(level).map(Box::as_ref),
+        }
+    }
+
+    fn get_mut(&mut self, level: &str) -> Option<&mut T> {
+        match self {
+            Self::One(name, child) => (**name == *level).then_some(&mut **child),
+            Self::Map(map) => map.get_mut(level).map(Box::as_mut),
+        }
+    }
+
+    fn get_or_insert(&mut self, level: &str) -> &mut T {
+        *self = match std::mem::replace(self, Self::NONE) {
+            Self::Map(map) if map.is_empty() => Self::One(level.into(), Box::default()),
+            Self::One(name, child) if *name != *level => Self::Map(BTreeMap::from([(name, child)])),
+            unchanged => unchanged,
+        };
+        match self {
+            Self::One(_, child) => child,
+            Self::Map(map) => map.entry(level.into()).or_default(),
+        }
+    }
+
+    /// Removes a level that exists.
+    fn remove(&mut self, level: &str) {
+        let Self::Map(map) = self else {
+            *self = Self::NONE;
+            return;
+        };
+        map.remove(level);
+        if map.len() == 1
+            && let Some((name, child)) = map.pop_first()
+        {
+            *self = Self::One(name, child);
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use wire_mqtt::topic::matches;
@@ -92,7 +147,10 @@ mod tests {
             assert_eq!(found, expected, "{topic}");
             assert!(FILTERS.iter().filter(|filter| matches(filter, topic)).eq(expected), "{topic}");
         }
-        for filter in FILTERS {
+        for (index, filter) in FILTERS.into_iter().enumerate() {
+            let mut found = 0;
+            tree.for_each_match("/", "a/b/c", |_, ()| found += 1);
+            assert_eq!(found, FILTERS[index..].iter().filter(|filter| matches(filter, "a/b/c")).count());
             tree.remove("/", filter, &filter);
         }
         assert!(tree.children.is_empty());
