@@ -28,7 +28,7 @@ use reactor::resource::{ClientKey, MemoryPool};
 pub use self::budgets::Budget;
 use self::declaration::{Meter, Size};
 use self::owner::Accounts;
-pub use self::owner::Owner;
+pub use self::owner::{Owner, Tally};
 pub use self::plan::Plan;
 pub use self::pool::{Charge, Pool};
 
@@ -74,6 +74,11 @@ impl Ledger {
     /// Returns the owner for one connection of a user. A namespace has the name of its virtual host.
     pub fn owner(&self, namespace: &str, user: &str, client: ClientKey) -> Owner {
         self.accounts.borrow_mut().user(namespace, user, client)
+    }
+
+    /// Returns the owner for a Kafka user, whose requests can span namespaces.
+    pub fn owner_without_namespace(&self, user: &str) -> Owner {
+        self.owner("", user, ClientKey::UNKNOWN)
     }
 
     /// Returns the owner of memory that serves several users of a namespace. This allocates only on first use.

@@ -22,6 +22,16 @@ pub struct Owner {
     pub(crate) client: ClientKey,
 }
 
+/// Bytes that an [`Owner`] holds of a budget whose state [reports](crate::Report) its own total. They are released on
+/// drop. Unlike a [`Charge`](crate::Charge), a tally has no pool and no limit, so replaying a log can rebuild it.
+#[derive(Debug)]
+#[must_use = "dropping the tally releases it"]
+pub struct Tally {
+    owner: Owner,
+    budget: Budget,
+    bytes: usize,
+}
+
 #[derive(Debug)]
 struct Account {
     /// The bytes held, by budget. Those of a namespace include those of its users.
@@ -63,6 +73,12 @@ impl Owner {
         self.accounts().last().map_or(0, |account| account.held[budget as usize].get())
     }
 
+    /// Attributes `bytes` of `budget` to the owner.
+    pub fn tally(&self, budget: Budget, bytes: usize) -> Tally {
+        self.record(budget, 0, bytes);
+        Tally { owner: self.clone(), budget, bytes }
+    }
+
     /// Records that a charge has changed its size.
     pub(crate) fn record(&self, budget: Budget, old_bytes: usize, new_bytes: usize) {
         for account in self.accounts() {
@@ -72,6 +88,26 @@ impl Owner {
 
     fn accounts(&self) -> impl Iterator<Item = &Account> {
         std::iter::successors(self.account.as_deref(), |account| account.namespace.as_deref())
+    }
+}
+
+impl Tally {
+    /// Returns the attributed bytes.
+    #[inline]
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Changes the tally to `bytes`.
+    pub fn resize(&mut self, bytes: usize) {
+        self.owner.record(self.budget, self.bytes, bytes);
+        self.bytes = bytes;
+    }
+}
+
+impl Drop for Tally {
+    fn drop(&mut self) {
+        self.resize(0);
     }
 }
 

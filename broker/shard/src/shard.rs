@@ -53,7 +53,7 @@ pub struct Shard {
     /// The shard's metrics.
     pub metrics: Metrics,
     /// The shard's memory budgets, and who holds them.
-    pub ledger: Ledger,
+    pub ledger: Rc<Ledger>,
     /// The pools for the frames and working memory of requests.
     pub request_budget: Rc<RequestBudget>,
     /// The pools for what requests hold while they wait, and for their responses.
@@ -109,7 +109,7 @@ impl Shard {
         frame_bytes_max: u64,
         scale: MemoryScale,
     ) -> Shard {
-        let ledger = Ledger::new(scale);
+        let ledger = Rc::new(Ledger::new(scale));
         Shard {
             index,
             metrics: Metrics::default(),
@@ -174,6 +174,15 @@ impl Shard {
     /// Returns the most recently applied metadata image.
     pub fn image(&self) -> Arc<MetadataImage> {
         self.image.borrow().clone()
+    }
+
+    /// Returns the party that is charged for the memory of a partition: its innermost namespace, or else the broker.
+    pub fn memory_owner(&self, partition: PartitionId) -> broker_ledger::Owner {
+        let image = self.image();
+        let topic = image.topic_by_id(&partition.topic);
+        let namespace = topic.and_then(|topic| image.namespaces().containing(&topic.name).last());
+        namespace
+            .map_or(broker_ledger::Owner::BROKER, |namespace| self.ledger.namespace_owner(&namespace.name))
     }
 
     /// Returns the version of the most recently applied metadata image.

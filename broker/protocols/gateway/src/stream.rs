@@ -36,7 +36,7 @@ impl ByteStream {
     /// Returns a handle to the stream that charges `owner` for what the client does not read.
     pub(crate) fn charged_to(&self, owner: &Owner) -> Self {
         let mut stream = self.clone();
-        stream.connection.owner = owner.clone();
+        stream.connection.owner = Some(owner.clone());
         stream
     }
 

@@ -30,14 +30,22 @@ pub struct Connection {
     pub activity: Rc<Activity>,
     /// Limits the frames that the client does not read. A protocol that pushes messages replaces it with a larger one.
     pub unread: Rc<UnreadResponses>,
-    /// The party that is charged for those frames. A protocol whose connections have a namespace replaces it.
-    pub owner: Owner,
+    /// The party that is charged for those frames, if the protocol's connections have a namespace.
+    pub owner: Option<Owner>,
 }
 
 impl Connection {
     /// Returns the connection's client.
     pub fn peer(&self) -> &Rc<Peer> {
         self.activity.peer()
+    }
+
+    /// Returns the party that is charged for the frames that the client does not read.
+    pub(super) fn unread_owner(&self) -> Owner {
+        self.owner.clone().unwrap_or_else(|| {
+            let (session, ledger) = (self.peer().session.borrow(), &self.context.shard.ledger);
+            session.principal.user().map_or(Owner::BROKER, |user| ledger.owner_without_namespace(user))
+        })
     }
 
     /// Records that the client has authenticated, or does not need to. Until then, the connection is among
@@ -105,7 +113,7 @@ pub(super) async fn serve<P: Protocol>(
         stream,
         activity: registered.activity.clone(),
         unread: context.unread.clone(),
-        owner: Owner::BROKER,
+        owner: None,
     };
     protocol.serve(&connection).await;
     let _ = connection.stream.socket().shutdown(Shutdown::Both);

@@ -109,7 +109,7 @@ pub(super) async fn send_all(
             unsent.unread_guard = Some(unread.track_slow(
                 stream.socket(),
                 connection.peer().address(),
-                &connection.owner,
+                &connection.unread_owner(),
                 unsent.non_record_bytes(),
             ));
             unsent.permit.release();

@@ -60,9 +60,9 @@ pub(super) async fn send(
         charged_bytes.sum::<usize>() + pieces.capacity() * size_of::<Piece>() + retained_bytes;
     // If nothing has been sent yet, the client has not shown itself to be slow.
     let unread = if has_started {
-        tracker.track_stalled(stream.socket(), peer, &connection.owner, charged_bytes)
+        tracker.track_stalled(stream.socket(), peer, &connection.unread_owner(), charged_bytes)
     } else {
-        tracker.track_slow(stream.socket(), peer, &connection.owner, charged_bytes)
+        tracker.track_slow(stream.socket(), peer, &connection.unread_owner(), charged_bytes)
     };
     let writable = async || {
         loop {

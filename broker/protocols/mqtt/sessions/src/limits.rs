@@ -20,6 +20,8 @@ pub(crate) const ITEM_BYTES: usize = 96;
 
 /// The number of queued messages of one session. Further messages are dropped.
 pub const QUEUED_MESSAGES_MAX: usize = 100_000;
+/// The memory of the largest will with which a session can resume regardless of the budget.
+pub(crate) const SMALL_WILL_BYTES_MAX: usize = 2 << 10;
 /// The number of subscriptions of one session.
 pub const SUBSCRIPTIONS_MAX: usize = 20_000;
 /// The number of Subscription Identifiers in one delivery. Further ones are left out.

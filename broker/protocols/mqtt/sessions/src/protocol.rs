@@ -280,6 +280,13 @@ impl Notice {
 }
 
 impl Relay {
+    pub(crate) fn vhost(&self) -> &str {
+        match self {
+            Self::Publish(publication) => &publication.origin.vhost,
+            Self::Member(group, ..) | Self::Assign(group, ..) | Self::Return(group, _) => &group.vhost,
+        }
+    }
+
     /// Returns whether a partition receives this relay, out of `count` partitions.
     pub(crate) fn is_for(&self, partition: i32, count: i32) -> bool {
         match self {

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use broker_ledger::{Budget, Charge, Owner};
+use broker_ledger::{Budget, Charge};
 use broker_shard::PartitionId;
 use broker_shard::batch_codec::RECORDS_PER_YIELD;
 use broker_shard::error_codes::AppendError;
@@ -174,7 +174,13 @@ impl Window {
             leadership: partition.leadership(),
             is_mirror: partition.is_mirror(),
             ids: RefCell::default(),
-            memory: RefCell::new(context.shard.ledger.pool(Budget::MessageIds).empty_charge(&Owner::BROKER)),
+            memory: RefCell::new(
+                context
+                    .shard
+                    .ledger
+                    .pool(Budget::MessageIds)
+                    .empty_charge(&context.shard.memory_owner(partition.id)),
+            ),
             load_from: Cell::new(Some(0)),
             lock: Semaphore::new(1),
             changed: Notify::new(),

@@ -25,7 +25,7 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use broker_ledger::{Budget, Charge, Owner};
+use broker_ledger::{Budget, Charge};
 use broker_metadata::image::{MetadataImage, Topic};
 use broker_metadata::topic_name::is_internal;
 use broker_shard::PartitionId;
@@ -155,6 +155,7 @@ fn spawn(
 
 impl KeyIndex {
     fn start(context: &Rc<Context>, partition: Rc<Partition>) {
+        let owner = context.shard.memory_owner(partition.id);
         let index = Rc::new(Self {
             partition,
             contents: RefCell::default(),
@@ -162,7 +163,7 @@ impl KeyIndex {
             is_running: Cell::new(false),
             new_run: Cell::new(None),
             usage: Cell::default(),
-            memory: RefCell::new(context.shard.ledger.pool(Budget::KeyIndex).empty_charge(&Owner::BROKER)),
+            memory: RefCell::new(context.shard.ledger.pool(Budget::KeyIndex).empty_charge(&owner)),
             watch: Watch::new(1),
             needs_maintenance: Notify::new(),
             progress: Notify::new(),

@@ -7,7 +7,7 @@ use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use broker_ledger::{Budget, Charge, Owner};
+use broker_ledger::{Budget, Charge};
 use broker_shard::batch_codec::RECORDS_PER_YIELD;
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::{Instant, YieldBudget};
@@ -82,7 +82,11 @@ impl ReplicaTimers {
             shard: &context.timers,
             dir: self.partition.log.dir(),
             index: TimerIndex::default(),
-            memory: context.shard.ledger.pool(Budget::Timers).empty_charge(&Owner::BROKER),
+            memory: context
+                .shard
+                .ledger
+                .pool(Budget::Timers)
+                .empty_charge(&context.shard.memory_owner(self.partition.id)),
             log_start: 0,
             next_spill: reactor::now(),
             bytes_since_snapshot: 0,

@@ -212,5 +212,6 @@ impl Coordinator for SessionCoordinator {
 }
 
 fn empty_state(mqtt: &Mqtt, log: &CoordinatorLog) -> State {
-    State::new(log.partition.id.index, mqtt.budgets, Rc::clone(&mqtt.counters), log.shard.image())
+    let ledger = Rc::clone(&log.shard.ledger);
+    State::new(log.partition.id.index, mqtt.budgets, ledger, Rc::clone(&mqtt.counters), log.shard.image())
 }

@@ -172,7 +172,7 @@ impl Coordinator for RetainedRuntime {
         let mut table = self.table.borrow_mut();
         for change in changes {
             let before = table.bytes;
-            table.apply(&change);
+            table.apply(&change, &self.log.shard.ledger);
             self.log.account(change.bytes(), before, table.bytes);
         }
     }

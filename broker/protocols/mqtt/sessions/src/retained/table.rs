@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::sync::Arc;
 
+use broker_ledger::{Budget, Ledger, Tally};
 use wire_mqtt::topic::matches;
 
 use super::Page;
@@ -20,26 +21,29 @@ pub(super) struct Table {
     pub(super) bytes: usize,
 }
 
-#[derive(Default)]
 struct Topics {
     messages: BTreeMap<String, Arc<Publication>>,
-    bytes: usize,
+    /// The namespace is the owner, because a stored message does not name its user.
+    memory: Tally,
 }
 
 impl Table {
     /// Stores a message, or deletes its topic if the payload is empty.
-    pub(super) fn apply(&mut self, publication: &Arc<Publication>) {
+    pub(super) fn apply(&mut self, publication: &Arc<Publication>, ledger: &Ledger) {
         let (vhost, topic) = (&publication.origin.vhost, &publication.topic);
-        let topics = self.vhosts.entry(vhost.clone()).or_default();
+        let topics = self.vhosts.entry(vhost.clone()).or_insert_with(|| Topics {
+            messages: BTreeMap::new(),
+            memory: ledger.namespace_owner(vhost).tally(Budget::MqttRetained, 0),
+        });
         if let Some(previous) = topics.messages.remove(topic) {
-            topics.bytes -= entry_bytes(&previous);
+            topics.memory.resize(topics.memory.bytes() - entry_bytes(&previous));
             self.bytes -= entry_bytes(&previous);
             self.messages -= 1;
             self.expiring_messages -= usize::from(previous.expires_at_ms.is_some());
         }
         if !publication.payload.is_empty() {
             topics.messages.insert(topic.clone(), Arc::clone(publication));
-            topics.bytes += entry_bytes(publication);
+            topics.memory.resize(topics.memory.bytes() + entry_bytes(publication));
             self.bytes += entry_bytes(publication);
             self.messages += 1;
             self.expiring_messages += usize::from(publication.expires_at_ms.is_some());
@@ -71,7 +75,8 @@ impl Table {
             let (vhost, topic) = (&publication.origin.vhost, &publication.topic);
             let topics = self.vhosts.get(vhost);
             let stored = topics.and_then(|topics| topics.messages.get(topic));
-            let vhost_bytes = vhost_sizes.entry(vhost).or_insert(topics.map_or(0, |topics| topics.bytes));
+            let vhost_bytes =
+                vhost_sizes.entry(vhost).or_insert(topics.map_or(0, |topics| topics.memory.bytes()));
             let old_bytes =
                 entry_sizes.entry((vhost, topic)).or_insert(stored.map_or(0, |it| entry_bytes(it)));
             let (new_bytes, other_bytes) = (entry_bytes(publication), total_bytes - *vhost_bytes);
@@ -154,6 +159,8 @@ fn entry_bytes(publication: &Publication) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use broker_config::memory::MemoryScale;
+
     use super::*;
     use crate::SessionKey;
 
@@ -170,10 +177,10 @@ mod tests {
     fn pages_contain_each_match_once_wherever_they_end() {
         let topics = ["$a/b", "/", "/a", "a", "a.b", "a/", "a/b", "a/b/c", "ab", "b/b"];
         for payload_bytes in [1, PAGE_BYTES] {
-            let mut table = Table::default();
+            let (mut table, ledger) = (Table::default(), Ledger::new(MemoryScale::STANDARD));
             for topic in topics {
-                table.apply(&message("/", topic, payload_bytes));
-                table.apply(&message("other", topic, 1));
+                table.apply(&message("/", topic, payload_bytes), &ledger);
+                table.apply(&message("other", topic, 1), &ledger);
             }
             for filter in ["#", "+", "/#", "a", "a/#", "a/+", "+/b", "+/b/#", "$a/#", "a//#", "c/#"] {
                 let first = table.scan("/", filter, None, 0);
@@ -185,7 +192,7 @@ mod tests {
             let mut cursor = None;
             while let chunk @ [_, ..] = &table.next_chunk(&mut cursor)[..] {
                 for publication in chunk {
-                    table.apply(&deletion_of(publication));
+                    table.apply(&deletion_of(publication), &ledger);
                 }
             }
             assert_eq!((table.messages, table.bytes, table.vhosts().count()), (0, 0, 0));
@@ -194,8 +201,9 @@ mod tests {
 
     #[test]
     fn full_virtual_host_can_replace_and_delete_and_leaves_room_for_others() {
-        let mut table = Table::default();
-        table.apply(&message("a", "1", 40_000));
+        let (mut table, ledger) = (Table::default(), Ledger::new(MemoryScale::STANDARD));
+        table.apply(&message("a", "1", 40_000), &ledger);
+        assert_eq!(ledger.namespace_owner("a").held(Budget::MqttRetained), table.bytes);
         let changes = [
             message("a", "2", 20_000),
             message("b", "1", 25_000),

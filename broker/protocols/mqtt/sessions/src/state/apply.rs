@@ -6,6 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use broker_ledger::Budget;
+use reactor::resource::ClientKey;
 use wire_mqtt::topic::split_shared;
 
 use super::delivery::SubscriptionOptions;
@@ -35,11 +37,11 @@ impl State {
             }
             Record::Gateway(id, None) => drop(self.gateways.remove(id)),
             Record::Member(group, member, status) => self.groups.set_status(group, *member, *status),
-            Record::Relay(number, relay) => self.relays.insert(*number, relay),
+            Record::Relay(number, relay) => self.relays.insert(*number, relay, &self.ledger),
             Record::RelaysCommitted(end) => self.relays.remove_below(*end),
             Record::RelaysApplied(source, end) => _ = self.relays.accepted.insert(*source, *end),
             Record::Will(number, due) => {
-                if let Some(old) = self.wills.remove(number) {
+                if let Some((old, _)) = self.wills.remove(number) {
                     let publication = &old.will.publication;
                     self.memory.remove(&publication.origin.vhost, publication.bytes());
                     self.keys_with_due_will.remove(&publication.origin);
@@ -48,7 +50,10 @@ impl State {
                     let publication = &due.will.publication;
                     self.memory.add(&publication.origin.vhost, publication.bytes());
                     self.keys_with_due_will.insert(Arc::clone(&publication.origin));
-                    self.wills.insert(*number, (**due).clone());
+                    let owner =
+                        self.ledger.owner(&publication.origin.vhost, &due.owner.name, ClientKey::UNKNOWN);
+                    let memory = owner.tally(Budget::MqttSessions, publication.bytes());
+                    self.wills.insert(*number, ((**due).clone(), memory));
                 }
             }
         }
@@ -62,7 +67,8 @@ impl State {
     }
 
     fn apply_to_messages(&mut self, id: SessionId, record: &Record) {
-        let Some(Session { queue, reserved, .. }) = self.sessions.get_mut(&id).map(Box::as_mut) else {
+        let Some(Session { queue, backlog, reserved, .. }) = self.sessions.get_mut(&id).map(Box::as_mut)
+        else {
             return;
         };
         match record {
@@ -76,12 +82,15 @@ impl State {
             Record::Release(_, packet_id) => _ = reserved.remove(packet_id),
             _ => unreachable!("the record concerns the messages of a session"),
         }
+        backlog.resize(queue.bytes);
     }
 
     fn set_metadata(&mut self, id: SessionId, metadata: &SessionMetadata, end: Sequence) {
-        let (subscriptions, mut queue, reserved) = match self.take_session(id) {
-            Some(old) => (old.subscriptions, old.queue, old.reserved),
-            None => (BTreeMap::new(), Queue::default(), BTreeSet::new()),
+        let (subscribed_bytes, subscriptions, mut queue, reserved) = match self.take_session(id) {
+            Some(old) => {
+                (old.memory.bytes() - old.metadata.bytes(), old.subscriptions, old.queue, old.reserved)
+            }
+            None => (0, BTreeMap::new(), Queue::default(), BTreeSet::new()),
         };
         queue.end = queue.end.max(end);
         queue.sent_below = metadata.sent_below;
@@ -93,8 +102,17 @@ impl State {
         if let Presence::Online { gateway, connection, .. } = metadata.presence {
             self.gateways.entry(gateway).or_default().connections.insert(connection, id);
         }
-        let (metadata, superseded) = (metadata.clone(), BTreeSet::new());
-        let session = Session { metadata, subscriptions, queue, reserved, retained_reads: 0, superseded };
+        let owner = self.ledger.owner(&metadata.key.vhost, &metadata.owner.name, ClientKey::UNKNOWN);
+        let session = Session {
+            metadata: metadata.clone(),
+            memory: owner.tally(Budget::MqttSessions, metadata.bytes() + subscribed_bytes),
+            backlog: owner.tally(Budget::MqttBacklog, queue.bytes),
+            subscriptions,
+            queue,
+            reserved,
+            retained_reads: 0,
+            superseded: BTreeSet::new(),
+        };
         self.sessions.insert(id, Box::new(session));
     }
 
@@ -134,6 +152,7 @@ impl State {
         }
         if session.subscriptions.insert(filter.into(), subscribed).is_none() {
             self.subscription_count += 1;
+            session.memory.resize(session.memory.bytes() + subscription_bytes(filter));
             self.memory.add(&session.metadata.key.vhost, subscription_bytes(filter));
         }
     }
@@ -144,6 +163,7 @@ impl State {
         {
             self.filters.remove(&session.metadata.key.vhost, filter, &id);
             self.subscription_count -= 1;
+            session.memory.resize(session.memory.bytes() - subscription_bytes(filter));
             self.memory.remove(&session.metadata.key.vhost, subscription_bytes(filter));
         }
     }

@@ -34,6 +34,7 @@ impl State {
             deadlines.extend(session.metadata.deadline_ms().map(|deadline_ms| (deadline_ms, *id)));
             subscriptions += session.subscriptions.len();
             session.queue.check_invariants();
+            assert_eq!(session.backlog.bytes(), session.queue.bytes, "a backlog counts for its user");
         }
         assert_eq!(self.deadlines, deadlines, "exactly the current deadlines are scheduled");
         assert_eq!(self.subscription_count, subscriptions, "each subscription is counted once");

@@ -7,6 +7,7 @@ use super::records::{DueWill, Presence, Record, SessionMetadata};
 use super::stream::Stream;
 use crate::limits::{
     GATEWAY_FORGOTTEN_TICKS, GATEWAY_LOST_TICKS, GATEWAY_UNRESPONSIVE_TICKS, SESSIONS_PER_SWEEP,
+    SMALL_WILL_BYTES_MAX,
 };
 use crate::protocol::{
     ChannelId, Connect, ConnectionId, MemberStatus, Notice, Relay, Reply, Sequence, SessionId,
@@ -92,7 +93,7 @@ impl State {
 
     /// Returns the wills that are due with their numbers, oldest first.
     pub(crate) fn due_wills(&self) -> impl Iterator<Item = (u64, DueWill)> {
-        self.wills.iter().map(|(number, due)| (*number, due.clone()))
+        self.wills.iter().map(|(number, (due, _))| (*number, due.clone()))
     }
 
     pub(crate) fn has_due_wills(&self) -> bool {
@@ -140,9 +141,12 @@ impl State {
         let relay_end = &mut self.gateways.entry(gateway).or_default().relay_end;
         *relay_end = self.relays.wills_end.max(*relay_end);
         let resumed = self.by_key.get(&connect.key).copied();
-        // Existing sessions have some headroom, so that they can resume with their wills when new ones are rejected.
+        // An existing session adds only its will. It resumes even if the sessions were created under a far higher limit,
+        // and has some headroom for a large will.
+        let will_bytes = connect.will.as_ref().map_or(0, |will| will.publication.bytes());
+        let needs_room = resumed.is_none() || will_bytes > SMALL_WILL_BYTES_MAX;
         let headroom = resumed.map_or(0, |_| self.budgets.sessions);
-        if !self.memory.has_room(&connect.key.vhost, self.budgets.sessions + headroom) {
+        if needs_room && !self.memory.has_room(&connect.key.vhost, self.budgets.sessions + headroom) {
             return Reply::Failed(SessionError::QuotaExceeded);
         }
         let metadata = SessionMetadata {

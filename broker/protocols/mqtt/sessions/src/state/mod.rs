@@ -36,6 +36,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use broker_ledger::{Ledger, Tally};
+
 use self::access::{Access, SessionMemory};
 use self::delivery::SubscriptionOptions;
 use self::groups::Groups;
@@ -53,6 +55,7 @@ use crate::{Counters, SessionKey, Subscription, Usage};
 pub(crate) struct State {
     partition: i32,
     budgets: Budgets,
+    ledger: Rc<Ledger>,
     counters: Rc<Counters>,
     sessions: BTreeMap<SessionId, Box<Session>>,
     by_key: BTreeMap<Arc<SessionKey>, SessionId>,
@@ -65,7 +68,7 @@ pub(crate) struct State {
     gateways: BTreeMap<ChannelId, GatewayState>,
     groups: Groups,
     relays: Relays,
-    wills: BTreeMap<u64, DueWill>,
+    wills: BTreeMap<u64, (DueWill, Tally)>,
     /// The keys of the sessions that have an entry in `wills`. A key has at most one entry, because its client cannot
     /// reconnect while a will is due.
     keys_with_due_will: BTreeSet<Arc<SessionKey>>,
@@ -106,6 +109,10 @@ struct Session {
     metadata: SessionMetadata,
     subscriptions: BTreeMap<Box<str>, SubscriptionOptions>,
     queue: Queue,
+    /// The memory of `metadata` and `subscriptions`, in the account of the session's user.
+    memory: Tally,
+    /// The same for `queue`. A message that several queues share counts in full for each, because each keeps it.
+    backlog: Tally,
     /// The packet identifiers of the client's QoS 2 publications that await their PUBREL.
     reserved: BTreeSet<u16>,
     /// The number of reads of retained messages that the connection has in progress.
@@ -128,12 +135,14 @@ impl State {
     pub(crate) fn new(
         partition: i32,
         budgets: Budgets,
+        ledger: Rc<Ledger>,
         counters: Rc<Counters>,
         access: Arc<dyn Access>,
     ) -> Self {
         Self {
             partition,
             budgets,
+            ledger,
             counters,
             sessions: BTreeMap::new(),
             by_key: BTreeMap::new(),

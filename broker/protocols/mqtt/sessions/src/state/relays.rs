@@ -7,6 +7,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use broker_ledger::{Budget, Ledger, Tally};
+
 use super::State;
 use super::records::Record;
 use crate::limits::BATCH_BYTES;
@@ -18,7 +20,7 @@ const RELAYS_PER_MS: u64 = 1 << 16;
 #[derive(Default)]
 pub(super) struct Relays {
     /// The outgoing relays by their numbers, which increase but may have gaps.
-    pub(super) pending: BTreeMap<u64, Relay>,
+    pub(super) pending: BTreeMap<u64, (Relay, Tally)>,
     pub(super) bytes: usize,
     /// The number of the next outgoing relay.
     pub(super) end: u64,
@@ -34,8 +36,9 @@ impl Relays {
         self.pending.keys().next().copied().unwrap_or(self.end)
     }
 
-    pub(super) fn insert(&mut self, number: u64, relay: &Relay) {
-        if self.pending.insert(number, relay.clone()).is_none() {
+    pub(super) fn insert(&mut self, number: u64, relay: &Relay, ledger: &Ledger) {
+        let memory = ledger.namespace_owner(relay.vhost()).tally(Budget::MqttRelays, relay.bytes());
+        if self.pending.insert(number, (relay.clone(), memory)).is_none() {
             self.bytes += relay.bytes();
         }
         self.end = self.end.max(number + 1);
@@ -43,7 +46,7 @@ impl Relays {
 
     pub(super) fn remove_below(&mut self, end: u64) {
         self.bytes -=
-            self.pending.extract_if(..end, |_, _| true).map(|(_, relay)| relay.bytes()).sum::<usize>();
+            self.pending.extract_if(..end, |_, _| true).map(|(_, (_, memory))| memory.bytes()).sum::<usize>();
         self.end = self.end.max(end);
         assert!(self.start() <= self.end, "relay numbers are not reused");
     }
@@ -64,7 +67,7 @@ impl State {
     /// Returns the oldest pending relays, up to the size of a batch.
     pub(crate) fn next_relays(&self) -> Vec<(u64, Relay)> {
         let (mut relays, mut bytes) = (Vec::new(), 0);
-        for (number, relay) in &self.relays.pending {
+        for (number, (relay, _)) in &self.relays.pending {
             relays.push((*number, relay.clone()));
             bytes += relay.bytes();
             if bytes >= BATCH_BYTES {

@@ -74,14 +74,14 @@ impl State {
                 Cursor::Messages(MessageId(id.0 + 1), end)
             }
             Cursor::Relays(from, end) => {
-                let Some((number, relay)) = self.relays.pending.range(from..end).next() else {
+                let Some((number, (relay, _))) = self.relays.pending.range(from..end).next() else {
                     return Cursor::Wills(0);
                 };
                 self.journal.push(Record::Relay(*number, relay.clone()));
                 Cursor::Relays(number + 1, end)
             }
             Cursor::Wills(from) => {
-                let Some((number, due)) = self.wills.range(from..).next() else {
+                let Some((number, (due, _))) = self.wills.range(from..).next() else {
                     return Cursor::Groups(Arc::default());
                 };
                 self.journal.push(Record::Will(*number, Some(Box::new(due.clone()))));

@@ -1,5 +1,8 @@
 //! Checks individual rules of sessions.
 
+use broker_ledger::Budget;
+use reactor::resource::ClientKey;
+
 use super::*;
 use crate::limits::{GATEWAY_LOST_TICKS, WORK_PER_STEP};
 use crate::protocol::Recipient;
@@ -309,4 +312,44 @@ fn will_reaches_subscribers_on_a_full_disk_and_before_the_next_connack() {
     assert!(!harness.state.has_relayed_for(GATEWAY));
     harness.relay();
     assert_eq!(harness.topics(), ["offline"]);
+}
+
+#[test]
+fn session_resumes_on_a_node_with_a_far_smaller_budget() {
+    let mut harness = Harness::new();
+    let connection = harness.subscriber("a", "t");
+    harness.lose(connection);
+    harness.publish(message("t"));
+    harness.state.budgets.sessions = harness.state.memory.total / 4;
+    harness.fail_over();
+    let mut connect = |client_id, will_bytes| {
+        let publication = Publication { payload: vec![0; will_bytes].into(), ..message("will") };
+        let will = Some(Arc::new(Will { publication, ..Will::default() }));
+        harness.connect(Connect { will, ..client(client_id) }).1
+    };
+    assert_eq!(connect("new", 100), Reply::Failed(SessionError::QuotaExceeded));
+    assert_eq!(connect("a", 60_000), Reply::Failed(SessionError::QuotaExceeded));
+    assert!(matches!(connect("a", 100), Reply::Resumed(_)));
+    assert_eq!(harness.topics(), ["t"]);
+}
+
+#[test]
+fn replicated_state_counts_for_its_owners_also_after_a_failover() {
+    let mut harness = Harness::new();
+    let [alice, bob] = ["alice", "bob"].map(|user| harness.state.ledger.owner("/", user, ClientKey::UNKNOWN));
+    let budgets = [Budget::MqttSessions, Budget::MqttBacklog, Budget::MqttRelays];
+    let connection = harness.subscriber("a", "t");
+    harness.lose(connection);
+    harness.publish(message("t"));
+    harness.step(|state| state.relay(crate::protocol::Relay::Publish(Arc::new(message("u")))));
+    let (session_bytes, message_bytes) = (harness.state.memory.total, message("t").bytes());
+    for _ in 0..2 {
+        assert_eq!(budgets.map(|budget| alice.held(budget)), [session_bytes, message_bytes, 0]);
+        assert_eq!(budgets.map(|budget| bob.held(budget)), [0; 3]);
+        assert_eq!(bob.held_by_namespace(Budget::MqttRelays), message_bytes);
+        harness.fail_over();
+    }
+    harness.step(|state| state.delete(&key("a")));
+    harness.relay();
+    assert_eq!(budgets.map(|budget| alice.held_by_namespace(budget)), [0; 3]);
 }

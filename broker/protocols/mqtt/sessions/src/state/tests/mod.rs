@@ -8,6 +8,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use broker_config::ids::{NodeId, ShardAddress, ShardId};
+use broker_config::memory::MemoryScale;
+use broker_ledger::Ledger;
 
 use super::State;
 use super::access::Access;
@@ -47,7 +49,8 @@ impl Access for Revoked {
 
 impl Harness {
     fn new() -> Self {
-        let state = State::new(0, BUDGETS, Rc::default(), Arc::new(Revoked("")));
+        let ledger = Rc::new(Ledger::new(MemoryScale::STANDARD));
+        let state = State::new(0, BUDGETS, ledger, Rc::default(), Arc::new(Revoked("")));
         Self {
             state,
             log: Vec::new(),
@@ -70,7 +73,8 @@ impl Harness {
     }
 
     fn fail_over(&mut self) {
-        self.state = State::new(0, self.state.budgets, Rc::default(), Arc::new(Revoked("")));
+        let ledger = Rc::clone(&self.state.ledger);
+        self.state = State::new(0, self.state.budgets, ledger, Rc::default(), Arc::new(Revoked("")));
         for record in &self.log {
             self.state.apply(record);
         }
