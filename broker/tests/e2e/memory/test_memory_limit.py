@@ -134,6 +134,9 @@ class SmallNode(BrokerTest):
         print("highest use of budgets:", {kind: round(peak, 2) for kind, peak in peaks.items()})
         # Deliveries slow down from a quarter of a budget, so a load that stays below that proves nothing.
         self.assertGreater(min(peaks.values()), 0.25, peaks)
+        # The node has enough slack to hide one budget that is not enforced.
+        for kind in ("amqp_temporary", "mqtt_backlog"):
+            self.assertTrue(0.75 < peaks[kind] <= 1, peaks)
 
     def test_largest_message_passes_through_every_protocol(self):
         body, channel = b"x" * (16 * MIB), self.channel(confirm=True, heartbeat=0)
