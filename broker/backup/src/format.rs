@@ -146,7 +146,7 @@ pub(crate) async fn write(bucket: &Bucket, key: &str, value: &impl serde::Serial
     Ok(bucket.put(key, seal(&serde_json::to_vec(value).map_err(failed)?)).await?)
 }
 
-/// Loads what [`write`] has stored.
+/// Loads what [`write()`] has stored.
 pub(crate) async fn read<T: DeserializeOwned>(bucket: &Bucket, key: &str) -> Result<T> {
     serde_json::from_slice(&unseal(key, bucket.get(key).await?)?)
         .map_err(|error| BucketError::Corrupt { key: key.to_owned(), reason: error.to_string() }.into())

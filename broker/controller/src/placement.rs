@@ -1,4 +1,4 @@
-//! Assigns each partition a slot on its nodes, which determines its shard ([`Place::shard`]). See decision
+//! Assigns each partition a slot on its nodes, which determines its shard ([`ShardSlot::shard`]). See decision
 //! 0020.
 //!
 //! Slots are numbered consecutively per leader node, so they spread evenly over any number of cores. Numbers

@@ -1,7 +1,7 @@
 //! Starts and stops a broker: its data directory, its control thread, and one shard per core.
 //!
 //! Startup locks the data directory, loads the metadata and recovers every shard. The listeners open only
-//! after all shards have recovered, so clients never see a partly started broker ([`bring_up`]).
+//! after all shards have recovered, so clients never see a partly started broker ([`bring_up()`]).
 //!
 //! Shutdown closes the listeners, finishes in-flight requests, completes writeback and a checkpoint, and
 //! stops the control thread. The process may also exit at any time without these steps; recovery then replays

@@ -38,6 +38,7 @@ pub(crate) struct WriteArgs {
     #[arg(long, value_name = "SHAPE")]
     arrivals: Option<ArrivalsSpec>,
     /// Size of record values in bytes: N, fixed:N, uniform:A-B or lognormal:MEDIAN,SIGMA[,MAX].
+    #[allow(rustdoc::broken_intra_doc_links, reason = "this is help text, in which brackets mean optional")]
     #[arg(long, default_value = "fixed:1024", value_name = "SIZES")]
     pub(crate) size: SizeDistribution,
     /// Key distribution: none, uniform:N or zipf:N,S. Records with the same key go to the same partition.

@@ -1,7 +1,7 @@
 //! The admin port, which serves metrics and health checks over HTTP or HTTPS. It has its own thread, so
 //! health checks work even while the control thread is busy.
 //!
-//! The data path never waits for it. For each HTTP request it sends an [`SnapshotRequest`](broker_metrics::SnapshotRequest) to every
+//! The data path never waits for it. For each HTTP request it sends a [`SnapshotRequest`] to every
 //! shard and waits at most [`ADMIN_SHARD_TIMEOUT`]. A stuck shard is reported as such, with its last known
 //! values. Connections are few and short-lived, so no client can lock out the others.
 //!

@@ -204,7 +204,7 @@ pub struct Member {
     pub host: Str,
     /// The assignment as the coordinator reported it, which may list millions of partitions.
     pub reported_assignment: Vec<(Str, Vec<i32>)>,
-    /// The assigned partitions that actually exist. Populated by [`fetch_bounds`].
+    /// The assigned partitions that actually exist. The caller fills this in when it fetches their offsets.
     pub partitions: BTreeSet<(Str, i32)>,
 }
 

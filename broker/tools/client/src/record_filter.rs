@@ -33,7 +33,7 @@ pub fn matches(filter: &Filter, record: &Record) -> bool {
     matches_with_contents(filter, record, None)
 }
 
-/// Like [`matches`], but takes the key, the value and further headers from `contents`, if that is given.
+/// Like [`matches()`], but takes the key, the value and further headers from `contents`, if that is given.
 pub(crate) fn matches_with_contents(filter: &Filter, record: &Record, contents: Option<&Record>) -> bool {
     let headers: Vec<Header> =
         contents.into_iter().chain([record]).flat_map(|record| record.headers.iter()).collect();
