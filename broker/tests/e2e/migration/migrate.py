@@ -134,6 +134,8 @@ def dump(bootstrap, topic, isolation="read_committed"):
     # The changelog's values are binary, so a single character cannot separate the fields.
     layout = "<|>".join(["%p", "%o", "%T", "%h", "%k", "%s<end>"])
     command = ["kcat", "-b", bootstrap, "-t", topic, "-CeqZ", "-f", layout, "-X", "check.crcs=true"]
+    # kcat stops at its first empty fetch, so a fetch must wait less than the producers pause.
+    command += ["-X", "fetch.wait.max.ms=10"]
     output = subprocess.check_output([*command, "-X", f"isolation.level={isolation}"], timeout=TIMEOUT_SECONDS)
     rows = (Row(*line.split("<|>")) for line in output.decode("latin-1").split("<end>")[:-1])
     return sorted(rows, key=lambda row: row.partition)
