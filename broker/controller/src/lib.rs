@@ -11,8 +11,8 @@
 #![forbid(unsafe_code)]
 
 pub mod admin;
-pub mod backup_socket;
 mod audit_summary;
+pub mod backup_socket;
 mod bootstrap_user;
 mod capacity;
 pub mod cluster;

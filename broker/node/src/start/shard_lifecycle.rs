@@ -120,12 +120,8 @@ pub(super) async fn run(setup: ShardSetup) {
             return;
         }
     };
-    reactor::spawn(
-        Priority::Latency,
-        "image",
-        replicas::apply_image_updates(context.clone(), updates.clone()),
-    )
-    .detach();
+    let applying = replicas::apply_image_updates(context.clone(), updates.clone());
+    reactor::spawn(Priority::Latency, "image", applying).detach();
     let messaging = Messaging::start(&context);
     let mqtt = Mqtt::start(&messaging);
     context::spawn_mesh_servers(&context);

@@ -18,6 +18,7 @@ pub struct RecordId {
 
 impl RecordId {
     /// Returns the ID of another record in the same partition.
+    #[must_use]
     pub fn at(&self, offset: i64) -> Self {
         Self { offset, ..self.clone() }
     }

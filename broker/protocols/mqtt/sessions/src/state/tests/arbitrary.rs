@@ -51,7 +51,10 @@ fn any_operation(random: &mut Rng) -> Operation {
         8 => Operation::Publish(Arc::new(any_message(random)), random.u16(..3)),
         9 => Operation::Release(random.u16(..3)),
         10 => Operation::BeginRetained,
-        11 => Operation::Retained(vec![Arc::new(any_message(random)); 3], subscription),
+        11 => {
+            let message = Arc::new(any_message(random));
+            Operation::Retained(vec![message; 3], subscription)
+        }
         12 => Operation::EndRetained,
         _ => Operation::Disconnect {
             sent_below: sequence,
