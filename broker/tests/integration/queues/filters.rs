@@ -74,7 +74,12 @@ fn group_receives_only_matching_records_and_archives_the_others() {
     let sent = batches(&response.responses[0].partitions[0]);
     assert_eq!(sent.iter().map(|batch| batch.header.record_count).collect::<Vec<_>>(), [2]);
     assert_eq!(consumer.acknowledge(3..=3, RELEASE), ErrorCode::None);
-    assert_eq!(consumer.poll_offsets(), [(3, 2), (7, 1)]);
+    // A fetch that has spent its time on skipping records returns before it reaches the next batch.
+    let mut offsets = consumer.poll_offsets();
+    if offsets.len() == 1 {
+        offsets.extend(consumer.poll_offsets());
+    }
+    assert_eq!(offsets, [(3, 2), (7, 1)]);
     accept(&mut consumer, &[3, 5, 7]);
     assert_drained(&group, &mut consumer, 9);
     assert_eq!(group.another(&[]).consumer("member").poll().len(), 9);
