@@ -1,6 +1,6 @@
 //! Task storage, the two run queues, and the handle for awaiting a task.
 //!
-//! The [`scheduler`](crate::scheduler) orders the tasks of [`Priority::Latency`].
+//! The [`scheduler`] orders the tasks of [`Priority::Latency`].
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;

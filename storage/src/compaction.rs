@@ -1,7 +1,7 @@
 //! Log compaction: retains only the latest record of each key, and eventually removes tombstones (decision
 //! 0021).
 //!
-//! One task per shard finds the [eligible](eligibility) logs and runs a [pass](pass) over each in turn. A
+//! One task per shard finds the [eligible](eligibility) logs and runs a [pass] over each in turn. A
 //! pass maps each key in the dirty range to its latest offset ([`key_map`]), then rewrites the segments up to
 //! the end of that range, oldest first ([`filter`], [`output`]). Offsets are preserved. Fully removed batches
 //! are replaced by an *empty batch* that spans their offsets, so logs never have gaps. A log without keys can

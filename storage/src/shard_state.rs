@@ -1,6 +1,6 @@
 //! The state shared by all parts of a shard's storage.
 //!
-//! Writeback, checkpoints, reads and recovery work on this state or on the [handle](handle) of one log. They
+//! Writeback, checkpoints, reads and recovery work on this state or on the [handle] of one log. They
 //! do not depend on the public API built on top of them, which is [`Store`](crate::Store) and the operations
 //! of [`Log`](crate::Log).
 

@@ -2,7 +2,7 @@
 //!
 //! It behaves like a ring. Operations are queued during a loop iteration and started in order at its end. A socket
 //! operation is a non-blocking call, which is repeated when epoll reports the socket as ready ([`net`]). A file
-//! operation is a blocking call on a worker ([`file`], [`workers`]).
+//! operation is a blocking call on a worker ([`mod@file`], [`workers`]).
 //!
 //! Workers take the place of the kernel: they use raw pointers and descriptors, which the operation's slot keeps
 //! valid until the reactor has seen the completion.

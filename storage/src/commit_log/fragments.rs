@@ -1,7 +1,7 @@
 //! Stages appends, splitting those that exceed one commit into fragments.
 //!
 //! Everything staged delays whatever is staged after it. A heavy append above
-//! [`HEAVY_BACKLOG_BYTES`](crate::limits::HEAVY_BACKLOG_BYTES) is therefore treated as *large*: the committer
+//! [`HEAVY_BACKLOG_BYTES`] is therefore treated as *large*: the committer
 //! task stages it one fragment at a time, whenever the backlog is small, and other appends are interleaved.
 //! There is at most one large append at a time. Its offsets, ring space and dirty budget are claimed up
 //! front.

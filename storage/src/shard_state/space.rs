@@ -4,7 +4,7 @@
 //!
 //! * Space is *low*: less than `free_bytes_min` is free after allowing for dirty data and checkpoint
 //!   preallocation. This ends when free space is an eighth of the reserve above that. Coordinator appends may
-//!   still use half of the reserve (see [`Purpose`](crate::Purpose)).
+//!   still use half of the reserve (see [`Purpose`]).
 //! * The disk is *full*: the file system has rejected a write, possibly because of a quota. This ends when
 //!   all data has been written.
 //!
