@@ -57,7 +57,7 @@ fn checkpoint_writes_some_idle_logs_and_carries_the_rest() {
         }
         let busy = store.create_log(spec(1)).unwrap();
         let mut number = 0;
-        // Every idle log is carried once. Each later checkpoint carries again those that it does not write.
+        // Every idle log is carried once. Each later checkpoint carries the unwritten logs again.
         let carried = IDLE_LOGS + IDLE_LOGS - storage::limits::IDLE_LOG_WRITES_MAX.default_value();
         while store.stats().carried_blocks < carried {
             append(&store, &busy, &batch(&value(number, 200_000))).await;

@@ -1,6 +1,6 @@
 //! The core of every Kafka client in this project (decision 0088).
 //!
-//! These parts perform no I/O. The CLI, the HTTP proxy, links and `loadgen` each drive them with their own sockets:
+//! The core performs no I/O. The CLI, the HTTP proxy, links and `loadgen` each drive it with their own sockets:
 //!
 //! - [`Session`] chooses API versions, frames requests and matches responses to them.
 //! - [`sasl`] runs the exchanges of PLAIN, SCRAM and OAUTHBEARER.

@@ -28,7 +28,7 @@ pub enum Mechanism {
     OAuthBearer,
 }
 
-/// What one exchange needs. The `Debug` output omits the secret.
+/// The credentials for one SASL exchange. The `Debug` output omits the secret.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Credentials {
     /// The mechanism to use.

@@ -1,4 +1,4 @@
-//! What the command-line tools share: a blocking cluster client, connection options, record formats and output.
+//! Shared code of the command-line tools: a blocking cluster client, connection options, record formats and output.
 //!
 //! A [`connection::Connection`] talks to one broker, a [`cluster::Cluster`] to all of them, and a [`router::Router`]
 //! follows leaders and coordinators through failovers. A process runs one command, so the connection settings and the

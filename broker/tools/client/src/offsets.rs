@@ -38,7 +38,7 @@ pub struct Bounds {
 }
 
 impl Bounds {
-    /// Fetches the bounds of all partitions of `topics`, omitting those that fail.
+    /// Fetches the bounds of all partitions of `topics`, omitting failed partitions.
     pub fn fetch(cluster: &mut Cluster, topics: &[MetadataResponseTopic]) -> Self {
         let (starts, _) = list_offsets(cluster, topics, EARLIEST, READ_UNCOMMITTED);
         let (ends, outcome) = list_offsets(cluster, topics, LATEST, READ_UNCOMMITTED);

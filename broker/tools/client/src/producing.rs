@@ -1,4 +1,4 @@
-//! What the producers of the tools share: sequence numbers, and the check of reserved headers.
+//! Sequence numbers and the check of reserved headers, shared by the producers of the tools.
 
 use std::collections::BTreeMap;
 

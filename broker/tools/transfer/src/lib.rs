@@ -1,7 +1,7 @@
 //! The commands that move data: `produce`, `consume`, `search`, `redrive`, and the backup of a standalone broker.
 //!
-//! Their code runs for every record or byte. They are separate from the administration commands in `broker-cli`, so
-//! that those can be compiled without optimization.
+//! The commands process every record or byte. They are separate from the administration commands in `broker-cli`, so
+//! that `broker-cli` can be compiled without optimization.
 #![forbid(unsafe_code)]
 
 pub mod args;
