@@ -88,7 +88,16 @@ class Logins(ProxyTest):
         self.eventually(lambda: served() != before)
 
     def test_unsafe_options_are_rejected(self):
-        for option, reason in ("--listen=0.0.0.0:0", "--allow-plaintext"), ("--sasl-user=admin", "each request"):
+        oauth = WORK / "oauth.properties"
+        oauth.write_text(
+            "sasl.mechanism=OAUTHBEARER\nsasl.oauthbearer.token.endpoint.url=http://127.0.0.1:1/token\n"
+            'sasl.jaas.config=OAuthBearerLoginModule required clientId="proxy" clientSecret="secret";\n'
+        )
+        for option, reason in [
+            ("--listen=0.0.0.0:0", "--allow-plaintext"),
+            ("--sasl-user=admin", "each request"),
+            (f"--command-config={oauth}", "each request"),
+        ]:
             result = subprocess.run([BINARY, "http", option], capture_output=True, text=True, timeout=30)
             self.assertEqual(result.returncode, 2)
             self.assertIn(reason, result.stderr)

@@ -67,10 +67,11 @@ pub fn run(args: &HttpArgs) -> Result<(), CliError> {
     if security.sasl_user.is_some()
         || security.sasl_password_file.is_some()
         || properties.login(Mechanism::DEFAULT).is_ok()
+        || properties.login(Mechanism::OAuthBearer).is_ok()
     {
         return Err(CliError::Usage(
-            "the proxy logs in with the credentials of each request; remove the SASL user and password from its \
-             options, environment, context and --command-config"
+            "the proxy logs in with the credentials of each request; remove the SASL user, password and OAuth \
+             client from its options, environment, context and --command-config"
                 .to_owned(),
         ));
     }
