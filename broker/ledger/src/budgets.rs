@@ -203,7 +203,7 @@ budgets! {
         holds: "Partly received messages and open transactions",
         full: "Connections wait, and are closed after 30 seconds";
     AmqpUnconfirmed "amqp_unconfirmed" = pool(scaled(4, 128, 128)).counts(OnQueueHost),
-        holds: "Messages that are not yet stored",
+        holds: "Messages that are not yet stored, and direct replies in transit",
         full: "Publishers wait";
     AmqpCopies "amqp_copies" = pool(scaled(1, 64, 64)).counts(OnQueueHost),
         holds: "Copies of a large message for many queues",
@@ -226,9 +226,6 @@ budgets! {
     AmqpTemporary "amqp_temporary" = pool(for_messages(2, bounds(18, 128, 2048))).counts(OnGateway),
         holds: "Messages in temporary queues",
         full: "Publishes are nacked";
-    AmqpReplies "amqp_replies" = pool(for_messages(2, bounds(2, 64, 64))).counts(OnGateway),
-        holds: "Direct replies in transit",
-        full: "Replies are dropped";
     AmqpDefinitions "amqp_definitions" = reported(scaled(4, 192, 1024)).per(Node).counts(OnQueueHost).in_headroom(),
         holds: "The cluster's temporary queues and their bindings",
         full: "Declarations fail";

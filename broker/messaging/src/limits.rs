@@ -47,8 +47,8 @@ pub const EXPIRATION_MS_MAX: i64 = 315_360_000_000;
 pub(crate) const BATCH_BYTES_MAX: usize = 1 << 20;
 /// The memory that a copy of a message needs in addition to its contents. It covers the framing of its record.
 pub(crate) const COPY_OVERHEAD_BYTES: usize = 128;
-/// The memory that the copy for MQTT subscribers needs in addition to its contents.
-pub(crate) const MQTT_COPY_OVERHEAD_BYTES: usize = 512;
+/// The memory of a direct reply or of a copy for MQTT subscribers, in addition to its message.
+pub(crate) const PENDING_COPY_OVERHEAD_BYTES: usize = 512;
 /// The total size of the copies of one message above which its batches share it until they are sent.
 pub(crate) const EAGER_COPIES_BYTES_MAX: usize = 256 << 10;
 /// The size of its unconfirmed messages at which a publisher waits.

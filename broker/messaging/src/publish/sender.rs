@@ -23,8 +23,9 @@ use super::outbox::{Outbox, Target};
 use super::pending_copy::PendingCopy;
 use super::routing::{BCC, Found};
 use crate::limits::{
-    BATCH_BYTES_MAX, COPY_OVERHEAD_BYTES, EAGER_COPIES_BYTES_MAX, MQTT_COPY_OVERHEAD_BYTES,
-    OUTBOX_CONGESTED_DIVISOR, ROUTING_LEASE_POLL_INTERVAL, SHARD_CONGESTED_DIVISOR, STICKY_PARTITION_BYTES,
+    BATCH_BYTES_MAX, COPY_OVERHEAD_BYTES, EAGER_COPIES_BYTES_MAX, OUTBOX_CONGESTED_DIVISOR,
+    PENDING_COPY_OVERHEAD_BYTES, ROUTING_LEASE_POLL_INTERVAL, SHARD_CONGESTED_DIVISOR,
+    STICKY_PARTITION_BYTES,
 };
 use crate::stats::ExchangeCounters;
 use crate::temporary::reply;
@@ -162,17 +163,20 @@ impl Sender {
             counters.published_in.update(|count| count + 1);
             counters.published_out.update(|count| count + copies as u64);
         }
-        if let Some(vhost) = &destinations.reply_vhost {
-            reply::send(&self.messaging, &self.owner, vhost, message);
-        }
         let mqtt = destinations
             .mqtt_vhost
             .as_ref()
             .and_then(|vhost| Some((vhost, mqtt::subscribers(&self.messaging)?)));
-        let number = self.confirms.add(copies as u32 + u32::from(mqtt.is_some()));
+        let reply = destinations.reply_vhost.as_ref();
+        let number =
+            self.confirms.add(copies as u32 + u32::from(mqtt.is_some()) + u32::from(reply.is_some()));
+        let pending_copy =
+            || PendingCopy::new(&self.confirms, number, PENDING_COPY_OVERHEAD_BYTES + message.bytes());
+        if let Some(vhost) = reply {
+            self.pause_if_congested(number, reply::send(&self.messaging, vhost, message, pending_copy()));
+        }
         if let Some((vhost, service)) = mqtt {
-            let bytes = MQTT_COPY_OVERHEAD_BYTES + message.bytes();
-            let copy = PendingCopy::new(&self.confirms, number, bytes);
+            let copy = pending_copy();
             self.pause_if_congested(number, 0);
             service.publish(vhost, message, copy);
         }

@@ -9,13 +9,13 @@ use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
 use broker_config::ids::{NodeId, ShardAddress, ShardId};
-use broker_ledger::{Budget, Charge, Owner};
 use broker_server::rpc;
 use rkyv::{Archive, Deserialize, Serialize};
 use wire::kafka::Str;
 
 use super::{Request, Response, registry};
-use crate::limits::{REPLY_BATCH_BYTES, RETAINED_MESSAGE_BYTES};
+use crate::limits::REPLY_BATCH_BYTES;
+use crate::publish::PendingCopy;
 use crate::{Message, Messaging};
 
 /// The pseudo-queue from which a requester consumes. Every reply address starts with this name and a dot.
@@ -40,7 +40,7 @@ type Deliver = Rc<dyn Fn(Message)>;
 
 #[derive(Default)]
 struct Outbox {
-    replies: VecDeque<(Reply, Charge)>,
+    replies: VecDeque<(Reply, PendingCopy)>,
     bytes: usize,
 }
 
@@ -84,27 +84,23 @@ impl Drop for ReplyAddress {
     }
 }
 
-/// Sends a response to the address in its routing key, in order and without waiting. It is dropped if the address
-/// does not exist in this virtual host, or if too many are waiting.
-pub(crate) fn send(messaging: &Rc<Messaging>, owner: &Owner, vhost: &Str, message: &Message) {
-    let Some((target, recipient)) = locate(messaging, vhost, &message.routing_key()) else { return };
-    let (replies, bytes) = (&messaging.temporary.replies, retained_bytes(message));
-    let pool = messaging.pool(Budget::AmqpReplies);
-    if !pool.has_room() {
-        return;
-    }
-    let mut outboxes = replies.outboxes.borrow_mut();
+/// Sends a response to the address in its routing key, in order, and finishes `copy` once the requester's shard has it.
+/// A response to an address that does not exist in this virtual host is dropped.
+///
+/// Returns the bytes that are waiting for the same shard.
+pub(crate) fn send(messaging: &Rc<Messaging>, vhost: &Str, message: &Message, copy: PendingCopy) -> usize {
+    let Some((target, recipient)) = locate(messaging, vhost, &message.routing_key()) else {
+        copy.finish(true);
+        return 0;
+    };
+    let mut outboxes = messaging.temporary.replies.outboxes.borrow_mut();
     let outbox = outboxes.entry(target).or_insert_with(|| {
         registry::spawn("replies", run_outbox(Rc::clone(messaging), target)).detach();
         Outbox::default()
     });
-    // An unresponsive shard leaves room for the others.
-    if outbox.bytes < pool.limit() / 2 {
-        outbox
-            .replies
-            .push_back((Reply { recipient, message: message.detached() }, pool.force_charge(owner, bytes)));
-        outbox.bytes += bytes;
-    }
+    outbox.bytes += copy.bytes();
+    outbox.replies.push_back((Reply { recipient, message: message.detached() }, copy));
+    outbox.bytes
 }
 
 /// Returns whether an address exists in a virtual host.
@@ -134,23 +130,27 @@ pub(super) async fn deliver(messaging: &Messaging, replies: Vec<Reply>) -> Respo
 }
 
 /// Sends the responses for one shard, one batch at a time. A failed call is not repeated, because it may have been
-/// served.
+/// served. Its responses are nacked.
 async fn run_outbox(messaging: Rc<Messaging>, target: ShardAddress) {
-    while let Some(batch) = messaging.temporary.replies.next_batch(target) {
-        rpc::call(&messaging.context, target, Request::Replies(batch)).await;
+    while let Some((batch, copies)) = messaging.temporary.replies.next_batch(target) {
+        let response = rpc::call(&messaging.context, target, Request::Replies(batch)).await;
+        for copy in copies {
+            copy.finish(matches!(response, Some(Response::Done)));
+        }
     }
 }
 
 impl Replies {
     /// Takes the next responses from an outbox, or removes the outbox if it is empty.
-    fn next_batch(&self, target: ShardAddress) -> Option<Vec<Reply>> {
+    fn next_batch(&self, target: ShardAddress) -> Option<(Vec<Reply>, Vec<PendingCopy>)> {
         let mut outboxes = self.outboxes.borrow_mut();
         let Entry::Occupied(mut entry) = outboxes.entry(target) else { return None };
-        let (outbox, mut batch, mut bytes) = (entry.get_mut(), Vec::new(), 0);
+        let (outbox, mut batch, mut copies, mut bytes) = (entry.get_mut(), Vec::new(), Vec::new(), 0);
         while bytes < REPLY_BATCH_BYTES
-            && let Some((reply, memory)) = outbox.replies.pop_front()
+            && let Some((reply, copy)) = outbox.replies.pop_front()
         {
-            bytes += memory.bytes();
+            bytes += copy.bytes();
+            copies.push(copy);
             batch.push(reply);
         }
         outbox.bytes -= bytes;
@@ -158,7 +158,7 @@ impl Replies {
             entry.remove();
             return None;
         }
-        Some(batch)
+        Some((batch, copies))
     }
 }
 
@@ -173,8 +173,4 @@ fn locate(messaging: &Messaging, vhost: &Str, address: &str) -> Option<(ShardAdd
         node => image.node(node).filter(|node| !node.is_fenced)?.shards,
     };
     (target.shard.0 < shards).then(|| (target, Recipient { nonce, vhost: vhost.as_bytes().clone() }))
-}
-
-fn retained_bytes(message: &Message) -> usize {
-    RETAINED_MESSAGE_BYTES + message.bytes()
 }

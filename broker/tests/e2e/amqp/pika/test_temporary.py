@@ -207,6 +207,21 @@ class TemporaryQueueTest(Helpers, BrokerTest):
             self.api("DELETE", f"vhosts/{vhost}")
 
 
+class SmallNodeReplyTest(Helpers, BrokerTest):
+    settings = {"memory.bytes": "512MiB", "cores": 1}
+
+    def test_burst_of_direct_replies_arrives_completely(self):
+        client, server = self.channel(), self.channel()
+        requests, replied = self.temporary(server), self.listen(client, DIRECT_REPLY_TO)
+        client.basic_publish("", requests, b"", BasicProperties(reply_to=DIRECT_REPLY_TO))
+        address = self.listen(server, requests)(1)[0][1].reply_to
+        server.tx_select()
+        for number in range(12):
+            server.basic_publish("", address, bytes([number]) * (256 << 10))
+        server.tx_commit()
+        self.assertEqual([body[0] for _, _, body in replied(12)], list(range(12)))
+
+
 class TemporaryQueueClusterTest(Helpers, ClusterTest):
     def declare_on(self, node):
         """Returns a channel, its exclusive queue, and an auto-delete exchange that is bound to it."""
