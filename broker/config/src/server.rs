@@ -70,7 +70,7 @@ settings! {
         /// failure and 5 tolerates two.
         "cluster.voters" => cluster_voters: u32 = Some("3"), check: Check::Between(3, 5);
         /// The highest cluster version that this node advertises; defaults to the highest that the binary
-        /// supports. Set it to keep the cluster from upgrading further.
+        /// supports. Set it to keep a cluster or a standalone node from upgrading further.
         "cluster.version.max" => cluster_version_max: Option<u32> = None, check: Check::Between(OLDEST as i64, NEWEST as i64);
         /// Whether this cluster node hosts replicas: any or none. With none, it only votes in the metadata
         /// quorum, so a small third node can provide failover for two data nodes.

@@ -98,24 +98,31 @@ impl<'a> CommandContext<'a> {
         self.work += values.map(work).sum::<u64>();
     }
 
-    /// Checks that the cluster version supports the regular expressions in `records`. Returns the record with
-    /// which a standalone node adopts a newer version, if it has to.
+    /// Checks that the cluster version is at least `version`. `feature` starts the sentence of the error message.
     ///
     /// # Errors
-    /// Fails with `UNSUPPORTED_VERSION` if a cluster must be upgraded first.
-    pub fn require_regex_version(&self, records: &[Record]) -> Result<Option<Record>, CommandError> {
-        let version = WITH_SELF_RECOVERY;
-        if self.image.cluster_version() >= version || !records.iter().any(Record::has_newer_regex) {
-            return Ok(None);
+    /// Fails with `UNSUPPORTED_VERSION` if the cluster must be upgraded first.
+    pub fn require_version(&self, version: u8, feature: &str) -> Result<(), CommandError> {
+        if self.image.cluster_version() >= version {
+            return Ok(());
         }
-        if self.config.cluster.is_some() {
-            let message = format!(
-                "This regular expression requires cluster version {version}. Upgrade all nodes and run \
-                 `corelane cluster upgrade` first."
-            );
-            return Err(CommandError::new(ErrorCode::UnsupportedVersion, message));
+        let remedy = match self.config.cluster {
+            Some(_) => "Upgrade all nodes and run `corelane cluster upgrade` first.",
+            None => "Restart the node without `cluster.version.max` first.",
+        };
+        let message = format!("{feature} requires cluster version {version}. {remedy}");
+        Err(CommandError::new(ErrorCode::UnsupportedVersion, message))
+    }
+
+    /// Checks that the cluster version supports the regular expressions in `records`.
+    ///
+    /// # Errors
+    /// As for [`Self::require_version`].
+    pub fn require_regex_version(&self, records: &[Record]) -> Result<(), CommandError> {
+        match self.require_version(WITH_SELF_RECOVERY, "This regular expression") {
+            Err(error) if records.iter().any(Record::has_newer_regex) => Err(error),
+            _ => Ok(()),
         }
-        Ok(Some(Record::Version { version }))
     }
 }
 

@@ -48,6 +48,7 @@ use broker_metadata::apply::Replay;
 use broker_metadata::image::{InconsistentMetadata, LocalContext, MetadataImage, TopicChange};
 use broker_metadata::records::{EndpointRecord, Record};
 use broker_metadata::session::Session;
+use broker_metadata::version::NEWEST;
 use broker_metrics::SnapshotRequest;
 use futures_util::future::Either;
 use reactor::resource::ClientKey;
@@ -514,7 +515,10 @@ fn initial_image(
 
 /// Returns the records that bring the image up to date with the node's startup configuration.
 fn node_records(config: &BrokerConfig, image: &MetadataImage) -> Result<Vec<Record>, ControlError> {
-    let mut startup_records = Vec::from_iter(image.version_floor_record());
+    // A standalone node has no peers to wait for.
+    let version = config.server.cluster_version_max.map_or(NEWEST, |version| version as u8);
+    let mut startup_records =
+        Vec::from_iter((image.cluster_version() < version).then_some(Record::Version { version }));
     if image.cluster_id().is_empty() {
         let id = random::uuid().map_err(ControlError::Io)?;
         startup_records.push(Record::Cluster { id: id.to_string() });

@@ -8,7 +8,8 @@
 //!
 //! | version | adds |
 //! |---|---|
-//! | 14 | timed elections, loss reports and reports of write faults; PCRE's syntax in regular expressions, with which a standalone node adopts it |
+//! | 14 | timed elections, loss reports and reports of write faults; PCRE's syntax in regular expressions |
+//! | 15 | consistent hash exchanges |
 
 use broker_config::broker_ids::{DIRECT_NODE_MAX, IDS_PER_NODE};
 use broker_config::ids::NodeId;
@@ -29,6 +30,8 @@ pub const FEATURE: &str = "corelane.version";
 pub const IMPLIED: u8 = 2;
 /// The first version with timed elections and [loss reports](crate::losses) (decision 0081).
 pub const WITH_SELF_RECOVERY: u8 = 14;
+/// The first version with the records and calls that keep queues from losing or repeating messages.
+pub const WITH_QUEUE_GUARANTEES: u8 = 15;
 
 impl Record {
     /// Returns whether the record has a regular expression that requires [`WITH_SELF_RECOVERY`]. An older node would

@@ -83,11 +83,9 @@ pub(crate) async fn serve(request: Request) -> Result<Value> {
 /// Returns the command that adds a definition.
 pub(crate) fn command(definition: Definition, origin: Origin) -> Decide<Outcome> {
     Decide::new(move |context| {
-        let planned = plan(context, &definition, origin).and_then(|mut records| {
-            records.retain(|record| !matches!(record, Record::Version { .. }));
+        let planned = plan(context, &definition, origin).and_then(|records| {
             if !records.is_empty() {
-                let version = context.require_regex_version(&records)?;
-                records.splice(..0, version);
+                context.require_regex_version(&records)?;
                 context.image.apply(&records).map_err(|inconsistency| failed(inconsistency.0))?;
             }
             Ok(records)

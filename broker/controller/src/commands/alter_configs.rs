@@ -154,8 +154,8 @@ impl Command for AlterConfigs {
             .map(|name| resource.record(name, None));
         let set = updated.iter().filter(|(name, value)| current.get(*name) != Some(*value));
         let set = set.map(|(name, value)| resource.record(name, Some(value)));
-        let mut records: Vec<_> = removed.chain(set).collect();
-        records.extend(context.require_regex_version(&records)?);
+        let records: Vec<_> = removed.chain(set).collect();
+        context.require_regex_version(&records)?;
         Ok(Decision { records, response: () })
     }
 }

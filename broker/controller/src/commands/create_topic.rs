@@ -127,7 +127,7 @@ pub(super) fn create(context: &mut CommandContext<'_>, topic: &CreateTopic) -> D
         name: name.clone(),
         value: Some(value.clone()),
     }));
-    records.extend(context.require_regex_version(&records)?);
+    context.require_regex_version(&records)?;
     let response = CreatedTopic {
         id: if context.mode == Mode::Apply { id } else { Uuid::ZERO },
         name: topic.name.detached(),

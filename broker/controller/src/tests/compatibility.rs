@@ -2,7 +2,7 @@
 //! could never take effect.
 
 use broker_metadata::records::acl::{Access, Pattern, Permission, Resource};
-use broker_metadata::version::OLDEST;
+use broker_metadata::version::{NEWEST, OLDEST};
 use bytes::Bytes;
 use wire::kafka::create_acls::AclCreation;
 
@@ -67,11 +67,13 @@ fn acl_that_can_never_apply_is_rejected() {
 }
 
 #[test]
-fn standalone_node_records_the_oldest_version_so_that_older_binaries_reject_its_directory() {
+fn standalone_node_adopts_the_newest_version_that_it_is_allowed() {
     let dir = tempfile::tempdir().unwrap();
-    start(dir.path(), 1, &[]).stop();
-    let reopened = LoadedMetadata::open(&options(dir.path(), 1, &[])).unwrap();
-    assert_eq!((reopened.image().cluster_version(), reopened.startup_records.len()), (OLDEST, 0));
+    for (settings, version) in [(&[("cluster.version.max", "13")][..], OLDEST), (&[], NEWEST)] {
+        start(dir.path(), 1, settings).stop();
+        let reopened = LoadedMetadata::open(&options(dir.path(), 1, settings)).unwrap();
+        assert_eq!((reopened.image().cluster_version(), reopened.startup_records.len()), (version, 0));
+    }
 }
 
 #[test]

@@ -3,7 +3,6 @@
 use broker_metadata::messaging::declaration::QueueDeclaration;
 use broker_metadata::messaging::policy::Policy;
 use broker_metadata::messaging::vhost::VhostAttributes;
-use broker_metadata::version::WITH_SELF_RECOVERY;
 use bytes::Bytes;
 use wire::amqp::{Exception, Table};
 
@@ -160,7 +159,9 @@ fn deleting_the_last_credential_revokes_permissions() {
 }
 
 #[test]
-fn only_patterns_that_older_nodes_refuse_require_a_newer_version() {
+fn newer_regular_expressions_require_their_cluster_version() {
+    let dir = tempfile::tempdir().unwrap();
+    let control = start(dir.path(), 1, &[("cluster.version.max", "13")]);
     for (pattern, is_newer) in [(r"^(?!amq\.)\w+$", false), (r"^\w{32}$", true), (r"[\w-.]", true)] {
         let definition = Table::default().with("max-length", 1);
         let policy = Policy {
@@ -170,12 +171,12 @@ fn only_patterns_that_older_nodes_refuse_require_a_newer_version() {
             priority: 0,
             definition,
         };
-        let image = image_after(|control| _ = change(control, "/", VhostChange::PutPolicy(policy)).unwrap());
-        assert_eq!(image.cluster_version() == WITH_SELF_RECOVERY, is_newer, "{pattern}");
+        let result = submit(&control, ChangeDefinitions::InVhost("/".into(), VhostChange::PutPolicy(policy)));
+        assert_eq!(result.is_err(), is_newer, "{pattern}");
     }
     for (filter, is_newer) in [(r"a ~ '\w{32}'", false), (r"a ~ '[\w-.]'", true)] {
-        let image =
-            image_after(|control| alter(control, 32, "g", &[("share.filter", 0, Some(filter))]).unwrap());
-        assert_eq!(image.cluster_version() == WITH_SELF_RECOVERY, is_newer, "{filter}");
+        let result = alter(&control, 32, "g", &[("share.filter", 0, Some(filter))]);
+        assert_eq!(result.is_err(), is_newer, "{filter}");
     }
+    control.stop();
 }

@@ -103,9 +103,8 @@ impl Command for ChangeDefinitions {
 
     fn decide(&self, context: &mut CommandContext<'_>) -> DecisionResult<Self::Response> {
         match self.plan(context) {
-            Ok((mut records, effect)) => {
-                let adopted_version = context.require_regex_version(&records)?;
-                records.splice(..0, adopted_version);
+            Ok((records, effect)) => {
+                context.require_regex_version(&records)?;
                 Ok(Decision { records, response: Ok(effect) })
             }
             Err(Rejection::Invalid(error)) => Ok(Decision { records: Vec::new(), response: Err(error) }),
