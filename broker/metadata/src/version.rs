@@ -20,6 +20,7 @@ use wire::amqp::{Table, Value};
 
 use crate::image::{MetadataImage, Node};
 use crate::messaging::arguments::FILTER;
+use crate::messaging::exchange::ExchangeKind;
 use crate::records::Record;
 use crate::records::link::LinkChange;
 use crate::records::messaging::MessagingRecord;
@@ -65,6 +66,14 @@ impl Record {
     pub fn min_cluster_version(&self) -> u8 {
         match self {
             Self::UnprovenElection { .. } | Self::Loss(_) => WITH_SELF_RECOVERY,
+            Self::Messaging(record) => match &**record {
+                MessagingRecord::Exchange(exchange)
+                    if exchange.kind == ExchangeKind::ConsistentHash.name() =>
+                {
+                    WITH_QUEUE_GUARANTEES
+                }
+                _ => IMPLIED,
+            },
             _ => IMPLIED,
         }
     }

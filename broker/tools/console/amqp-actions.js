@@ -49,7 +49,7 @@ export function declareExchange(vhost) {
     { name: "alternate_exchange", label: "Alternate exchange", placeholder: "none" },
     checkbox("internal", "Internal (only other exchanges may publish to it)"),
   ];
-  const types = ["direct", "topic", "fanout", "headers", "x-delayed-message"];
+  const types = ["direct", "topic", "fanout", "headers", "x-consistent-hash", "x-delayed-message"];
   return declare("exchange", vhost, types, fields, "x-delayed-type=direct");
 }
 

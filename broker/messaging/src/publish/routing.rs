@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use broker_metadata::messaging::bindings::Destination;
+use broker_metadata::messaging::bindings::{Bindings, Destination, HashInput};
 use broker_metadata::messaging::exchange::{Exchange, ExchangeKind};
 use broker_metadata::messaging::queue::QueueDefinition;
 use broker_metadata::messaging::vhost::Vhost;
@@ -40,7 +40,7 @@ pub(super) struct Found<'a> {
     pub(super) has_reply_address: bool,
     /// Whether the message has passed the exchange to which MQTT clients subscribe.
     pub(super) reaches_mqtt: bool,
-    /// Whether the message has passed an exchange that looks at headers.
+    /// Whether the message has passed an exchange that looks at headers or other properties.
     pub(super) depends_on_headers: bool,
 }
 
@@ -89,16 +89,29 @@ impl<'a, 'm> Router<'a, 'm> {
         found.depends_on_headers |= matches!(exchange.kind, ExchangeKind::Headers | ExchangeKind::JmsTopic);
         found.reaches_mqtt |= exchange.name == mqtt::EXCHANGE;
         let uses_keys = matches!(exchange.kind, ExchangeKind::Direct | ExchangeKind::Topic);
+        let hash_input = (exchange.kind == ExchangeKind::ConsistentHash)
+            .then(|| HashInput::parse(&exchange.arguments).unwrap_or(HashInput::RoutingKey));
+        found.depends_on_headers |= hash_input.is_some_and(|input| input != HashInput::RoutingKey);
         let mut has_match = false;
-        for bindings in self.topology.bindings(self.vhost) {
-            for key in if uses_keys { &self.keys[..] } else { &self.keys[..1] } {
-                bindings.route(&exchange.name, key, self.headers, &mut |destination| {
-                    has_match = true;
-                    match destination {
-                        Destination::Queue(name) => self.add_queue(name, found),
-                        Destination::Exchange(name) => forward(name),
-                    }
-                });
+        let mut select = |destination: &'a Destination| {
+            has_match = true;
+            match destination {
+                Destination::Queue(name) => self.add_queue(name, found),
+                Destination::Exchange(name) => forward(name),
+            }
+        };
+        if let Some(input) = hash_input {
+            let hash = input.hash(&self.message.routing_key, &self.message.properties());
+            if let Some(destination) =
+                Bindings::choose(self.topology.bindings(self.vhost), &exchange.name, hash)
+            {
+                select(destination);
+            }
+        } else {
+            for bindings in self.topology.bindings(self.vhost) {
+                for key in if uses_keys { &self.keys[..] } else { &self.keys[..1] } {
+                    bindings.route(&exchange.name, key, self.headers, &mut select);
+                }
             }
         }
         if let Some(alternate) = exchange.alternate.as_ref().filter(|_| !has_match) {

@@ -15,12 +15,13 @@ use wire::kafka::{Str, Uuid};
 pub(super) type QueueId = [u8; 16];
 
 /// The kinds of exchanges, indexed by their number in a [`BindingItem`].
-const EXCHANGE_KINDS: [ExchangeKind; 5] = [
+const EXCHANGE_KINDS: [ExchangeKind; 6] = [
     ExchangeKind::Direct,
     ExchangeKind::Fanout,
     ExchangeKind::Topic,
     ExchangeKind::Headers,
     ExchangeKind::JmsTopic,
+    ExchangeKind::ConsistentHash,
 ];
 
 /// A temporary queue or one of its bindings. In sorted order, each queue is followed by its bindings.

@@ -1,5 +1,6 @@
 //! Bindings, indexed for routing.
 
+mod consistent_hash;
 mod headers;
 #[cfg(test)]
 mod tests;
@@ -12,6 +13,8 @@ use rpds::RedBlackTreeMapSync;
 use wire::amqp::{Exception, ReplyCode, Table, Value};
 use wire::kafka::Str;
 
+pub use self::consistent_hash::HashInput;
+use self::consistent_hash::Weighted;
 use self::headers::HeaderMatch;
 use self::topic::PatternTrie;
 use super::exchange::ExchangeKind;
@@ -78,6 +81,7 @@ enum Rule {
     Never,
     Headers(HeaderMatch),
     Selector(JmsSelector),
+    Weighted(Weighted),
 }
 
 /// The bindings of one exchange. Each is in `all`, and in the one index that suits its rule.
@@ -105,6 +109,7 @@ impl Binding {
             ExchangeKind::Fanout => Ok(Rule::Always),
             ExchangeKind::Topic => Ok(Rule::Pattern),
             ExchangeKind::Headers => HeaderMatch::parse(&self.arguments).map(Rule::Headers),
+            ExchangeKind::ConsistentHash => Weighted::parse(self).map(Rule::Weighted),
             ExchangeKind::JmsTopic => match self.arguments.get(JMS_SELECTOR).and_then(Value::as_str) {
                 Some(selector) => JmsSelector::parse(selector)
                     .map(Rule::Selector)
@@ -211,6 +216,22 @@ impl Bindings {
         visit(&source.scanned);
     }
 
+    /// Chooses the destination of a consistent hash exchange among several sets of bindings, for the result of
+    /// [`HashInput::hash`]. This takes time in proportion to the bindings of the exchange.
+    pub fn choose<'a>(
+        sets: impl Iterator<Item = &'a Self>,
+        exchange: &str,
+        hash: u64,
+    ) -> Option<&'a Destination> {
+        let entries =
+            sets.filter_map(|set| set.by_source.get(exchange)).flat_map(|source| source.scanned.values());
+        let scored = entries.filter_map(|entry| match &entry.rule {
+            Rule::Weighted(weighted) => Some((weighted.score(hash), &entry.binding.destination)),
+            _ => None,
+        });
+        scored.max_by(|left, right| left.0.total_cmp(&right.0)).map(|(_, destination)| destination)
+    }
+
     fn entry(&self, identity: &Identity) -> Option<&Arc<Entry>> {
         self.by_source.get(&identity.source)?.all.get(identity)
     }
@@ -224,7 +245,7 @@ impl Bindings {
             match entry.rule {
                 Rule::EqualKey => edit_value(&mut source.by_key, routing_key, Set::is_empty, edit),
                 Rule::Pattern => source.by_pattern.edit(routing_key, edit),
-                Rule::Always | Rule::Never | Rule::Headers(_) | Rule::Selector(_) => {
+                Rule::Always | Rule::Never | Rule::Headers(_) | Rule::Selector(_) | Rule::Weighted(_) => {
                     edit(&mut source.scanned);
                 }
             }
@@ -238,7 +259,7 @@ impl Rule {
     fn accepts(&self, headers: &[u8]) -> bool {
         match self {
             Self::EqualKey | Self::Pattern | Self::Always => true,
-            Self::Never => false,
+            Self::Never | Self::Weighted(_) => false,
             Self::Headers(rule) => rule.matches(headers),
             Self::Selector(selector) => selector.matches(headers),
         }

@@ -6,6 +6,7 @@ use wire::kafka::Str;
 use super::arguments::{
     self, ALTERNATE_EXCHANGE, QUEUE_TYPE, SOURCE, Subject, check_name, check_table, precondition_failed,
 };
+use super::bindings::HashInput;
 use super::exchange::{DELAYED_TYPE, Exchange, ExchangeKind};
 use super::queue::{QueueDefinition, QueueSettings, QueueType};
 use super::vhost::Vhost;
@@ -123,6 +124,14 @@ impl ExchangeDeclaration {
         check_name("the exchange name", &self.name)?;
         check_table(&self.arguments)?;
         Subject::exchange(vhost, &self.name).check_exchange_argument(ALTERNATE_EXCHANGE, &self.arguments)?;
+        let kind = self.kind()?;
+        if kind == ExchangeKind::ConsistentHash {
+            HashInput::parse(&self.arguments).map_err(precondition_failed)?;
+        }
+        Ok(kind)
+    }
+
+    fn kind(&self) -> Result<ExchangeKind, Exception> {
         if self.is_delayed() {
             let kind = self.arguments.get("x-delayed-type").and_then(Value::as_str);
             return kind.and_then(ExchangeKind::from_name).ok_or_else(|| {

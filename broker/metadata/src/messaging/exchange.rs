@@ -34,6 +34,8 @@ pub enum ExchangeKind {
     Headers,
     /// By a JMS selector: the type `x-jms-topic`.
     JmsTopic,
+    /// To one binding, by a hash of the message and the weights of the bindings: the type `x-consistent-hash`.
+    ConsistentHash,
 }
 
 /// An exchange.
@@ -73,12 +75,14 @@ impl ExchangeKind {
             Self::Topic => "topic",
             Self::Headers => "headers",
             Self::JmsTopic => "x-jms-topic",
+            Self::ConsistentHash => "x-consistent-hash",
         }
     }
 
     /// Returns the kind with this name.
     pub fn from_name(name: &str) -> Option<Self> {
-        let all = [Self::Direct, Self::Fanout, Self::Topic, Self::Headers, Self::JmsTopic];
+        let all =
+            [Self::Direct, Self::Fanout, Self::Topic, Self::Headers, Self::JmsTopic, Self::ConsistentHash];
         all.into_iter().find(|kind| kind.name() == name)
     }
 }

@@ -4,10 +4,11 @@ use broker_metadata::image::MetadataImage;
 use broker_metadata::messaging::arguments::{Subject, check_table};
 use broker_metadata::messaging::bindings::Binding;
 use broker_metadata::messaging::declaration::{ExchangeDeclaration, QueueDeclaration};
-use broker_metadata::messaging::exchange::{Exchange, is_reserved_name};
+use broker_metadata::messaging::exchange::{Exchange, ExchangeKind, is_reserved_name};
 use broker_metadata::messaging::vhost::Vhost;
 use broker_metadata::records::Record;
 use broker_metadata::records::messaging::{ExchangeRecord, MessagingRecord, QueueRecord};
+use broker_metadata::version::WITH_QUEUE_GUARANTEES;
 use wire::amqp::ReplyCode;
 use wire::kafka::{ErrorCode, Uuid};
 
@@ -42,6 +43,9 @@ pub(super) fn declare_exchange(
         return Err(ReplyCode::AccessRefused.because(reason).into());
     }
     let kind = exchange.validate(&vhost.name)?;
+    if kind == ExchangeKind::ConsistentHash {
+        context.require_version(WITH_QUEUE_GUARANTEES, "A consistent hash exchange")?;
+    }
     let (mut records, mut delay_queue) = (Vec::new(), None);
     if exchange.is_delayed() {
         let id = new_queue_id()?;

@@ -120,3 +120,30 @@ fn headers_match_according_to_x_match() {
         assert_eq!(results, expected, "{mode}");
     }
 }
+
+#[test]
+fn consistent_hash_follows_weights_and_moves_only_the_keys_of_a_removed_binding() {
+    let mut bindings = Bindings::default();
+    let all =
+        [("a", "1"), ("b", "3"), ("c", "6")].map(|(queue, weight)| binding(queue, weight, Table::default()));
+    for binding in &all {
+        bindings.insert(ExchangeKind::ConsistentHash, Arc::clone(binding));
+    }
+    let assign = |bindings: &Bindings| -> Vec<usize> {
+        let choose = |key: u32| {
+            let hash =
+                HashInput::RoutingKey.hash(key.to_string().as_bytes(), &wire::amqp::Properties::default());
+            let chosen = Bindings::choose([bindings].into_iter(), "x", hash).unwrap();
+            all.iter().position(|binding| binding.destination == *chosen).unwrap()
+        };
+        (0..5_000).map(choose).collect()
+    };
+    let before = assign(&bindings);
+    let counts = [0, 1, 2].map(|queue| before.iter().filter(|chosen| **chosen == queue).count());
+    // The exact counts also detect a change of the hashes.
+    assert_eq!(counts, [500, 1_500, 3_000]);
+    bindings.remove(&all[1]);
+    assert!(
+        before.into_iter().zip(assign(&bindings)).all(|(before, after)| (before == 1) != (before == after))
+    );
+}

@@ -11,11 +11,12 @@ use super::{CORELANE_VERSION, Call, RABBITMQ_VERSION, connections, node_name, qu
 use crate::document::extend;
 use crate::response::{Failure, Response, Result};
 
-const EXCHANGE_TYPES: [(&str, &str); 6] = [
+const EXCHANGE_TYPES: [(&str, &str); 7] = [
     ("direct", "Routes by equal routing keys"),
     ("fanout", "Routes to every binding"),
     ("headers", "Routes by message headers"),
     ("topic", "Routes by patterns of routing keys"),
+    ("x-consistent-hash", "Routes to one binding, by a hash of the routing key"),
     ("x-delayed-message", "Routes a message after the delay in its x-delay header"),
     ("x-jms-topic", "Routes by JMS selectors"),
 ];

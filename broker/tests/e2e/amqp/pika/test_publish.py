@@ -147,6 +147,31 @@ class Routing(PublishTest):
         self.assert_closed('invalid message: {unacceptable_type_in_header,"CC",longstr}', headers={"CC": "a"})
         self.publish("", self.queue(), user_id=self.broker.user, expiration="+5")
 
+    def test_consistent_hash_keeps_each_value_in_one_queue(self):
+        for arguments, message in [
+            (None, lambda value: (value, {})),
+            ({"hash-header": "user"}, lambda value: ("same", {"headers": {"user": value}})),
+            ({"hash-property": "message_id"}, lambda value: ("same", {"message_id": value})),
+        ]:
+            exchange = self.exchange("x-consistent-hash", arguments)
+            queues = [self.queue(exchange, "1", temporary=temporary) for temporary in (False, True)]
+            values = [str(number) for number in range(24)] * 2
+            for value in values:
+                key, properties = message(value)
+                self.publish(exchange, key, value, **properties)
+            first, second = map(self.drain, queues)
+            self.assertCountEqual(first + second, values)
+            self.assertTrue(first and second and set(first).isdisjoint(second), (first, second))
+
+    def test_consistent_hash_rejects_invalid_arguments_and_weights(self):
+        for arguments in {"hash-property": "type"}, {"hash-property": "timestamp", "hash-header": "user"}:
+            with self.assertRaisesRegex(pika.exceptions.ChannelClosedByBroker, "PRECONDITION_FAILED"):
+                self.channel().exchange_declare(unique("exchange"), "x-consistent-hash", arguments=arguments)
+        exchange, queue = self.exchange("x-consistent-hash"), self.queue()
+        for weight in "0", "-1", "heavy":
+            with self.assertRaisesRegex(pika.exceptions.ChannelClosedByBroker, "PRECONDITION_FAILED"):
+                self.channel().queue_bind(queue, exchange, weight)
+
     def test_jms_selector_filters_by_typed_headers(self):
         exchange = self.exchange("x-jms-topic")
         selector = """{'and',{'like',{'ident',<<"region">>},<<"e%">>,'no_escape'},{'=',{'ident',<<"n">>},10}}."""

@@ -180,7 +180,7 @@ pub enum ExchangeCommand {
         /// The name, flags and further arguments.
         #[command(flatten)]
         common: DeclareArgs,
-        /// Exchange type: direct, fanout, topic, headers, x-delayed-message or x-jms-topic
+        /// Exchange type: direct, fanout, topic, headers, x-consistent-hash, x-delayed-message or x-jms-topic
         #[arg(long = "type", value_name = "TYPE", default_value = "direct")]
         kind: String,
         /// Accept messages only from other exchanges
