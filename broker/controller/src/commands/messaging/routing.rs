@@ -16,14 +16,21 @@ use super::{Effect, Planned, topics};
 use crate::command::{CommandContext, CommandError};
 use crate::random;
 
-/// Returns the records that delete the queues and exchanges that are not durable. A standalone node writes them at
-/// startup. A cluster keeps running while a node restarts, so it keeps them.
+/// Returns the records that delete the queues that are not durable. A standalone node writes them at startup. A cluster
+/// keeps running while a node restarts, so it keeps them.
+///
+/// As in RabbitMQ 4.2, exchanges stay even if they are not durable, because durable queues may be bound to them. Only
+/// unused auto-delete ones are removed: their bindings to temporary queues ended with the process.
 pub(crate) fn transient_removals(image: &MetadataImage) -> Vec<Record> {
     let mut records = Vec::new();
     for vhost in image.messaging().vhosts().filter(|_| image.registrations().is_none()) {
         let queues = vhost.queues.values().filter(|queue| !queue.is_durable);
         records.extend(queues.flat_map(|queue| topics::removal_records(queue)));
-        let exchanges = vhost.exchanges.values().filter(|exchange| !exchange.is_durable);
+        let exchanges = vhost.exchanges.values().filter(|exchange| {
+            !exchange.is_durable
+                && exchange.is_auto_delete
+                && vhost.bindings.with_source(&exchange.name).next().is_none()
+        });
         records.extend(exchanges.flat_map(|exchange| exchange_removal(vhost, exchange)));
     }
     records

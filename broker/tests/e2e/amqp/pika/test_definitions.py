@@ -299,18 +299,23 @@ class KafkaAcls(DefinitionsTest):
 class Restart(DefinitionsTest):
     nodes = 1
 
-    def test_standalone_node_keeps_only_durable_definitions(self):
+    def test_standalone_node_keeps_durable_queues_and_all_their_bindings(self):
         for name, durable in (("durable", True), ("transient", False)):
             self.call("exchange_declare", name, "fanout", durable=durable)
             self.call("queue_declare", name, durable=durable)
             self.call("queue_bind", name, "durable")
+        self.call("queue_bind", "durable", "transient")
+        self.call("exchange_declare", "replies", auto_delete=True)
+        self.call("queue_declare", "exclusive", exclusive=True)
+        self.call("queue_bind", "exclusive", "replies")
         self.publish("durable", "")
         self.broker.nodes[0].restart()
         self.connection = self.connect(vhost=self.vhost)
-        self.assertFalse(self.exists("queue", "transient") or self.exists("exchange", "transient"))
+        self.assertFalse(self.exists("queue", "transient") or self.exists("exchange", "replies"))
+        self.publish("transient", "")
         self.call("queue_declare", "transient")
         self.publish("durable", "")
-        self.assertEqual((self.depth("durable"), self.depth("transient")), (2, 0))
+        self.assertEqual((self.depth("durable"), self.depth("transient")), (3, 0))
 
 
 class Cluster(ClusterTest):
