@@ -159,7 +159,7 @@ fn deleting_the_last_credential_revokes_permissions() {
 }
 
 #[test]
-fn newer_regular_expressions_require_their_cluster_version() {
+fn only_patterns_that_older_nodes_refuse_require_a_newer_version() {
     let dir = tempfile::tempdir().unwrap();
     let control = start(dir.path(), 1, &[("cluster.version.max", "13")]);
     for (pattern, is_newer) in [(r"^(?!amq\.)\w+$", false), (r"^\w{32}$", true), (r"[\w-.]", true)] {

@@ -8,8 +8,9 @@
 //! A change to the hashes would move keys between queues in an upgrade, and so reorder their messages.
 
 use siphasher::sip::SipHasher13;
+use wire::amqp::Table;
+use wire::amqp::properties::Properties;
 use wire::amqp::table::ValueView;
-use wire::amqp::{Properties, Table};
 
 use super::{Binding, Destination};
 

@@ -131,8 +131,8 @@ fn consistent_hash_follows_weights_and_moves_only_the_keys_of_a_removed_binding(
     }
     let assign = |bindings: &Bindings| -> Vec<usize> {
         let choose = |key: u32| {
-            let hash =
-                HashInput::RoutingKey.hash(key.to_string().as_bytes(), &wire::amqp::Properties::default());
+            let hash = HashInput::RoutingKey
+                .hash(key.to_string().as_bytes(), &wire::amqp::properties::Properties::default());
             let chosen = Bindings::choose([bindings].into_iter(), "x", hash).unwrap();
             all.iter().position(|binding| binding.destination == *chosen).unwrap()
         };
