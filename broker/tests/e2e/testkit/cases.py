@@ -21,6 +21,7 @@ from .cluster import AMQP_PROTOCOLS, Cluster
 from .environment import IS_REFERENCE, NODES, QUICK, SECURE, TIMEOUT, WORK, unique
 from .polling import eventually
 from .ports import free_port
+from .rabbitmq import RabbitMq, listener_settings
 from .servers import Mosquitto
 
 corelane_only = unittest.skipIf(IS_REFERENCE, "tests a feature or a choice of Corelane")
@@ -78,6 +79,18 @@ class ReferenceRabbitMq(Endpoints):
         self.nodes, self.stomp_port = [self], int(os.environ.get("STOMP_PORT", "61613"))
         url = urllib.parse.urlsplit(self.amqp_url)
         self.user, self.password = (urllib.parse.unquote(part or "guest") for part in (url.username, url.password))
+
+
+class LocalRabbitMq(RabbitMq, Endpoints):
+    """A RabbitMQ with the management API, which a test starts and may restart. It is its own only node."""
+
+    def __init__(self, settings=None, plugins=(), secure=False):
+        self.nodes, self.secure, self.amqp_port, self.management_port = [self], secure, free_port(2), free_port()
+        listeners = listener_settings(self.amqp_port, self.management_port, secure)
+        super().__init__(WORK, self.amqp_port, listeners | (settings or {}), ["rabbitmq_management", *plugins])
+        suffix = "s" if secure else ""
+        self.amqp_url = f"amqp{suffix}://{self.address}"
+        self.management_url = f"http{suffix}://{self.host}:{self.management_port}"
 
 
 class ReferenceMosquitto(Mosquitto, Endpoints):

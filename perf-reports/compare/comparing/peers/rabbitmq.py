@@ -1,15 +1,11 @@
 """RabbitMQ and Corelane's AMQP listener, both driven by clients/amqp."""
 
-import socket
-import time
-
-from testkit import packages, servers
+from testkit import rabbitmq, servers
 
 from . import clients, parse, probes
 from .kafka import Corelane
 from .peer import END_TO_END_RATE, KIB, Load, Peer, process_tree
 
-RELEASE = "4.2.5"
 LIBRARY = "github.com/rabbitmq/amqp091-go@v1.10.0"
 MAX_UNCONFIRMED, ACK_BATCH = 1000, 100
 
@@ -96,49 +92,25 @@ class RabbitMq(AmqpPeer):
     baseline = CorelaneAmqp.name
     recommended_settings = "durable classic queue, persistent messages, confirms: may confirm before fsync"
     durable_settings = "single-member quorum queue, persistent messages, confirms: fsync before confirming"
-    files = None
+
+    def __init__(self, config, durable=False):
+        super().__init__(config, durable)
+        self.broker = rabbitmq.RabbitMq(config.work, config.port, cache=config.work)
+        self.broker.data, self.broker.home = self.data, self.directory
 
     def set_up(self):
         super().set_up()
-        self.files = packages.conda(self.config.work, "rabbitmq-server", RELEASE)
+        self.broker.set_up()
 
     def version(self):
-        return f"RabbitMQ {RELEASE}"
-
-    def environment(self):
-        port, directory = self.config.port, self.directory
-        return {
-            "PATH": f"{self.files}/bin:/usr/sbin:/usr/bin:/sbin:/bin",
-            "HOME": str(directory),
-            "ERL_EPMD_PORT": str(port + 2),
-            "ERL_EPMD_ADDRESS": "127.0.0.1",
-            "RABBITMQ_NODENAME": f"peer{port}@localhost",
-            "RABBITMQ_NODE_IP_ADDRESS": "127.0.0.1",
-            "RABBITMQ_NODE_PORT": str(port),
-            "RABBITMQ_DIST_PORT": str(port + 1),
-            "RABBITMQ_MNESIA_BASE": str(self.data),
-            "RABBITMQ_LOG_BASE": str(directory / "logs"),
-            "RABBITMQ_PID_FILE": str(directory / "pid"),
-            "RABBITMQ_CONFIG_FILE": str(directory / "none"),
-            "RABBITMQ_CONF_ENV_FILE": str(directory / "none"),
-            "RABBITMQ_ENABLED_PLUGINS_FILE": str(directory / "plugins"),
-            "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS": "-kernel inet_dist_use_interface {127,0,0,1}",
-        }
+        return self.broker.version()
 
     def prepare(self):
-        (self.directory / "plugins").write_text("[].\n", encoding="ascii")
+        self.broker.prepare()
 
     def spawn(self):
-        # Start epmd explicitly. Otherwise the server would start it as a daemon that outlives the run.
-        epmd_port = self.config.port + 2
-        self.launch([self.files / "bin/epmd", "-address", "127.0.0.1", "-port", epmd_port], self.environment())
-        for _ in range(200):
-            with socket.socket() as probe:
-                if probe.connect_ex(("127.0.0.1", epmd_port)) == 0:
-                    break
-            time.sleep(0.005)
-        self.launch([self.files / "lib/rabbitmq/sbin/rabbitmq-server"], self.environment())
+        self.launch(self.broker.command())
 
     def pids(self):
-        # The server is a child of its start script and has helper processes of its own.
+        # The server has helper processes of its own.
         return process_tree(super().pids())
