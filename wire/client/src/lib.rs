@@ -8,8 +8,11 @@
 //! - [`brokers`] maps leaders and coordinators to addresses.
 //!
 //! Two parts block: [`Client`] drives a session over a `std::io` stream, and [`oauth`] obtains tokens.
+//!
+//! [`amqp`] is the counterpart of [`Session`] for AMQP 0-9-1, which the shovel and the simulator share.
 #![forbid(unsafe_code)]
 
+pub mod amqp;
 mod blocking;
 pub mod brokers;
 mod limits;

@@ -4,6 +4,8 @@ use std::time::Duration;
 
 /// The maximum size of a response.
 pub(crate) const RESPONSE_BYTES_MAX: usize = 256 << 20;
+/// The maximum size of an AMQP message's body, which is the highest `max_message_size` of RabbitMQ.
+pub(crate) const AMQP_BODY_BYTES_MAX: u64 = 512 << 20;
 /// The most memory that is reserved for a response before its bytes arrive.
 pub(crate) const RESERVED_BYTES_MAX: usize = 1 << 20;
 /// The longest session or token lifetime that is believed. Longer ones are renewed as if they had this length.

@@ -110,6 +110,11 @@ impl FromStr for Mechanism {
 }
 
 impl Credentials {
+    /// Returns the password, or `None` if the secret is a token.
+    pub fn password(&self) -> Option<&str> {
+        (self.mechanism != Mechanism::OAuthBearer).then_some(&self.secret)
+    }
+
     /// Creates credentials. `secret` is the password or, for OAUTHBEARER, the token.
     pub fn new(mechanism: Mechanism, user: &str, secret: &str) -> Self {
         Self { mechanism, user: user.to_owned(), secret: secret.to_owned(), extensions: Vec::new() }

@@ -3,16 +3,12 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
 use reactor::sim::Random;
 use reactor::{Instant, TcpStream};
-use wire::amqp::frame::{self, ContentHeader, FrameHeader, FrameKind};
-use wire::amqp::method::{
-    BasicPublish, ChannelClose, ChannelOpen, ConnectionCloseOk, ConnectionOpen, ConnectionStartOk,
-    ConnectionTuneOk, Method,
-};
+use wire::amqp::method::{BasicPublish, ChannelClose, ChannelOpen, ConnectionCloseOk, Method};
 use wire::amqp::properties::{PERSISTENT, Properties};
 use wire::amqp::{ReplyCode, Table};
+use wire_client::amqp::{Options, Session};
 
 use super::super::faults::amqp_address;
 use super::super::test_cluster::SECOND;
@@ -32,9 +28,7 @@ pub(super) struct Connection {
     pub(super) node: usize,
     seed: u64,
     stream: TcpStream,
-    input: BytesMut,
-    /// A message whose content is incomplete, and the size of its body once that is known.
-    partial: Option<(Incoming, Option<usize>)>,
+    session: Session,
     /// The deliveries, confirms and returns that arrived before the response to a call.
     pub(super) overtaken: VecDeque<Incoming>,
     last_sent: Instant,
@@ -68,13 +62,19 @@ impl Connection {
                 node,
                 seed: workload.plan.seed,
                 stream: TcpStream::connect(amqp_address(node)).await.map_err(|_| Disconnected)?,
-                input: BytesMut::new(),
-                partial: None,
+                session: Session::new(Options {
+                    user: "guest".to_owned(),
+                    password: "guest".to_owned(),
+                    vhost: "/".to_owned(),
+                    name: "simulator".to_owned(),
+                    frame_bytes_max: FRAME_BYTES_MAX,
+                    heartbeat_seconds: HEARTBEAT_SECONDS,
+                }),
                 overtaken: VecDeque::new(),
                 last_sent: reactor::now(),
                 last_received: reactor::now(),
             };
-            connection.shake_hands().await?;
+            assert!(matches!(connection.response().await?, Method::ConnectionOpenOk(_)));
             connection.call(ChannelOpen::default()).await?;
             Ok(connection)
         };
@@ -90,7 +90,8 @@ impl Connection {
 
     /// Sends a method that has no response.
     pub(super) async fn send(&mut self, method: impl Into<Method>) -> Result<(), Disconnected> {
-        self.write(encode(&method.into())).await
+        self.session.send(&method.into());
+        self.flush().await
     }
 
     /// Sends a persistent message.
@@ -100,11 +101,11 @@ impl Connection {
         headers: &Table,
         body: &[u8],
     ) -> Result<(), Disconnected> {
-        let (mut frames, mut properties, headers) = (encode(&method.into()), Vec::new(), headers.to_bytes());
+        let (mut properties, headers) = (Vec::new(), headers.to_bytes());
         Properties { headers: Some(&headers), delivery_mode: Some(PERSISTENT), ..Default::default() }
             .encode(&mut properties);
-        frame::put_content(&mut frames, 1, &properties, body, FRAME_BYTES_MAX);
-        self.write(frames).await
+        self.session.publish(method, &properties, body);
+        self.flush().await
     }
 
     /// Sends a method and returns its response.
@@ -122,23 +123,6 @@ impl Connection {
             Some(incoming) => Ok(Some(incoming)),
             None => self.read(deadline).await,
         }
-    }
-
-    async fn shake_hands(&mut self) -> Result<(), Disconnected> {
-        self.write(frame::PROTOCOL_HEADER.to_vec()).await?;
-        self.response().await?;
-        let capabilities = Table::default().with("consumer_cancel_notify", true);
-        self.send(ConnectionStartOk {
-            client_properties: Table::default().with("capabilities", capabilities),
-            mechanism: "PLAIN".into(),
-            response: Bytes::from_static(b"\0guest\0guest"),
-            locale: "en_US".into(),
-        })
-        .await?;
-        self.response().await?;
-        let frame_max = FRAME_BYTES_MAX as u32;
-        self.send(ConnectionTuneOk { channel_max: 1, frame_max, heartbeat: HEARTBEAT_SECONDS }).await?;
-        self.call(ConnectionOpen { virtual_host: "/".into(), ..Default::default() }).await.map(drop)
     }
 
     async fn response(&mut self) -> Result<Method, Disconnected> {
@@ -163,6 +147,7 @@ impl Connection {
                 match &incoming.method {
                     Method::ConnectionClose(close) => self.check_reason(close.reply_code, &close.reply_text),
                     Method::ChannelClose(close) => self.check_reason(close.reply_code, &close.reply_text),
+                    Method::ConnectionBlocked(_) | Method::ConnectionUnblocked(_) => continue,
                     _ => return Ok(Some(incoming)),
                 }
                 if matches!(incoming.method, Method::ConnectionClose(_)) {
@@ -171,15 +156,16 @@ impl Connection {
                 return Err(Disconnected);
             }
             if self.last_sent.elapsed() >= SECOND {
-                self.write(frame::HEARTBEAT.to_vec()).await?;
+                self.session.send_heartbeat();
             }
+            self.flush().await?;
             let remaining = deadline.since(reactor::now());
             if remaining.is_zero() {
                 return Ok(None);
             }
             match reactor::timeout(remaining.min(SECOND), self.stream.recv()).await {
                 Ok(Ok(bytes)) if !bytes.is_empty() => {
-                    self.input.extend_from_slice(&bytes);
+                    self.session.push(&bytes);
                     self.last_received = reactor::now();
                 }
                 Err(_) if self.last_received.elapsed() < SILENCE_MAX => {}
@@ -190,34 +176,14 @@ impl Connection {
 
     /// Consumes the buffered frames up to the end of the next method and its content.
     fn parse(&mut self) -> Option<Incoming> {
-        loop {
-            let header = FrameHeader::parse(&self.input, FRAME_BYTES_MAX).expect("invalid frame header");
-            let header = header.filter(|header| header.frame_bytes <= self.input.len())?;
-            let frame = self.input.split_to(header.frame_bytes).freeze();
-            let payload = frame.slice_ref(header.payload(&frame).expect("invalid frame"));
-            match (header.kind, &mut self.partial) {
-                (FrameKind::Heartbeat, _) => {}
-                (FrameKind::Method, None) => {
-                    let method = Method::decode(&payload).expect("invalid method");
-                    let incoming = Incoming { method, headers: Table::default(), body: Vec::new() };
-                    if !matches!(incoming.method, Method::BasicDeliver(_) | Method::BasicReturn(_)) {
-                        return Some(incoming);
-                    }
-                    self.partial = Some((incoming, None));
-                }
-                (FrameKind::Header, Some((incoming, body_bytes @ None))) => {
-                    let content = ContentHeader::parse(&payload).expect("invalid content header");
-                    let properties = Properties::parse(content.properties).expect("invalid properties");
-                    incoming.headers = Table::decode(properties.headers.unwrap_or_default()).unwrap();
-                    *body_bytes = Some(content.body_bytes as usize);
-                }
-                (FrameKind::Body, Some((incoming, Some(_)))) => incoming.body.extend_from_slice(&payload),
-                (kind, partial) => panic!("seed {}: a {kind:?} frame follows {partial:?}", self.seed),
-            }
-            if let Some((complete, _)) = self.partial.take_if(|(it, bytes)| *bytes == Some(it.body.len())) {
-                return Some(complete);
-            }
+        let incoming =
+            self.session.receive().unwrap_or_else(|error| panic!("seed {}: {error}", self.seed))?;
+        let mut headers = Table::default();
+        if !incoming.properties.is_empty() {
+            let properties = Properties::parse(&incoming.properties).expect("invalid properties");
+            headers = Table::decode(properties.headers.unwrap_or_default()).unwrap();
         }
+        Some(Incoming { method: incoming.method, headers, body: incoming.body })
     }
 
     /// Asserts that a fault can explain why the broker closes a channel or a connection.
@@ -238,15 +204,13 @@ impl Connection {
         );
     }
 
-    async fn write(&mut self, frames: Vec<u8>) -> Result<(), Disconnected> {
-        let sent = reactor::timeout(SILENCE_MAX, self.stream.send(vec![frames.into()])).await;
+    async fn flush(&mut self) -> Result<(), Disconnected> {
+        let frames = self.session.take_output();
+        if frames.is_empty() {
+            return Ok(());
+        }
+        let sent = reactor::timeout(SILENCE_MAX, self.stream.send(vec![frames])).await;
         self.last_sent = reactor::now();
         if matches!(sent, Ok(Ok(()))) { Ok(()) } else { Err(Disconnected) }
     }
-}
-
-fn encode(method: &Method) -> Vec<u8> {
-    let mut frames = Vec::new();
-    frame::put_method(&mut frames, u16::from(method.id().0 != wire::amqp::method::CONNECTION_CLASS), method);
-    frames
 }
