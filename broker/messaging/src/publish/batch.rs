@@ -132,6 +132,21 @@ impl Records {
 }
 
 impl Claims {
+    /// Returns whether a sender may add to the batch. An ordered sender shares no batch, so that its own can be failed.
+    pub(super) fn admits(&self, sender: &Rc<Confirms>) -> bool {
+        if sender.is_ordered.get() || self.ordered_sender().is_some() {
+            return self.0.iter().all(|claim| Rc::ptr_eq(&claim.confirms, sender));
+        }
+        true
+    }
+
+    /// Returns the sender of the whole batch, if it is ordered.
+    pub(super) fn ordered_sender(&self) -> Option<&Confirms> {
+        let first = &self.0.first()?.confirms;
+        (first.is_ordered.get() && self.0.iter().all(|claim| Rc::ptr_eq(&claim.confirms, first)))
+            .then_some(first)
+    }
+
     pub(super) fn charged_bytes(&self) -> usize {
         self.0.iter().map(|claim| claim.charged_bytes).sum()
     }

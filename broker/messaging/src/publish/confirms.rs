@@ -1,6 +1,6 @@
 //! Turns the results of batches into confirms, in the order in which the messages were sent.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::rc::Rc;
@@ -49,6 +49,10 @@ pub(super) struct Confirms {
     memory: RefCell<Charge>,
     /// Notified whenever copies get their results.
     pub(super) progress: Notify,
+    /// Whether all messages must fail once one has, so that the sender can repeat them in order.
+    pub(super) is_ordered: Cell<bool>,
+    /// Whether any copy was not stored.
+    pub(super) has_failed: Cell<bool>,
 }
 
 #[derive(Default)]
@@ -76,6 +80,8 @@ impl Confirms {
             state: RefCell::default(),
             memory: RefCell::new(memory),
             progress: Notify::new(),
+            is_ordered: Cell::new(false),
+            has_failed: Cell::new(false),
         })
     }
 
@@ -101,6 +107,9 @@ impl Confirms {
             numbers.start > state.reported,
             "a message is confirmed only after all its copies have results"
         );
+        if outcome != Outcome::Stored && !numbers.is_empty() {
+            self.has_failed.set(true);
+        }
         let index = |number| (number - state.reported - 1) as usize;
         for slot in state.slots.range_mut(index(numbers.start)..index(numbers.end)) {
             assert!(slot.pending_copies > 0, "a copy has one result");

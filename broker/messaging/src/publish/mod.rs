@@ -3,6 +3,7 @@
 //! | module | purpose |
 //! |---|---|
 //! | `validation` | checks the properties of a message from a client |
+//! | `shoveled` | restores the exchange and routing key of a message from a shovel |
 //! | `routing` | follows bindings from an exchange to queues |
 //! | `sender` | copies a message to its destinations, and applies backpressure |
 //! | `batch`, `outbox` | gather the messages of all channels for one queue, and send them exactly once |
@@ -21,6 +22,7 @@ mod pending_copy;
 mod receiver;
 pub(crate) mod routing;
 mod sender;
+mod shoveled;
 mod validation;
 
 use std::cell::{Cell, RefCell};
@@ -33,6 +35,7 @@ use broker_metadata::messaging::vhost::Permission;
 use broker_metadata::view::Operation;
 use broker_server::throttle;
 use reactor::Instant;
+use wire::amqp::properties::Properties;
 use wire::amqp::{Exception, ReplyCode};
 
 pub use self::confirms::ConfirmSink;
@@ -47,7 +50,7 @@ pub use self::receiver::{blocked_reason, blocked_reason_in};
 use self::routing::Router;
 pub use self::sender::Routes;
 use self::sender::{Destinations, Sender};
-use crate::auth::{Client, Resource};
+use crate::auth::{Client, Resource, Role};
 use crate::limits::QUOTA_STEP_BYTES;
 use crate::{Message, Messaging, Topology};
 
@@ -107,7 +110,11 @@ impl Publisher {
     /// Authorizes, validates (`user_id`, `expiration`, `CC`, `BCC`) and routes a message, and removes its `BCC`.
     pub fn route(&self, message: &mut Message) -> Result<Routes, Exception> {
         let topology = self.sender.messaging.topology();
-        let has_extra_keys = validation::check(&topology, &self.client.user, &message.properties())?;
+        let properties = message.properties();
+        if shoveled::is_shoveled(message, &properties) {
+            return self.route_shoveled(&topology, message);
+        }
+        let has_extra_keys = validation::check(&topology, &self.client.user, &properties)?;
         let mut last = self.last_route.borrow_mut();
         if !has_extra_keys
             && std::ptr::eq(last.topology.as_ptr(), Rc::as_ptr(&topology))
@@ -178,6 +185,26 @@ impl Publisher {
     pub async fn flush(&self) {
         self.namespace_rate.finish_turn();
         self.sender.confirms.flush().await;
+    }
+
+    /// Routes a message from a shovel, restores it, and makes this publisher ordered.
+    fn route_shoveled(&self, topology: &Topology, message: &mut Message) -> Result<Routes, Exception> {
+        // The message claims an exchange and a `user_id` that this broker cannot verify.
+        let user = &self.client.user;
+        if !user.has_role(&self.sender.messaging, Role::Administrator)
+            && !validation::is_impersonator(topology, user)
+        {
+            let reason =
+                format!("user '{}' needs the tag impersonator to publish shoveled messages", user.name);
+            return Err(ReplyCode::AccessRefused.because(reason));
+        }
+        validation::check(topology, user, &Properties { user_id: None, ..message.properties() })?;
+        self.has_quota.set(self.quota().is_some());
+        self.namespace_rate.refresh();
+        let (routes, _) = self.find_routes(topology, message)?;
+        *message = shoveled::restore(message)?;
+        self.sender.confirms.is_ordered.set(true);
+        Ok(routes)
     }
 
     fn quota(&self) -> Option<EffectiveQuota<'_>> {

@@ -101,7 +101,9 @@ impl Outbox {
         batch_bytes_max: usize,
     ) -> usize {
         let mut waiting = self.waiting.borrow_mut();
-        if let Some(last) = waiting.back_mut().filter(|last| last.has_room(entry.message, batch_bytes_max)) {
+        if let Some(last) = waiting.back_mut().filter(|last| last.has_room(entry.message, batch_bytes_max))
+            && last.claims.admits(entry.confirms)
+        {
             last.push(entry);
         } else {
             let mut batch = PendingBatch::new(entry, self.in_flight_bytes.take().min(batch_bytes_max));
@@ -122,7 +124,12 @@ impl Outbox {
             // A batch that waits behind others does not time out while the target makes progress.
             let deadline =
                 created.max(self.last_response.get()) + messaging.context.shard.disk_timeout(PUBLISH_TIMEOUT);
-            let result = self.deliver(&messaging, records, client, deadline).await;
+            let result = match claims.ordered_sender() {
+                Some(sender) if sender.has_failed.get() => {
+                    Err(Failure { stored: 0, outcome: Outcome::Failed })
+                }
+                sender => self.deliver(&messaging, records, client, deadline, sender.is_some()).await,
+            };
             self.in_flight_bytes.set(0);
 
             let bytes = claims.charged_bytes();
@@ -147,6 +154,7 @@ impl Outbox {
         records: Records,
         client: ClientKey,
         mut deadline: Instant,
+        is_ordered: bool,
     ) -> Result<(), Failure> {
         let failed = |outcome| Failure { stored: 0, outcome };
         let _memory = match records.expansion_bytes() {
@@ -172,6 +180,7 @@ impl Outbox {
                 break;
             };
             count = match error {
+                StoreError::Deleted if is_ordered => return Err(failed(Outcome::Rejected)),
                 StoreError::Deleted => return Ok(()),
                 // An earlier attempt may still arrive, so sending a part of it again could duplicate messages.
                 StoreError::Full { .. } if may_be_stored => return Err(failed(Outcome::Failed)),
@@ -187,6 +196,10 @@ impl Outbox {
         }
         if count == whole.header.record_count as u32 {
             return Ok(());
+        }
+        // An ordered sender repeats its messages, so each attempt would add dead letters.
+        if is_ordered {
+            return Err(Failure { stored: count, outcome: Outcome::Rejected });
         }
         Err(Failure { stored: count, outcome: self.reject(messaging, &whole, count) })
     }

@@ -19,14 +19,13 @@ pub(super) fn check(
     properties: &Properties<'_>,
 ) -> Result<bool, Exception> {
     let invalid = |reason| ReplyCode::PreconditionFailed.because(reason);
-    if let Some(claimed) = properties.user_id.filter(|claimed| *claimed != user.name.as_str().as_bytes()) {
-        let attributes = topology.image.messaging().user(&user.name);
-        if !attributes.is_some_and(|attributes| attributes.tags.iter().any(|tag| tag == IMPERSONATOR)) {
-            let (claimed, name) = (String::from_utf8_lossy(claimed), &user.name);
-            return Err(invalid(format!(
-                "user_id property set to '{claimed}' but authenticated user was '{name}'"
-            )));
-        }
+    if let Some(claimed) = properties.user_id.filter(|claimed| *claimed != user.name.as_str().as_bytes())
+        && !is_impersonator(topology, user)
+    {
+        let (claimed, name) = (String::from_utf8_lossy(claimed), &user.name);
+        return Err(invalid(format!(
+            "user_id property set to '{claimed}' but authenticated user was '{name}'"
+        )));
     }
     if let Some(text) = properties.expiration.map(String::from_utf8_lossy) {
         check_expiration(&text).map_err(|fault| invalid(format!("invalid expiration '{text}': {fault}")))?;
@@ -43,6 +42,12 @@ pub(super) fn check(
         has_extra_keys = true;
     }
     Ok(has_extra_keys)
+}
+
+/// Returns whether a user may set any `user_id`.
+pub(super) fn is_impersonator(topology: &Topology, user: &User) -> bool {
+    let attributes = topology.image.messaging().user(&user.name);
+    attributes.is_some_and(|attributes| attributes.tags.iter().any(|tag| tag == IMPERSONATOR))
 }
 
 fn check_expiration(text: &str) -> Result<(), String> {

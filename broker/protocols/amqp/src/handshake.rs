@@ -27,7 +27,7 @@ use crate::session::has_capability;
 
 /// The RabbitMQ version that the broker is compatible with. Clients enable features by it.
 const RABBITMQ_VERSION: &str = "4.2.0";
-const CAPABILITIES: [&str; 9] = [
+const CAPABILITIES: [&str; 10] = [
     "publisher_confirms",
     "exchange_exchange_bindings",
     "basic.nack",
@@ -37,6 +37,7 @@ const CAPABILITIES: [&str; 9] = [
     "authentication_failure_close",
     "per_consumer_qos",
     "direct_reply_to",
+    "corelane.shovel",
 ];
 
 /// The handshake of one connection.

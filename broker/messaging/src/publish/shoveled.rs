@@ -1,0 +1,53 @@
+//! Restores the messages that `corelane amqp shovel` publishes (decision 0098).
+//!
+//! The shovel addresses one queue through the default exchange. It puts the message's own exchange, routing key and
+//! `CC` into a table in the first header, `x-shovel-origin`. Consumers dispatch on those values, and dead letters are
+//! routed by them, so the message gets them back once it has been routed.
+
+use bytes::Bytes;
+use wire::amqp::properties::Properties;
+use wire::amqp::{Exception, ReplyCode, Table, Value};
+
+use super::routing::CC;
+use crate::Message;
+
+/// The encoded name and type of the header. The size of its table follows.
+const ORIGIN_PREFIX: &[u8] = b"\x0fx-shovel-originF";
+
+/// Returns whether a message with these properties comes from a shovel.
+pub(super) fn is_shoveled(message: &Message, properties: &Properties<'_>) -> bool {
+    message.exchange.is_empty()
+        && properties.headers.is_some_and(|headers| headers.starts_with(ORIGIN_PREFIX))
+}
+
+/// Returns a shoveled message as its source queue had it.
+pub(super) fn restore(message: &Message) -> Result<Message, Exception> {
+    parse(message).ok_or_else(|| {
+        ReplyCode::PreconditionFailed.because(
+            "invalid header 'x-shovel-origin': expected 'exchange' and 'routing-key' of at most 255 bytes",
+        )
+    })
+}
+
+fn parse(message: &Message) -> Option<Message> {
+    let properties = message.properties();
+    let (size, rest) = properties.headers?.strip_prefix(ORIGIN_PREFIX)?.split_first_chunk()?;
+    let (origin, headers) = rest.split_at_checked(u32::from_be_bytes(*size) as usize)?;
+    let (mut origin, mut headers) = (Table::decode(origin).ok()?, headers.to_vec());
+    if let Some(keys @ Value::Array(_)) = origin.remove(CC) {
+        Table::default().with(CC, keys).encode(&mut headers);
+    }
+    let has_headers = !headers.is_empty() || origin.get("empty-headers").is_some();
+    let mut encoded = Vec::new();
+    Properties { headers: has_headers.then_some(&headers), ..properties }.encode(&mut encoded);
+    let name = |key| {
+        let text = origin.get(key)?.as_str().filter(|text| u8::try_from(text.len()).is_ok())?;
+        Some(Bytes::copy_from_slice(text.as_bytes()))
+    };
+    Some(Message {
+        exchange: name("exchange")?,
+        routing_key: name("routing-key")?,
+        properties: encoded.into(),
+        body: message.body.clone(),
+    })
+}
