@@ -106,7 +106,7 @@ fn is_allowed_in_console(command: &Command) -> bool {
         ),
         C::Backup(args) => !args.verb.uses_files(),
         C::Disks(verb) => matches!(verb, DisksCommand::List(_)),
-        C::Amqp(args) => !amqp::names_file(&args.verb),
+        C::Amqp(args) => !amqp::uses_local_resources(&args.verb),
         C::Produce(args) => args.files.is_empty(),
         C::Consume(args) => args.exit && args.group.is_none() && args.share_group.is_none(),
         // A console command is killed at its time limit, which would leave a transaction open.

@@ -24,6 +24,7 @@ use broker_client::{client_settings, progress};
 use broker_transfer::{consume, produce, redrive, search};
 use clap::CommandFactory as _;
 
+use crate::args::amqp::{AmqpArgs, AmqpCommand};
 use crate::args::disks::DisksCommand;
 use crate::args::{Args, Command};
 use crate::commands::{
@@ -41,6 +42,7 @@ pub fn run(command: &Command, format: OutputFormat) -> ExitCode {
         Command::Produce(_)
             | Command::Consume(_)
             | Command::Redrive(_)
+            | Command::Amqp(AmqpArgs { verb: AmqpCommand::Shovel(_), .. })
             | Command::Http(_)
             | Command::Function(_)
     ) {

@@ -34,8 +34,10 @@ pub struct ClientSettings {
 
 /// A broker connection, either plaintext or TLS.
 #[derive(Debug)]
-pub(crate) enum Stream {
+pub enum Stream {
+    /// A socket without TLS.
     Plain(TcpStream),
+    /// A socket with its TLS session.
     Tls(Box<StreamOwned<ClientConnection, TcpStream>>),
 }
 
@@ -93,7 +95,7 @@ pub(crate) fn connect_address(address: &str) -> &str {
 }
 
 /// Returns the SASL credentials of this process.
-pub(crate) fn login() -> Option<&'static Login> {
+pub fn login() -> Option<&'static Login> {
     CLIENT_SETTINGS.get()?.login.as_ref()
 }
 
@@ -124,15 +126,19 @@ fn cannot_use(file: &Path, reason: &str) -> CliError {
 impl Stream {
     /// Wraps the socket in TLS if TLS is configured. The handshake runs on the first write.
     pub(crate) fn new(socket: TcpStream, address: &str) -> io::Result<Self> {
-        let Some(config) = CLIENT_SETTINGS.get().and_then(|settings| settings.tls.clone()) else {
-            return Ok(Self::Plain(socket));
-        };
+        Self::with_tls(socket, address, CLIENT_SETTINGS.get().and_then(|settings| settings.tls.clone()))
+    }
+
+    /// Wraps a socket to `address` (`host:port`) in TLS, unless `config` is `None`.
+    pub fn with_tls(socket: TcpStream, address: &str, config: Option<Arc<ClientConfig>>) -> io::Result<Self> {
+        let Some(config) = config else { return Ok(Self::Plain(socket)) };
         let connection =
             ClientConnection::new(config, trust::server_name(address)?).map_err(io::Error::other)?;
         Ok(Self::Tls(Box::new(StreamOwned::new(connection, socket))))
     }
 
-    pub(crate) fn socket(&self) -> &TcpStream {
+    /// Returns the underlying socket.
+    pub fn socket(&self) -> &TcpStream {
         match self {
             Self::Plain(socket) => socket,
             Self::Tls(stream) => &stream.sock,

@@ -40,6 +40,18 @@ pub struct Connection {
     timeout: Duration,
 }
 
+/// Connects to the first IP address of `host:port` that accepts within `timeout`.
+pub fn connect(address: &str, timeout: Duration) -> io::Result<TcpStream> {
+    let mut failure = io::Error::new(io::ErrorKind::NotFound, "the host name did not resolve to any address");
+    for socket_address in address.to_socket_addrs()? {
+        match TcpStream::connect_timeout(&socket_address, timeout) {
+            Ok(stream) => return Ok(stream),
+            Err(error) => failure = error,
+        }
+    }
+    Err(failure)
+}
+
 impl Connection {
     /// Connects, negotiates API versions, and authenticates if credentials are configured.
     pub fn open(address: &str) -> Result<Self, CliError> {
@@ -59,17 +71,8 @@ impl Connection {
             )));
         }
         let unreachable = |error| CliError::Unreachable { address: address.to_owned(), error };
-        let resolved: Vec<_> =
-            client_settings::connect_address(address).to_socket_addrs().map_err(unreachable)?.collect();
-        let mut failure =
-            io::Error::new(io::ErrorKind::NotFound, "the host name did not resolve to any address");
-        for socket_address in resolved {
-            match TcpStream::connect_timeout(&socket_address, CONNECT_TIMEOUT.min(timeout)) {
-                Ok(stream) => return Self::handshake(address, stream, timeout),
-                Err(error) => failure = error,
-            }
-        }
-        Err(unreachable(failure))
+        let stream = connect(client_settings::connect_address(address), CONNECT_TIMEOUT.min(timeout));
+        Self::handshake(address, stream.map_err(unreachable)?, timeout)
     }
 
     fn handshake(address: &str, stream: TcpStream, timeout: Duration) -> Result<Self, CliError> {

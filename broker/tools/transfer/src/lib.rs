@@ -1,4 +1,4 @@
-//! The commands that move data: `produce`, `consume`, `search`, `redrive`, and the backup of a standalone broker.
+//! The commands that move data: `produce`, `consume`, `search`, `redrive`, `amqp shovel` and file backups.
 //!
 //! The commands process every record or byte. They are separate from the administration commands in `broker-cli`, so
 //! that `broker-cli` can be compiled without optimization.
@@ -11,3 +11,4 @@ mod format;
 pub mod produce;
 pub mod redrive;
 pub mod search;
+pub mod shovel;

@@ -86,6 +86,15 @@ def pika(*arguments):
     run_unittest(*arguments)
 
 
+@suite("amqp/shovel")
+def shovel(*arguments):
+    """`corelane amqp shovel` from a RabbitMQ that the suite starts, with crashes of all three processes."""
+    if IS_REFERENCE:
+        skip("it starts both brokers")
+    use_python(*requirements.CLIENTS)
+    run_unittest(*arguments)
+
+
 @suite("amqp/amqp091-go")
 def amqp091_go():
     """The unmodified integration tests of the Go client.

@@ -6,6 +6,7 @@ pub mod entities;
 use std::path::PathBuf;
 
 use broker_client::args::ServerArgs;
+use broker_transfer::shovel::args::ShovelArgs;
 use clap::{Args, Subcommand};
 use serde_json::Value;
 
@@ -15,7 +16,7 @@ use self::entities::{BindArgs, BindingCommand, ExchangeCommand, PublishArgs, Que
 /// Options of `corelane amqp`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-These commands connect to the Kafka listener, like all others, and need no management listener.
+Except for shovel, these commands connect to the Kafka listener, like all others, and need no management listener.
 
 Examples:
   corelane amqp queue declare orders --type quorum
@@ -27,7 +28,7 @@ pub struct AmqpArgs {
     /// The subcommand to run.
     #[command(subcommand)]
     pub verb: AmqpCommand,
-    /// Virtual host [default: /, but all virtual hosts for listings and definitions]
+    /// Virtual host [default: /, but all virtual hosts for listings, definitions and shovel --all]
     #[arg(long, global = true, value_name = "NAME")]
     pub vhost: Option<String>,
     /// Connection options.
@@ -90,6 +91,8 @@ pub enum AmqpCommand {
     /// Export and import definitions in RabbitMQ's format
     #[command(subcommand)]
     Definitions(DefinitionsCommand),
+    /// Move the messages of queues from a running RabbitMQ, or back to it
+    Shovel(Box<ShovelArgs>),
 }
 
 /// The only subcommand of objects that can only be listed.

@@ -1,6 +1,6 @@
 //! `corelane amqp`: manages what AMQP clients use.
 //!
-//! Every command is one or a few requests to the management API, which [`api`] sends over an ordinary Kafka
+//! Every command but `shovel` is one or a few requests to the management API, which [`api`] sends over a Kafka
 //! connection. [`kinds`] has the columns of each kind of object, and [`show`] prints them.
 
 mod access;
@@ -28,6 +28,9 @@ use crate::args::amqp::{
 type Result<T = ()> = std::result::Result<T, CliError>;
 
 pub(crate) fn run(args: &AmqpArgs) -> Result {
+    if let AmqpCommand::Shovel(shovel) = &args.verb {
+        return broker_transfer::shovel::run(shovel, args.vhost.as_deref(), &args.server);
+    }
     let mut connection = Connection::open(client_settings::server())?;
     let api = &mut Api::new(&mut connection, args.vhost.as_deref())?;
     match &args.verb {
@@ -49,16 +52,18 @@ pub(crate) fn run(args: &AmqpArgs) -> Result {
         AmqpCommand::Permission(command) => access::permission(api, command),
         AmqpCommand::Policy(command) => policy(api, command),
         AmqpCommand::Definitions(command) => definitions::run(api, command),
+        AmqpCommand::Shovel(_) => unreachable!("the shovel needs no Kafka connection"),
     }
 }
 
-/// Returns whether the command reads or writes a local file.
-pub(crate) fn names_file(command: &AmqpCommand) -> bool {
+/// Returns whether the command reads or writes a local file, or connects to a host that it names.
+pub(crate) fn uses_local_resources(command: &AmqpCommand) -> bool {
     match command {
         AmqpCommand::User(UserCommand::Create { user, .. }) => user.password_file.is_some(),
         AmqpCommand::Definitions(
             DefinitionsCommand::Export { file } | DefinitionsCommand::Import { file },
         ) => file.is_some(),
+        AmqpCommand::Shovel(_) => true,
         _ => false,
     }
 }

@@ -1,0 +1,123 @@
+//! Selects the queues to drain through the source's management API.
+//!
+//! AMQP can neither list queues nor read their settings, and some settings make it unsafe to consume from a queue.
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use broker_client::error::CliError;
+use broker_client::output::{pluralize, sanitize};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use serde_json::Value;
+use wire_tls::https;
+
+use super::args::ShovelArgs;
+use super::connection::explain;
+use super::endpoint::{self, Endpoint};
+use super::limits::{CONNECT_TIMEOUT, LISTING_BYTES_MAX, LISTING_TIMEOUT};
+use super::report::{Queue, State, Status};
+
+/// Returns the selected queues. Fails if a named queue cannot be drained, or if a delivery limit endangers messages.
+pub(super) fn list(source: &Endpoint, args: &ShovelArgs) -> Result<Vec<Queue>, CliError> {
+    let mut queues: Vec<_> = fetch(source, args)?.iter().map(parse).collect();
+    queues.retain(|queue| args.all || args.queues.contains(&queue.name));
+    queues.sort_by(|a, b| (&a.vhost, &a.name).cmp(&(&b.vhost, &b.name)));
+    for name in &args.queues {
+        let Some(queue) = queues.iter().find(|queue| queue.name == *name) else {
+            let vhost = source.vhost.as_deref().unwrap_or_default();
+            return Err(CliError::Failed(format!("the source has no queue '{name}' in vhost '{vhost}'")));
+        };
+        if let State::Skipped(reason) = queue.status().state {
+            return Err(CliError::Failed(format!("cannot drain {queue}: {reason}")));
+        }
+    }
+    let limited: Vec<_> = queues.iter().filter_map(|queue| Some((queue.delivery_limit?, queue))).collect();
+    match limited.iter().min_by_key(|(limit, _)| *limit) {
+        Some((limit, queue)) if !args.allow_delivery_limit => Err(CliError::Failed(format!(
+            "nothing was moved, because the source limits the deliveries of {}; the lowest limit is {limit}, on \
+             {queue}. Each interruption of the shovel counts as a delivery, and the source drops or dead-letters the \
+             messages that exceed the limit. Pass --allow-delivery-limit to accept that, or lift RabbitMQ's default \
+             limit:\n  rabbitmqctl set_operator_policy -p '{}' --apply-to quorum_queues shovel '.*' \
+             '{{\"delivery-limit\": -1}}'",
+            pluralize(limited.len(), "queue"),
+            sanitize(&queue.vhost),
+        ))),
+        _ => Ok(queues),
+    }
+}
+
+fn parse(row: &Value) -> Queue {
+    let state = if row["exclusive"] == true {
+        State::Skipped("it is exclusive to its connection")
+    } else if row["auto_delete"] == true {
+        State::Skipped("it is auto-delete, so an interruption would delete its messages")
+    } else if row["type"] == "stream" {
+        State::Skipped("it is a stream, which keeps consumed messages")
+    } else {
+        State::Unfinished
+    };
+    // RabbitMQ 3 has no default limit, and does not report the effective one.
+    let limits = [
+        &row["delivery_limit"],
+        &row["arguments"]["x-delivery-limit"],
+        &row["effective_policy_definition"]["delivery-limit"],
+    ];
+    let text = |key: &str| row[key].as_str().unwrap_or_default().to_owned();
+    let remaining = row["messages"].as_u64().unwrap_or(0);
+    Queue {
+        vhost: text("vhost"),
+        name: text("name"),
+        delivery_limit: limits
+            .into_iter()
+            .filter_map(Value::as_u64)
+            .min()
+            .filter(|_| row["type"] == "quorum"),
+        status: Status { state, moved: 0, moved_bytes: 0, remaining }.into(),
+    }
+}
+
+fn fetch(source: &Endpoint, args: &ShovelArgs) -> Result<Vec<Value>, CliError> {
+    let (host, _) = source.addresses[0].rsplit_once(':').unwrap_or_default();
+    let base = match &args.from_management {
+        Some(url) if url.contains('@') || !(url.starts_with("http://") || url.starts_with("https://")) => {
+            return Err(CliError::Usage(
+                "invalid --from-management: expected http[s]://HOST:PORT".to_owned(),
+            ));
+        }
+        Some(url) => url.trim_end_matches('/').to_owned(),
+        None if source.tls.is_some() => format!("https://{host}:15671"),
+        None => format!("http://{host}:15672"),
+    };
+    let tls =
+        base.starts_with("https").then(|| endpoint::source_properties(args)?.tls_config()).transpose()?;
+    let config = ureq::Agent::config_builder()
+        .proxy(None)
+        .max_redirects(0)
+        .timeout_connect(Some(CONNECT_TIMEOUT))
+        .timeout_global(Some(LISTING_TIMEOUT));
+    let vhost =
+        source.vhost.as_ref().map(|vhost| format!("/{}", utf8_percent_encode(vhost, NON_ALPHANUMERIC)));
+    // With statistics, RabbitMQ reports the settings of its last sample instead of the current ones.
+    let url =
+        format!("{base}/api/queues{}?disable_stats=true&enable_queue_totals=true", vhost.unwrap_or_default());
+    let login = BASE64_STANDARD.encode(format!("{}:{}", source.user, source.password));
+    let response =
+        https::agent(config.build(), tls).get(url).header("Authorization", format!("Basic {login}")).call();
+    let body = response.and_then(|mut it| it.body_mut().with_config().limit(LISTING_BYTES_MAX).read_to_vec());
+    let reason = match body.map(|body| serde_json::from_slice(&body)) {
+        Ok(Ok(Value::Array(rows))) => return Ok(rows),
+        Ok(_) => "the response is not a list of queues; check --from-management".to_owned(),
+        Err(ureq::Error::StatusCode(401 | 403)) => {
+            format!(
+                "check the password of '{}', and that it has permissions and the tag management",
+                source.user
+            )
+        }
+        Err(ureq::Error::StatusCode(404)) => {
+            "not found; check the virtual host and --from-management".to_owned()
+        }
+        Err(error) => format!(
+            "{}; check --from-management, and that the plugin rabbitmq_management is enabled",
+            explain(source, error.into_io())
+        ),
+    };
+    Err(CliError::Failed(format!("cannot list the source's queues at {base}: {reason}")))
+}
