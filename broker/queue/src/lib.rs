@@ -44,3 +44,4 @@ pub use queue::scanning::{BatchContent, RecordInfo};
 pub use queue::settlement::{Acknowledgement, Departure, NotAcquired, Outcome};
 pub use queue::status::RecordStatus;
 pub use queue::{Counters, DeadReason, Depth, Queue, Stamp};
+pub use range_map::{RangeMap, RangeSet};

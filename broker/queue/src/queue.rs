@@ -3,6 +3,7 @@
 pub(crate) mod dead_letters;
 pub(crate) mod delivery;
 pub(crate) mod persistence;
+mod restoration;
 pub(crate) mod scanning;
 pub(crate) mod settlement;
 pub(crate) mod status;
@@ -150,6 +151,7 @@ pub struct Queue {
     /// The end of the current minute, and the records that have died of the delivery limit in it.
     dead_window: (i64, u64),
     transfer: Option<Transfer>,
+    driver_state: Vec<u8>,
     counts: StateCounts,
     counters: Counters,
     changes: Changes,
@@ -167,6 +169,7 @@ struct Changes {
     offsets: RangeSet,
     /// Whether anything other than `offsets` has changed.
     has_header_changed: bool,
+    has_driver_state_changed: bool,
     /// Whether the queue was created since, so that it replaces any stored queue with its name.
     is_new: bool,
     /// The records whose keys are freed by the next write.
@@ -202,6 +205,7 @@ impl Queue {
             first_discarded: None,
             dead_window: (i64::MIN, 0),
             transfer: None,
+            driver_state: Vec::new(),
             counts: StateCounts::default(),
             counters: Counters::default(),
             changes: Changes { is_new: true, ..Changes::default() },
@@ -287,6 +291,7 @@ impl Queue {
         size_of::<Self>()
             + self.records.range_count() * 40
             + set_ranges * 24
+            + self.driver_state.len()
             + self.keys.len() * 64
             + self.holds.memory_bytes()
             + self.backlogs.iter().map(Backlog::memory_bytes).sum::<usize>()

@@ -8,14 +8,14 @@ pub(crate) const ALL: Range<i64> = i64::MIN..i64::MAX;
 
 /// A map in which adjacent offsets with equal values share one entry.
 #[derive(Debug)]
-pub(crate) struct RangeMap<T> {
+pub struct RangeMap<T> {
     /// The length and value of each range, by its first offset. Ranges neither overlap nor are empty.
     ranges: BTreeMap<i64, (u32, T)>,
     offsets: u64,
 }
 
 /// A run-length encoded set of offsets.
-pub(crate) type RangeSet = RangeMap<()>;
+pub type RangeSet = RangeMap<()>;
 
 impl<T> Default for RangeMap<T> {
     fn default() -> Self {
@@ -24,28 +24,33 @@ impl<T> Default for RangeMap<T> {
 }
 
 impl<T: Copy + PartialEq> RangeMap<T> {
-    pub(crate) fn is_empty(&self) -> bool {
+    /// Returns whether the map has no offsets.
+    pub fn is_empty(&self) -> bool {
         self.ranges.is_empty()
     }
 
-    pub(crate) fn range_count(&self) -> usize {
+    /// Returns the number of ranges, to which the memory is proportional.
+    pub fn range_count(&self) -> usize {
         self.ranges.len()
     }
 
-    pub(crate) fn offset_count(&self) -> u64 {
+    /// Returns the number of offsets.
+    pub fn offset_count(&self) -> u64 {
         self.offsets
     }
 
-    pub(crate) fn first_offset(&self) -> Option<i64> {
+    /// Returns the lowest offset.
+    pub fn first_offset(&self) -> Option<i64> {
         self.ranges.keys().next().copied()
     }
 
-    pub(crate) fn get(&self, offset: i64) -> Option<T> {
+    /// Returns the value of an offset.
+    pub fn get(&self, offset: i64) -> Option<T> {
         self.first_within(offset..offset + 1).map(|(_, value)| value)
     }
 
     /// Returns the parts of the ranges that lie within `bounds`, in ascending order.
-    pub(crate) fn within(&self, bounds: Range<i64>) -> impl DoubleEndedIterator<Item = (Range<i64>, T)> {
+    pub fn within(&self, bounds: Range<i64>) -> impl DoubleEndedIterator<Item = (Range<i64>, T)> {
         let end = bounds.end.max(bounds.start);
         let from = self.ranges.range(..=bounds.start).next_back().map_or(bounds.start, |(first, _)| *first);
         self.ranges
@@ -57,16 +62,17 @@ impl<T: Copy + PartialEq> RangeMap<T> {
     }
 
     /// Returns every offset in ascending order.
-    pub(crate) fn offsets(&self) -> impl Iterator<Item = i64> {
+    pub fn offsets(&self) -> impl Iterator<Item = i64> {
         self.within(ALL).flat_map(|(range, _)| range)
     }
 
-    pub(crate) fn first_within(&self, bounds: Range<i64>) -> Option<(Range<i64>, T)> {
+    /// Returns the first item of [`Self::within`].
+    pub fn first_within(&self, bounds: Range<i64>) -> Option<(Range<i64>, T)> {
         self.within(bounds).next()
     }
 
     /// Sets the value of every offset in `range`, which must be shorter than 2^32.
-    pub(crate) fn insert(&mut self, range: Range<i64>, value: T) {
+    pub fn insert(&mut self, range: Range<i64>, value: T) {
         if range.is_empty() {
             return;
         }
@@ -93,7 +99,7 @@ impl<T: Copy + PartialEq> RangeMap<T> {
     }
 
     /// Removes every offset in `range`.
-    pub(crate) fn remove(&mut self, range: Range<i64>) {
+    pub fn remove(&mut self, range: Range<i64>) {
         while !range.is_empty()
             && let Some((&first, (len, value))) = self.ranges.range_mut(..range.end).next_back()
         {

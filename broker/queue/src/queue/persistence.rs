@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! write     = version  wall_ms  log_epoch  log_epoch_start  item*
-//! item      = kind  name  stamp  (queue | tombstone)
+//! item      = kind  name  stamp  (queue | tombstone | driver_state)
 //! tombstone = deleted_at_wall_ms
 //! queue     = dead_total  cursor_count  cursor*  has_transfer  [transfer]  run*  0
 //! transfer  = topic  partition  producer_id  producer_epoch  range_count  (gap  length)*
@@ -35,6 +35,8 @@ const RUNS_PER_STEP: usize = 256;
 const ITEM_UPDATE: u8 = 0;
 const ITEM_REPLACEMENT: u8 = 1;
 const ITEM_TOMBSTONE: u8 = 2;
+/// Follows the item of its queue. Only AMQP queues have one.
+const ITEM_DRIVER_STATE: u8 = 3;
 
 const RUN_END: u8 = 0;
 const RUN_FINISHED: u8 = 1;
@@ -181,6 +183,11 @@ impl StateEncoder {
             changed.within(ALL).for_each(|(range, ())| self.add_runs(queue, range, true, &mut position));
         }
         self.out.push(RUN_END);
+        let has_changed = std::mem::take(&mut queue.changes.has_driver_state_changed);
+        if has_changed || (is_complete && !queue.driver_state.is_empty()) {
+            self.begin_item(ITEM_DRIVER_STATE, name, queue.stamp);
+            put_bytes(&mut self.out, &queue.driver_state);
+        }
     }
 
     /// Adds a deleted queue.
@@ -302,6 +309,11 @@ impl StoredState {
             ITEM_TOMBSTONE => {
                 self.queues.remove(&name);
                 self.tombstones.insert(name, Tombstone { stamp, deleted_at_ms: input.bounded()? });
+                return Ok(true);
+            }
+            ITEM_DRIVER_STATE => {
+                self.queues.get_mut(&name).ok_or(DecodeError::Malformed)?.driver_state =
+                    input.bytes()?.to_vec();
                 return Ok(true);
             }
             ITEM_REPLACEMENT => {

@@ -2,6 +2,7 @@
 
 mod cases;
 mod random;
+mod restoration;
 mod waiting;
 
 use std::ops::Range;

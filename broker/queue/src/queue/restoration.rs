@@ -1,0 +1,59 @@
+//! Restores the locks of a previous owner, for a driver whose consumers outlive a failover.
+//!
+//! Locks are not stored. Such a driver asks its consumers which records they hold, and stores only what it needs in
+//! order to find them.
+
+use std::ops::Range;
+use std::rc::Rc;
+
+use super::{Entry, Queue, State};
+use crate::range_map::ALL;
+
+impl Queue {
+    /// Returns the bytes of the last call to [`Self::set_driver_state`], by this owner or an earlier one.
+    pub fn driver_state(&self) -> &[u8] {
+        &self.driver_state
+    }
+
+    /// Stores opaque bytes with the next write. Brokers before cluster version 15 cannot load such a write.
+    pub fn set_driver_state(&mut self, state: Vec<u8>) {
+        if state != self.driver_state {
+            self.driver_state = state;
+            (self.changes.has_header_changed, self.changes.has_driver_state_changed) = (true, true);
+        }
+    }
+
+    /// Takes a scanned record out of the backlog of its priority level, so that its lock can be restored.
+    pub fn prepare_lock(&mut self, offset: i64, level: u8) {
+        self.take_from_backlog(level, offset + 1);
+    }
+
+    /// Locks the available records within `offsets` for the consumer to which a previous owner has delivered them.
+    /// This is not a further delivery. Finished records stay finished.
+    ///
+    /// Returns `false` if any of the records is locked already, or is not scanned yet.
+    pub fn restore_lock(&mut self, consumer: &Rc<str>, offsets: Range<i64>, now_ms: i64) -> bool {
+        let mut is_complete = offsets.end <= self.end;
+        self.for_each_range(offsets, |queue, range, old| match old.state {
+            State::Available => {
+                let duration_ms = queue.policy.lock_duration_ms;
+                let hold = queue.holds.add(range.clone(), Some(Rc::clone(consumer)), now_ms, duration_ms);
+                // The previous owner may have ended before it wrote the delivery.
+                let new = Entry { state: State::Acquired, deliveries: old.deliveries.max(1), hold, ..old };
+                queue.transition(range, Some(old), Some(new));
+            }
+            State::Acquired | State::Blocked | State::Backoff => is_complete = false,
+            State::Archiving(_) => {}
+        });
+        is_complete
+    }
+
+    /// Ends all locks as a failover does: the deliveries count, but have not failed, so no record dies of its limit.
+    pub fn unlock_all(&mut self) {
+        self.for_each_range(ALL, |queue, range, entry| {
+            if entry.state == State::Acquired {
+                queue.make_available(range, entry);
+            }
+        });
+    }
+}
